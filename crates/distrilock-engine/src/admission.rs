@@ -43,8 +43,10 @@ impl Admission {
         matches!(self, Self::Closed | Self::Reserved)
     }
 
-    /// Returns whether a pause keeps a request out. No pause stops a request that joins the hold of
-    /// an enclosing session, because that holder could not finish without it.
+    /// Returns whether an operator's pause of the name keeps a request from being granted. The
+    /// request then stays queued, or is refused if it does not wait. No pause stops a nested
+    /// request that joins the hold of its outer job (as when one `distrilock run` starts another),
+    /// because that holder could not finish without it.
     pub(crate) fn stops(self, waiter: &Waiter) -> bool {
         // Only a request that joins an enclosing session has a priority this high.
         if waiter.priority > PRIORITY_MAX {

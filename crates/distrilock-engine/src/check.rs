@@ -25,7 +25,9 @@ fn is_checked(length: usize) -> bool {
     length <= SMALL || length.is_multiple_of(SMALL * SMALL)
 }
 
-/// Asserts the invariants of one settled name. `contended_names` says whether a timer will try it.
+/// Asserts the invariants (I1 to I10 in `lib.rs`) of one name after an input has been handled, so
+/// that tests and debug builds catch a double grant or a forgotten waiter at the step that causes
+/// it. `contended_names` says whether a timer will try the name again.
 pub(crate) fn record<F>(name: &LockName, record: &Record<F>, contended_names: &ContendedNames, now: Moment) {
     check_holders(name, record);
     let in_flight = record.file.is_in_flight();
@@ -65,8 +67,9 @@ pub(crate) fn record<F>(name: &LockName, record: &Record<F>, contended_names: &C
     assert!(!record.is_idle() || record.linger.is_listed(), "I10: {name} is idle and not in the linger queue");
 }
 
-/// Returns whether the first waiter may be deferring to a waiter at another daemon, and a timer is
-/// going to end that.
+/// Returns whether the first waiter may be leaving the name to an earlier waiter at another daemon,
+/// and a timer is going to end that. The check that nobody waits for nothing (I7) accepts this as a
+/// reason to wait for a free lock.
 fn defers_until_timer<F>(record: &Record<F>) -> bool {
     let Some(order) = &record.queue_order else { return false };
     let Some(head) = record.waiters.front() else { return false };
@@ -121,7 +124,9 @@ fn check_holders<F>(name: &LockName, record: &Record<F>) {
     }
 }
 
-/// Whether the first waiter wants slots that nobody here has, of the number that is in use.
+/// Returns whether the first waiter's slots fit beside those that sessions here hold. The check
+/// that nobody waits for nothing (I7) then demands another reason for its wait, such as a holder in
+/// another process.
 fn slots_are_free<F>(record: &Record<F>) -> bool {
     let Some(Mode::Slots(of)) = record.holders.front().map(Claim::mode) else { return false };
     let Some(head) = record.waiters.front().map(|head| head.extent) else { return false };
@@ -144,7 +149,7 @@ fn slots_differ<F>(record: &Record<F>) -> bool {
 }
 
 /// Returns whether the holders may coexist as holders of a pool (I1): all have parts of it, and no
-/// place is held twice.
+/// *place* (the byte of the lock file that stands for a slot or a member) is held twice.
 fn shares_differ<F>(record: &Record<F>) -> bool {
     if !record.holders.iter().all(|holder| holder.mode() == Mode::POOL) {
         return false;

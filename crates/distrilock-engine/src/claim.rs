@@ -58,7 +58,9 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// Adds two totals up. Of each pair of moments, it keeps the earlier one.
+    /// Adds two totals up, so that names that were counted in batches give one figure for the
+    /// daemon's status. Of each pair of moments it keeps the earlier one, which belongs to the
+    /// longest wait or hold.
     #[must_use]
     pub fn with(self, more: Self) -> Self {
         Self {
@@ -70,7 +72,8 @@ impl Totals {
     }
 }
 
-/// Returns the earlier of two moments, or the only one if the other is missing.
+/// Returns the earlier of two moments, or the only one if the other is missing. A missing moment
+/// means that nobody waits or holds, so it must not win as it would with `Option::min`.
 fn earlier(one: Option<Moment>, other: Option<Moment>) -> Option<Moment> {
     match (one, other) {
         (Some(one), Some(other)) => Some(one.min(other)),

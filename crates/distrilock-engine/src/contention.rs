@@ -91,8 +91,10 @@ pub(crate) struct ContendedNames {
 }
 
 impl ContendedNames {
-    /// Schedules another try at the usual rate for a name whose last try met another process (I7).
-    /// A name that is scheduled as calm stays there, unless that process was deleting the file.
+    /// Schedules another try at the usual rate for a name whose last try met another process, since
+    /// its waiters would otherwise never learn of the release (I7). A name that is on the slow
+    /// (*calm*) schedule stays there, unless that process was deleting the file. A newly contended
+    /// name is reported, so that other daemons can wake this one.
     pub(crate) fn add_polled<F>(&mut self, cx: &mut Context<'_, F>, contention: Contention, pace: Pace) {
         let disturbed = contention.is_disturbed();
         let was_listed = self.expecting.remove(cx.name);
@@ -119,8 +121,9 @@ impl ContendedNames {
         }
     }
 
-    /// Schedules another try at the slow rate for a name that has been contended for a long time
-    /// (I7). A name that is already scheduled at the usual rate stays there.
+    /// Schedules another try at the slow rate for a *calm* name, one that another process has held
+    /// for a long time (I7). Frequent polls would shorten such a wait very little. A name that is
+    /// already scheduled at the usual rate stays there.
     pub(crate) fn add_calm<F>(&mut self, cx: &mut Context<'_, F>, pace: Pace) {
         let was_listed = self.expecting.remove(cx.name);
         if self.polled.contains(cx.name) {
@@ -140,7 +143,9 @@ impl ContendedNames {
         }
     }
 
-    /// Schedules a rare try for a name whose holder will send a wake-up, in case that is lost (I7).
+    /// Schedules a rare try for a name whose holder, another daemon, has promised a wake-up message
+    /// on release. Frequent polls are needless then, but a lost message must not leave the waiters
+    /// waiting forever (I7).
     pub(crate) fn add_expecting<F>(&mut self, cx: &mut Context<'_, F>) {
         if self.expecting.contains(cx.name) {
             return;
@@ -158,7 +163,8 @@ impl ContendedNames {
         }
     }
 
-    /// Takes a name that is no longer contended out of whichever list it is in.
+    /// Stops polling a name whose next try no longer has to wait for another process, so that no
+    /// timer causes a needless try.
     pub(crate) fn remove(&mut self, name: &LockName) {
         for list in [&mut self.polled, &mut self.calm, &mut self.expecting] {
             if !list.is_empty() {
@@ -167,8 +173,9 @@ impl ContendedNames {
         }
     }
 
-    /// Handles [`Timer::Retry`]: empties its list, and returns the names for the caller to try.
-    /// Those that are refused again come back, and arm the timer anew.
+    /// Handles [`Timer::Retry`]: empties the list of names that another process held at their last
+    /// try, and returns them for the caller to try again. Those that are refused again come back
+    /// one by one, so their number is kept to size the next delay.
     pub(crate) fn take_polled(&mut self) -> BTreeSet<LockName> {
         self.retry_armed = false;
         let names = std::mem::take(&mut self.polled);
@@ -176,15 +183,17 @@ impl ContendedNames {
         names
     }
 
-    /// Handles [`Timer::Recheck`]: empties its list, and returns the names for the caller to try.
-    /// Those that are refused again come back, and arm the timer anew.
+    /// Handles [`Timer::Recheck`]: empties the list of names that other processes have held for a
+    /// long time, and returns them for the caller to try. Those that are refused again come back,
+    /// and arm the timer anew.
     pub(crate) fn take_calm(&mut self) -> BTreeSet<LockName> {
         self.recheck_armed = false;
         std::mem::take(&mut self.calm)
     }
 
-    /// Handles [`Timer::Fallback`]: empties its list, and returns the names for the caller to try.
-    /// Those that are refused again come back, and arm the timer anew.
+    /// Handles [`Timer::Fallback`]: empties the list of names whose holders have promised a
+    /// wake-up, and returns them for the caller to try in case it was lost. Those that are refused
+    /// again come back, and arm the timer anew.
     pub(crate) fn take_expecting(&mut self) -> BTreeSet<LockName> {
         self.fallback_armed = false;
         std::mem::take(&mut self.expecting)
@@ -197,7 +206,9 @@ impl ContendedNames {
         self.calm.iter().chain(&self.expecting).cloned().collect()
     }
 
-    /// Returns whether the name is in a list whose timer is armed, so that it will be tried (I7).
+    /// Returns whether the name is in a list whose timer is armed, so that it will be tried again.
+    /// The invariant checks use this to show that nobody waits for another process without polling
+    /// (I7).
     pub(crate) fn will_try(&self, name: &LockName) -> bool {
         (self.retry_armed && self.polled.contains(name))
             || (self.recheck_armed && self.calm.contains(name))

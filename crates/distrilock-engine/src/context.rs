@@ -35,14 +35,17 @@ impl<F> Context<'_, F> {
         self.effects.push(Effect::Lost { name: self.name.clone(), session, reason });
     }
 
-    /// Reports a grant for the history. A reservation is reported only once it is confirmed.
+    /// Reports a grant for the history. A *reservation*, which a request for several locks has
+    /// while it waits for the rest, is reported only once it becomes a hold.
     pub(crate) fn report_grant(&mut self, holder: &Claim) {
         if !holder.reserved {
             self.report(|| holder.clone(), Past::granted(holder));
         }
     }
 
-    /// Reports the end of a hold for the history. A mere reservation is not reported.
+    /// Reports the end of a hold for the history. A *reservation*, which a request for several
+    /// locks has while it waits for the rest, was never reported as granted, so its end is left out
+    /// too.
     pub(crate) fn report_hold_ended(&mut self, holder: &Claim, end: HoldEnd) {
         if !holder.reserved {
             self.report(|| holder.clone(), Past::ended(holder, self.now, end));
@@ -55,7 +58,9 @@ impl<F> Context<'_, F> {
         self.report(|| waiter.claim(), Past::GaveUp { waited, why });
     }
 
-    /// Queues an [`Effect::Past`] if the engine is configured to. Only then is the claim built.
+    /// Queues an [`Effect::Past`], from which the daemon records a grant, or the end of a hold or a
+    /// wait, in its metrics and history. If the configuration asks for no such reports, the claim
+    /// is not even built.
     fn report(&mut self, claim: impl FnOnce() -> Claim, past: Past) {
         if self.tells_past {
             self.effects.push(Effect::Past { name: self.name.clone(), claim: claim(), past });

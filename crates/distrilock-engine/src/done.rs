@@ -83,8 +83,9 @@ impl<F> Record<F> {
         }
     }
 
-    /// Completes `op`, a try to lock the whole file in `mode`. If it got the lock, waiters are
-    /// granted it. Otherwise the outcome decides which of them are refused and which keep waiting.
+    /// Completes `op`, a non-blocking attempt to lock the whole file in `mode`. If it got the lock,
+    /// that is the fresh proof that a grant needs (I3), and waiters are granted it. Otherwise the
+    /// outcome decides which of them are refused, and which keep waiting while the name is polled.
     fn complete_try(&mut self, cx: &mut Context<'_, F>, file: Option<F>, op: FileOp, mode: Mode, outcome: &Outcome) {
         debug_assert!(self.holders.is_empty(), "I2: a try may drop the lock, so it runs only without holders");
         let takes_fence = matches!(op, FileOp::TryFence(_));
@@ -177,8 +178,8 @@ impl<F> Record<F> {
         mode == Mode::Exclusive || self.waiters.is_first_tried()
     }
 
-    /// Takes the first waiter out of the queue, and makes it a holder with these slots and this
-    /// fence.
+    /// Takes the first waiter out of the queue, since grants go in order (I5), and makes it a
+    /// holder with these slots and this fence (fencing token).
     fn grant_to_head(&mut self, cx: &mut Context<'_, F>, slots: Taken, fence: Option<u64>) {
         let head = self.waiters.pop_front().expect("there is a first waiter");
         self.grant_to(cx, &head, slots, fence);
@@ -207,8 +208,10 @@ impl<F> Record<F> {
         self.holders.push_back(holder);
     }
 
-    /// Completes an operation that unlocked the file, and may have deleted it. The lock is free, so
-    /// the releases are answered (I9).
+    /// Completes an operation that unlocked the file, and may have deleted it. Only now can others
+    /// get the lock, so only now are the releases answered (I9). If this daemon has passed the name
+    /// among its own sessions for long enough (its *turn* is over), its waiters hold back so that
+    /// other daemons get a chance.
     fn complete_unlock(&mut self, cx: &mut Context<'_, F>, file: Option<F>, outcome: &Outcome) {
         debug_assert!(self.holders.is_empty(), "I2: the file of a holder is not unlocked");
         let Outcome::Unlocked { file_gone } = outcome else { panic!("{}: {outcome:?} unlocks nothing", cx.name) };
@@ -321,8 +324,9 @@ impl<F> Record<F> {
         if fits { Some(head) } else { None }
     }
 
-    /// Completes the unlocking of one range of slots, while the file keeps others. Waiters may then
-    /// try at once, unless it is the turn of other daemons.
+    /// Completes a *give*: the unlocking of one range of released slots, while the file keeps
+    /// others. Slots have become free, so waiters may try at once, unless this daemon has had the
+    /// name for long enough and has to let other daemons try first.
     fn complete_give(&mut self, cx: &mut Context<'_, F>, file: Option<F>, of: u16, outcome: &Outcome) {
         // A failure is treated like a success. The slots then stay locked although no session has
         // them, which can keep other processes waiting but cannot give a slot two holders.

@@ -121,17 +121,19 @@ impl<F> Engine<F> {
         self.settle_with_fallback(cx, None);
     }
 
-    /// Settles a name (answers what can be answered, and begins the next file operation). It begins
-    /// the operation `fallback` if the name needs no other. A caller may pass a fallback only if no
-    /// operation is in flight (I4).
+    /// Settles a name (answers what can be answered, and begins the next file operation). If the
+    /// name needs no operation, it begins `fallback`, one that no request has asked for, such as a
+    /// background check of a held lock. A caller may pass a fallback only if no operation is in
+    /// flight (I4).
     pub(crate) fn settle_with_fallback(&mut self, cx: &mut Context<'_, F>, fallback: Option<FileOp>) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let follow_up = self.lists.settle(&self.config, cx, record, fallback);
         self.finish_settling(cx, follow_up);
     }
 
-    /// Finishes the handling of an input about a name, with the step that needs all records and so
-    /// could not be taken while one was borrowed. Then it checks the name's invariants.
+    /// Finishes the handling of an input about a name: removes its record if that is empty, or
+    /// closes the oldest idle file if too many are open. Both need all records, and so could not be
+    /// done while one was borrowed. Then it checks the name's invariants.
     pub(crate) fn finish_settling(&mut self, cx: &mut Context<'_, F>, follow_up: FollowUp) {
         match follow_up {
             FollowUp::Nothing => {}
@@ -143,7 +145,8 @@ impl<F> Engine<F> {
         self.check(cx.name);
     }
 
-    /// Checks the invariants of one name in debug builds. In release builds it does nothing.
+    /// Checks the invariants of one name in debug builds, so that a bug panics at the input that
+    /// causes it. In release builds it does nothing.
     pub(crate) fn check(&self, name: &LockName) {
         if cfg!(debug_assertions)
             && let Some(record) = self.records.get(name)
@@ -152,7 +155,8 @@ impl<F> Engine<F> {
         }
     }
 
-    /// Checks the invariants of every name.
+    /// Checks the invariants of every name. Tests and the model checker call this, since the
+    /// engine's own check after an input covers only that input's name.
     ///
     /// # Panics
     /// If an invariant does not hold. The message has its number.
@@ -210,8 +214,10 @@ impl<F> Engine<F> {
         }
     }
 
-    /// Begins to delete and close the file of a name that the caller has just taken out of the
-    /// linger queue, unless the name is in use again. Returns whether the file retires.
+    /// Begins to *retire* (delete and close) the file of a name, so that unused names cost no
+    /// descriptor and leave no file. The caller has just taken the name out of the linger queue,
+    /// which lists the released files that are kept open. A name stays in that queue when it is
+    /// used again, and its file is then left alone. Returns whether the file retires.
     fn retire_if_idle(&mut self, cx: &mut Context<'_, F>) -> bool {
         let record = self.records.get_mut(cx.name).expect("a name in the linger queue has a record");
         record.linger.unlist();
@@ -254,8 +260,9 @@ impl<F> Engine<F> {
 }
 
 impl Lists {
-    /// Decides whether the file of `record` stays open once it is released. It does if files linger
-    /// at all, and the linger queue has room for it or can make room.
+    /// Decides whether the file of `record` *lingers* once it is released: stays open, so that the
+    /// next acquire need not create it again. Each such file costs a descriptor, so it does only if
+    /// lingering is enabled, and the bounded queue of such files has room for it or can make room.
     pub(crate) fn retention<F>(&self, config: &Config, record: &Record<F>) -> Retention {
         if config.linger_time == Millis::ZERO {
             return Retention::Retire;
@@ -283,8 +290,10 @@ impl Lists {
         self.update(config, cx, record)
     }
 
-    /// Brings the shard's lists and their timers up to date with a record, and reports its first
-    /// waiter for other daemons. Returns what the caller still has to do.
+    /// Brings the shard's lists and their timers up to date with a record that may have changed, so
+    /// that its waiters are retried (I7) and its unused file is deleted in the end (I10). It also
+    /// reports the first waiter, so that other daemons can keep the order of arrival. Returns what
+    /// the caller still has to do.
     fn update<F>(&mut self, config: &Config, cx: &mut Context<'_, F>, record: &mut Record<F>) -> FollowUp {
         // This comes before the queue's state is dropped below: other daemons must also learn that
         // nobody waits here any more.
@@ -321,7 +330,9 @@ impl Lists {
         FollowUp::Nothing
     }
 
-    /// Drops the state that a name needs only while requests wait for it. The last one has left.
+    /// Drops the state that a name needs only while requests wait for it, so that the next request
+    /// is not delayed by what applied to the last one, which has left. An unused pool keeps only
+    /// the record of whose turn it is among its members, in `idle_pools`.
     fn drop_queue_state<F>(&mut self, name: &LockName, record: &mut Record<F>) {
         record.turn.stop_yielding();
         record.queue_order = None;
@@ -338,8 +349,9 @@ impl Lists {
         record.contention.due();
     }
 
-    /// Puts a contended name into the list whose timer will try it again (I7), or takes a name that
-    /// is not contended out of those lists.
+    /// Schedules the next try of a name that another process is in the way of, since a non-blocking
+    /// lock has to be polled (I7). Polls are rarest if the holder has promised a wake-up, and rare
+    /// if the wait has been long already (*calm*). Any other name is no longer polled.
     fn update_contended<F>(&mut self, config: &Config, cx: &mut Context<'_, F>, record: &Record<F>) {
         let is_held_elsewhere = record.contention == Contention::Refused;
         let expects_wake_up = record.queue_order.as_ref().is_some_and(|order| order.expects_wake_up);

@@ -48,7 +48,9 @@ pub struct BegunRelease<F> {
 
 impl<F> Engine<F> {
     /// Grants a name to a session exclusively in one step, if its file is open and nobody else
-    /// wants it. Returns `None` if the session has to take the slow path.
+    /// wants it. This spares the most common acquire the queue and the effects. Returns the grant
+    /// as a `Past`, which the caller records in the metrics and the history, and the result of
+    /// `lock`. Returns `None` if the session has to take the slow path, `Engine::input`.
     ///
     /// `lock` is called with the open file. It may return `Some` only if it has locked the file,
     /// and has then seen that the name still refers to this file (I3).
@@ -73,7 +75,9 @@ impl<F> Engine<F> {
     }
 
     /// Releases a session's exclusive lock in one step, if nobody else wants the name and its file
-    /// is to stay open. Returns `None` if the session has to take the slow path.
+    /// is to stay open. This spares the most common release the effects. Returns the end of the
+    /// hold as a `Past`, which the caller records in the metrics and the history, or `None` if the
+    /// session has to take the slow path, `Engine::input`.
     ///
     /// `unlock` is called with the open file, and returns whether it has unlocked it.
     pub fn release_at_once(
@@ -104,8 +108,9 @@ impl<F> Engine<F> {
         Some(Past::ended(&holder, now, HoldEnd::Released))
     }
 
-    /// Begins an exclusive try for a name that has no record, and returns that operation. Returns
-    /// `None` if the name has a record or the daemon is stopping.
+    /// Begins an exclusive try for a name that has no record, and returns that operation. Creating
+    /// the file can wait for the disk, so the fast path does it in two steps, without the shard's
+    /// mutex in between. Returns `None` if the name has a record or the daemon is stopping.
     ///
     /// The caller has to run the operation, and to complete it with [`Engine::grant_new`] or
     /// [`Input::Done`](crate::Input::Done). Until then, no other one begins for the name (I4).
@@ -121,7 +126,8 @@ impl<F> Engine<F> {
     }
 
     /// Completes the try of [`Engine::begin_new`], which has locked `file` (I3): grants the name to
-    /// the session, and takes the file.
+    /// the session, and takes the file. Returns the grant as a `Past`, which the caller records in
+    /// the metrics and the history.
     ///
     /// Returns `None` if another request, a change of the settings or the daemon's stop has come in
     /// between. The try is then still in flight, and the caller still has the file.
@@ -145,7 +151,9 @@ impl<F> Engine<F> {
     }
 
     /// Ends a session's exclusive hold of a name that nobody else wants, and begins to unlock its
-    /// file. Returns `None` if the session has to take the slow path.
+    /// file. Unlike `release_at_once`, this can delete the file: that may wait for the disk, so the
+    /// caller does it without the shard's mutex. Returns `None` if the session has to take the slow
+    /// path.
     ///
     /// The caller has to run the operation before it answers the release (I9), and to complete it
     /// with [`Input::Done`](crate::Input::Done).
@@ -172,8 +180,9 @@ impl<F> Record<F> {
         self.admission == Admission::Open && self.is_unused()
     }
 
-    /// Makes a session the exclusive holder of a name whose file the fast path has just locked.
-    /// Returns the event that the slow path would have reported as an effect.
+    /// Makes a session the exclusive holder of a name whose file the fast path has just locked. The
+    /// fast path has no effects, so this returns the grant as a `Past`, for the daemon to record in
+    /// the metrics and the history.
     fn add_exclusive_holder(&mut self, session: SessionId, fence: Option<u64>, now: Moment) -> Past {
         debug_assert!(self.holders.is_empty(), "I1: an exclusive holder is the only one");
         debug_assert!(matches!(self.file, File::Locked(_, Mode::Exclusive)), "I2: a holder has a locked file");
@@ -184,8 +193,10 @@ impl<F> Record<F> {
         past
     }
 
-    /// Returns whether the session holds the name exclusively, no operation is in flight, and no
-    /// request waits for the name or asks about it. Its release then concerns nobody else.
+    /// Returns whether a session's release concerns nobody else, and so may take the fast path,
+    /// which can neither pass the lock on nor answer other requests. The session must hold the name
+    /// exclusively, with no operation in flight, and no request may wait for the name or ask about
+    /// it.
     fn is_only_used_by(&self, session: SessionId) -> bool {
         matches!(self.file, File::Locked(_, Mode::Exclusive))
             && self.holders.front().is_some_and(|holder| holder.session == session)

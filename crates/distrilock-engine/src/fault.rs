@@ -135,7 +135,8 @@ impl Fault {
         Self { cause: Cause::io(operation, error), path: path.into() }
     }
 
-    /// Returns the error number, if the system refused a call.
+    /// Returns the error number, if the system refused a call. Callers use it to tell failures
+    /// apart, such as a lack of descriptors that closing an idle file can cure.
     #[must_use]
     pub fn errno(&self) -> Option<i32> {
         match self.cause {
@@ -150,8 +151,9 @@ impl Fault {
         matches!(self.cause, Cause::FenceBusy | Cause::MarkBusy)
     }
 
-    /// Returns what was being done, which begins the fault's sentence. Each of our own causes
-    /// implies one operation.
+    /// Returns what was being done, which begins the message `OPERATION PATH: REASON` that clients
+    /// and the log get. A cause that the daemon detects itself has no failed call, but implies one
+    /// operation.
     #[must_use]
     pub fn operation(&self) -> Operation {
         match self.cause {

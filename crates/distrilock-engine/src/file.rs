@@ -46,7 +46,9 @@ pub(crate) struct EndedOperation {
 }
 
 impl<F> File<F> {
-    /// Returns the state of a file without a lock: `Idle` if it is open, and otherwise `Closed`.
+    /// Returns the state for a file that an operation or the previous process hands back without a
+    /// lock: `Idle` if it is still open, so that the next acquire can reuse it, and otherwise
+    /// `Closed`.
     pub(crate) fn idle(file: Option<F>) -> Self {
         match file {
             Some(file) => Self::Idle(file),
@@ -95,7 +97,9 @@ impl<F> File<F> {
         *self = Self::Idle(file);
     }
 
-    /// Moves the open file out, so that the caller can put it into another state.
+    /// Moves the open file out, so that the fast path, which locks and unlocks it without an
+    /// operation in flight, can switch between `Idle` and `Locked`. The state is `Closed` until the
+    /// caller puts the file back.
     fn take_open(&mut self) -> F {
         match std::mem::replace(self, Self::Closed) {
             Self::Idle(file) | Self::Locked(file, _) => file,

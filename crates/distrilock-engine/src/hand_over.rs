@@ -53,7 +53,8 @@ impl<F> Handed<F> {
 
     /// Returns whether the handed-over state is consistent: a name that is held has its file open
     /// and locked in the holders' mode (I2). A lock without a holder is allowed. It was lost to a
-    /// silent storage, and the next process gives it up.
+    /// silent storage, and the next process gives it up. `take_over` asserts this, since a holder
+    /// without a locked file would keep nobody out.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         match self.locked {
@@ -64,7 +65,9 @@ impl<F> Handed<F> {
 }
 
 impl<F, E> Handed<Result<F, E>> {
-    /// Moves the result of restoring the file to the outside, like [`Option::transpose`].
+    /// Moves the result of restoring the file after a restart to the outside, like
+    /// [`Option::transpose`], so that a name whose file could not be restored never reaches the
+    /// engine.
     ///
     /// # Errors
     /// The error that is there instead of the file.
@@ -86,8 +89,9 @@ impl<F> Engine<F> {
         self.records.get(name).is_some_and(|record| record.file.is_in_flight())
     }
 
-    /// Takes out all names that the next process needs. Names with an operation in flight stay,
-    /// since it may still complete. The engine is not used for anything else afterwards.
+    /// Takes out all names that the daemon's next process needs, so that locks and waits survive a
+    /// restart. Names with an operation in flight stay, since it has their file and may still
+    /// complete. The engine is not used for anything else afterwards.
     pub fn hand_over(&mut self) -> Vec<Handed<F>> {
         let mut handed = Vec::new();
         for (name, record) in std::mem::take(&mut self.records) {
@@ -100,8 +104,9 @@ impl<F> Engine<F> {
         handed
     }
 
-    /// Takes a name over from the previous process. Sessions for which `lives` is false have ended
-    /// in the meantime.
+    /// Rebuilds a name's record from what the daemon's previous process has handed over, so that
+    /// its holders and waiters survive a restart. Sessions for which `lives` is false have ended in
+    /// the meantime. They leave like any other, which unlocks what they held or passes it on.
     ///
     /// # Panics
     /// If it [is not sound](Handed::is_sound).
@@ -140,8 +145,9 @@ impl<F> Engine<F> {
 }
 
 impl<F> Record<F> {
-    /// Converts a record without an operation in flight into what the next process gets. Returns
-    /// `None` if it has no open file, no sessions and no file to delete.
+    /// Converts a record without an operation in flight into what the daemon's next process needs
+    /// to continue its holds and waits after a restart. Returns `None` if there is nothing to
+    /// continue: no open file, no sessions and no file to delete.
     fn into_handed(mut self, name: LockName) -> Option<Handed<F>> {
         if self.is_closed_and_unused() && self.leftover == Leftover::Nothing {
             return None;

@@ -52,8 +52,9 @@ pub struct NamedClaim {
 
 /// Questions about one name.
 impl<F> Engine<F> {
-    /// Returns whether sessions of this daemon wait for the name. Requests that only try it do not
-    /// count.
+    /// Returns whether sessions of this daemon wait for the name. Only then does the daemon need to
+    /// know who waits at other daemons, to keep the order of arrival. Requests that do not wait
+    /// never give way to those, so they do not count.
     #[must_use]
     pub fn is_wanted(&self, name: &LockName) -> bool {
         let Some(record) = self.records.get(name) else { return false };
@@ -61,14 +62,17 @@ impl<F> Engine<F> {
     }
 
     /// Returns whether nothing about the name is urgent: every request for it is willing to wait,
-    /// and the first one has been next for a long time.
+    /// and the first one has been next for a long time. A try is then only a poll that will be
+    /// repeated, so the daemon may spare the file server its calls if too few slots look free.
     #[must_use]
     pub fn is_calm(&self, name: &LockName) -> bool {
         let Some(record) = self.records.get(name) else { return false };
         !record.has_tries() && record.is_calm(self.config.pace, self.now)
     }
 
-    /// Returns whether a session of this daemon holds the name exclusively.
+    /// Returns whether a session of this daemon holds the name exclusively. Only then can the
+    /// daemon promise another one a wake-up when the name is free: any other lock may have further
+    /// holders, which send none.
     #[must_use]
     pub fn holds_exclusively(&self, name: &LockName) -> bool {
         let Some(record) = self.records.get(name) else { return false };
@@ -82,21 +86,25 @@ impl<F> Engine<F> {
         self.records.get(name).is_some_and(|record| !record.holders.is_empty())
     }
 
-    /// Returns the sessions of this daemon that hold the name.
+    /// Returns the sessions of this daemon that hold the name, so that an operator can kick a
+    /// lock's holders without knowing their sessions.
     #[must_use]
     pub fn holders(&self, name: &LockName) -> Vec<SessionId> {
         let Some(record) = self.records.get(name) else { return Vec::new() };
         record.holders.iter().map(|holder| holder.session).collect()
     }
 
-    /// Returns the sessions of this daemon whose acquire of the name has no answer yet.
+    /// Returns the sessions of this daemon whose acquire of the name has no answer yet. When the
+    /// settings change for whom the name is reserved, the daemon tells the engine anew which pauses
+    /// each of them may pass.
     #[must_use]
     pub fn askers(&self, name: &LockName) -> Vec<SessionId> {
         let Some(record) = self.records.get(name) else { return Vec::new() };
         record.waiters.iter().map(|waiter| waiter.session).collect()
     }
 
-    /// Returns what a session holds of a name, in the form that the search for deadlocks uses.
+    /// Returns what a session holds of a name, in the form that the search for deadlocks uses. The
+    /// daemon uses it to find out whether a nested job asks for a lock that its outer job holds.
     #[must_use]
     pub fn holder(&self, name: &LockName, session: SessionId) -> Option<Holder> {
         let record = self.records.get(name)?;
@@ -104,15 +112,17 @@ impl<F> Engine<F> {
         Some(Holder::of(claim))
     }
 
-    /// Returns the engine's own copy of the name, if it has a record for it.
+    /// Returns the engine's own copy of the name, if it has a record for it. Clones of a name share
+    /// their memory, so a session with many waits keeps this copy instead of its own.
     #[must_use]
     pub fn own_name(&self, name: &LockName) -> Option<&LockName> {
         let (own_name, _) = self.records.get_key_value(name)?;
         Some(own_name)
     }
 
-    /// Returns the holders and waiters of a name, if it has a record. The file is not checked, so
-    /// the view shows a contender only if the last try met one.
+    /// Returns the holders and waiters of a name for listings and metrics, if it has a record. The
+    /// file is not checked, so the view shows a *contender* (another process that holds the lock)
+    /// only if the last try met one.
     #[must_use]
     pub fn view(&self, name: &LockName) -> Option<View> {
         let record = self.records.get(name)?;
@@ -122,7 +132,9 @@ impl<F> Engine<F> {
 
 /// Questions about many names.
 impl<F> Engine<F> {
-    /// Iterates over the records whose names sort after `after`, or over all if that is `None`.
+    /// Iterates over the records whose names sort after `after`, or over all if that is `None`. A
+    /// walk through all names resumes with this, so that it can release the shard's mutex between
+    /// pages.
     fn records_after(&self, after: Option<&LockName>) -> impl Iterator<Item = (&LockName, &Record<F>)> {
         let start = match after {
             Some(name) => Bound::Excluded(name),
@@ -132,7 +144,8 @@ impl<F> Engine<F> {
         records.map(|(name, record)| (name, record.as_ref()))
     }
 
-    /// Iterates in order over the names after `after` that are held or waited for.
+    /// Iterates in order over the names after `after` that are held or waited for. Listings page
+    /// through them, and leave out names that only have an idle file.
     pub fn names(&self, after: Option<&LockName>) -> impl Iterator<Item = &LockName> {
         self.records_after(after)
             .filter(|(_, record)| !record.holders.is_empty() || !record.waiters.is_empty())
@@ -149,8 +162,9 @@ impl<F> Engine<F> {
         self.records_after(after).map(|(name, record)| (name, record.admission))
     }
 
-    /// Counts the holders and waiters of up to `most` names after `after`. Returns the totals, and
-    /// the name after which to continue if there may be more.
+    /// Counts the holders and waiters of up to `most` names after `after`, for the daemon's status.
+    /// The limit keeps the shard's mutex from being held for long. Returns the totals, and the name
+    /// after which to continue if there may be more.
     #[must_use]
     pub fn count(&self, after: Option<&LockName>, most: usize) -> Page<Totals> {
         let mut totals = Totals::default();
@@ -199,9 +213,10 @@ impl<F> Engine<F> {
         Page { found: holds, continue_after: None }
     }
 
-    /// Lists the holders and waiters of the names after `after`. Of each name it visits at most
-    /// `of_name_max` holders and as many waiters, and it leaves out holders that have only a
-    /// reservation.
+    /// Lists the holders and waiters of the names after `after`, so that the history can show holds
+    /// and waits that have not ended yet. Of each name it visits at most `of_name_max` holders and
+    /// as many waiters. It leaves out *reservations*, whose requests still wait for other locks and
+    /// so hold nothing yet.
     ///
     /// It stops once the names and entries add up to about `count`, and then also returns the name
     /// after which to continue.
@@ -254,7 +269,9 @@ impl<F> Engine<F> {
         Page { found: queues, continue_after: None }
     }
 
-    /// Lists what these sessions hold of the names after `after`.
+    /// Lists what these sessions hold of the names after `after`. The search for deadlocks across
+    /// daemons needs this for sessions that wait and for their outer jobs, since a waiter at
+    /// another daemon may want any of those locks.
     ///
     /// It stops once it has visited `count` names and holders, and then also returns the name after
     /// which to continue.

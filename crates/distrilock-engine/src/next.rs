@@ -37,8 +37,10 @@ enum Joiner {
 }
 
 impl Waiter {
-    /// Returns the file operation that tries to lock what this waiter wants, and takes a fence if
-    /// it wants one. Requests for pools use `Record::next_take` instead.
+    /// Returns the file operation that tries to lock what this waiter wants, and takes a fence (a
+    /// fencing token) if it wants one. If sessions here hold slots through the same file
+    /// (`own_slots`), the operation is told to keep those locked. Requests for pools use
+    /// `Record::next_take` instead.
     fn try_operation(&self, own_slots: OwnSlots) -> FileOp {
         if let Extent::Slots { of, take } = self.extent {
             let joins = own_slots == OwnSlots::Held;
@@ -119,8 +121,10 @@ impl<F> Record<F> {
         self.answer_releases_unchecked(cx);
     }
 
-    /// Returns the next operation for a name that sessions of this daemon hold in `mode`, and
-    /// refuses the requests that can neither join them nor wait.
+    /// Returns the next file operation for a name that sessions of this daemon hold in `mode`. The
+    /// file has to stay locked for them (I2), so that can only lock or unlock further slots, or be
+    /// a *probe*, which verifies the lock for a query or before a shared waiter joins. It also
+    /// refuses the requests that can neither join the holders nor wait.
     fn next_when_held(&mut self, cx: &mut Context<'_, F>, mode: Mode) -> Option<FileOp> {
         // A name is either shared or has one number of slots. Only exclusive goes with both.
         if mode != Mode::Exclusive {
@@ -144,8 +148,9 @@ impl<F> Record<F> {
         self.next_probe(mode, joiner)
     }
 
-    /// Refuses the requests that do not wait, because sessions of this daemon hold the name. The
-    /// answer names the first holder.
+    /// Refuses the requests that do not wait (*tries*), because sessions of this daemon hold the
+    /// name and no file operation could get it for them. The answer names the first holder, so that
+    /// the client can see who is in its way.
     fn refuse_tries_as_held_here(&mut self, cx: &mut Context<'_, F>) {
         // The check avoids copying the holder's claim if there is nobody to refuse.
         if self.has_tries() {
@@ -155,7 +160,9 @@ impl<F> Record<F> {
     }
 
     /// Returns whether the first waiter may join the sessions that hold the name in `mode`. Only a
-    /// shared request can join a shared lock, and only from the front of the queue (I5).
+    /// shared request can join a shared lock, and only from the front of the queue (I5). The caller
+    /// uses the result to choose the file operation that verifies the lock before that grant (I3),
+    /// with a fence (a fencing token) if the waiter wants one.
     fn joiner(&self, mode: Mode, now: Moment) -> Joiner {
         if mode != Mode::Shared {
             return Joiner::None;
@@ -196,8 +203,9 @@ impl<F> Record<F> {
         None
     }
 
-    /// Returns whether the query is a holder's repeated acquire that asks for a fence, and the
-    /// holder has none yet.
+    /// Returns whether the query is a holder's repeated acquire that asks for a fence (a fencing
+    /// token), and the holder has none yet. The file operation that verifies the lock for this
+    /// query must then take one as well.
     fn needs_new_fence(&self, query: &Query) -> bool {
         let Question::Already { fence: true } = query.question else { return false };
         self.held_by(query.asker.session).is_some_and(|holder| holder.fence.is_none())
@@ -228,7 +236,9 @@ impl<F> Record<F> {
         op
     }
 
-    /// Returns the operation that unlocks a file for which nobody waits.
+    /// Returns the operation that unlocks a file for which nobody waits. It also deletes the file,
+    /// unless that is to stay open for the next acquire. A file that stays is checked only if a
+    /// release has to report whether somebody deleted it, as in protocol 0.1.
     fn unlock_operation(&self, retention: Retention) -> FileOp {
         if retention == Retention::Retire {
             return FileOp::Retire;
@@ -257,7 +267,8 @@ impl<F> Record<F> {
     }
 
     /// Returns whether a request in the mode `wanted` may disagree with how other processes hold
-    /// the name, without a try revealing it. `mode_of_tries` is `None` while no tries are made.
+    /// the name, without a try revealing it. `mode_of_tries` is `None` while no tries are made. The
+    /// file is then worth a query, so that such a request is refused instead of waiting in vain.
     fn may_disagree(&self, wanted: Mode, mode_of_tries: Option<Mode>) -> bool {
         match self.mode_elsewhere {
             Some(held) => held.disagrees_with(wanted),
@@ -304,8 +315,10 @@ impl<F> Record<F> {
         None
     }
 
-    /// Returns the try for a `head` that wants the whole name, shared or exclusively. Returns
-    /// `None` while the name is contended, since the try then waits for a timer or a wake-up.
+    /// Returns the attempt to lock the file for `head`, the first waiter, which wants the whole
+    /// name, shared or exclusively. Returns `None` if the last attempt met another process: the
+    /// next one then waits for a timer or a wake-up, so that the daemon does not spin on a held
+    /// lock.
     fn next_try(&self, head: &Waiter) -> Option<FileOp> {
         // A new request that does not wait needs its answer at once, so it does not wait for those.
         if self.contention.is_contended() && !self.waiters.has_untried_try() {
@@ -386,8 +399,9 @@ impl<F> Record<F> {
         self.contention.is_contended() && self.waiters.is_first_tried()
     }
 
-    /// Refuses the requests that do not wait, because no slots can be taken for them at the moment.
-    /// The first waiter stays if it wants some of the `of` slots and is going to be tried again.
+    /// Refuses the requests that do not wait, because no slots can be locked for them at the moment
+    /// and they must not stay unanswered (I6). The first waiter (the *head*) stays if it wants some
+    /// of the `of` slots and is going to be tried again.
     fn refuse_tries_behind_head(&mut self, cx: &mut Context<'_, F>, of: u16, answer: &Answer) {
         // A process that holds nothing has blocked the last take. Nobody knows whether slots are
         // free, so "busy" could be false.
@@ -404,8 +418,10 @@ impl<F> Record<F> {
         self.refuse_tries(cx, |waiter, _was_tried| Some(waiter.asker()) != spared, answer);
     }
 
-    /// Returns the operation that unlocks the first contiguous range of freed slots, and removes
-    /// that range from `freed`. Each further range gets an operation of its own.
+    /// Returns the operation that unlocks the first contiguous range of `freed`, and removes that
+    /// range. These slots have no holder any more, but other processes cannot have them while their
+    /// bytes are locked. An unlock covers one range, so each further range gets an operation of its
+    /// own.
     fn give_back_freed_slots(&mut self, cx: &mut Context<'_, F>, of: u16) -> FileOp {
         let span = self.freed.pop_first().expect("some slots were freed");
         // Waiters here would take the slots straight back, so this counts as passing the lock on.

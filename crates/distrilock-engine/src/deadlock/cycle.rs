@@ -47,8 +47,10 @@ struct Link {
 }
 
 impl Search<'_> {
-    /// Returns one deadlock, with the youngest request of its cycle as the victim, or `None` if no
-    /// session is stuck. The search must have been settled.
+    /// Returns one cycle of sessions that wait for each other, or `None` if no session is *stuck*
+    /// (certain to wait forever). The daemon breaks the cycle by refusing the victim: its youngest
+    /// request, which has the least waiting time to lose. `settle` must have run, or every waiter
+    /// still counts as stuck.
     pub(super) fn find_deadlock(&self) -> Option<Deadlock> {
         let mut cycle = self.find_cycle()?;
         let (youngest, _) = cycle.iter().enumerate().max_by_key(|(_, link)| {
@@ -67,9 +69,9 @@ impl Search<'_> {
         })
     }
 
-    /// Follows the waits from one stuck session to the next until a session comes again, and
-    /// returns that cycle. Each stuck session waits because of another, so there is one if any is
-    /// stuck.
+    /// Returns a cycle of waits, from which the caller picks the request to refuse. It follows the
+    /// waits from one *stuck* session (one that is certain to wait forever) to the next until a
+    /// session comes again. Each waits because of another, so there is a cycle if any is stuck.
     fn find_cycle(&self) -> Option<Vec<Link>> {
         let mut session = *self.stuck.keys().next()?;
         let mut path: Vec<Link> = Vec::new();
@@ -91,8 +93,10 @@ impl Search<'_> {
         &self.queues[wait.queue].waiters[wait.index]
     }
 
-    /// Returns a stuck session together with all that make it so, directly or through others. These
-    /// sessions would be stuck even if no others existed.
+    /// Returns the session whose request is to be refused, together with all that keep it waiting
+    /// forever (*stuck*), directly or through others. They would be stuck even if no others
+    /// existed, so the monitor need watch only them to confirm that a deadlock across daemons
+    /// lasts.
     fn sessions_that_block(&self, victim: SessionId) -> BTreeSet<SessionId> {
         let mut found = BTreeSet::new();
         // Each queue and each group of equal requests is expanded once, so the time stays linear.
@@ -134,8 +138,9 @@ impl Search<'_> {
         found
     }
 
-    /// Returns a stuck session for whose sake this enclosing session keeps its locks, or `None` if
-    /// it is stuck itself. `keeper` must be one of the sessions that keep their locks.
+    /// Returns the nested session because of which `keeper` never releases its locks, or `None` if
+    /// `keeper` itself waits forever (is *stuck*). An outer job holds its locks until its inner
+    /// jobs end, so a cycle of waits continues at the inner session. `keeper` must be in `keepers`.
     fn stuck_within(&self, keeper: SessionId) -> Option<SessionId> {
         if self.stuck.contains_key(&keeper) {
             return None;
@@ -143,7 +148,9 @@ impl Search<'_> {
         self.keepers[&keeper].first().copied()
     }
 
-    /// Returns the edge from a stuck wait to one of the sessions that keep it waiting.
+    /// Returns one step of a deadlock's cycle: from a wait that can never end to one of the
+    /// sessions that keep it waiting. The search for the cycle follows these steps, and the refusal
+    /// lists them for the client.
     fn edge(&self, wait: Position) -> Edge {
         let queue = &self.queues[wait.queue];
         let blocker = self.blocker_of(wait);
@@ -153,8 +160,9 @@ impl Search<'_> {
         Edge { waits: self.waiter_at(wait).session, name: queue.name.clone(), because_of, holds, inner }
     }
 
-    /// Returns one reason why a stuck wait cannot end: a holder that is in its way and will not
-    /// release the name, or else a stuck waiter ahead of it.
+    /// Returns one reason why a wait can never end, which is the next step on the way round a
+    /// deadlock's cycle: a holder that is in its way and will not release the name, or else a
+    /// waiter ahead of it that waits forever too (is *stuck*).
     fn blocker_of(&self, wait: Position) -> Blocker {
         let kept = self.kept[wait.queue];
         if let Some(members) = self.member_searches.get(&wait.queue)

@@ -126,8 +126,10 @@ impl Blocker {
 }
 
 impl<'a> MemberSearch<'a> {
-    /// Starts the search in one queue, with every waiter assumed to be stuck. `is_stuck` says which
-    /// holders keep their members for now.
+    /// Starts the search for deadlocks in the queue of one pool. Every waiter is assumed to be
+    /// *stuck* (to wait forever) until it is shown to continue. `is_stuck` says which holders keep
+    /// their members for now. Equal requests are grouped, so that only the first of each group
+    /// needs a costly matching against the members.
     pub(super) fn new(queue: &'a Queue, pool: &'a Pool, is_stuck: impl Fn(&Holder) -> bool) -> Self {
         let mut held = ByPlace::default();
         let mut has_unknown_members = false;
@@ -181,8 +183,10 @@ impl<'a> MemberSearch<'a> {
         search
     }
 
-    /// Returns a waiter for members that can continue while stuck sessions hold `kept`, if there is
-    /// one. The caller then has to call [`remove_waiter`](Self::remove_waiter) for it.
+    /// Returns a waiter for members that is not deadlocked, if there is one: it can be served
+    /// although *stuck* sessions (those still assumed to wait forever) hold `kept`. The caller then
+    /// has to call [`remove_waiter`](Self::remove_waiter) for it. The waiters that are never
+    /// returned remain suspects.
     pub(super) fn next_to_continue(&mut self, kept: Kept) -> Option<usize> {
         self.advance_barrier();
 
@@ -205,8 +209,9 @@ impl<'a> MemberSearch<'a> {
         None
     }
 
-    /// Moves the barrier up to the first stuck waiter that wants the whole name. The waiters that
-    /// it passes join their groups, and so can be examined.
+    /// Moves the *barrier* up to the first waiter that wants the whole name and is still assumed to
+    /// wait forever (*stuck*). Nobody passes such a waiter, so only those before it can be cleared
+    /// of a deadlock. They join their groups of equal requests, and so can be examined.
     fn advance_barrier(&mut self) {
         while let Some(waiter) = self.queue.waiters.get(self.barrier) {
             let is_stuck = self.group_of[self.barrier].is_some();
@@ -218,7 +223,9 @@ impl<'a> MemberSearch<'a> {
         }
     }
 
-    /// Adds a stuck waiter to its group. If it is the only one there, it is due to be examined.
+    /// Adds a waiter that is still suspected of a deadlock to its group of equal requests. Only the
+    /// first of a group is examined, since the others have all its obstacles, so this one is due
+    /// only if it is alone there.
     fn join_group(&mut self, waiter: usize) {
         let Some(group) = self.group_of[waiter] else { return };
         let waiters = &mut self.groups[group].waiters;
@@ -228,9 +235,10 @@ impl<'a> MemberSearch<'a> {
         }
     }
 
-    /// Finds out whether stuck sessions block `head`, the first of a group of equal requests. They
-    /// hold `kept`. If so, this records what it waits for, so that it is examined again when that
-    /// comes within reach.
+    /// Decides whether `head`, the first of a group of equal requests for a pool, stays suspected
+    /// of a deadlock. It does if *stuck* sessions (those still assumed to wait forever), which hold
+    /// `kept`, block it. This then records what it waits for, so that it is examined again when
+    /// that comes within reach.
     fn examine(&mut self, head: usize, group: usize, kept: Kept) -> Verdict {
         let waiter = &self.queue.waiters[head];
         let kinds = waiter.labels().and_then(|labels| self.selections.kinds(waiter.take, labels));
@@ -262,7 +270,9 @@ impl<'a> MemberSearch<'a> {
 
     /// Records which members a blocked `head` (the first of a group of equal requests) could use,
     /// unless that has been done. It keeps them from the waiters behind it, except if the pool
-    /// cannot serve it at present (it is *parked*) or the member is paused.
+    /// cannot serve it at present (it is *parked*) or the member is paused. The search for
+    /// deadlocks needs this to see whom the request blocks, and to examine it again when one of
+    /// these members comes within reach.
     fn record_blocked(&mut self, head: usize, group: usize, kinds: Kinds) {
         if self.groups[group].blocked.is_some() {
             return;
@@ -278,8 +288,10 @@ impl<'a> MemberSearch<'a> {
         self.groups[group].blocked = Some(kinds);
     }
 
-    /// Returns how much stuck sessions can hold before their number alone blocks a waiter. There is
-    /// no such limit if all their members are known, since the matching then decides.
+    /// Returns how many members *stuck* sessions (those assumed to wait forever) can hold before
+    /// their number alone blocks a waiter. The search for deadlocks falls back on this count if
+    /// some holders do not say which members they have. Otherwise there is no limit, since matching
+    /// the members gives the exact answer.
     fn room(&self, waiter: usize) -> u32 {
         match self.queue.waiters[waiter].room {
             Some(room) if self.has_unknown_members => room,
@@ -287,9 +299,10 @@ impl<'a> MemberSearch<'a> {
         }
     }
 
-    /// Returns whether the waiter `head` could get enough members without those that stuck sessions
-    /// hold, or that earlier stuck waiters could use. Once the search's budget of work is spent,
-    /// the answer is yes: that can hide a deadlock, but cannot make one up.
+    /// Returns whether the waiter `head` can be cleared of a deadlock: it could get enough members
+    /// without those that *stuck* sessions (those assumed to wait forever) hold, or that earlier
+    /// stuck waiters could use. Once the search's budget of work is spent, the answer is yes: that
+    /// can hide a deadlock, but cannot make one up.
     fn may_be_served(&mut self, head: usize, group: usize, kinds: &Kinds) -> bool {
         // The members that served the group's previous head are cheaper to test than a matching.
         if let Some(last_choice) = &self.groups[group].last_choice
@@ -305,8 +318,10 @@ impl<'a> MemberSearch<'a> {
         self.groups[group].last_choice.is_some()
     }
 
-    /// Returns who keeps the member at a place out of a waiter's reach: a stuck holder, or else an
-    /// earlier stuck waiter that could use it.
+    /// Returns who keeps the pool member at `place` (its byte in the lock file) from a waiter for
+    /// good: a *stuck* holder, which is assumed to wait forever itself, or else an earlier stuck
+    /// waiter that could use the member. With `None`, the search for deadlocks counts the member as
+    /// available to this waiter.
     fn blocker(&self, place: u32, waiter: usize) -> Option<Blocker> {
         if let Some(holder) = self.held.first_at(place) {
             return Some(Blocker::Holder(holder));
@@ -317,8 +332,9 @@ impl<'a> MemberSearch<'a> {
         if is_ahead { Some(Blocker::Waiter(first)) } else { None }
     }
 
-    /// Removes a waiter that has turned out not to be stuck. If it was the head of its group, the
-    /// next one there becomes due, and so do the heads from which it has kept a member.
+    /// Removes a waiter that has turned out not to be deadlocked. That may clear others: if it was
+    /// the first (the *head*) of its group of equal requests, the next one there is due to be
+    /// examined, and so are the heads from which it has kept a member.
     pub(super) fn remove_waiter(&mut self, waiter: usize) {
         let Some(group) = self.group_of[waiter].take() else { return };
         let group = &mut self.groups[group];
@@ -347,8 +363,10 @@ impl<'a> MemberSearch<'a> {
         }
     }
 
-    /// Removes a holder that has turned out not to be stuck. For each of its members, the first
-    /// head that awaits it becomes due, and so do all that watch it.
+    /// Removes a holder that has turned out not to be deadlocked, and so will release its members.
+    /// That may clear waiters. For each member, the first blocked request in line for it
+    /// (`awaited`) is examined again, and so are all that could use it without being in line
+    /// (`watched`).
     pub(super) fn remove_holder(&mut self, holder: usize) {
         for place in self.queue.holders[holder].places() {
             self.held.remove(place, holder);
@@ -359,8 +377,10 @@ impl<'a> MemberSearch<'a> {
         }
     }
 
-    /// Returns the head of a waiter's group, whose blockers are also this waiter's. A waiter that
-    /// is not in its group, as behind the barrier, stands for itself.
+    /// Returns the first waiter (the *head*) of this waiter's group of equal requests. Its blockers
+    /// are also this waiter's, so the explanation of a deadlock lists them once for the group. A
+    /// waiter that has not joined its group, as behind a request for the whole name, stands for
+    /// itself.
     pub(super) fn head_of(&self, waiter: usize) -> usize {
         let Some(group) = self.group_of[waiter] else { return waiter };
         let waiters = &self.groups[group].waiters;
@@ -370,9 +390,10 @@ impl<'a> MemberSearch<'a> {
         }
     }
 
-    /// Returns stuck holders and waiters that are enough to keep a stuck waiter waiting. Returns
-    /// `None` if it does not matter which members they have or want; the rules for an ordinary name
-    /// then explain the wait.
+    /// Explains a deadlocked wait for members of a pool: returns holders and waiters that are
+    /// deadlocked too, and are enough to keep it waiting. The caller follows them to find the
+    /// cycle. Returns `None` if it does not matter which members they have or want; the rules for
+    /// an ordinary name then explain the wait.
     pub(super) fn blockers(&self, waiter: usize, kept: Kept) -> Option<Vec<Blocker>> {
         let wants_whole_name = self.queue.waiters[waiter].mode != Mode::POOL;
         if wants_whole_name || kept.excludes_from_pool(Some(self.room(waiter))) {

@@ -43,8 +43,9 @@ pub use search::Nesting;
 use search::Search;
 pub use selections::Selections;
 
-/// Returns whether these holders alone keep a request waiting. For shares of a pool, see
-/// [`Selections`].
+/// Returns whether these holders alone keep a request waiting. Callers pass the holds of the outer
+/// jobs that a request runs within. Those wait for it to finish, so it is refused as a deadlock if
+/// they leave no room. For shares of a pool, see [`Selections`].
 #[must_use]
 pub fn leave_no_room(holders: &[Holder], extent: Extent) -> bool {
     let mode = extent.mode();
@@ -60,7 +61,8 @@ pub fn leave_no_room(holders: &[Holder], extent: Extent) -> bool {
     kept.excludes(mode, extent.slots(), None)
 }
 
-/// Returns whether a request can hold a name together with this holder.
+/// Returns whether a request can hold a name together with this holder. A nested request that can
+/// join its outer job's hold may overtake the queue, whose waiters may be waiting for that job.
 #[must_use]
 pub fn can_join(holder: &Holder, extent: Extent) -> bool {
     holder.mode == extent.mode() && !leave_no_room(std::slice::from_ref(holder), extent)
@@ -81,8 +83,9 @@ impl<'a> Involvement<'a> {
     }
 }
 
-/// Returns the sessions whose locks or waits differ between two snapshots. They did something in
-/// between, so they are not stuck.
+/// Returns the sessions whose locks or waits differ between two snapshots. Queues are read one
+/// after the other, so one snapshot can show a deadlock that never existed. These sessions did
+/// something in between, so the search must not count them as deadlocked.
 #[must_use]
 pub fn changed(before: &[Queue], after: &[Queue]) -> BTreeSet<SessionId> {
     let before = involvements_by_session(before);
@@ -92,7 +95,8 @@ pub fn changed(before: &[Queue], after: &[Queue]) -> BTreeSet<SessionId> {
 }
 
 /// Lists what each session holds and waits for in a snapshot. The lists are sorted by name, so that
-/// they can be compared whatever the order of the queues.
+/// they can be compared whatever the order of the queues. `changed` compares them to find the
+/// sessions that have moved, and so are not deadlocked.
 fn involvements_by_session(queues: &[Queue]) -> BTreeMap<SessionId, Vec<Involvement<'_>>> {
     let mut by_session: BTreeMap<SessionId, Vec<Involvement<'_>>> = BTreeMap::new();
     for queue in queues {
@@ -109,7 +113,9 @@ fn involvements_by_session(queues: &[Queue]) -> BTreeMap<SessionId, Vec<Involvem
     by_session
 }
 
-/// Returns the sessions that a snapshot shows as stuck, and those that enclose them.
+/// Returns the suspects of a deadlock: the sessions that wait forever according to one snapshot,
+/// and the outer jobs that keep their locks until those end. The monitor confirms the suspicion
+/// with a second snapshot of only these sessions.
 #[must_use]
 pub fn stuck(queues: &[Queue], pools: &Pools, nesting: &Nesting) -> BTreeSet<SessionId> {
     let mut search = Search::new(queues, pools, nesting);
@@ -117,8 +123,9 @@ pub fn stuck(queues: &[Queue], pools: &Pools, nesting: &Nesting) -> BTreeSet<Ses
     search.keepers.into_keys().collect()
 }
 
-/// Reduces a snapshot to what these sessions hold and wait for, and frees the memory of the rest.
-/// Queues that become empty are removed.
+/// Reduces a snapshot to what these sessions, the suspects of a deadlock, hold and wait for. No
+/// other session affects whether they are deadlocked, so the memory of the rest is freed, and
+/// queues that become empty are removed.
 pub fn only(queues: &mut Vec<Queue>, sessions: &BTreeSet<SessionId>) {
     for queue in &mut *queues {
         queue.holders.retain(|holder| sessions.contains(&holder.session));
@@ -129,8 +136,9 @@ pub fn only(queues: &mut Vec<Queue>, sessions: &BTreeSet<SessionId>) {
     queues.retain(|queue| !queue.holders.is_empty() || !queue.waiters.is_empty());
 }
 
-/// Finds the requests to refuse so that nobody is stuck, at most `count_max` of them. Sessions in
-/// `moving` are not stuck, whatever they wait for.
+/// Finds the requests that the daemon has to refuse so that no session waits forever, at most
+/// `count_max` of them. Sessions in `moving` are known to make progress, so they count as able to
+/// continue whatever they wait for.
 #[must_use]
 pub fn deadlocks(
     queues: &[Queue],

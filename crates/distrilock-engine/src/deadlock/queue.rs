@@ -73,7 +73,8 @@ pub struct Waiting {
 }
 
 impl Holder {
-    /// Copies from a granted claim what the search for deadlocks needs.
+    /// Copies from a granted claim what the search for deadlocks needs. The search runs on such
+    /// copies, so that it keeps no shard locked.
     pub(crate) fn of(claim: &Claim) -> Self {
         let members = match share_of(claim) {
             Some(share) if !share.members.is_empty() => Some(HeldMembers::Granted(share)),
@@ -82,8 +83,9 @@ impl Holder {
         Self { session: claim.session, mode: claim.mode(), slots: claim.slots.count(), members, since: claim.since }
     }
 
-    /// Returns the places of its members in the lock file. The list is empty if it holds no
-    /// members, or if they are not known.
+    /// Returns the *places* (bytes of the lock file) of the pool members that it holds, by which
+    /// the search for deadlocks tells whether it has one that a waiter needs. The list is empty if
+    /// it holds no members, or if they are not known.
     #[must_use]
     pub fn places(&self) -> Vec<u32> {
         match self.members.clone() {
@@ -95,8 +97,10 @@ impl Holder {
 }
 
 impl Waiting {
-    /// Copies from the claim of a waiting request what the search for deadlocks needs. `pool` is
-    /// what the settings say of the name, if it is a pool.
+    /// Copies from a waiting request what the search for deadlocks needs, so that the search keeps
+    /// no shard locked. `rank` is the request's position in the queue's order. `pool` is what the
+    /// settings say of the name, if it is a pool, and shows how much others can hold beside this
+    /// request.
     pub(crate) fn of(claim: &Claim, request: RequestId, rank: i64, pool: Option<&Pool>) -> Self {
         let Claim { session, extent, since, .. } = *claim;
         let wanted = share_of(claim);
@@ -142,7 +146,8 @@ pub(super) struct Kept {
 }
 
 impl Kept {
-    /// Counts a holder that will not release the name.
+    /// Counts a holder that is assumed never to release the name. The totals let the search for
+    /// deadlocks decide whether a waiter is blocked for good without going through all holders.
     pub(super) fn add(&mut self, holder: &Holder) {
         self.holders += 1;
         self.slots += u64::from(holder.slots);
@@ -154,7 +159,8 @@ impl Kept {
         }
     }
 
-    /// Stops counting a holder that was added, because it will release the name after all.
+    /// Stops counting a holder that was added, because the search for deadlocks has found that it
+    /// will release the name after all. Waiters that only it blocked can then be cleared.
     pub(super) fn remove(&mut self, holder: &Holder) {
         self.holders -= 1;
         self.slots -= u64::from(holder.slots);
@@ -171,8 +177,9 @@ impl Kept {
         self.excludes(waiter.mode, waiter.take, waiter.room)
     }
 
-    /// Returns whether these holders alone keep the name from a request in this mode that wants
-    /// `take` slots. For a pool, `room` is how much others can hold beside it, if that is known.
+    /// Returns whether these holders, which will never release the name, alone keep it from a
+    /// request in this mode that wants `take` slots. That wait is then part of a deadlock. For a
+    /// pool, `room` is how much others can hold beside it, if that is known.
     pub(super) fn excludes(self, mode: Mode, take: u32, room: Option<u32>) -> bool {
         match mode {
             Mode::Exclusive => self.holders > 0,
@@ -186,6 +193,8 @@ impl Kept {
 
     /// Returns whether these holders keep out a request for a pool, whichever members they have:
     /// because one holds the name in another mode, or because they have more than `room` together.
+    /// They will never release it, so the search for deadlocks then counts the request as blocked
+    /// without matching members.
     pub(super) fn excludes_from_pool(self, room: Option<u32>) -> bool {
         let is_held_in_other_mode = self.holders > self.of_pool;
         let leaves_no_room = room.is_some_and(|room| self.slots > u64::from(room));

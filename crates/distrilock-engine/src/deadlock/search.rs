@@ -46,8 +46,9 @@ pub(super) struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    /// Indexes a snapshot, and assumes that every session that waits is stuck. The result means
-    /// nothing until [`Self::settle`] has been called.
+    /// Prepares the search for deadlocks in a snapshot. It works by elimination, so it first
+    /// assumes that every waiting session is *stuck* (waits forever). The result means nothing
+    /// until [`Self::settle`] has taken out those that can continue.
     pub(super) fn new(queues: &'a [Queue], pools: &'a Pools, nesting: &'a Nesting) -> Self {
         let mut search = Self {
             queues,
@@ -65,8 +66,10 @@ impl<'a> Search<'a> {
         search
     }
 
-    /// Records where each session waits and holds. Each that waits counts as stuck, and makes
-    /// itself and the sessions that enclose it keep their locks.
+    /// Records where each session waits and holds, so that clearing it of a deadlock later touches
+    /// only those queues. Each that waits starts out as *stuck* (waiting forever). It is then a
+    /// *keeper*, which never releases its locks, and so are the outer jobs that wait for it to
+    /// finish.
     fn index_sessions(&mut self) {
         for (queue_index, queue) in self.queues.iter().enumerate() {
             for (index, waiter) in queue.waiters.iter().enumerate() {
@@ -83,7 +86,9 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Adds up, for each name, what the sessions hold that will not release it.
+    /// Adds up, for each name, what is held by *keepers*: sessions that are assumed never to
+    /// release it, because they or their inner jobs wait forever. The search for deadlocks tests
+    /// each waiter against these totals instead of against every holder.
     fn count_kept(&mut self) {
         for (queue, kept) in self.queues.iter().zip(&mut self.kept) {
             for holder in &queue.holders {
@@ -94,8 +99,10 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Starts a search of its own in each pool with members, where waiters can pass each other. In
-    /// other queues, parked waiters are not stuck: they are refused unless their pool changes.
+    /// Starts a separate search for deadlocks in each pool with members, because waiters can pass
+    /// each other there and the rule for a plain queue does not hold. In other queues it clears the
+    /// *parked* waiters, which their pool cannot serve: they are refused unless the pool changes,
+    /// so their waits end.
     fn prepare_pools(&mut self, pools: &'a Pools) {
         let mut parked = Vec::new();
         for (queue_index, queue) in self.queues.iter().enumerate() {
@@ -118,8 +125,10 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Takes out all sessions that can continue, given that those in `moving` can. A queue is
-    /// examined again only when less of it is kept than before, or one of its waiters can continue.
+    /// Takes out all sessions that can continue, given that those in `moving` can, so that only
+    /// deadlocked ones remain in `stuck`. Each that is taken out releases its locks in the end,
+    /// which may clear others. A queue is examined again only when that frees some of its name, or
+    /// one of its waiters can continue.
     pub(super) fn settle(&mut self, moving: impl IntoIterator<Item = SessionId>) {
         let mut due_queues: Vec<usize> = (0..self.queues.len()).collect();
         for session in moving {
@@ -138,9 +147,10 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Takes out the waiters at the front of a queue, which can continue. It stops at the first one
-    /// that is blocked by sessions that will never release the name. It also stops at a stuck
-    /// waiter for members, about which the pool's own search decides.
+    /// Clears the waiters at the front of a queue of being deadlocked (*stuck*), since they will be
+    /// granted in turn. It stops at the first one that is blocked by sessions that will never
+    /// release the name, because nobody passes that one. It also stops at a stuck waiter for
+    /// members, about which the pool's own search decides.
     fn advance_front(&mut self, queue: usize, due_queues: &mut Vec<usize>) {
         while let Some(waiter) = self.queues[queue].waiters.get(self.first_stuck[queue]) {
             if self.stuck.contains_key(&waiter.session) {
@@ -154,9 +164,10 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Records that a session can continue, so that its waits block nobody. It and the sessions
-    /// that enclose it release their locks, unless another stuck session makes them keep those. The
-    /// queues that this affects are added to `due_queues`.
+    /// Records that a session is not deadlocked (*stuck*), so that its waits block nobody. It will
+    /// release its locks, and so will the outer jobs that wait for it to finish, unless another
+    /// stuck session makes them keep those. The queues that this affects are added to `due_queues`,
+    /// to be examined again.
     fn mark_not_stuck(&mut self, session: SessionId, due_queues: &mut Vec<usize>) {
         let Some(waits) = self.stuck.remove(&session) else { return };
         for wait in waits {
@@ -174,8 +185,9 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Records that a session will release what it holds, so that its locks block nobody for good.
-    /// The queues of those locks are added to `due_queues`.
+    /// Records in the search for deadlocks that a session will release what it holds, so that its
+    /// locks block nobody for good. No real lock changes. The queues of those locks are added to
+    /// `due_queues`, since their waiters may now be cleared too.
     fn release_locks_of(&mut self, session: SessionId, due_queues: &mut Vec<usize>) {
         // Only the locks of keepers have been counted.
         if self.keepers.remove(&session).is_none() {
@@ -192,8 +204,9 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Returns the sessions that keep their locks while this one is stuck: those that enclose it, and
-/// then the session itself.
+/// Returns the sessions that cannot release their locks while this one waits forever: those of the
+/// outer jobs that it runs within, which wait for it to finish, and then the session itself. The
+/// search for deadlocks counts their locks as blocking until this session is cleared.
 fn keepers_for(nesting: &Nesting, session: SessionId) -> impl Iterator<Item = SessionId> {
     let enclosing: &[SessionId] = match nesting.get(&session) {
         Some(enclosing) => enclosing,

@@ -41,7 +41,9 @@ impl<'a> Selections<'a> {
     }
 
     /// Returns whether the shares of these holders alone block a request that the pool could serve
-    /// without them. If the budget does not cover the question, the answer is no.
+    /// without them. Callers pass the holds of the outer jobs that wait for the request's job to
+    /// finish, and refuse it as a deadlock if so. If the budget of work does not cover the
+    /// question, the answer is no, so that nothing is refused wrongly.
     pub fn leave_no_room(&mut self, holders: &[Holder], take: u32, labels: &'a Labels) -> bool {
         if self.pool.members().is_none() {
             let held_slots: u64 = holders.iter().map(|holder| u64::from(holder.slots)).sum();
@@ -63,8 +65,9 @@ impl<'a> Selections<'a> {
     }
 
     /// Returns, for each kind of member that a request wants, how many it takes and which members
-    /// match. Equal requests are looked up only once. Returns `None` if the pool cannot serve the
-    /// request, or the budget is spent.
+    /// match. The search for deadlocks compares these with the members that will never be released.
+    /// A lookup can visit thousands of members, so equal requests share one. Returns `None` if the
+    /// pool cannot serve the request, or the search's budget of work is spent.
     pub(super) fn kinds(&mut self, take: u32, labels: &'a Labels) -> Option<Kinds> {
         let wanted = Wanted { take, labels };
         if let Some(known) = self.known.get(&wanted) {
@@ -81,7 +84,9 @@ impl<'a> Selections<'a> {
         kinds
     }
 
-    /// Returns whether the member at a place is paused or reserved.
+    /// Returns whether the member at `place` (its byte in the lock file) is paused or reserved.
+    /// Such a member may go to a later waiter, so the search for deadlocks must not assume that an
+    /// earlier one blocks it.
     pub(super) fn is_paused(&self, place: u32) -> bool {
         let Some(members) = self.pool.members() else { return false };
         members.at(place).any(|index| members[index].service != Service::Open)

@@ -89,8 +89,9 @@ impl Answer {
         Self::Granted { mode: holder.mode(), already: true, slots: holder.slots.clone(), fence: holder.fence }
     }
 
-    /// Returns the answer to a verify that has found the holder's lock real. It includes the
-    /// holder's slots and fence, if it has any.
+    /// Returns the answer to a verify that has found the holder's lock *real*: a file operation has
+    /// just shown that it is still held. It includes the holder's slots and fence (fencing token)
+    /// for the reply, if it has any.
     pub(crate) fn real(holder: &Claim) -> Self {
         let is_plain = holder.slots.count() == 0 && holder.fence.is_none();
         if is_plain { Self::Real } else { Self::RealWith { slots: holder.slots.clone(), fence: holder.fence } }

@@ -79,7 +79,8 @@ impl FileOp {
     }
 
     /// If the operation locks slots or a part of a pool, returns how many slots there are, and how
-    /// many to take. For a pool both are zero, which is how a lock file records a pool.
+    /// many to take. For a pool both are zero, which is how a lock file records a pool. The steps
+    /// that lock slots get their numbers from this, and so serve both kinds of name.
     #[must_use]
     pub fn slots(self) -> Option<(u16, u16)> {
         match self {

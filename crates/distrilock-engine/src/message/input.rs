@@ -182,8 +182,9 @@ pub enum Input<F> {
 }
 
 impl<F> Input<F> {
-    /// Returns the input for an acquire without a [`Pass`]. `labels` selects members of a pool, and
-    /// is empty for any other request.
+    /// Returns the input for an acquire without a [`Pass`], which would exempt it from pauses of
+    /// the name. `labels` selects members of a pool. It is empty for any other request, which gets
+    /// the plain variant.
     #[must_use]
     pub fn acquire(asked: Asked, want: Want, wait: bool, labels: Labels) -> Self {
         if labels.is_empty() {
