@@ -27,7 +27,9 @@ use crate::limits::START_DESCRIPTORS;
 use crate::settings::Settings;
 use crate::systemd::{journal, sockets};
 
-/// Runs the daemon until it is told to stop.
+/// Runs the daemon until it is told to stop. A failure is counted, so that the locks which a
+/// previous process has left in systemd's descriptor store do not stay held for ever by a daemon
+/// that cannot start.
 ///
 /// # Errors
 /// If it cannot start, or if the file system under its lock directory is replaced or dies.

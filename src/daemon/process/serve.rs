@@ -75,7 +75,8 @@ impl Daemon {
     }
 
     /// Returns the error with which the daemon ends if the file system under the lock directory has
-    /// died, or has been replaced as `what` describes.
+    /// died, or has been replaced as `what` describes. The two are told apart because the operator
+    /// has to mount a dead one again.
     fn remount_error(&self, what: String) -> StartError {
         let path = self.directory.path.clone();
         if self.directory.mount.may_die() && has_died(&path) {
@@ -86,7 +87,9 @@ impl Daemon {
     }
 
     /// Hands the sessions to the next process if `signal` asks for a restart and that is safe.
-    /// Otherwise this stops the daemon, and a second signal cuts the stop short.
+    /// Otherwise this stops the daemon, and a second signal cuts the stop short. The result tells
+    /// `serve` whether holders may still be working, in which case their locks must outlast this
+    /// process.
     async fn hand_over_or_stop(&mut self, signal: StopSignal, signals: &mut Signals) -> Exit {
         let mut writer = None;
         if signal == StopSignal::Restart {
@@ -107,8 +110,9 @@ impl Daemon {
         }
     }
 
-    /// Returns whether the next program can read a hand-over and the file server, if there is one,
-    /// answers. If not, the reason is logged.
+    /// Returns whether a restart may keep the sessions, and logs the reason if not. The next
+    /// program must be able to read their state. The file server, if there is one, must answer,
+    /// because nothing reports a lost lock between the two processes.
     fn can_hand_over(&self) -> bool {
         let locks = &self.shared.locks;
         hand_over::next_program_can_take_over(locks) && lease_watch::may_hand_over(locks)
@@ -183,8 +187,10 @@ impl Daemon {
         if handed.is_ok() { Exit::Clean } else { Exit::LeavingHolders }
     }
 
-    /// Ends every session, and waits until the lock files are deleted. It returns early if a holder
-    /// has been promised more time than a stop may take.
+    /// Stops the daemon in order: it ends every session once its client has had time to stop
+    /// working, and waits until the lock files are deleted. It returns early if a holder has been
+    /// promised more time than a stop may take; the *keeper*, a process that outlives the daemon,
+    /// then keeps those locks.
     async fn stop(&mut self, signal: StopSignal) -> Exit {
         let signal = signal.name();
         tracing::info!(MESSAGE_ID = ids::DAEMON_STOPPING, "stopping on {signal}");
@@ -217,9 +223,11 @@ impl Daemon {
         Exit::Clean
     }
 
-    /// Revokes the holders, ends the other sessions, and waits until all have left, for about the
-    /// longest lock delay. Returns [`Exit::LeavingHolders`] if a holder has time left after that,
-    /// which only a kick or a previous process can have given it.
+    /// Tells the holders to stop their work, ends the other sessions, and waits until all have
+    /// left, so that the exit frees no lock under a running job. The wait is limited to about the
+    /// longest *lock delay*, the time that a holder gets to stop. Returns [`Exit::LeavingHolders`]
+    /// if a holder has time left after that, which only an operator's kick or a previous process
+    /// can have given it.
     async fn end_sessions(&self) -> Exit {
         let mailboxes = &self.shared.locks.mailboxes;
         mailboxes.stop_all();

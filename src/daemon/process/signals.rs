@@ -45,7 +45,8 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    /// Installs handlers for the signals, so that they no longer kill the process.
+    /// Installs handlers for the signals, so that they start an orderly stop or restart instead of
+    /// killing the process.
     pub(super) fn listen() -> io::Result<Self> {
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
@@ -54,7 +55,8 @@ impl Signals {
         })
     }
 
-    /// Waits for SIGTERM or SIGINT.
+    /// Waits for SIGTERM or SIGINT. During a stop, such a second signal ends the daemon without
+    /// waiting for the holders.
     pub(super) async fn terminate_or_interrupt(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}
@@ -63,7 +65,8 @@ impl Signals {
     }
 
     /// Waits for a signal that ends the daemon, or for `remounted` to report that another file
-    /// system is mounted under the lock directory.
+    /// system is mounted under the lock directory. The daemon serves until then. It cannot go on
+    /// after a remount, since its locks exclude nobody on the new file system.
     pub(super) async fn stop_cause(&mut self, remounted: &mut oneshot::Receiver<String>) -> StopCause {
         tokio::select! {
             _ = self.terminate.recv() => StopCause::Signal(StopSignal::Terminate),

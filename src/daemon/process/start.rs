@@ -60,8 +60,9 @@ pub(super) struct Stored {
 }
 
 impl Stored {
-    /// Takes the descriptors of systemd's store out of `passed`. If they are not the socket pair
-    /// that a [`Store`] consists of, they count as unknown.
+    /// Takes the descriptors of systemd's store out of `passed`; they carry the sessions and locks
+    /// across a restart. If they are not the socket pair that a [`Store`] consists of, they count
+    /// as unknown, and the start asks systemd to drop them.
     pub(super) fn take_from(passed: &mut sockets::Passed) -> Self {
         let descriptors = std::mem::take(&mut passed.stored);
         let mut unknown_fds = std::mem::take(&mut passed.unknown_fds);
@@ -77,8 +78,9 @@ impl Stored {
 }
 
 impl Daemon {
-    /// Continues the sessions of the previous process, if it left any, and starts to accept
-    /// connections.
+    /// Starts the daemon's threads, joins the lock directory, and continues the sessions of the
+    /// previous process, if it left any. Connections are accepted only after that, so that new
+    /// requests find the inherited holders and waiters in place.
     pub(super) fn start(
         shared: Arc<Shared>,
         threads: Arc<SessionThreads>,
@@ -150,7 +152,8 @@ impl Daemon {
         Ok(daemon)
     }
 
-    /// Spawns one task for each endpoint, which accepts its connections.
+    /// Spawns one task for each endpoint, which accepts its connections. The handles are kept so
+    /// that a stop or a restart can abort the tasks.
     fn start_accepting(&mut self, endpoints: Vec<Endpoint>) {
         for endpoint in endpoints {
             let shared = Arc::clone(&self.shared);
@@ -159,7 +162,8 @@ impl Daemon {
         }
     }
 
-    /// Aborts the tasks that accept connections. Existing connections go on.
+    /// Aborts the tasks that accept connections, so that no new session starts while the existing
+    /// ones are ended or handed to the next process.
     pub(super) fn stop_accepting(&self) {
         for task in &self.accept_tasks {
             task.abort();
@@ -167,7 +171,9 @@ impl Daemon {
     }
 
     /// Spawns what runs on the main thread beside the sessions: the watch for a silent file server
-    /// or the local wake-ups, the watch over hold limits, and the reports to systemd and the log.
+    /// or, on a local file system, the messages by which daemons announce released locks
+    /// (*wake-ups*); the watch for locks that are held too long; and the reports to systemd and the
+    /// log. The handles are kept so that a stop or a restart can end the tasks.
     fn start_background_tasks(&mut self) {
         let Self { shared, threads, notifier, wake_ups, background_tasks: tasks, .. } = self;
         if shared.locks.storage.files.network().is_some() {
@@ -184,7 +190,10 @@ impl Daemon {
         tasks.push(tokio::spawn(report::report_each_second(Arc::clone(shared), Arc::clone(notifier))));
     }
 
-    /// Ends the background tasks, the wake-ups, the search for deadlocks and the updates of boards.
+    /// Ends the background tasks, the messages to and from other daemons (*wake-ups*), the search
+    /// for deadlocks and the updates of this daemon's status file (its *board*). A stop calls this
+    /// once the sessions have ended. A restart calls it first, so that no monitor refuses or
+    /// revokes a session that is being handed over.
     pub(super) fn end_background_tasks(&self) {
         for task in &self.background_tasks {
             task.abort();
@@ -199,7 +208,8 @@ impl Daemon {
 
 /// Starts the threads whose work may block: file calls, the search for deadlocks, the status files
 /// for other daemons (*boards*), the settings of names, the history, and the watch for daemons that
-/// were killed (the *roster*).
+/// were killed (the *roster*). Each has threads of its own, so a hung call delays only work of its
+/// kind.
 fn start_worker_threads(shared: &Shared) -> Result<(), StartError> {
     shared.locks.start_storage()?;
     let boards = Arc::clone(&shared.boards);
@@ -212,8 +222,9 @@ fn start_worker_threads(shared: &Shared) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Applies this process's access rules and settings of names to the sessions that it has taken
-/// over. The previous process may have had different ones.
+/// Applies this process's access rules and per-lock settings to the sessions that it has taken over
+/// at a restart. The previous process may have had different ones, so an inherited holder or waiter
+/// may no longer be allowed its lock.
 fn apply_rules_to_inherited_sessions(shared: &Shared) {
     shared.locks.enforce_hosts();
     shared.locks.identities_changed();
@@ -230,8 +241,9 @@ struct OpenedStore {
     taken: Option<hand_over::Taken>,
 }
 
-/// Reads what the previous process left in the store that systemd has passed. If systemd has passed
-/// none, this creates one for the next hand-over.
+/// Reads the sessions and locks that the previous process left in systemd's descriptor store, so
+/// that the caller can continue them. If systemd has passed no store, this creates one for the next
+/// restart. A failure to do so is only a warning: the daemon can serve without one.
 fn open_store(shared: &Shared, passed: Option<Store>, directory_id: FileId, notifier: &Notifier) -> OpenedStore {
     if let Some(store) = passed {
         let taken = notifier.while_starting(|| hand_over::take(shared, &store, directory_id));
@@ -246,8 +258,9 @@ fn open_store(shared: &Shared, passed: Option<Store>, directory_id: FileId, noti
     }
 }
 
-/// Announces this daemon in the lock directory, and prepares the watch over the file server's
-/// lease. Returns `None` if the directory has no lease to watch.
+/// Announces this daemon in the lock directory, and prepares the watch over this host's lease at
+/// the file server. The server may drop all locks when the lease expires, and the kernel does not
+/// report that. Returns `None` if the directory has no lease to watch.
 fn prepare_lease_watch(
     shared: &Shared,
     directory: &Directory,

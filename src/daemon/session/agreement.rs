@@ -14,7 +14,10 @@
 use distrilock_protocol::v1::{Op, Request};
 use distrilock_protocol::{Codec, Incoming};
 
-/// Whether a request is a conditional acquire, and the input behind it starts with a goodbye.
+/// Whether a request is an acquire with `if_agreed`, which is sent without waiting for the
+/// handshake's replies, and the input behind it starts with a goodbye. Its client has then given up
+/// on a stalled daemon, and the caller refuses the acquire: even a brief grant would make the lock
+/// busy for others although nobody works.
 pub(super) fn is_withdrawn(request: &Request, behind: &[u8], codec: &Codec) -> bool {
     if behind.is_empty() || !matches!(request.op, Op::IfAgreed(_)) {
         return false;
@@ -44,7 +47,9 @@ impl Agreement {
         if self == Self::New { Self::Greeted } else { self }
     }
 
-    /// Returns the state after a `timing` that fits this daemon's times or does not. It counts only
+    /// Returns the state after the op `timing`, whose times fit this daemon's or do not. An acquire
+    /// that the client has sent without waiting for that reply (`if_agreed`) runs only in `Agreed`,
+    /// so that no lock is granted on terms that the client would reject. A `timing` counts only
     /// after `hello`, and only if nothing has been refused.
     pub(super) fn after_timing(self, fits: bool) -> Self {
         match self {

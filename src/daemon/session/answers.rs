@@ -21,7 +21,8 @@ use distrilock_protocol::v1::{Configure, Done, Drained, HistoryQuery, Id, Reply}
 
 /// Requests that become questions.
 impl Session {
-    /// Handles `list`: starts a page, and answers once the boards are read, if it needs them.
+    /// Handles `list`: starts one page of the listing of locks. If the page includes other daemons'
+    /// holders and waiters, the reply waits until their status files (*boards*) have been read.
     pub(super) fn list(&mut self, id: Option<Id>, query: ListQuery, out: &mut Vec<u8>) {
         let started = listing::start(self.caller(), &self.shared, query);
         let question = Question::List { id, page: started.page };
@@ -32,8 +33,9 @@ impl Session {
         }
     }
 
-    /// Handles a request for the stamp of a job whose lock the session need not hold. The reply
-    /// follows when the job's runs and the boards have been read.
+    /// Handles a request for a job's *stamp*, the record of when it last ran, from a session that
+    /// need not hold its lock. Reading the job's runs and the other daemons' status files
+    /// (*boards*) can block, so the reply follows when another thread has done that.
     pub(super) fn peek_stamp(&mut self, id: Option<Id>, lock: LockName, names: Vec<LockName>, out: &mut Vec<u8>) {
         match stamps::start(self.caller(), &self.shared, &lock) {
             Ok(runs) => self.answer_from_boards(Question::Stamp { id, lock, names, runs }, out),
@@ -41,7 +43,8 @@ impl Session {
         }
     }
 
-    /// Handles `history`. The reply follows when another thread has read the page.
+    /// Handles `history`, which lists who held and waited for locks. Reading those files can block,
+    /// so the reply follows when another thread has read the page.
     pub(super) fn history(&mut self, id: Option<Id>, query: HistoryQuery, out: &mut Vec<u8>) {
         match history::start(self.caller(), &self.shared, query, self.backlog()) {
             Ok(reading) => self.answer_with(reading, |answer| Question::History { id, answer }),
@@ -49,7 +52,8 @@ impl Session {
         }
     }
 
-    /// Handles `health`. The reply follows when another thread has checked the lock directory.
+    /// Handles `health`. A check of the lock directory can hang with its file server, so another
+    /// thread does it, and the reply follows later.
     pub(super) fn health(&mut self, id: Option<Id>, out: &mut Vec<u8>) {
         match health::start(&self.shared, self.backlog()) {
             Ok(check) => self.answer_with(check, |checkup| Question::Health { id, checkup }),
@@ -57,8 +61,9 @@ impl Session {
         }
     }
 
-    /// Handles `configure`. A part that more will follow is confirmed at once; the reply to the
-    /// last part waits for the outcome of the whole change.
+    /// Handles `configure`, which changes the settings of locks and can come in several messages.
+    /// All but the last are confirmed at once; the reply to the last waits for the outcome of the
+    /// whole change.
     pub(super) fn configure(&mut self, id: Option<Id>, request: Configure, out: &mut Vec<u8>) {
         match configure::start(self.caller(), &self.shared, request) {
             Ok(None) => self.codec.send_v1(&Reply::yes(id.as_ref(), Done {}), out),
@@ -67,8 +72,9 @@ impl Session {
         }
     }
 
-    /// Handles `drain`. It takes effect at once, and the reply follows when the locks that are
-    /// still held have been counted.
+    /// Handles `drain`, by which an operator makes the daemon stop or resume granting locks. It
+    /// takes effect at once. The reply says how many locks are still held, so it follows when they
+    /// have been counted.
     pub(super) fn drain(&mut self, id: Option<Id>, drain: Drain, out: &mut Vec<u8>) {
         if let Err(refused) = admin::drain(self.caller(), &self.shared, drain) {
             return self.send_refused(id.as_ref(), refused, out);
@@ -94,7 +100,8 @@ impl Session {
         }
     }
 
-    /// Keeps a question until the future `result` has finished. `question` builds it around the
+    /// Defers the reply to a request (a *question*) until the future `result` has finished, so that
+    /// the session can serve other requests while the disk is read. `question` builds it around the
     /// slot that will receive the result.
     pub(super) fn answer_with<T: Send + Sync + 'static>(
         &mut self,
@@ -113,7 +120,9 @@ impl Session {
         self.begin(Work::Answer { question: question.into(), awaited: Some(ticket) });
     }
 
-    /// Ends the wait of the selected questions, so that the next turn answers them.
+    /// Ends the wait of the selected *questions*, requests whose replies wait for the disk, so that
+    /// the session answers them when it next runs. That happens when the result that a question's
+    /// `Ticket` stands for is ready, or when a goodbye should not wait for it.
     pub(super) fn stop_awaiting(&mut self, is_selected: impl Fn(&Question, Ticket) -> bool) {
         for work in &mut self.work {
             if let Work::Answer { awaited, question } = work
@@ -125,7 +134,10 @@ impl Session {
         }
     }
 
-    /// Returns whether the session can keep one more question waiting.
+    /// Returns whether the session can keep one more request waiting for the disk (a *question*).
+    /// If not, callers refuse the request or answer with what is known. The limit bounds what one
+    /// client can queue, and a session that goes to the daemon's next process cannot take questions
+    /// along.
     fn backlog(&self) -> Backlog {
         if self.hands_over {
             return Backlog::HandingOver;
@@ -134,8 +146,10 @@ impl Session {
         if questions >= BOARD_QUESTIONS_MAX { Backlog::Full } else { Backlog::HasRoom }
     }
 
-    /// Answers a question without waiting for the disk. If the session has other unfinished work,
-    /// the question is queued behind it. An answer that takes long is continued in the next turn.
+    /// Answers a *question*, a request that reads or configures the daemon, without waiting for the
+    /// disk. If the session has other unfinished work, the question is queued behind it. A long
+    /// answer is continued later, so that the thread's other sessions can run. At a restart it is
+    /// finished at once, since questions do not go to the next process.
     pub(super) fn answer_now(&mut self, question: Question, out: &mut Vec<u8>) {
         let is_first = self.work.is_empty() && self.end.is_none();
         self.begin(Work::Answer { question: question.into(), awaited: None });
@@ -155,8 +169,10 @@ impl Session {
         }
     }
 
-    /// Works on the answer to a question for one turn, and sends it if it is complete. Otherwise it
-    /// returns what is left of the question.
+    /// Works on the answer to a *question*, a request that reads or configures the daemon, and
+    /// sends it if it is complete. A walk over many locks stops early so that the thread's other
+    /// sessions can run; this then returns what is left of the question, which the caller queues
+    /// again.
     pub(super) fn answer(&mut self, question: Question, out: &mut Vec<u8>) -> Option<Question> {
         let caller = self.caller();
         let shared = &*self.shared;

@@ -65,7 +65,9 @@ impl Session {
         self.charge_as(Charged::default());
     }
 
-    /// Changes the daemon's budgets by the difference between the old charge and the new one.
+    /// Changes the daemon's *budgets*, the counters that limit the locks, waits and unanswered
+    /// requests of all sessions together, by the difference between this session's old use and its
+    /// new one. An unchanged use touches no shared counter.
     fn charge_as(&mut self, new: Charged) {
         let old = std::mem::replace(&mut self.charged, new);
         if new == old {
@@ -82,7 +84,9 @@ impl Session {
         self.revoked.is_some() || self.shared.locks.is_draining()
     }
 
-    /// Returns why the session gets no new locks, if it is revoked or the daemon is draining.
+    /// Returns the message with which a new acquire is refused as `closing`, if the session has
+    /// been told to stop (it is *revoked*) or the daemon is *draining*: it lets holders finish, but
+    /// grants nothing new.
     pub(super) fn refusal_of_anything_new(&self) -> Option<String> {
         if let Some(revoked) = &self.revoked {
             return Some(revoked.why.to_string());
@@ -100,7 +104,9 @@ impl Session {
         self.charged.unanswered > 0 && !self.shared.budgets.unanswered.admits(self.charged.unanswered as usize, 0)
     }
 
-    /// Returns the limit that `new_locks` more locks would exceed, if any.
+    /// Returns the limit that `new_locks` more locks would exceed, if any, so that the refusal can
+    /// name the option to raise. The first `LOCKS_ALWAYS` locks of a session do not count against
+    /// the daemon's limit, so that other sessions cannot starve it.
     pub(super) fn exceeded_lock_limit(&self, new_locks: usize) -> Option<LockLimit> {
         if new_locks == 0 {
             return None;
@@ -117,14 +123,18 @@ impl Session {
         None
     }
 
-    /// Returns why the quota of the session's identity has no room for an acquire, if it has none.
+    /// Returns the message with which an acquire is refused if it would exceed the *quota* of the
+    /// session's identity: the limit that the access rules set on the locks and waits of all its
+    /// sessions together.
     pub(super) fn refusal_by_quota(&self, new_locks: usize, waiting: Waiting) -> Option<String> {
         let share = self.rights.share.as_ref()?;
         let limit = share.refusal(new_locks, waiting == Waiting::Yes)?;
         Some(format!("the sessions of {} have {limit}", self.mailbox.identity()))
     }
 
-    /// Returns why the session may not have one more waiting request, if it may not.
+    /// Returns the message with which one more waiting request is refused, if a limit is reached.
+    /// Each wait takes memory, so both a session and the whole daemon have a limit. The first
+    /// `WAITS_ALWAYS` are exempt from the daemon's, so that other sessions cannot starve this one.
     fn refusal_of_wait(&self) -> Option<String> {
         let waits = self.requests.waits();
         if waits >= self.shared.settings.waits_per_session {
@@ -140,7 +150,9 @@ impl Session {
     }
 
     /// Returns a refusal if the session may not start an acquire of these locks, which must differ
-    /// from each other: it gets nothing new, would exceed a limit, or already waits for one.
+    /// from each other: it gets nothing new, would exceed a limit, or already waits for one. This
+    /// runs before the engine is asked, so that a client cannot make the daemon's memory grow
+    /// without bound.
     pub(super) fn refusal_by_limits<'a>(
         &self,
         locks: impl IntoIterator<Item = &'a LockName> + Clone,

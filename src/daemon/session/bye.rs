@@ -27,7 +27,8 @@ impl Session {
         self.run_work(&mut TimeSlice::begin(), out);
     }
 
-    /// Records a goodbye, and queues the work that has to precede its reply.
+    /// Records a goodbye, and queues the work that has to precede its reply. The reply tells the
+    /// client that it waits for nothing and that all its locks are free.
     pub(super) fn begin_bye(&mut self, id: Option<Id>) {
         self.bye = Some(Box::new(Bye { id }));
         // The waits go first, so that nothing waits any more when the locks are released.
@@ -36,7 +37,8 @@ impl Session {
     }
 
     /// Answers a goodbye and ends the session, once every request is answered and every lock is
-    /// released. Until then, and without a goodbye, this does nothing.
+    /// released. Until then, and without a goodbye, this does nothing. The client may take the
+    /// reply as proof that its locks are free, so it must not come sooner.
     pub(super) fn finish_bye_if_done(&mut self, out: &mut Vec<u8>) {
         if self.bye.is_none() || self.end.is_some() {
             return;
@@ -49,9 +51,10 @@ impl Session {
         self.finish(End::Goodbye, CloseCode::Normal, "bye", out);
     }
 
-    /// Gives up the session's waits and locks without any reply, as many as the time slice allows.
-    /// Returns true once all are gone and the session is unregistered; until then, call it again.
-    /// The session must not be used for anything else after the first call.
+    /// Cleans up after a session that is over: gives up its waits and locks without any reply, as
+    /// many as the time slice allows, so that the thread's other sessions are not held up. Returns
+    /// true once all are gone and the session is unregistered; until then, call it again. The
+    /// session must not be used for anything else after the first call.
     pub(crate) fn leave(&mut self, slice: &mut TimeSlice) -> bool {
         let has_started = matches!(self.work.front(), Some(Work::Leave(_)));
         if !has_started {
@@ -73,8 +76,9 @@ impl Session {
         true
     }
 
-    /// Forgets all requests and holds, and returns their names, each once. The names that the
-    /// session only waits for come first, so that nothing more is granted to it while it leaves.
+    /// Forgets all requests and holds, and returns their names, each once, so that the caller can
+    /// tell the engine that the session leaves them. The names that the session only waits for come
+    /// first, so that nothing more is granted to it while it leaves.
     pub(super) fn take_all_names(&mut self) -> Vec<LockName> {
         let requests = std::mem::take(&mut self.requests);
         let mut may_hold = BTreeSet::from_iter(std::mem::take(&mut self.held).into_names());

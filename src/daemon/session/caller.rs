@@ -39,7 +39,9 @@ pub(super) struct Caller<'a> {
 }
 
 impl Caller<'_> {
-    /// Returns why the access rules deny a demand, or `None` if they allow it.
+    /// Returns the message for a refusal if the access rules deny the caller a right, or `None` if
+    /// they allow it. Most callers may lock everything (they are *free*), and skip the rules for
+    /// locking and looking. Other rights are always checked.
     pub(super) fn denial(self, shared: &Shared, demand: Demand<'_>) -> Option<String> {
         if self.is_free(shared) && matches!(demand.right, Right::Lock | Right::Look) {
             return None;
@@ -62,7 +64,8 @@ impl Caller<'_> {
     }
 
     /// Returns the caller's rules in a form that is cheap to ask about many locks, or `None` if the
-    /// caller may see everything.
+    /// caller may see everything. Listings, watches and the history use it to leave out the locks
+    /// that the caller may not see.
     pub(super) fn sight(self, shared: &Shared) -> Option<Allowed> {
         if self.is_free(shared) {
             return None;
@@ -78,7 +81,9 @@ impl Caller<'_> {
         self.rights.is_free && self.rights.generation == shared.access.generation()
     }
 
-    /// Returns a refusal if the settings of a lock do not allow the caller's host to hold it.
+    /// Returns a refusal if an operator has limited a lock to certain hosts, and the caller's is
+    /// not among them. An acquire asks this on arrival and again at its grant, since the list can
+    /// change while it waits.
     pub(super) fn wrong_host(self, shared: &Shared, lock: &LockName) -> Option<Refused> {
         let locks = &shared.locks;
         if !locks.name_settings.any() {

@@ -91,8 +91,10 @@ impl Session {
         self.codec.send_v1(&Reply::yes(id, reply), out);
     }
 
-    /// Adopts the times that the client declared to the previous process. The client fitted them
-    /// to that process's `--dead-after`, so a shorter one here must not cut them short.
+    /// Adopts the times that the client declared to the previous process. The client fitted them to
+    /// that process's `--dead-after`, so a shorter one here must not cut them short. `delay_max`
+    /// caps the *lock delay*, for which the client's locks stay held after it loses contact; a
+    /// shorter delay would free them while its work goes on.
     pub(super) fn inherit_timing(&mut self, mut timing: ClientTiming) {
         let settings = &self.shared.settings;
         let mut promised = timing.delay_max;
@@ -106,9 +108,10 @@ impl Session {
         self.shared.locks.raise_lock_delay(self.mailbox.facts.delay());
     }
 
-    /// Handles `stopping`: the client has received `revoke`, so its stop time has started. If it
-    /// says so again, its work has outlasted SIGKILL, and it gets more time if the revocation
-    /// allows that.
+    /// Handles `stopping`: the client confirms that it has received `revoke`, so the time that it
+    /// needs to stop its work counts from now. If it says so again, its work has outlasted SIGKILL.
+    /// It then gets more time if the revocation allows that, so that its locks do not pass on while
+    /// the work still runs.
     pub(super) fn stopping(&mut self, id: Option<&Id>, out: &mut Vec<u8>) {
         if let Some(revoked) = &self.revoked {
             let mut revocation = revoked.why.acknowledged();
@@ -144,8 +147,10 @@ impl Session {
         if is_omitted(step) { None } else { Some(timing) }
     }
 
-    /// Revokes the session with a time that has already been fitted to it, and tells the client.
-    /// Nothing is told if an earlier revocation stands.
+    /// Tells the client to stop its work, with a revocation whose time has already been extended to
+    /// what the client needs (*fitted*). The session's waits are refused, but it keeps its locks
+    /// until that time is over, so that no other job starts meanwhile. Nothing is told if an
+    /// earlier revocation stands.
     pub(super) fn revoke_as(&mut self, revocation: Revocation, out: &mut Vec<u8>) {
         // Even a kick or a stop that does not bring the end nearer must not be put off for ever.
         if let Some(revoked) = &self.revoked
@@ -264,7 +269,9 @@ impl Session {
         self.revoke(&Revocation::of_daemon(Cause::Stop, STOPS, self.stop_time()), out);
     }
 
-    /// Returns how long the client gets to stop its work when the daemon ends the session.
+    /// Returns how long the client gets to stop its work when the daemon ends the session; its
+    /// locks stay held for that long. A client that has declared a time with `timing` gets it, up
+    /// to the daemon's limit, and any other gets the default.
     fn stop_time(&self) -> Millis {
         match self.mailbox.facts.timing() {
             Some(timing) => timing.stop_time().min(timing.delay_max),
@@ -272,11 +279,12 @@ impl Session {
         }
     }
 
-    /// Ends a session that cannot be handed over, because file calls for the `hung` names do not
-    /// return.
+    /// Ends a session that cannot go to the daemon's next process at a restart, for example because
+    /// file calls for the `hung` names do not return. Its client may still be working, so its other
+    /// locks must not become free yet.
     ///
-    /// Returns true if it keeps its other locks until its work has stopped. In that case it has
-    /// given up the hung names and all its requests, and can be handed over after all.
+    /// Returns true if it keeps those locks until its work has stopped. In that case it has given
+    /// up the hung names and all its requests, and can be handed over after all.
     pub(crate) fn end_keeping(&mut self, reason: &str, hung: &BTreeSet<LockName>, out: &mut Vec<u8>) -> bool {
         let delay_max = Millis(self.shared.settings.lock_delay_ms());
         // Ask before `finish` ends the session. After a goodbye, the work is known to be over.
@@ -330,7 +338,8 @@ impl Session {
         }
     }
 
-    /// Ends the session if it is revoked and its time to stop is over.
+    /// Ends the session if it was told to stop its work (it is *revoked*) and its time for that is
+    /// over. This lets its locks pass on even if the client never releases them.
     pub(super) fn end_if_revoked(&mut self, now: Instant, out: &mut Vec<u8>) {
         if let Some(revoked) = &self.revoked
             && revoked.until <= now
@@ -340,7 +349,8 @@ impl Session {
         }
     }
 
-    /// Ends the session, and closes the connection with the code and reason that suit a revocation.
+    /// Ends a session that was told to stop its work. The close code lets the client tell a daemon
+    /// that stops (`Away`) from a revocation aimed at this session (`Policy`).
     fn end_for(&mut self, revocation: &Revocation, out: &mut Vec<u8>) {
         match revocation.cause {
             Cause::Stop => self.finish(End::Stop, CloseCode::Away, STOPS, out),
@@ -348,8 +358,11 @@ impl Session {
         }
     }
 
-    /// Handles the end of the connection. A holder that has declared its times with `timing` keeps
-    /// its locks until its work must have stopped, unless that is known already.
+    /// Handles the end of the connection. The client's job may still be running, so freeing its
+    /// locks now could let two jobs work at once. A holder that has declared its times with
+    /// `timing` therefore keeps its locks until its work must have stopped, unless that is known
+    /// already. A connection is *direct* if no proxy or NAT could have closed it in the client's
+    /// place.
     pub(crate) fn disconnected(&mut self, how: Disconnect) {
         let step = if self.end == Some(End::Stop) { "stop" } else { "connection" };
         let Some(timing) = self.timing_unless_omitted(step) else { return };
@@ -379,8 +392,9 @@ impl Session {
         self.keep_locks();
     }
 
-    /// Ends a revoked session, if it has not ended yet, but lets it keep its locks until its time
-    /// is over. Its only remaining work is to withdraw its waits.
+    /// Ends a session that was told to stop (it is *revoked*), if it has not ended yet. Its client
+    /// may still be working, so it keeps its locks until its time is over. Its only remaining work
+    /// is to withdraw its waits, since nobody would use a new grant.
     pub(super) fn keep_locks(&mut self) {
         let Some(revoked) = &mut self.revoked else { return };
         revoked.is_keeping = true;
@@ -391,7 +405,8 @@ impl Session {
     }
 
     /// Returns until when a session that is over keeps its locks, or `None` if it keeps none or
-    /// that time has passed.
+    /// that time has passed. Its client may be working until then, so the connection's task waits
+    /// that long before it releases the locks.
     #[must_use]
     pub(crate) fn keeps_locks_until(&self) -> Option<Instant> {
         let revoked = self.revoked.as_ref()?;

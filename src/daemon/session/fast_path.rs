@@ -12,7 +12,8 @@ use distrilock_protocol::v1::{Op, Request};
 
 impl Session {
     /// Whether the session has nothing under way: no unanswered request, unfinished work, watch or
-    /// revocation. Only its client's next message or a notice can change that.
+    /// revocation. Only its client's next message or a notice can change that. A quiet session thus
+    /// needs no timer, and can use the fast path without its reply overtaking an earlier one.
     pub(super) fn is_quiet(&self) -> bool {
         self.is_attentive()
             && self.requests.is_empty()
@@ -22,7 +23,8 @@ impl Session {
     }
 
     /// Carries out and answers an acquire or a release on the fast path. Returns false, having
-    /// changed nothing, if the request needs the slow path.
+    /// changed nothing, if the request needs the slow path. Most requests are for a lock that
+    /// nobody else wants, and this spares them the state machine and the session's mailbox.
     pub(super) fn answer_at_once(&mut self, request: &Request, out: &mut Vec<u8>) -> bool {
         match &request.op {
             Op::Acquire { lock, want, replacing: None, sequence: None, .. } => {
@@ -42,7 +44,9 @@ impl Session {
     }
 
     /// Acquires a free lock exclusively, with or without a fence, if no rule or limit can object.
-    /// Returns `None`, having changed nothing, if the request needs the slow path.
+    /// Returns `None`, having changed nothing, if the request needs the slow path. This fast path
+    /// skips the state machine and all its checks, so it takes only requests that would pass them.
+    /// A *fence* is a fencing token.
     pub(super) fn acquire_at_once(&mut self, lock: &LockName, want: Want) -> Option<Locked> {
         let is_plain = Want { fence: false, ..want } == Want::PLAIN;
         if !is_plain || !self.has_fast_paths() || self.shared.locks.is_draining() {
@@ -60,8 +64,9 @@ impl Session {
         Some(locked)
     }
 
-    /// Releases an exclusive lock that nobody waits for. Returns false, having changed nothing, if
-    /// the request needs the slow path.
+    /// Releases an exclusive lock that nobody waits for, on the fast path: the caller can reply at
+    /// once, without waiting for the engine's answer in the mailbox. Returns false, having changed
+    /// nothing, if the request needs the slow path.
     pub(super) fn release_at_once(&mut self, lock: &LockName, check: DeletionCheck) -> bool {
         // Beyond the guaranteed minimum, a release has to give budget back.
         if !self.has_fast_paths() || self.held.len() > LOCKS_ALWAYS {

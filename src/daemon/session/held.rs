@@ -17,7 +17,8 @@ impl Held {
         self.names.binary_search(name).is_ok()
     }
 
-    /// Adds a name, unless it is already there.
+    /// Records that the session holds a name, unless it already does. The list stays sorted for
+    /// binary search.
     pub(super) fn insert(&mut self, name: LockName) {
         let Err(place) = self.names.binary_search(&name) else { return };
         // Most sessions hold one lock, and a `Vec` would start with room for four.
@@ -27,7 +28,9 @@ impl Held {
         self.names.insert(place, name);
     }
 
-    /// Removes a name and its `report`, if it is there. An empty list gives back its spare memory.
+    /// Removes a name that the session no longer holds. It also forgets that the client has sent
+    /// its job's exit status (`report`), which counts once for each hold. An empty list gives back
+    /// its spare memory.
     pub(super) fn remove(&mut self, name: &LockName) {
         let Ok(place) = self.names.binary_search(name) else { return };
         self.names.remove(place);
@@ -71,7 +74,8 @@ impl Held {
 }
 
 impl From<Vec<LockName>> for Held {
-    /// Builds the set from names in any order, with or without duplicates.
+    /// Builds the set from names in any order, with or without duplicates, such as those from the
+    /// daemon's previous process. Lookups are binary searches, so the names are sorted here.
     fn from(mut names: Vec<LockName>) -> Self {
         names.sort_unstable();
         names.dedup();

@@ -218,8 +218,10 @@ impl Session {
         self.end.is_none() && self.bye.is_none() && !self.hands_over && !self.unread
     }
 
-    /// Handles the first message of `input`, and returns its length in bytes. Returns `None` if the
-    /// message is incomplete, or if it breaks the protocol, which ends the session.
+    /// Decodes and dispatches the first message of `input`, and returns its length in bytes, which
+    /// the caller then skips. Returns `None` if the message is incomplete, or if it breaks the
+    /// protocol, which ends the session. A client that has sent `restrict` may only keep and
+    /// release its locks, so its other requests are refused here.
     fn receive(&mut self, input: &[u8], out: &mut Vec<u8>) -> Option<usize> {
         let (bytes, incoming) = match self.codec.next(input, out) {
             Ok(Some(message)) => message,
@@ -275,8 +277,9 @@ impl Session {
         self.end_by(End::Violation(violation));
     }
 
-    /// Ends the session if it is revoked and its time is over. Then withdraws the waits whose
-    /// deadlines have passed, as many as the time slice allows.
+    /// Enforces the session's deadlines. It ends the session if that was told to stop (*revoked*)
+    /// and its time is over. Then it withdraws the waits that have timed out, as many as the time
+    /// slice allows, so that the thread's other sessions are not held up.
     fn expire(&mut self, now: Instant, slice: &mut TimeSlice, out: &mut Vec<u8>) {
         self.end_if_revoked(now, out);
         while let Some(pending) = self.requests.take_overdue(now) {
@@ -295,7 +298,8 @@ impl Session {
     }
 
     /// Records that the session no longer holds a lock, because it was released or lost. This does
-    /// not tell the engine or the client.
+    /// not tell the engine or the client. The session's record of the hold goes, and with it any
+    /// permission for newer requests to replace this holder (its *consent*).
     fn forget(&mut self, name: &LockName) {
         if self.held.contains(name) {
             self.requests.no_longer_held(name);
@@ -323,7 +327,9 @@ impl Session {
     }
 
     /// Sends the engine a request other than an acquire, and remembers where its answer goes.
-    /// `input` builds the engine's input once the request has a number.
+    /// `input` builds the engine's input once the request has a number. A release also ends the
+    /// holder's *consent* to be replaced, so that a newer request does not revoke the session for a
+    /// lock that it is giving up.
     fn ask(
         &mut self,
         name: &LockName,
@@ -345,7 +351,8 @@ impl Session {
         self.ask(name, RequestKind::Release, ReplyTo::Nobody, out, Input::Release);
     }
 
-    /// Records a new unanswered request, and returns how the engine will know it.
+    /// Records a new unanswered request, so that its answer, which arrives later in the mailbox,
+    /// can be matched to the client's request. Returns how the engine will know it.
     fn add_pending(&mut self, name: &LockName, kind: RequestKind, to: ReplyTo) -> Asked {
         let request = self.new_request_id();
         self.requests.add(Pending::new(request, name, kind, to));

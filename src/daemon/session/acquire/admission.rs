@@ -14,8 +14,9 @@ use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Share;
 use distrilock_protocol::v1::{ErrorWord, Pause, Refusal, held_around};
 
-/// Builds the refusal of an acquire because of one part. It names the lock if the request had a
-/// list of locks, or if the client's own job holds it.
+/// Builds the refusal of an acquire because of one of its locks (a *part*). It names the lock if
+/// the request had a list of locks, since the client could not tell otherwise which one failed. It
+/// also does so for a deadlock with the client's own job.
 fn refusal_of_part<'a>(acquire: &Acquire, part: &'a Part, refused: Refused) -> Refusal<'a> {
     if acquire.is_batch || refused.word == ErrorWord::Deadlock {
         refused.naming(&part.lock)
@@ -25,9 +26,10 @@ fn refusal_of_part<'a>(acquire: &Acquire, part: &'a Part, refused: Refused) -> R
 }
 
 impl Session {
-    /// Checks whether an acquire of version 1 may start: the limits, the access rules, the
-    /// session's own job, and the settings. Each check runs on all parts before the next one, and
-    /// the first refusal counts.
+    /// Checks whether an acquire of version 1 may start, before it queues for or reserves any of
+    /// its locks (its *parts*). The checks are the limits, the access rules, a deadlock with a
+    /// session within whose job this one runs, and the per-lock settings. Each check runs on all
+    /// parts before the next one, and the first refusal counts.
     pub(super) fn admit<'a>(&self, acquire: &'a Acquire) -> Result<(), Refusal<'a>> {
         let waiting = if acquire.waits { Waiting::Yes } else { Waiting::No };
         if let Some(refused) = self.refusal_by_limits(acquire.locks(), waiting) {
@@ -56,9 +58,10 @@ impl Session {
         Ok(())
     }
 
-    /// Returns a refusal if the settings stop a new request: its host is not allowed, the settings
-    /// cannot be read, or it only tries a paused lock. A waiting request queues for a paused lock.
-    /// Nothing stops a request for a lock that the session already holds.
+    /// Returns a refusal if the operator's settings for a lock stop a new request, so that the
+    /// client learns the reason at once: its host is not allowed, the settings cannot be read, or
+    /// it will not wait and the lock is *paused* (closed to new holders). A waiting request queues
+    /// for a paused lock. Nothing stops a request for a lock that the session already holds.
     pub(in crate::daemon::session) fn refusal_by_settings(&self, lock: &LockName, waiting: Waiting) -> Option<Refused> {
         let settings = &self.shared.locks.name_settings;
         if !settings.any() || self.held.contains(lock) {
@@ -84,7 +87,9 @@ impl Session {
         Some(refused)
     }
 
-    /// Returns the pause of a whole lock, if there is one that applies to this session's identity.
+    /// Returns the *pause* that closes a whole lock to new holders, if there is one that applies to
+    /// this session; a pause can exempt certain identities. Callers use it to hold a request back,
+    /// and to tell a refused client why.
     pub(super) fn pause_in_the_way(&self, lock: &LockName) -> Option<Pause> {
         let locks = &self.shared.locks;
         if !locks.name_settings.any() {
@@ -95,7 +100,9 @@ impl Session {
         table.pause_for(lock, identity.as_deref())
     }
 
-    /// Whether a part has to wait for a pool's member that is paused, or reserved for others.
+    /// Whether one lock of an acquire (a *part*) has to wait for a pool's member that is paused, or
+    /// reserved for others. Such a request cannot start, so its `replace` must not stop the current
+    /// holders.
     pub(super) fn needs_paused_member(&self, Part { lock, want, labels, .. }: &Part) -> bool {
         if want.mode() != Mode::POOL {
             return false;
@@ -131,7 +138,8 @@ impl Rules for Session {
 
     /// Whether the slots or members that an unfinished acquire has been granted are no longer
     /// valid: the pool has shrunk since the grant, or one of the members was paused, removed or
-    /// given other labels.
+    /// given other labels. The acquire then has to ask for them again or be refused, since the
+    /// client must not get what the pool no longer offers.
     fn is_stale(&self, part: &Part) -> bool {
         let Some(share) = part.slots.share() else { return false };
         let locks = &self.shared.locks;
@@ -155,7 +163,9 @@ impl Rules for Session {
         has_changed && !is_omitted("reserved-member")
     }
 
-    /// Returns the number of slots of a pool, or `None` if it has members or is not a pool.
+    /// Returns the number of slots of a pool, or `None` if it has members or is not a pool. An
+    /// unfinished acquire records it with its slots, in order to notice later that the pool has
+    /// shrunk.
     fn pool_size(&self, lock: &LockName) -> Option<u32> {
         match *self.shared.locks.shards.pool(lock)? {
             Pool::Size(size) => Some(size),
@@ -164,7 +174,8 @@ impl Rules for Session {
     }
 
     /// Returns how to refuse an unfinished request for several locks if the client has said
-    /// goodbye, the session is revoked, or the daemon is draining.
+    /// goodbye, the session is revoked, or the daemon is draining. Such a request must then give
+    /// back the locks that it has so far, instead of asking for the next one.
     fn closing(&self) -> Option<Answer> {
         if self.bye.is_some() {
             Some(Answer::Cancelled)

@@ -21,7 +21,9 @@ fn waiting_of(wait: Wait) -> Waiting {
 }
 
 impl Session {
-    /// Handles the op `acquire`, for one lock or for a list, by building its state machine.
+    /// Handles the op `acquire`, for one lock or for a list, by building its state machine. Both
+    /// forms become the same machine, so that they share all checks and replies. `Precedence`
+    /// carries the options `replace` and `sequence`, by which newer requests win over older ones.
     pub(in crate::daemon::session) fn acquire(&mut self, id: Option<Id>, op: Op, out: &mut Vec<u8>) {
         match op {
             Op::Acquire { mut lock, want, wait, replacing, sequence, labels } => {
@@ -48,8 +50,10 @@ impl Session {
         }
     }
 
-    /// Refuses an acquire of version 1 that fails the admission checks. Otherwise it gives it a
-    /// deadline, a number and, with `replace` or `sequence`, a check, and starts it.
+    /// Refuses an acquire of version 1 that the limits, the access rules or the settings forbid.
+    /// Otherwise it gives it a deadline and a number, and starts it. One with `replace` or
+    /// `sequence` also gets a *check*, which keeps it from being granted after a newer request for
+    /// its locks.
     fn admit_and_start(
         &mut self,
         id: Option<Id>,
@@ -96,8 +100,10 @@ impl Session {
         }
     }
 
-    /// Gives the acquire with this number an input, and runs the effects. Does nothing if the
-    /// acquire has already ended, as can happen before a late notice about it is read.
+    /// Advances the state machine of the acquire with this number by one input, and runs the
+    /// effects. The machine is taken out of the session meanwhile, because the effects need the
+    /// session too. Does nothing if the acquire has already ended, as can happen before a late
+    /// *notice* (a message in the session's mailbox) about it is read.
     pub(in crate::daemon::session) fn drive(&mut self, number: RequestId, input: Input, out: &mut Vec<u8>) {
         let Some(mut acquire) = self.requests.lend(number) else { return };
         let mut effects = Vec::new();
@@ -122,7 +128,9 @@ impl Session {
         }
     }
 
-    /// Notifies the acquire that wants a lock, if any does, that the lock is lost or released.
+    /// Notifies the acquire that wants a lock, if any does, that the lock is lost or released. If
+    /// that acquire has already been granted the lock, it is refused with `why`, so that its reply
+    /// never claims a lock that is gone.
     pub(in crate::daemon::session) fn part_gone(&mut self, lock: &LockName, why: Answer, out: &mut Vec<u8>) {
         if let Some(acquire) = self.requests.acquire_of(lock) {
             self.drive(acquire.number, Input::Gone(lock.clone(), why), out);
@@ -130,7 +138,9 @@ impl Session {
     }
 
     /// Whether the engine may count the session as a holder of a lock that the client has not been
-    /// granted. The client must not release, verify or stamp it.
+    /// granted. The client must not release, verify or stamp it. That happens while an acquire
+    /// delays its reply: a *batch* until it has all its locks, and one that is *verifying* until it
+    /// is known that no newer request outdates it.
     pub(in crate::daemon::session) fn may_be_reserved(&self, lock: &LockName) -> bool {
         let Some(acquire) = self.requests.acquire_of(lock) else { return false };
         // Any other acquire replies as soon as the session reads the engine's grant.
@@ -138,7 +148,8 @@ impl Session {
         delays_reply && !self.held.contains(lock)
     }
 
-    /// Whether an acquire has been granted a lock of which the client does not know yet.
+    /// Whether an acquire has been granted a lock of which the client does not know yet. If such a
+    /// lock is lost, the acquire's refusal is enough, and the client gets no `lost` event.
     pub(in crate::daemon::session) fn is_reserved(&self, lock: &LockName) -> bool {
         let Some(acquire) = self.requests.acquire_of(lock) else { return false };
         if acquire.machine.reserved().any(|part| part.lock == *lock) {
@@ -147,8 +158,9 @@ impl Session {
         acquire.machine.is_verifying(lock) && !self.held.contains(lock)
     }
 
-    /// Stops watching for higher sequence numbers on behalf of an acquire that has ended. It undoes
-    /// [`Effect::WatchSequence`].
+    /// Undoes [`Effect::WatchSequence`] for an acquire that has ended. While it waited, the daemon
+    /// watched for higher sequence numbers in order to refuse it as outdated, and that watch would
+    /// otherwise stay registered.
     pub(in crate::daemon::session) fn unwatch_sequence(&self, acquire: &PendingAcquire) {
         if let Some(check) = &acquire.machine.check {
             self.shared.newest.unwatch((self.id, acquire.number), &check.candidate);
@@ -156,7 +168,9 @@ impl Session {
     }
 
     /// Carries out one effect of an acquire's state machine: a request to the engine or to the lock
-    /// directory, or the reply to the client.
+    /// directory, or the reply to the client. The machine does no I/O itself, so that its decisions
+    /// can be tested alone. The last four effects serve `replace` and `sequence`; a *verdict* says
+    /// whether a newer request outdates this one.
     fn run_effect(&mut self, acquire: &mut PendingAcquire, effect: Effect, out: &mut Vec<u8>) {
         let asker = (self.id, acquire.number);
         let asked = acquire.asked(self.id);
@@ -205,7 +219,9 @@ impl Session {
     }
 
     /// Asks the engine for the next lock of an acquire (its current *part*), and notes whether that
-    /// could close a cycle of waiting sessions.
+    /// could close a cycle of waiting sessions. If so, the search for deadlocks runs once the
+    /// engine's immediate answers are read. The request's progress is published for listings, and
+    /// its time limit because such a wait ends by itself.
     fn ask_for_part(&mut self, acquire: &mut PendingAcquire, want: Want, out: &mut Vec<u8>) {
         let machine = &acquire.machine;
         let part = machine.current();
@@ -233,7 +249,9 @@ impl Session {
     }
 
     /// Completes an acquire that has all its locks (its *parts*): records them as held, and sends
-    /// the grant.
+    /// the grant. Until now they were only *reserved*, which keeps others out but lets the client
+    /// neither release nor verify them. A *consent* is the request's agreement to be replaced by
+    /// newer ones, and from here on it applies to the hold.
     fn grant(&mut self, acquire: &mut PendingAcquire, out: &mut Vec<u8>) {
         acquire.gathering = None;
         let machine = &acquire.machine;

@@ -40,7 +40,9 @@ pub(crate) struct Consent {
 }
 
 /// Returns the locks that an acquire wants shared or with slots, for which the current holders'
-/// mode can get it refused. A wait for a pool is left out: it outlasts holders in other modes.
+/// mode can get it refused. These are checked before the acquire replaces older requests, so that
+/// it does not end them and then fail itself. A wait for a pool is left out: it outlasts holders in
+/// other modes.
 fn modes_that_may_disagree(acquire: &Acquire) -> Vec<(LockName, Mode)> {
     let mut modes = Vec::new();
     for part in &acquire.parts {
@@ -112,7 +114,8 @@ impl Session {
     }
 
     /// Whether an acquire of a lock would start a hold, rather than repeat the session's own or
-    /// join that of an enclosing session. A hold whose release is under way does not count.
+    /// join that of a session within whose job it runs. Only then does `replace` apply to the lock:
+    /// a job must not replace itself. A hold whose release is under way does not count.
     fn is_new_to_job(&self, lock: &LockName) -> bool {
         if self.held.contains(lock) {
             let is_being_released = self.requests.iter().any(|it| it.kind == RequestKind::Release && it.name == *lock);
@@ -123,8 +126,9 @@ impl Session {
         !self.is_held_around(lock)
     }
 
-    /// Describes this session to the clients that it replaces, on any host. It omits the identity,
-    /// which is the same as theirs.
+    /// Describes this session for the message that tells a client, on any host, whose newer request
+    /// has replaced its own. It omits the identity, because only requests of the same identity
+    /// replace each other.
     fn describe_to_replaced(&self) -> String {
         let introduction = self.mailbox.introduction().as_deref().cloned().unwrap_or_default();
         let name = introduction.name.unwrap_or_else(|| format!("session {} at {}", self.id, self.shared.node));
@@ -166,8 +170,9 @@ impl Session {
     }
 
     /// Ends the *consent* to be replaced by newer requests that belongs to the hold of a lock,
-    /// which the session gives up or has lost. The consent of an unfinished acquire for the same
-    /// lock stays.
+    /// which the session gives up or has lost. A newer request would otherwise revoke the session
+    /// for a lock that it no longer has. The consent of an unfinished acquire for the same lock
+    /// stays.
     pub(in crate::daemon::session) fn end_consent_of_holder(&mut self, lock: &LockName) {
         let Some(consent) = self.consents.get(lock) else { return };
         let is_unfinished = self.requests.get(consent.request).is_some();
@@ -176,15 +181,19 @@ impl Session {
         }
     }
 
-    /// Ends all consents of a session that is over, so that newer requests no longer find it.
+    /// Ends all *consents* of a session that is over: the agreements to be replaced that its
+    /// requests with `replace` have given. They are registered daemon-wide, where newer requests
+    /// would otherwise still find them.
     pub(in crate::daemon::session) fn end_all_consents(&mut self) {
         for consent in std::mem::take(&mut self.consents).values() {
             self.shared.locks.replacements.remove(self.id, &consent.newer);
         }
     }
 
-    /// Gives way to a newer request, unless the consent has ended meanwhile. An unfinished acquire
-    /// is refused. A holder is revoked, but only if the newer request replaces holders too.
+    /// Gives way to a newer request for a lock that this session asked for with `replace`, unless
+    /// that agreement (its *consent*) has ended meanwhile. An unfinished acquire is refused. A
+    /// holder is *revoked*, which tells it to stop within the time that it named, but only if the
+    /// newer request replaces holders too.
     pub(in crate::daemon::session) fn on_replaced(
         &mut self,
         Replacement { lock, request, all: replaces_holders, by }: Replacement,

@@ -22,7 +22,9 @@ use distrilock_protocol::v1::{
 const NAMED_MAX: usize = 3;
 
 impl Session {
-    /// Sends the grant of an acquire, in the form that suits its request.
+    /// Sends the grant of an acquire, in the form that suits its request. The most common grant,
+    /// which has only a name and perhaps a fence, uses the codec's short form. On a file server,
+    /// `valid_ms` tells the client for how long it can be sure of its locks.
     pub(super) fn reply_granted(&mut self, acquire: &PendingAcquire, out: &mut Vec<u8>) {
         let part = acquire.machine.current();
         let valid_ms = self.shared.locks.storage.valid_for().map(|valid_for| valid_for.0);
@@ -81,7 +83,8 @@ impl Session {
         self.requests.get(acquire.number).expect("an acquire keeps its entry until it has replied").to.clone()
     }
 
-    /// Puts a refusal of the engine into words for a client of version 1. `answer` must be one.
+    /// Turns a refusal of the engine into the error word on which a client of version 1 acts, and a
+    /// message that tells its user the cause. `answer` must be a refusal.
     pub(in crate::daemon::session) fn word_refusal(&self, name: &LockName, answer: &Answer) -> Refused {
         match answer {
             Answer::Granted { .. }
@@ -119,7 +122,8 @@ impl Session {
     }
 
     /// Finds out why a request was ended as `closing`, which the engine does not say: the host is
-    /// no longer allowed, the session is revoked, or the daemon drains or stops.
+    /// no longer allowed, the session is revoked, or the daemon drains or stops. The client needs
+    /// the difference, since connecting again does not help a host that is not allowed.
     fn refusal_of_closing(&self, name: &LockName) -> Refused {
         if let Some(refused) = self.caller().wrong_host(&self.shared, name) {
             return refused;
@@ -146,8 +150,11 @@ impl Session {
         why
     }
 
-    /// Explains a `busy` or a `timeout`: it names the most telling obstacle, and adds any lock
-    /// delay and paused members. If the settings cannot be read, the refusal is `storage` instead.
+    /// Explains a `busy` or a `timeout`, so that a user sees what is in the way without a second
+    /// request. It names the most telling obstacle, and adds any *lock delay* (the time for which a
+    /// lock stays held while its holder stops) and the pool's paused members. If the settings
+    /// cannot be read, the refusal is `storage` instead, so that the client does not take a failure
+    /// for a held lock.
     fn refusal_of_busy(&self, name: &LockName, answer: &Answer) -> Refused {
         let locks = &self.shared.locks;
         let settings = &locks.name_settings;
@@ -200,8 +207,9 @@ impl Session {
         Refused::new(word, message)
     }
 
-    /// Returns the holder and the lock delay behind a `busy` or a `timeout`. Clients may try
-    /// thousands of times a second, so the view has at most one holder and no waiters.
+    /// Returns what the message of a `busy` or a `timeout` names: the holder, and the *lock delay*
+    /// for which the lock stays held while that holder stops. Clients may try thousands of times a
+    /// second, so the view has at most one holder and no waiters.
     fn in_the_way(&self, name: &LockName, answer: &Answer) -> LockView {
         let locks = &self.shared.locks;
         let mut lock = LockView::default();
@@ -224,14 +232,16 @@ impl Session {
     }
 }
 
-/// Describes a granted part for a reply. Fields that have their default value are left out.
+/// Describes one granted lock of an acquire (a *part*) for the reply. Fields that have their
+/// default value are left out.
 fn grant(part: &Part) -> Grant<'_> {
     let mode = if part.mode == Mode::Shared { Some(ModeWord::Shared) } else { None };
     let already = if part.already { Some(true) } else { None };
     Grant { mode, already, fence: part.fence, ..Grant::of(&part.lock) }.with_slots(&part.slots)
 }
 
-/// Describes all parts of a batch for a reply, in the order in which the client listed them.
+/// Describes all locks of a request for several (a *batch*) for its reply. They were taken in
+/// sorted order to avoid deadlocks, so this restores the order in which the client listed them.
 fn grants(batch: &Acquire, valid_ms: Option<u64>) -> Grants<'_> {
     let mut parts: Vec<&Part> = batch.parts.iter().collect();
     parts.sort_unstable_by_key(|part| part.position);
@@ -255,7 +265,8 @@ fn fits(body: &impl serde::Serialize) -> bool {
     serde_json::to_vec(body).map_or(0, |text| text.len()) + ENVELOPE_BYTES <= FRAME_BYTES_MAX
 }
 
-/// Says who holds or has reserved a lock, at which daemon, and for how long.
+/// Says who holds a lock, at which daemon, and for how long, as the message of a `busy` refusal. A
+/// lock is *reserved* if its request still waits for other locks.
 fn describe_holder(holder: &Claimant) -> String {
     let held = if holder.reserved.is_some() { "reserved" } else { "held" };
     let daemon = holder.node.as_ref().map(|node| format!(" of the daemon at {node}")).unwrap_or_default();
@@ -272,8 +283,8 @@ fn describe_delay(delay: &LockDelay) -> String {
     format!("; lock delay, up to {} ms more: {}", delay.left_ms, delay.reason())
 }
 
-/// Describes a pause, with when it started and when it ends. The times are relative, since the
-/// client may be in another time zone.
+/// Describes a *pause*, which closes a lock to new holders, for the refusal that it causes: when it
+/// started and when it ends. The times are relative, since the client may be in another time zone.
 pub(super) fn describe_pause(pause: &Pause) -> String {
     let now_unix_ms = unix_ms();
     let pattern = match &pause.pattern {

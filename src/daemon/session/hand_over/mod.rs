@@ -88,7 +88,9 @@ impl HandedSession {
     }
 }
 
-/// Returns the place in the queues that an acquire has inherited from one that it replaced, if any.
+/// Returns the place in the queues, as a time of arrival, that an acquire has inherited from one
+/// that it replaced, if any. After a restart, this is registered again, so that a still newer
+/// request can inherit it in turn.
 fn inherited_place(pending: &Pending) -> Option<Moment> {
     let acquire = pending.acquire.as_ref()?;
     let check = acquire.machine.check.as_ref()?;
@@ -117,7 +119,8 @@ impl Session {
     }
 
     /// Ends a session whose connection cannot go on in the daemon's next process, like
-    /// [`Self::close`]. As at a stop, it keeps its locks until its work has stopped.
+    /// [`Self::close`]. Its client may still be working, so as at a stop, it keeps its locks until
+    /// that work has stopped.
     pub(crate) fn end_at_restart(&mut self, reason: &str, out: &mut Vec<u8>) {
         // A client that has sent `timing` gets its delay when the connection ends. One that has
         // said goodbye needs none.
@@ -134,7 +137,8 @@ impl Session {
     }
 
     /// Refuses all waiting requests, and tells a client of version 1 why its session is about to
-    /// end.
+    /// end. The refusals are written in one go, because an ended session drops its unfinished work,
+    /// and those requests would stay unanswered.
     fn announce_end(&mut self, reason: &str, out: &mut Vec<u8>) {
         // The client is told nothing else. Without its work, a goodbye would be answered before
         // everything is released, so it is dropped too.
@@ -153,8 +157,9 @@ impl Session {
         self.work_needs() == Some(Needs::TimeSlice)
     }
 
-    /// Whether the session can be handed over: its only unanswered requests are acquires that wait
-    /// for the engine, and abandoned parts. The hand-over's format has no form for anything else.
+    /// Whether the session can be handed to the daemon's next process: its only unanswered requests
+    /// are acquires that wait for the engine, and *abandoned* ones, whose client has already been
+    /// refused. The hand-over's format has no form for anything else.
     #[must_use]
     pub(crate) fn is_at_rest(&self) -> bool {
         if !self.is_open_or_keeping() || self.bye.is_some() {
@@ -166,7 +171,8 @@ impl Session {
         })
     }
 
-    /// Whether the session holds, wants or asks about one of these names.
+    /// Whether the session holds, wants or asks about one of these names. A restart asks this about
+    /// the names whose file calls hang: such a session cannot go to the next process as it is.
     #[must_use]
     pub(crate) fn touches(&self, names: &BTreeSet<LockName>) -> bool {
         let holds_one = self.held.iter().any(|name| names.contains(name));
@@ -175,8 +181,10 @@ impl Session {
         holds_one || asks_about_one || names.iter().any(|name| self.requests.acquire_of(name).is_some())
     }
 
-    /// Converts a session that is at rest into the state that the next process continues with. Its
-    /// locks and waits stay in the engine, which is handed over separately.
+    /// Converts the session into the state with which the daemon's next process continues it, so
+    /// that a restart ends no session. It must be *at rest*: nothing but acquires that wait for the
+    /// engine may be unanswered. Its locks and waits stay in the engine, which is handed over
+    /// separately.
     #[must_use]
     pub(crate) fn hand_over(self) -> HandedSession {
         let introduction = self.mailbox.introduction().as_deref().cloned().map(Box::new);
@@ -216,8 +224,10 @@ impl Session {
         }
     }
 
-    /// Rebuilds a session that the previous process has handed over, and registers its requests,
-    /// job, watch and lock delay with this process.
+    /// Rebuilds a session that the previous process has handed over at a restart, so that its
+    /// client can go on undisturbed. The daemon-wide tables start empty, so this registers the
+    /// session's requests, job, watch and *lock delay* (how long its locks outlast its connection)
+    /// again.
     #[must_use]
     pub(crate) fn taken_over(handed: HandedSession, shared: Arc<Shared>, mailbox: Arc<Mailbox>) -> Self {
         let HandedSession { id, codec, held, pending, several, next_request, watches, revocation, .. } = handed;
@@ -261,7 +271,9 @@ impl Session {
     }
 
     /// Registers the session's unfinished acquires from the previous process with this one, and the
-    /// requests that have agreed to be replaced by newer ones (its *consents*).
+    /// requests that have agreed to be replaced by newer ones (its *consents*). The daemon-wide
+    /// tables start empty after a restart. Without this, listings would miss a waiting request for
+    /// several locks (a *batch*), and newer requests could not outdate or replace these.
     fn resume_requests(&mut self, requests: Vec<Pending>) {
         for mut pending in requests {
             if let Some(acquire) = &mut pending.acquire {

@@ -130,7 +130,11 @@ pub(super) struct Unpacked {
     pub(super) consents: BTreeMap<LockName, Consent>,
 }
 
-/// Converts the requests and consents of a session at rest to the hand-over's format.
+/// Converts a session's unanswered acquires, and its agreements to be replaced by newer requests
+/// (*consents*), to the format in which the daemon's next process gets them at a restart. Other
+/// releases read that format, so it is separate from the session's own types. A request for several
+/// locks (a *batch*) is written twice: as a whole, and as the one request that the engine has yet
+/// to answer.
 pub(super) fn pack(requests: &PendingRequests, consents: BTreeMap<LockName, Consent>) -> Packed {
     let mut packed = Packed::default();
     for pending in requests.iter() {
@@ -171,7 +175,9 @@ pub(super) fn pack(requests: &PendingRequests, consents: BTreeMap<LockName, Cons
     packed
 }
 
-/// Converts an acquire of a list of locks, with the parts that it has been granted so far.
+/// Converts an acquire of a list of locks for the daemon's next process. It includes the locks
+/// (*parts*) granted so far, so that the request continues after a restart instead of starting
+/// over.
 fn pack_batch(id: Option<Id>, acquire: &PendingAcquire) -> HandedBatch {
     let machine = &acquire.machine;
     let mut parts = Vec::with_capacity(machine.parts.len());
@@ -191,8 +197,10 @@ fn pack_batch(id: Option<Id>, acquire: &PendingAcquire) -> HandedBatch {
     }
 }
 
-/// Rebuilds the requests and consents that [`pack`] has converted. `held` has the session's locks,
-/// which a batch does not count against the limits again.
+/// Rebuilds the unanswered acquires and the agreements to be replaced (*consents*) that [`pack`]
+/// has converted in the daemon's previous process, so that clients keep waiting across a restart.
+/// `held` has the session's locks, which a request for several does not count against the limits
+/// again.
 pub(super) fn unpack(packed: Packed, held: &Held) -> Unpacked {
     let mut batches: BTreeMap<_, _> = packed.batches.into_iter().map(|batch| (batch.number, batch)).collect();
     let mut precedence = packed.precedence.unwrap_or_default();
@@ -207,7 +215,11 @@ pub(super) fn unpack(packed: Packed, held: &Held) -> Unpacked {
     Unpacked { pending, consents }
 }
 
-/// Rebuilds one request, taking its batch and its check, if it has them, out of the given maps.
+/// Rebuilds one request from the daemon's previous process, so that the engine's answer still
+/// reaches its client. It takes two things out of the given maps, if the request has them: the
+/// acquire of several locks that it belongs to (its *batch*), and the *check* that keeps it from
+/// being granted after a newer request. One without its batch was already refused, and is kept only
+/// so that a late grant is released.
 fn unpack_request(
     handed: HandedRequest,
     batches: &mut BTreeMap<RequestId, HandedBatch>,
@@ -241,7 +253,8 @@ fn unpack_request(
     pending
 }
 
-/// Rebuilds an acquire of a list of locks, with the parts that it has been granted so far.
+/// Rebuilds an acquire of a list of locks after a restart of the daemon. It keeps the locks
+/// (*parts*) granted so far and its time of arrival, so that it continues where it was.
 fn unpack_batch(batch: HandedBatch, held: &Held) -> Pending {
     let mut parts = Vec::with_capacity(batch.parts.len());
     for HandedPart { lock, want, labels, place, already, slots, fence, pool_size } in batch.parts {

@@ -194,8 +194,9 @@ impl Part {
         self.slots.share().is_some_and(|share| !share.ranges.is_empty())
     }
 
-    /// Sets what the part wants to what it has been granted. A request for one lock loses its
-    /// wishes in a hand-over, so it needs this before it asks again.
+    /// Sets what this lock of an acquire wants to what it has been granted. A restart of the daemon
+    /// does not preserve the mode, fence and labels of a request for one lock, so without this,
+    /// asking again could request a plain exclusive lock instead.
     pub(super) fn want_as_granted(&mut self) {
         self.want.extent = Extent::new(self.mode, self.slots.count());
         self.want.fence = self.fence.is_some();
@@ -217,7 +218,8 @@ impl Acquire {
         Self { is_batch: false, ..Self::batch([Part::new(0, lock, want, labels)].into(), waiting, None) }
     }
 
-    /// Creates a request for a list of different locks, which arrived at the moment `since`.
+    /// Creates a request for a list of different locks, which arrived at the moment `since`. A
+    /// request that has to start over uses `since` to get its old place in each queue back.
     pub(crate) fn batch(parts: Box<[Part]>, waiting: Waiting, since: Option<Moment>) -> Self {
         Self {
             parts,
@@ -290,8 +292,9 @@ impl Acquire {
         self.locks().find(|lock| rules.is_paused(lock) && !rules.is_held_by_job(lock)).cloned()
     }
 
-    /// For a waiting request for several locks, returns the first one that is paused for it. For
-    /// any other request, it returns `None`.
+    /// For a waiting request for several locks, returns the first one that is *paused* (closed to
+    /// new holders) for it. The request then waits for that one alone, so that it blocks no other
+    /// lock during the pause. Any other request keeps no lock for long, and gets `None`.
     pub(super) fn paused_part(&self, rules: &impl Rules) -> Option<LockName> {
         if !self.is_waiting_batch() {
             return None;

@@ -8,7 +8,13 @@ use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::ErrorWord;
 
 impl Acquire {
-    /// Takes an input, and appends the effects that the driver has to run, in their order.
+    /// Advances the acquire by one input, and appends the effects that the driver has to run, in
+    /// their order. The machine does no I/O, so this is where everything about the request is
+    /// decided.
+    ///
+    /// A *batch* asks for several locks. `check` exists only with `replace` or `sequence`, by which
+    /// newer requests win over older ones; a *verdict* says whether this one is still the newest. A
+    /// request that replaces a waiter inherits its place in the queue.
     pub(crate) fn step(&mut self, input: Input, rules: &impl Rules, effects: &mut Vec<Effect>) {
         assert!(!self.is_done(), "an acquire that has replied gets no input (A1)");
         match input {
@@ -174,7 +180,8 @@ impl Acquire {
         self.accept_part(rules, effects);
     }
 
-    /// Refuses the whole request because the engine has refused the current part.
+    /// Refuses the whole request because the engine has refused one of its locks (the current
+    /// *part*). An acquire gets all its locks or none, so those granted so far are released.
     fn on_refusal(&mut self, answer: Answer, rules: &impl Rules, effects: &mut Vec<Effect>) {
         // A client may go ahead without a lock that is busy, but not without one that is paused. So
         // the refusal names a paused lock if there is one.
@@ -185,8 +192,10 @@ impl Acquire {
         self.refuse_and_release(lock, Reason::Engine(answer), effects);
     }
 
-    /// Handles the lock directory's verdict on whether this request is the newest: the first lets
-    /// it wait, the second lets it hold, and either can refuse it.
+    /// Handles a *verdict*: the result of checking the lock directory's records for a newer
+    /// request, which one with `replace` or `sequence` must not be granted after. The first
+    /// verdict, on arrival, lets it wait and replace older requests. The second, after the engine's
+    /// last grant, lets it hold. Either can refuse it.
     fn on_verdict(&mut self, verdict: Verdict, rules: &impl Rules, effects: &mut Vec<Effect>) {
         let is_arriving = self.is_arriving();
         let Some(check) = &mut self.check else { return };
@@ -290,8 +299,9 @@ impl Acquire {
         effects.push(Effect::Grant);
     }
 
-    /// Asks the engine for the current part. A request that has started over takes the place in the
-    /// queue that its first arrival gave it.
+    /// Asks the engine for the request's next lock (its current *part*). A request that has given
+    /// locks back in order to start over takes the place in the queue that its first arrival gave
+    /// it, so that later requests do not overtake it.
     fn ask(&self, effects: &mut Vec<Effect>) {
         // The engine marks the hold as a reservation if the request may go on to wait for more.
         let reserves = self.waits && self.granted + 1 < self.parts.len();
@@ -303,7 +313,9 @@ impl Acquire {
         }
     }
 
-    /// Replaces the older requests, if this request is to do so and has not done it yet.
+    /// Lets a request with `replace` end the older requests for its locks, unless it has done so
+    /// already. Several transitions call this, because it happens as soon as the request is
+    /// unlikely to be refused itself, and at the latest when it is known to be the newest.
     fn replace_older(&mut self, effects: &mut Vec<Effect>) {
         if let Some(check) = &mut self.check
             && check.is_due_to_replace
@@ -351,8 +363,10 @@ impl Acquire {
         self.ask(effects);
     }
 
-    /// Refuses the request as soon as the engine has answered for the current part, which is at
-    /// once if it already has. If there are several reasons, the first one counts.
+    /// Refuses a request that a newer one has replaced, or that the lock directory's check has
+    /// rejected. If the engine has yet to answer for the current lock, the refusal waits for that
+    /// answer, so that a grant which crosses the withdrawal is released too. If there are several
+    /// reasons, the first one counts.
     fn withdraw(&mut self, lock: LockName, reason: Reason, effects: &mut Vec<Effect>) {
         match self.stage {
             Stage::Asking | Stage::Rewinding => {
@@ -364,8 +378,10 @@ impl Acquire {
         }
     }
 
-    /// Refuses the request at once. If the engine has yet to answer for the current part, that part
-    /// is abandoned, so that a late grant is released.
+    /// Refuses the request at once, for example because it is cancelled or has lost one of its
+    /// locks. If the engine has yet to answer for the current lock (the current *part*), that
+    /// request is abandoned, so that a late grant is released instead of staying held with no
+    /// client that knows of it.
     fn abort(&mut self, lock: LockName, reason: Reason, effects: &mut Vec<Effect>) {
         let is_unanswered = matches!(self.stage, Stage::Asking | Stage::Rewinding | Stage::Withdrawing(_));
         // The part that awaits its verdict has been granted, and must be released as well (A4).
@@ -378,14 +394,17 @@ impl Acquire {
         }
     }
 
-    /// Ends the request with a refusal because of `lock`, and releases what it has reserved.
+    /// Ends the request with a refusal because of `lock`, and releases the locks that it has been
+    /// granted so far. The client never learns of those, so it would not release them itself.
     fn refuse_and_release(&mut self, lock: LockName, reason: Reason, effects: &mut Vec<Effect>) {
         self.stage = Stage::Done;
         effects.push(Effect::Refuse(lock, reason));
         self.release_reserved(effects);
     }
 
-    /// Releases the granted parts, except those that the session held before the request (A4).
+    /// Releases the locks that the request has been granted so far, when it is refused or starts
+    /// over. Those that the session held before the request stay, since the client still relies on
+    /// them (A4).
     fn release_reserved(&self, effects: &mut Vec<Effect>) {
         for part in self.reserved() {
             effects.push(Effect::Release(part.lock.clone()));
