@@ -12,7 +12,9 @@ use crate::time::Millis;
 
 impl<F> Engine<F> {
     /// Refuses the requests that depend on the name's file operation, because it has not returned
-    /// in time. The operation stays in flight.
+    /// in time. A call on a network file system can block for minutes, and clients should get an
+    /// error instead of waiting that long. The operation stays in flight, so no second one begins
+    /// (I4).
     pub(crate) fn refuse_stalled(&mut self, cx: &mut Context<'_, F>, fault: &Fault) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         record.refuse_stalled(cx, fault);
@@ -30,8 +32,9 @@ impl<F> Engine<F> {
         }
     }
 
-    /// Notifies every holder of the shard that its lock is certain for only the duration
-    /// `valid_for` or, with `None`, that the doubt is over. A lock in doubt is still held.
+    /// Warns every holder of the shard that the file server is silent, so that its lock is certain
+    /// for only the duration `valid_for`. A client can then stop its job before the server drops
+    /// the lock. `None` says that the doubt is over. A lock in doubt is still held.
     pub(crate) fn notify_doubt(&self, valid_for: Option<Millis>, effects: &mut Vec<Effect<F>>) {
         for (name, record) in &self.records {
             let mut cx = self.about(name, effects);
@@ -58,7 +61,9 @@ impl<F> Engine<F> {
         }
     }
 
-    /// Returns whether sessions that lost their locks to a silent storage may still be working.
+    /// Returns whether sessions that lost their locks to a silent storage may still be working. A
+    /// stopping daemon does not exit until this is false: its exit would unlock their files, and
+    /// another host could start a job beside theirs.
     #[must_use]
     pub fn waits_for_stop(&self) -> bool {
         self.records.values().any(|record| record.stopping.is_some())

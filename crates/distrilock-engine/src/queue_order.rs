@@ -32,9 +32,11 @@ pub(crate) struct QueueOrder {
 }
 
 impl QueueOrder {
-    /// Returns whether a remote waiter that is in this waiter's way ranks before it by more than
-    /// `slack`. A request that does not wait is never behind one: what other daemons report may be
-    /// out of date, and must not cause a refusal.
+    /// Returns whether this waiter has to let a waiter at another daemon go first, which keeps one
+    /// order of arrival across daemons. That one must conflict with it, and its *rank* (time of
+    /// arrival, adjusted for priority) must be earlier by more than the tolerance `slack`. A
+    /// request that does not wait is never behind one: what other daemons report may be out of
+    /// date, and must not cause a refusal.
     fn is_behind(&self, waiter: &Waiter, slack: Millis) -> bool {
         if !waiter.waits {
             return false;
@@ -60,8 +62,10 @@ impl QueueOrder {
         }
     }
 
-    /// Returns the highest rank at which a waiter for members of a pool need not defer to a remote
-    /// waiter that wants the whole name. Returns `None` if there is no such remote waiter.
+    /// Returns the latest *rank* (time of arrival, adjusted for priority) at which a waiter for
+    /// members of a pool need not defer to a waiter at another daemon that wants the whole name.
+    /// Later ones are held back, since a stream of them would starve that waiter. Returns `None` if
+    /// there is no such remote waiter.
     pub(crate) fn member_rank_max(&self, now: Moment) -> Option<i64> {
         let remote_waiter = self.remote_waiter?;
         let remote_rank = remote_waiter.ranks.unshared?;
@@ -84,8 +88,10 @@ impl QueueOrder {
         }
     }
 
-    /// Replaces what is known about the first waiter at other daemons, and arms the timer for its
-    /// expiry (I7). News that has already expired counts as no waiter.
+    /// Replaces what is known about the first waiter at other daemons, to which `head`, the first
+    /// waiter here, leaves the name if it came later. It arms a timer for the expiry of that news,
+    /// so that nobody waits behind a dead daemon forever (I7). News that has already expired counts
+    /// as no waiter.
     pub(crate) fn set_remote_waiter<F>(
         &mut self,
         cx: &mut Context<'_, F>,
@@ -100,8 +106,9 @@ impl QueueOrder {
         self.arm(cx);
     }
 
-    /// Handles [`Timer::RemoteWaiter`]: forgets the remote waiter if its news has expired, and arms
-    /// the timer again if the news has been renewed.
+    /// Handles [`Timer::RemoteWaiter`]: forgets the first waiter at other daemons if its entry has
+    /// expired, so that waiters here do not defer to a dead daemon forever (I7). If the entry has
+    /// been renewed, it arms the timer again.
     pub(crate) fn timer_expired<F>(&mut self, cx: &mut Context<'_, F>) {
         // Timers of earlier queues for the name run out as well, and must not be armed again.
         if let Some(timer_at) = self.timer_at
@@ -117,7 +124,9 @@ impl QueueOrder {
         self.arm(cx);
     }
 
-    /// Arms the timer for just after the news of the remote waiter expires, unless it is armed.
+    /// Arms the timer for just after the entry of the first waiter at other daemons expires, unless
+    /// it is armed. Waiters that defer to that one do not poll, so only this timer frees them if
+    /// its daemon dies (I7).
     fn arm<F>(&mut self, cx: &mut Context<'_, F>) {
         if self.timer_at.is_none()
             && let Some(remote_waiter) = self.remote_waiter
@@ -127,9 +136,9 @@ impl QueueOrder {
         }
     }
 
-    /// Reports the first waiter here for other daemons, if it differs from the last report. A new
-    /// first waiter starts afresh: the name is polled at the usual rate again, and no wake-up is
-    /// expected.
+    /// Reports the first waiter here if it differs from the last report, so that other daemons can
+    /// let it go before their later requests. A new first waiter starts afresh: the name is polled
+    /// at the usual rate again, and no message about its release is counted on.
     pub(crate) fn publish_head<F>(&mut self, cx: &mut Context<'_, F>, waiters: &Waiters) {
         let head = head_of(waiters);
         if head != self.reported_head {
@@ -146,9 +155,13 @@ impl QueueOrder {
     }
 }
 
-/// Describes the queue for other daemons: its first waiter, and the first one that does not share.
-/// Tries and parked requests do not count. This runs for every input, so it examines only the first
-/// [`READERS_LOOKED_AT_MAX`] requests.
+/// Describes the queue for other daemons, which compare *ranks* (times of arrival, adjusted for
+/// priority) to decide who goes first. It has the first waiter, and the first one that does not
+/// share, since a shared request elsewhere need only yield to that one.
+///
+/// Requests that do not wait, and *parked* ones that their pool cannot serve, hold nobody up and do
+/// not count. This runs for every input, so it examines only the first [`READERS_LOOKED_AT_MAX`]
+/// requests.
 fn head_of(waiters: &Waiters) -> Option<QueueHead> {
     let waiting = || waiters.iter().take(READERS_LOOKED_AT_MAX).filter(|waiter| waiter.waits && !waiter.is_parked);
     let first = waiting().next()?;

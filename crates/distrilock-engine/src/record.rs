@@ -159,15 +159,18 @@ impl<F> Record<F> {
     }
 
     /// Returns the *places* (bytes of the lock file, one for each slot or member) that sessions
-    /// hold as parts of a pool. It is empty if the name is not held as a pool.
+    /// hold as parts of a pool. It is empty if the name is not held as a pool. The pool keeps an
+    /// index of these: a restart rebuilds it from this result, and the invariant checks compare the
+    /// two.
     pub(crate) fn places_held(&self) -> Spans {
         // All holders have the same mode (I1), so the first one in another mode ends the search.
         let pool_holders = self.holders.iter().take_while(|holder| holder.mode() == Mode::POOL);
         pool_holders.flat_map(|holder| places_of(&holder.slots).into_ranges()).collect()
     }
 
-    /// Sums up what the sessions of this daemon hold of the pool. Returns `None` if they do not
-    /// hold the name as a pool.
+    /// Sums up what the sessions of this daemon hold of the pool, for the replies that show a name.
+    /// Their list of holders may be cut short, so clients could not add it up themselves. Returns
+    /// `None` if the sessions do not hold the name as a pool.
     fn pool_use(&self) -> Option<Box<PoolUse>> {
         let mut pool_use: Option<Box<PoolUse>> = None;
         for holder in self.holders_and_stopping() {
@@ -195,14 +198,17 @@ impl<F> Record<F> {
         self.head_is_behind_remote_waiter(now) || self.head_awaits_fence() || self.head_is_paused()
     }
 
-    /// Returns whether a waiter at another daemon goes before the first waiter here.
+    /// Returns whether a waiter at another daemon goes before the first waiter here. The lock is
+    /// then left to that one even if it is free, so that requests are served in one order across
+    /// all daemons.
     fn head_is_behind_remote_waiter(&self, now: Moment) -> bool {
         let Some(order) = &self.queue_order else { return false };
         let Some(head) = self.waiters.front() else { return false };
         order.defers(head, now)
     }
 
-    /// Returns whether the name is paused, and the pause applies to the first waiter.
+    /// Returns whether the settings pause the name, and the pause applies to the first waiter. A
+    /// pause stops new grants, so the lock is then not tried even if it is free.
     pub(crate) fn head_is_paused(&self) -> bool {
         if !self.admission.is_paused() {
             return false;
@@ -250,7 +256,9 @@ impl<F> Record<F> {
         self.waiters.add(waiter);
     }
 
-    /// Queues a question about the name, or refuses it if too many are queued already.
+    /// Queues a question about the name, such as a verify or a peek, until a file operation can
+    /// answer it. It refuses the question if too many are queued already, so that a slow storage
+    /// cannot make the list grow without limit.
     pub(crate) fn add_query(&mut self, cx: &mut Context<'_, F>, asker: Asker, question: Question) {
         if self.queries.len() >= QUERIES_MAX {
             cx.answer(asker, Answer::QueueFull);
@@ -272,8 +280,9 @@ impl<F> Record<F> {
         }
     }
 
-    /// Ends a session's hold, and marks its slots for unlocking. Returns whether the session was a
-    /// holder. The file stays locked until the name is settled.
+    /// Ends a session's hold, reports why it ended, and marks its slots for unlocking. Returns
+    /// whether the session was a holder. The file stays locked, so that the caller's next step
+    /// (settling the name) can pass the lock to a waiter without unlocking it in between.
     pub(crate) fn remove_holder(&mut self, cx: &mut Context<'_, F>, session: SessionId, end: HoldEnd) -> bool {
         let Some(holder) = self.holders.remove(session, |_| true) else { return false };
         self.free(&holder.slots);
@@ -315,8 +324,10 @@ impl<F> Record<F> {
         });
     }
 
-    /// Keeps only the queries for which `keep` returns true: first among those that are queued, and
-    /// then among those that the operation in flight would answer.
+    /// Keeps only the questions about the name for which `keep` returns true: first among those
+    /// that are queued, and then among those that the operation in flight would answer. Both lists
+    /// matter, or the completion would answer a question a second time, or for a session that has
+    /// left (I6).
     fn retain_queries(&mut self, mut keep: impl FnMut(&Query) -> bool) {
         self.queries.retain(&mut keep);
         if let File::InFlight { queries, .. } = &mut self.file {

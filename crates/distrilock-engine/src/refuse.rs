@@ -36,8 +36,11 @@ impl<F> Record<F> {
         self.refuse_tries(cx, |_waiter, _was_tried| true, answer);
     }
 
-    /// Refuses the requests that do not wait and that `selects` picks. It is given each such
-    /// request, and whether the last try of the file was for that request.
+    /// Refuses the requests that do not wait and that `selects` picks. Such requests join the queue
+    /// like all others, so they have to be taken out and answered once it is clear that they cannot
+    /// be granted at once. `selects` is given each of them, and whether the last attempt to lock
+    /// the file was for that request: an attempt that began before it arrived says nothing about
+    /// it.
     pub(crate) fn refuse_tries(
         &mut self,
         cx: &mut Context<'_, F>,
@@ -81,7 +84,9 @@ impl<F> Record<F> {
 
     /// Refuses the requests whose mode or number of slots cannot go with `held`, the mode in which
     /// the name is held, if `selects` picks them. It is given each such request, and whether the
-    /// last try of the file was for that request.
+    /// last try of the file was for that request. All users of a name have to agree on whether it
+    /// is shared or how many slots it has, so such a request gets an error instead of waiting in
+    /// vain.
     pub(crate) fn refuse_disagreeing(
         &mut self,
         cx: &mut Context<'_, F>,
@@ -105,8 +110,9 @@ impl<F> Record<F> {
         self.waiters.extract_mode_checked(|class| class.disagrees_with(held), refuse);
     }
 
-    /// Refuses every request that depends on the operation in flight, because that has not returned
-    /// in time. It does nothing if the operation has completed meanwhile.
+    /// Refuses every request that depends on the file operation in flight, because that has not
+    /// returned in time. A call to a file server can block for minutes, and clients get an error
+    /// instead of waiting that long. It does nothing if the operation has completed meanwhile.
     pub(crate) fn refuse_stalled(&mut self, cx: &mut Context<'_, F>, fault: &Fault) {
         let File::InFlight { queries: queries_in_flight, .. } = &mut self.file else { return };
         for query in queries_in_flight.drain(..).chain(self.queries.drain(..)) {

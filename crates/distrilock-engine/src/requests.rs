@@ -34,7 +34,9 @@ pub(crate) struct Acquire {
 
 impl<F> Engine<F> {
     /// Handles an acquire. The request joins the name's queue even if the name is free, and even if
-    /// it does not wait. Settling the name then begins a try for it, or refuses it.
+    /// it does not wait, because only a completed file operation may grant a lock (I3), and only in
+    /// the order of the queue (I5). The last step (settling the name) begins that operation, or
+    /// refuses the request.
     pub(crate) fn acquire(&mut self, cx: &mut Context<'_, F>, request: Acquire) {
         let Acquire { asker, want, wait, labels, pass } = request;
         if self.closing {
@@ -90,10 +92,11 @@ impl<F> Engine<F> {
         self.finish_settling(cx, follow_up);
     }
 
-    /// Turns a session's reservation into a hold, because its request for several locks has got
-    /// them all. The time of the reservation counts as waiting, and the hold begins at this moment.
+    /// Turns a session's *reservation* into a hold. A request for several locks reserves each one
+    /// as it gets it, and calls this once it has them all. Its job starts only then, so the time of
+    /// the reservation counts as waiting, and the hold begins at this moment.
     ///
-    /// A reservation already keeps others out like a hold, so the name need not be settled.
+    /// A reservation already keeps others out like a hold, so no file operation has to follow.
     pub(crate) fn confirm(&mut self, cx: &mut Context<'_, F>, session: SessionId) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let Some(mut holder) = record.holders.remove(session, |holder| holder.reserved) else { return };
@@ -136,9 +139,10 @@ impl<F> Engine<F> {
         self.finish_settling(cx, follow_up);
     }
 
-    /// Queues a question that only a holder may ask about its lock: a verify or a stamp. Settling
-    /// the name begins a file operation that verifies the lock, or answers that the session holds
-    /// nothing.
+    /// Queues a question that only a holder may ask about its lock: whether it is still held (a
+    /// verify), or a read or write of its *stamp*, the record of its job's last run. A lock can be
+    /// lost without notice, so the answer needs a file operation that verifies it. Settling the
+    /// name begins one, or answers that the session holds nothing.
     pub(crate) fn ask_as_holder(&mut self, cx: &mut Context<'_, F>, asker: Asker, question: Question) {
         let Some(record) = self.records.get_mut(cx.name) else {
             cx.answer(asker, Answer::NotHeld { by_another: false });
@@ -166,7 +170,9 @@ impl<F> Engine<F> {
     }
 
     /// Moves a waiting request forward in the queue, as if it had arrived at the earlier moment
-    /// `since`. It leaves the queue and joins it again, so earlier tries no longer count for it.
+    /// `since`. A request that replaces an older one, or has to start over, thus keeps the position
+    /// that it has earned. It leaves the queue and joins it again, so earlier attempts to lock the
+    /// file no longer count for it.
     pub(crate) fn advance(&mut self, cx: &mut Context<'_, F>, asker: Asker, since: Moment) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let Some(waiter) = record.waiters.remove_if_later(asker, since) else { return };
@@ -174,8 +180,10 @@ impl<F> Engine<F> {
         self.settle(cx);
     }
 
-    /// Moves a waiting request before all ordinary ones, because it joins the hold of an enclosing
-    /// session. It leaves the queue and joins it again, like any request with a priority.
+    /// Moves a waiting request before all ordinary ones, because it wants to join the hold of an
+    /// *enclosing* session: one whose job has started the requester's job. Behind a waiter that
+    /// needs that hold to end, it would deadlock, so the deadlock monitor asks for this. It leaves
+    /// the queue and joins it again, like any request with a priority.
     pub(crate) fn promote(&mut self, cx: &mut Context<'_, F>, asker: Asker) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let Some(waiter) = record.waiters.remove(asker) else { return };
@@ -224,8 +232,9 @@ impl<F> Engine<F> {
     }
 }
 
-/// Returns whether a holder's new acquire asks for exactly what it holds: the same extent, and for
-/// a pool also the same labels.
+/// Returns whether a holder's new acquire asks for exactly what it holds: the same mode and number
+/// of slots, and for a pool also the same labels. Only then is the acquire granted again. Any other
+/// is refused, since an acquire cannot change an existing hold.
 fn holds_what_it_wants(holder: &Claim, want: Want, wanted_share: Option<&Share>) -> bool {
     if holder.extent != want.extent {
         return false;

@@ -23,7 +23,8 @@ impl Spans {
         self.0.into()
     }
 
-    /// Returns whether the set has this place.
+    /// Returns whether the set has this *place*, a byte of the lock file that stands for one slot
+    /// or member of a pool. Callers use it to find out whether that one is held.
     #[must_use]
     pub fn contains(&self, place: u32) -> bool {
         // Only the first range that ends after the place can contain it.
@@ -31,7 +32,8 @@ impl Spans {
         self.0.get(index).is_some_and(|span| span.start <= place)
     }
 
-    /// Returns how many places of the set lie in the range `within`.
+    /// Returns how many *places* (bytes of the lock file, one for each slot or member) of the set
+    /// lie in the range `within`. A pool uses it to count what is held against its size.
     pub(crate) fn count_within(&self, within: &Range<u32>) -> u32 {
         let mut count = 0;
         for span in self.iter() {
@@ -46,6 +48,8 @@ impl Spans {
     }
 
     /// Iterates in ascending order over the parts of the range `within` that are not in the set.
+    /// Given the bytes of the lock file that are held, these are the free ranges from which a pool
+    /// chooses slots.
     pub(crate) fn gaps(&self, within: Range<u32>) -> impl Iterator<Item = Range<u32>> {
         // Only the ranges that overlap `within` matter.
         let near = &self.0[self.0.partition_point(|span| span.end <= within.start)..];
@@ -81,7 +85,8 @@ impl Spans {
         Self([before, &edit(near).0, after].concat().into())
     }
 
-    /// Takes the first range out.
+    /// Takes the first range out. One fcntl call unlocks one contiguous range, so released slots
+    /// are given back range by range.
     pub(crate) fn pop_first(&mut self) -> Option<Range<u32>> {
         let (first, rest) = self.0.split_first()?;
         let first = first.clone();

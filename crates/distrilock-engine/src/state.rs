@@ -52,8 +52,9 @@ impl Quantum {
         *self = Self::Yielding;
     }
 
-    /// Records that the file was unlocked without yielding. Other daemons have had their chance, so
-    /// the current turn no longer counts.
+    /// Records that the file was unlocked in the ordinary way. That ends the current *turn*, the
+    /// limited time for which this daemon may pass a name among its own sessions: other daemons
+    /// have had their chance, so the waiters here need not stand back for them.
     pub(crate) fn file_unlocked(&mut self) {
         *self = match *self {
             Self::Running => Self::Broken,
@@ -62,16 +63,19 @@ impl Quantum {
         };
     }
 
-    /// Stops yielding because the last waiter has left. The timer is still armed, so the state is
-    /// `Broken` until it expires.
+    /// Ends the time in which waiters here leave the file to other daemons, because the last waiter
+    /// has left. A new request thus need not stand back. The timer is still armed and cannot be
+    /// cancelled, so the state is `Broken` until it expires.
     pub(crate) fn stop_yielding(&mut self) {
         if *self == Self::Yielding {
             *self = Self::Broken;
         }
     }
 
-    /// Handles the turn's timer: a running turn is over, and a broken turn or a time of yielding
-    /// ends. A late timer changes nothing.
+    /// Handles the timer of the *turn*, which limits how long this daemon passes a name among its
+    /// own sessions, so that other daemons are not starved. A running turn is over, and the next
+    /// release unlocks the file for them. After a turn that an unlock has broken, or a time of
+    /// yielding to them, a new turn may begin. A late timer changes nothing.
     pub(crate) fn timer_expired(&mut self) {
         *self = match *self {
             Self::Running | Self::Over => Self::Over,
@@ -139,7 +143,10 @@ impl Contention {
     }
 
     /// Counts a try that was blocked by a process which is deleting the file. Returns whether that
-    /// has gone on for both too many tries and too much time.
+    /// has gone on for both too many tries and too much time. The caller then refuses the requests
+    /// that do not wait with a storage fault, instead of retrying for them forever. Both limits are
+    /// needed, since one try can take seconds on a slow server, and a suspended host may have made
+    /// only one.
     #[must_use]
     pub(crate) fn count_disturbance(&mut self, now: Moment) -> bool {
         let mut disturbance = match *self {
@@ -152,8 +159,9 @@ impl Contention {
         has_tried_enough && disturbance.since + Millis(DISTURBED_MS_MAX) <= now
     }
 
-    /// Forgets the disturbances, because an operation has shown that nobody is deleting the file.
-    /// Whether the next try has to wait does not change.
+    /// Forgets the tries that were blocked by a process deleting the file, because an operation has
+    /// shown that nobody is deleting it. Only an unbroken series of them may lead to refusals for a
+    /// stuck deletion. Whether the next try has to wait does not change.
     pub(crate) fn clear_disturbance(&mut self) {
         *self = match *self {
             Self::Disturbed(_) => Self::Refused,
@@ -188,8 +196,9 @@ pub(crate) enum Leftover {
 }
 
 impl Leftover {
-    /// Records that an operation has left the file behind. If it was a deletion that was due, that
-    /// counts as a failed attempt, and doubles the next delay.
+    /// Records that an operation could not delete the lock file, so that the daemon tries again
+    /// later and unused files do not pile up. If that operation was such a retry, it counts as a
+    /// failed attempt and doubles the next delay, which spares a struggling file server.
     pub(crate) fn mark_left(&mut self) {
         *self = match *self {
             Self::Nothing => Self::Left(0),
@@ -207,7 +216,9 @@ impl Leftover {
         Some(first_delay.times(1 << failed).min(Millis(DELETE_MS_MAX)))
     }
 
-    /// Makes the deletion of a file that was left behind due, if there is such a file.
+    /// Lets the daemon retry the deletion of a lock file that it had to leave behind, as soon as
+    /// nobody wants the name. It is called when the delay after the last attempt is over, or the
+    /// daemon stops and cannot wait for that. It does nothing if there is no such file.
     pub(crate) fn make_due(&mut self) {
         if let Self::Left(failed) | Self::Waits(failed) = *self {
             *self = Self::Due(failed);
@@ -259,7 +270,9 @@ impl Linger {
         *age = 0;
     }
 
-    /// Makes the file one tick older. Returns whether it is still within its linger time.
+    /// Makes a released file that is kept open for the next acquire one timer tick older. Returns
+    /// whether it is still within that *linger* time. If not, the caller deletes and closes it, so
+    /// that unused names do not keep descriptors.
     #[must_use]
     pub(crate) fn tick(&mut self) -> bool {
         let Self::Listed { age } = self else { panic!("only listed names grow older") };

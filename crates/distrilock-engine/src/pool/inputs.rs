@@ -18,7 +18,9 @@ use crate::spans::Spans;
 use crate::state::Contention;
 
 impl<F> Engine<F> {
-    /// Stores the pools of new settings, and applies them to each name whose pool has changed.
+    /// Stores the pools of new settings, and applies them to each name whose pool has changed. A
+    /// change can make room for waiting requests or leave them without a match, so each such name
+    /// then has its requests checked again, and may begin a file operation.
     pub(crate) fn set_pools(&mut self, pools: &Arc<Pools>, effects: &mut Vec<Effect<F>>) {
         let before = self.pools.replace(Arc::clone(pools));
 
@@ -50,7 +52,10 @@ impl<F> Engine<F> {
         }
     }
 
-    /// Applies the settings, if they are known, to a name that is held or wanted as a pool.
+    /// Copies the engine's settings for a pool into the name's record, and starts to check its
+    /// requests against them. Grants are planned from that copy, so it must follow each change.
+    /// This does nothing until the settings are known, or if the name is not held or wanted as a
+    /// pool.
     pub(crate) fn learn_pool(&mut self, cx: &mut Context<'_, F>) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let Some(pools) = &self.pools else { return };
@@ -60,8 +65,10 @@ impl<F> Engine<F> {
         }
     }
 
-    /// Records who is first at other daemons in these queues of a pool, and settles the name if a
-    /// request here may have become first.
+    /// Records who is first at other daemons in these queues of a pool, so that later requests here
+    /// do not overtake them. Each queue is for one member or a group of similar ones. If such a
+    /// waiter has gone or moved, a request here may have become first, so the name is settled: its
+    /// next file operation may begin.
     pub(crate) fn remote_members(&mut self, cx: &mut Context<'_, F>, waiters: &[(u32, Option<RemoteWaiter>)]) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let Some(pool) = &mut record.waiters.pool else { return };
@@ -88,8 +95,9 @@ impl<F> Engine<F> {
         }
     }
 
-    /// Handles a wake-up for one queue of a pool: another daemon may have released one of its
-    /// members. That is not believed; it only lets the next take start without waiting for a timer.
+    /// Handles another daemon's message that it may have released a member for which requests wait
+    /// in this queue of a pool. The message is not believed. It only lets the next attempt to lock
+    /// those members begin at once, instead of at the next poll.
     pub(crate) fn member_hint(&mut self, cx: &mut Context<'_, F>, queue: u32) {
         if let Some(members) = self.member_queue(cx.name) {
             members.receive_wake_up(queue);
@@ -108,8 +116,13 @@ impl<F> Engine<F> {
         record.waiters.pool.as_mut()?.members.as_mut()
     }
 
-    /// Handles an expired [`Timer::Pool`] or [`Timer::Misfit`]. Either one checks requests against
-    /// the settings, announces pending changes of the queues, and ends the collection of a batch.
+    /// Handles an expired [`Timer::Pool`] or [`Timer::Misfit`], and does the work that a pool has
+    /// put off.
+    ///
+    /// The first timer continues to check requests against new settings, which is done in portions
+    /// to keep each input short. The second refuses the requests that the pool has been unable to
+    /// serve for too long. Either one also tells other daemons who is first here, and ends the
+    /// short delay in which waiters are collected to share one file operation.
     pub(crate) fn pool_timer(&mut self, cx: &mut Context<'_, F>, timer: &Timer) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let Some(pool) = &mut record.waiters.pool else { return };
@@ -130,8 +143,10 @@ impl<F> Engine<F> {
         self.settle(cx);
     }
 
-    /// Refuses a non-waiting request that was held back by a waiter at another daemon, because its
-    /// time is over. Does nothing if it has had its answer in the meantime (I6).
+    /// Refuses a non-waiting request that was queued for a moment because it would have overtaken a
+    /// waiter at another daemon. That moment was to show whether the waiter still exists; it is
+    /// over, and the client must not wait longer. This does nothing if the request has had its
+    /// answer in the meantime (I6).
     pub(crate) fn refuse_deferred_try(&mut self, cx: &mut Context<'_, F>, asker: Asker) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let is_still_deferred = record.waiters.of(asker).is_some_and(|waiter| waiter.is_deferred_try);
@@ -143,7 +158,8 @@ impl<F> Engine<F> {
     }
 
     /// Returns whether the settings have pools, or a session still holds a part of one that has
-    /// been removed from them.
+    /// been removed from them. If so, the daemon checks before a restart that the next program is
+    /// new enough to take over pools.
     #[must_use]
     pub fn has_pools(&self) -> bool {
         if self.pools.as_ref().is_some_and(|pools| !pools.is_empty()) {
@@ -174,7 +190,9 @@ impl<F> Engine<F> {
         holder.slots.share()
     }
 
-    /// Returns whether a pool has shrunk, or has lost its size, since a session took its slots.
+    /// Returns whether a pool has shrunk, or has lost its size, since a session took its slots. A
+    /// request for several locks asks this about slots that it got while it waited for the rest:
+    /// they may exceed the new size, and then have to be taken again.
     #[must_use]
     pub fn has_shrunk_under(&self, name: &LockName, session: SessionId) -> bool {
         let Some(record) = self.records.get(name) else { return false };
@@ -183,7 +201,8 @@ impl<F> Engine<F> {
         pool.has_shrunk_under(&places_of(&holder.slots))
     }
 
-    /// Returns the session of this daemon that holds the member with this name.
+    /// Returns the session of this daemon that holds this member of the pool `name`. An operator's
+    /// `kick` of a member uses it to find the session to revoke.
     #[must_use]
     pub fn holder_of_member(&self, name: &LockName, member: &str) -> Option<SessionId> {
         for holder in self.records.get(name)?.holders.iter() {

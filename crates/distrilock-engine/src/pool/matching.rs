@@ -3,8 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Picks different free items for several kinds. Each kind is a count and a list of items, of which
-/// the early ones are preferred. Returns the items kind by kind, or `None` if there are too few.
+/// Picks different free items for several kinds, which is how a request gets members of a pool when
+/// it asks for several sorts at once. Each kind is a count and a list of items, of which the early
+/// ones are preferred. An item can be in several lists, so a greedy choice could fail although a
+/// solution exists. Returns the items kind by kind, or `None` if there are too few.
 ///
 /// `is_free` may be a system call, so it is called at most once for an item, and only when needed.
 pub fn assign(kinds: &[(u32, Vec<u32>)], mut is_free: impl FnMut(u32) -> bool) -> Option<Vec<u32>> {
@@ -31,8 +33,9 @@ struct Matching<'a> {
 }
 
 impl Matching<'_> {
-    /// Picks all items that each kind wants, and returns them sorted by kind. Returns `None` as
-    /// soon as one kind cannot get enough.
+    /// Runs the bipartite matching that gives each *kind* (a count, and a list of acceptable
+    /// members of a pool) its own items, and returns them sorted by kind. Returns `None` as soon as
+    /// one kind cannot get enough, since a request is granted whole or not at all.
     fn complete(mut self) -> Option<Vec<u32>> {
         for (kind, (take, items)) in self.kinds.iter().enumerate() {
             if items.len() < *take as usize {
@@ -49,8 +52,11 @@ impl Matching<'_> {
         Some(picked.into_iter().map(|(item, _)| item).collect())
     }
 
-    /// Finds one more item for a kind, and returns whether there is one. `visited` has the kinds
-    /// that this search has already asked to give up an item, so that it cannot go in circles.
+    /// Finds one more item for a *kind* (a part of a request, with its list of acceptable items) by
+    /// an augmenting path, and returns whether there is one. If no item of the list is free,
+    /// another kind may trade one in, so that an early choice cannot make a feasible request fail.
+    /// `visited` has the kinds that this search has already asked to give up an item, so that it
+    /// cannot go in circles.
     fn augment(&mut self, kind: usize, visited: &mut Vec<usize>) -> bool {
         let (_, items) = &self.kinds[kind];
         while let Some(&item) = items.get(self.searched[kind]) {

@@ -24,7 +24,9 @@ pub(crate) struct MemberOrder {
 }
 
 impl MemberOrder {
-    /// Returns whether no request at another daemon is known to go before this one in a queue.
+    /// Returns whether no request at another daemon is known to go before this one in the queue of
+    /// a pool's member; a lower rank goes first. A member is offered only to a request that passes,
+    /// which keeps one order of arrival across all daemons.
     pub(crate) fn is_first(&self, queue: u32, waiter: &Waiter) -> bool {
         // As for a name, a request that does not wait is only behind waiters of this daemon.
         if !waiter.waits {
@@ -46,9 +48,10 @@ impl MemberOrder {
         !self.announced.is_empty()
     }
 
-    /// Records who is first in a queue at the other daemons; `None` or an expired entry means
-    /// nobody. Returns whether a known remote waiter has gone or changed its rank, so that a
-    /// request that was behind it may be first.
+    /// Records who is first at the other daemons in the queue of a pool's member, so that later
+    /// requests here let that one go first. `None` or an expired entry means nobody. Returns
+    /// whether a known remote waiter has gone or changed its rank: the caller then has to
+    /// reconsider the requests that were behind it.
     pub(crate) fn set_remote<F>(&mut self, cx: &mut Context<'_, F>, queue: u32, remote: Option<RemoteWaiter>) -> bool {
         let remote = match remote {
             Some(remote) if remote.until >= cx.now => remote,
@@ -62,8 +65,10 @@ impl MemberOrder {
         before.is_some_and(|before| before.ranks != remote.ranks)
     }
 
-    /// Forgets the remote waiters of queues in which nobody waits here, because they may be
-    /// outdated, and returns those queues. The pool's next file operation learns them anew.
+    /// Forgets the waiters at other daemons in the member queues in which nobody waits here, and
+    /// returns those queues. No updates are certain to come for them, so a new request could
+    /// otherwise wait behind one that left long ago. The pool's next file operation learns them
+    /// anew.
     pub(crate) fn forget_unwatched(&mut self) -> Vec<u32> {
         let mut forgotten = Vec::new();
         for queue in std::mem::take(&mut self.unwatched) {
@@ -96,7 +101,9 @@ impl MemberOrder {
         expired
     }
 
-    /// Arms the timer for the remote waiter whose entry expires first, unless it is armed already.
+    /// Arms the timer that forgets a waiter at another daemon once its entry expires, for the
+    /// earliest such entry, unless it is armed already. Without it, requests here could wait
+    /// forever behind a daemon that has died (I7).
     fn arm_expiry<F>(&mut self, cx: &mut Context<'_, F>) {
         if self.timer_at.is_none()
             && let Some(until) = self.remote.values().map(|remote| remote.until).min()
@@ -106,8 +113,9 @@ impl MemberOrder {
         }
     }
 
-    /// Announces to the other daemons who is first here in a queue, if that has changed. `None`
-    /// says that nobody here waits in it.
+    /// Announces to the other daemons who is first here in the queue of a pool's member, if that
+    /// has changed, so that their later requests do not overtake it. `None` says that nobody here
+    /// waits in it, so they need not hold back any more.
     pub(crate) fn announce<F>(&mut self, cx: &mut Context<'_, F>, queue: u32, first: Option<&Waiter>) {
         let head = first.map(|first| QueueHead {
             ranks: Ranks { first: first.rank(), unshared: Some(first.rank()) },

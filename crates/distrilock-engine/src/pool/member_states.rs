@@ -43,8 +43,10 @@ pub(crate) struct MemberStates {
 }
 
 impl MemberStates {
-    /// Creates the states of these members, of which sessions here hold the places `held`. What was
-    /// known `before`, possibly under earlier settings, carries over to members at the same places.
+    /// Creates what the daemon knows of a pool's members: which are worth testing, and which has
+    /// been unused longest. Sessions here hold the *places* (bytes of the lock file) in `held`.
+    /// What was known `before` carries over to members at the same places, so that new settings or
+    /// an idle time do not restart the rotation of the members.
     pub(crate) fn new(members: &Arc<Members>, held: &Spans, before: Option<Self>) -> Self {
         let before = match before {
             Some(unchanged) if Arc::ptr_eq(&unchanged.members, members) && held.is_empty() => return unchanged,
@@ -101,8 +103,9 @@ impl MemberStates {
         self.counts[status as usize] > 0
     }
 
-    /// Changes the status of a member. If that shows it to have been in use until now, it moves to
-    /// the end of the order of grants, unless that order is fixed.
+    /// Changes the status of a member, which decides whether file operations test it. If the change
+    /// shows it to have been in use until now, it moves to the end of the order of grants, so that
+    /// the least recently used member is granted first. A pool with a fixed order skips that.
     pub(crate) fn set(&mut self, index: usize, status: Status) {
         let before = std::mem::replace(&mut self.statuses[index], status);
         self.counts[before as usize] -= 1;
@@ -121,8 +124,9 @@ impl MemberStates {
         self.preferences[index]
     }
 
-    /// Returns the next member that was held elsewhere. Each call continues where the last one
-    /// stopped and wraps around, so that polls of a few members reach all of them in turn.
+    /// Returns the next member that another process held at its last test, so that the caller can
+    /// have it tested again in case its release went unannounced. Each call continues where the
+    /// last one stopped and wraps around, so that polls of a few members reach all of them in turn.
     pub(crate) fn next_to_poll(&mut self) -> Option<usize> {
         let member_count = self.statuses.len();
         for step in 0..member_count {

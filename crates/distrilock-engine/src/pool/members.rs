@@ -212,7 +212,8 @@ impl Members {
     }
 
     /// Returns whether the pool has a member with this name and exactly these labels, and may grant
-    /// it to this identity.
+    /// it to this identity. Members that were locked for a request are checked with this before the
+    /// grant, since the settings may have changed in between.
     #[must_use]
     pub fn offers(&self, member: &Member, identity: Option<&str>) -> bool {
         let Some(index) = self.named(&member.name) else { return false };
@@ -220,14 +221,18 @@ impl Members {
         placed.member == *member && placed.service.admits(identity)
     }
 
-    /// Returns the queues in which requests wait for the member at a place: its block's, if that is
-    /// a separate one, and then its own.
+    /// Returns the queues in which requests wait for the member at a *place*, a byte of the lock
+    /// file. The first is that of its *block* (a group of similar members), if that is a separate
+    /// one, and the last is its own. A grant must not overtake a waiter in either, and a release
+    /// has to wake both.
     pub fn queues_at(&self, place: u32) -> impl Iterator<Item = u32> {
         let block_queues = self.at(place).map(|index| self[index].block_queue);
         block_queues.filter(move |queue| *queue != place).chain([place])
     }
 
-    /// Returns the indexes of the members for which requests wait in this queue.
+    /// Returns the indexes of the members for which requests wait in this queue: one member, or a
+    /// *block* of similar ones. News from other daemons names only a queue, and this finds the
+    /// members that it concerns.
     pub(crate) fn in_queue(&self, queue: u32) -> impl Iterator<Item = usize> {
         // A number that is a place names a member's own queue, and `at` finds that member. A block
         // with the same number would only repeat it.
@@ -261,15 +266,18 @@ impl Members {
         }
     }
 
-    /// Returns the indexes of the members that have this label.
+    /// Returns the indexes of the members that have this label. The index spares a request for a
+    /// rare label the search through a large pool.
     fn with_label(&self, key: &str, value: &str) -> &[usize] {
         let Some(values) = self.by_label.get(key) else { return &[] };
         let Some(indexes) = values.get(value) else { return &[] };
         indexes
     }
 
-    /// Selects the members that a request can use, leaving out those whose service is not
-    /// `is_eligible`. A request whose labels cannot be parsed selects none.
+    /// Selects the members of the pool that match a request, for each *kind* (a count with its
+    /// labels) that it asks for. The result decides in which queues the request waits, and whether
+    /// the pool can serve it at all. `is_eligible` lets the caller leave out members that are
+    /// paused for the requester. A request whose labels cannot be parsed selects none.
     pub(super) fn select(&self, wanted: &Share, is_eligible: &dyn Fn(&Service) -> bool) -> Selection {
         let Ok(kinds) = Selector::parse(wanted.take, &wanted.labels) else {
             return vec![SelectedKind { take: wanted.take, sets: Vec::new() }];
@@ -319,8 +327,10 @@ impl Members {
         names.iter().filter_map(|name| self.named(name)).collect()
     }
 
-    /// Converts a selection to the form that [`assign`] takes, with at most `places_max` places for
-    /// each kind.
+    /// Converts the members that match a request to the form that [`assign`] takes, so that it can
+    /// decide whether there are enough different ones. Each entry has the wanted count of one kind
+    /// of member, and at most `places_max` *places* (bytes of the lock file), which identify the
+    /// members.
     fn places(&self, selection: &Selection, places_max: usize) -> Vec<(u32, Vec<u32>)> {
         let mut kinds = Vec::with_capacity(selection.len());
         for kind in selection {
@@ -336,7 +346,9 @@ impl Members {
         self.places(&self.select(wanted, &|_| true), usize::MAX)
     }
 
-    /// Returns whether the eligible members are enough for a request if none of them is held.
+    /// Returns whether the eligible members are enough for a request if none of them is held. If
+    /// not, no release can help it, so it is refused or queued behind all others, where it keeps no
+    /// member from anybody.
     pub(super) fn can_serve(&self, wanted: &Share, is_eligible: &dyn Fn(&Service) -> bool) -> bool {
         if wanted.take > MEMBERS_PER_REQUEST_MAX {
             return false;

@@ -95,7 +95,8 @@ impl Pool {
     }
 
     /// Returns whether a request could be granted to this identity if nobody held anything. Members
-    /// that are paused for the identity do not count.
+    /// that are paused for the identity do not count. A waiter that fails this is moved behind all
+    /// others, since it would hold them up for nothing.
     #[must_use]
     pub fn serves(&self, wanted: &Share, identity: Option<&str>) -> bool {
         match self {
@@ -127,7 +128,8 @@ impl Pool {
     }
 
     /// Lists the members that could serve a request, paused or not, in the form that [`assign`]
-    /// takes. For a pool with a size, the list is empty.
+    /// takes. The search for deadlocks uses it to find out whose members a waiter needs. For a pool
+    /// with a size, the list is empty.
     ///
     /// A request can ask for several *kinds* of members, each with its own labels. Each entry has
     /// the number wanted of one kind, and the *places* (bytes of the lock file) of its matching
@@ -153,7 +155,9 @@ impl Pool {
     }
 }
 
-/// Describes what a pool with members lacks for a request that it can never serve.
+/// Writes the refusal for a request that a pool's members could never serve, even if all were free.
+/// It names the first *kind* (a count with its labels) that has too few members, so that the user
+/// knows which part of the request to fix.
 fn describe_shortage(members: &Members, name: &LockName, wanted: &Share) -> String {
     // If the labels cannot be parsed, no single kind is to blame, and the last message applies.
     let kinds = Selector::parse(wanted.take, &wanted.labels).unwrap_or_default();

@@ -92,7 +92,8 @@ impl Plan {
     }
 
     /// Returns how many members the plan offers to its first request, which is how many the caller
-    /// may have to test for it.
+    /// may have to test for it. The storage tests members before it locks anything only if this
+    /// number is small.
     #[must_use]
     pub fn first_offers(&self) -> usize {
         match self.candidates.first() {
@@ -117,15 +118,18 @@ impl Plan {
         has_only_members && self.candidates.iter().all(|candidate| !candidate.batch.is_empty())
     }
 
-    /// Returns the slots or members for the plan's first request that can be served, given that
-    /// other daemons hold the places `elsewhere` and the members that `is_free` rejects.
+    /// Returns the slots or members to lock for the plan's first request that can be served, or
+    /// `None` if none can. The requests are in the order of the queue, so the earliest one wins.
+    /// Other daemons hold the bytes `elsewhere` of the lock file, and the members that `is_free`
+    /// rejects.
     fn first_share(&self, elsewhere: &Spans, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Share> {
         self.candidates.iter().find_map(|candidate| candidate.choose_share(&self.supply, elsewhere, is_free))
     }
 
-    /// Chooses one free member for each of the plan's waiters, all of which want exactly one: at
-    /// most [`BATCH_MAX`] in all, and returns them as one share. Returns `None` if no member is
-    /// free.
+    /// Chooses one free member for each of the plan's waiters, all of which want exactly one, so
+    /// that a single file operation serves them all. It returns at most [`BATCH_MAX`] members as
+    /// one share, which is divided among the waiters once it is locked. Returns `None` if no member
+    /// is free.
     fn batch_share(&self, members: &Members, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Share> {
         let mut share = Share::default();
         let mut tested_places = BTreeSet::new();
@@ -160,8 +164,9 @@ impl Plan {
     }
 
     /// Returns the numbers of the queues in which requests wait for the members that this plan
-    /// offers first. If a waiter at another daemon is in the way, the next plan is likely to need
-    /// them.
+    /// offers first. If a waiter at another daemon turns out to be in the way, the caller looks up
+    /// the remote waiters of these queues as well, so that the next plan does not lock members only
+    /// to give them back.
     #[must_use]
     pub fn first_queues(&self) -> BTreeSet<u32> {
         let Supply::Members { members, .. } = &self.supply else { return BTreeSet::new() };
@@ -232,7 +237,8 @@ impl Candidate {
         self.offers.iter().any(|offer| offer.indexes.contains(&index))
     }
 
-    /// Returns whether the request could be granted if other daemons held nothing.
+    /// Returns whether the request could be granted if other daemons held nothing. If not, the
+    /// engine knows enough to spend no file operation on it.
     pub(super) fn fits(&self, supply: &Supply) -> bool {
         match supply {
             Supply::Slots { size, own } => has_room(own, *size, self.wanted.take),
@@ -240,8 +246,9 @@ impl Candidate {
         }
     }
 
-    /// Chooses the slots or members for this request, or returns `None` if too few are free. Other
-    /// daemons hold the places `elsewhere`, and `is_free` tests the place of a member.
+    /// Chooses the slots or members that the file operation is to lock for this request, or returns
+    /// `None` if too few are free: a request gets all that it wants or nothing. Other daemons hold
+    /// the bytes `elsewhere` of the lock file, and `is_free` tests the byte of a member.
     fn choose_share(&self, supply: &Supply, elsewhere: &Spans, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Share> {
         let mut share = Share::clone(&self.wanted);
         match supply {
@@ -283,8 +290,9 @@ impl Candidate {
         assign(&kinds, is_free)
     }
 
-    /// Returns the members at the places that [`Self::pick_places`] has picked: kind by kind, and
-    /// within a kind in the pool's order.
+    /// Turns the *places* (bytes of the lock file) that [`Self::pick_places`] has picked back into
+    /// members, whose names and labels the grant reports to the client. They come in the order of
+    /// the request's kinds of members, and within a kind in the order of the settings.
     fn members_at(&self, members: &Members, places: &[u32]) -> Vec<Member> {
         let mut places = places.iter();
         let mut found = Vec::new();

@@ -256,9 +256,10 @@ impl<F> Record<F> {
         }
     }
 
-    /// Returns the *plan* of the file operation that has just completed: the requests that it was
-    /// for, and what each could get. If other processes were in its way, the plan also stays
-    /// stored, so that [`Self::next_take`] does not repeat it at once.
+    /// Returns the *plan* of the pool's file operation that has just completed: the requests that
+    /// it was for, and what each could get. The caller needs it to know whom to grant or refuse. If
+    /// other processes were in its way, the plan also stays stored, so that [`Self::next_take`]
+    /// does not repeat it in a busy loop.
     fn plan_of_completed_take(&mut self, outcome: &Outcome) -> Arc<Plan> {
         let pool = self.waiters.pool.as_mut().expect("a take has its plan");
         let was_refused = matches!(outcome, Outcome::Refused | Outcome::Disagrees(_));
@@ -293,7 +294,8 @@ impl<F> Record<F> {
 
     /// Returns the request for which a file operation has locked `share`, if it may still have
     /// those slots or members. The request, the queue and the settings can all have changed while
-    /// the operation was in flight.
+    /// the operation was in flight. With `None`, the caller has the share unlocked again instead of
+    /// granting it.
     fn recipient(&mut self, now: Moment, plan: &Plan, asker: Asker, share: &Share) -> Option<Waiter> {
         let gate = self.gate(now)?;
         // The holders that it was to join may have lost their shares, and be about to stop.

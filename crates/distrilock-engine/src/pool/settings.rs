@@ -16,8 +16,10 @@ use crate::time::{Millis, Moment};
 use crate::waiter::{Demand, Waiter};
 
 impl<F> Record<F> {
-    /// Applies what the settings say of the name, and starts to check all requests against them.
-    /// `idle` is what was known of the pool's members when its last session left.
+    /// Copies the settings of the name's pool into its record, from which grants are planned;
+    /// `None` means that the name is not a pool. It then starts to check all requests, since the
+    /// pool may have gained or lost what they want. `idle` is what was known of the members when
+    /// the pool's last session left, so that their rotation continues.
     pub(crate) fn set_pool(
         &mut self,
         cx: &mut Context<'_, F>,
@@ -44,8 +46,9 @@ impl<F> Record<F> {
         self.recheck_all(cx);
     }
 
-    /// Starts to check all requests against the settings. The pool grants nothing until the last
-    /// one has been checked.
+    /// Starts to check all requests against the pool's settings, after those have changed or the
+    /// deadline of a request that does not fit has passed. The pool grants nothing until the last
+    /// one has been checked, since the check can reorder or refuse them.
     pub(crate) fn recheck_all(&mut self, cx: &mut Context<'_, F>) {
         let tickets = self.waiters.tickets();
         self.waiters.pool.get_or_insert_default().unchecked = tickets.into();
@@ -53,7 +56,9 @@ impl<F> Record<F> {
     }
 
     /// Checks the next few requests against the settings, and arms a timer for the rest. A pool can
-    /// have thousands of waiters, and one input must not take long.
+    /// have thousands of waiters, and one input must not take long. The check refuses a request
+    /// that the pool has been unable to serve for too long, and *parks* one that it cannot serve at
+    /// present behind all others, so that it holds nobody up.
     pub(crate) fn recheck_some(&mut self, cx: &mut Context<'_, F>) {
         let Some(pool) = &mut self.waiters.pool else { return };
         let count = POOL_STEP_MAX.min(pool.unchecked.len());
@@ -79,7 +84,9 @@ impl<F> Record<F> {
         }
     }
 
-    /// Queues a new request of any mode, unless it wants a pool that refuses it.
+    /// Puts a new or changed request of any mode into the name's queue. One for a pool is first
+    /// checked against the settings: if the pool cannot serve it, it is refused or goes behind all
+    /// others, so that it holds nobody up.
     pub(crate) fn admit(&mut self, cx: &mut Context<'_, F>, waiter: Waiter) {
         // The request must not queue behind remote waiters that may have left long ago.
         if let Some(pool) = &mut self.waiters.pool {
@@ -128,8 +135,9 @@ impl<F> Record<F> {
     }
 }
 
-/// Sets or clears the moment at which a request that does not fit its pool is refused. The demand
-/// is shared, so it is copied, but only if the deadline changes.
+/// Sets or clears the moment at which a request is refused because its pool has nothing that
+/// matches it. Until then, an operator can still add the missing member. The demand (what the
+/// request wants) is shared, so it is copied, but only if the deadline changes.
 fn set_deadline(demand: &mut Arc<Demand>, deadline: Option<Moment>) {
     if demand.deadline != deadline {
         *demand = Arc::new(Demand { deadline, ..Demand::clone(demand) });

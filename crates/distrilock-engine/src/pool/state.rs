@@ -68,8 +68,9 @@ impl PoolState {
         }
     }
 
-    /// Records that no session of this daemon holds these places any more, so that a take may
-    /// choose them again.
+    /// Records that no session of this daemon holds these *places* (the bytes of the lock file that
+    /// stand for slots or members) any more. File operations never choose what is recorded as held,
+    /// so this is what lets waiters have them.
     pub(crate) fn release(&mut self, places: &Spans) {
         self.held = self.held.without(places);
         if !self.held_before_shrink.is_empty() {
@@ -113,8 +114,9 @@ impl PoolState {
         members.plan(gate, &self.order, &self.held)
     }
 
-    /// Has the next plan reconsider the first requests in these queues, because the waiters at
-    /// other daemons may no longer be ahead of them.
+    /// Has the next file operation reconsider the first requests in these queues of members,
+    /// because the waiters at other daemons may no longer be ahead of them. A request that was
+    /// found blocked is not looked at again until it is woken.
     pub(crate) fn wake(&mut self, queues: &[u32]) {
         let Some(members) = &mut self.members else { return };
         for queue in queues {
@@ -129,7 +131,9 @@ impl PoolState {
         self.wake(&expired);
     }
 
-    /// Arms [`Timer::Pool`] to expire after this duration, unless it is armed already.
+    /// Arms [`Timer::Pool`] to expire after this duration, unless it is armed already. One timer
+    /// serves all work that a pool puts off: checking further requests against new settings,
+    /// announcing its waiters to other daemons, and collecting waiters for one file operation.
     pub(crate) fn arm<F>(&mut self, cx: &mut Context<'_, F>, delay: Millis) {
         if !self.is_armed {
             self.is_armed = true;

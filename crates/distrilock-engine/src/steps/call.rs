@@ -63,7 +63,9 @@ impl Locks {
         if locked.is_some() { Self::Some } else { Self::Nothing }
     }
 
-    /// Records that a lock other than the turn was granted.
+    /// Records that the file has got a lock other than the *turn* (the byte that lets one process
+    /// at a time take slots), so that later steps know that there is something to unlock.
+    /// `WithTurn` already implies that, and must stay until the turn is unlocked.
     pub(super) fn record_lock(&mut self) {
         if *self == Self::Nothing {
             *self = Self::Some;
@@ -75,7 +77,9 @@ impl Locks {
 /// deletion; the other operations replace it as soon as they have found something.
 pub(super) const INITIAL_OUTCOME: Outcome = Outcome::Unlocked { file_gone: false };
 
-/// Returns the outcome of giving slots back, from the result of the one call that this takes.
+/// Returns the outcome that the engine gets for unlocking a range of released slots, from the
+/// result of the one call that this takes. No other process can be in the way of an unlock, so
+/// everything but a system error is a success.
 pub(super) fn give_outcome(result: CallResult) -> Outcome {
     match result {
         CallResult::Failed(fault) => Outcome::Failed(fault),
@@ -83,8 +87,9 @@ pub(super) fn give_outcome(result: CallResult) -> Outcome {
     }
 }
 
-/// Returns the outcome of an operation that has found its lock real and has then read or written
-/// the stamp, with this result. A failure concerns only the stamp; the lock stays valid.
+/// Returns the outcome of an operation that has verified its lock and has then read or written the
+/// *stamp* (the record of the job's last run), with this result. A failure is wrapped in `Stamped`,
+/// since it concerns only the stamp: the lock stays valid.
 pub(super) fn stamp_outcome(result: CallResult) -> Outcome {
     match result {
         CallResult::Stamp(age) => Outcome::Stamped(Ok(age)),
@@ -93,8 +98,10 @@ pub(super) fn stamp_outcome(result: CallResult) -> Outcome {
     }
 }
 
-/// Adds the result of taking a fence to the outcome of a successful try, take or probe. A failure
-/// concerns only the fence, so the outcome still says that the file is locked.
+/// Adds the result of taking a *fence* (a fencing token) to the outcome of an operation that has
+/// locked the file or verified its lock. A failure concerns only the fence, so the outcome still
+/// says that the file is locked: the engine has to know of that lock, and can grant it to requests
+/// that need no fence.
 pub(super) fn with_fence(outcome: Outcome, result: CallResult) -> Outcome {
     let fence = match result {
         CallResult::Fence(number) => Ok(number),

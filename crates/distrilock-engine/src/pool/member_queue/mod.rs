@@ -122,8 +122,10 @@ impl MemberQueue {
         }
     }
 
-    /// Replaces the members of the pool. That outdates all selections, so the caller has to insert
-    /// each request again before the next plan.
+    /// Replaces the members of the pool after its settings have changed, and keeps what is known
+    /// about those that remain. `held` has the bytes of the lock file that sessions here hold. Each
+    /// request's list of usable members is then outdated, so the caller has to insert each request
+    /// again before the next file operation is planned.
     pub(crate) fn with_members(mut self, members: &Arc<Members>, held: &Spans) -> Self {
         // Selections refer to the old members by index, so pending changes are applied first.
         self.sync();
@@ -132,9 +134,12 @@ impl MemberQueue {
         self
     }
 
-    /// Adds a request, replacing any other of its session. Requests that the pool cannot serve at
-    /// present, and non-waiting requests for the whole name, are left out: they keep no member from
-    /// anybody.
+    /// Indexes a request, so that file operations are planned for it and later requests cannot take
+    /// the members that it waits for. It replaces any other request of its session. `ticket` is its
+    /// number of arrival, which orders requests of equal rank.
+    ///
+    /// Requests that the pool cannot serve at present (*parked* ones), and non-waiting requests for
+    /// the whole name, are left out: they keep no member from anybody.
     pub(crate) fn insert(&mut self, ticket: u64, waiter: &Waiter) {
         self.remove(waiter.session);
         if waiter.is_parked {
@@ -151,8 +156,9 @@ impl MemberQueue {
         }
     }
 
-    /// Adds a request to the group of equal ones. If the group is new, or the members have changed,
-    /// this also selects the members that the group can use.
+    /// Adds a request to the group of equal ones. A group shares one list of usable members, and
+    /// only its first request stands in their queues, so that many equal requests cost little more
+    /// than one. This computes that list if the group is new, or the pool's members have changed.
     fn join_group(&mut self, key: &GroupKey, position: Position, waiter: &Waiter) {
         let group = self.groups.entry(key.clone()).or_default();
         let is_leader = group.waiters.keys().next().is_none_or(|first| position < *first);
@@ -179,8 +185,9 @@ impl MemberQueue {
         }
     }
 
-    /// Removes the request of a session, if it has one. If that was the *leader* (the first of a
-    /// group of equal requests), it stays in the queues until the next [`Self::sync`].
+    /// Removes the request of a session from the indexes, if it has one, so that it no longer keeps
+    /// members from later requests. If it was the first of a group of equal requests, it stays in
+    /// the members' queues until the next [`Self::sync`] puts its successor there.
     pub(crate) fn remove(&mut self, session: SessionId) {
         let Some(request) = self.requests.remove(&session) else { return };
         let Some(key) = request.group else {
@@ -195,11 +202,13 @@ impl MemberQueue {
         group.waiters.remove(&request.position);
     }
 
-    /// Brings the indexes up to date: replaces the leader of each group that has changed, and wakes
-    /// the requests that were behind the old leaders.
+    /// Brings the indexes up to date, which has to precede any decision or announcement that reads
+    /// them. Adding or removing a request only marks its group of equal requests as changed, so
+    /// that many changes cost one update.
     ///
-    /// A *leader* is the first of a group of equal requests, and the only one of them in the
-    /// indexes. To *wake* one is to have it considered for the next file operation.
+    /// This replaces the *leader* of each such group: its first request, and the only one in the
+    /// indexes. The requests that were behind an old leader may have become first, so they are
+    /// *woken*: considered for the next file operation.
     fn sync(&mut self) {
         let changed = std::mem::take(&mut self.changed);
         let mut vacated_queues = BTreeSet::new();
@@ -221,7 +230,8 @@ impl MemberQueue {
     }
 
     /// Removes the previous *leader* (first request) of a group of equal requests from the indexes,
-    /// and adds the queues in which it stood to `vacated_queues`.
+    /// so that it no longer keeps members from others. It adds the queues in which it stood to
+    /// `vacated_queues`: the caller has to reconsider who is next there, and tell other daemons.
     fn dequeue_leader(&mut self, key: &GroupKey, vacated_queues: &mut BTreeSet<u32>) {
         let Some(group) = self.groups.get_mut(key) else { return };
         let Some(QueuedLeader { position, queues }) = group.queued.take() else { return };
@@ -287,7 +297,8 @@ impl MemberQueue {
         self.changed.len() + self.unannounced.len()
     }
 
-    /// Announces to the other daemons who is first here in each queue that may have changed.
+    /// Announces to the other daemons who is first here in each member's queue that may have
+    /// changed, so that their later requests do not overtake the waiters here.
     pub(crate) fn announce<F>(&mut self, cx: &mut Context<'_, F>, order: &mut MemberOrder) {
         self.sync();
         for queue in std::mem::take(&mut self.unannounced) {
@@ -299,8 +310,9 @@ impl MemberQueue {
 
 /// Members become busy and free.
 impl MemberQueue {
-    /// Has the first waiter for a member considered for the next file operation, if the member may
-    /// be free.
+    /// Marks the first waiter for a member as ready, if the member may be free. The next file
+    /// operation is planned only for ready requests, so without this the waiter would not notice a
+    /// release. Later waiters stay asleep, since they may not pass it (I5).
     fn wake_member(&mut self, index: usize) {
         if self.states.is(index, Status::MaybeFree)
             && let Some(first) = self.first_for(index)
@@ -309,8 +321,9 @@ impl MemberQueue {
         }
     }
 
-    /// For each member of this queue that may be free, has its first waiter considered for the next
-    /// file operation.
+    /// Has the next file operation consider the first waiter for each member of this queue that may
+    /// be free. Call it when a request that stood before them, here or at another daemon, has gone:
+    /// planning looks only at requests that are marked as ready.
     pub(crate) fn wake_queue(&mut self, queue: u32) {
         let all_are_ready = self.ready.len() >= self.leaders.len();
         if all_are_ready || !self.states.has(Status::MaybeFree) {
@@ -327,8 +340,9 @@ impl MemberQueue {
         self.ready.extend(self.leaders.keys());
     }
 
-    /// Sets the status of the members at these places, which a session of this daemon has just been
-    /// granted or has given up, and wakes the waiters for those that may be free.
+    /// Sets the status of the members at these *places* (bytes of the lock file), which a session
+    /// of this daemon has just been granted or has given up. File operations skip members that are
+    /// held here (I1), so a release also has to mark their first waiters for the next one.
     pub(crate) fn set_status(&mut self, places: &Spans, status: Status) {
         for span in places.iter() {
             // Slots lie below the members, and there can be millions of them.
@@ -363,8 +377,10 @@ impl MemberQueue {
         }
     }
 
-    /// Handles a wake-up for a queue: its members that were held elsewhere may be free, so the next
-    /// take tests them again for their first waiters.
+    /// Handles a sign that another daemon may have released a member of this queue. Waiters skip
+    /// members that were last seen held elsewhere, so this marks those as possibly free, and the
+    /// next file operation tests them again. The queue is also noted, so that an older finding of
+    /// the operation in flight cannot undo this.
     pub(crate) fn receive_wake_up(&mut self, queue: u32) {
         self.states.woken_queues.insert(queue);
         let members = Arc::clone(self.states.members());
@@ -376,9 +392,9 @@ impl MemberQueue {
         }
     }
 
-    /// Marks members that were held elsewhere as possibly free, since a wake-up can be lost. It
-    /// stops after `awaited_max` members that somebody waits for, since the next takes test each of
-    /// those.
+    /// Marks members that other processes held as possibly free, so that the next file operations
+    /// test them again: the message about their release can be lost. It stops after `awaited_max`
+    /// members that somebody waits for, since each of those costs a system call.
     pub(crate) fn poll(&mut self, awaited_max: usize) {
         self.sync();
         let mut awaited = 0;
@@ -393,7 +409,8 @@ impl MemberQueue {
         }
     }
 
-    /// Returns whether requests may be waiting for members that other processes hold.
+    /// Returns whether requests may be waiting for members that other processes hold. If so, the
+    /// name has to be polled, since the message about a release can be lost (I7).
     pub(crate) fn needs_poll(&self) -> bool {
         // Groups of waiters sort last.
         let has_waiters = self.groups.keys().next_back().is_some_and(|key| key.waits);

@@ -143,8 +143,10 @@ impl MemberQueue {
         found
     }
 
-    /// Returns the indexes of up to `count_max` of these members, the most preferred first. It
-    /// skips members for which an earlier request waits (I5).
+    /// Chooses which of these members a file operation will test for the request `leader`, and
+    /// returns their indexes, the most preferred first. `count_max` bounds the system calls that
+    /// this costs in a large pool. Members for which an earlier request of any daemon waits are
+    /// skipped (I5).
     fn best_members(
         &self,
         mut members: Vec<RankedMember>,
@@ -210,8 +212,9 @@ impl MemberQueue {
         batch
     }
 
-    /// Returns whether a request may still have the members that were taken for it: the settings
-    /// and the queues may have changed during the take.
+    /// Returns whether a request may still be granted the members that a file operation has just
+    /// locked for it. While that was in flight, the settings may have changed, or an earlier
+    /// request may have come to want them (I5). If not, the caller has them unlocked again.
     pub(crate) fn may_have(&mut self, waiter: &Waiter, share: &Share, order: &MemberOrder) -> bool {
         self.sync();
         let Some(request) = self.requests.get(&waiter.session) else { return false };

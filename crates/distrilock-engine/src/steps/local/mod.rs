@@ -49,7 +49,9 @@ pub enum Start {
 
 impl Steps {
     /// Begins an operation on a local file system, and returns its state and its first system call.
-    /// The caller makes each call, and passes its result to [`Self::returned`].
+    /// The caller makes each call, and passes its result to [`Self::returned`]. The steps make no
+    /// call themselves, so that the model checker can run the same code and interleave it with
+    /// other processes.
     #[must_use]
     pub fn begin(op: FileOp, start: Start) -> (Self, Next) {
         let open = start != Start::Closed;
@@ -88,7 +90,9 @@ impl Steps {
         (steps, next)
     }
 
-    /// Takes the result of the last call, and returns the next call or the outcome.
+    /// Advances a file operation: takes the result of its last system call, and returns the next
+    /// call for the caller to make, or the outcome to report to the engine. It first records which
+    /// locks the file has, since the steps decide by that what they have to unlock.
     pub fn returned(&mut self, result: CallResult) -> Next {
         self.record_locks(&result);
         match self.op {

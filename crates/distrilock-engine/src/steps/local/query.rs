@@ -74,8 +74,9 @@ impl Steps {
         }
     }
 
-    /// Ends a peek with this outcome. A file that was opened for the peek is closed first; one that
-    /// was open before stays open.
+    /// Ends a peek (the test whether another process holds the name) with this outcome, and leaves
+    /// the file as the peek found it. One that was opened for the peek is closed first, since it is
+    /// read-only and of no use for a later lock. One that was open before stays open.
     fn end_peek(&mut self, outcome: Outcome) -> Next {
         self.outcome = outcome;
         let found_no_file = self.last_call == Call::OpenToRead;
@@ -84,7 +85,8 @@ impl Steps {
 
     /// Takes the result of the last call of [`FileOp::Look`], which finds out in which mode other
     /// processes hold the open file, and returns what comes next. A failure counts as having seen
-    /// nobody, since the next try finds out the truth.
+    /// nobody, since the next try finds out the truth. The engine uses the mode to refuse requests
+    /// that cannot go with it, and would wait in vain.
     pub(super) fn look_step(&mut self, result: &CallResult) -> Next {
         match (self.last_call, result) {
             // The mode counts only if the name still means this file.
