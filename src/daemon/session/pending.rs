@@ -112,8 +112,9 @@ impl PendingAcquire {
         Asked { name: self.machine.current().lock.clone(), session, request: self.engine_request }
     }
 
-    /// Registers this request for several locks with the daemon, with how many it has so far.
-    /// Listings then show which lock it waits for, and a change of the settings can find it.
+    /// Registers this request for several locks in `all`, the daemon's table of such requests, with
+    /// how many locks it has so far. Listings then show which lock it waits for, and a change of
+    /// the settings can find it.
     pub(super) fn publish(&mut self, session: SessionId, all: &Gatherings) {
         // Drop the old entry first: dropping it removes whatever is published under this number.
         self.gathering = None;
@@ -121,7 +122,9 @@ impl PendingAcquire {
         self.gathering = Some(all.add((session, self.number), locks, self.machine.granted).into());
     }
 
-    /// Returns whether the current part waits or is only tried.
+    /// Returns whether the request queues for the lock that it asks for now, or only tries it. Only
+    /// a request that queues gets a deadline, can be cancelled, and counts against the limit on
+    /// waits.
     fn kind(&self) -> RequestKind {
         match self.machine.waiting_for(self.machine.current()) {
             Waiting::Yes => RequestKind::Wait,
@@ -183,8 +186,9 @@ impl Pending {
         Some(Deadline { at: self.deadline?, request: self.number })
     }
 
-    /// Returns all keys by which this request can be found: the client's id, the lock whose stamp
-    /// it asks for, and every lock of its acquire.
+    /// Returns all keys under which the table finds this request. The client's id serves `cancel`,
+    /// and reveals an id that is used twice. The lock names let the session refuse a second acquire
+    /// of a lock, or a second request for its stamp (the record of its job's last run).
     fn keys(&self) -> impl Iterator<Item = Key<'_>> {
         let id = match &self.to {
             ReplyTo::V1(Some(id)) => Some(Key::Id(id)),
@@ -206,7 +210,10 @@ impl Pending {
         self.keys().any(|own| own == key)
     }
 
-    /// Returns what this request adds to the sums over all requests.
+    /// Returns what this request adds to the session's totals. `waits` and `locks` count against
+    /// its limits. `of_v0` holds back further input, since version 0.1 is answered in order.
+    /// `reserving` shows that an unfinished acquire already has a lock, so the session can be part
+    /// of a deadlock.
     fn counts(&self) -> Counts {
         let mut counts = Counts::default();
         if self.kind == RequestKind::Wait {
@@ -307,7 +314,9 @@ impl PendingRequests {
         self.sum(|counts| counts.reserving) > 0
     }
 
-    /// Returns the first waiting request after the cursor, or the first of all.
+    /// Returns the first waiting request after the cursor, or the first of all. A session that has
+    /// to withdraw all its waits does so one at a time, and the cursor lets it continue after other
+    /// sessions have run.
     pub(super) fn next_wait(&self, after: Option<WaitCursor>) -> Option<&Pending> {
         let start = match after {
             Some(after) => self.all.partition_point(|pending| pending.cursor() <= after),
@@ -316,7 +325,8 @@ impl PendingRequests {
         self.all.range(start..).find(|pending| pending.kind == RequestKind::Wait)
     }
 
-    /// Returns the earliest deadline of all waits.
+    /// Returns the earliest deadline of all waits. The session wakes at that time to withdraw the
+    /// request as timed out.
     pub(super) fn deadline(&self) -> Option<Deadline> {
         match &self.index {
             Some(index) => index.deadlines.first().copied(),
@@ -329,7 +339,9 @@ impl PendingRequests {
         self.all.binary_search_by_key(&number, |pending| pending.number)
     }
 
-    /// Finds the oldest request that has a key.
+    /// Finds the oldest unanswered request with this client id or lock name, for `cancel` and for
+    /// the checks that refuse a duplicate request. A large table has an index, so that these checks
+    /// need not go through all requests.
     fn find(&self, key: Key<'_>) -> Option<&Pending> {
         let Some(index) = &self.index else {
             return self.iter().find(|pending| pending.has_key(key));
@@ -346,7 +358,8 @@ impl PendingRequests {
         None
     }
 
-    /// Sums one field of [`Counts`] over all requests.
+    /// Sums one field of [`Counts`] over all requests, such as the waits that count against the
+    /// session's limit. The session asks often, so a large table keeps running totals in its index.
     fn sum(&self, field: impl Fn(Counts) -> usize) -> usize {
         match &self.index {
             Some(index) => field(index.counts),
@@ -357,7 +370,8 @@ impl PendingRequests {
 
 /// Changes.
 impl PendingRequests {
-    /// Adds a request, whose number must not be in the table.
+    /// Records a request until it is answered, so that the answer can be matched to it by its
+    /// number. That number must not be in the table yet.
     pub(super) fn add(&mut self, pending: Pending) {
         let position = self.position(pending.number).expect_err("each request has its own number");
         if let Some(index) = &mut self.index {
@@ -371,8 +385,8 @@ impl PendingRequests {
         self.index_if_many();
     }
 
-    /// Removes a request and returns it. A table that has become small drops its index and its
-    /// spare memory.
+    /// Removes a request and returns it, so that the caller knows where its reply goes. A table
+    /// that has become small drops its index and its spare memory.
     pub(super) fn remove(&mut self, number: RequestId) -> Option<Pending> {
         let position = self.position(number).ok()?;
         let pending = self.all.remove(position)?;
@@ -396,8 +410,10 @@ impl PendingRequests {
         self.update(number, |pending| pending.acquire.take())?
     }
 
-    /// Puts a lent acquire back, or removes its entry if it is done. After a new request to the
-    /// engine, the entry takes the name, kind and deadline of the current part.
+    /// Puts back an acquire that `lend` took out for a step of its state machine, or removes its
+    /// entry if it is done. An acquire of several locks asks the engine for one at a time. After a
+    /// new request to the engine, the entry therefore takes that lock's name, kind and deadline, so
+    /// that a timeout withdraws the right wait.
     pub(super) fn restore(&mut self, acquire: Box<PendingAcquire>, request: EngineRequest) {
         let number = acquire.number;
         let is_done = acquire.machine.is_done();
@@ -431,7 +447,9 @@ impl PendingRequests {
         });
     }
 
-    /// Clears the earliest deadline if it has passed, and returns its request.
+    /// Returns the request with the earliest deadline if that has passed, so that the caller can
+    /// withdraw it as timed out. The request stays in the table until the engine answers, so its
+    /// deadline is cleared to return it only once.
     pub(super) fn take_overdue(&mut self, now: Instant) -> Option<&Pending> {
         let deadline = self.deadline()?;
         if deadline.at > now {
@@ -462,7 +480,8 @@ impl PendingRequests {
         self.len() > limit || self.acquires().map(|acquire| acquire.machine.parts.len()).sum::<usize>() > limit
     }
 
-    /// Builds the index if the table has become too large to search.
+    /// Builds the index once the table has become large, so that a session with many requests does
+    /// not search them all for each new one. A small table is searched as quickly without it.
     fn index_if_many(&mut self) {
         if self.index.is_some() || !self.weighs_more_than(FEW_REQUESTS_MAX) {
             return;
@@ -479,7 +498,8 @@ impl PendingRequests {
 }
 
 impl Index {
-    /// Adds a request's keys, counts and deadline.
+    /// Indexes a request, so that a large table can find it by the client's id or by lock name, and
+    /// knows its totals and its next deadline without a scan.
     fn add(&mut self, pending: &Pending) {
         for key in pending.keys() {
             self.keys.insert((self.hasher.hash_one(key), pending.number));
@@ -487,7 +507,8 @@ impl Index {
         self.count(pending);
     }
 
-    /// Removes a request's keys, counts and deadline.
+    /// Takes a request out of the index when it leaves the table. Otherwise it would still count
+    /// against the session's limits, and its deadline would still wake the session.
     fn remove(&mut self, pending: &Pending) {
         self.uncount(pending);
         for key in pending.keys() {
@@ -495,7 +516,9 @@ impl Index {
         }
     }
 
-    /// Adds a request's counts and deadline, which can change during its life.
+    /// Adds a request to the running totals and the sorted deadlines, from which the session checks
+    /// its limits and sets its timer without a scan. Unlike its keys, these change during a
+    /// request's life, so `update` calls `uncount` before each change and this after it.
     fn count(&mut self, pending: &Pending) {
         let own = pending.counts();
         self.counts.waits += own.waits;
@@ -507,7 +530,9 @@ impl Index {
         }
     }
 
-    /// Undoes [`Self::count`]. The request must not have changed since.
+    /// Takes a request out of the running totals and the sorted deadlines, before it changes or
+    /// leaves the table. It must not have changed since [`Self::count`], or the totals against
+    /// which the session's limits are checked would drift.
     fn uncount(&mut self, pending: &Pending) {
         let own = pending.counts();
         self.counts.waits -= own.waits;

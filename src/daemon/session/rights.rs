@@ -23,7 +23,8 @@ fn is_fence(token: &Token) -> bool {
 }
 
 /// Whether an op only concerns what the session already has, so that it is allowed after
-/// `restrict`.
+/// `restrict`. A client sends that before it shares its connection with programs that it does not
+/// trust, which must not use its rights for anything new.
 pub(super) fn is_about_held(op: &Op) -> bool {
     matches!(
         op,
@@ -55,8 +56,10 @@ impl Session {
         self.refuse(id, ErrorWord::Denied, message, out);
     }
 
-    /// Looks up the session's rights, unless it has them for the rules in force. Fails with a
-    /// message if its identity already has as many sessions as it may.
+    /// Looks up what the access rules allow the session's identity, and counts the session against
+    /// that identity's quota. Requests call this first, so that reloaded rules apply to open
+    /// sessions too; it does nothing while the rules are unchanged. Fails with a message if the
+    /// identity already has as many sessions as it may, and the caller then ends the session.
     pub(super) fn refresh_rights(&mut self) -> Result<(), String> {
         let generation = self.shared.access.generation();
         if self.rights.generation == generation {
@@ -86,8 +89,10 @@ impl Session {
         self.finish(End::Refused, CloseCode::Policy, limit, out);
     }
 
-    /// Takes on the identity that a token proves, or fails with the reason for denying the token.
-    /// The rights of the previous identity are dropped, and have to be looked up again.
+    /// Authenticates the session with the token in its `hello`: it takes on the identity that the
+    /// token proves, or fails with the reason for denying it. Rights and quotas belong to an
+    /// identity, so the previous ones are dropped, and the caller has to look them up again. A
+    /// session that presents the same token again stays admitted under its limit on sessions.
     pub(super) fn present(&mut self, token: &Token) -> Result<(), String> {
         let before = self.mailbox.identity();
         let identity = match self.shared.access.identify(&before, token) {
@@ -130,10 +135,12 @@ impl Session {
         self.rights.share.as_ref().is_some_and(|share| !share.admits_request())
     }
 
-    /// Revokes the session if the reloaded access rules no longer allow one of its locks.
+    /// Revokes the session if the reloaded access rules no longer allow one of its locks, so that a
+    /// withdrawn right also ends the holds that it has allowed.
     ///
-    /// One call checks at most [`CHECKED_AT_ONCE`] locks, starting after the name `after`. For the
-    /// rest, the session leaves itself a notice.
+    /// One call checks at most [`CHECKED_AT_ONCE`] locks, starting after the name `after`, because
+    /// other sessions share the thread. The session posts itself a notice to continue with the
+    /// rest.
     pub(super) fn recheck_held_locks(&mut self, after: Option<LockName>, out: &mut Vec<u8>) {
         let identity = self.mailbox.identity();
         let Some(allowed) = self.shared.access.allowed(&identity, None) else { return };
@@ -155,8 +162,9 @@ impl Session {
         self.reading = Reading::More;
     }
 
-    /// Whether these rules allow a lock that the session holds. The engine is asked how it is held
-    /// only if the rules depend on that.
+    /// Whether reloaded access rules still allow a lock that the session holds; if not, the caller
+    /// revokes the session. A rule can depend on the mode or the slots, so the engine is asked for
+    /// those, unless the rules allow this lock in every way.
     fn may_keep(&self, allowed: &Allowed, lock: &LockName) -> bool {
         if allowed.frees_lock(lock) {
             return true;
@@ -164,7 +172,9 @@ impl Session {
         allowed.allows(Demand { right: Right::Lock, lock: Some(lock), want: self.how_it_holds(lock) })
     }
 
-    /// Asks the engine in which mode, and with how many slots, the session holds a lock.
+    /// Asks the engine in which mode, and with how many slots, the session holds a lock. Access
+    /// rules can allow one way of holding and forbid another, so `may_keep` needs this to check a
+    /// held lock against reloaded rules.
     fn how_it_holds(&self, lock: &LockName) -> Option<Want> {
         let holders = self.shared.locks.shards.view(lock)?.holders;
         if let Some(own) = holders.iter().find(|holder| holder.session == self.id) {

@@ -78,7 +78,10 @@ impl Session {
         }
     }
 
-    /// Returns what should wake the session next, assuming that all of its input is handled.
+    /// Returns what the connection's task has to wait for before it runs the session again,
+    /// assuming that all input is handled: a message, a chance to continue unfinished work, or a
+    /// deadline. The deadline is the earlier of the next wait's timeout and the end of a revoked
+    /// session's time to stop.
     #[must_use]
     pub(crate) fn waits_for(&self) -> WaitsFor {
         if self.is_quiet() {

@@ -28,8 +28,10 @@ use distrilock_protocol::v1::{
 };
 
 impl Session {
-    /// Handles a request of version 1: on the fast path if possible, and otherwise after the checks
-    /// that apply to every op.
+    /// Handles a request of protocol version 1. An uncontended acquire or release is answered at
+    /// once. Any other request first passes the checks that apply to every op: the identity's
+    /// limits on sessions and on requests a second, and that its id is not in use, since replies
+    /// and `cancel` identify a request by it.
     pub(super) fn request_v1(&mut self, request: Request, out: &mut Vec<u8>) {
         if self.answer_at_once(&request, out) {
             return;
@@ -119,8 +121,10 @@ impl Session {
         }
     }
 
-    /// Handles `hello`: checks the token, if there is one, records how the client introduces
-    /// itself, and replies with the daemon's description.
+    /// Handles `hello`, which opens a client's handshake. It checks the token first, if there is
+    /// one, because that decides whose rights and limits apply. It records how the client
+    /// introduces itself, which listings show, and replies with the daemon's description and
+    /// timeouts.
     fn hello(&mut self, id: Option<&Id>, introduction: Box<Introduction>, token: Option<&Token>, out: &mut Vec<u8>) {
         if let Some(token) = token
             && let Err(denial) = self.present(token)
@@ -137,7 +141,9 @@ impl Session {
     }
 
     /// Handles an acquire with `if_agreed`, which the client has sent without waiting for the
-    /// replies to `hello` and `timing`. It counts only if the timing fits this daemon.
+    /// replies to `hello` and `timing`, to save a round trip. `timing` states how long the client
+    /// needs to stop its work. The acquire counts only if that fits this daemon, so that no lock is
+    /// granted on times that the two have not agreed.
     fn acquire_if_agreed(&mut self, acquire: Request, out: &mut Vec<u8>) {
         if self.agreement == Agreement::Agreed {
             return self.request_v1(acquire, out);
@@ -158,8 +164,11 @@ impl Session {
         self.ask(lock, RequestKind::Stamp, ReplyTo::V1(id), out, |asked| Input::Stamp { asked, run });
     }
 
-    /// Handles `report`: records the exit status of the job that ran under a held lock. If the lock
-    /// is a pool with `pause_after`, the reply waits until a resulting pause is in force.
+    /// Handles `report`: records the exit status of the job that ran under a held lock, for the
+    /// history. A pool with the setting `pause_after` also counts the failures in a row on each
+    /// member, and stops granting one that fails too often. If that changes the settings, the reply
+    /// waits until the change is in force, so that the client's release cannot pass the member on
+    /// first.
     fn report(&mut self, id: Option<Id>, lock: &LockName, status: u8, out: &mut Vec<u8>) {
         if !self.held.contains(lock) {
             return self.reply_v1(id.as_ref(), lock, Answer::NotHeld { by_another: false }, out);
@@ -180,8 +189,9 @@ impl Session {
         }
     }
 
-    /// Handles `cancel`: withdraws the waiting acquire whose id is `request`, and replies whether
-    /// that has cancelled it.
+    /// Handles `cancel`, by which a client gives up waiting: withdraws the acquire whose id is
+    /// `request`. A grant can come first, so this handles the engine's answer before it replies
+    /// whether the acquire was cancelled. A *batch* is an acquire of several locks.
     fn cancel(&mut self, id: Option<&Id>, request: &Id, out: &mut Vec<u8>) {
         let mut cancelled = false;
         if let Some(pending) = self.requests.with_id(request)
@@ -215,7 +225,9 @@ impl Session {
         }
     }
 
-    /// Sends the one reply to a release of several locks, after the last of them is released.
+    /// Sends the one reply to a release of several locks, after the last of them is released. If
+    /// the daemon's stop has interrupted the holder's work, the reply is `lost`, because earlier
+    /// client libraries take a confirmed release to mean that the work succeeded.
     pub(super) fn reply_to_release_all(&mut self, release: &ReleaseAll, out: &mut Vec<u8>) {
         let id = release.id.as_ref();
         if self.is_cut_short() {
@@ -225,8 +237,10 @@ impl Session {
         self.codec.send_v1(&Reply::yes(id, Grants { locks, valid_ms: None }), out);
     }
 
-    /// Has another thread read or reset the sequence number of a lock. Its verdict arrives as a
-    /// notice. A reset takes the right to acquire the lock exclusively.
+    /// Handles the op `sequence`, which reads or resets the highest sequence number with which a
+    /// lock was granted. Acquires with a lower number are refused as outdated, so a reset takes the
+    /// right to acquire the lock exclusively. The number is on the disk, so another thread does the
+    /// work, and its result reaches `reply_to_sequence`.
     fn sequence(&mut self, id: Option<Id>, lock: LockName, op: SequenceOp, out: &mut Vec<u8>) {
         let demand = match op {
             SequenceOp::Reset => Demand { right: Right::Lock, lock: Some(&lock), want: Some(Mode::Exclusive.into()) },
@@ -240,7 +254,9 @@ impl Session {
         self.shared.newest.serve_sequence_op((self.id, request), lock, op);
     }
 
-    /// Replies to the op `sequence` with the verdict from the lock directory.
+    /// Replies to the op `sequence`, once another thread has read or reset a lock's highest granted
+    /// sequence number on the disk. That thread also judges acquires, but those verdicts never come
+    /// here. Nothing is sent if the request is no longer pending.
     pub(super) fn reply_to_sequence(&mut self, request: RequestId, verdict: Verdict, out: &mut Vec<u8>) {
         let Some(Pending { to: ReplyTo::V1(id), .. }) = self.requests.remove(request) else { return };
         match verdict {
@@ -250,7 +266,9 @@ impl Session {
         }
     }
 
-    /// Records that two names are one lock to this session, so that lists show it once.
+    /// Handles `alias`: records that `lock` and `of` are two names for one path that the client
+    /// locks, so that listings and the history show it once. Names of paths begin with `__`. This
+    /// affects only what is shown, and not who holds either name.
     fn alias(&mut self, id: Option<&Id>, lock: LockName, of: LockName, out: &mut Vec<u8>) {
         // Lists are rebuilt only when a lock changes, so an alias must precede its acquire.
         let is_too_late = self.held.contains(&lock);
@@ -309,8 +327,10 @@ impl Session {
         self.send_refusal(id, refused.into_refusal(), out);
     }
 
-    /// Counts a refusal for the metrics, and sends it. A refusal before the timing is agreed also
-    /// voids a conditional acquire that the client may have sent behind the refused request.
+    /// Sends a refusal of protocol version 1, and counts it for the metrics. A client may send an
+    /// acquire with `if_agreed` right behind its handshake, without waiting for the replies. A
+    /// refusal during the handshake therefore voids that acquire too, which would otherwise be
+    /// granted on terms that were refused.
     pub(super) fn send_refusal(&mut self, id: Option<&Id>, refusal: Refusal<'_>, out: &mut Vec<u8>) {
         self.shared.telemetry.counts.refused(&refusal.error);
         self.agreement = self.agreement.after_refusal();

@@ -22,7 +22,9 @@ pub(super) struct Watching {
 }
 
 impl Session {
-    /// Handles `watch`: registers the session for new snapshots, unless too many sessions watch.
+    /// Handles `watch`, by which a client follows the locks without polling. It registers the
+    /// session for the daemon's periodic snapshots, unless too many sessions watch. The client gets
+    /// the first snapshot in full, and then only the changes.
     pub(super) fn watch(&mut self, id: Option<&Id>, scope: Scope, out: &mut Vec<u8>) {
         if let Err(too_many) = self.shared.watchers.watch(self.id) {
             return self.refuse(id, ErrorWord::Limit, &too_many.to_string(), out);
@@ -31,7 +33,8 @@ impl Session {
         self.begin_watching(scope);
     }
 
-    /// Resumes a watch after a hand-over. The client is shown all locks again.
+    /// Resumes a client's `watch` after a restart has handed its session to this process. The
+    /// snapshot that the client last received is not handed over, so it is shown all locks again.
     pub(super) fn watch_again(&mut self, scope: Scope) {
         // The previous process has enforced the limit on watchers, so this is not expected to fail.
         if self.shared.watchers.watch(self.id).is_ok() {
@@ -50,16 +53,19 @@ impl Session {
         self.watching.as_ref().map(|watching| watching.scope)
     }
 
-    /// Queues the work of showing the latest snapshot. If one is being shown already, that work
-    /// looks for a newer one when it ends.
+    /// Queues the work of sending a watching client what has changed in the latest snapshot of the
+    /// locks. If one is being sent already, that work looks for a newer one when it ends, so a slow
+    /// client skips snapshots instead of piling them up.
     pub(super) fn on_new_snapshot(&mut self) {
         if self.watching.is_some() && !self.work.iter().any(|work| matches!(work, Work::Show(_))) {
             self.begin(Work::Show(Showing::default()));
         }
     }
 
-    /// Sends the next piece of the difference between the snapshot that the client has and a newer
-    /// one. Returns how far it has come, or `None` if it has finished.
+    /// Sends a watching client the next piece of the difference between the snapshot of the locks
+    /// that it has and a newer one, without the locks that it may not see. Pieces keep a large
+    /// difference from blocking other sessions or filling the output buffer. Returns where the next
+    /// call continues, or `None` if it has finished.
     pub(super) fn show(&mut self, showing: Showing, slice: &mut TimeSlice, out: &mut Vec<u8>) -> Option<Showing> {
         let allowed = self.caller().sight(&self.shared);
         let watching = self.watching.as_mut()?;

@@ -69,7 +69,10 @@ pub(super) struct NextWork {
 }
 
 impl Work {
-    /// Returns what this work needs for its next step, or `None` if it waits for a notice.
+    /// Returns what this work needs for its next step, so that the session can choose what to
+    /// continue. Work that frees locks or waits needs only time, and goes on even if the client
+    /// does not read. Work that writes to the client also needs room in the output buffer. `None`
+    /// means that it still waits for another thread's result.
     fn needs(&self) -> Option<Needs> {
         match self {
             Self::Withdraw { .. } | Self::Release { .. } | Self::Leave(_) => Some(Needs::TimeSlice),
@@ -85,7 +88,9 @@ impl Work {
 }
 
 impl Session {
-    /// Queues a piece of work that may take longer than one time slice, unless the session is over.
+    /// Queues work that may be too long to do at once, such as releasing many locks. `run_work`
+    /// does it in small steps, so that the other sessions of the thread are not held up. A session
+    /// that has ended takes no new work.
     pub(super) fn begin(&mut self, work: Work) {
         if self.end.is_none() {
             self.work.push_back(work);
@@ -97,10 +102,12 @@ impl Session {
         self.begin(Work::Withdraw { after: None, why: Withdrawal::Closing });
     }
 
-    /// Chooses the work that goes next, or returns `None` if none can go on.
+    /// Chooses which of the session's unfinished work `run_work` continues next, or returns `None`
+    /// if none can go on. `outbox` says whether the output buffer has room.
     ///
-    /// Telling the client of lost locks comes first, if there is room for it. Next comes work that
-    /// frees locks and places in queues, since other sessions wait for that. Replies come last.
+    /// Telling the client of lost locks comes first, if there is room for it, because the client
+    /// may still be working under them. Next comes work that frees locks and places in queues,
+    /// since other sessions wait for that. Replies come last.
     pub(super) fn next_work(&self, outbox: Outbox) -> Option<NextWork> {
         if outbox == Outbox::HasRoom
             && let Some(index) = self.work.iter().position(|work| matches!(work, Work::TellLosses { .. }))
@@ -120,8 +127,9 @@ impl Session {
         self.next_work(Outbox::Full).map(|next| next.needs)
     }
 
-    /// Takes steps of unfinished work until none can go on, or the time slice is over. Then answers
-    /// a goodbye that has only been waiting for that work.
+    /// Continues the session's long tasks, such as releasing many locks, in small steps. It stops
+    /// when none can go on, or when the time slice is over, because other sessions share the
+    /// thread. It then answers a `bye` that has only been waiting for that work.
     pub(super) fn run_work(&mut self, slice: &mut TimeSlice, out: &mut Vec<u8>) {
         loop {
             // Replies as long as lists must not add up to more than is kept for a client.
@@ -138,7 +146,9 @@ impl Session {
         self.finish_bye_if_done(out);
     }
 
-    /// Takes one step of the work at `index`, and removes that work from the queue if it is done.
+    /// Takes one step of the work at `index`, such as releasing one lock, and removes that work
+    /// from the queue if it is done. Steps are small so that the caller can yield to other sessions
+    /// between any two.
     ///
     /// A step that goes to the engine records its progress first, and returns right afterwards: the
     /// resulting notices may change the queue, so that `index` means something else.

@@ -70,16 +70,19 @@ pub(super) fn lock_directories(dir: &DaemonDir, mount: &Mount) -> Vec<BorrowedFd
     locked
 }
 
-/// Opens `.distrilock/` for reading, and first creates it if it is missing.
+/// Opens `.distrilock/`, the directory of the daemons' own files, so that the caller can take the
+/// BSD lock that keeps systemd-tmpfiles out of it. It creates a missing one first, so that files
+/// which are written there later are protected too.
 fn open_daemon_dir(dir: &DaemonDir) -> io::Result<File> {
     dir.create()?;
     let folder = dir.readable_folder()?;
     Ok(folder.descriptor)
 }
 
-/// Takes a shared BSD lock on a directory, and returns a descriptor that is never closed. If
-/// another process, such as a running systemd-tmpfiles, has locked the directory exclusively, a
-/// background thread takes the lock as soon as it is free.
+/// Takes a shared BSD lock on a directory, which makes systemd-tmpfiles skip it, and returns a
+/// descriptor that is never closed. The *keeper*, the process that outlives a crashed daemon, is
+/// told to keep it open too. If another process, such as a running systemd-tmpfiles, has locked the
+/// directory exclusively, a background thread takes the lock as soon as it is free.
 fn lock_for_good(directory: File) -> io::Result<BorrowedFd<'static>> {
     let must_wait = match flock(&directory, FlockOperation::NonBlockingLockShared) {
         Ok(()) => false,

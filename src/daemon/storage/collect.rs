@@ -49,8 +49,9 @@ pub(crate) enum User {
 }
 
 impl Files {
-    /// Deletes the lock files that killed daemons have left behind: those that nobody has locked
-    /// and that contain at most a fence. Returns how many it has deleted.
+    /// Deletes the lock files that killed daemons have left behind, which would otherwise pile up:
+    /// those that nobody has locked and that contain at most a fence (fencing token). A daemon
+    /// calls this to clean up a local directory. Returns how many it has deleted.
     ///
     /// # Errors
     /// If the directory cannot be read.
@@ -64,8 +65,9 @@ impl Files {
         Ok(deleted_count)
     }
 
-    /// Deletes the lock files that nobody uses and that have not changed for `idle`, on every kind
-    /// of file system. Calls `report` with what became of each file.
+    /// Does the work of `distrilock gc`: deletes the lock files that nobody uses and that have not
+    /// changed for `idle`, on every kind of file system. Killed daemons leave such files behind.
+    /// Calls `report` with what became of each file.
     ///
     /// If a daemon was killed and nothing has kept its files locked, this first waits for its
     /// clients to stop.
@@ -155,14 +157,17 @@ impl Files {
         metadata.len() <= TEXT_BYTES as u64 && self.mark.exists()
     }
 
-    /// Returns true if any process has locked any part of a name's lock file, or if the file cannot
-    /// be opened or queried.
+    /// Returns true if any process has locked any part of a name's lock file. A dry run of
+    /// `distrilock gc` uses this to predict which files would stay, without taking a lock. A file
+    /// that cannot be opened or queried counts as locked, so that it is not reported as deletable.
     fn may_be_locked(&self, name: &LockName) -> bool {
         let Ok(file) = safe_options(self.dir.open_flags).open(self.path(name.as_str())) else { return true };
         SharedFile(file).is_locked(ALL).unwrap_or(true)
     }
 
     /// Calls `visit` for each regular file in the lock directory that is named like a lock file.
+    /// These are the only candidates for deletion as unused, so anything else in the directory is
+    /// left alone.
     fn for_each_lock_file(&self, mut visit: impl FnMut(&LockName, &fs::Metadata)) -> Result<(), Fault> {
         let entries = self.list().map_err(|error| self.directory_fault(Operation::Read, &error))?;
         for entry in entries {

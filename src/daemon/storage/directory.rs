@@ -86,8 +86,10 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
-    /// Finds the lock directory that the settings specify, and examines its file system. It creates
-    /// the default directory for a daemon, but not for `--check`.
+    /// Finds the lock directory that the settings specify, and examines its file system, so that a
+    /// daemon refuses to start where a lock could be granted twice. On a file server it also works
+    /// out the times by which holders stop before a lease expires. It creates the default directory
+    /// for a daemon, but not for `--check`.
     ///
     /// # Errors
     /// If it does not exist, cannot be written, or locks in it cannot be trusted.
@@ -114,8 +116,9 @@ impl Directory {
         self.restarts.as_ref().is_some_and(|restarts| !restarts.are_counted())
     }
 
-    /// Sets up access to the directory's lock files. Every file system that is not known to be
-    /// local gets the steps for a network.
+    /// Returns the object through which the daemon opens, locks and deletes the directory's lock
+    /// files. A file server can drop locks and carry out a call late, which takes more careful
+    /// steps. Every file system that is not known to be local gets those, to be safe.
     ///
     /// # Errors
     /// If the directory's mode cannot be read.
@@ -181,7 +184,10 @@ impl Directory {
         }
     }
 
-    /// Logs the timing on CephFS, and warns if it rests on an assumption.
+    /// Logs at the start the timeouts that the daemon uses on CephFS. They rest on how long the
+    /// cluster keeps a silent host's locks, which a client cannot fully read. If that time is
+    /// assumed, this warns the administrator: a shorter one could give a lock away while its holder
+    /// still works.
     fn log_ceph(&self) {
         if let Some(timing) = self.timing {
             tracing::info!("{}: {timing}", self.mount.describe());
@@ -191,7 +197,9 @@ impl Directory {
         }
     }
 
-    /// Logs the NFS version with the timing, and warns of the limits of NFS 4.0.
+    /// Logs at the start the NFS version and the timeouts that follow from the server's lease, so
+    /// that an administrator can see what the daemon relies on. NFS 4.0 works with drawbacks that a
+    /// mount option avoids, so it gets a warning.
     fn log_nfs_version(&self, nfs: &Nfs4) {
         if let Some(timing) = self.timing {
             tracing::info!("{} (NFS 4.{}): {timing}", nfs.source, nfs.minor);
@@ -205,8 +213,9 @@ impl Directory {
         }
     }
 
-    /// Warns of each trait of this host's NFS client that can hide the loss of a lock, or cause one
-    /// needlessly.
+    /// Warns at the start of each trait of this host's NFS client that can hide the loss of a lock,
+    /// or cause one needlessly. Only an administrator can change these, so each warning names the
+    /// remedy.
     fn log_nfs_risks(&self, nfs: &Nfs4) {
         if self.hides_restarts() {
             tracing::warn!(
@@ -273,8 +282,9 @@ fn watch_restarts(path: &Path, nfs: &Nfs4, timing: Timing) -> Result<Arc<Restart
     Ok(Arc::new(restarts))
 }
 
-/// Returns the warning about what the lease time of a CephFS assumes. There is none on other file
-/// systems, or if `--storage-lease` states the time.
+/// Returns the warning that the daemon gives if it has to assume how long CephFS keeps a silent
+/// host's locks. A shorter time on the cluster could give a lock away while its holder still works.
+/// There is no warning on other file systems, or if `--storage-lease` states the time.
 fn lease_assumption(settings: &Settings, mount: &Mount) -> Option<&'static str> {
     if !matches!(mount, Mount::Ceph(_)) || settings.storage_lease.is_some() {
         return None;
@@ -305,7 +315,9 @@ fn choose_path(settings: &Settings) -> Result<PathBuf, DirectoryError> {
     Ok(path)
 }
 
-/// Resolves the symbolic links in `path`, and checks that it leads to a directory.
+/// Resolves the symbolic links in the lock directory's path, and checks that it leads to a
+/// directory. The daemon examines the file system under the result and keeps using that path, so a
+/// link that changes later cannot move its locks elsewhere.
 fn resolve_directory(path: &Path) -> Result<PathBuf, DirectoryError> {
     let resolved = std::fs::canonicalize(path).map_err(|error| not_found(path, error))?;
     let metadata = std::fs::metadata(&resolved).map_err(|error| not_found(path, error))?;
@@ -316,8 +328,8 @@ fn resolve_directory(path: &Path) -> Result<PathBuf, DirectoryError> {
     Ok(resolved)
 }
 
-/// Checks that this user may list the directory and create files in it. If not, the error names the
-/// cause that has to be fixed first.
+/// Checks that this user may list the lock directory and create files in it, so that a daemon fails
+/// at its start rather than at each request. The error names the cause that has to be fixed first.
 fn check_writable(directory: &Path) -> Result<(), DirectoryError> {
     let Err(errno) = access(directory, AccessFlags::R_OK | AccessFlags::W_OK | AccessFlags::X_OK) else {
         return Ok(());
@@ -371,7 +383,9 @@ pub(crate) fn default_path() -> Option<PathBuf> {
     Some(user_state_directory()?.join("distrilock"))
 }
 
-/// Returns `$XDG_STATE_HOME`, or otherwise `$HOME/.local/state`. Relative paths are ignored.
+/// Returns the user's state directory, under which a daemon keeps its locks if it is given no
+/// directory: `$XDG_STATE_HOME`, or otherwise `$HOME/.local/state`. Relative paths are ignored,
+/// since they would make the lock directory depend on where the daemon was started.
 fn user_state_directory() -> Option<PathBuf> {
     if let Some(state_home) = std::env::var_os("XDG_STATE_HOME")
         && Path::new(&state_home).is_absolute()

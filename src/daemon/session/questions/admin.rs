@@ -15,8 +15,9 @@ use distrilock_protocol::limits::{KICK_AFTER_MS, LIST_SESSIONS_MAX};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{DelayWord, Done, ErrorWord, Kick, KickReply, Kicked, Token, Whom};
 
-/// Revokes a session, the holders of a lock, or the holders of a pool's member. They keep their
-/// locks until their time to stop is over.
+/// Handles `kick`, with which an operator takes locks away. It revokes a session, the holders of a
+/// lock, or the holders of a pool's member. They keep their locks until their time to stop is over,
+/// so that their work does not overlap with the next holder's.
 ///
 /// A kick of a lock with `after_ms` 0 ends the lock's crash delay instead, if it has one.
 pub(in crate::daemon::session) fn kick(caller: Caller<'_>, shared: &Shared, kick: Kick) -> Result<KickReply, Refused> {
@@ -49,7 +50,8 @@ pub(in crate::daemon::session) fn kick(caller: Caller<'_>, shared: &Shared, kick
     Ok(reply)
 }
 
-/// Returns the sessions of this daemon that a kick is aimed at.
+/// Returns the sessions that a `kick` has to revoke. A daemon can revoke only its own sessions, so
+/// holders at other daemons are left out, and the caller refuses the kick if none remains.
 fn sessions_to_kick(shared: &Shared, whom: &Whom) -> Vec<SessionId> {
     match whom {
         Whom::Session(session) if shared.locks.mailboxes.is_open(*session) => vec![*session],
@@ -59,8 +61,9 @@ fn sessions_to_kick(shared: &Shared, whom: &Whom) -> Vec<SessionId> {
     }
 }
 
-/// Ends the delay that keeps a lock closed after a daemon has died. Returns false, and does
-/// nothing, if the lock has no such delay or a session of this daemon holds it exclusively.
+/// Ends, for an operator's `kick`, the delay that keeps a lock closed after a daemon has died, in
+/// case its holders still work. Returns false, and does nothing, if the lock has no such delay or a
+/// session of this daemon holds it exclusively. The kick is then aimed at the holders instead.
 fn end_crash_delay(caller: Caller<'_>, shared: &Shared, lock: &LockName, reason: &str) -> bool {
     let files = &shared.locks.storage.files;
     let delay_on_boards = shared.boards.elsewhere().delay(lock);
@@ -79,8 +82,9 @@ fn end_crash_delay(caller: Caller<'_>, shared: &Shared, lock: &LockName, reason:
     true
 }
 
-/// Builds the reply to a kick. It says how long the slowest of the sessions keeps its locks, and
-/// whether any of them may still be working when they pass on.
+/// Builds the reply to a `kick`, from which the operator learns when the locks will be free. Each
+/// client may have declared its own time to stop, so the reply says how long the slowest of the
+/// sessions keeps its locks, and whether any of them may still be working when they pass on.
 fn kick_reply(shared: &Shared, sessions: &[SessionId], revocation: &Revocation) -> KickReply {
     let mut stop_time = revocation.stop_time();
     let mut latest_end = Moment::BOOT;
@@ -104,8 +108,8 @@ fn kick_reply(shared: &Shared, sessions: &[SessionId], revocation: &Revocation) 
     KickReply::new(Kicked { sessions, sessions_total, after_ms: stop_time.0 }, after_ms_max, may_overlap)
 }
 
-/// Returns the refusal for a kick that matches no session here. If another daemon has the holder,
-/// the message names that daemon.
+/// Returns the refusal for a `kick` that matches no session here. A daemon can revoke only its own
+/// sessions, so if another daemon has the holder, the message sends the operator there.
 fn nobody_to_kick(shared: &Shared, whom: &Whom) -> Refused {
     match whom {
         Whom::Session(session) => {
@@ -163,7 +167,8 @@ pub(in crate::daemon::session) fn stopped(shared: &Shared, key: &Token) -> Resul
     Ok(Done {})
 }
 
-/// Makes the daemon stop granting locks, or grant them again. Only an administrator may do that.
+/// Handles `drain`: makes the daemon stop granting locks while its holders finish, or grant them
+/// again. That affects every client of the daemon, so only an administrator may do it.
 pub(in crate::daemon::session) fn drain(caller: Caller<'_>, shared: &Shared, drain: Drain) -> Result<(), Refused> {
     caller.require(shared, Right::Admin, None)?;
     shared.locks.set_draining(drain);

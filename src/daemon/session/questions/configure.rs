@@ -20,10 +20,12 @@ pub(in crate::daemon::session) enum Search {
     Unfinished(SettingsQuery),
 }
 
-/// Builds the next page of the settings that the caller may see.
+/// Answers the op `settings` with the next page of the per-name settings (pools, hosts and pauses)
+/// that the caller may see.
 ///
-/// A page ends when it is large enough, or when checking the access rules has used up the turn. A
-/// name whose settings do not fit into one message gets pages of its own, one for each piece.
+/// A page ends when it is large enough, or when checking the access rules has used up the time
+/// slice, since other sessions share the thread. A name whose settings do not fit into one message
+/// gets pages of its own, one for each piece.
 pub(in crate::daemon::session) fn settings(
     caller: Caller<'_>,
     shared: &Shared,
@@ -88,7 +90,8 @@ pub(in crate::daemon::session) fn settings(
     Ok(Search::Found(page))
 }
 
-/// Whether a caller with these rules may see the settings of a name. `None` allows everything.
+/// Whether a listing of the settings may include this name for a caller with these access rules.
+/// Settings take the same right as seeing the lock itself. `None` allows everything.
 fn may_see(allowed: Option<&Allowed>, settings: &NameSettings) -> bool {
     let Some(allowed) = allowed else { return true };
     // A pattern does not parse as a lock name, so it takes the right to see all names.
@@ -106,7 +109,9 @@ fn too_large(name: &str) -> Refused {
     Refused::new(ErrorWord::Limit, message)
 }
 
-/// Starts a change of the settings, and returns a future of its outcome.
+/// Handles `configure`: checks the caller's rights, and starts a change of the per-name settings
+/// (pools, hosts and pauses). The change has to be written to the lock directory, so this returns a
+/// future of its outcome, and the session replies when that is ready.
 ///
 /// A large change arrives in several requests. For all but the last, this only stores the part and
 /// returns `None`.
@@ -133,8 +138,9 @@ pub(in crate::daemon::session) fn start(
     }
 }
 
-/// Reports what has come of a change. `outcome` is `None` only if the session is handed over before
-/// the change has finished.
+/// Turns the outcome of a change of the settings into the client's reply or refusal. `outcome` is
+/// `None` only if the daemon restarts and hands the session to its next process before the write
+/// has finished. Nobody knows the result then, so the client is told to send the change again.
 pub(in crate::daemon::session) fn reply(outcome: Option<&Outcome>) -> Result<&Configured, Refused> {
     match outcome {
         Some(Ok(configured)) => Ok(configured),
@@ -146,7 +152,9 @@ pub(in crate::daemon::session) fn reply(outcome: Option<&Outcome>) -> Result<&Co
     }
 }
 
-/// Checks that the caller has a right for each change. The first change without one refuses all.
+/// Checks that the caller has a right for each change of a `configure` request, before any is
+/// applied. The first change without one refuses all, so that a request is never carried out in
+/// part. A caller that may configure all names needs no check of each change.
 fn permit_all(caller: Caller<'_>, shared: &Shared, changes: Vec<Change>) -> Result<Vec<Permitted>, Refused> {
     match caller.require(shared, Right::Configure, None) {
         Ok(()) => Ok(changes.into_iter().map(|change| Permitted { change, only_own: false }).collect()),
@@ -156,7 +164,9 @@ fn permit_all(caller: Caller<'_>, shared: &Shared, changes: Vec<Change>) -> Resu
 }
 
 /// Checks one change of a caller that may not configure all names. It needs the right `configure`
-/// for the name. For its own reservation of a pool's member, the right `reserve` is enough.
+/// for the name. For its own reservation of a pool's member, the right `reserve` is enough. In that
+/// case `only_own` is set, so that the change is refused later if it touches anything but the
+/// caller's own reservation.
 fn permit(caller: Caller<'_>, shared: &Shared, change: Change) -> Result<Permitted, Refused> {
     // A pattern and `clear` have no lock name, so they take the right for all names.
     let lock = change.name().and_then(|name| LockName::parse(name.as_bytes()).ok());

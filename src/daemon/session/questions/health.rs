@@ -13,7 +13,10 @@ use crate::daemon::session::refused::Refused;
 use crate::daemon::shared::Shared;
 use distrilock_protocol::v1::ErrorWord;
 
-/// Returns a future that checks the lock directory, or refuses if the caller cannot wait for it.
+/// Starts the op `health`. Checking the lock directory can block, so another thread does it, and
+/// the session replies when the returned future is ready. The request is refused if the session
+/// already has too many such requests unanswered, or is being handed to the daemon's next process,
+/// which would not inherit the wait.
 pub(in crate::daemon::session) fn start(
     shared: &Shared,
     backlog: Backlog,
@@ -28,8 +31,9 @@ pub(in crate::daemon::session) fn start(
     }
 }
 
-/// Reports the daemon's health, in as much detail as the caller may see. `checkup` is `None` if the
-/// session ends or is handed over before the check has finished.
+/// Builds the reply to `health` from `checkup`, the result of checking the lock directory. Only a
+/// caller that may see all locks gets the full details. `checkup` is `None` if the session ends or
+/// the daemon restarts before the check has finished, and the client then has to ask again.
 pub(in crate::daemon::session) fn reply(
     caller: Caller<'_>,
     shared: &Shared,

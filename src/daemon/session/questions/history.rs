@@ -11,8 +11,10 @@ use crate::daemon::shared::Shared;
 use crate::limits::LIST_BYTES_ENOUGH;
 use distrilock_protocol::v1::{ErrorWord, HistoryQuery};
 
-/// Asks for a page of the history with only the locks that the caller may see. Refuses if the query
-/// names another lock, or if the caller cannot wait for the page.
+/// Starts the op `history`: asks the thread that reads the disk for a page of who held which lock,
+/// limited to the locks that the caller may see. It refuses a query for any other lock. It also
+/// refuses if the session has too many such requests unanswered, or is being handed to the daemon's
+/// next process, which would not inherit the wait.
 pub(in crate::daemon::session) fn start(
     caller: Caller<'_>,
     shared: &Shared,
@@ -32,8 +34,9 @@ pub(in crate::daemon::session) fn start(
     }
 }
 
-/// Returns the page that was read, or why there is none. `answer` is `None` if the session is
-/// handed over before the reader has finished.
+/// Turns the result of the thread that reads the history into the client's reply or refusal.
+/// `answer` is `None` if the daemon restarts and hands the session to its next process before that
+/// thread has finished. The request cannot be handed over, so it is refused as too slow.
 pub(in crate::daemon::session) fn reply(answer: Option<&HistoryAnswer>) -> Result<impl Serialize, Refused> {
     match answer {
         Some(Ok(page)) => Ok(page),

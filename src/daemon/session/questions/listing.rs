@@ -58,8 +58,9 @@ pub(in crate::daemon::session) fn start(caller: Caller<'_>, shared: &Shared, que
     Started { page, needs_boards: all && !reuses_reading }
 }
 
-/// Works on a page for one turn, adding the locks that the caller may see. Returns the finished
-/// page, or `None` if it needs another turn.
+/// Continues the reply to `list` for one time slice, adding the locks that the caller may see.
+/// Checking the access rules can take long, and other sessions share the thread. So this returns
+/// `None` if the page is unfinished, and the session calls it again later.
 pub(in crate::daemon::session) fn reply(
     caller: Caller<'_>,
     shared: &Shared,
@@ -129,8 +130,10 @@ impl PartialListing {
         self.runs.as_ref()
     }
 
-    /// Returns the next names to consider, in order: up to one more than fits on a page, so that
-    /// the caller can tell whether another page follows.
+    /// Returns the next names for a page of a listing, in order. It merges this daemon's locks,
+    /// those that other daemons show (`elsewhere`), and the names with a recorded job run (`runs`).
+    /// It returns up to one more than fits on a page, so that the caller can tell whether another
+    /// page follows.
     fn names(&self, shared: &Shared, elsewhere: &RemoteLocks, runs: Option<&RunsRead>) -> Vec<LockName> {
         if let Some(only) = &self.only {
             return vec![only.clone()];
@@ -154,8 +157,10 @@ impl PartialListing {
         names
     }
 
-    /// Adds the locks for which `sees` is true. Returns the finished page, or `None` if there are
-    /// more names to look at in another turn.
+    /// Fills this page of a listing with the locks that `sees` lets the client see, until the page
+    /// is full or the time slice is over. Returns the finished page, or `None` if the caller has to
+    /// let other sessions run and then call it again. `incomplete` warns the client that some files
+    /// of other daemons or of job runs were not read.
     #[must_use]
     pub(crate) fn go_on(
         &mut self,
@@ -204,8 +209,9 @@ impl PartialListing {
         Some(Listing { locks: std::mem::take(&mut self.locks), more, unlisted: elsewhere.unlisted, incomplete })
     }
 
-    /// Collects what is known of a name. Returns `None` if there is nothing to list, as when the
-    /// lock was released after the names were collected.
+    /// Builds a name's entry in a listing: its holders and waiters here and at other daemons
+    /// (`elsewhere`), its job's last run, and what keeps it from being granted. Returns `None` if
+    /// there is nothing to list, as when the lock was released after the names were collected.
     fn lock(
         &self,
         shared: &Shared,

@@ -99,7 +99,9 @@ pub(in crate::daemon::session) fn reply(
     })
 }
 
-/// Returns the conditions that the caller would meet if it asked for a lock.
+/// Returns what, apart from holders and waiters, would keep this caller from acquiring a lock, such
+/// as a draining daemon or a host that may not hold it. `peek` uses this to explain why the lock
+/// would not be granted, so it names the refusal that an acquire would meet first.
 fn conditions_for(caller: Caller<'_>, shared: &Shared, lock: &LockName) -> Conditions {
     let asker = shared.access.verified_name(&caller.mailbox.identity());
     let mut conditions = Conditions::now(&shared.locks).asked_by(asker);
@@ -112,8 +114,10 @@ fn conditions_for(caller: Caller<'_>, shared: &Shared, lock: &LockName) -> Condi
     conditions
 }
 
-/// Answers `check_host`: refuses if the caller's host may not hold a lock, and otherwise returns
-/// the lock's settings. It reveals nothing about a lock that the caller may not see.
+/// Answers `check_host`, by which a client learns whether a job is for its host without taking the
+/// lock. It refuses if the lock's settings do not allow the caller's host, and records the skipped
+/// job in the history. Otherwise it returns those settings. It reveals nothing about a lock that
+/// the caller may not see.
 pub(in crate::daemon::session) fn check_host(
     caller: Caller<'_>,
     shared: &Shared,

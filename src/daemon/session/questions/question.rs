@@ -43,7 +43,8 @@ impl Question {
         matches!(self, Self::History { .. } | Self::Configured { .. })
     }
 
-    /// Returns the records of job runs that must be read before this question can be answered.
+    /// Returns which records of job runs this request needs from the lock directory, if any. The
+    /// session has them read along with the other daemons' status files, before it replies.
     pub(in crate::daemon::session) fn runs(&self) -> Option<&RunsQuestion> {
         match self {
             Self::List { page, .. } => page.runs(),

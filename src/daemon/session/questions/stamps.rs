@@ -18,8 +18,10 @@ use distrilock_protocol::v1::{ErrorWord, ModeWord, PeekedStamp, SessionInfo};
 /// For how long a release at another daemon may go unseen here, in milliseconds.
 const BOARD_LAG_MS: u64 = 2 * BOARD_EVERY_MS + BOARD_FRESH_MS;
 
-/// Ties a run to the job that takes the locks `names`. Without a run, the result only asks the
-/// storage for that job's stamp.
+/// Labels a run with the key of its job, which is identified by the set of locks that it takes.
+/// Several jobs can share a lock, and the key keeps their runs apart in the lock's *stamp*, its
+/// record of last runs. Without a run, the result changes nothing and only asks when that job last
+/// ran.
 pub(in crate::daemon::session) fn run_of_job(names: &[LockName], run: Option<Run>) -> Run {
     let job = job_key(names);
     match run {
@@ -39,8 +41,10 @@ pub(in crate::daemon::session) fn start(
     Ok(RunsQuestion::about(Some(lock.clone())))
 }
 
-/// Reports the last run of the job that takes the locks `names`, as recorded under `lock`. The job
-/// counts as running if the session that started that run still holds the lock.
+/// Tells a client that need not hold the lock when a job last ran, how that run ended, and whether
+/// it is still running. The job is identified by the locks `names` that it takes, and its runs are
+/// recorded under `lock`. Other jobs may use that lock too, so the job counts as running only if
+/// the session that started the run still holds it.
 pub(in crate::daemon::session) fn reply(
     shared: &Shared,
     lock: &LockName,
@@ -83,8 +87,10 @@ pub(in crate::daemon::session) fn reply(
     })
 }
 
-/// Returns the sessions, at any daemon, that hold a lock exclusively and work under it. A
-/// reservation does not count, and neither does a holder in a lock delay, whose work is ending.
+/// Returns the sessions, at any daemon, that hold a lock exclusively and work under it. The caller
+/// looks among them for the one that started a job's last run, to report whether the job is
+/// running. A session that still waits for the other locks of its request does not count. Neither
+/// does one in a lock delay, which is gone and keeps the lock only until its work has stopped.
 fn working_holders(shared: &Shared, lock: &LockName, elsewhere: &RemoteLocks) -> Vec<SessionInfo> {
     let locks = &shared.locks;
     let here = locks.shards.view(lock).map(|view| view.holders).unwrap_or_default();

@@ -58,8 +58,10 @@ impl Folder {
         look_up()
     }
 
-    /// Opens a file with a single system call. The file may be of any kind, and an ENOENT may come
-    /// from an NFS client's cache.
+    /// Opens a file with a single system call, for callers that do not need the checks of
+    /// `open_checked`. Anyone who can write the directory can put anything at the name, so this
+    /// follows no symbolic link and waits for no FIFO. The file may still be of any kind, and an
+    /// ENOENT may come from an NFS client's cache.
     pub(crate) fn open_unchecked(&self, name: &str, flags: OFlags, mode: u32) -> io::Result<SharedFile> {
         // This converts nix's type for flags to that of rustix.
         let usual_flags = OFlags::from_bits_retain((SAFE | self.open_flags).bits().cast_unsigned());
@@ -120,7 +122,8 @@ impl Folder {
         if is_socket && has_one_name { Ok((socket, stat)) } else { Err(Errno::NOTSOCK.into()) }
     }
 
-    /// Lists the names of all entries. A name that is not UTF-8 is listed as an empty one.
+    /// Lists the names of all entries, for callers that read or count the files of a subdirectory.
+    /// A name that is not UTF-8 is listed as an empty one, which matches no daemon's file.
     pub(crate) fn names(&self) -> io::Result<impl Iterator<Item = io::Result<String>>> {
         let entries = Dir::read_from(&self.descriptor)?;
         Ok(entries.map(|entry| {
@@ -142,15 +145,17 @@ impl Folder {
 }
 
 /// Opens `path` relative to the directory `base`. It refuses a symbolic link as the last component,
-/// and the descriptor is closed on exec.
+/// because anyone who can write the lock directory could point one at a file elsewhere. The
+/// descriptor is closed on exec, so that no other program inherits the file or its locks.
 pub(super) fn open_at(base: impl AsFd, path: impl AsRef<Path>, flags: OFlags, mode: u32) -> io::Result<File> {
     let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let descriptor = openat(base, path.as_ref(), flags, Mode::from_raw_mode(mode))?;
     Ok(descriptor.into())
 }
 
-/// Returns the options for reading a lock file by its path, without following a symbolic link or
-/// waiting for a FIFO. `open_flags` are those that its file system needs in addition.
+/// Returns the options for reading a lock file by its path. Anyone who can write the lock directory
+/// can put anything at that path, so they follow no symbolic link and wait for no FIFO.
+/// `open_flags` are those that its file system needs in addition.
 pub(crate) fn safe_options(open_flags: OFlag) -> OpenOptions {
     let mut options = File::options();
     options.read(true).custom_flags((SAFE | open_flags).bits());
@@ -164,8 +169,10 @@ pub(crate) fn refresh(base: impl AsFd, path: impl AsRef<Path>) -> io::Result<()>
     Ok(())
 }
 
-/// Lists the names that `is_wanted` accepts, among the first [`FOLDER_ENTRIES_MAX`] entries of a
-/// directory. Names that are not UTF-8 are skipped, but errors are passed on.
+/// Lists the names in a directory that `is_wanted` accepts, by which daemons find each other's
+/// files and sockets. Anyone who can write the directory can fill it, so only the first
+/// [`FOLDER_ENTRIES_MAX`] entries are examined. Names that are not UTF-8 are skipped, but errors
+/// are passed on, so that the caller knows when a listing is incomplete.
 pub(crate) fn names_in(
     path: &Path,
     is_wanted: impl Fn(&str) -> bool,

@@ -18,7 +18,9 @@ pub(crate) const fn head_bytes(head: &str) -> usize {
 }
 
 /// Returns `content` after a first line with `head`, the content's length and its checksum. `head`
-/// says what the content is, and in which version.
+/// says what the content is, and in which version. Daemons overwrite shared files in place, so a
+/// reader needs that line to recognize a partly written text, and to ignore the rest of an earlier,
+/// longer one.
 pub(crate) fn text(head: &str, content: &[u8]) -> Vec<u8> {
     let mut text = format!("{head}{:010} {:08x}\n", content.len(), fnv1a(content)).into_bytes();
     text.extend(content);
@@ -27,7 +29,8 @@ pub(crate) fn text(head: &str, content: &[u8]) -> Vec<u8> {
 
 /// Returns the content of a text that [`text`] has made: what follows a first line with `head`, a
 /// length and a checksum. Returns `None` if the text does not begin with `head`, or was written
-/// only in part: it is malformed, too short, or has a wrong checksum.
+/// only in part: it is malformed, too short, or has a wrong checksum. Daemons overwrite shared
+/// files in place, so a reader can meet a write that is under way or was interrupted.
 pub(crate) fn content_of<'a>(head: &str, text: &'a [u8]) -> Option<&'a [u8]> {
     let after_head = text.strip_prefix(head.as_bytes())?;
     let (frame, after_frame) = after_head.split_at_checked(FRAME_BYTES)?;

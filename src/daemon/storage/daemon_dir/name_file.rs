@@ -47,8 +47,10 @@ impl NameFileKind {
         file.read_record(0, self.bytes_max + 1)
     }
 
-    /// Calls `visit` with the name and content of each file of this kind. This is for display only,
-    /// since no lock keeps others from writing meanwhile. Returns how many files were not read.
+    /// Calls `visit` with the lock name and content of each file of this kind, so that a listing
+    /// can show the last runs of all jobs. This is for display only, since no lock keeps others
+    /// from writing meanwhile. Returns how many files were not read, so that the listing can say
+    /// that it is incomplete.
     ///
     /// # Errors
     /// If the directory cannot be read, or the system is short of resources.
@@ -95,7 +97,9 @@ impl<'a> NameFile<'a> {
         self.files.dir.path.join(self.kind.folder).join(&self.file)
     }
 
-    /// Reads the file. Returns `None` if it does not exist.
+    /// Reads what is recorded for this lock name, such as its job's last run. Returns `None` if
+    /// there is no file, which is normal: it is created only by the first write, and may have
+    /// expired since.
     pub(crate) fn read(&self) -> io::Result<Option<Vec<u8>>> {
         let Some(file) = self.open()? else {
             return Ok(None);
@@ -104,7 +108,9 @@ impl<'a> NameFile<'a> {
         Ok(Some(bytes))
     }
 
-    /// Opens the file. Returns `None` if it or its directory does not exist.
+    /// Opens the file with this lock name's record, such as its job's last run, without creating
+    /// anything. Returns `None` if it or its directory does not exist. Both are created only by the
+    /// first write, so that just means that nothing is recorded.
     pub(crate) fn open(&self) -> io::Result<Option<SharedFile>> {
         let Some(folder) = if_exists(self.files.dir.subfolder(self.kind.folder))? else {
             return Ok(None);
@@ -112,7 +118,9 @@ impl<'a> NameFile<'a> {
         if_exists(folder.open(&self.file))
     }
 
-    /// Opens the file for writing, and creates it if it does not exist.
+    /// Opens the file with this lock name's record in order to write it, and creates it if it does
+    /// not exist. It tries to open first, because only a new file has to pass the limit on the
+    /// number of files, which may take listing the directory.
     pub(crate) fn open_or_create(&self) -> Result<SharedFile, Cause> {
         match self.open().map_err(write_failed)? {
             Some(file) => Ok(file),
@@ -120,7 +128,9 @@ impl<'a> NameFile<'a> {
         }
     }
 
-    /// Overwrites the beginning of the open file with `text`, without truncating it.
+    /// Overwrites the beginning of the open file with `text`, without truncating it. The text is a
+    /// record about this lock name, such as its job's last run, which the name's next holder has to
+    /// see.
     pub(crate) fn write(&self, file: &SharedFile, text: &[u8]) -> Result<(), Cause> {
         file.write_all_at(text, 0).map_err(write_failed)?;
         // On a network file system the next holder may be on another host, so the text has to
@@ -150,8 +160,10 @@ impl<'a> NameFile<'a> {
         Ok(file)
     }
 
-    /// Counts the files of this kind, and deletes a few expired ones if there are many. Fails with
-    /// `StampsFull` if there is still no room for another.
+    /// Makes sure that there is room before a per-name file is created. Names may contain dates, so
+    /// such files pile up, and their directory has a limit. This counts them, deletes a few expired
+    /// ones if there are many, and fails with `StampsFull` if there is still no room. The caller
+    /// stores the returned count, so that the next creation need not list the directory.
     fn make_room_and_count(&self, folder: &Folder) -> Result<Tally, Cause> {
         let entries = folder.names().map_err(write_failed)?;
         // Entries that cannot be read, or are not files of this kind, do not count.
@@ -205,8 +217,9 @@ pub(crate) fn delete_old(files: &Files, kind: &'static NameFileKind, folder: &Fo
     deleted
 }
 
-/// Returns whether a name's file was last modified more than [`STAMP_KEPT_MS`] away from `now`.
-/// This takes one stat(2), and spares locking the names whose files are recent.
+/// Returns whether a name's file is a candidate for deletion when its directory needs room: it was
+/// last modified more than [`STAMP_KEPT_MS`] before or after `now`. Deleting takes the name's lock,
+/// and this one stat(2) spares that for recent files. The caller still checks the content.
 fn was_written_long_ago(kind: &NameFileKind, folder: &Folder, name: &LockName, now: UnixTime) -> bool {
     let Ok(stat) = folder.stat(&format!("{name}{}", kind.suffix)) else {
         return false;
@@ -216,8 +229,9 @@ fn was_written_long_ago(kind: &NameFileKind, folder: &Folder, name: &LockName, n
     distance > Millis(STAMP_KEPT_MS)
 }
 
-/// Deletes a name's file if its content has expired, and returns whether it did. A holder of the
-/// name may be using the file, so this tries the name's lock, and gives up if it is not free.
+/// Deletes a name's record, such as its job's last run, if it has expired, to make room in a
+/// directory whose number of files is limited. Returns whether it did. A holder of the name may be
+/// using the file, so this tries the name's lock, and gives up if it is not free.
 fn delete_if_expired(
     files: &Files,
     kind: &'static NameFileKind,

@@ -69,8 +69,9 @@ impl OwnedFile {
         keep(self.kept.0, kept);
     }
 
-    /// Closes the file and then deletes it. In the other order, NFS would turn the deletion into a
-    /// rename.
+    /// Deletes a file that this process no longer needs, since an unlocked one that stayed behind
+    /// would look like a dead daemon's. It closes the file first, because NFS would turn the
+    /// deletion of an open file into a rename.
     pub(crate) fn remove(self) {
         // The keeper's tag has to go before the descriptor does.
         drop(self.kept);

@@ -7,8 +7,9 @@ use std::time::Duration;
 use crate::base::clock;
 use distrilock_engine::time::Millis;
 
-/// Calls `try_lock` until it returns true or fails, for as long as `wait`, with a random
-/// pause from `pauses` between the tries. Returns false if the time runs out.
+/// Waits for another daemon, usually for a file lock that it holds briefly while it updates a
+/// shared file. It calls `try_lock` until that returns true or fails, for as long as `wait`, with a
+/// random pause from `pauses` between the tries. Returns false if the time runs out.
 ///
 /// We poll because a lock that waits in the kernel could not be given up, and NFS polls such a lock
 /// slowly.
@@ -33,9 +34,9 @@ pub(crate) fn poll<E>(
     }
 }
 
-/// Calls `read` up to `attempts` times, until it returns a value or fails. `read` gets the number
-/// of earlier attempts, and returns `None` for a torn text, which another process may be in the
-/// middle of writing. The pauses between the attempts double, starting at 2 ms.
+/// Reads a shared file that another daemon may be overwriting at this moment. `read` returns `None`
+/// for a partly written text, and is then called again, up to `attempts` times in all, so that the
+/// writer can finish. It gets the number of earlier attempts. The pauses double, starting at 2 ms.
 pub(crate) fn reread<T, E>(attempts: u32, mut read: impl FnMut(u32) -> Result<Option<T>, E>) -> Result<Option<T>, E> {
     for earlier_attempts in 0..attempts {
         if earlier_attempts > 0 {

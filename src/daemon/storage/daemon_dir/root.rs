@@ -48,7 +48,9 @@ pub(crate) struct OpenedFile {
 }
 
 impl DaemonDir {
-    /// Describes `.distrilock/` in a lock directory that is on `mount`. It touches no file.
+    /// Describes `.distrilock/`, where the daemons of a lock directory keep their own files. It
+    /// touches no file, but notes from `mount` how later calls have to open files, and whether they
+    /// must refresh an NFS client's cached listings to see what other hosts have created.
     pub(crate) fn new(lock_directory: impl Into<PathBuf>, mount: &Mount) -> Self {
         let lock_directory = lock_directory.into();
         let is_nocto = match mount {
@@ -90,8 +92,9 @@ impl DaemonDir {
         self.folder()?.subfolder(name)
     }
 
-    /// Opens a subdirectory so that its listing includes what other hosts have just created.
-    /// Returns `None` if it does not exist.
+    /// Opens a subdirectory so that its listing includes what other hosts have just created, which
+    /// an NFS client's cache could hide. Returns `None` if it does not exist: only the first write
+    /// creates it, so there is then nothing to list.
     pub(crate) fn subfolder_to_list(&self, name: &str) -> io::Result<Option<Folder>> {
         let Some(folder) = if_exists(self.subfolder(name))? else { return Ok(None) };
         self.refresh_listing(&folder.descriptor, "")?;
@@ -120,7 +123,9 @@ impl DaemonDir {
         Ok(names)
     }
 
-    /// Like [`Self::names`], but `names` keeps what was read before an error.
+    /// Appends to `names` the entries of `.distrilock/` that begin with one of `prefixes`. Unlike
+    /// [`Self::names`], it keeps what was read before an error, so that the search for crashed
+    /// daemons can still use the files that it has found.
     pub(crate) fn collect_names(&self, prefixes: &[&str], names: &mut Vec<String>) -> io::Result<()> {
         self.refresh_listing(CWD, &self.path)?;
         let has_prefix = |name: &str| prefixes.iter().any(|prefix| name.starts_with(prefix));
@@ -151,7 +156,9 @@ impl DaemonDir {
         self.folder()?.open_checked(name, OFlags::RDONLY, 0)
     }
 
-    /// Opens a file in `.distrilock/`, or creates it if it is missing.
+    /// Opens a file in `.distrilock/` that all daemons share, such as the queue or the settings.
+    /// Nothing sets these files up in advance, so the first daemon that needs one creates it. The
+    /// result says whether it was missing, so that the caller can undo its umask.
     pub(crate) fn open_or_create(&self, name: &str) -> io::Result<OpenedFile> {
         // The first try is without `O_CREAT`, which a sticky directory refuses for another user's
         // file (proc_sys_fs(5), protected_regular).
@@ -161,8 +168,9 @@ impl DaemonDir {
         self.create_file(name)
     }
 
-    /// Creates a file that the caller has found missing, and `.distrilock/` too if necessary. If
-    /// another daemon was faster, this opens its file.
+    /// Creates a shared file that the caller has found missing, and `.distrilock/` too if
+    /// necessary. Its mode follows the lock directory's, so that the same users can use it. If
+    /// another daemon was faster, this opens its file, since all have to use the same one.
     pub(in crate::daemon::storage) fn create_file(&self, name: &str) -> io::Result<OpenedFile> {
         self.create()?;
         let mode = self.file_mode()?;

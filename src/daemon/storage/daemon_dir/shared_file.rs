@@ -53,8 +53,9 @@ impl SharedFile {
         Ok(bytes)
     }
 
-    /// Fills a zeroed buffer from the file at `offset`. Returns false if the file ends before the
-    /// buffer is full; the rest of the buffer then stays as it is.
+    /// Reads a record of fixed size at `offset` into a zeroed buffer. A shared file grows only as
+    /// its records are written, so an early end is not an error: this returns false, and the part
+    /// that was never written reads as zeros.
     pub(crate) fn fill(&self, bytes: &mut [u8], offset: u64) -> io::Result<bool> {
         match self.read_exact_at(bytes, offset) {
             Ok(()) => Ok(true),
@@ -63,8 +64,9 @@ impl SharedFile {
         }
     }
 
-    /// Reads the file to its end, but at most `bytes_max` bytes, into a buffer that starts with
-    /// this `capacity`. It reads from the current position, so the file must have just been opened.
+    /// Reads the file to its end, into a buffer that starts with this `capacity`. It stops at
+    /// `bytes_max`, because another process could have made the file large enough to exhaust our
+    /// memory. It reads from the current position, so the file must have just been opened.
     pub(crate) fn read_all(&self, capacity: usize, bytes_max: u64) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(capacity);
         (&self.0).take(bytes_max).read_to_end(&mut bytes)?;
@@ -93,8 +95,10 @@ impl SharedFile {
         self.metadata().is_ok_and(|metadata| metadata.nlink() > 0)
     }
 
-    /// Returns when the file's daemon died, in milliseconds since 1970 on the clock that stamps
-    /// files. Returns `None` if no death was [noted](note_death), or if stat(2) fails.
+    /// Returns when the daemon that wrote this file died, in milliseconds since 1970 on the file
+    /// system's clock, so that listings and the history can date the end of its holds. The process
+    /// that outlives a daemon [notes](note_death) the death by setting a mode bit, which also sets
+    /// the change time. Returns `None` without that bit, or if stat(2) fails.
     pub(crate) fn noted_death_ms(&self) -> Option<i64> {
         let metadata = self.metadata().ok()?;
         if metadata.mode() & DIED_MODE == 0 {

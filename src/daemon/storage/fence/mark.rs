@@ -130,7 +130,9 @@ struct Copies {
 }
 
 impl Copies {
-    /// Reads both copies from the mark's file.
+    /// Reads both copies of the *mark*, the directory's upper bound of all granted fences (fencing
+    /// tokens). There are two so that an interrupted write cannot destroy the number. The caller
+    /// needs both: it trusts the higher one, and overwrites the other.
     fn read(file: &SharedFile) -> io::Result<Self> {
         let first = read_copy(file, FIRST_COPY)?;
         let second = read_copy(file, SECOND_COPY)?;
@@ -236,9 +238,10 @@ impl Mark {
         lstat(&self.path()).is_ok_and(|stat| stat.st_size > 0)
     }
 
-    /// Returns why the latest attempt to raise the directory's upper bound of fences has failed, if
-    /// an operator has to repair its file. A failed system call or a busy lock can pass by itself,
-    /// and does not count as damage.
+    /// Returns why the latest attempt to raise the directory's upper bound of fences (fencing
+    /// tokens) has failed, if an operator has to repair its file. The daemon's health report shows
+    /// this, since fences are refused until then. A failed system call or a busy lock can pass by
+    /// itself, and does not count as damage.
     pub(in crate::daemon::storage) fn damage(&self) -> Option<Fault> {
         let fault = locked(&self.last_fault).clone()?;
         match fault.cause {
@@ -252,7 +255,9 @@ impl Mark {
         self.dir.path.join(FENCE_MARK)
     }
 
-    /// Turns a failure into a fault that names the file concerned: a lock file, or the mark's own.
+    /// Turns a failure to reserve fences (fencing tokens) into a fault with a path, so that an
+    /// operator knows which file to repair: the lock file at fault, or otherwise the file with the
+    /// directory's upper bound of fences.
     fn fault(&self, failure: MarkFailure) -> Fault {
         let path = match failure.lock_file {
             Some(lock_file) => lock_file,
@@ -479,8 +484,9 @@ impl Mark {
         }
     }
 
-    /// Makes a new mark's file survive a loss of power. That takes a sync of the file, of its entry
-    /// in `.distrilock/`, and of that directory's entry in the lock directory.
+    /// Makes the new file with the directory's upper bound of fences (fencing tokens) survive a
+    /// loss of power, since without it fences could start over. That takes a sync of the file, of
+    /// its entry in `.distrilock/`, and of that directory's entry in the lock directory.
     fn sync_new_file(&self, file: &SharedFile) -> io::Result<()> {
         file.sync_all()?;
         sync_directory(&self.dir.path)?;
@@ -507,7 +513,8 @@ impl Mark {
 
 /// Returns the lowest value to which `mark`, the directory's upper bound of all granted fences, has
 /// to be raised to cover the fences that `needs` ask for. That is `mark` itself if it is high
-/// enough.
+/// enough. Threads that need fences (fencing tokens) at the same time share one write to the disk,
+/// so this one value has to serve them all.
 fn mark_needed_for(needs: &[Need], mark: u64) -> u64 {
     let mut needed = mark;
     for need in needs {
