@@ -71,6 +71,8 @@ enum InOrder<'a, T> {
 impl<'a, T> Iterator for InOrder<'a, T> {
     type Item = (u64, &'a T);
 
+    /// Yields the next entry with its *ticket*, the number that it got on arrival. A long list
+    /// stores its entries by ticket, so the order of the queue comes from a separate index.
     fn next(&mut self) -> Option<Self::Item> {
         match self {
             Self::Short(items) => items.next().map(|item| (item.ticket, &item.entry)),
@@ -131,7 +133,9 @@ impl<T: Entry> WaitList<T> {
         self.with_tickets().map(|(_, entry)| entry)
     }
 
-    /// Iterates over the entries with their tickets, by rank and then by arrival.
+    /// Iterates over the entries in the order of the queue: by rank (lowest first), and then by
+    /// arrival. Each comes with its *ticket*, the number that it got on arrival, by which callers
+    /// tell whether it was there when a file operation began.
     pub(crate) fn with_tickets(&self) -> impl Iterator<Item = (u64, &T)> {
         match &self.entries {
             Entries::Short(items) => InOrder::Short(items.iter()),
@@ -139,7 +143,9 @@ impl<T: Entry> WaitList<T> {
         }
     }
 
-    /// Returns the entry that was added first, whatever its rank, with its ticket.
+    /// Returns the entry that was added first, with its *ticket* (its number in the order of
+    /// arrival). Priorities can put later entries before it, so the front of the list does not show
+    /// who has waited longest.
     pub(crate) fn oldest(&self) -> Option<(u64, &T)> {
         match &self.entries {
             Entries::Short(_) => self.with_tickets().min_by_key(|(ticket, _)| *ticket),
@@ -147,7 +153,8 @@ impl<T: Entry> WaitList<T> {
         }
     }
 
-    /// Returns the ticket of the entry that was added last, among those still in the list.
+    /// Returns the highest *ticket* (number in the order of arrival) among the entries still in the
+    /// list. Callers use it to learn whether any entry has arrived since a file operation began.
     pub(crate) fn last_ticket(&self) -> Option<u64> {
         match &self.entries {
             Entries::Short(entries) => entries.iter().map(|item| item.ticket).max(),
@@ -155,7 +162,8 @@ impl<T: Entry> WaitList<T> {
         }
     }
 
-    /// The first entry of a session.
+    /// Returns the first entry of a session, which shows what it holds of the name or waits for. A
+    /// long list uses its index, so the cost does not grow with the number of other sessions.
     pub(crate) fn of(&self, session: SessionId) -> Option<&T> {
         match &self.entries {
             Entries::Short(entries) => entries.iter().map(|item| &item.entry).find(|entry| entry.session() == session),
@@ -163,8 +171,9 @@ impl<T: Entry> WaitList<T> {
         }
     }
 
-    /// Returns the first entry of a session for changing. The caller must not change its session,
-    /// class or rank, because the order and the indexes would not follow.
+    /// Returns the first entry of a session for changing in place, as when a holder gets its
+    /// fencing token. The caller must not change its session, class or rank (the keys by which the
+    /// list is indexed and sorted), because the order and the indexes would not follow.
     pub(crate) fn of_mut(&mut self, session: SessionId) -> Option<&mut T> {
         match &mut self.entries {
             Entries::Short(entries) => {
@@ -177,7 +186,9 @@ impl<T: Entry> WaitList<T> {
         }
     }
 
-    /// Returns whether any entry has a class for which `classes` returns true.
+    /// Returns whether any entry has a *class* (for a waiter: its mode, and whether it waits or
+    /// wants a fence) for which `classes` returns true. A long list checks each class once, so the
+    /// engine can ask what is queued without visiting every entry.
     pub(crate) fn has(&self, classes: impl Fn(T::Class) -> bool) -> bool {
         match &self.entries {
             Entries::Short(entries) => entries.iter().any(|item| classes(item.entry.class())),
@@ -185,7 +196,9 @@ impl<T: Entry> WaitList<T> {
         }
     }
 
-    /// Returns the ticket of the newest entry that has a class for which `classes` returns true.
+    /// Returns the *ticket* (number in the order of arrival) of the newest entry whose class, such
+    /// as a waiter's mode, `classes` accepts. Callers use it to learn whether such a request has
+    /// arrived since the last file operation began, and so needs another.
     pub(crate) fn last_ticket_of(&self, classes: impl Fn(T::Class) -> bool) -> Option<u64> {
         match &self.entries {
             Entries::Short(entries) => {
@@ -198,7 +211,9 @@ impl<T: Entry> WaitList<T> {
         }
     }
 
-    /// Returns the tickets of the entries whose class `classes` accepts, oldest first.
+    /// Returns the *tickets* (numbers in the order of arrival) of the entries whose class, such as
+    /// a waiter's mode, `classes` accepts, oldest first. They are copied so that `extract` can
+    /// remove entries while it goes through them.
     fn tickets(&self, classes: impl Fn(T::Class) -> bool) -> Vec<u64> {
         let mut tickets: Vec<u64> = match &self.entries {
             Entries::Short(entries) => {
@@ -213,7 +228,9 @@ impl<T: Entry> WaitList<T> {
         tickets
     }
 
-    /// Gives an entry the next ticket, and adds it behind all entries of the same or a lower rank.
+    /// Adds an entry behind all entries of the same or a lower *rank* (its sort key), so that
+    /// equals are served in the order of arrival (I5). The entry gets the next *ticket*, the number
+    /// that identifies it. A list that outgrows a linear search gets its indexes here.
     pub(crate) fn push_back(&mut self, entry: T) {
         let ticket = self.next;
         self.next += 1;
@@ -233,7 +250,8 @@ impl<T: Entry> WaitList<T> {
         }
     }
 
-    /// Takes out the first entry: the oldest one of the lowest rank.
+    /// Takes out the entry whose turn it is: the oldest one of the lowest *rank*, the sort key that
+    /// for a waiter follows from its arrival and priority.
     pub(crate) fn pop_front(&mut self) -> Option<T> {
         match &mut self.entries {
             Entries::Short(entries) => entries.pop_front().map(|item| item.entry),
@@ -244,7 +262,9 @@ impl<T: Entry> WaitList<T> {
         }
     }
 
-    /// Takes out the first entry of a session for which `which` returns true.
+    /// Takes out the first entry of a session for which `which` returns true, as when a hold ends
+    /// or a request is withdrawn. `which` lets the caller insist on one particular request or kind
+    /// of hold.
     pub(crate) fn remove(&mut self, session: SessionId, which: impl Fn(&T) -> bool) -> Option<T> {
         let ticket = match &self.entries {
             Entries::Short(items) => {
@@ -255,8 +275,10 @@ impl<T: Entry> WaitList<T> {
         self.remove_at(ticket)
     }
 
-    /// Takes out up to `count` entries whose class `classes` accepts and that `which` picks by
-    /// their ticket and value. It passes each to `each`, in the order of arrival and not of rank.
+    /// Takes out several entries at once, so that the engine can refuse a group of requests. It
+    /// picks up to `count` entries whose class (such as a waiter's mode) `classes` accepts, and
+    /// that `which` picks by their *ticket* (number in the order of arrival) and value. It passes
+    /// each to `each`, oldest first, whatever their order in the queue.
     pub(crate) fn extract(
         &mut self,
         count: usize,
@@ -277,7 +299,9 @@ impl<T: Entry> WaitList<T> {
         }
     }
 
-    /// Returns the entry that has this ticket, if it is still in the list.
+    /// Returns the entry that has this *ticket*, if it is still in the list. A ticket is the number
+    /// that an entry got on arrival. It is never reused, so a caller can keep it while others come
+    /// and go.
     pub(crate) fn at(&self, ticket: u64) -> Option<&T> {
         match &self.entries {
             Entries::Short(items) => items.iter().find(|item| item.ticket == ticket).map(|item| &item.entry),
@@ -285,9 +309,9 @@ impl<T: Entry> WaitList<T> {
         }
     }
 
-    /// Takes out the entry that has this ticket. A long list drops its indexes only once it has
-    /// shrunk to half the limit, so that a length near the limit does not rebuild them again and
-    /// again.
+    /// Takes out the entry that has this *ticket*, the number that it got on arrival. A long list
+    /// drops its indexes only once it has shrunk to half the limit, so that a length near the limit
+    /// does not rebuild them again and again.
     fn remove_at(&mut self, ticket: u64) -> Option<T> {
         match &mut self.entries {
             Entries::Short(entries) => {
@@ -304,7 +328,9 @@ impl<T: Entry> WaitList<T> {
         }
     }
 
-    /// Converts a short list into a long one with indexes. The entries keep their tickets.
+    /// Converts a short list into a long one with indexes, so that lookups stay cheap however many
+    /// sessions wait or hold. The entries keep their *tickets* (numbers in the order of arrival),
+    /// since callers have stored those.
     fn build_indexes(&mut self) {
         let Entries::Short(items) = &mut self.entries else { return };
         let mut long = Box::new(Long::default());
@@ -314,7 +340,9 @@ impl<T: Entry> WaitList<T> {
         self.entries = Entries::Long(long);
     }
 
-    /// Checks that the indexes match the entries, by building them a second time.
+    /// Checks that the indexes match the entries, by building them a second time. This is part of
+    /// the engine's check of its invariants: a stale index would hide an entry, or serve waiters in
+    /// the wrong order.
     ///
     /// # Panics
     /// If they do not.
@@ -341,15 +369,16 @@ impl<T: Entry> Default for Long<T> {
 }
 
 impl<T: Entry> Long<T> {
-    /// Iterates over the tickets of a session's entries, oldest first.
+    /// Iterates over the *tickets* (keys of `entries`) of a session's entries, oldest first. The
+    /// index sorts by session, so one range finds them without a search of the whole list.
     fn tickets_of(&self, session: SessionId) -> impl Iterator<Item = u64> {
         let first = SessionTicket { session, ticket: 0 };
         let last = SessionTicket { session, ticket: u64::MAX };
         self.sessions.range(first..=last).map(|key| key.ticket)
     }
 
-    /// Takes the entries out in their order. It does not update the indexes, so the caller has to
-    /// drop this list afterwards.
+    /// Takes the entries out in their order, when the list becomes a short one again or is emptied.
+    /// It does not update the indexes, so the caller has to drop this list afterwards.
     fn drain(&mut self) -> impl Iterator<Item = Ticketed<T>> {
         self.order.iter().filter_map(|position| {
             let entry = self.entries.remove(&position.ticket)?;
@@ -357,7 +386,9 @@ impl<T: Entry> Long<T> {
         })
     }
 
-    /// Adds an entry under its ticket, and to every index.
+    /// Adds an entry under its *ticket* (its number in the order of arrival), and to the indexes by
+    /// queue order, session and class. Lookups in a long list rely on those, and would miss an
+    /// entry that one of them lacks.
     fn add(&mut self, ticket: u64, entry: T) {
         self.order.insert(Position { rank: entry.rank(), ticket });
         self.sessions.insert(SessionTicket { session: entry.session(), ticket });
@@ -365,7 +396,8 @@ impl<T: Entry> Long<T> {
         self.entries.insert(ticket, entry);
     }
 
-    /// Takes out the entry that has this ticket, and removes it from every index.
+    /// Takes out the entry that has this *ticket* (its number in the order of arrival), and removes
+    /// it from every index, since lookups assume that each indexed ticket has an entry.
     fn remove(&mut self, ticket: u64) -> Option<T> {
         let entry = self.entries.remove(&ticket)?;
         self.order.remove(&Position { rank: entry.rank(), ticket });
@@ -381,6 +413,8 @@ impl<T: Entry> Long<T> {
 }
 
 impl<T: Entry> FromIterator<T> for WaitList<T> {
+    /// Builds a list as if the entries had arrived in this order, so that it is sorted and indexed
+    /// like any other.
     fn from_iter<I: IntoIterator<Item = T>>(entries: I) -> Self {
         let mut list = Self::default();
         for entry in entries {
@@ -391,7 +425,8 @@ impl<T: Entry> FromIterator<T> for WaitList<T> {
 }
 
 impl<T: Entry> WaitList<T> {
-    /// Takes all entries out, in their order. Their tickets are not used again.
+    /// Takes all entries out, in their order, as when a lock is lost or passes to the daemon's next
+    /// process. The count of arrivals goes on, so that no later entry is mistaken for one of these.
     pub(crate) fn take_all(&mut self) -> Vec<T> {
         let entries = std::mem::replace(&mut self.entries, Entries::Short(VecDeque::new()));
         match entries {
@@ -411,6 +446,8 @@ impl<T: Entry + PartialEq> PartialEq for WaitList<T> {
 impl<T: Entry + Eq> Eq for WaitList<T> {}
 
 impl<T: Entry + Hash> Hash for WaitList<T> {
+    /// Hashes the entries in their order, without their arrival numbers, as `eq` compares them. The
+    /// model checker thus treats lists that differ only in their past as one state.
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_usize(self.len());
         for entry in self.iter() {

@@ -127,9 +127,11 @@ impl Entry for Waiter {
         self.session
     }
 
-    /// Returns its position in the queue, lowest first (I5). The rank follows from its arrival and
-    /// its priority. A request that its pool cannot serve at present (a *parked* one) goes behind
-    /// all others, and one that may pass a pause goes before those that the pause stops.
+    /// Returns the key by which the queue is sorted, lowest first (I5). It follows from the
+    /// request's arrival and its priority. A request that its pool cannot serve at present (a
+    /// *parked* one) goes behind all others, and one whose session may use a paused name goes
+    /// before those that the pause stops. In both cases, a request that cannot be granted would
+    /// otherwise block one that can.
     fn rank(&self) -> i64 {
         /// More than any priority and any wait, and less than the lead of a nested request.
         const BEFORE_PAUSED: i64 = 1 << 33;

@@ -55,7 +55,9 @@ impl Waiters {
         self.list.iter()
     }
 
-    /// Adds a request behind those of its rank, and to the pool's index if there is one.
+    /// Queues a request at the position that its arrival and priority give it. If the name is a
+    /// pool with members, the request also goes into the pool's index, by which a free member finds
+    /// the requests that can use it.
     pub(crate) fn add(&mut self, waiter: Waiter) {
         if let Some(pool) = &mut self.pool
             && let Some(members) = &mut pool.members
@@ -81,8 +83,10 @@ impl Waiters {
         self.list.at(ticket)
     }
 
-    /// Replaces the request that has this ticket with one of the same session, class and rank. A
-    /// session has only one request here (I8), so the old one is found by its session.
+    /// Replaces a queued request without moving it, after it has been checked against its pool's
+    /// settings. `ticket` is the number that it got on arrival. The new value must have the same
+    /// session, class and rank, since the queue is indexed and sorted by those. A session has only
+    /// one request here (I8), so the old one is found by its session.
     pub(crate) fn update(&mut self, ticket: u64, waiter: Waiter) {
         if let Some(pool) = &mut self.pool
             && let Some(members) = &mut pool.members
@@ -110,7 +114,8 @@ impl Waiters {
         Some(unindexed(&mut self.pool, waiter))
     }
 
-    /// Takes this request out if it waits, and arrived after the moment `since`.
+    /// Takes this request out if it waits, and arrived after the moment `since`. The caller queues
+    /// it again as if it had arrived then, and the condition keeps that from moving it backwards.
     pub(crate) fn remove_if_later(&mut self, asker: Asker, since: Moment) -> Option<Waiter> {
         let matches = |waiter: &Waiter| waiter.request == asker.request && waiter.waits && waiter.since > since;
         let waiter = self.list.remove(asker.session, matches)?;
@@ -146,8 +151,10 @@ impl Waiters {
         self.list.last_ticket_of(classes).is_some_and(|last| last >= self.mode_checked_before)
     }
 
-    /// Takes out the requests of these classes that were queued when the last mode check began, and
-    /// passes each to `each`, oldest first.
+    /// Takes out the requests that a *mode check* (`FileOp::Look`, which asks how other processes
+    /// hold the name) has shown to wait in vain, and passes each to `each` for its refusal, oldest
+    /// first. `classes` selects them. Requests that arrived after the check began stay, since its
+    /// result may be older than they are.
     pub(crate) fn extract_mode_checked(&mut self, classes: impl Fn(Class) -> bool, mut each: impl FnMut(Waiter)) {
         let mode_checked_before = self.mode_checked_before;
         self.list.extract(
@@ -163,7 +170,9 @@ impl Waiters {
         self.tried = 0..self.list.next_ticket();
     }
 
-    /// Records that a try of the file begins whose outcome applies to the first request alone.
+    /// Records that a file operation begins whose outcome applies to the first request alone. That
+    /// is so when it locks slots or a part of a pool: a refusal says nothing about the requests
+    /// behind, which may want less.
     pub(crate) fn mark_first_tried(&mut self) {
         self.tried = match self.list.with_tickets().next() {
             Some((ticket, _)) => ticket..ticket + 1,
@@ -177,13 +186,17 @@ impl Waiters {
     }
 
     /// Returns the first request if the last try of the file, or the one in flight, was for it.
+    /// Only then may its outcome grant or refuse that request: another one may have come to the
+    /// front since.
     pub(crate) fn front_if_tried(&self) -> Option<&Waiter> {
         let (ticket, head) = self.list.with_tickets().next()?;
         if self.tried.contains(&ticket) { Some(head) } else { None }
     }
 
-    /// Returns whether the last try of the file was for every queued request. The tried tickets are
-    /// a range, so it is enough to check the oldest and the newest.
+    /// Returns whether the last attempt to lock the file was for every queued request. If so, and
+    /// all of them wait, the next attempt is a mere poll and can use a cheaper operation. The tried
+    /// *tickets* (numbers in the order of arrival) are a range, so it is enough to check the oldest
+    /// and the newest.
     pub(crate) fn are_all_tried(&self) -> bool {
         let Some((oldest, _)) = self.list.oldest() else { return true };
         let Some(newest) = self.list.last_ticket() else { return true };
@@ -201,8 +214,9 @@ impl Waiters {
     }
 
     /// Takes out up to `count` requests of these classes that `which` picks, and passes each to
-    /// `each`, oldest first. `which` is given the request, and whether the last try of the file was
-    /// for it.
+    /// `each`, which refuses it, oldest first. `which` is given the request, and whether the last
+    /// attempt to lock the file was for it, so that an outcome need not refuse a request that
+    /// arrived later.
     pub(crate) fn extract(
         &mut self,
         count: usize,
@@ -231,7 +245,8 @@ impl Waiters {
     }
 }
 
-/// Removes a waiter that has left the queue from the pool's index, and returns it.
+/// Removes a waiter that has left the queue from the pool's index of who can use which member, and
+/// returns it. Otherwise a free member could be chosen for a request that is gone.
 fn unindexed(pool: &mut Option<Box<PoolState>>, waiter: Waiter) -> Waiter {
     if let Some(pool) = pool
         && let Some(members) = &mut pool.members
@@ -256,6 +271,9 @@ impl PartialEq for Waiters {
 impl Eq for Waiters {}
 
 impl Hash for Waiters {
+    /// Hashes what `eq` compares, so that the model checker recognizes a state that it has visited.
+    /// Arrival numbers are left out: only whether the last file operations were for a request
+    /// counts.
     fn hash<H: Hasher>(&self, state: &mut H) {
         for marks in self.marks() {
             marks.hash(state);

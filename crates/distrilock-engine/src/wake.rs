@@ -15,8 +15,10 @@ use crate::pool::Pool;
 use crate::state::Contention;
 
 impl<F> Engine<F> {
-    /// Handles a timer that has expired. The engine never cancels a timer, so the name's record may
-    /// have changed or gone since the timer was armed.
+    /// Handles a timer that has expired. The engine has no clock, so this is how it polls names
+    /// that other processes hold, closes idle files, and ends its own delays. *Settling* a name
+    /// then starts whatever file operation has become due. The engine never cancels a timer, so the
+    /// name's record may have changed or gone since the timer was armed.
     pub(crate) fn timer_expired(&mut self, timer: &Timer, effects: &mut Vec<Effect<F>>) {
         match timer {
             Timer::Retry => {
@@ -57,8 +59,9 @@ impl<F> Engine<F> {
         }
     }
 
-    /// Allows another try for each of these names, which another process held at the last one.
-    /// Settling a name begins that try.
+    /// Polls these names, which another process held at the last attempt to lock them: the kernel
+    /// does not report when such a lock becomes free. Each is marked as due, and `settle`, which
+    /// starts a name's next file operation, then begins the attempt.
     fn try_again(&mut self, names: BTreeSet<LockName>, effects: &mut Vec<Effect<F>>) {
         for name in names {
             if let Some(record) = self.records.get_mut(&name) {
@@ -71,6 +74,7 @@ impl<F> Engine<F> {
 
     /// Forgets the waiters at other daemons whose news has not been renewed in time, both for the
     /// whole name and for the members of its pool. Waiters here then stop deferring to them (I7).
+    /// Without this, a daemon that died while it was first in the queue would block them for ever.
     fn expire_remote_waiters(&mut self, cx: &mut Context<'_, F>) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         if let Some(order) = &mut record.queue_order {
@@ -104,7 +108,8 @@ impl<F> Engine<F> {
     }
 
     /// Records that the daemon which holds the name will send a wake-up when it releases it.
-    /// Settling the name then moves it to the list that is polled least often.
+    /// Polling is then only a fallback for a lost message, so `settle` moves the name to the list
+    /// that is polled least often.
     pub(crate) fn expect_wake_up(&mut self, cx: &mut Context<'_, F>) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let Some(order) = &mut record.queue_order else { return };
@@ -112,8 +117,9 @@ impl<F> Engine<F> {
         self.settle(cx);
     }
 
-    /// Records who is first in the name's queue at other daemons, or that nobody waits there. The
-    /// news is dropped if nobody waits here, since there is nobody who could defer.
+    /// Records who is first in the name's queue at other daemons, or that nobody waits there.
+    /// Waiters here leave a free lock to an earlier one there, which keeps the order fair across
+    /// daemons. The news is dropped if nobody waits here, since there is nobody who could defer.
     pub(crate) fn set_remote_waiter(&mut self, cx: &mut Context<'_, F>, remote_waiter: Option<RemoteWaiter>) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         let Some(head) = record.waiters.front() else { return };
@@ -122,8 +128,9 @@ impl<F> Engine<F> {
         self.settle(cx);
     }
 
-    /// Records what the name's settings allow. If that has changed, it settles the name, so that a
-    /// pause begins or ends at once.
+    /// Records whether the name's settings allow grants; an operator may have paused the name, for
+    /// example. If that has changed, `settle` decides anew what the waiters get, so that a pause
+    /// begins or ends at once.
     pub(crate) fn set_admission(&mut self, cx: &mut Context<'_, F>, admission: Admission) {
         let Some(record) = self.records.get_mut(cx.name) else { return };
         if record.admission != admission {

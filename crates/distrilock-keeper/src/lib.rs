@@ -77,7 +77,8 @@ pub fn tag(descriptor: RawFd, tag: u32) {
 }
 
 /// Returns the descriptors that are [tagged](tag) to stay open if the daemon dies, in ascending
-/// order, each with its tag.
+/// order, each with its tag. When it ends, the daemon leaves the keeper (the process that keeps
+/// them open) running only if there are any. The keeper learns from them what it has inherited.
 pub fn tags() -> impl Iterator<Item = (RawFd, u32)> {
     let entries = match TABLE.get() {
         Some(table) => &table.tags[..table.used.load(Ordering::Relaxed)],
@@ -155,8 +156,9 @@ impl Keeper {
         self.0.as_raw()
     }
 
-    /// Returns the keeper if it still lives. One that has ended is reaped, and must then be given
-    /// up: another process may get its number.
+    /// Returns the keeper, the child that keeps the locks after a crash, if it still lives. The
+    /// daemon polls this to notice that it has lost that protection. A keeper that has ended is
+    /// reaped, and must then be given up: another process may get its number.
     #[must_use]
     pub fn if_alive(self) -> Option<Self> {
         match waitpid(self.0, Some(WaitPidFlag::WNOHANG)) {
@@ -165,8 +167,9 @@ impl Keeper {
         }
     }
 
-    /// Kills the keeper and waits for its end, so that the descriptors are closed with this
-    /// process.
+    /// Kills the keeper, the child that would keep this process's descriptors open after its death,
+    /// and waits for its end. The daemon does this when no holder is left to protect, so that its
+    /// files are closed as soon as it exits.
     pub fn dismiss(self) {
         // It is a child that nobody has waited for, so its number is still its own.
         if kill(self.0, Signal::SIGKILL).is_ok() {
@@ -191,8 +194,9 @@ fn run_keeper(daemon: Pid, tag_count: usize, prepare: fn(), keep: fn(Inherited))
 }
 
 impl Table {
-    /// Maps a table with room for `tag_count` tags, which a child process will share. The counter
-    /// `used` comes first, and the tags follow it.
+    /// Maps a table with room for `tag_count` tags, which a child process will share. Through it
+    /// the daemon marks, without a system call, which descriptors that child has to keep open after
+    /// a crash. The counter `used` comes first, and the tags follow it.
     fn map(tag_count: usize) -> Result<Self, Errno> {
         let bytes = size_of::<AtomicUsize>() + tag_count * size_of::<AtomicU32>();
         let bytes = NonZeroUsize::new(bytes).ok_or(Errno::EINVAL)?;
@@ -210,7 +214,8 @@ impl Table {
     }
 }
 
-/// Maps the keeper's stack. Inaccessible memory lies below it, so that an overflow ends the keeper
+/// Maps a stack for the keeper, the child that keeps the locks after a crash, since clone(2) needs
+/// one from its caller. Inaccessible memory lies below it, so that an overflow ends the keeper
 /// instead of overwriting other memory.
 fn map_stack() -> Result<&'static mut [u8], Errno> {
     let bytes = NonZeroUsize::new(GUARD_BYTES + STACK_BYTES).ok_or(Errno::EINVAL)?;
@@ -226,7 +231,8 @@ fn map_stack() -> Result<&'static mut [u8], Errno> {
     Ok(unsafe { std::slice::from_raw_parts_mut(stack.cast().as_ptr(), STACK_BYTES) })
 }
 
-/// Lists the numbers of the threads or descriptors in a directory of /proc.
+/// Lists the numbers of the threads or descriptors in a directory of /proc. They show whether the
+/// process has a single thread, and so may be cloned, and how far descriptors have to be closed.
 fn numbered_entries(directory: &str) -> Result<Vec<i32>, Errno> {
     let mut numbers = Vec::new();
     for entry in fs::read_dir(directory).map_err(errno_of)? {
@@ -245,8 +251,9 @@ fn errno_of(error: io::Error) -> Errno {
     Errno::try_from(error).unwrap_or(Errno::EIO)
 }
 
-/// Sleeps until the daemon, which is the keeper's parent, has ended. It opens no descriptor for
-/// that, since the table of descriptors is still the daemon's.
+/// Sleeps until the daemon, which is this process's parent, has ended. Only then may this process,
+/// the *keeper* of the daemon's locks, touch the descriptors that the two share. It waits by a
+/// signal and opens no descriptor, since the table of descriptors is still the daemon's.
 fn await_end_of(daemon: Pid) -> Result<(), Errno> {
     prctl::set_pdeathsig(Signal::SIGUSR1)?;
     // The signal comes each time a thread ends that was the parent, but the parent changes only
@@ -259,7 +266,9 @@ fn await_end_of(daemon: Pid) -> Result<(), Errno> {
 }
 
 /// Takes ownership of the dead daemon's descriptors, and separates those that it has tagged to stay
-/// open from the rest. Call it only once, in the keeper process, after the daemon has ended.
+/// open from the rest. The tagged ones include the lock files, which must stay locked until their
+/// holders have stopped. Call it only once, in the *keeper* (the child that shares the
+/// descriptors), after the daemon has ended.
 fn inherit(descriptors_max: RawFd) -> Inherited {
     let mut tagged = Vec::new();
     let mut spared = vec![libc::STDERR_FILENO];
@@ -277,7 +286,8 @@ fn inherit(descriptors_max: RawFd) -> Inherited {
     Inherited { tagged, untagged: Untagged { spared, descriptors_max } }
 }
 
-/// Whether a descriptor with this number is open.
+/// Returns whether a descriptor with this number is open. A tag is only a number in shared memory,
+/// so this is checked before the number becomes an `OwnedFd`.
 fn is_open(number: RawFd) -> bool {
     // SAFETY: F_GETFD only asks whether a number is in use.
     let flags = unsafe { libc::fcntl(number, libc::F_GETFD) };
@@ -285,7 +295,9 @@ fn is_open(number: RawFd) -> bool {
 }
 
 impl Drop for Untagged {
-    /// Closes all descriptors but the spared ones, with one call for each range between those.
+    /// Closes the dead daemon's descriptors, except the spared ones that this process still needs
+    /// to protect its holders. The kernel has not closed them, because this process shares them.
+    /// One call closes each range between two spared ones.
     fn drop(&mut self) {
         let mut first = 0;
         for end in self.spared.iter().copied().chain([self.descriptors_max]) {

@@ -16,7 +16,8 @@ pub enum PeekMode {
 
 /// Makes the next MSG_PEEK on a Unix socket start at the front of its queue, and sets where later
 /// ones start (SO_PEEK_OFF in socket(7), since Linux 3.4). With [`PeekMode::Advancing`], a process
-/// can read all queued messages and still leave them in the queue.
+/// can read all queued messages and still leave them in the queue. A restarting daemon reads its
+/// predecessor's descriptors this way, so that no lock is freed if it dies meanwhile.
 ///
 /// # Errors
 /// If the descriptor is no such socket.

@@ -144,7 +144,10 @@ impl ConnectionFacts {
         self.set_delay(delay);
     }
 
-    /// Records that the session's socket has another descriptor. The old one must still be open.
+    /// Records that the session's socket has another descriptor, as when a hand-over registers a
+    /// copy of it. The *keeper*, the process that keeps the locks after a crash, knows a holder by
+    /// that number. The old one must still be open, or its number could belong to another file by
+    /// now.
     pub(crate) fn replace_socket(&self, socket: RawFd) {
         let old = self.socket.swap(socket, Ordering::Relaxed);
         // The keeper learns the new descriptor before it forgets the old one, so that it knows the
@@ -153,8 +156,10 @@ impl ConnectionFacts {
         keep(old, None);
     }
 
-    /// Records the times that the client has declared with `timing`. Its lock delay is limited to
-    /// `delay_max`. Returns whether the connection is direct, that is, without a proxy or NAT.
+    /// Records the times that the client has declared with `timing`. They give its *lock delay*, at
+    /// most `delay_max`: for how long its locks stay held if the connection or the daemon is lost.
+    /// Returns whether the connection is direct, that is, without a proxy or NAT. Only the end of a
+    /// direct one can prove that the client has stopped.
     pub(crate) fn declare(&self, timing: &Timing, delay_max: Millis) -> bool {
         let socket = self.socket.load(Ordering::Relaxed);
         // If the client names no address, the connection counts as neither direct nor proxied.
@@ -198,7 +203,9 @@ impl ConnectionFacts {
         self.tell_keeper();
     }
 
-    /// Returns the client's times, or `None` if it has not sent `timing`.
+    /// Returns the client's times, or `None` if it has not sent `timing`. They say how long its
+    /// work may go on, and so how long its locks must stay held when the session is revoked or
+    /// handed over.
     pub(crate) fn timing(&self) -> Option<ClientTiming> {
         let heard_ms = self.heard_ms.load(Ordering::Acquire);
         if heard_ms == NO_TIMING {
@@ -219,8 +226,9 @@ impl ConnectionFacts {
         Millis(self.delay_ms.load(Ordering::Relaxed).into())
     }
 
-    /// Records that bytes of the client have just arrived: its deadline is counted from then. This
-    /// does nothing for a client that has not sent `timing`.
+    /// Records that bytes of the client have just arrived. The time for which its work may go on
+    /// without contact, and for which its locks must stay held, is counted from then. This does
+    /// nothing for a client that has not declared that time with `timing`.
     pub(crate) fn record_input(&self) {
         if self.heard_ms.load(Ordering::Relaxed) != NO_TIMING {
             self.heard_ms.store(clock::now().0, Ordering::Relaxed);
@@ -264,7 +272,8 @@ impl ConnectionFacts {
         self.locks.load(Ordering::Relaxed)
     }
 
-    /// Returns which dialect the client speaks, and how it is connected.
+    /// Returns which dialect the client speaks, and how it is connected, for listing and counting
+    /// sessions.
     #[must_use]
     pub(crate) fn kind(&self) -> (Dialect, ConnectionKind) {
         let dialect = usize::from(self.dialect.load(Ordering::Relaxed));

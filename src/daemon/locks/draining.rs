@@ -25,9 +25,10 @@ impl Locks {
         self.draining.load(Ordering::SeqCst)
     }
 
-    /// Starts or ends draining, during which the daemon grants nothing new. When it starts, every
-    /// session gets a notice, and refuses its waiting requests. The main thread posts the notices,
-    /// one shard of mailboxes at a time.
+    /// Starts or ends draining, during which the daemon grants nothing new, so that an operator can
+    /// stop it once its holders have finished. When it starts, every session gets a notice, and
+    /// refuses its waiting requests. The main thread posts the notices one shard of mailboxes at a
+    /// time, so that its other tasks run in between.
     pub(crate) fn set_draining(self: &Arc<Self>, drain: Drain) {
         let draining = drain == Drain::Start;
         let was_draining = self.draining.swap(draining, Ordering::SeqCst);
@@ -55,6 +56,7 @@ impl Locks {
     }
 
     /// Waits until no file operation is in flight, and this daemon has no lock file left to delete.
+    /// A stopping daemon does this so that it leaves no unused files in the lock directory.
     pub(crate) async fn await_deletions(&self) {
         while self.shards.each().any(|shard| shard.owes_deletions() || shard.in_flight().next().is_some()) {
             tokio::time::sleep(Duration::from_millis(10)).await;

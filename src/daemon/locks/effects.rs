@@ -38,9 +38,11 @@ thread_local! {
 }
 
 impl Locks {
-    /// Lets `feed` give inputs to a locked shard, and runs the effects that follow. If that takes
-    /// too long, the main thread runs the rest. Returns whether the inputs led to any work outside
-    /// the engine, such as a file operation or a timer.
+    /// Lets `feed` give inputs to one shard of the engine under its mutex, and runs the *effects*
+    /// that follow: the engine does no I/O, and only returns the answers, file operations and
+    /// timers that it wants. If they take too long, the main thread runs the rest, so that this
+    /// thread's other sessions do not wait. Returns whether the inputs led to any work outside the
+    /// engine, from which an eviction learns whether the shard had a file to delete.
     pub(super) fn run_effects(
         self: &Arc<Self>,
         shard: ShardIndex,
@@ -179,8 +181,9 @@ impl Locks {
         }
     }
 
-    /// Starts a timer of the engine on the main thread. After `delay`, the shard gets
-    /// [`Input::Elapsed`].
+    /// Starts a timer for the engine, which has no clock of its own, on the main thread. After
+    /// `delay`, the shard gets [`Input::Elapsed`], and does what it had put off, such as polling a
+    /// lock.
     fn arm(self: &Arc<Self>, shard: ShardIndex, timer: Timer, mut delay: Millis) {
         if let Timer::Delete(_) = timer {
             // Several daemons may have left the file behind at the same moment, because they were
@@ -205,8 +208,9 @@ impl Locks {
         });
     }
 
-    /// Calls `step` on the main thread again and again, for as long as it returns true. The main
-    /// thread's other tasks run between the calls.
+    /// Calls `step` on the main thread again and again, for as long as it returns true. This is for
+    /// work that is too long for a thread that serves sessions. The main thread's other tasks run
+    /// between the calls, and a stop or a hand-over waits for the last one.
     pub(super) fn on_main_thread(self: &Arc<Self>, mut step: impl FnMut(&Arc<Self>) -> bool + Send + 'static) {
         let locks = Arc::clone(self);
         // The task is counted before it is spawned, so that `effects_done` cannot miss it.

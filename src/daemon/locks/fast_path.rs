@@ -75,8 +75,9 @@ impl Locks {
     }
 
     /// Creates and locks the file of a name that the engine has no record of, and grants the name
-    /// exclusively. Returns `None` if nothing was granted. A failure is left to the slow path,
-    /// which tries again and reports it.
+    /// exclusively. This lets even a name's first request skip the queue and the mailbox (the *fast
+    /// path*). Returns `None` if nothing was granted. A failure is left to the slow path, which
+    /// tries again and reports it.
     #[inline(never)]
     fn grant_new(
         self: &Arc<Self>,
@@ -115,7 +116,9 @@ impl Locks {
     }
 
     /// Releases a name that a session holds exclusively, if nobody waits for it. Returns false if
-    /// nothing was released: the caller then has to take the slow path.
+    /// nothing was released: the caller then has to take the slow path. This is the fast path: with
+    /// nobody to notify, the calling thread unlocks the file itself, and no answer has to go
+    /// through the session's mailbox.
     pub(crate) fn release_at_once(self: &Arc<Self>, name: &LockName, session: SessionId, check: DeletionCheck) -> bool {
         let Some(shard) = self.fast_shard(name) else { return false };
         let released = self.decide_at_once(shard, name, session, |engine, now| {
@@ -168,9 +171,10 @@ impl Locks {
         self.consulted_peers().is_some_and(|peers| peers.has_remote_waiter(name))
     }
 
-    /// Calls `decide` with the locked shard and the monotonic time. If it grants or releases the
-    /// name, it returns that event and a result: the event is counted and recorded, and the result
-    /// is passed on.
+    /// Runs a grant or a release of the fast path, which bypasses the engine's effects and so has
+    /// to update the metrics and the history itself. It calls `decide` with the locked shard and
+    /// the monotonic time. If that grants or releases the name, it returns the event (a `Past`),
+    /// which is recorded here, and a result, which is passed on.
     fn decide_at_once<T>(
         &self,
         shard: ShardIndex,
@@ -188,7 +192,9 @@ impl Locks {
         Some(result)
     }
 
-    /// Counts, records and logs a grant or a release. The shard must not be locked.
+    /// Adds a grant or a release (`past`) to the metrics, the history and the log. The fast path
+    /// has to do that itself, since it runs none of the engine's effects. The shard must not be
+    /// locked, or its other users would wait for the log.
     #[inline]
     fn record_and_log(&self, name: &LockName, past: Past, claim: impl FnOnce() -> Claim) {
         if let Some(event) = self.record_past(name, past, claim) {
@@ -199,7 +205,8 @@ impl Locks {
 }
 
 /// Builds the history's description of an exclusive hold that has begun or ended at `now`. On the
-/// fast path the engine returns only the event, from which the start of the hold follows.
+/// fast path the engine returns only `past`, which says whether the lock was granted or given up,
+/// and after how long. The start of the hold follows from that.
 fn exclusive_claim(session: SessionId, past: Past, now: Moment) -> Claim {
     let mut claim = Claim::new(session, Mode::Exclusive.into(), now);
     if let Past::Ended { held_for, waited, .. } = past {

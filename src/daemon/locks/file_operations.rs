@@ -27,8 +27,10 @@ struct UnfencedSlots {
 }
 
 impl UnfencedSlots {
-    /// Returns the outcome of the whole take, given the outcome of another attempt to get its
-    /// fence. If that attempt has no result for the fence, the earlier fault stands.
+    /// Returns the outcome of an operation that has locked slots but failed to get their fencing
+    /// token, given the outcome of another attempt for the token alone. The result always has the
+    /// slots, since they are locked and the engine must know of them. If that attempt has no result
+    /// for the token, the earlier fault stands.
     fn after_retry(self, retried: Outcome) -> Outcome {
         let fence = match retried {
             Outcome::Fenced(fence) => fence,
@@ -41,7 +43,8 @@ impl UnfencedSlots {
 impl Locks {
     /// Runs a file operation on this thread, and returns the [`Input::Done`] that the caller has to
     /// give the engine at once. Returns `None` if the operation may block and was queued for a
-    /// storage thread instead.
+    /// storage thread instead. That keeps a slow disk or file server from stalling the sessions of
+    /// this thread.
     #[inline]
     pub(super) fn run_or_enqueue(self: &Arc<Self>, mut task: Task) -> Option<LockInput> {
         if let Some(fence) = self.try_with_reserved_fence(&mut task) {
@@ -70,9 +73,10 @@ impl Locks {
         Some(fence)
     }
 
-    /// Queues an operation for the storage threads if it may block. Returns the task if the caller
-    /// has to run it instead: it cannot block, the caller is a storage thread itself, or no such
-    /// thread can be started.
+    /// Queues an operation for the storage threads if it may block, so that a slow disk or file
+    /// server does not stall threads that serve sessions. Returns the task if the caller has to run
+    /// it instead: it cannot block, the caller is a storage thread itself, or no such thread can be
+    /// started.
     fn enqueue_if_blocking(self: &Arc<Self>, task: Task) -> Option<Task> {
         if !self.storage.may_wait(task.op) {
             return Some(task);
@@ -99,8 +103,9 @@ impl Locks {
         self.storage.threads.start_first(|number| self.start_storage_thread(number))
     }
 
-    /// Spawns a storage thread. For as long as the daemon lives, it runs queued file operations and
-    /// gives their results to the engine.
+    /// Spawns a storage thread, which makes the file calls that may block so that no session's
+    /// thread has to. For as long as the daemon lives, it runs queued file operations and gives
+    /// their results to the engine.
     fn start_storage_thread(self: &Arc<Self>, number: usize) -> io::Result<()> {
         let locks = Arc::clone(self);
         let serve = move || {
@@ -172,8 +177,10 @@ impl Locks {
         matches!(op, FileOp::TakeFromPool { .. }) || self.shards.is_wanted(name)
     }
 
-    /// Wakes the daemons that wait for the members of a pool that an operation has unlocked. The
-    /// pool's file was locked before the operation.
+    /// Wakes the daemons that wait for the members of a pool that an operation has unlocked, so
+    /// that they need not wait for their next poll. The pool's file was locked before the
+    /// operation. Each member is one byte of it, a *place*. Operations that only add to the held
+    /// places or verify them free nothing.
     fn wake_remote_member_waiters(&self, pool: &LockName, op: FileOp) {
         let keeps_all_places = op.joins() || matches!(op, FileOp::Probe(_) | FileOp::ProbeFence(_) | FileOp::Stamp(..));
         if keeps_all_places {
@@ -186,15 +193,18 @@ impl Locks {
         self.member_queues.freed(self.consulted_peers(), pool, unlocked_places);
     }
 
-    /// Wakes the daemons that wait for a name, after this one has unlocked all or a part of it.
+    /// Wakes the daemons that wait for a name, after this one has unlocked all or a part of it. The
+    /// kernel does not tell them, so they would otherwise notice only at their next poll.
     pub(super) fn wake_remote_waiters(&self, name: &LockName) {
         if let Some(peers) = self.consulted_peers() {
             peers.freed(name, &[]);
         }
     }
 
-    /// Records the state of a scheduled run, and who runs it, after its stamp has been written. The
-    /// stamp alone keeps the job from running twice, so a failure here is only logged.
+    /// Records the state of a scheduled run, and who runs it, so that listings and the history can
+    /// show where the job ran and how it ended. Its *stamp*, the record of when the name's job last
+    /// ran, has been written already. That alone keeps the job from running twice, so a failure
+    /// here is only logged.
     fn record_run_end(&self, name: &LockName, session: SessionId, run: &Run) {
         if let Some(RunState::Ended { status, .. }) = run.state {
             self.telemetry.history.backlog.add_status(name, session, status);
@@ -252,9 +262,11 @@ impl Locks {
         }
     }
 
-    /// Makes the file calls of an operation once. An operation that locks a part of a pool has a
-    /// `plan`, which says what it may choose, and the engine learns which members it found held by
-    /// other processes. A lock file that somebody has deleted while it was locked is logged.
+    /// Makes the file calls of an operation once; the caller repeats them after a shortage of
+    /// resources. An operation that locks a part of a pool has a `plan`, which says what it may
+    /// choose. The engine learns which members it found held by other processes, so that the next
+    /// operations skip those. A lock file that somebody has deleted while it was locked is logged,
+    /// since its lock excluded nobody from then on.
     #[inline]
     fn call_files_once(&self, name: &LockName, op: FileOp, file: Option<OpenFile>, plan: Option<&Plan>) -> Performed {
         let search = plan.map(Search::new);
@@ -273,8 +285,9 @@ impl Locks {
     }
 }
 
-/// Returns the fault in an outcome, whether the whole operation has failed or only its fence or its
-/// stamp.
+/// Returns the fault in an outcome, whether the whole operation has failed or only its fencing
+/// token or its *stamp* (the record of a job's last run). The caller frees resources and retries if
+/// that can help, and otherwise logs the fault.
 fn fault_of(outcome: &Outcome) -> Option<&Fault> {
     match outcome {
         Outcome::Failed(fault)

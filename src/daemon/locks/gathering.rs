@@ -26,8 +26,9 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// Returns the lock that the request is waiting for, but only if it already has some of the
-    /// others.
+    /// Returns the lock that a request for several locks is waiting for, but only if it already has
+    /// some of the others. If that lock is paused, the request is told to give those back, since it
+    /// would block them for the whole pause.
     pub(super) fn awaited(&self) -> Option<&LockName> {
         match self.granted.load(Ordering::Relaxed) {
             0 => None,
@@ -45,8 +46,9 @@ pub(crate) struct Gathering {
 }
 
 impl Gatherings {
-    /// Adds a request that has the first `granted` of its locks. It stays until the result is
-    /// dropped.
+    /// Registers a request for several locks that has the first `granted` of them, so that listings
+    /// can show what it waits for, and a change of the settings can notify it. It stays until the
+    /// result is dropped.
     pub(crate) fn add(&self, key: Key, locks: Box<[LockName]>, granted: usize) -> Gathering {
         let progress = Arc::new(Progress { locks, granted: AtomicUsize::new(granted) });
         locked(&self.0).insert(key, Arc::clone(&progress));

@@ -56,8 +56,10 @@ pub(crate) struct Enclosing {
 }
 
 impl Member {
-    /// Describes how `session`, to which `self` belongs, encloses `inner`. The caller has checked
-    /// that `inner` names its key.
+    /// Describes how `session`, to which `self` belongs, *encloses* `inner`: the inner one runs
+    /// within its job, as when one `distrilock run` starts another. The result decides whether an
+    /// inner request may overtake waiters, and whether its wait for the outer session's lock is a
+    /// deadlock. The caller has checked that `inner` names this session's key.
     pub(crate) fn around(&self, session: SessionId, inner: &Self) -> Enclosing {
         let is_certain = matches!(self.key, Some((_, Encloses::All)));
         Enclosing { session, is_certain, is_same_identity: self.identity == inner.identity }
@@ -66,7 +68,9 @@ impl Member {
 
 impl Enclosing {
     /// Returns whether a request of the inner session, whose identity is `who`, may go before all
-    /// waiters for `lock`.
+    /// waiters for `lock`. The inner session runs within the job of this one, which holds the lock.
+    /// The waiters wait for that job, and the job for the request, so queueing behind them would be
+    /// a deadlock.
     pub(crate) fn lets_pass(self, access: &Access, who: &Identity, lock: &LockName, extent: Extent) -> bool {
         if self.is_same_identity {
             return true;
@@ -108,8 +112,9 @@ impl Jobs {
         locked(&self.known).members.get(&session).cloned()
     }
 
-    /// Records a session's position in its job, in place of any earlier one. `None` removes a
-    /// session that has ended.
+    /// Records a session's position in its *job* (a tree of sessions, as when one `distrilock run`
+    /// starts another), in place of any earlier one. The index by key lets an inner session find
+    /// the outer ones, whose locks it must not wait for. `None` removes a session that has ended.
     pub(crate) fn set(&self, session: SessionId, member: Option<Member>) {
         let mut known = locked(&self.known);
         if let Some(old_member) = known.members.remove(&session)
@@ -137,7 +142,9 @@ impl Jobs {
         self.changes.load(Ordering::Relaxed)
     }
 
-    /// Returns the sessions of this daemon that enclose `session`.
+    /// Returns the sessions of this daemon that *enclose* `session`: it runs within their job, as
+    /// when one `distrilock run` starts another. They may keep their locks until it has ended, so
+    /// callers use them to let its requests overtake waiters, and to find waits that can never end.
     pub(crate) fn enclosing(&self, session: SessionId, mailboxes: &Mailboxes) -> Vec<Enclosing> {
         let known = locked(&self.known);
         let Some(inner) = known.members.get(&session) else { return Vec::new() };

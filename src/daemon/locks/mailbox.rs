@@ -147,6 +147,8 @@ impl Mailbox {
     }
 
     /// Moves the oldest notices, at most `count`, to the end of `into`. Returns whether any remain.
+    /// The limit lets a session with many notices stop between batches, so that the other sessions
+    /// of its thread get their turn.
     pub(crate) fn drain_into(&self, into: &mut Vec<Notice>, count: usize) -> bool {
         let mut inbox = self.inbox();
         if inbox.notices.len() > count {
@@ -160,7 +162,8 @@ impl Mailbox {
     }
 
     /// Returns `Ready` if there are notices. Otherwise it stores the task's waker, which the sender
-    /// of the next notice wakes.
+    /// of the next notice wakes. A session's task thus sleeps until another task has something for
+    /// it, such as a grant or a lost lock.
     pub(crate) fn poll(&self, cx: &Context<'_>) -> Poll<()> {
         let mut inbox = self.inbox();
         if !inbox.notices.is_empty() {
@@ -300,7 +303,8 @@ pub(crate) struct OpenedMailbox {
 }
 
 impl Mailboxes {
-    /// Creates an empty set of mailboxes for at most `open_max` sessions.
+    /// Creates an empty set of mailboxes, through which other tasks send notices to sessions. Each
+    /// session has one, so `open_max` is also the daemon's limit of sessions.
     pub(crate) fn new(open_max: usize) -> Self {
         Self {
             shards: std::array::from_fn(|_| Mutex::default()),
@@ -315,7 +319,8 @@ impl Mailboxes {
         }
     }
 
-    /// Opens the mailbox of a new session, and gives the session its number.
+    /// Opens the mailbox through which other tasks send notices to a new session, and gives the
+    /// session its number. Every new session passes here, so this also enforces the session limit.
     ///
     /// # Errors
     /// If the session limit is reached.
@@ -392,14 +397,16 @@ impl Mailboxes {
         TooManySessionsError { sessions_max: self.open_max }
     }
 
-    /// Removes the mailbox of a session that has ended. Later notices for it are dropped.
+    /// Removes the mailbox of a session that has ended, which makes room under the session limit.
+    /// Later notices for it are dropped.
     pub(crate) fn close(&self, session: SessionId) {
         if self.shard(session).remove(&session.0).is_some() {
             self.uncount();
         }
     }
 
-    /// Counts one session less, and wakes the callers of [`Mailboxes::emptied`] if it was the last.
+    /// Counts one session less, and wakes the callers of [`Mailboxes::emptied`] if it was the last:
+    /// a stopping daemon waits there for its sessions to end.
     fn uncount(&self) {
         let open_before = self.open.fetch_sub(1, Ordering::SeqCst);
         if open_before == 1 {
@@ -477,7 +484,8 @@ impl Mailboxes {
     }
 
     /// Gives every session in one of the [`SHARDS`] shards a notice that `notice` builds, and wakes
-    /// it.
+    /// it. News for all sessions, such as a stop, goes out this way, so that a caller can let other
+    /// work run between the shards.
     pub(super) fn post_to_shard(&self, shard: usize, notice: fn() -> Notice) {
         // The list is copied, so that the shard is not locked while the sessions are woken.
         let mailboxes: Vec<_> = locked(&self.shards[shard]).values().cloned().collect();
@@ -486,7 +494,8 @@ impl Mailboxes {
         }
     }
 
-    /// Waits until there are no sessions.
+    /// Waits until there are no sessions. A stopping daemon does this so that its holders can
+    /// finish before it exits and their locks become free.
     pub(crate) async fn emptied(&self) {
         loop {
             // The future is created before the check, so that a notification in between is not
@@ -521,8 +530,9 @@ impl Mailboxes {
         self.find(session)?.facts.timing()
     }
 
-    /// Returns after how long the last of the revoked holders loses its locks, or `None` if no
-    /// revoked holder has time left.
+    /// Returns after how long the last of the *revoked* holders (those that were told to stop, and
+    /// keep their locks meanwhile) loses its locks, or `None` if none has time left. If one has, a
+    /// stopping daemon leaves its locks to the keeper process instead of freeing them.
     pub(crate) fn longest_delay_left(&self) -> Option<Millis> {
         let mut until = Moment::BOOT;
         for shard in &self.shards {
@@ -549,7 +559,8 @@ impl Mailboxes {
         self.shard(session).get(&session.0).cloned()
     }
 
-    /// Locks the shard that a session's mailbox belongs to.
+    /// Locks the shard that a session's mailbox belongs to. The table is split by session number,
+    /// so that threads which post to different sessions rarely wait for each other.
     fn shard(&self, session: SessionId) -> MutexGuard<'_, BTreeMap<u64, Arc<Mailbox>>> {
         let shard_count = SHARDS as u64;
         let index = usize::try_from(session.0 % shard_count).expect("there are few shards");

@@ -29,7 +29,8 @@ enum Slept {
 }
 
 impl ProbeRounds {
-    /// Probes the next held locks, evenly spread over one probe interval, and returns when that
+    /// Probes the next held locks, because a file server can drop a single lock without any report.
+    /// The probes are limited and evenly spread over one probe interval, and this returns when that
     /// interval is over. It returns early if the interval changes with the server's lease time: a
     /// shorter lease needs its next proof sooner.
     pub(super) fn run_probe_round(&mut self, locks: &Arc<Locks>) {
@@ -49,8 +50,9 @@ impl ProbeRounds {
         sleep_within_round(locks, pause, interval);
     }
 
-    /// Returns up to `count` held names that follow those of the previous round. After the last
-    /// name it wraps around to the first.
+    /// Returns up to `count` held names to verify with the file server, following those of the
+    /// previous round. After the last name it wraps around to the first, so every lock gets its
+    /// turn even if one round cannot cover them all.
     fn next_names(&mut self, locks: &Locks, count: usize) -> Vec<LockName> {
         let mut names = locks.shards.held(self.last_name.as_ref(), count);
         let reached_the_end = names.len() < count;
@@ -64,7 +66,8 @@ impl ProbeRounds {
     }
 }
 
-/// Probes every held lock, without pauses.
+/// Verifies every held lock with the file server, without the usual pauses. This is for a server
+/// that has forgotten this host, whose holders must learn of their loss at once.
 pub(super) fn probe_all_held(locks: &Arc<Locks>) {
     for name in locks.shards.held(None, usize::MAX) {
         submit_probe(locks, &name);
@@ -82,7 +85,8 @@ fn probe_interval(locks: &Locks) -> Duration {
 }
 
 /// Sleeps for `duration`, in pieces, and stops early once the probe interval differs from
-/// `round_interval`, with which the round was planned.
+/// `round_interval`, with which the round was planned. The interval follows the file server's lease
+/// time, and a shorter lease must not wait for the end of a long sleep.
 fn sleep_within_round(locks: &Locks, duration: Duration, round_interval: Duration) -> Slept {
     let mut left = duration;
     while !left.is_zero() {

@@ -84,8 +84,9 @@ fn watched_network(locks: &Locks) -> &Network {
 
 impl Prepared {
     /// Asks the file server once whether it still knows the lock on this daemon's own *presence
-    /// file*, and then lets the thread do so for as long as the daemon lives. Returns the shared
-    /// path of the presence file.
+    /// file*, and then lets the thread do so for as long as the daemon lives. Each answer shows
+    /// that this host's lease holds, whose expiry the kernel does not report. Returns the shared
+    /// path of the presence file, so that it can be removed when the daemon ends.
     pub(crate) fn start(self) -> Arc<Mutex<PathBuf>> {
         let Self { prover, to_thread } = self;
         let presence_path = Arc::clone(&prover.presence_path);

@@ -43,8 +43,10 @@ enum Confidence {
     Lost,
 }
 
-/// Checks several times a second whether the server is silent, and refuses the requests that wait
-/// for a file call that hangs. It also follows changes of an NFS server. It never returns.
+/// Checks several times a second whether the file server is silent, so that holders are warned
+/// before the lease expires and another host can get their locks. It also refuses the requests that
+/// wait for a file call that hangs, and follows changes of an NFS server, such as its lease time.
+/// It never returns.
 pub(crate) async fn check_silence(locks: Arc<Locks>) {
     let mut next_reading_at = Moment::BOOT;
     let mut confidence = Confidence::Trusted;
@@ -66,9 +68,10 @@ pub(crate) async fn check_silence(locks: Arc<Locks>) {
     }
 }
 
-/// Works out how far the locks can be trusted, and returns that. If it differs from `before`, this
-/// logs the change and tells the engine, which notifies the holders. Nothing is reported during the
-/// first half of the tolerated silence.
+/// Works out how far the locks can be trusted, and returns that: a file server that has not
+/// answered for a whole lease may give them to another host. If the result differs from `before`,
+/// this logs the change and tells the engine, which notifies the holders so that they can stop in
+/// time. Nothing is reported during the first half of the tolerated silence.
 fn update_confidence(locks: &Arc<Locks>, before: Confidence, timing: Timing) -> Confidence {
     let network = locks.storage.files.network().expect("whoever has a timing has a network file system");
     let lease = network.lease().expect("whoever has a timing has a lease");

@@ -58,7 +58,8 @@ impl Steps {
         self.locks != Locks::Nothing
     }
 
-    /// Updates which locks the file has, given the result of the last call.
+    /// Updates which locks the file has, given the result of the last call, so that the operation
+    /// knows whether it has to unlock before it ends. A forgotten lock would keep others out.
     pub(super) fn record_locks(&mut self, result: &CallResult) {
         match (self.last_call, result) {
             // Closing drops the locks even if it reports an error.
@@ -86,7 +87,8 @@ impl Steps {
         if self.is_locked() { self.unlock_then(AfterUnlock::KeepOpen) } else { self.end() }
     }
 
-    /// Unlocks the file, if it is locked, and then continues as `after_unlock` says.
+    /// Gives up a file whose lock will not lead to a grant, so that it keeps nobody out. It unlocks
+    /// the file, if it is locked, and then continues as `after_unlock` says.
     pub(super) fn unlock_then(&mut self, after_unlock: AfterUnlock) -> Next {
         self.after_unlock = after_unlock;
         if self.is_locked() { self.ask(Call::Unlock) } else { self.continue_unlocked(Call::Open) }
@@ -94,6 +96,7 @@ impl Steps {
 
     /// Continues once the file is unlocked: ends the operation, closes the file, or, if it is
     /// closed and the operation starts over, opens the name's current file with the call `reopen`.
+    /// Starting over is needed if the file was deleted, since a lock on it excludes nobody.
     pub(super) fn continue_unlocked(&mut self, reopen: Call) -> Next {
         let is_closed = self.last_call == Call::Close;
         match self.after_unlock {
@@ -104,8 +107,9 @@ impl Steps {
         }
     }
 
-    /// Opens the file that the name means now, with the call `reopen`, unless the file has been
-    /// replaced too often during this operation.
+    /// Opens the file that the name means now, with the call `reopen`, because another process has
+    /// deleted the previous one. The number of attempts is limited, so that the operation ends even
+    /// if that keeps happening.
     fn start_over(&mut self, reopen: Call) -> Next {
         if self.reopens < REOPENS_MAX {
             self.reopens += 1;

@@ -158,7 +158,9 @@ impl Steps {
         }
     }
 
-    /// Takes the result of the last call, and returns the next call or the outcome.
+    /// Takes the result of the last system call, and returns the next call or the outcome. The
+    /// caller makes the calls and repeats this until the operation ends. No I/O happens here, so a
+    /// model checker can run the same steps as the daemon.
     pub fn returned(&mut self, result: CallResult) -> Next {
         self.record_duty_to_delete(&result);
         self.record_locks(&result);

@@ -72,8 +72,10 @@ impl Steps {
     }
 
     /// Takes the result of the last call of [`FileOp::Look`], which finds out in which mode other
-    /// processes hold the open file, and returns what comes next. A failure or a lease that is in
-    /// doubt counts as having seen nobody, since the next try finds out the truth.
+    /// processes hold the open file, and returns what comes next. The engine uses that mode to
+    /// refuse requests that would wait in vain, such as those with another number of slots. A
+    /// failure or a lease that is in doubt counts as having seen nobody, since the next try finds
+    /// out the truth.
     pub(super) fn look_step(&mut self, result: &CallResult) -> Next {
         match (self.last_call, result) {
             (Call::Recent, CallResult::Yes) => self.ask(Call::Uses),

@@ -65,7 +65,8 @@ impl Steps {
     }
 
     /// Ends a deletion whose file stays for now, because somebody else uses it or the server did
-    /// not answer in time. A try that needed the file gone reports that it was disturbed.
+    /// not answer in time. An attempt to lock that needed the file gone reports `Disturbed` and not
+    /// `Refused`, since it has not learned that anybody holds the name.
     fn end_without_deleting(&mut self) -> Next {
         if self.op != FileOp::Retire {
             self.outcome = Outcome::Disturbed;

@@ -56,7 +56,9 @@ pub(super) enum Phase {
 }
 
 impl Phase {
-    /// Returns whether an operation may go from this phase to `next`.
+    /// Returns whether an operation may go from this phase to `next`. `Steps::enter` asserts it, so
+    /// that a mistake in the steps ends the daemon instead of, say, trusting the lock of a file
+    /// that has not been checked.
     fn leads_to(self, next: Self) -> bool {
         match next {
             Self::Opening => self == Self::Closing(AfterClose::StartOver),
@@ -112,7 +114,9 @@ pub struct Steps {
 }
 
 impl Steps {
-    /// Updates whether this daemon has to delete the file, given the result of the last call.
+    /// Updates whether this daemon has to delete the file, given the result of the last call. If
+    /// the operation closes the file while that duty remains, the daemon tries to delete it later.
+    /// Otherwise unused lock files would pile up in the directory.
     pub(super) fn record_duty_to_delete(&mut self, result: &CallResult) {
         match (self.last_call, result) {
             // This call may have created the file.
@@ -150,7 +154,8 @@ impl Steps {
         }
     }
 
-    /// Returns the locks of the file, which must be open.
+    /// Returns the locks of the file, so that the result of a lock or an unlock can be recorded.
+    /// The steps ask for those calls only on an open file, so a closed one is a bug.
     fn locks_mut(&mut self) -> &mut Locks {
         match &mut self.file {
             File::Open(locks) => locks,
@@ -197,8 +202,9 @@ impl Steps {
     }
 
     /// Asks the server to prove the file's locks, because the lease may have expired since the last
-    /// proof. If several proofs in a row were too old when they returned, `give_up` ends the
-    /// operation as a failure.
+    /// proof, and another host may then have got them. If several proofs in a row were too old when
+    /// they returned, `give_up` ends the operation as a failure, so that a slow server cannot keep
+    /// it going for ever.
     pub(super) fn prove(&mut self, give_up: fn(&mut Self, Outcome) -> Next) -> Next {
         self.proofs += 1;
         if self.proofs <= PROOFS_MAX {
@@ -207,8 +213,9 @@ impl Steps {
         give_up(self, Outcome::Failed(Fault { cause: Cause::ServerSlow, path: "".into() }))
     }
 
-    /// Ends an operation that could not get an answer, with this outcome. An anchored file stays
-    /// open, so that it is deleted later: this operation may have created it. Any other is closed.
+    /// Ends an operation that could not get an answer, with this outcome. A file that has its
+    /// *anchor* (the shared lock that keeps an open file from being deleted) stays open, so that
+    /// this daemon deletes it later: this operation may have created it. Any other is closed.
     pub(super) fn give_up(&mut self, outcome: Outcome) -> Next {
         match self.phase {
             Phase::Fresh | Phase::Working => self.end_unlocked(outcome),
@@ -237,9 +244,10 @@ impl Steps {
         self.closing_step(after)
     }
 
-    /// Returns the next step of closing: close the file, then unlock the gate, and then do what
-    /// `after` says. The gate comes last because no file may be deleted while it is open on this
-    /// host.
+    /// Returns the next step of closing: close the file, then unlock the *gate* (the file whose
+    /// locks keep openings and deletions of a name apart), and then do what `after` says. The gate
+    /// comes last because no file may be deleted while it is open on this host: the kernel would
+    /// rename it instead, by a request that can outlive the process.
     pub(super) fn closing_step(&mut self, after: AfterClose) -> Next {
         if self.file != File::Closed {
             return self.ask(Call::Close);
