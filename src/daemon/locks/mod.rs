@@ -196,12 +196,14 @@ impl Locks {
         }
     }
 
-    /// Returns the other daemons, or `None` if [`Locks::consult_peers`] has never been called.
+    /// Returns the other daemons, or `None` if [`Locks::consult_peers`] has never been called. A
+    /// daemon that has never met another one thus skips all calls to `Peers`.
     fn consulted_peers(&self) -> Option<&dyn Peers> {
         if self.consults_peers.load(Ordering::Relaxed) { Some(&*self.peers) } else { None }
     }
 
-    /// Submits an input of the daemon's own to every shard. `input` builds one for each.
+    /// Submits an input of the daemon's own to every shard. `input` builds one for each. It is for
+    /// events that concern every name, such as a drain, new pools or a silent file server.
     pub(crate) fn submit_to_all(self: &Arc<Self>, input: impl Fn() -> LockInput) {
         for shard in Shards::all() {
             self.submit_to_shard(shard, input(), Source::Daemon);
@@ -209,7 +211,8 @@ impl Locks {
     }
 
     /// Gives one shard of the engine an input, and runs all effects that follow. Returns whether
-    /// the input led to any work outside the engine, such as a file operation or a timer.
+    /// the input led to any work outside the engine, such as a file operation or a timer. `shed`
+    /// learns from that whether the shard had a released file to close.
     ///
     /// The shard's mutex is held for each input, but not for the file calls in between. Nobody else
     /// can start another operation on the name meanwhile, because this task has its file (I4).
@@ -231,7 +234,8 @@ impl Locks {
     }
 
     /// Gives a locked shard an input, together with the outside facts that the engine needs to
-    /// judge it.
+    /// judge it. The engine does no I/O, so it cannot look up the settings or the other daemons'
+    /// waiters itself.
     fn feed(&self, engine: &mut Shard, input: LockInput, effects: &mut Vec<LockEffect>) {
         // A completed file operation may lead to a grant (I3). So the engine first has to learn
         // whether the name is paused, and who waits for it at other daemons.
@@ -257,7 +261,8 @@ impl Locks {
     }
 
     /// Tells the engine who waits at other daemons for the members of a pool that a file operation
-    /// has just `taken`, before the engine grants them. Does nothing if the name is not a pool.
+    /// has just locked (`taken`). The engine has to know that before it grants them, so that it can
+    /// leave a member to a request that came earlier. Does nothing if the name is not a pool.
     fn feed_remote_member_waiters(
         &self,
         engine: &mut Shard,

@@ -22,7 +22,9 @@ const RETRY_AFTER_MS: u16 = 1000;
 const LIVENESS_CHECK_EVERY_MS: u16 = 5000;
 
 /// Starts a thread that watches whether `directory` is still on `mount`. The returned channel
-/// receives a description of the change once it is not. Without /proc it never receives one.
+/// receives a description of the change once it is not. The daemon then has to end, because its
+/// locks are on a file system that the path no longer leads to. Without /proc, the channel never
+/// receives anything.
 ///
 /// The mount table is opened here and stays open, so that a later shortage of descriptors can
 /// neither hide a change nor be mistaken for one.
@@ -45,8 +47,9 @@ pub(crate) fn remounted(
     Ok(receiver)
 }
 
-/// Blocks until `directory` is no longer on `mount`, or could not be checked for too long. Returns
-/// a description of what has happened. `table` is the open /proc/self/mountinfo.
+/// Blocks until `directory` is no longer on `mount`, or could not be checked for too long. In both
+/// cases the daemon's locks may no longer exclude others who use that path, so the daemon ends,
+/// with the returned text as its reason. `table` is the open /proc/self/mountinfo.
 fn await_remount(telemetry: &Telemetry, directory: &Path, mount: &Mount, mut table: File) -> String {
     let mut failing_since: Option<Instant> = None;
     loop {
@@ -74,7 +77,9 @@ fn await_remount(telemetry: &Telemetry, directory: &Path, mount: &Mount, mut tab
     }
 }
 
-/// Blocks until the mount table may have changed, or until the timeout.
+/// Blocks until the mount table may have changed, so that the watch notices a remount at once
+/// without checking all the time. `timeout` is for checks that are due even without a change: a
+/// retry, or a mount that can die.
 fn await_table_change(table: &File, timeout: PollTimeout) {
     // The kernel raises an exceptional condition when the table changes (proc(5)).
     let mut changes = [PollFd::new(table.as_fd(), PollFlags::POLLPRI)];

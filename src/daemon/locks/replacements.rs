@@ -65,7 +65,9 @@ impl Supersede {
         Self { key, since, all: replaces == Replaces::WaitersAndHolders, by: one_line(by), sequence }
     }
 
-    /// Returns where this request of `session` sorts among the replaceable ones.
+    /// Returns where this request of `session` sorts among the replaceable ones. The result is its
+    /// key in the maps of requests, where everything that a newer request replaces is then one
+    /// range.
     fn order(&self, session: SessionId) -> Order {
         Order { key: self.key, sequence: self.sequence, since: self.since, session }
     }
@@ -79,8 +81,9 @@ impl Supersede {
     }
 }
 
-/// Makes a client's text fit to be shown: cuts it to [`NEWER_BY_BYTES_MAX`] bytes, between two
-/// characters, and turns control characters into spaces.
+/// Makes a client's description of itself fit for the messages that tell other clients who has
+/// replaced them: cuts it to [`NEWER_BY_BYTES_MAX`] bytes, between two characters, and turns
+/// control characters into spaces.
 pub(crate) fn one_line(text: &str) -> String {
     let mut line = String::new();
     for (offset, character) in text.char_indices() {
@@ -149,7 +152,8 @@ struct Order {
 
 impl Order {
     /// Returns the range of a key's requests that have a lower sequence number than `sequence`, or
-    /// have the same one and arrived no later than `since`.
+    /// have the same one and arrived no later than `since`. These are the requests that one with
+    /// this number and arrival may replace.
     fn up_to(key: u64, sequence: Option<u64>, since: Moment) -> RangeInclusive<Self> {
         let first = Self { key, sequence: None, since: Moment::BOOT, session: SessionId(0) };
         let last = Self { key, sequence, since, session: SessionId(u64::MAX) };
@@ -189,14 +193,18 @@ struct Known {
     vacated: VecDeque<Vacated>,
 }
 
-/// Builds the notice that tells a session that `newer` replaces its request for `lock`.
+/// Builds the notice that tells a session that `newer` replaces its request for `lock`. The session
+/// then decides for itself what follows: `all` tells it whether a holder has to give up the lock
+/// too, or only a waiter.
 fn replaced_notice(lock: LockName, request: RequestId, newer: &Supersede) -> Notice {
     // The text may come from another daemon, so it is cleaned again.
     let by = one_line(&newer.by).into();
     Notice::Replaced(Box::new(Replacement { lock, request, all: newer.all, by }))
 }
 
-/// Removes the requests that `newer` replaces from `requests`, and returns them.
+/// Removes the requests that `newer` replaces from `requests`, and returns them so that their
+/// sessions can be notified. Removing them keeps a request that another daemon announces repeatedly
+/// from notifying them twice.
 fn remove_older(requests: &mut Requests, newer: &Supersede, origin: Origin) -> Requests {
     let mut orders = Vec::new();
     for (order, _) in requests.range(Order::up_to(newer.key, newer.sequence, newer.since)) {
@@ -213,7 +221,9 @@ fn remove_older(requests: &mut Requests, newer: &Supersede, origin: Origin) -> R
     orders.iter().filter_map(|order| requests.remove_entry(order)).collect()
 }
 
-/// Returns the earlier of two queue places, either of which may be missing.
+/// Returns the earlier of two queue places (the moments at which waiters count as having arrived),
+/// either of which may be missing. A request inherits the earliest place of those that it replaces,
+/// so that replacing does not send the job to the back of the queue.
 fn earlier_place(one: Option<Moment>, other: Option<Moment>) -> Option<Moment> {
     match (one, other) {
         (Some(one), Some(other)) => Some(one.min(other)),
@@ -223,8 +233,9 @@ fn earlier_place(one: Option<Moment>, other: Option<Moment>) -> Option<Moment> {
 }
 
 impl Known {
-    /// Adds a request to those that other daemons are told of. The list has no entry that another
-    /// one makes redundant, and keeps only the newest [`NEWER_KEPT_MAX`].
+    /// Adds a request to those that other daemons are told of, so that they replace their own older
+    /// requests. The list goes into the shared queue file, so it stays short: it has no entry that
+    /// another one makes redundant, and keeps only the newest [`NEWER_KEPT_MAX`].
     fn announce(&mut self, newer: &Supersede) {
         if self.recent.iter().any(|known| known.covers(newer)) {
             return;
@@ -236,7 +247,8 @@ impl Known {
     }
 
     /// Returns the newest request here with the key of `older`, if it is newer than `older`. The
-    /// sequence number decides, and among equal numbers the arrival.
+    /// sequence number decides, and among equal numbers the arrival. If there is one, `older` has
+    /// come too late, and has to give way itself.
     fn newer_than(&self, older: &Supersede) -> Option<&Supersede> {
         let newest_unreplaced = self.unreplaced.range(Order::all_of(older.key)).next_back();
         let newest_holding = self.holding.range(Order::all_of(older.key)).next_back();
@@ -247,8 +259,9 @@ impl Known {
         if is_newer { Some(newest) } else { None }
     }
 
-    /// Marks the requests that are older than `newer` as replaced. Returns the notices for their
-    /// sessions, and the earliest queue place among them.
+    /// Marks the requests that are older than `newer` as replaced. Returns the notices that tell
+    /// their sessions to give way, and the earliest queue place (moment of arrival) among them,
+    /// which `newer` inherits so that the job does not lose its turn.
     fn mark_older_replaced(&mut self, newer: &Supersede, origin: Origin) -> Replaced {
         let mut older = remove_older(&mut self.unreplaced, newer, origin);
         let place = older.values().filter_map(|request| request.consenting.place).min();
@@ -270,23 +283,25 @@ impl Known {
 }
 
 impl Replacements {
-    /// Returns this daemon's replacing requests of the last [`NEWER_KEPT_MS`], for other daemons to
-    /// read: the newest first, and even those that have ended. One is left out if a later one
-    /// replaces everything that it does.
+    /// Returns this daemon's replacing requests of the last [`NEWER_KEPT_MS`], the newest first.
+    /// Other daemons read them from the queue file, and replace their own older requests. Requests
+    /// that have ended are included, since those daemons may not have read of them yet. One is left
+    /// out if a later one replaces everything that it does.
     pub(crate) fn recent(&self) -> Vec<Supersede> {
         let from = clock::now() - Millis(NEWER_KEPT_MS);
         locked(&self.0).recent.iter().take_while(|newer| newer.since >= from).cloned().collect()
     }
 
-    /// Returns the queue places of the waiters here that requests at other daemons have replaced,
-    /// for those daemons to read. A place is listed for [`NEWER_KEPT_MS`] after its heir has
-    /// arrived.
+    /// Returns the queue places (moments of arrival) of the waiters here that requests at other
+    /// daemons have replaced. Those daemons read them, and move each replacing request, the *heir*,
+    /// up to that place. A place is listed for [`NEWER_KEPT_MS`] after its heir has arrived.
     pub(crate) fn vacated(&self) -> Vec<Vacated> {
         let from = clock::now() - Millis(NEWER_KEPT_MS);
         locked(&self.0).vacated.iter().filter(|vacated| vacated.heir_since >= from).copied().collect()
     }
 
-    /// Returns whether this daemon has no request that can be replaced.
+    /// Returns whether this daemon has no request that can be replaced. Only while it has one does
+    /// it need to keep reading the other daemons' replacing requests.
     pub(crate) fn is_empty(&self) -> bool {
         let known = locked(&self.0);
         known.unreplaced.is_empty() && known.holding.is_empty()
@@ -317,8 +332,9 @@ impl Replacements {
         }
     }
 
-    /// Forgets a request that cannot be replaced any more. Other daemons still hear of it for a
-    /// while, through [`Replacements::recent`].
+    /// Forgets a request that cannot be replaced any more, so that its session gets no further
+    /// notices about it. Other daemons still hear of it for a while, through
+    /// [`Replacements::recent`], since they may have older requests that it replaces.
     pub(crate) fn remove(&self, session: SessionId, newer: &Supersede) {
         let order = newer.order(session);
         let mut known = locked(&self.0);
@@ -393,9 +409,10 @@ impl Replacements {
         notices
     }
 
-    /// Gives the queue place of a waiter that was replaced at another daemon to the newest request
-    /// here with the same key. Returns the notice for its session, or nothing if no request here
-    /// inherits the place.
+    /// Gives the queue place (moment of arrival) of a waiter that was replaced at another daemon to
+    /// the newest request here with the same key, so that the job does not lose its turn by being
+    /// replaced. Returns the notice on which its session moves the request up, or nothing if no
+    /// request here inherits the place.
     pub(super) fn inherit(&self, vacated: Vacated) -> Notices {
         let Vacated { key, heir_since, place } = vacated;
         let mut known = locked(&self.0);

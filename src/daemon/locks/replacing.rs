@@ -57,7 +57,9 @@ impl Locks {
         self.post_all(self.replacements.inherit(vacated));
     }
 
-    /// Posts each notice to its session, and wakes the session, in the given order.
+    /// Posts each notice to its session, and wakes the session. The order matters: replaced waiters
+    /// come first, so that they have their notices before a replaced holder can release the lock to
+    /// them.
     fn post_all(&self, notices: Notices) {
         for (session, notice) in notices {
             self.mailboxes.post_and_wake(session, notice);

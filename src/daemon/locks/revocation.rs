@@ -19,7 +19,9 @@ struct Notified {
 }
 
 impl Locks {
-    /// Revokes those of the sessions that are still open.
+    /// Tells those of the sessions that are still open to give up their locks, as after a kick or
+    /// an exceeded hold limit. This frees no lock: each session first gives its holder time to
+    /// stop.
     ///
     /// The first [`LIST_SESSIONS_MAX`], which the reply to a kick lists, have their notice when
     /// this returns. Thousands of sessions can share a lock, so the main thread does the rest in
@@ -51,8 +53,9 @@ impl Locks {
         });
     }
 
-    /// Puts a revocation into the mailbox of the next of `sessions` that is still open, without
-    /// waking it. Returns `None` if no open session is left.
+    /// Puts a revocation into the mailbox of the next of `sessions` that is still open. Returns
+    /// `None` if no open session is left. Logging and waking are left to `revoke`, which spreads
+    /// that work over time slices because there may be thousands of sessions.
     fn notify_next_open_session(
         &self,
         sessions: &mut impl Iterator<Item = SessionId>,

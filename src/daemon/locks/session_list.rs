@@ -11,8 +11,8 @@ use crate::limits::COUNTED_AT_ONCE;
 use distrilock_engine::SessionId;
 
 impl Mailboxes {
-    /// Returns the first sessions after `after`, at most `count`, in the order in which they
-    /// connected.
+    /// Returns one page of the HTTP API's list of sessions: the first ones after `after`, at most
+    /// `count`, in the order in which they connected.
     #[must_use]
     pub(crate) fn page(&self, after: Option<SessionId>, count: usize) -> Vec<(SessionId, Arc<Mailbox>)> {
         let start = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.0));
@@ -33,9 +33,9 @@ impl Mailboxes {
         page
     }
 
-    /// Counts the sessions by their dialect and their kind of connection. Each item covers one
-    /// batch of sessions, and the caller adds them up. No mutex is held between batches, so that
-    /// nobody waits long to find a mailbox.
+    /// Counts the sessions by their dialect (protocol version and encoding) and their kind of
+    /// connection, for the metrics. Each item covers one batch of sessions, and the caller adds
+    /// them up. No mutex is held between batches, so that nobody waits long to find a mailbox.
     pub(crate) fn kinds(&self) -> impl Iterator<Item = BTreeMap<(&'static str, ConnectionKind), usize>> {
         let mut shard_index: usize = 0;
         let mut start = Bound::Unbounded;

@@ -37,7 +37,7 @@ pub(crate) struct CountFrom {
 impl CountFrom {
     /// Returns where a walk continues after a batch from `shard`: after `last_name`, or at the
     /// start of the next shard if the batch has exhausted this one (`None`). Returns `None` after
-    /// the last shard.
+    /// the last shard. Walks go in batches so that no request waits long for a shard's mutex.
     fn after(shard: usize, last_name: Option<LockName>) -> Option<Self> {
         let shard = if last_name.is_some() { shard } else { shard + 1 };
         if shard >= SHARDS {
@@ -66,7 +66,8 @@ pub(crate) struct Shards {
 }
 
 impl Shards {
-    /// Creates all shards, empty and with the same configuration.
+    /// Creates all shards, empty and with the same configuration. Each has its own mutex, so that
+    /// requests for different names seldom wait for each other.
     pub(super) fn new(config: &Config) -> Self {
         let shards = (0..SHARDS).map(|_| Mutex::new(Engine::new(config.clone()))).collect();
         let changes = std::array::from_fn(|_| AtomicU64::default());
@@ -106,8 +107,9 @@ impl Shards {
         self.lock(self.index_of(name))
     }
 
-    /// Returns the holds that began before the moment `before`. They come in batches, and no shard
-    /// is locked in between.
+    /// Returns the holds that began before the moment `before`, so that the caller can revoke those
+    /// that have exceeded a hold limit, or are on a host that is not allowed. They come in batches,
+    /// and no shard is locked in between, so that requests do not wait for the whole walk.
     pub(crate) fn held_before(&self, before: Moment) -> impl Iterator<Item = Vec<Hold>> {
         let mut next = Some(CountFrom::default());
         std::iter::from_fn(move || {
@@ -139,7 +141,8 @@ impl Shards {
     }
 
     /// Returns why the pool `name` could not grant `wanted` even if nobody held any of it. Returns
-    /// `None` if it could, or if the engine has not been given the pools yet.
+    /// `None` if it could, or if the engine has not been given the pools yet. A session refuses
+    /// such a request at once instead of letting it wait, since the cause is most likely a typo.
     pub(crate) fn misfit(&self, name: &LockName, wanted: &Share) -> Option<String> {
         let pools = self.of(name).pools()?;
         let pool = pools.get(name).map(Arc::as_ref);
@@ -151,8 +154,9 @@ impl Shards {
         self.of(name).pools()?.get(name).cloned()
     }
 
-    /// Returns the session of this daemon that holds a member of the pool `name`, as a list with
-    /// one entry or none.
+    /// Returns the session of this daemon that holds a member of the pool `name`, for an
+    /// administrator's request that names the member. The result is a list with one entry or none,
+    /// like the other ways to select sessions.
     pub(crate) fn holders_of_member(&self, name: &LockName, member: &str) -> Vec<SessionId> {
         match self.of(name).holder_of_member(name, member) {
             Some(session) => vec![session],
@@ -206,8 +210,9 @@ impl Shards {
         (all.held, all.waiting)
     }
 
-    /// Counts the holders and waiters of all names. Each item covers one batch of names, and the
-    /// caller adds them up. No shard is locked in between.
+    /// Counts the holders and waiters of all names, for status reports. Each item covers one batch
+    /// of names, and the caller adds them up. No shard is locked in between, so that requests do
+    /// not wait for the whole count.
     pub(crate) fn counts(&self) -> impl Iterator<Item = Totals> {
         let mut next = Some(CountFrom::default());
         std::iter::from_fn(move || {
@@ -218,7 +223,8 @@ impl Shards {
     }
 
     /// Counts the holders and waiters of one batch of names. Also returns where the next batch
-    /// starts, or `None` if this was the last one.
+    /// starts, or `None` if this was the last one, so that a session can spread a long count over
+    /// several turns of its task.
     pub(crate) fn count_from(&self, from: CountFrom) -> (Totals, Option<CountFrom>) {
         let CountFrom { shard, after } = from;
         let Page { found: totals, continue_after } =
@@ -239,14 +245,18 @@ impl Shards {
         self.lock(shard).names(after).take(NAMES_AT_ONCE).cloned().collect()
     }
 
-    /// Returns the first held names after `after`, at most `count`, in order.
+    /// Returns the first held names after `after`, at most `count`, in order. On a file server, the
+    /// lease watch goes through them to check that their locks still exist.
     pub(super) fn held(&self, after: Option<&LockName>, count: usize) -> Vec<LockName> {
         self.merge_names(after, count, |shard, after| shard.held(after).take(NAMES_AT_ONCE).cloned().collect())
     }
 
     /// Merges the sorted names of all shards, and returns the first ones after `after`, at most
-    /// `count`. `read` returns the next [`NAMES_AT_ONCE`] names of one shard, or fewer at its end.
-    /// A shard is locked only for each such read.
+    /// `count`. Names are spread over the shards by hash, but listings and the lease watch page
+    /// through them in one order.
+    ///
+    /// `read` returns the next [`NAMES_AT_ONCE`] names of one shard, or fewer at its end. A shard
+    /// is locked only for each such read.
     fn merge_names(
         &self,
         after: Option<&LockName>,
@@ -282,8 +292,9 @@ impl Shards {
         names
     }
 
-    /// Returns the queues of all names that requests wait for. They are read in batches, and `keep`
-    /// may remove queues from each batch while no shard is locked.
+    /// Returns the queues of all names that requests wait for, to search them for deadlocks or for
+    /// waiters on hosts that are not allowed. They are read in batches, so that requests do not
+    /// wait for the whole walk. `keep` may remove queues from each batch while no shard is locked.
     pub(crate) fn queues(&self, keep: impl Fn(&mut Vec<Queue>)) -> Vec<Queue> {
         let mut all = Vec::new();
         for shard in Self::all() {
@@ -302,8 +313,9 @@ impl Shards {
         all
     }
 
-    /// Returns every name that one of these sessions holds, with its holder. The shards are read in
-    /// batches.
+    /// Returns every name that one of these sessions holds, with its holder. The search for
+    /// deadlocks across daemons needs that: it has to know what the waiting sessions hold. The
+    /// shards are read in batches, so that requests do not wait for the whole walk.
     pub(crate) fn holds_of(&self, sessions: &BTreeSet<SessionId>) -> Vec<(LockName, Holder)> {
         let mut all = Vec::new();
         if sessions.is_empty() {
@@ -351,7 +363,9 @@ impl Shards {
         self.of(name).holds(name)
     }
 
-    /// Returns the names that have a file operation in flight.
+    /// Returns the names that have a file operation in flight. A hand-over to the next process
+    /// waits until there are none, because such a name's file is with the operation, and cannot be
+    /// passed on.
     pub(crate) fn in_flight(&self) -> BTreeSet<LockName> {
         let mut names = BTreeSet::new();
         for shard in self.each() {

@@ -12,8 +12,9 @@ use distrilock_engine::fault::{Cause, Fault};
 use distrilock_engine::time::Millis;
 
 impl Locks {
-    /// Starts a task that checks for stalled calls on a local file system, unless one is running.
-    /// The task ends when no call is under way any more.
+    /// Starts a task that checks for stalled calls on a local file system, unless one is running,
+    /// so that requests are refused instead of waiting for ever if the disk hangs. The task ends
+    /// when no call is under way any more, so an idle daemon is not woken for it.
     pub(super) fn watch_local_calls(self: &Arc<Self>) {
         // On a network file system, `lease_watch` checks all the time.
         if self.storage.files.network().is_some() {
@@ -35,8 +36,9 @@ impl Locks {
         });
     }
 
-    /// Refuses the requests that wait for a file operation that has exceeded the storage timeout.
-    /// The operation itself stays in flight until its call returns.
+    /// Refuses the requests that wait for a file operation that has exceeded the storage timeout,
+    /// so that their clients get an answer even if the disk or the file server hangs. The call
+    /// cannot be cancelled, so the operation stays in flight until it returns.
     pub(super) fn refuse_stalled(self: &Arc<Self>) {
         let cause = if self.storage.files.network().is_some() { Cause::ServerSilent } else { Cause::DiskSilent };
         for StalledCall { name, is_new } in self.storage.threads.stalled(Millis(millis(self.storage.timeout))) {

@@ -18,8 +18,11 @@ impl StopKeys {
         Self(rand::random())
     }
 
-    /// Returns the stop key of a session: its number, a dash, and a MAC of the number. The hashed
-    /// input has a fixed length, which rules out length extension.
+    /// Returns the *stop key* of a session. If the connection breaks, the client can present the
+    /// key on a new one to report that its work has stopped, which frees its locks at once.
+    ///
+    /// The key is the session's number, a dash, and a MAC of the number, so that no other client
+    /// can forge it. The hashed input has a fixed length, which rules out length extension.
     pub(crate) fn key_of(&self, SessionId(number): SessionId) -> Token {
         let hash = Sha256::new().chain_update(self.0).chain_update(number.to_be_bytes()).finalize();
         let mac = u128::from_be_bytes(std::array::from_fn(|index| hash[index]));
@@ -27,7 +30,8 @@ impl StopKeys {
     }
 
     /// Returns the session that a stop key belongs to, or `None` if this process has not issued the
-    /// key.
+    /// key. A client presents the key to end its earlier session and free its locks at once, so
+    /// accepting a forged one would free the locks of a holder that still works.
     pub(crate) fn session_of(&self, key: &Token) -> Option<SessionId> {
         let (number, _mac) = key.secret().split_once('-')?;
         let session = SessionId(number.parse().ok()?);

@@ -81,9 +81,10 @@ impl Storage {
         self.timing.map(|timing| Millis(millis(timing.stop)))
     }
 
-    /// Returns the lowest value that [`valid_for`](Self::valid_for) has while the file server
-    /// answers. Clients choose their heartbeat by it. Returns `None` if the server's silence loses
-    /// no locks.
+    /// Returns the lowest value that [`valid_for`](Self::valid_for), the time for which locks are
+    /// certain to last, has while the file server answers. Clients choose their heartbeat by it.
+    /// Returns `None` if the server's silence loses no locks: it grants no leases, or
+    /// `--on-storage-silence` is not `fence`.
     #[must_use]
     pub(crate) fn valid_for_min(&self) -> Option<Millis> {
         let timing = self.timing()?;
@@ -93,9 +94,10 @@ impl Storage {
         Some(Millis(millis(timing.valid_min())))
     }
 
-    /// Returns for how much longer all locks are certain to be held, unless a session is told
-    /// otherwise. `None` means that either locks last as long as the daemon lives, or nothing is
-    /// known.
+    /// Returns for how much longer all locks are certain to be held, going by the file server's
+    /// lease. Replies carry this as `valid_ms`, so that a client knows how long it may work without
+    /// further news. `None` means that either locks last as long as the daemon lives, or nothing is
+    /// promised because `--on-storage-silence` is not `fence`.
     #[must_use]
     pub(crate) fn valid_for(&self) -> Option<Millis> {
         let lease = self.lease()?;
@@ -105,7 +107,9 @@ impl Storage {
         Some(lease.valid_for(clock::now()))
     }
 
-    /// Returns what is known of the file server, if the directory is on one that grants leases.
+    /// Returns how long the file server has been silent and how much of its lease is left, for the
+    /// health check, the HTTP API and the metrics. Returns `None` unless the directory is on a
+    /// server that grants leases.
     #[must_use]
     pub(crate) fn server(&self) -> Option<Server> {
         let lease = self.lease()?;

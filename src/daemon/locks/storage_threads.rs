@@ -111,9 +111,10 @@ enum TaskKind {
 }
 
 impl CallQueue {
-    /// Takes the next task for a free thread, if there is one that it may run. One thread deletes
-    /// released files as long as there are any, and others help only if they have nothing else to
-    /// do.
+    /// Takes the next task for a free thread, if there is one that it may run. Thousands of
+    /// released files can be due for deletion at once, and must neither delay requests nor be put
+    /// off for ever. So one thread deletes them as long as there are any, and others help only if
+    /// they have nothing else to do.
     fn pop(&mut self) -> Option<(Task, TaskKind)> {
         let has_nothing_else = self.tasks.is_empty();
         let may_delete = if self.deleting == 0 {
@@ -130,7 +131,8 @@ impl CallQueue {
         Some((task, TaskKind::Ordinary))
     }
 
-    /// Returns whether any task is queued or running.
+    /// Returns whether any task is queued or running. A daemon that stops asks this, through
+    /// `wait_until_idle`, to find out whether a file call hangs.
     fn is_busy(&self) -> bool {
         let has_queued_tasks = !self.tasks.is_empty() || !self.retiring.is_empty();
         let has_working_threads = self.waiting < self.threads;
@@ -145,8 +147,9 @@ impl StorageThreads {
     }
 
     /// Starts the first thread before there is any session, on a file system where every call needs
-    /// a thread. `start` spawns the thread of a given number, which has to call
-    /// [`serve`](Self::serve).
+    /// a thread. If the system refuses, the daemon's start fails, and no session's thread ever has
+    /// to make a call that may block. `start` spawns the thread of a given number, which has to
+    /// call [`serve`](Self::serve).
     pub(super) fn start_first(&self, start: impl Fn(usize) -> io::Result<()>) -> io::Result<()> {
         locked(&self.queue).threads += 1;
         let started = start(1);
@@ -199,8 +202,9 @@ impl StorageThreads {
         locked(&self.under_way).calls.remove(name);
     }
 
-    /// Makes the caller the one task that checks for stalled operations. Returns false if another
-    /// task does that already.
+    /// Makes the caller the one task that checks for stalled operations, and refuses the requests
+    /// that wait for them. Returns false if another task does that already, so that not every file
+    /// call starts a task of its own.
     pub(super) fn begin_watch(&self) -> bool {
         let mut under_way = locked(&self.under_way);
         if under_way.is_watched {
@@ -219,7 +223,8 @@ impl StorageThreads {
         under_way.is_watched
     }
 
-    /// Returns how many operations are running or queued, and the age of the oldest one.
+    /// Returns how many operations are running or queued, and the age of the oldest one. The HTTP
+    /// API and the metrics show both, so that an operator can see slow or hung storage.
     pub(super) fn pending(&self) -> PendingCalls {
         let now = clock::now();
         let under_way = locked(&self.under_way);
@@ -227,8 +232,9 @@ impl StorageThreads {
         PendingCalls { count: under_way.calls.len(), oldest_age: oldest_age.unwrap_or(Millis::ZERO) }
     }
 
-    /// Returns the operations that have been running or queued for `timeout` or longer, and marks
-    /// them as reported.
+    /// Returns the operations that have been running or queued for `timeout` or longer, so that the
+    /// caller can refuse the requests that wait for them. It marks them as reported, so that each
+    /// is logged only once.
     pub(super) fn stalled(&self, timeout: Millis) -> Vec<StalledCall> {
         let now = clock::now();
         let mut under_way = locked(&self.under_way);
@@ -243,7 +249,8 @@ impl StorageThreads {
     }
 
     /// Blocks until no task is queued or running, but no longer than `within`. Returns whether the
-    /// threads are idle.
+    /// threads are idle. A daemon that stops uses this to decide whether to warn that the storage
+    /// has not answered.
     pub(super) fn wait_until_idle(&self, within: Duration) -> bool {
         let queue = locked(&self.queue);
         let is_busy = |queue: &mut CallQueue| queue.is_busy();
@@ -253,7 +260,8 @@ impl StorageThreads {
     }
 
     /// Makes the calling thread a storage thread, which passes one task after another to
-    /// `run_task`. This never returns.
+    /// `run_task`. These threads make the file calls that may block, so that a hung disk or server
+    /// does not stall the threads that serve sessions. This never returns.
     pub(super) fn serve(&self, run_task: impl Fn(Task)) {
         CURRENT.set(true);
         let mut finished = None;
@@ -265,7 +273,12 @@ impl StorageThreads {
     }
 
     /// Blocks until there is a task for this thread, and returns it. `finished` is the kind of the
-    /// thread's previous task, if it had one.
+    /// thread's previous task, if it had one; it keeps the count of deleting threads right, which
+    /// is limited.
+    ///
+    /// Meanwhile the thread counts as `waiting`, from which `enqueue` sees that it need not start
+    /// another thread. `idle` wakes `wait_until_idle`, with which a stopping daemon checks for hung
+    /// calls.
     fn wait_for_task(&self, finished: Option<TaskKind>) -> (Task, TaskKind) {
         let mut queue = locked(&self.queue);
         if finished == Some(TaskKind::Deletion) {

@@ -19,7 +19,8 @@ impl Locks {
     }
 
     /// Returns the mode in which a name is held: by sessions of this daemon or, as far as its lock
-    /// file shows, by other processes.
+    /// file shows, by other processes. The check of a request that may replace older ones uses this
+    /// to refuse it early if its mode disagrees with the holders'.
     pub(crate) fn mode_in_use(&self, name: &LockName) -> Option<Mode> {
         if let Some(view) = self.shards.view(name)
             && let Some(holder) = view.holders.first()

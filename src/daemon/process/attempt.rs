@@ -21,8 +21,11 @@ pub(super) enum Attempt {
 }
 
 impl Attempt {
-    /// Begins the attempt, and takes the descriptors that systemd has passed ([`sockets::take`]).
-    /// The attempt has its copy of the store even if the other descriptors cannot be used.
+    /// Begins the attempt to start, and takes the descriptors that systemd has passed
+    /// ([`sockets::take`]). They may include its file descriptor store, with the locks of the
+    /// previous process. The attempt keeps its own copy of the store even if the other descriptors
+    /// cannot be used, so that a failed start can still end those sessions and free their locks in
+    /// time.
     pub(super) fn begin(settings: &Settings) -> (Result<Passed, SocketError>, Self) {
         let mut copies = Vec::new();
         let passed = sockets::take(&mut copies);

@@ -84,7 +84,8 @@ pub(super) fn bind(address: &Address, transport: &str) -> io::Result<Listener> {
     }
 }
 
-/// Prints to standard output where the daemon listens.
+/// Prints to standard output where the daemon listens, so that whoever has started it can learn the
+/// address, such as the port that the kernel has chosen for port 0.
 pub(super) fn announce(transport: &str, bound: &Address) {
     let mut stdout = io::stdout();
     // Errors are ignored, since nobody has to read this.
@@ -120,7 +121,9 @@ pub(super) fn retry_while_in_use<T>(mut bind: impl FnMut() -> io::Result<T>) -> 
     bind()
 }
 
-/// Listens at an IPv6 address with a socket that accepts IPv4 connections as well.
+/// Listens at an IPv6 address with a socket that accepts IPv4 connections as well. The socket is
+/// built by hand because `IPV6_V6ONLY` has to be cleared before it is bound, which the standard
+/// library cannot do.
 fn bind_dual_stack(ip: SocketAddr) -> io::Result<TcpListener> {
     let socket = socket::socket(AddressFamily::Inet6, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
     socket::setsockopt(&socket, sockopt::Ipv6V6Only, &false)?;
@@ -147,8 +150,9 @@ pub(super) fn bind_unix(path: &Path) -> io::Result<UnixListener> {
     UnixListener::bind(path)
 }
 
-/// Returns whether nobody listens at the Unix socket `path`, by trying to connect. The attempt does
-/// not block, so a daemon that hangs with a full backlog does not hold this one up.
+/// Returns whether nobody listens at the Unix socket `path`, so that its file is a leftover of a
+/// killed daemon, and may be replaced. It finds out by trying to connect. The attempt does not
+/// block, so a daemon that hangs with a full backlog does not hold this one up.
 fn is_abandoned(path: &Path) -> io::Result<bool> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let socket = socket::socket(AddressFamily::Unix, SockType::Stream, flags, None)?;

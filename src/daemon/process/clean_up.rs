@@ -11,9 +11,9 @@ use crate::systemd::ids;
 /// How often to check whether the keepers of dead daemons have ended.
 const KEEPER_POLL: Duration = Duration::from_millis(250);
 
-/// Starts a thread that deletes the files of the `crashed` daemons and, on a local file system, the
-/// lock files that nobody holds. There may be much to delete, and the daemon does not wait for the
-/// thread when it ends.
+/// Starts a thread that deletes what killed daemons could not delete themselves: the files of the
+/// `crashed` daemons and, on a local file system, the lock files that nobody holds. There may be
+/// much to delete, so the daemon waits for the thread neither when it starts nor when it ends.
 pub(super) fn start(locks: &Arc<Locks>, crashed: Option<Crashed>) {
     let is_local = locks.storage.files.network().is_none();
     if !is_local && crashed.is_none() {
@@ -55,8 +55,8 @@ fn has_kept_locks(files: &Files) -> bool {
     !kept_locks(files).is_empty()
 }
 
-/// Makes one pass over the directory to delete the lock files that nobody holds, and logs the
-/// result.
+/// Makes one pass over the directory to delete the lock files that nobody holds, which killed
+/// daemons leave behind. A failure is only logged, since such a file keeps nobody from its lock.
 fn delete_unheld(files: &Files) {
     match files.collect() {
         Ok(0) => {}

@@ -78,7 +78,9 @@ impl Keeper {
     }
 
     /// Logs and records a problem if the keeper could not be started, or as soon as it is killed.
-    /// It never returns.
+    /// The keeper is the process that keeps the locks after a crash until their holders have
+    /// stopped, so the operator has to learn that this protection is gone. This never returns,
+    /// because the daemon goes on serving without a keeper.
     pub(super) async fn watch(&mut self, problems: &RecordedProblems) -> Infallible {
         if let Some(why) = self.await_failure().await {
             tracing::error!(
@@ -92,11 +94,12 @@ impl Keeper {
         std::future::pending().await
     }
 
-    /// Waits until the daemon lacks the keeper that it should have, and returns why. Returns `None`
-    /// at once if there is no keeper to wait for.
+    /// Waits until the daemon lacks the keeper (the process that keeps its locks after a crash)
+    /// that it should have, and returns why, for the log. Returns `None` at once if there is no
+    /// keeper to wait for.
     ///
     /// It polls once a second. A handler for SIGCHLD would interrupt the calls of other threads
-    /// each time a deletion's process ends.
+    /// each time a child process ends that was started to delete a file.
     async fn await_failure(&mut self) -> Option<String> {
         if let Some(errno) = self.refusal {
             return Some(format!("it cannot start a keeper: {}", io::Error::from(errno)));
@@ -111,7 +114,9 @@ impl Keeper {
         }
     }
 
-    /// Ends the keeper. Call it only when nothing is left to keep.
+    /// Ends the keeper, the process that would keep the locks after the daemon's end. Call it only
+    /// when nothing is left to keep: otherwise locks become free while their holders may still
+    /// work.
     pub(super) fn dismiss(&mut self) {
         if let Some(process) = self.process.take() {
             process.dismiss();
@@ -120,7 +125,9 @@ impl Keeper {
 }
 
 impl Drop for Keeper {
-    /// Leaves the keeper running if any descriptor still has a tag, since it may be a holder's.
+    /// Ends the keeper, unless any descriptor still has a *tag*: the mark by which the daemon tells
+    /// the keeper what to keep. It may be a holder's, whose locks have to outlast this process
+    /// until it has stopped.
     fn drop(&mut self) {
         let has_something_to_keep = distrilock_keeper::tags().next().is_some();
         if !has_something_to_keep {
@@ -185,14 +192,17 @@ pub(super) fn prepare_directory(shared: &Shared) -> Option<Crashed> {
 }
 
 /// Gives the keeper its [`NAME`], both as the name of its process and as its command line.
+/// Otherwise killall(1) or pkill(1) would kill it together with the daemon, just when it is needed
+/// to keep the locks.
 fn rename_process() {
     // The keeper works under any name, so failures are ignored.
     let _ = set_name(NAME);
     let _ = overwrite_arguments();
 }
 
-/// Overwrites the daemon's arguments in the keeper's memory with [`NAME`], so that the keeper's
-/// command line is not the daemon's. Returns `None` if /proc does not allow that.
+/// Overwrites the daemon's arguments in the keeper's memory with [`NAME`], so that a `pkill -f` for
+/// the daemon does not also kill the keeper, which has to outlive it. Returns `None` if /proc does
+/// not allow that.
 fn overwrite_arguments() -> Option<()> {
     let stat = fs::read_to_string("/proc/self/stat").ok()?;
     // The name of the command is in parentheses, and may itself contain spaces and parentheses.
@@ -285,8 +295,10 @@ fn keep_locks(Inherited { tagged, untagged }: Inherited) {
     }
 }
 
-/// Sorts the descriptors of a daemon that died at the moment `died_at` by their tags. On the way,
-/// it tells each holder that its locks are lost, so that it begins to stop.
+/// Sorts the descriptors that the keeper has inherited from a daemon that died at the moment
+/// `died_at`. The daemon has tagged each with what it is, so that the keeper knows whom to wait for
+/// and which files to keep locked meanwhile. On the way, this tells each holder that its locks are
+/// lost, so that it begins to stop.
 fn sort_and_notify(tagged: Vec<(OwnedFd, u32)>, died_at: Moment) -> Descriptors {
     let mut sorted = Descriptors::default();
     for (descriptor, tag) in tagged {
@@ -326,9 +338,10 @@ fn stderr_has_room() -> bool {
     poll(&mut [PollFd::new(io::stderr().as_fd(), PollFlags::POLLOUT)], PollTimeout::ZERO) == Ok(1)
 }
 
-/// Waits until every holder has stopped: it has closed a *direct* connection (one without a proxy,
-/// whose end proves that), or its time is over. Calls `idle` whenever nothing has happened for
-/// [`KICK_POLL_MS`].
+/// Waits until every holder of the dead daemon has stopped, after which the caller may free the
+/// locks. A holder has stopped if it has closed a *direct* connection (one without a proxy, whose
+/// end proves that), or its time is over. Calls `idle` whenever nothing has happened for
+/// [`KICK_POLL_MS`], so that the caller can free the locks whose delay an administrator has ended.
 fn await_stop(mut holders: Vec<OrphanedHolder>, mut idle: impl FnMut()) {
     // The keeper does not know whose lock is which, so it waits for the last holder.
     while let Some(last_until) = holders.iter().map(|holder| holder.until).max() {
@@ -356,6 +369,8 @@ fn await_stop(mut holders: Vec<OrphanedHolder>, mut idle: impl FnMut()) {
 
 /// Waits for up to `timeout` until a *direct* connection (one without a proxy) ends, and calls
 /// `idle` if none does. Returns for each direct holder, in order, whether its connection has ended.
+/// Such an end can show that the holder has stopped, so that the keeper need not keep the locks for
+/// its whole delay.
 fn poll_direct_connections(holders: &[OrphanedHolder], timeout: Millis, idle: &mut impl FnMut()) -> Vec<bool> {
     // nix has no name for POLLRDHUP. It reports FIN even behind bytes that nobody reads (poll(2)).
     let peer_has_closed = PollFlags::from_bits_retain(POLLRDHUP);

@@ -103,7 +103,9 @@ impl Listeners {
         );
     }
 
-    /// Binds the default Unix socket of this user, adds it to the listeners, and prints its path.
+    /// Binds the default Unix socket, at which clients of the same user find the daemon without
+    /// being given an address, and prints its path. Only that user may connect. It is among the
+    /// `tcp` listeners because it carries the same stream protocol.
     fn try_add_own_socket(&mut self) -> io::Result<()> {
         let path = own_socket::prepare()?;
         let listener = retry_while_in_use(|| bind_unix(&path))?;
@@ -125,7 +127,8 @@ impl Listeners {
     }
 
     /// Returns the certificate, if a listener needs one, after checking that no listener is open to
-    /// unexpected strangers.
+    /// unexpected *strangers*: clients on other hosts without a certificate, who could take any
+    /// lock if neither access rules nor `--open` provide for them.
     ///
     /// If TLS listeners that systemd has passed cannot be served, they are closed, and the daemon
     /// starts with its other listeners. TLS that the command line asks for has to work.
@@ -156,9 +159,9 @@ impl Listeners {
         Ok(None)
     }
 
-    /// Loads the certificate, if a listener needs one, and checks that no listener is open to
-    /// unexpected strangers. The check comes second because it depends on whether TLS demands
-    /// certificates of clients.
+    /// Loads the certificate, if a listener needs one, and checks that clients on other hosts
+    /// cannot take locks unidentified unless the operator has allowed that (`strangers`). The check
+    /// comes second because it depends on whether TLS demands certificates of clients.
     fn load_tls_and_check_openness(
         &self,
         settings: &Settings,
@@ -170,7 +173,8 @@ impl Listeners {
     }
 
     /// Loads the certificate, if a listener needs one, and logs whether sessions over TLS survive a
-    /// restart. They do if the kernel can encrypt them.
+    /// restart. They do if the kernel can encrypt them, because the state of the encryption then
+    /// goes to the next process with the socket.
     fn load_tls(&self, settings: &Settings) -> Result<Option<Arc<Tls>>, StartError> {
         let Some(Listener::Tcp(listener)) = self.tls.iter().chain(&self.wss).next() else { return Ok(None) };
         let tls = Tls::load(settings)?;
@@ -189,7 +193,9 @@ impl Listeners {
         Ok(Some(Arc::new(tls)))
     }
 
-    /// Fails if strangers are unexpected, and a listener lets them in from other hosts.
+    /// Refuses the start if a listener lets in *strangers* (clients on other hosts without a
+    /// certificate), and the operator has given neither access rules nor `--open`. Anyone on the
+    /// network could otherwise take any lock.
     fn check_openness(&self, strangers: Strangers, tls: Option<&Tls>) -> Result<(), StartError> {
         if let Some(address) = self.address_open_to_strangers(tls)
             && strangers == Strangers::Unexpected
@@ -200,7 +206,8 @@ impl Listeners {
     }
 
     /// Returns the first address at which a client on another host can connect without a
-    /// certificate.
+    /// certificate. Without access rules or `--open`, the daemon refuses to start with such an
+    /// address, and names it in the error.
     fn address_open_to_strangers(&self, tls: Option<&Tls>) -> Option<SocketAddr> {
         if let Some(address) = self.tcp.iter().chain(&self.ws).find_map(address_for_others) {
             return Some(address);
@@ -215,7 +222,8 @@ impl Listeners {
     }
 
     /// Returns the first address at which other hosts can reach this daemon, in the form in which
-    /// clients name a server. The host's name, `node`, stands in for a wildcard address.
+    /// clients name a server. The host's name, `node`, stands in for a wildcard address. The daemon
+    /// publishes it on its board, the status file that other daemons read.
     pub(super) fn server_for_others(&self, node: &str) -> Option<String> {
         for (scheme, listeners) in [("tcp", &self.tcp), ("ws", &self.ws), ("tls", &self.tls), ("wss", &self.wss)] {
             let Some(address) = listeners.iter().find_map(address_for_others) else { continue };
@@ -227,13 +235,16 @@ impl Listeners {
         None
     }
 
-    /// Returns the absolute path of the first Unix socket that the command `distrilock` can use.
+    /// Returns the absolute path of the first Unix socket that the command `distrilock` can use. A
+    /// denial points administrators to it.
     pub(super) fn unix_socket(&self) -> Option<PathBuf> {
         self.tcp.iter().find_map(socket_path)
     }
 
-    /// Registers the listeners with the current runtime, and starts what performs the TLS
-    /// handshakes if there is a certificate.
+    /// Registers the listeners with the current runtime, and returns them as the endpoints on which
+    /// the server accepts connections. If there is a certificate, it also starts what performs the
+    /// TLS handshakes for the `tls` and `wss` listeners. The caller has to keep the socket files:
+    /// dropping them removes the sockets.
     pub(super) fn register(self, tls: Option<&Arc<Tls>>) -> io::Result<Registered> {
         let handshakes = match tls {
             Some(tls) => Some(Arc::new(Handshakes::start(Arc::clone(tls))?)),
@@ -266,9 +277,10 @@ fn loopback(port: u16) -> Address {
     Address::Tcp(([127, 0, 0, 1], port).into())
 }
 
-/// Returns the socket for wake-ups from other hosts: the one that systemd has passed, or else one
-/// that is bound to `--wake-ups`. A wildcard address is refused, since other hosts cannot send to
-/// it.
+/// Returns the UDP socket for *wake-ups*, by which daemons on other hosts report a release so that
+/// waiters here need not wait for their next poll. It is the one that systemd has passed, or else
+/// one that is bound to `--wake-ups`. A wildcard address is refused, since other hosts cannot send
+/// to it.
 fn wake_socket(settings: &Settings, passed: Option<UdpSocket>) -> Result<Option<UdpSocket>, StartError> {
     let socket = match (passed, settings.wake_ups) {
         (Some(socket), _) => socket,
@@ -286,6 +298,8 @@ fn wake_socket(settings: &Settings, passed: Option<UdpSocket>) -> Result<Option<
 }
 
 /// Returns the address of a listener if other hosts can reach it: if it is TCP, and not loopback.
+/// Only such listeners need protection from unidentified clients, or are worth publishing to other
+/// daemons.
 fn address_for_others(listener: &Listener) -> Option<SocketAddr> {
     let Listener::Tcp(listener) = listener else { return None };
     let address = listener.local_addr().ok()?;
@@ -295,7 +309,8 @@ fn address_for_others(listener: &Listener) -> Option<SocketAddr> {
     Some(address)
 }
 
-/// Returns the absolute path of a listener, if it is a Unix socket that has a path.
+/// Returns the absolute path of a listener, if it is a Unix socket that has a path. A denial shows
+/// the path to administrators, whose working directory is not the daemon's.
 fn socket_path(listener: &Listener) -> Option<PathBuf> {
     let Listener::Unix(listener) = listener else { return None };
     let address = listener.local_addr().ok()?;

@@ -8,7 +8,8 @@ use crate::base::clock::millis;
 use crate::daemon::storage::directory::Directory;
 use crate::settings::{OnSilence, Settings};
 
-/// Logs a warning for each option that has no effect, or not the one that it seems to have.
+/// Logs a warning for each option that has no effect, or not the one that it seems to have. The
+/// daemon starts anyway, so the operator might otherwise rely on a protection that is not there.
 pub(super) fn log(settings: &Settings, listeners: &Listeners, directory: &Directory, access: &Access) {
     let has_rules = access.has_rules();
     if listeners.tls.is_empty() && listeners.wss.is_empty() {
@@ -40,7 +41,8 @@ fn warn(option: &str, why: &str) {
     tracing::warn!("{option} {why}");
 }
 
-/// Warns of the options for TLS that were given to a daemon without a TLS listener.
+/// Warns of the options for TLS that were given to a daemon without a TLS listener. The operator
+/// might otherwise believe that connections are encrypted.
 fn warn_of_tls_options(settings: &Settings) {
     let why = "has no effect, and nothing is encrypted: listen with --tls or --wss";
     if settings.tls_cert.is_some() {
@@ -55,6 +57,7 @@ fn warn_of_tls_options(settings: &Settings) {
 }
 
 /// Warns of the options for WebSocket that were given to a daemon without a WebSocket listener.
+/// They look like access control, but restrict only WebSocket connections.
 fn warn_of_websocket_options(settings: &Settings) {
     let why = "has no effect without --ws or --wss; access rules decide who may lock";
     if !settings.allow_host.is_empty() {
@@ -65,8 +68,9 @@ fn warn_of_websocket_options(settings: &Settings) {
     }
 }
 
-/// Warns of the options for a file server that were given to a daemon whose lock directory has no
-/// lease.
+/// Warns of the options for a file server that were given to a daemon whose lock directory is not
+/// on one that grants leases. The mount may be missing, and the locks would then exclude nobody on
+/// other hosts.
 fn warn_of_file_server_options(settings: &Settings) {
     let why = "has no effect, since the lock directory is on neither NFSv4 nor CephFS; is its mount missing?";
     if settings.storage_lease.is_some() {
@@ -80,7 +84,8 @@ fn warn_of_file_server_options(settings: &Settings) {
     }
 }
 
-/// Warns of the options for access rules that were given to a daemon without such rules.
+/// Warns of the options for access rules that were given to a daemon without such rules. The
+/// operator has probably meant to restrict access, and has forgotten `--access`.
 fn warn_of_access_options(settings: &Settings) {
     let why = "has no effect, since there are no access rules; name their file with --access";
     if settings.revoke {
@@ -102,7 +107,10 @@ fn warn_of_zero_limits(settings: &Settings) {
     }
 }
 
-/// Warns if `--stop-time` is longer than the lock delay, unless lock delays are off.
+/// Warns if `--stop-time`, which holders get to end their work, is longer than the *lock delay*,
+/// the longest time for which the locks of an ended session are kept. A lock could then pass on
+/// while its holder still works. A delay of 0 turns that protection off on purpose, and gets no
+/// warning.
 fn warn_of_long_stop_time(settings: &Settings) {
     let lock_delay_ms = settings.lock_delay_ms();
     if lock_delay_ms > 0
@@ -116,8 +124,9 @@ fn warn_of_long_stop_time(settings: &Settings) {
     }
 }
 
-/// Returns whether `DISTRILOCKD_OPTIONS` has options that did not reach the command line. Only the
-/// systemd unit puts them there. The variable's first word serves as the sample.
+/// Returns whether `DISTRILOCKD_OPTIONS` has options that did not reach the command line, so that
+/// the daemon can warn that they do not apply. Only the systemd unit puts them there. The
+/// variable's first word serves as the sample.
 fn is_options_variable_ignored() -> bool {
     let Ok(options) = env::var("DISTRILOCKD_OPTIONS") else { return false };
     let Some(first_word) = options.split_whitespace().next() else { return false };

@@ -18,8 +18,10 @@ enum RulesInForce {
     New,
 }
 
-/// Reloads each time SIGHUP arrives, and applies the result to the sessions. A terminal that closes
-/// sends the same signal, which does no harm.
+/// Reads the access rules and the certificate again each time SIGHUP arrives, so that they can
+/// change without a restart. Sessions may gain or lose a verified name by that, and with `--revoke`
+/// they lose what the new rules forbid. A terminal that closes sends the same signal, which does no
+/// harm.
 pub(super) async fn reload_on(mut hang_up: Signal, shared: Arc<Shared>, notifier: Arc<Notifier>) {
     while hang_up.recv().await.is_some() {
         notifier.reloading();
@@ -49,7 +51,8 @@ async fn reload_in_thread(shared: &Arc<Shared>) -> RulesInForce {
     }
 }
 
-/// Reads the access rules again, and the certificate if the daemon has one.
+/// Reads the access rules again, and the certificate if the daemon has one. Returns whether the
+/// rules have changed, since only then does `--revoke` have to check the sessions against them.
 fn reload(shared: &Shared) -> RulesInForce {
     let rules = reload_rules(shared);
     if let Some(tls) = shared.tls.get() {
@@ -58,8 +61,10 @@ fn reload(shared: &Shared) -> RulesInForce {
     rules
 }
 
-/// Reads the access rules again. If they cannot be used, the old ones stay in force, and the error
-/// is logged and recorded as a problem of the daemon.
+/// Reads the access rules again, and returns whether new ones are in force, against which
+/// `--revoke` then checks the sessions. If the rules cannot be used, the old ones stay, so that a
+/// mistake in the file neither opens the daemon nor locks everybody out. The error is logged and
+/// recorded as a problem of the daemon.
 fn reload_rules(shared: &Shared) -> RulesInForce {
     let problems = &shared.telemetry.problems;
     match shared.access.reload() {
@@ -82,8 +87,9 @@ fn reload_rules(shared: &Shared) -> RulesInForce {
     }
 }
 
-/// Reads the certificate again. If it cannot be used, the old one stays in use, and the error is
-/// logged and recorded as a problem of the daemon.
+/// Reads the certificate again, so that a renewed one is used without a restart. If it cannot be
+/// used, the old one stays in use so that clients can still connect, and the error is logged and
+/// recorded as a problem of the daemon.
 fn reload_certificate(shared: &Shared, tls: &Tls) {
     let problems = &shared.telemetry.problems;
     match tls.reload() {

@@ -35,8 +35,9 @@ pub(super) enum Descriptors {
     Short,
 }
 
-/// Pings systemd's watchdog as long as the session threads run and no shard is stuck. Returns at
-/// once if the unit has no watchdog.
+/// Pings systemd's watchdog as long as the session threads run and no shard's mutex is held for
+/// good. A daemon that hangs would keep its locks and answer nobody, so the pings then stop, and
+/// systemd ends it. Returns at once if the unit has no watchdog.
 pub(super) async fn ping_watchdog(shared: Arc<Shared>, threads: Arc<SessionThreads>, notifier: Arc<Notifier>) {
     let Some(period) = watchdog_interval() else { return };
     let mut ticks = interval(period);
@@ -51,8 +52,9 @@ pub(super) async fn ping_watchdog(shared: Arc<Shared>, threads: Arc<SessionThrea
     }
 }
 
-/// Completes when every session thread has locked and unlocked every shard of the engine. It does
-/// not complete while a thread or a shard is stuck.
+/// Completes when every session thread has locked and unlocked every shard of the engine, which
+/// proves that the daemon can still serve. It does not complete while a thread hangs or a shard's
+/// mutex is never released, and the caller then withholds the ping from systemd's watchdog.
 async fn reach_threads_and_shards(shared: &Arc<Shared>, threads: &SessionThreads) {
     let mut checks = Vec::new();
     for runtime in threads.runtimes() {
@@ -65,7 +67,8 @@ async fn reach_threads_and_shards(shared: &Arc<Shared>, threads: &SessionThreads
     }
 }
 
-/// Checks the certificate once a day, and logs a warning if it has expired or soon will.
+/// Checks the certificate once a day, and logs a warning if it has expired or soon will, so that
+/// the operator can renew it before clients fail to connect.
 pub(super) async fn watch_certificate(tls: Arc<Tls>) {
     let mut days = interval(Duration::from_secs(24 * 3600));
     // The first tick comes at once, and the start has just logged the validity.
@@ -76,8 +79,9 @@ pub(super) async fn watch_certificate(tls: Arc<Tls>) {
     }
 }
 
-/// Runs once a second: writes the log's summaries, checks the daemon's health again if there is a
-/// sign of trouble, and sends systemd the [`status`] if it has changed.
+/// Keeps the line that `systemctl status` shows up to date. Once a second, it writes the log's
+/// summaries, checks the daemon's health again if there is a sign of trouble, and sends systemd the
+/// [`status`] if it has changed.
 pub(super) async fn report_each_second(shared: Arc<Shared>, notifier: Arc<Notifier>) {
     let mut reported_status = status(&shared, Descriptors::Enough);
     let mut previous_faults = BTreeMap::new();
@@ -115,7 +119,9 @@ pub(super) async fn report_each_second(shared: Arc<Shared>, notifier: Arc<Notifi
     }
 }
 
-/// Logs how many messages were held back, and whether a session has kept its thread busy for long.
+/// Logs how many messages the rate limits have held back, so that none vanishes without a trace. It
+/// also logs if one *turn* (a session's uninterrupted work on its thread) was long, since the other
+/// sessions of that thread had to wait for it.
 fn log_summaries(shared: &Shared) {
     shared.telemetry.log.summarise();
     shared.telemetry.history.summarise();

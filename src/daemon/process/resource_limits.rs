@@ -38,7 +38,9 @@ pub(super) fn survive_file_size_limit(runtime: &Runtime) -> io::Result<()> {
     Ok(())
 }
 
-/// Raises the limit of open descriptors to the hard limit, and returns it.
+/// Raises the limit of open descriptors to the hard limit, and returns it. Each session and each
+/// lock takes a descriptor, so the usual soft limit of 1,024 would allow only a few hundred
+/// holders.
 pub(super) fn raise_descriptor_limit() -> io::Result<u64> {
     let (_soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?;
@@ -61,7 +63,8 @@ fn grow_descriptor_table(descriptors_max: u64) {
     }
 }
 
-/// Logs a warning if the hard limit of open descriptors allows only few sessions.
+/// Logs a warning if the hard limit of open descriptors allows only few sessions. The daemon cannot
+/// raise that limit itself, and new connections have to wait once it is reached.
 pub(super) fn warn_of_few_descriptors(hard: u64) {
     if hard < DESCRIPTORS_LOW {
         tracing::warn!(

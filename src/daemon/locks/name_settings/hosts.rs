@@ -14,7 +14,9 @@ use distrilock_protocol::limits::KICK_AFTER_MS;
 use distrilock_protocol::name::LockName;
 
 impl Locks {
-    /// Refuses the waiters and revokes the holders whose hosts are not listed for their locks.
+    /// Refuses the waiters and revokes the holders whose hosts are not listed for their locks. The
+    /// settings can restrict a lock to certain hosts. A request is checked when it is made, so this
+    /// catches those that were admitted under an earlier list.
     pub(crate) fn enforce_hosts(self: &Arc<Self>) {
         let table = self.name_settings.current();
         let has_host_lists = table.iter().any(|settings| !settings.hosts.is_empty());
@@ -26,7 +28,9 @@ impl Locks {
         self.revoke_holders_on_wrong_hosts(&table);
     }
 
-    /// Refuses every waiting request whose session's host is not listed for the lock.
+    /// Refuses every waiting request whose session's host is not on the lock's list of allowed
+    /// hosts. Such a request was queued before the list changed, and must not be granted under the
+    /// new one.
     fn refuse_waiters_on_wrong_hosts(self: &Arc<Self>, table: &SettingsTable) {
         let queues = self.shards.queues(|queues| queues.retain(|queue| table.has_hosts(&queue.name)));
         for queue in queues {
@@ -58,8 +62,9 @@ impl Locks {
         }
     }
 
-    /// Returns why a session's host may not hold a lock, as a message for the client, or `None` if
-    /// it may.
+    /// Returns why a session's host may not hold a lock, or `None` if it may. The settings can
+    /// restrict a lock to a list of hosts; callers refuse the request or revoke the holder, and
+    /// pass this text to the client.
     pub(crate) fn wrong_host(&self, table: &SettingsTable, lock: &LockName, session: SessionId) -> Option<String> {
         if !table.has_hosts(lock) {
             return None;
@@ -86,8 +91,9 @@ impl Locks {
         }
     }
 
-    /// Returns the host that a session's client runs on: the one that it has named in `host_names`,
-    /// or else in its hello. A client that has named no other host counts as running on this one.
+    /// Returns the host that a session's client runs on, to be checked against a lock's list of
+    /// allowed hosts. It is the one that the client has named in `host_names`, or else in its
+    /// hello. A client that has named no other host counts as running on this one.
     fn host_of(&self, session: SessionId) -> Host {
         let description = self.mailboxes.description(session);
         if let Some(names) = description.host_names {
@@ -101,8 +107,8 @@ impl Locks {
     }
 }
 
-/// Returns the entries of a lock's list of hosts. An entry `@NAME` is a group, and stands for the
-/// entries in the list of that name.
+/// Returns the entries of a lock's list of allowed hosts as one flat list, to match a client's host
+/// against. An entry `@NAME` is a group, and stands for the entries in the list of that name.
 fn hosts_of<'a>(table: &'a SettingsTable, lock: &'a LockName) -> Vec<&'a str> {
     let mut unread_lists = vec![lock.as_str()];
     let mut seen_groups = BTreeSet::new();

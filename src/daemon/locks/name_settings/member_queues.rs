@@ -47,7 +47,8 @@ pub(in crate::daemon::locks) struct Redirected<F> {
 }
 
 impl MemberQueues {
-    /// Replaces the pools whose queues [`Self::parse`] recognises.
+    /// Replaces the pools whose queues [`Self::parse`] recognises. The name of a member's queue has
+    /// only a hash of the pool's name, so this table is the only way back from a queue to its pool.
     pub(super) fn set_pools(&self, pools: &Pools) {
         let by_hash = pools
             .iter()
@@ -110,7 +111,8 @@ impl MemberQueues {
         }
     }
 
-    /// Reverses [`queue_name`]. Returns `None` if the name does not have that form, or its pool is
+    /// Reverses [`queue_name`], so that news from other daemons about a member's queue can be
+    /// applied to its pool. Returns `None` if the name does not have that form, or its pool is
     /// unknown.
     pub(super) fn parse(&self, name: &LockName) -> Option<MemberQueue> {
         let (hash_text, number_text) = name.as_str().strip_prefix(PREFIX)?.split_once('-')?;
@@ -124,10 +126,11 @@ impl MemberQueues {
 }
 
 /// Returns an input that tells the engine who waits at other daemons for the members that a file
-/// operation has just `taken` from a pool, or `None` if nobody does.
+/// operation has just locked in a pool (`taken`), or `None` if nobody does.
 ///
-/// If somebody does, the engine may have to take other members. The input therefore also covers
-/// those that the operation's `plan` offers first.
+/// If somebody has waited longer, the engine may have to lock other members instead. The input
+/// therefore also covers the first choices in `plan`, the engine's list of what its waiters may
+/// get.
 pub(in crate::daemon::locks) fn remote_waiters<F>(
     peers: &dyn Peers,
     pool: &LockName,
@@ -152,15 +155,18 @@ pub(in crate::daemon::locks) fn remote_waiters<F>(
     Some(Input::RemoteMembers(pool.clone(), waiters))
 }
 
-/// Returns the first request that waits at other daemons in one queue of a pool. Call it while a
-/// file operation locks members, when a request here is certain to want the pool.
+/// Returns the first request that waits at other daemons in one queue of a pool, so that the engine
+/// can let it go first if it came earlier. Call it while a file operation locks members, when a
+/// request here is certain to want the pool.
 fn first_remote_waiter(peers: &dyn Peers, pool: &LockName, number: u32) -> Option<RemoteWaiter> {
     let is_wanted_here = || true;
     peers.remote_waiter(&queue_name(pool, number), &is_wanted_here)
 }
 
 /// Returns the name under which all daemons know a queue of a pool: the prefix, the hash of the
-/// pool's name, and the queue's number, both in hexadecimal.
+/// pool's name, and the queue's number, both in hexadecimal. Each member of a pool has a queue of
+/// its own between daemons, and such queues are identified by lock names. No lock file has this
+/// name.
 pub(in crate::daemon::locks) fn queue_name(pool: &LockName, number: u32) -> LockName {
     let name = format!("{PREFIX}{:x}-{number:x}", hash(pool));
     LockName::parse(name.as_bytes()).expect("it has only bytes of names, and fits")

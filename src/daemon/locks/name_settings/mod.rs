@@ -41,8 +41,10 @@ impl Locks {
         self.enforce_hosts();
     }
 
-    /// Notifies each request for several locks that waits for a paused lock while it has others, or
-    /// that includes a changed pool. The request then gives back what it may no longer be granted.
+    /// Notifies the *gatherings* (requests that acquire several locks one after another) that new
+    /// settings affect: those that wait for a paused lock while they have others, and those that
+    /// include a changed pool. Such a request then gives back what it may no longer be granted,
+    /// instead of keeping others from those locks while it waits.
     fn notify_gatherings(&self, table: &SettingsTable, changed_pools: &BTreeSet<LockName>) {
         for ((session, request), progress) in self.gatherings.all() {
             let awaits_paused_lock = progress.awaited().is_some_and(|awaited| table.pause(awaited).is_some());
@@ -54,8 +56,8 @@ impl Locks {
     }
 
     /// Records that a call to the file server, which began at the moment `begun_at`, has shown the
-    /// settings to be current. If names were closed because the settings were stale, they are
-    /// opened again.
+    /// settings to be current. While they are stale, names are closed to new grants, because
+    /// another daemon may have paused them unnoticed. Such names are opened again here.
     pub(crate) fn settings_checked(self: &Arc<Self>, begun_at: Moment) {
         let were_names_closed = self.name_settings.checked(begun_at.0);
         if were_names_closed {
@@ -63,8 +65,9 @@ impl Locks {
         }
     }
 
-    /// Brings the admission of every name in the engine into line with the current settings. The
-    /// admission says whether the name is open, paused or otherwise restricted.
+    /// Brings the *admission* of every name in the engine (whether it is open, paused or otherwise
+    /// restricted) into line with the current settings. The engine keeps its own copy, so without
+    /// this the waiters of a name would go on waiting after its pause has ended.
     fn update_admissions(self: &Arc<Self>) {
         for shard in Shards::all() {
             let mut after = None;
@@ -85,7 +88,8 @@ impl Locks {
     }
 
     /// Copies the next batch of a shard's names after `after`, each with the admission that the
-    /// engine has for it. The batch is empty after the last name.
+    /// engine has for it. The batch is empty after the last name. `update_admissions` compares the
+    /// copy with the settings after the shard is unlocked, so that requests do not wait for that.
     fn next_admissions(&self, shard: ShardIndex, after: Option<&LockName>) -> Vec<(LockName, Admission)> {
         let engine = self.shards.lock(shard);
         engine.admissions(after).take(SWEPT_AT_ONCE).map(|(name, admission)| (name.clone(), admission)).collect()

@@ -12,8 +12,9 @@ use distrilock_protocol::pool::{Member, natural_order};
 use distrilock_protocol::v1::{NameSettings, Pause};
 
 impl Locks {
-    /// Returns the lock that a queue between daemons belongs to. The queue of a pool's member
-    /// belongs to the pool, and any other queue to the lock of the same name.
+    /// Returns the lock that a queue between daemons belongs to, so that the log of wake-ups shows
+    /// a name that users know. The queue of a pool's member has a generated name and belongs to the
+    /// pool; any other queue belongs to the lock of the same name.
     pub(crate) fn lock_of_queue(&self, queue: LockName) -> LockName {
         match self.member_queues.parse(&queue) {
             Some(member_queue) => member_queue.pool,
@@ -21,7 +22,8 @@ impl Locks {
         }
     }
 
-    /// Returns whether any pool exists or is still held.
+    /// Returns whether any pool exists or is still held. A restart asks this, because releases up
+    /// to 0.3 cannot take over pools.
     pub(crate) fn has_pools(&self) -> bool {
         self.shards.each().any(|shard| shard.has_pools())
     }
@@ -52,8 +54,8 @@ impl Locks {
         changed
     }
 
-    /// Returns the pools that the engine was last given. Every shard gets all of them, so the first
-    /// shard is enough.
+    /// Returns the pools that the engine was last given, which `set_pools` compares with the new
+    /// ones to find what has changed. Every shard gets all of them, so the first shard is enough.
     fn pools_in_engine(&self) -> Arc<Pools> {
         let first_shard = self.shards.each().next();
         first_shard.and_then(|shard| shard.pools()).unwrap_or_default()
@@ -75,8 +77,9 @@ fn named_pool(settings: &NameSettings, old_pools: &Pools) -> Option<(LockName, A
     Some((name, pool))
 }
 
-/// Builds the pool that a name's settings define, by a size or by a list of members. Returns `None`
-/// if they have neither.
+/// Builds the engine's form of the pool that a name's settings define: a number of interchangeable
+/// slots (`size`), or named members, each with its labels and with who may get it despite its
+/// pauses. Returns `None` if the settings have neither, so that the name is an ordinary lock.
 fn pool_of(settings: &NameSettings) -> Option<Pool> {
     if let Some(size) = settings.size {
         return Some(Pool::Size(size));
@@ -94,8 +97,9 @@ fn pool_of(settings: &NameSettings) -> Option<Pool> {
     Some(Pool::of_members(members, order))
 }
 
-/// Returns to whom a member with these pauses may be granted: to everybody if it has none, and
-/// otherwise only to the identities that every pause allows.
+/// Returns to whom a pool's member with these pauses may be granted. A pause stops grants except to
+/// the identities that it allows. An identity has to be allowed by every pause, so that one pause
+/// cannot open what another has closed.
 fn service_under(pauses: &[Pause]) -> Service {
     let Some((first, others)) = pauses.split_first() else { return Service::Open };
     let mut allowed = Vec::new();

@@ -12,9 +12,9 @@ use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Labels;
 
 impl Locks {
-    /// Returns the verified name by which reservations know a session. Returns `None` if the
-    /// session has no such name, or if the settings have no reservations, so that it does not
-    /// matter.
+    /// Returns a session's verified name, to be matched against *reservations*: pauses of a lock
+    /// that still allow certain identities to acquire it. Returns `None` if the session has no such
+    /// name, or if the settings have no reservations, so that it does not matter.
     pub(crate) fn identity_for(&self, table: &SettingsTable, session: SessionId) -> Option<String> {
         if !table.has_reservations() {
             return None;
@@ -23,8 +23,9 @@ impl Locks {
         self.access.verified_name(&identity)
     }
 
-    /// Returns which pauses of a lock a session may pass. A session without a verified name passes
-    /// none.
+    /// Returns a session's *pass* for a lock: which of the lock's pauses allow its identity. The
+    /// engine knows no access rules, and goes by the pass when it decides whether to grant a paused
+    /// lock. A session without a verified name passes no pause.
     fn pass(&self, table: &SettingsTable, lock: &LockName, session: SessionId) -> Pass {
         match self.identity_for(table, session) {
             Some(identity) => table.pass(lock, &identity),
@@ -32,8 +33,8 @@ impl Locks {
         }
     }
 
-    /// Adds to an acquire which pauses and waiters it may pass, and returns any other input
-    /// unchanged.
+    /// Adds to an acquire its *pass*, which tells the engine whether the request may be granted
+    /// despite a pause, or ahead of other daemons' waiters. Returns any other input unchanged.
     ///
     /// Call this under the mutex of the name's shard. [`Locks::renew_passes`] then finds every
     /// request that got its pass from older settings.
@@ -57,16 +58,19 @@ impl Locks {
         Input::AcquireWith { asked, want, wait, labels, pass }
     }
 
-    /// Returns whether a session names more enclosing sessions than this daemon has for it. The
-    /// others are presumably sessions of other daemons.
+    /// Returns whether a session may be nested in a session of another daemon, as when one
+    /// `distrilock run` starts another. That is presumed if it names more outer sessions than this
+    /// daemon has for it. Its try for a pool then overtakes the waiters at other daemons, which may
+    /// be waiting for what the outer session holds.
     fn may_be_enclosed_elsewhere(&self, session: SessionId) -> bool {
         let Some(member) = self.jobs.member(session) else { return false };
         let enclosing_here = self.jobs.enclosing(session, &self.mailboxes);
         member.within.len() > enclosing_here.len()
     }
 
-    /// Works out again which pauses each waiting request may pass, on a background thread. Call it
-    /// when sessions may have gained or lost a verified name.
+    /// Works out again which pauses each waiting request may pass, since a pause can allow certain
+    /// identities. Call it when sessions may have gained or lost a verified name, as after a reload
+    /// of the access rules. The work walks through all names, so it runs on a background thread.
     pub(crate) fn identities_changed(self: &Arc<Self>) {
         let locks = Arc::clone(self);
         let table = self.name_settings.current();
@@ -78,7 +82,8 @@ impl Locks {
 
     /// Tells the engine anew which pauses each waiting request may pass (its *pass*), under the
     /// current settings. That concerns only names with a *reservation*, a pause that admits certain
-    /// identities, in those settings or in the `old` ones.
+    /// identities, in those settings or in the `old` ones. Without this, a request would keep the
+    /// pass that it got on arrival, even after its reservation was changed or removed.
     pub(super) fn renew_passes(self: &Arc<Self>, old: &SettingsTable) {
         // Renewals run one at a time and read the settings under this mutex, so that the passes of
         // older settings cannot arrive last.
@@ -105,8 +110,9 @@ impl Locks {
         }
     }
 
-    /// Tells the engine, for each request for one name, which pauses it may pass under the settings
-    /// `table`.
+    /// Tells the engine, for each request for one name, which pauses allow its identity under the
+    /// settings `table`. The engine stores that *pass* with the request and grants by it, so it has
+    /// to be replaced when the settings or the identities change.
     fn renew_passes_of_name(self: &Arc<Self>, shard: ShardIndex, name: &LockName, table: &SettingsTable) {
         let sessions = self.shards.lock(shard).askers(name);
         for session in sessions {

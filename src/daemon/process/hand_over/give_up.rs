@@ -48,8 +48,9 @@ struct PendingHandOver {
 }
 
 impl PendingHandOver {
-    /// Reads the `bytes` that the previous process wrote `age` ago. This never fails: whatever is
-    /// unknown is assumed in favour of the holders.
+    /// Reads the `bytes` that the previous process wrote `age` ago, to learn when its sessions may
+    /// be ended and its locks freed. This never fails: whatever is unknown is assumed in favour of
+    /// the holders, so that no lock is freed while its holder may still work.
     fn read(settings: &Settings, bytes: &[u8], age: Millis) -> Self {
         let state: Option<State> = match State::split(bytes) {
             Some(parts) => serde_json::from_slice(parts.json).ok(),
@@ -69,14 +70,16 @@ impl PendingHandOver {
     }
 
     /// Returns whether the hand-over may hold locks, and has waited long enough for a process that
-    /// can start. One without locks keeps nobody waiting, and never becomes overdue.
+    /// can start. One without locks keeps nobody waiting, and never becomes overdue. The caller
+    /// ends the sessions of an overdue one, so that its locks do not stay held for ever.
     fn is_overdue(&self) -> bool {
         let Some(deadlines) = self.deadlines else { return false };
         clock::now() >= deadlines.hang_up_at
     }
 
-    /// Ends the sessions by shutting down their sockets, and records their holds in the history.
-    /// The locks stay in the store. Returns the moment at which they may be freed.
+    /// Ends the sessions by shutting down their sockets, which tells the holders to stop, and
+    /// records their holds in the history. The locks stay in systemd's file descriptor store,
+    /// because the holders may still work. Returns the moment at which they may be freed.
     fn hang_up(self, store: &Store, telemetry: &Telemetry) -> Moment {
         let free_at = self.deadlines.unwrap_or_default().free_at(clock::now());
         if let Err(error) = store.hang_up(free_at.0) {
@@ -179,7 +182,8 @@ fn seconds_until(moment: Moment) -> u64 {
 }
 
 /// Records in the history that the holds in `state` have ended, because their hand-over has just
-/// failed or been given up.
+/// failed or been given up. No session is left to record the end of these *orphaned* holds, so the
+/// history would otherwise lack it.
 pub(super) fn record_ended_holds(telemetry: &Telemetry, state: State) {
     let mut clients = BTreeMap::new();
     for connection in state.connections {

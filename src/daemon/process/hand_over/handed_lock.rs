@@ -63,7 +63,9 @@ impl<F> HandedLock<F> {
 }
 
 impl<F> From<Handed<F>> for HandedLock<F> {
-    /// Converts a name of the engine, with its holders and waiters, to its written form.
+    /// Converts a name of the engine, with its holders and waiters, to the form that is written for
+    /// the next process. That form is a separate type because other releases read it, so it must
+    /// not change with the engine's.
     fn from(handed: Handed<F>) -> Self {
         let Handed { name, file, locked, holders, waiters } = handed;
         let holders = holders.into_iter().map(WrittenClaim::from).collect();
@@ -73,7 +75,8 @@ impl<F> From<Handed<F>> for HandedLock<F> {
 }
 
 impl<F> From<HandedLock<F>> for Handed<F> {
-    /// Converts a written name, with its holders and waiters, back to the engine's form.
+    /// Converts a name that the previous process has written, with its holders and waiters, back to
+    /// the engine's form, so that this process can continue them after a restart.
     fn from(lock: HandedLock<F>) -> Self {
         let HandedLock { name, file, locked, holders, waiters } = lock;
         let holders = holders.into_iter().map(Claim::from).collect();
@@ -83,7 +86,10 @@ impl<F> From<HandedLock<F>> for Handed<F> {
 }
 
 impl From<Claim> for WrittenClaim {
-    /// Converts a claim to its written form, which has the extent as two fields: `mode` and `take`.
+    /// Converts a claim (what a session holds or waits for) to the form that is written for the
+    /// next process. That form is a separate type because other releases read it, so it must not
+    /// change with the engine's. It has the extent as two fields: `mode` and `take`, the number of
+    /// slots.
     fn from(claim: Claim) -> Self {
         let Claim { session, extent, since, waited, slots, fence, priority, reserved } = claim;
         Self {
@@ -101,7 +107,9 @@ impl From<Claim> for WrittenClaim {
 }
 
 impl From<WrittenClaim> for Claim {
-    /// Converts a written claim back to the engine's form, joining `mode` and `take` to an extent.
+    /// Converts a claim (what a session holds or waits for) that the previous process has written
+    /// back to the engine's form. The written form is fixed, because other releases use it too: it
+    /// has plain numbers for times, and `mode` and `take` (the number of slots) for the extent.
     fn from(written: WrittenClaim) -> Self {
         let WrittenClaim { session, mode, since_ms, waited_ms, take, slots, fence, priority, reserved } = written;
         Self {

@@ -108,7 +108,9 @@ pub(in crate::daemon::process) async fn hand_over(
 }
 
 /// Counts the sessions that hold a lock of `state` and are still open, but whose connections are
-/// missing from `state`. That happens if a session's thread is held up.
+/// missing from `state`. That happens if a session's thread is held up. The hand-over must then
+/// fail: the next process would not know these sessions, and would free their locks while the
+/// holders work.
 fn holders_left_behind(shared: &Shared, state: &State) -> usize {
     let handed: BTreeSet<SessionId> = state.connections.iter().map(HandedConnection::session).collect();
     let holders: BTreeSet<SessionId> = state.locks.iter().flat_map(HandedLock::holders).collect();
@@ -116,6 +118,8 @@ fn holders_left_behind(shared: &Shared, state: &State) -> usize {
 }
 
 /// Returns what is known of how a session's client stops working, or `None` if it holds no lock.
+/// The hand-over computes from this how long the locks must stay held if no next process takes them
+/// over. A session with a `delay` is already ending, and only keeps its locks until then.
 fn as_holder(frozen: &Frozen) -> Option<Holder> {
     let mailbox = frozen.mailbox();
     if mailbox.facts.locks() == 0 {
@@ -139,8 +143,9 @@ struct Packed {
 }
 
 /// Takes the `going` connections apart, takes all locks out of the engine, and describes both in a
-/// [`State`]. The caller adds the deadlines, and the name of the status file that shows the locks
-/// meanwhile.
+/// [`State`], from which the next process continues them. The state refers to descriptors and bytes
+/// only by their order. The caller adds the deadlines, and the name of the status file that shows
+/// the locks meanwhile.
 fn pack(shared: &Shared, going: Vec<Frozen>, directory: FileId) -> Packed {
     let mut connection_bytes = Vec::new();
     let mut descriptors = Vec::new();

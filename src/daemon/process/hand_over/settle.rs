@@ -15,8 +15,10 @@ const SESSIONLESS_WAIT: Duration = Duration::from_millis(200);
 /// How long a hand-over waits for the sessions' tasks to stop, each between two messages.
 const TASKS_WAIT: Duration = Duration::from_secs(5);
 
-/// Waits until the task of every session has stopped and frozen its connection, and returns these
-/// connections. After [`TASKS_WAIT`], it returns those that are frozen by then.
+/// Waits until the task of every session has stopped between two messages and given up (*frozen*)
+/// its connection, so that the connection can be passed to the next process. Returns these
+/// connections. After [`TASKS_WAIT`], it returns those that are frozen by then, so that one stuck
+/// thread cannot hold up the restart for ever.
 pub(super) async fn await_frozen(shared: &Shared, threads: &SessionThreads) -> Vec<Frozen> {
     let started = Instant::now();
     loop {
@@ -48,9 +50,12 @@ pub(super) struct Settled {
     pub(super) ended: usize,
 }
 
-/// Lets sessions and engine come to rest, and ends the sessions that do not, or that hold or want a
-/// name whose file call hangs. An ended session that holds other locks is still handed over, only
-/// to keep those locks until its client has stopped working.
+/// Lets sessions and engine come to *rest*, with no file operation in flight and no notice unread,
+/// because only such a state can be written down for the next process.
+///
+/// It ends the sessions that do not come to rest, or that hold or want a name whose file call
+/// hangs. An ended session that holds other locks is still handed over, only to keep those locks
+/// until its client has stopped working.
 pub(super) async fn settle(shared: &Shared, mut frozen: Vec<Frozen>, waits: Waits) -> Settled {
     let mut ended = BTreeSet::new();
     let mut deadline = Instant::now() + waits.rest;
@@ -76,8 +81,10 @@ pub(super) async fn settle(shared: &Shared, mut frozen: Vec<Frozen>, waits: Wait
     }
 }
 
-/// Lets the sessions handle their notices until none has any and no file operation is in flight.
-/// After `deadline`, it no longer waits for operations, and returns the names on which they hang.
+/// Lets the sessions handle their notices until none has any and no file operation is in flight,
+/// because neither can be passed to the next process. After `deadline`, it no longer waits for
+/// operations, and returns the names on which they hang. The caller ends the sessions that hold or
+/// want those.
 async fn come_to_rest(shared: &Shared, frozen: &mut [Frozen], deadline: Instant) -> BTreeSet<LockName> {
     loop {
         // This is read before the notices. An operation that is complete by now has posted its

@@ -20,8 +20,9 @@ pub(super) const VERSION: u32 = 1;
 /// continue with the locks of the other.
 pub(super) const VERSION_ON_CEPH: u32 = 2;
 
-/// Returns the version of [`State`] that this daemon writes and accepts. It depends on the file
-/// system of the lock directory.
+/// Returns the version of [`State`] that this daemon writes and accepts in a hand-over. CephFS has
+/// a version of its own, because earlier releases lock other byte ranges there, and their locks
+/// would exclude nobody if this release took them over.
 pub(super) fn version_for(shared: &Shared) -> u32 {
     let backend = shared.locks.storage.files.network().map(Network::backend);
     if backend == Some(Backend::Ceph) { VERSION_ON_CEPH } else { VERSION }
@@ -66,8 +67,9 @@ pub(super) struct StateParts<'a> {
 }
 
 impl State {
-    /// Returns the bytes for the store: the length of the JSON in 8 bytes (little-endian), the
-    /// state as JSON, and then the bytes of the connections.
+    /// Returns the bytes that systemd's file descriptor store keeps for the next process: the
+    /// length of the JSON in 8 bytes (little-endian), the state as JSON, and then the connections'
+    /// unhandled input and unsent output. The length lets `split` separate the two parts again.
     pub(super) fn to_bytes(&self, connection_bytes: &[u8]) -> Vec<u8> {
         let mut bytes = serde_json::to_vec(self).expect("it is plain text and numbers");
         let json_length = bytes.len() as u64;
@@ -76,8 +78,9 @@ impl State {
         bytes
     }
 
-    /// Splits what [`Self::to_bytes`] has written. Returns `None` if there are fewer bytes than the
-    /// length at their start says.
+    /// Splits what the previous process has written with [`Self::to_bytes`] into the JSON and the
+    /// connections' buffered bytes. It parses nothing, so that the caller can check the version
+    /// first. Returns `None` if there are fewer bytes than the length at their start says.
     pub(super) fn split(bytes: &[u8]) -> Option<StateParts<'_>> {
         let (length, rest) = bytes.split_first_chunk::<8>()?;
         let json_length = usize::try_from(u64::from_le_bytes(*length)).ok()?;

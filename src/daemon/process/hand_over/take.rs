@@ -142,8 +142,10 @@ fn can_open_descriptors(count: usize) -> bool {
     open_descriptors().unwrap_or(0) + count + EXTRA_DESCRIPTORS <= limit
 }
 
-/// Gives each lock that had an open file the next of the `descriptors`. Fails if a descriptor is
-/// missing, or belongs to another file than the state describes.
+/// Gives each lock that had an open file in the previous process the next of the `descriptors`,
+/// which were stored in the same order. Fails if a descriptor is missing, or belongs to another
+/// file than the state describes: the daemon would then count a name as held without having its
+/// lock.
 fn attach_lock_files(
     shared: &Shared,
     locks: Vec<Handed<HandedFile>>,
