@@ -12,28 +12,56 @@ mod of_ff3406f;
 #[path = "../../src/daemon/storage/ranges.rs"]
 mod today;
 
+/// A start and a length, which earlier releases keep in a pair.
+trait Bytes: Copy {
+    fn of_pair(pair: (i64, i64)) -> Self;
+    fn pair(self) -> (i64, i64);
+}
+
+impl Bytes for (i64, i64) {
+    fn of_pair(pair: (i64, i64)) -> Self {
+        pair
+    }
+
+    fn pair(self) -> (i64, i64) {
+        self
+    }
+}
+
+impl Bytes for today::ByteRange {
+    fn of_pair((start, length): (i64, i64)) -> Self {
+        Self { start, length }
+    }
+
+    fn pair(self) -> (i64, i64) {
+        (self.start, self.length)
+    }
+}
+
 /// Each range of a module: as it is, as it is on CephFS, and as it is understood when found there.
 macro_rules! ranges {
     ($module:ident) => {{
         use $module::*;
         let named = [ALL, HELD, DELETION, SLOTS_HELD, TURN, NUMBERS, FENCE, SHARED, BEYOND_SHARED];
-        // The last two are the anchor of network file systems, and what follows it.
-        let others = [number(1), number(1024), slots(0, 7), slots(1023, 1), (1 << 61, 1), ((1 << 61) + 1, 0)];
-        let forms = |range: Range| {
-            let (l_start, l_len) = lowered(range);
+        let others = [number(1), number(1024), slots(0, 7), slots(1023, 1)];
+        // The anchor of network file systems, and what follows it.
+        let of_networks = [(1 << 61, 1), ((1 << 61) + 1, 0)];
+        let forms = |range: (i64, i64)| {
+            let (l_start, l_len) = lowered(Bytes::of_pair(range)).pair();
             let found = raised(flock { l_type: 0, l_whence: 0, l_start, l_len, l_pid: 0 });
             [range, (l_start, l_len), (found.l_start, found.l_len)]
         };
-        named.into_iter().chain(others).map(forms).collect::<Vec<_>>()
+        named.into_iter().chain(others).map(Bytes::pair).chain(of_networks).map(forms).collect::<Vec<_>>()
     }};
 }
 
 #[test]
 fn each_release_locks_the_same_bytes() {
     assert_eq!(crate::recorded::releases_with("ranges.rs").len(), 3, "each one is compared here");
+    let of_pools = [today::GUARDS.pair(), today::places(&(3..70_000)).pair()];
     assert_eq!(ranges!(of_ba8b48c), ranges!(today));
-    assert_eq!([of_ba8b48c::GUARDS, of_ba8b48c::places(&(3..70_000))], [today::GUARDS, today::places(&(3..70_000))]);
+    assert_eq!([of_ba8b48c::GUARDS, of_ba8b48c::places(&(3..70_000))], of_pools);
     assert_eq!(ranges!(of_c904673), ranges!(today));
-    assert_eq!([of_c904673::GUARDS, of_c904673::places(&(3..70_000))], [today::GUARDS, today::places(&(3..70_000))]);
+    assert_eq!([of_c904673::GUARDS, of_c904673::places(&(3..70_000))], of_pools);
     assert_eq!(ranges!(of_ff3406f), ranges!(today));
 }

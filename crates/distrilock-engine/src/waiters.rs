@@ -88,6 +88,8 @@ impl Waiters {
     /// session, class and rank, since the queue is indexed and sorted by those. A session has only
     /// one request here (I8), so the old one is found by its session.
     pub(crate) fn update(&mut self, ticket: u64, waiter: Waiter) {
+        // New settings can change which members the request may use. The queue of members has its
+        // own copy of the request, and selects them again when that is replaced.
         if let Some(pool) = &mut self.pool
             && let Some(members) = &mut pool.members
         {

@@ -91,9 +91,10 @@ impl MemberQueue {
     fn candidate(&self, position: Position, leader: &Waiter, order: &MemberOrder, own_slots: u32) -> Candidate {
         let demand = leader.wanted.clone().expect("a group has requests for the pool");
         let key = GroupKey { waits: leader.waits, demand };
-        // A waiter is offered a few members more than it needs, and others in the next take. A try
-        // is offered all, so that one take can show that none is free. So is a waiter while other
-        // daemons hold slots, since an unknown number of members has to stay free for those.
+        // Each offered member costs a system call, so a waiter is offered only a few more than it
+        // needs, in case some are held elsewhere. One more has to stay free for each slot that is
+        // still held. A try is offered all, so that one take can show that none is free. So is a
+        // waiter while other daemons hold slots, since their number is unknown.
         let count_max = if leader.waits && !self.has_slots_elsewhere {
             (key.demand.share.take + own_slots) as usize + BLOCK_MEMBERS
         } else {

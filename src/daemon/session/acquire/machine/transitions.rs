@@ -122,6 +122,8 @@ impl Acquire {
             }
             refusal => Some(refusal),
         };
+        // We have withdrawn the request because an earlier part is no longer valid, as after a
+        // change of its pool. If the withdrawal came in time, we ask again from that part on.
         if matches!(self.stage, Stage::Rewinding) {
             self.stage = Stage::Asking;
             // A session that is closing cancels its requests too, and must not ask again.
@@ -133,6 +135,8 @@ impl Acquire {
         match &self.stage {
             Stage::Asking => match refusal {
                 None => self.on_grant(rules, effects),
+                // The answer waits for the first check of the request's sequence number: an
+                // outdated request is refused as such, whoever has the lock.
                 Some(answer) if is_busy(&answer) && self.is_arriving() && self.has_sequence() => {
                     self.stage = Stage::Deferring(answer.into());
                 }
