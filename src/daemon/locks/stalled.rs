@@ -96,4 +96,32 @@ mod tests {
         locks.storage.threads.completed(&name);
         until("nobody looks", Box::new(|| Arc::strong_count(&locks) == 1));
     }
+
+    /// A stalled call returns, and the name's next one begins, before the engine is told of the
+    /// stall. Nobody is refused for that.
+    #[test]
+    fn a_late_report_of_a_stall_spares_the_next_call() {
+        let directory = tempfile::tempdir().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let locks = Locks::of_directory(directory.path(), runtime.handle());
+        let OpenedMailbox { id, mailbox } = locks.mailboxes.open().unwrap();
+        let name = LockName::parse(b"slow").unwrap();
+        let threads = &locks.storage.threads;
+        let report_stall = || {
+            let fault = Fault { cause: Cause::DiskSilent, path: "slow".into() };
+            locks.submit(&name, Input::Stalled { name: name.clone(), fault }, Source::Daemon);
+        };
+        threads.started(&name);
+        assert_eq!(threads.stalled(Millis::ZERO).len(), 1);
+        threads.completed(&name);
+
+        locks.hang(Asked { name: name.clone(), session: id, request: RequestId(0) }, Want::PLAIN);
+        threads.started(&name);
+        report_stall();
+        assert!(mailbox.is_empty());
+
+        assert_eq!(threads.stalled(Millis::ZERO).len(), 1);
+        report_stall();
+        assert!(!mailbox.is_empty());
+    }
 }

@@ -248,6 +248,13 @@ impl StorageThreads {
         stalled
     }
 
+    /// Returns whether the call that [`Self::stalled`] has found for a name is still under way. A
+    /// call ends here before the engine learns of that. So while the name's shard is locked, true
+    /// means that the engine still has the same operation in flight.
+    pub(super) fn is_stalled(&self, name: &LockName) -> bool {
+        locked(&self.under_way).calls.get(name).is_some_and(|call| call.is_stalled)
+    }
+
     /// Blocks until no task is queued or running, but no longer than `within`. Returns whether the
     /// threads are idle. A daemon that stops uses this to decide whether to warn that the storage
     /// has not answered.
