@@ -29,7 +29,7 @@ pub(super) fn key_of(name: &LockName) -> u64 {
 pub(super) struct QueueConfig {
     /// Other daemons learn of a waiter after this many milliseconds: most are served before.
     pub(super) shown_after_ms: u64,
-    /// See [`RemoteWaiter::slack_ms`].
+    /// See [`RemoteWaiter::slack`].
     pub(super) slack_ms: u16,
     /// Whether this daemon can be woken.
     pub(super) is_woken: bool,
