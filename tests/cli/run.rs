@@ -641,7 +641,10 @@ fn who_holds() {
     let holder = &lock["holders"][0];
     assert_eq!(holder["command"], "sleep 1001");
     assert_eq!(holder["pid"], u64::from(running.tree.guard().as_raw().unsigned_abs()));
-    assert!(holder["host"].is_string() && holder["user"].is_string(), "{holder}");
+    assert!(holder["host"].is_string(), "{holder}");
+    // In a container, whoever runs the tests may have no account.
+    let account = nix::unistd::User::from_uid(nix::unistd::geteuid()).unwrap();
+    assert_eq!(holder["user"].as_str(), account.as_ref().map(|account| account.name.as_str()), "{holder}");
     let table = ended(command(&server, &["ls"])).out;
     assert!(table.contains("sleep 1001"), "{table}");
     let mut watching = Running::start(command(&server, &["ls", "--watch"]));
