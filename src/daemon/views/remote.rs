@@ -40,15 +40,24 @@ impl RemoteLocks {
     /// The lock delay of a name.
     pub(crate) fn delay(&self, name: &LockName) -> Option<LockDelay> {
         // What was read long ago may be about an earlier holder.
-        let delay = self.locks.get(name)?.delay.clone().filter(|_| self.age_ms() < PLACE_AGE_MS_MAX)?;
+        if self.is_outdated() {
+            return None;
+        }
+        let delay = self.locks.get(name)?.delay.clone()?;
         Some(shortened(delay, self.age_ms()))
     }
 
     /// The queue of a name at other daemons; `None` if it is not known.
     pub(crate) fn queue(&self, name: &LockName) -> Option<&Queue> {
         static EMPTY: Queue = Queue::EMPTY;
-        let queue = self.queues.get(name).or((self.unlisted == 0).then_some(&EMPTY));
-        queue.filter(|_| !self.is_outdated())
+        if self.is_outdated() {
+            return None;
+        }
+        match self.queues.get(name) {
+            Some(queue) => Some(queue),
+            None if self.unlisted == 0 => Some(&EMPTY),
+            None => None,
+        }
     }
 
     /// Somebody who holds a name.
@@ -69,21 +78,22 @@ impl RemoteLocks {
         self.locks.range::<LockName, _>(range).map(|(name, _)| name)
     }
 
-    /// Whether it is older than readings are that follow each other, so that it says nothing.
+    /// True if there is no reading yet, or if the last one is too old to trust.
     pub(crate) fn is_outdated(&self) -> bool {
-        self.read.is_none() || self.age_ms() >= PLACE_AGE_MS_MAX
+        // On a busy machine, one reading of large boards can take longer than the plain limit.
+        self.read.is_none() || self.age_ms() >= stretched_ms(PLACE_AGE_MS_MAX)
     }
 
     /// Why locks may be missing that are not counted in `unlisted`.
     pub(crate) fn incomplete(&self) -> Option<String> {
-        // On a busy machine, one reading of large boards can take longer than this limit.
-        let is_overdue = self.read.is_none() || self.age_ms() >= stretched_ms(PLACE_AGE_MS_MAX);
-        if is_overdue {
+        if self.is_outdated() {
             return Some("the lock directory does not say in time what other daemons hold; ask again".to_owned());
         }
         let unread = self.unread;
-        (unread > 0)
-            .then(|| format!("the daemon cannot read {unread} of the files .distrilock/board-* of other daemons"))
+        if unread > 0 {
+            return Some(format!("the daemon cannot read {unread} of the files .distrilock/board-* of other daemons"));
+        }
+        None
     }
 
     /// All times have gone on since it was read.
