@@ -36,6 +36,12 @@ pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// A duration in the form that can be added to a [`Moment`]; the inverse of [`duration`].
+#[must_use]
+pub(crate) fn span(time: Duration) -> Millis {
+    Millis(millis(time))
+}
+
 /// A duration in the form that timers and sleeps take.
 #[must_use]
 pub(crate) fn duration(time: Millis) -> Duration {

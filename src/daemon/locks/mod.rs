@@ -48,7 +48,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use crate::access::Access;
-use crate::base::clock::{self, millis};
+use crate::base::clock;
 use crate::daemon::pools::current_settings::CurrentSettings;
 use crate::daemon::storage::OpenFile;
 pub(crate) use crate::daemon::storage::Promise;
@@ -57,7 +57,6 @@ use crate::daemon::telemetry::Telemetry;
 use crate::limits;
 use crate::settings::Settings;
 use distrilock_engine::limits::SHARDS;
-use distrilock_engine::time::Millis;
 use distrilock_engine::{Admission, Config, Effect, Input, Outcome, Pace, SessionId, Taken};
 use distrilock_protocol::name::LockName;
 pub(crate) use draining::Drain;
@@ -147,7 +146,7 @@ impl Locks {
         let linger = settings.linger.unwrap_or(default_linger);
         let config = Config {
             pace: if is_network { Pace::NETWORK } else { Pace::LOCAL },
-            linger_time: Millis(millis(linger)),
+            linger_time: clock::span(linger),
             linger_evicts: is_network,
             tells_past: true,
             tells_heads: true,

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use super::storage_threads::StalledCall;
 use super::{Locks, Source};
-use crate::base::clock::millis;
+use crate::base::clock;
 use crate::limits::STORAGE_CHECK_MS;
 use distrilock_engine::Input;
 use distrilock_engine::fault::{Cause, Fault};
-use distrilock_engine::time::Millis;
 
 impl Locks {
     /// Starts a task that checks for stalled calls on a local file system, unless one is running,
@@ -41,7 +40,7 @@ impl Locks {
     /// cannot be cancelled, so the operation stays in flight until it returns.
     pub(super) fn refuse_stalled(self: &Arc<Self>) {
         let cause = if self.storage.files.network().is_some() { Cause::ServerSilent } else { Cause::DiskSilent };
-        for StalledCall { name, is_new } in self.storage.threads.stalled(Millis(millis(self.storage.timeout))) {
+        for StalledCall { name, is_new } in self.storage.threads.stalled(clock::span(self.storage.timeout)) {
             let path = self.storage.files.path(name.as_str()).to_string_lossy().into();
             let fault = Fault { cause, path };
             // Requests are refused for as long as the call hangs, but the failure is logged once.
@@ -57,6 +56,7 @@ impl Locks {
 mod tests {
     use super::*;
     use crate::daemon::locks::mailbox::{Notice, OpenedMailbox};
+    use distrilock_engine::time::Millis;
     use distrilock_engine::{Answer, Asked, RequestId};
     use distrilock_protocol::name::LockName;
     use distrilock_protocol::want::Want;

@@ -78,7 +78,7 @@ impl Storage {
     /// has no lease that could expire.
     #[must_use]
     pub(crate) fn stop_time(&self) -> Option<Millis> {
-        self.timing.map(|timing| Millis(millis(timing.stop)))
+        self.timing.map(|timing| clock::span(timing.stop))
     }
 
     /// Returns the lowest value that [`valid_for`](Self::valid_for), the time for which locks are
@@ -91,7 +91,7 @@ impl Storage {
         if self.on_silence != OnSilence::Fence {
             return None;
         }
-        Some(Millis(millis(timing.valid_min())))
+        Some(clock::span(timing.valid_min()))
     }
 
     /// Returns for how much longer all locks are certain to be held, going by the file server's

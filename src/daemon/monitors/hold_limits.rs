@@ -9,7 +9,7 @@ use distrilock_engine::{Hold, SessionId};
 use tokio::time::sleep;
 
 use crate::access::Access;
-use crate::base::clock::{self, millis, until_next_second};
+use crate::base::clock::{self, until_next_second};
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::locks::Locks;
 use crate::daemon::stop_time::{Cause, Revocation};
@@ -34,7 +34,7 @@ pub(crate) async fn watch(locks: Arc<Locks>, access: Arc<Access>) {
         // A session may hold many locks. The first one that is found over the limit revokes it.
         let mut done_sessions = HashSet::new();
         // A hold that is younger than the shortest limit of all cannot exceed any.
-        let granted_before = clock::now() - Millis(millis(shortest_limit));
+        let granted_before = clock::now() - clock::span(shortest_limit);
         for holds in locks.shards.held_before(granted_before) {
             let mut slice = TimeSlice::begin();
             for Hold { name, session, since } in holds {

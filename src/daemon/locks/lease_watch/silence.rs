@@ -58,7 +58,7 @@ pub(crate) async fn check_silence(locks: Arc<Locks>) {
             if let Some(network) = locks.storage.files.network() {
                 network.follow_nfs_server();
             }
-            next_reading_at = clock::now() + Millis(millis(READ_LEASE_EVERY));
+            next_reading_at = clock::now() + clock::span(READ_LEASE_EVERY);
         }
         // Without a timing there is no lease, and silence loses no locks.
         if let Some(timing) = locks.storage.timing() {
@@ -122,7 +122,7 @@ fn update_confidence(locks: &Arc<Locks>, before: Confidence, timing: Timing) -> 
                 SILENT
             };
             // The server may have kept the locks, so the files stay locked while the holders stop.
-            let stop_time = Millis(millis(timing.stopped_after()));
+            let stop_time = clock::span(timing.stopped_after());
             locks.submit_to_all(|| Input::Silence { reason, stop_time });
         }
     }

@@ -4,7 +4,7 @@
 use distrilock_engine::time::{Millis, Moment};
 use serde::{Deserialize, Serialize};
 
-use crate::base::clock::{self, millis};
+use crate::base::clock;
 use crate::daemon::stop_time::ClientTiming;
 use crate::settings::Settings;
 
@@ -55,7 +55,7 @@ impl Deadlines {
     /// The holder hears nothing from the moment `silent_from` on. A field that does not apply to it
     /// has its lowest value, because `new` takes the maximum over all holders.
     fn of_holder(settings: &Settings, silent_from: Moment, holder: Holder) -> Self {
-        let dead_at = silent_from + Millis(millis(settings.dead_after));
+        let dead_at = silent_from + clock::span(settings.dead_after);
         match holder {
             Holder::Timed(timing) => {
                 let lock_delay_ends = silent_from + timing.delay_max;

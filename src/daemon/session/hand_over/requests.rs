@@ -8,7 +8,7 @@ use std::time::Instant;
 use distrilock_engine::time::{Millis, Moment};
 use serde::{Deserialize, Serialize};
 
-use crate::base::clock::{self, millis};
+use crate::base::clock;
 use crate::daemon::locks::replacements::Supersede;
 use crate::daemon::sequence::Candidate;
 use crate::daemon::session::acquire::machine::{Acquire, NewestCheck, Part, Waiting};
@@ -272,7 +272,7 @@ fn unpack_batch(batch: HandedBatch, held: &Held) -> Pending {
 /// must not come sooner, however often it is handed over, so one millisecond is added for each of
 /// the two values that are rounded down.
 fn to_clock_ms(deadline: Instant) -> u64 {
-    let time_left = Millis(millis(deadline.saturating_duration_since(Instant::now())));
+    let time_left = clock::span(deadline.saturating_duration_since(Instant::now()));
     let at = clock::now() + time_left + Millis(2);
     at.0
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::lease::Lease;
 use super::timing::Timing;
-use crate::base::clock::millis;
+use crate::base::clock::{self, millis};
 use crate::base::sync::locked;
 use crate::systemd::ids;
 use distrilock_engine::time::{Millis, Moment};
@@ -111,7 +111,7 @@ impl LeaseTime {
             );
             return;
         };
-        lease.set_tolerated_silence(Millis(millis(timing.silence)));
+        lease.set_tolerated_silence(clock::span(timing.silence));
         state.timing = timing;
         tracing::info!("the times follow the file server's lease: {timing}");
     }
@@ -127,7 +127,7 @@ mod tests {
 
     fn started(seconds: u64) -> (LeaseTime, Lease) {
         let timing = Timing::of(s(seconds), None, None, s(45));
-        (LeaseTime::new(timing), Lease::new(Moment(0), Millis(millis(timing.silence))))
+        (LeaseTime::new(timing), Lease::new(Moment(0), clock::span(timing.silence)))
     }
 
     /// A session that was told 10 s to stop at a lease of 90 s still stops within one of 30 s.

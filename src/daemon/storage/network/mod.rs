@@ -34,7 +34,7 @@ use super::daemon_dir::{DaemonDir, file_mode};
 use super::mount::{Ceph, Mount};
 use super::ofd_lock;
 use super::ranges::{ByteRange, lowered};
-use crate::base::clock::{self, millis};
+use crate::base::clock;
 use crate::base::sync::locked;
 use crate::limits::{STORAGE_CHECK_MS, UNLINK_MS_MAX};
 use crate::systemd::ids;
@@ -100,7 +100,7 @@ impl Network {
         let deletes = timing.is_some() && backend != Backend::Nfs4(0);
         let permissions = file_mode(directory_mode);
         Self {
-            lease: timing.map(|timing| Lease::new(clock::now(), Millis(millis(timing.silence)))),
+            lease: timing.map(|timing| Lease::new(clock::now(), clock::span(timing.silence))),
             lease_time: timing.map(LeaseTime::new),
             restarts,
             backend,
@@ -291,7 +291,7 @@ impl Network {
         // The server may have come back with a longer lease, on which other hosts rely. If that
         // cannot be read, the longest one seen so far counts.
         restarts.read_lease();
-        lease.doubt_until(clock::now() + Millis(millis(restarts.longest_lease())));
+        lease.doubt_until(clock::now() + clock::span(restarts.longest_lease()));
         // The doubt must be set first. Otherwise another thread could find neither a restart nor a
         // doubt, and trust a lock.
         let is_first_to_handle = restarts.mark_handled(restart);

@@ -8,7 +8,7 @@ use super::access::with_table;
 use super::name_list;
 use super::state::{DeadDaemon, NamesInUse};
 use super::table::{Key, ROWS, Record, Table};
-use crate::base::clock::{self, millis};
+use crate::base::clock;
 use crate::base::sync::locked;
 use crate::daemon::storage::daemon_dir::{self, DaemonDir};
 use crate::daemon::storage::kick_marker;
@@ -101,8 +101,8 @@ fn holders_stopped_by(files: &Files, index: usize, record: Record) -> Moment {
         && let Some(timing) = timing
     {
         let has_heartbeat_stopped = record.heartbeat != 0 && seen.record == record;
-        if has_heartbeat_stopped && seen.unchanged_since + Millis(millis(timing.silence)) <= now {
-            let after_lease = seen.unchanged_since + Millis(millis(timing.lease));
+        if has_heartbeat_stopped && seen.unchanged_since + clock::span(timing.silence) <= now {
+            let after_lease = seen.unchanged_since + clock::span(timing.lease);
             return after_lease.min(after_full_delay);
         }
     }

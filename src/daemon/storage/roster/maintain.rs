@@ -226,7 +226,7 @@ fn needs_liveness_test(files: &Files, index: usize, record: Record) -> bool {
         && seen.record == record
     {
         let has_heartbeat = record.heartbeat != 0;
-        return has_heartbeat && clock::now() < seen.unchanged_since + Millis(millis(timing.silence));
+        return has_heartbeat && clock::now() < seen.unchanged_since + clock::span(timing.silence);
     }
     let previous = all_seen.insert(index, SeenRecord { record, unchanged_since: clock::now() });
     // A record that has changed under the same ID is not that of a new daemon.
