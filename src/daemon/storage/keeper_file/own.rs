@@ -307,4 +307,24 @@ mod tests {
         own.confirm_settings(7);
         assert_eq!(confirmed(), 7);
     }
+
+    /// The file is replaced, as after a broken lease. The old one is gone at once, so the new one
+    /// has its promise and its revision before any further write.
+    #[test]
+    fn a_new_file_says_what_the_old_one_said() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Files::new(directory.path().into());
+        let own = KeeperFile::new(&files, Millis::ZERO);
+        own.create(&files).unwrap();
+        let promised_until = clock::now() + Millis(3_000_000);
+        own.promised_until_ms.store(promised_until.0, Ordering::Relaxed);
+        own.confirm_settings(7);
+
+        own.create(&files).unwrap();
+        let names = files.dir.names(&[KEEPER_PREFIX]).unwrap();
+        assert_eq!(names.len(), 1);
+        let record = OtherKeeperFile::read(&files.dir, &names[0]).unwrap().content.unwrap();
+        assert_eq!(record.settings, 7);
+        assert!(clock::now() + record.delay() >= promised_until);
+    }
 }
