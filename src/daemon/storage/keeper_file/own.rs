@@ -60,7 +60,7 @@ impl KeeperFile {
     /// # Errors
     /// If it cannot be created, locked or written.
     pub(crate) fn create(&self, files: &Files) -> io::Result<()> {
-        let fresh = create_locked_file(files, Millis(self.delay_ms.load(Ordering::Relaxed)))?;
+        let fresh = create_locked_file(files, self.record())?;
         let mut current = locked(&self.file);
         let is_removed = self.is_removed.load(Ordering::SeqCst);
         // Another thread may have been faster, with a file of a later lease.
@@ -251,17 +251,17 @@ fn is_unused(files: &Files) -> bool {
     files.network().is_none() && !files.roster.has_granted.load(Ordering::SeqCst)
 }
 
-/// Creates the file which tells other daemons that this one's clients may keep working for `delay`
-/// after its death. They take it for a crashed daemon's if it is unlocked and not empty, so it is
-/// locked before it is written.
+/// Creates the file with the `record` that tells other daemons how long this one's clients may keep
+/// working after its death. They take it for a crashed daemon's if it is unlocked and not empty, so
+/// it is locked before it is written.
 ///
 /// It is then tagged for the keeper, the process that keeps this daemon's files locked after a
 /// crash.
-fn create_locked_file(files: &Files, delay: Millis) -> io::Result<OwnedFile> {
+fn create_locked_file(files: &Files, mut record: KeeperRecord) -> io::Result<OwnedFile> {
     let owned = OwnedFile::create(&files.dir, None, KEEPER_PREFIX, files.epoch())?;
-    let in_roster = files.roster.shows_own_names();
-    let unused = is_unused(files);
-    let record = KeeperRecord { in_roster, unused, ..KeeperRecord::of_this_process(delay) };
+    // The caller knows these two only from the last round of the roster's thread.
+    record.in_roster = files.roster.shows_own_names();
+    record.unused = is_unused(files);
     if record.write(&owned.file).is_err() {
         // Even on a full disk the file can get a length. It is then not empty and has no record,
         // which makes the next daemon wait for a default delay.
