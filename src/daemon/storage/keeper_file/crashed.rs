@@ -205,3 +205,29 @@ fn date_death(record: &mut KeeperRecord, file: &File, own_boot: &str) -> Moment 
     let _ = record.write(file);
     clock::now()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::FOLDER_ENTRIES_MAX;
+
+    /// `.distrilock/` has one entry more than a daemon examines. That may be the file of a killed
+    /// daemon, so one that starts assumes a crash.
+    #[test]
+    fn a_listing_that_is_cut_short_counts_as_a_crash() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Files::new(directory.path().into());
+        files.dir.create().unwrap();
+        // Links are made much faster than files.
+        let original = directory.path().join("original");
+        File::create(&original).unwrap();
+        for number in 0..FOLDER_ENTRIES_MAX {
+            std::fs::hard_link(&original, files.dir.path.join(number.to_string())).unwrap();
+        }
+        assert!(Crashed::find(&files).is_none());
+
+        std::fs::hard_link(&original, files.dir.path.join("one-more")).unwrap();
+        let crashed = Crashed::find(&files).unwrap();
+        assert_eq!(crashed.unlisted_delay, Millis(CRASH_DELAY_UNKNOWN_MS));
+    }
+}
