@@ -172,13 +172,18 @@ pub(crate) fn refresh(base: impl AsFd, path: impl AsRef<Path>) -> io::Result<()>
 /// Lists the names in a directory that `is_wanted` accepts, by which daemons find each other's
 /// files and sockets. Anyone who can write the directory can fill it, so only the first
 /// [`FOLDER_ENTRIES_MAX`] entries are examined. Names that are not UTF-8 are skipped, but errors
-/// are passed on, so that the caller knows when a listing is incomplete.
+/// are passed on, so that the caller knows when a listing is incomplete. If there are more entries,
+/// the last item is an error too.
 pub(crate) fn names_in(
     path: &Path,
     is_wanted: impl Fn(&str) -> bool,
 ) -> io::Result<impl Iterator<Item = io::Result<String>>> {
-    let entries = fs::read_dir(path)?.take(FOLDER_ENTRIES_MAX);
-    Ok(entries.filter_map(move |entry| {
+    let entries = fs::read_dir(path)?.take(FOLDER_ENTRIES_MAX + 1);
+    Ok(entries.enumerate().filter_map(move |(index, entry)| {
+        if index == FOLDER_ENTRIES_MAX {
+            let message = format!(".distrilock/ has more than {FOLDER_ENTRIES_MAX} entries");
+            return Some(Err(io::Error::other(message)));
+        }
         let file_name = match entry {
             Ok(entry) => entry.file_name(),
             Err(error) => return Some(Err(error)),

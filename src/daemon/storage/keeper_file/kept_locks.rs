@@ -56,10 +56,12 @@ pub(in crate::daemon::storage) fn keepers_of(dir: &DaemonDir, name: &LockName) -
 }
 
 /// Lists the `kept-UUID` files: one for each keeper process that has outlived its daemon and holds
-/// its locks. They are only shown or kicked, and the locks hold either way, so a failure counts as
-/// none.
+/// its locks. They are only shown or kicked, and the locks hold either way, so whatever cannot be
+/// listed is left out.
 fn kept_file_names(dir: &DaemonDir) -> Vec<String> {
-    dir.names(&[KEPT_PREFIX]).unwrap_or_default()
+    let mut names = Vec::new();
+    let _ = dir.collect_names(&[KEPT_PREFIX], &mut names);
+    names
 }
 
 /// Reads which locks a keeper still holds, and for how much longer, so that listings can explain
