@@ -256,3 +256,31 @@ fn delete_if_expired(
     }
     is_deleted
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Like a sequence number, these files have no time in them.
+    const UNDATED: NameFileKind =
+        NameFileKind { folder: "undated", suffix: ".u", bytes_max: 16, is_expired: |_, _| true };
+
+    /// A file was chosen for its age, but a holder has written it before the deletion got the lock.
+    /// It stays until it is old again.
+    #[test]
+    fn a_file_that_was_renewed_meanwhile_stays() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Files::new(directory.path().into());
+        let name = LockName::parse(b"n").unwrap();
+        let named = NameFile::of(&files, &UNDATED, &name);
+        named.write(&named.open_or_create().unwrap(), b"42").unwrap();
+        let folder = files.dir.subfolder(UNDATED.folder).unwrap();
+
+        let now = files.dir.time().unwrap();
+        assert!(!delete_if_expired(&files, &UNDATED, &folder, &name, now));
+        assert!(named.path().exists());
+
+        let much_later = UnixTime(now.0 + 2 * STAMP_KEPT_MS);
+        assert!(delete_if_expired(&files, &UNDATED, &folder, &name, much_later));
+    }
+}
