@@ -242,9 +242,10 @@ fn delete_if_expired(
     let (lock_file, outcome) = files.perform(name, FileOp::Try(Mode::Exclusive), None);
     let file = NameFile::of(files, kind, name);
     let mut is_deleted = false;
-    // The content is read under the lock, so that no holder can renew it before the deletion. A
-    // file that cannot be read or removed just stays.
+    // The age and the content are read under the lock, so that no holder can renew the file before
+    // the deletion. A file that cannot be read or removed just stays.
     if outcome == Outcome::Locked
+        && was_written_long_ago(kind, folder, name, now)
         && let Ok(Some(text)) = file.read()
         && (kind.is_expired)(&text, now)
     {
