@@ -158,7 +158,7 @@ impl Checker<'_> {
     }
 
     /// Clears the recorded number of a lock. Returns the number that it had, which is `None` if the
-    /// record was damaged.
+    /// record was damaged. If the file is deleted for its age meanwhile, the number is gone too.
     fn reset_number(&self, lock: &LockName) -> Result<Option<Sequence>, RecordError> {
         let file = SequenceFile::lock(self.files(), lock)?;
         file.write(None)?;

@@ -126,7 +126,8 @@ pub(super) fn write_registration(files: &Files, new_key: Option<Key>) -> io::Res
         }
         // This is stored even after a failure, so that not every grant repeats a write that fails.
         // Grants would go ahead either way. The fault is reported, and the background thread keeps
-        // writing what the table lacks.
+        // writing what the table lacks. This may overwrite the 0 of a promise that was made during
+        // the write, but `promise_until` also wakes that thread, which writes in every round.
         roster.written_delay_ms.store(usual.0, Ordering::SeqCst);
         Ok(())
     })
