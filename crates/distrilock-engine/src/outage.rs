@@ -51,6 +51,7 @@ impl<F> Engine<F> {
     pub(crate) fn lose_all_locks(&mut self, reason: &'static str, stop_time: Millis, effects: &mut Vec<Effect<F>>) {
         let names: Vec<LockName> = self.held(None).cloned().collect();
         if !names.is_empty() {
+            // This cannot cut an earlier stop short: a daemon's stop time only ever grows.
             self.stopped_at = self.now + stop_time;
             effects.push(Effect::Arm(Timer::Stopped, stop_time));
         }

@@ -257,6 +257,7 @@ fn unpack_request(
 /// (*parts*) granted so far and its time of arrival, so that it continues where it was.
 fn unpack_batch(batch: HandedBatch, held: &Held) -> Pending {
     let mut parts = Vec::with_capacity(batch.parts.len());
+    // The format has no mode, since the engine grants a part only in the mode that it wants.
     for HandedPart { lock, want, labels, place, already, slots, fence, pool_size } in batch.parts {
         parts.push(Part { already, slots, fence, pool_size, ..Part::new(place, lock, want, labels) });
     }
