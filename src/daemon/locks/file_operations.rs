@@ -297,3 +297,17 @@ fn fault_of(outcome: &Outcome) -> Option<&Fault> {
         _ => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use distrilock_engine::fault::Operation;
+    use nix::libc::ENOSPC;
+
+    /// A take has its slots but no fence, and the second attempt for the fence finds the lock gone.
+    #[test]
+    fn a_loss_found_while_retrying_a_fence_is_reported() {
+        let unfenced = UnfencedSlots { slots: Taken::default(), fault: Fault::system(Operation::Open, "a", ENOSPC) };
+        assert_eq!(unfenced.after_retry(Outcome::Lost("gone")), Outcome::Lost("gone"));
+    }
+}
