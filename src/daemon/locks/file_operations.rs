@@ -28,12 +28,14 @@ struct UnfencedSlots {
 
 impl UnfencedSlots {
     /// Returns the outcome of an operation that has locked slots but failed to get their fencing
-    /// token, given the outcome of another attempt for the token alone. The result always has the
-    /// slots, since they are locked and the engine must know of them. If that attempt has no result
-    /// for the token, the earlier fault stands.
+    /// token, given the outcome of another attempt for the token alone. Unless that attempt has
+    /// found the lock lost, the result has the slots, since they are locked and the engine must
+    /// know of them. If it has no result for the token, the earlier fault stands.
     fn after_retry(self, retried: Outcome) -> Outcome {
         let fence = match retried {
             Outcome::Fenced(fence) => fence,
+            // The slots must not be granted (I3), and the file's other holders have lost theirs.
+            Outcome::Lost(reason) => return Outcome::Lost(reason),
             _ => Err(self.fault),
         };
         Outcome::Taken { slots: self.slots, fence: Some(fence) }
@@ -230,7 +232,8 @@ impl Locks {
         {
             return Performed { file, outcome: Outcome::Refused, gone_while_held: false, leaves_file: false };
         }
-        // Both come from the original operation, which a retry may replace.
+        // These come from the original operation, which a retry may replace.
+        let joins_holders = op.joins();
         let slots_mode = op.slots().map(|(of, _)| Mode::Slots(of));
         let plan = match op {
             FileOp::TakeFromPool { .. } => self.shards.of(name).plan(name),
@@ -242,6 +245,9 @@ impl Locks {
             let mut performed = self.call_files_once(name, op, file, plan.as_deref());
             if let Some(unfenced) = unfenced.take() {
                 performed.outcome = unfenced.after_retry(performed.outcome);
+                if !joins_holders && matches!(performed.outcome, Outcome::Lost(_)) {
+                    return self.undo_lost_take(name, performed.file);
+                }
             }
             let Some(fault) = fault_of(&performed.outcome) else { return performed };
             let has_made_room = sheds_left > 0 && self.shed_for(fault.errno());
@@ -260,6 +266,13 @@ impl Locks {
                 unfenced = Some(UnfencedSlots { slots, fault });
             }
         }
+    }
+
+    /// Unlocks a file whose lock was lost before anybody was granted the slots taken in it. There
+    /// is no holder to notify, so the outcome makes the engine try again.
+    fn undo_lost_take(&self, name: &LockName, file: Option<OpenFile>) -> Performed {
+        let unlocked = self.call_files_once(name, FileOp::Unlock, file, None);
+        Performed { outcome: Outcome::Disturbed, ..unlocked }
     }
 
     /// Makes the file calls of an operation once; the caller repeats them after a shortage of
