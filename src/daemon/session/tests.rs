@@ -38,6 +38,15 @@ impl Table {
         Client(Session::new(opened.id, Arc::clone(&self.shared), opened.mailbox, Codec::stream()))
     }
 
+    /// Continues a session of another table, as the daemon's next process does. The engine does not
+    /// learn of its locks.
+    fn take_over(&self, client: Client) -> Client {
+        let mailbox = self.shared.locks.mailboxes.reopen(client.0.id, None);
+        let json = serde_json::to_string(&client.0.hand_over()).unwrap();
+        let handed: HandedSession = serde_json::from_str(&json).unwrap();
+        Client(Session::taken_over(handed, Arc::clone(&self.shared), mailbox))
+    }
+
     /// Puts access rules in force.
     fn follow(&self, rules: &str) {
         self.shared.access.follow(Rules::parse(rules).unwrap());
@@ -839,6 +848,25 @@ fn a_replaced_holder_that_still_stops_keeps_its_lock() {
         let left_ms = end.since(clock::now()).0;
         assert_eq!(left_ms > 10_000, !is_kicked, "{left_ms}");
     }
+}
+
+/// A replaced holder says that it is stopping, and says so again to the daemon's next process.
+#[test]
+fn a_repeated_stopping_gives_more_time_after_a_hand_over() {
+    let table = Table::new();
+    let (mut old, mut new) = (table.session(), table.session());
+    old.ask(r#"{"op":"timing","silence_ms":20000,"stop_ms":10000}"#);
+    old.ask_checked(&replacing("a", "all"));
+    new.ask_checked(&replacing("a", "all"));
+    old.read();
+    old.ask(r#"{"op":"stopping"}"#);
+
+    let next_table = Table::new();
+    let mut old = next_table.take_over(old);
+    let repeated_at = clock::now();
+    old.ask(r#"{"op":"stopping"}"#);
+    let left_ms = old.0.revoked.as_ref().unwrap().why.end().since(repeated_at).0;
+    assert!(left_ms >= 30_000, "{left_ms}");
 }
 
 /// After a release, a cancel or a loss, nothing is left that could be replaced. A repeated acquire
