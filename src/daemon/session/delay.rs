@@ -45,7 +45,7 @@ pub(super) struct Revoked {
     /// Whether the session is over, and only remains to keep its locks.
     pub(super) is_keeping: bool,
     /// The client has sent `stopping` while none of its releases was under way.
-    is_stopping: bool,
+    pub(super) is_stopping: bool,
     /// The session's lock delay before it was revoked.
     usual_delay: Millis,
     /// The moment until which the client relies on its locks, if that is beyond its stop time.

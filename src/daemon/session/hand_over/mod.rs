@@ -68,6 +68,9 @@ pub(crate) struct HandedSession {
     host_names: Option<Vec<String>>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_agreed: bool,
+    /// It is revoked, and its client has sent `stopping`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_stopping: bool,
 }
 
 impl HandedSession {
@@ -195,6 +198,7 @@ impl Session {
         let job = self.member();
         let aliases = self.mailbox.aliases();
         let revocation = self.revoked.as_ref().map(|revoked| Revocation::clone(&revoked.why));
+        let is_stopping = self.revoked.as_ref().is_some_and(|revoked| revoked.is_stopping);
         let timing = self.mailbox.facts.timing();
         // A session that is over is handed over only because it keeps locks.
         let is_keeping = self.end.is_some();
@@ -221,6 +225,7 @@ impl Session {
             aliases,
             host_names,
             is_agreed: agreement == Agreement::Agreed,
+            is_stopping,
         }
     }
 
@@ -263,6 +268,10 @@ impl Session {
             // reported every lock as lost, and reporting one twice does no harm.
             session.revoke_as(revocation, &mut Vec::new());
             session.queue_losses_if_revoked();
+        }
+        // A repeated `stopping` gives a replaced holder more time, but a first one can shorten it.
+        if let Some(revoked) = &mut session.revoked {
+            revoked.is_stopping = handed.is_stopping;
         }
         if handed.is_keeping {
             session.keep_locks();
