@@ -850,6 +850,21 @@ fn a_replaced_holder_that_still_stops_keeps_its_lock() {
     }
 }
 
+/// A holder of two locks reports on one of them, and the daemon restarts.
+#[test]
+fn a_report_is_remembered_after_a_hand_over() {
+    let table = Table::new();
+    let mut client = table.session();
+    client.ask(r#"{"op":"acquire","lock":"a"}"#);
+    client.ask(r#"{"op":"acquire","lock":"b"}"#);
+    assert_eq!(client.ask(r#"{"op":"report","lock":"a","status":1}"#), [r#"{"ok":true}"#]);
+
+    let next_table = Table::new();
+    let mut client = next_table.take_over(client);
+    assert!(!client.0.held.report(&name("a")), "only the first report of a hold counts");
+    assert!(client.0.held.report(&name("b")));
+}
+
 /// A replaced holder says that it is stopping, and says so again to the daemon's next process.
 #[test]
 fn a_repeated_stopping_gives_more_time_after_a_hand_over() {
