@@ -45,6 +45,11 @@ impl Held {
         self.reported.insert(name.clone())
     }
 
+    /// Returns the names for which the client has sent `report`.
+    pub(super) fn reported(&self) -> Vec<LockName> {
+        self.reported.iter().cloned().collect()
+    }
+
     pub(super) fn len(&self) -> usize {
         self.names.len()
     }

@@ -71,6 +71,9 @@ pub(crate) struct HandedSession {
     /// It is revoked, and its client has sent `stopping`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_stopping: bool,
+    /// The held locks for which its client has sent `report`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    reported: Vec<LockName>,
 }
 
 impl HandedSession {
@@ -195,6 +198,7 @@ impl Session {
         let host_names = self.mailbox.description().host_names.map(|names| names.to_vec());
         let silent_since = self.mailbox.silent_since();
         let watches = self.watches().map(|scope| scope == Scope::AllDaemons);
+        let reported = self.held.reported();
         let job = self.member();
         let aliases = self.mailbox.aliases();
         let revocation = self.revoked.as_ref().map(|revoked| Revocation::clone(&revoked.why));
@@ -226,6 +230,7 @@ impl Session {
             host_names,
             is_agreed: agreement == Agreement::Agreed,
             is_stopping,
+            reported,
         }
     }
 
@@ -237,7 +242,10 @@ impl Session {
     pub(crate) fn taken_over(handed: HandedSession, shared: Arc<Shared>, mailbox: Arc<Mailbox>) -> Self {
         let HandedSession { id, codec, held, pending, several, next_request, watches, revocation, .. } = handed;
         let session = Self::new(id, shared, mailbox, codec.into());
-        let held = Held::from(held);
+        let mut held = Held::from(held);
+        for name in &handed.reported {
+            held.report(name);
+        }
         let packed = Packed { requests: pending, batches: several, precedence: handed.replaceable };
         let Unpacked { pending, consents } = requests::unpack(packed, &held);
         let mut session = Self { held, consents, next_request, is_restricted: handed.is_restricted, ..session };
