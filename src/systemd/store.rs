@@ -609,6 +609,28 @@ mod tests {
         }
     }
 
+    /// The system refuses to take descriptors back into the store, here because the queue is full.
+    /// The clients see the end of their connections all the same, and the lock files stay open.
+    #[test]
+    fn hanging_up_goes_on_if_descriptors_cannot_be_put_back() {
+        let mut store = store();
+        let (mut client, socket) = UnixStream::pair().unwrap();
+        let (mut reader, file) = io::pipe().unwrap();
+        rustix::io::ioctl_fionbio(&reader, true).unwrap();
+        store.leave(b"x", &[socket.into()], &[file.into()]).unwrap();
+
+        // Leave room for exactly one message in the other direction.
+        store.ends.reverse();
+        let _ = set_socket_send_buffer_size(&store.ends[0], QUEUE_BYTES);
+        let until = [UNTIL, &4711_u64.to_le_bytes()].concat();
+        while store.send(&until, &[]).is_ok() {}
+        receive(&store.ends[1], RecvFlags::empty()).unwrap();
+
+        store.hang_up(4711).unwrap();
+        assert_eq!(client.read(&mut [0]).unwrap(), 0);
+        assert_eq!(reader.read(&mut [0]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    }
+
     /// The queue has room for the descriptors of 65,536 sessions with one lock each, as far as the
     /// test may open them.
     #[test]
