@@ -275,7 +275,7 @@ impl Store {
         // Messages with only lock files stay where they are: receiving them would close the files
         // that exceed this process's limit of descriptors, and free their locks.
         while next_precedes_lock_files(end)? {
-            let Received { descriptors, .. } = receive(end, RecvFlags::empty())?;
+            let Received { word, descriptors, .. } = receive(end, RecvFlags::empty())?;
             for descriptor in &descriptors {
                 if is_socket(descriptor) {
                     // This fails if the client has gone.
@@ -284,7 +284,14 @@ impl Store {
             }
             // The descriptors go back into the store, since earlier releases put the first lock
             // files into one message with the last sockets.
-            send(end, MORE, &borrowed(&descriptors))?;
+            let put_back = send(end, MORE, &borrowed(&descriptors));
+            // That fails if more descriptors are in flight than this process may open (ETOOMANYREFS
+            // in unix(7)). Only lock files must not be closed, and the other clients still have to
+            // learn of the end.
+            let has_lock_files = word == MORE && !descriptors.iter().all(is_socket);
+            if has_lock_files {
+                put_back?;
+            }
         }
         Ok(())
     }
