@@ -2,6 +2,7 @@
 
 use super::state::DROPPED;
 use super::*;
+use crate::fault::{Fault, Operation};
 use crate::message::Outcome;
 use CallResult::{No, Yes};
 
@@ -82,4 +83,36 @@ fn a_take_that_gives_up_leaves_the_other_holders_their_slots() {
     assert!(matches!(next, Next::End(Outcome::Failed(_))), "{next:?}");
     assert!(!calls.contains(&Call::Unlock) && !calls.contains(&Call::Close), "{calls:?}");
     assert_eq!(calls.last(), Some(&Call::UnlockTurn));
+}
+
+/// Sessions hold slots, and a take locks three more before it fails. It unlocks those three and no
+/// others, even if one of these unlocks fails as well.
+#[test]
+fn a_failed_take_unlocks_the_slots_that_it_has_locked() {
+    let failed = CallResult::Failed(Fault::system(Operation::Lock, "", 13));
+    let scenarios = [
+        vec![(Call::Recent, No)],
+        vec![(Call::Recent, No), (Call::Prove, failed.clone())],
+        vec![(Call::UnlockTurn, failed.clone())],
+        vec![(Call::Recent, No), (Call::UnlockSlots(1, 2), failed)],
+    ];
+    for surprises in scenarios {
+        let locked = Some(Mode::Slots(5));
+        let start = Start { open: true, locked, lost: false, deletes: true, locks_twice: true, probe_locks: false };
+        let (mut steps, mut next) = Steps::begin(FileOp::Take { of: 5, take: 3, joins: true, fence: false }, start);
+        let mut calls = Vec::new();
+        while let Next::Call(call) = next {
+            let result = match surprises.iter().find(|(surprising, _)| *surprising == call) {
+                Some((_, result)) => result.clone(),
+                None if call == Call::LockSlots(5, 3) => CallResult::Slots(crate::Taken::from([1, 2, 4])),
+                None => Yes,
+            };
+            calls.push(call);
+            next = steps.returned(result);
+        }
+        assert!(matches!(next, Next::End(Outcome::Failed(_))), "{surprises:?}: {next:?}");
+        assert_eq!(calls.last(), Some(&Call::UnlockTurn), "{surprises:?}");
+        calls.retain(|call| matches!(call, Call::UnlockSlots(..) | Call::Unlock | Call::Close));
+        assert_eq!(calls, [Call::UnlockSlots(1, 2), Call::UnlockSlots(4, 1)], "{surprises:?}");
+    }
 }
