@@ -60,6 +60,7 @@ use distrilock_protocol::want::Mode;
 
 use super::call::{CallResult, INITIAL_OUTCOME, Locks, give_outcome};
 use crate::message::FileOp;
+use crate::spans::Spans;
 pub use call::{Call, Next};
 pub use state::Steps;
 use state::{AfterClose, File, Gate, Phase};
@@ -114,6 +115,7 @@ impl Steps {
             reopens: 0,
             rechecks: 0,
             proofs: 0,
+            abandoned: Spans::default(),
         };
         let next = steps.first_step(start);
         (steps, next)

@@ -6,6 +6,7 @@ use distrilock_protocol::want::Mode;
 use super::call::{Call, Next};
 use crate::fault::{Cause, Fault};
 use crate::message::{FileOp, Outcome};
+use crate::spans::Spans;
 use crate::steps::call::{CallResult, Locks};
 
 /// How often a try that met a dead or a lost file starts over; each time, somebody else has made
@@ -111,6 +112,8 @@ pub struct Steps {
     pub(super) rechecks: u8,
     /// How often it has needed a proof of the locks on the current file.
     pub(super) proofs: u8,
+    /// The slots or members that a failed take has locked, and has yet to unlock.
+    pub(super) abandoned: Spans,
 }
 
 impl Steps {

@@ -11,6 +11,7 @@ use distrilock_protocol::want::Mode;
 use super::call::{Call, Next};
 use super::state::{AfterClose, DROPPED, File, RECHECKS_MAX, Steps};
 use crate::message::Outcome;
+use crate::pool::places_of;
 use crate::steps::call::{CallResult, INITIAL_OUTCOME, Locks, with_fence};
 
 impl Steps {
@@ -76,6 +77,8 @@ impl Steps {
                 self.abandon_take(Outcome::Refused)
             }
 
+            // Slots that cannot be unlocked stay locked, but are granted to nobody.
+            (Call::UnlockSlots(..), CallResult::Yes | CallResult::Failed(_)) => self.undo_step(),
             (Call::UnlockTurn | Call::Unlock, CallResult::Yes) => self.end(),
             // If the unlock fails, closing the file is the other way to drop the lock.
             (Call::Unlock, CallResult::Failed(fault)) => self.end_closed(Outcome::Failed(fault)),
@@ -89,15 +92,30 @@ impl Steps {
         }
     }
 
-    /// Ends an attempt to lock slots that got nothing, with this outcome. If sessions here hold
-    /// slots through the file, it unlocks only the *turn*, the byte that kept other processes from
-    /// taking slots meanwhile (I2). Otherwise it unlocks everything but the *anchor*, the shared
-    /// lock that keeps the open file from being deleted.
+    /// Ends an attempt to lock slots that leads to no grant, with this outcome. If sessions here
+    /// hold slots through the file, it unlocks only what it has locked itself (I2). Otherwise it
+    /// unlocks everything but the *anchor*, the shared lock that keeps the open file from being
+    /// deleted.
     fn abandon_take(&mut self, outcome: Outcome) -> Next {
         if !self.op.joins() {
             return self.end_unlocked(outcome);
         }
+        // The engine never learns of these slots, so they would stay locked for as long as any
+        // session here holds the name.
+        if let Outcome::Taken { slots, .. } = &self.outcome {
+            self.abandoned = places_of(slots);
+        }
         self.outcome = outcome;
+        self.undo_step()
+    }
+
+    /// Returns the next step of a take that gives up beside other holders of this daemon. It
+    /// unlocks its new slots range by range, and then the *turn*, the byte that kept other
+    /// processes from taking slots meanwhile.
+    fn undo_step(&mut self) -> Next {
+        if let Some(span) = self.abandoned.pop_first() {
+            return self.ask(Call::UnlockSlots(span.start, span.end - span.start));
+        }
         if self.file != File::Open(Locks::WithTurn) {
             return self.end();
         }
