@@ -56,6 +56,34 @@ fn slots_come_and_go() {
     assert_eq!(n.release(1), [file(FileOp::Unlock)]);
 }
 
+/// Slots cannot be unlocked while another session holds some. Their release is answered with the
+/// fault, once, and not as done (I9).
+#[test]
+fn a_release_whose_slots_stay_locked_is_refused() {
+    let fault = Fault::system(Operation::Lock, "n", 37);
+    let mut n = Scenario::new();
+    n.has_slots(1, &[0]);
+    n.has_slots(2, &[1, 3]);
+    n.release(2);
+    let next_range = file(FileOp::Give { of: 4, first: 3, count: 1 });
+    assert_eq!(n.done(Outcome::Failed(fault.clone())), [says(2, Answer::Storage(fault)), next_range]);
+    assert_eq!(n.done(Outcome::Given), []);
+}
+
+/// Slots cannot be unlocked, but the last holder has released meanwhile. Unlocking the whole file
+/// frees them too, so both releases succeed.
+#[test]
+fn the_last_release_makes_up_for_a_failed_give() {
+    let mut n = Scenario::new();
+    n.has_slots(1, &[0]);
+    n.has_slots(2, &[1]);
+    n.release(2);
+    n.release(1);
+    assert_eq!(n.done(Outcome::Failed(Fault::system(Operation::Lock, "n", 37))), [file(FileOp::Unlock)]);
+    let effects = n.done(UNLOCKED);
+    assert!(effects.contains(&released(2)) && effects.contains(&released(1)), "{effects:?}");
+}
+
 /// A request wants more slots than are free: it waits, and gets its slots as soon as they are
 /// there. Requests behind it wait or are refused, although they could have a slot.
 #[test]
