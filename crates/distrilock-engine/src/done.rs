@@ -328,12 +328,18 @@ impl<F> Record<F> {
     /// others. Slots have become free, so waiters may try at once, unless this daemon has had the
     /// name for long enough and has to let other daemons try first.
     fn complete_give(&mut self, cx: &mut Context<'_, F>, file: Option<F>, of: u16, outcome: &Outcome) {
-        // A failure is treated like a success. The slots then stay locked although no session has
-        // them, which can keep other processes waiting but cannot give a slot two holders.
         let is_possible = matches!(outcome, Outcome::Given | Outcome::Failed(_));
         assert!(is_possible, "{}: {outcome:?} is no outcome of a give", cx.name);
         self.file = File::locked(file, Mode::Slots(of));
         self.contention = Contention::Clear;
+        // After a failure, the slots stay locked until the last holder here has gone. That can keep
+        // others waiting, but cannot give a slot two holders. If no holder is left, the releases
+        // wait for the next operation, which unlocks the whole file.
+        if let Outcome::Failed(fault) = outcome
+            && !self.holders.is_empty()
+        {
+            self.refuse_releases(cx, fault);
+        }
         // I9: the releases are answered only after the last freed range.
         if self.freed.is_empty() {
             self.answer_releases_unchecked(cx);

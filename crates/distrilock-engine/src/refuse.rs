@@ -110,6 +110,14 @@ impl<F> Record<F> {
         self.waiters.extract_mode_checked(|class| class.disagrees_with(held), refuse);
     }
 
+    /// Answers all pending releases with a fault of the storage. Their sessions have given the lock
+    /// up, but it may not be free yet, so they must not be answered as done (I9).
+    pub(crate) fn refuse_releases(&mut self, cx: &mut Context<'_, F>, fault: &Fault) {
+        for release in self.releases.drain(..) {
+            cx.answer(release.asker, Answer::Storage(fault.clone()));
+        }
+    }
+
     /// Refuses every request that depends on the file operation in flight, because that has not
     /// returned in time. A call to a file server can block for minutes, and clients get an error
     /// instead of waiting that long. It does nothing if the operation has completed meanwhile.
@@ -118,10 +126,7 @@ impl<F> Record<F> {
         for query in queries_in_flight.drain(..).chain(self.queries.drain(..)) {
             cx.answer(query.asker, Answer::Storage(fault.clone()));
         }
-        // The lock may not be free yet, so a release must not be answered as done (I9).
-        for release in self.releases.drain(..) {
-            cx.answer(release.asker, Answer::Storage(fault.clone()));
-        }
+        self.refuse_releases(cx, fault);
         let answer = Answer::Storage(fault.clone());
         if self.holders.is_empty() {
             self.refuse_all(cx, &answer);
