@@ -229,8 +229,8 @@ mod tests {
     use crate::daemon::storage::mount::Mount;
     use crate::daemon::storage::network::Network;
 
-    /// On a network file system, another program's file stays, and so does a fence while it is the
-    /// only evidence of a lost mark.
+    /// On a network file system, another program's file stays, whether it is longer or shorter than
+    /// a fence. So does a fence while it is the only evidence of a lost mark.
     #[test]
     fn content_worth_keeping_stays_on_a_network() {
         let directory = tempfile::tempdir().unwrap();
@@ -239,6 +239,7 @@ mod tests {
         fs::write(files.path("empty"), "").unwrap();
         fs::write(files.path("fence"), text(7)).unwrap();
         fs::write(files.path("foreign"), "my notes ".repeat(20)).unwrap();
+        fs::write(files.path("pid"), "4711\n").unwrap();
         fs::File::create(files.path("dead")).unwrap().set_len(57_005).unwrap();
         let idle_names = || {
             let mut names = Vec::new();
