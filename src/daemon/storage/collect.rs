@@ -145,16 +145,21 @@ impl Files {
 
     /// Returns false if a lock file's size alone shows that it has to stay: it has another
     /// program's content, or may have a fence (fencing token) that is still needed. Content that is
-    /// no longer than a fence cannot be told from one.
+    /// exactly as long as a fence cannot be told from one.
     fn has_disposable_size(&self, metadata: &fs::Metadata) -> bool {
         // A process gives a file this size just before it deletes it.
         let is_marked_dead = metadata.len() == DEAD_BYTES.cast_unsigned();
         if metadata.len() == 0 || is_marked_dead {
             return true;
         }
+        // A shorter text could be a torn fence, but is more likely another program's, such as a
+        // process id.
+        if metadata.len() != TEXT_BYTES as u64 {
+            return false;
+        }
         // If the directory's upper bound of fences is missing, a fence is the evidence that there
         // was one, and keeps fences from starting over.
-        metadata.len() <= TEXT_BYTES as u64 && self.mark.exists()
+        self.mark.exists()
     }
 
     /// Returns true if any process has locked any part of a name's lock file. A dry run of
