@@ -186,13 +186,23 @@ impl<F> Input<F> {
     /// the name. `labels` selects members of a pool. It is empty for any other request, which gets
     /// the plain variant.
     #[must_use]
-    pub fn acquire(asked: Asked, want: Want, wait: bool, labels: Labels) -> Self {
+    pub fn acquire(asked: Asked, want: Want, if_busy: IfBusy, labels: Labels) -> Self {
+        let wait = if_busy == IfBusy::Wait;
         if labels.is_empty() {
             Self::Acquire { asked, want, wait }
         } else {
             Self::AcquireWith { asked, want, wait, labels, pass: None }
         }
     }
+}
+
+/// What becomes of an acquire that cannot be granted at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IfBusy {
+    /// It queues.
+    Wait,
+    /// It is refused.
+    Refuse,
 }
 
 /// Why a waiting request ends without a grant.

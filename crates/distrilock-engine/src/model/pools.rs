@@ -190,7 +190,8 @@ impl World {
             Action::Acquire(n, request @ (extent, letter)) => {
                 daemon.sessions[*n] = Session::Asks(*request);
                 let want = Want { extent: *extent, ..Want::PLAIN };
-                Some(Input::acquire(asked(*n), want, scope.waits, letter.map(kind).unwrap_or_default()))
+                let if_busy = if scope.waits { IfBusy::Wait } else { IfBusy::Refuse };
+                Some(Input::acquire(asked(*n), want, if_busy, letter.map(kind).unwrap_or_default()))
             }
             Action::Release(n) => {
                 daemon.sessions[*n] = Session::Releases;

@@ -83,13 +83,13 @@ impl Pooled {
         self.input(Input::Pools(Arc::new([(name("n"), Arc::new(pool))].into())))
     }
 
-    fn ask(&mut self, session: u64, take: u32, of_board: &str, waits: bool) -> String {
+    fn ask(&mut self, session: u64, take: u32, of_board: &str, if_busy: IfBusy) -> String {
         let want = Want { extent: Extent::new(Mode::POOL, take), ..Want::PLAIN };
-        self.input(Input::acquire(asked(session), want, waits, board(of_board)))
+        self.input(Input::acquire(asked(session), want, if_busy, board(of_board)))
     }
 
     fn wait(&mut self, session: u64, take: u32, of_board: &str) -> String {
-        self.ask(session, take, of_board, true)
+        self.ask(session, take, of_board, IfBusy::Wait)
     }
 
     fn release(&mut self, session: u64) -> String {
@@ -133,7 +133,7 @@ fn a_take_does_not_count_if_the_pool_has_shrunk_meanwhile() {
     let mut pool = Pooled::new(Pool::Size(2));
     pool.elsewhere = Spans::from_iter(std::iter::once(0..1));
     let want = Want { extent: Extent::new(Mode::POOL, 1), ..Want::PLAIN };
-    pool.n.input(Input::acquire(asked(1), want, true, Labels::new()));
+    pool.n.input(Input::acquire(asked(1), want, IfBusy::Wait, Labels::new()));
     let plan = pool.n.engine.plan(&name("n")).unwrap();
     let slots = plan.choose(&pool.elsewhere, &mut |_| true).unwrap();
 
@@ -150,7 +150,7 @@ fn a_try_outwaits_the_end_of_a_turn() {
     assert_eq!([pool.wait(1, 1, ""), pool.wait(2, 1, ""), pool.wait(3, 2, "")], ["1:0+1", "2:1+1", "3:2+2"]);
     assert_eq!([pool.wait(4, 1, ""), pool.wait(5, 1, ""), pool.release(2)], ["", "", "4:1+1"]);
     assert_eq!([pool.input(Input::Elapsed(turn())), pool.release(3)], ["", ""]);
-    assert_eq!(pool.ask(6, 1, "", false), "");
+    assert_eq!(pool.ask(6, 1, "", IfBusy::Refuse), "");
     assert_eq!(pool.input(Input::Elapsed(turn())), "5:2+1 6:3+1");
 }
 
@@ -160,7 +160,10 @@ fn a_large_request_gets_its_turn() {
     let mut pool = Pooled::new(Pool::Size(1_000_000));
     let granted = [(1, 300_000), (2, 100_000), (3, 400_000)].map(|(session, take)| pool.wait(session, take, ""));
     assert_eq!(granted, ["1:0+300000", "2:300000+100000", "3:400000+400000"]);
-    assert_eq!([pool.wait(4, 500_000, ""), pool.wait(5, 1, ""), pool.ask(6, 1, "", false)], ["", "", "6:busy"]);
+    assert_eq!(
+        [pool.wait(4, 500_000, ""), pool.wait(5, 1, ""), pool.ask(6, 1, "", IfBusy::Refuse)],
+        ["", "", "6:busy"]
+    );
     assert_eq!(pool.release(1), "4:0+300000,800000+200000");
     assert_eq!(pool.release(2), "5:300000+1");
 }
@@ -172,7 +175,10 @@ fn kinds_do_not_block_each_other() {
     let mut pool = Pooled::new(members("a1 a2 b1 c1"));
     pool.elsewhere = places("a1");
     assert_eq!([pool.wait(1, 2, "a"), pool.wait(2, 1, "a"), pool.wait(3, 1, "b")], ["", "", "3:b1"]);
-    assert_eq!([pool.wait(4, 1, "b"), pool.ask(5, 1, "a", false), pool.ask(6, 1, "", false)], ["", "5:busy", "6:c1"]);
+    assert_eq!(
+        [pool.wait(4, 1, "b"), pool.ask(5, 1, "a", IfBusy::Refuse), pool.ask(6, 1, "", IfBusy::Refuse)],
+        ["", "5:busy", "6:c1"]
+    );
     assert_eq!(pool.release(3), "4:b1");
     pool.elsewhere = Spans::default();
     assert_eq!(pool.input(Input::Elapsed(Timer::Retry)), "1:a1,a2");
@@ -193,7 +199,10 @@ fn a_paused_member() {
 fn the_whole_name_passes_a_waiter_for_a_paused_member() {
     let mut pool = Pooled::new(members("a1 b1"));
     assert_eq!([pool.wait(1, 1, "a"), pool.wait(2, 1, "a"), pool.set(members("a1- b1"))], ["1:a1", "", ""]);
-    assert_eq!([pool.release(1), pool.input(Input::acquire(asked(3), Want::PLAIN, true, board("")))], ["", "3:all"]);
+    assert_eq!(
+        [pool.release(1), pool.input(Input::acquire(asked(3), Want::PLAIN, IfBusy::Wait, board("")))],
+        ["", "3:all"]
+    );
     assert_eq!([pool.wait(4, 1, "b"), pool.release(3)], ["", "4:b1"]);
     assert_eq!([pool.wait(5, 1, "a"), pool.set(members("a1 b1")), pool.release(2)], ["", "2:a1", "5:a1"]);
 }
@@ -229,10 +238,10 @@ fn the_whole_name_gets_its_turn_at_another_daemon() {
 #[test]
 fn misfits() {
     let mut pool = Pooled::new(members("a1 b1"));
-    assert_eq!(pool.ask(1, 1, "c", false), "1:no member of the pool n has board=c; board can be a, b");
-    assert_eq!(pool.ask(1, 2, "a", false), "1:the pool n has 1 member with board=a, and 2 are wanted");
-    assert_eq!(pool.ask(1, 1, "@member=c", false), "1:no member of the pool n has the name c; it has a1, b1");
-    assert!(pool.ask(1, 2, "1/@take=1 1/board=a 2/@take=1 2/id=a1", false).contains("no 2 different members"));
+    assert_eq!(pool.ask(1, 1, "c", IfBusy::Refuse), "1:no member of the pool n has board=c; board can be a, b");
+    assert_eq!(pool.ask(1, 2, "a", IfBusy::Refuse), "1:the pool n has 1 member with board=a, and 2 are wanted");
+    assert_eq!(pool.ask(1, 1, "@member=c", IfBusy::Refuse), "1:no member of the pool n has the name c; it has a1, b1");
+    assert!(pool.ask(1, 2, "1/@take=1 1/board=a 2/@take=1 2/id=a1", IfBusy::Refuse).contains("no 2 different members"));
     assert_eq!([pool.wait(1, 2, ""), pool.wait(2, 1, "a"), pool.wait(3, 2, "")], ["1:a1,b1", "", ""]);
     let refused =
         "2:the pool n has a size and no members, so none has board=a 3:the pool n has a size of 1, and 2 are wanted";
@@ -410,7 +419,7 @@ fn waiters_are_collected_for_a_batch() {
     for has_try in [false, true] {
         let mut pool = Pooled::new(members("a1 a2 a3 a4 a5 a6"));
         let want = Want { extent: Extent::new(Mode::POOL, 1), ..Want::PLAIN };
-        let waits = |session| Input::acquire(asked(session), want, true, board(""));
+        let waits = |session| Input::acquire(asked(session), want, IfBusy::Wait, board(""));
         assert_eq!(pool.wait(1, 1, ""), "1:a1");
         pool.n.input(waits(2));
         pool.complete(FileOp::TakeFromPool { joins: true, fence: false, is_long: true });
@@ -418,7 +427,7 @@ fn waiters_are_collected_for_a_batch() {
             assert!(!matches!(effect, Effect::File { .. } | Effect::MemberHead(..)), "{effect:?}");
         }
         if has_try {
-            assert_eq!(pool.ask(5, 1, "", false), "3:a3 4:a4 5:a5");
+            assert_eq!(pool.ask(5, 1, "", IfBusy::Refuse), "3:a3 4:a4 5:a5");
         } else {
             assert_eq!(pool.input(Input::Elapsed(Timer::Pool(name("n")))), "3:a3 4:a4");
         }

@@ -11,7 +11,7 @@ use crate::daemon::session::job::Nesting;
 use crate::daemon::session::pending::{EngineRequest, Pending, PendingAcquire, ReplyTo, RequestKind};
 use crate::daemon::session::{Reading, Session};
 use crate::limits::FEW_REQUESTS_MAX;
-use distrilock_engine::{Answer, Input as EngineInput, RequestId, Want, Withdrawal};
+use distrilock_engine::{Answer, IfBusy, Input as EngineInput, RequestId, Want, Withdrawal};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Id, Op, Wait};
 
@@ -239,7 +239,9 @@ impl Session {
             self.mailbox.facts.set_has_deadline(true);
         }
         let want = Want { priority: self.priority_in_job(&part.lock, want), ..want };
-        self.submit(&part.lock, EngineInput::acquire(acquire.asked(self.id), want, waits, part.labels.clone()), out);
+        let if_busy = if waits { IfBusy::Wait } else { IfBusy::Refuse };
+        let input = EngineInput::acquire(acquire.asked(self.id), want, if_busy, part.labels.clone());
+        self.submit(&part.lock, input, out);
     }
 
     /// Whether others may be waiting for this session: for a lock that it holds or has reserved, or
