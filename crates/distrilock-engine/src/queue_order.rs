@@ -9,7 +9,7 @@ use distrilock_protocol::want::Mode;
 
 use crate::context::Context;
 use crate::limits::{READERS_LOOKED_AT_MAX, TURN_MS};
-use crate::message::{Effect, QueueHead, Ranks, RemoteWaiter, Timer};
+use crate::message::{Effect, QueueHead, Ranks, RemoteWaiter, Sharing, Timer};
 use crate::time::{Millis, Moment};
 use crate::wait_list::Entry;
 use crate::waiter::Waiter;
@@ -42,7 +42,7 @@ impl QueueOrder {
             return false;
         }
         let Some(remote_waiter) = self.remote_waiter else { return false };
-        let Some(remote_rank) = remote_waiter.ranks.in_the_way(waiter.shares()) else { return false };
+        let Some(remote_rank) = remote_waiter.ranks.in_the_way(waiter.sharing()) else { return false };
         remote_rank.saturating_add_unsigned(slack.0) < waiter.rank()
     }
 
@@ -165,7 +165,7 @@ impl QueueOrder {
 fn head_of(waiters: &Waiters) -> Option<QueueHead> {
     let waiting = || waiters.iter().take(READERS_LOOKED_AT_MAX).filter(|waiter| waiter.waits && !waiter.is_parked);
     let first = waiting().next()?;
-    let mut unshared = waiting().find(|waiter| !waiter.shares());
+    let mut unshared = waiting().find(|waiter| waiter.sharing() == Sharing::Unshared);
     // Unless all requests are for members of a pool, assume that the first one which was not
     // examined does not share.
     let all_want_members = first.by_member && !waiters.has(|class| class.mode != Mode::POOL);
@@ -177,5 +177,5 @@ fn head_of(waiters: &Waiters) -> Option<QueueHead> {
         unshared = Some(unexamined);
     }
     let ranks = Ranks { first: first.rank(), unshared: unshared.map(Entry::rank) };
-    Some(QueueHead { ranks, shares: first.shares(), since: first.since })
+    Some(QueueHead { ranks, sharing: first.sharing(), since: first.since })
 }

@@ -10,6 +10,7 @@ use crate::asker::Asker;
 use crate::claim::Claim;
 use crate::deadlock::Waiting;
 use crate::limits::BEHIND_ALL;
+use crate::message::Sharing;
 use crate::pool::Pool;
 use crate::time::Moment;
 use crate::wait_list::Entry;
@@ -71,8 +72,8 @@ impl Waiter {
 
     /// Returns whether it can be granted beside requests of its kind at other daemons, so that it
     /// need not wait for them in the name's queue. That holds for shared requests and for members.
-    pub(crate) fn shares(&self) -> bool {
-        self.extent == Extent::Shared || self.by_member
+    pub(crate) fn sharing(&self) -> Sharing {
+        if self.extent == Extent::Shared || self.by_member { Sharing::Shared } else { Sharing::Unshared }
     }
 
     /// Returns what the request wants as a [`Claim`], the form that listings and the history show.

@@ -406,6 +406,7 @@ mod tests {
     use super::*;
     use crate::daemon::queue::queue_file::QueueFile;
     use crate::daemon::storage::Files;
+    use distrilock_engine::Sharing;
 
     /// A daemon that only notes whether it has woken all others.
     #[derive(Default)]
@@ -451,7 +452,11 @@ mod tests {
     }
 
     fn round_with_waiter(rank: i64) -> Round {
-        let head = QueueHead { ranks: Ranks { first: rank, unshared: Some(rank) }, shares: false, since: Moment(0) };
+        let head = QueueHead {
+            ranks: Ranks { first: rank, unshared: Some(rank) },
+            sharing: Sharing::Unshared,
+            since: Moment(0),
+        };
         Round { heads: vec![(7, Some(head))], is_asked: true, freed: HashSet::new() }
     }
 

@@ -85,7 +85,7 @@ impl OwnHeads {
     pub(super) fn place(&mut self, key: u64, line: &[(usize, Ranks)]) -> bool {
         let position = self.heads.get(&key).map(|head| {
             let [(next, ranks), ..] = line else { return (Position::Alone, None) };
-            let in_the_way = line.iter().filter_map(|(_, ranks)| ranks.in_the_way(head.shares));
+            let in_the_way = line.iter().filter_map(|(_, ranks)| ranks.in_the_way(head.sharing));
             match in_the_way.filter(|rank| *rank < head.ranks.first).count() {
                 0 if head.ranks.first <= ranks.first => (Position::Leads, None),
                 0 => (Position::Beside(*next), None),

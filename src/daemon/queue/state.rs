@@ -294,13 +294,18 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use distrilock_engine::Sharing;
 
     /// A daemon has not read the queue for a long time. Its waiters let a slow reading finish, and
     /// a request that has just come does not.
     #[test]
     fn waiters_outwait_a_slow_first_reading() {
         let mut state = State::default();
-        let head = QueueHead { ranks: Ranks { first: 0, unshared: Some(0) }, shares: false, since: Moment(60_000) };
+        let head = QueueHead {
+            ranks: Ranks { first: 0, unshared: Some(0) },
+            sharing: Sharing::Unshared,
+            since: Moment(60_000),
+        };
         state.set_head(LockName::parse(b"a").unwrap(), Some(head), 60_000);
         state.ask(60_000);
         assert_eq!(state.reading_awaited_until_ms(60_000), 60_500);

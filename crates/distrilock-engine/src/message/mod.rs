@@ -11,7 +11,7 @@ pub use answer::Answer;
 pub use effect::{Effect, HoldEnd, Past, WaitEnd};
 pub use file_op::{FileOp, Outcome};
 pub use input::{Asked, IfBusy, Input, Withdrawal};
-pub use queue_head::{QueueHead, Ranks, RemoteWaiter};
+pub use queue_head::{QueueHead, Ranks, RemoteWaiter, Sharing};
 pub use timer::Timer;
 
 pub(crate) use crate::asker::Asker;

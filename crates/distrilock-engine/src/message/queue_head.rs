@@ -12,13 +12,25 @@ pub struct Ranks {
     pub unshared: Option<i64>,
 }
 
+/// Whether a request can be granted beside others of its kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Sharing {
+    /// It wants the name shared, or wants members of a pool.
+    Shared,
+    /// It waits for every request before it.
+    Unshared,
+}
+
 impl Ranks {
     /// Returns the rank of the first request that another one would have to wait for. A request
-    /// that `shares` the name waits only for those that do not, since shared ones are granted
+    /// that shares the name waits only for those that do not, since shared ones are granted
     /// together.
     #[must_use]
-    pub fn in_the_way(self, shares: bool) -> Option<i64> {
-        if shares { self.unshared } else { Some(self.first) }
+    pub fn in_the_way(self, sharing: Sharing) -> Option<i64> {
+        match sharing {
+            Sharing::Shared => self.unshared,
+            Sharing::Unshared => Some(self.first),
+        }
     }
 
     /// Returns the *ranks* (positions in the order of arrival, lowest first) at the front of two
@@ -40,7 +52,7 @@ pub struct QueueHead {
     /// Its rank, and that of the first request which does not share.
     pub ranks: Ranks,
     /// Whether it wants the name shared.
-    pub shares: bool,
+    pub sharing: Sharing,
     /// The moment at which it arrived.
     pub since: Moment,
 }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::context::Context;
-use crate::message::{Effect, QueueHead, Ranks, RemoteWaiter, Timer};
+use crate::message::{Effect, QueueHead, Ranks, RemoteWaiter, Sharing, Timer};
 use crate::time::{Millis, Moment};
 use crate::wait_list::Entry;
 use crate::waiter::Waiter;
@@ -119,7 +119,7 @@ impl MemberOrder {
     pub(crate) fn announce<F>(&mut self, cx: &mut Context<'_, F>, queue: u32, first: Option<&Waiter>) {
         let head = first.map(|first| QueueHead {
             ranks: Ranks { first: first.rank(), unshared: Some(first.rank()) },
-            shares: false,
+            sharing: Sharing::Unshared,
             since: first.since,
         });
         let before = match head {

@@ -16,7 +16,7 @@ use crate::daemon::server_clock::{Clock, ServerClock};
 use crate::limits::QUEUE_FRESH_MS;
 use distrilock_engine::time::{Millis, Moment};
 use distrilock_engine::{
-    Answer, Config, Effect, Engine, FileOp, Input, Mode, Outcome, Pace, QueueHead, Ranks, SessionId, Timer,
+    Answer, Config, Effect, Engine, FileOp, Input, Mode, Outcome, Pace, QueueHead, Ranks, SessionId, Sharing, Timer,
 };
 use distrilock_protocol::name::LockName;
 
@@ -228,7 +228,7 @@ impl Daemon {
 fn a_killed_daemon_stops_counting_with_nobody_behind_it() {
     let (server, name) = (Rc::new(RefCell::new(Server::new(1, false, 0))), LockName::parse(b"n").unwrap());
     let [mut killed, mut other] = [0, 1].map(|number| Daemon::new(number, &server, QueueConfig::NETWORK));
-    let head = QueueHead { ranks: Ranks { first: 0, unshared: Some(0) }, shares: false, since: Moment(0) };
+    let head = QueueHead { ranks: Ranks { first: 0, unshared: Some(0) }, sharing: Sharing::Unshared, since: Moment(0) };
     killed.inside.state.borrow_mut().set_head(name.clone(), Some(head), killed.inside.now_ms());
     killed.round();
     let mut counts = || {
