@@ -92,7 +92,7 @@ impl<F> Record<F> {
         let is_locked = matches!(outcome, Outcome::Locked | Outcome::Fenced(_));
         self.file = if is_locked { File::locked(file, mode) } else { File::idle(file) };
         // If this try was to pass the lock on, the previous hold is over whatever the outcome (I9).
-        self.answer_releases_unchecked(cx);
+        self.answer_releases(cx);
         match outcome {
             Outcome::Locked if !takes_fence => self.grant_to_waiters(cx, mode, None),
             Outcome::Fenced(fence) if takes_fence => self.grant_after_fence(cx, mode, fence),
@@ -216,7 +216,11 @@ impl<F> Record<F> {
         debug_assert!(self.holders.is_empty(), "I2: the file of a holder is not unlocked");
         let Outcome::Unlocked { file_gone } = outcome else { panic!("{}: {outcome:?} unlocks nothing", cx.name) };
         self.file = File::idle(file);
-        self.answer_releases(cx, *file_gone);
+        if *file_gone {
+            self.answer_releases_of_deleted_file(cx);
+        } else {
+            self.answer_releases(cx);
+        }
         let yields = self.yield_if_turn_is_over(cx);
         if !yields {
             self.turn.file_unlocked();
@@ -236,7 +240,7 @@ impl<F> Record<F> {
         self.file = if is_locked { File::locked(file, mode) } else { File::idle(file) };
         // Any other take has first unlocked what the previous holders had (I9).
         if !joins_holders {
-            self.answer_releases_unchecked(cx);
+            self.answer_releases(cx);
         }
         if *outcome == Outcome::Disturbed {
             self.disturbed(cx);
@@ -342,7 +346,7 @@ impl<F> Record<F> {
         }
         // I9: the releases are answered only after the last freed range.
         if self.freed.is_empty() {
-            self.answer_releases_unchecked(cx);
+            self.answer_releases(cx);
         }
         self.yield_if_turn_is_over(cx);
     }

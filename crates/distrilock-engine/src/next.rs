@@ -118,7 +118,7 @@ impl<F> Record<F> {
     fn answer_while_stopping(&mut self, cx: &mut Context<'_, F>) {
         let former_holder = self.stopping.as_deref().cloned();
         self.refuse_all_tries(cx, &Answer::BusyHere(former_holder));
-        self.answer_releases_unchecked(cx);
+        self.answer_releases(cx);
     }
 
     /// Returns the next file operation for a name that sessions of this daemon hold in `mode`. The

@@ -335,19 +335,20 @@ impl<F> Record<F> {
         }
     }
 
-    /// Answers all pending releases, and tells them whether the lock file was found deleted. Call
-    /// it only once the lock is free, or the try that was to pass it on is complete (I9).
-    pub(crate) fn answer_releases(&mut self, cx: &mut Context<'_, F>, file_gone: bool) {
+    /// Answers all pending releases as done. Call it only once the lock is free, or the try that
+    /// was to pass it on is complete (I9).
+    pub(crate) fn answer_releases(&mut self, cx: &mut Context<'_, F>) {
         for release in self.releases.drain(..) {
-            cx.answer(release.asker, Answer::Released { file_gone });
+            cx.answer(release.asker, Answer::Released { file_gone: false });
         }
     }
 
-    /// Answers all pending releases like [`answer_releases`](Self::answer_releases), in a case
-    /// where no outcome says whether the lock file was deleted.
-    pub(crate) fn answer_releases_unchecked(&mut self, cx: &mut Context<'_, F>) {
-        let file_gone = false;
-        self.answer_releases(cx, file_gone);
+    /// Answers all pending releases like [`answer_releases`](Self::answer_releases), and tells them
+    /// that somebody had deleted the lock file while it was locked.
+    pub(crate) fn answer_releases_of_deleted_file(&mut self, cx: &mut Context<'_, F>) {
+        for release in self.releases.drain(..) {
+            cx.answer(release.asker, Answer::Released { file_gone: true });
+        }
     }
 
     /// Ends every hold because the lock is lost, and notifies the holders. Their open questions

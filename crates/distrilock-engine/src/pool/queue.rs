@@ -219,7 +219,7 @@ impl<F> Record<F> {
         self.file = if is_locked { File::locked(file, Mode::POOL) } else { File::idle(file) };
         // A take that joins nobody begins by dropping the locks of the previous holders (I9).
         if !joins {
-            self.answer_releases_unchecked(cx);
+            self.answer_releases(cx);
         }
 
         let plan = self.plan_of_completed_take(outcome);
