@@ -116,7 +116,7 @@ fn run_crash_checks(files: &Files, name: &LockName, mut file: Option<&mut OpenFi
             Step::Grant => return Ok(true),
             Step::Withhold => return Ok(false),
         };
-        step = step.next(answer);
+        step = if answer { step.after_yes() } else { step.after_no() };
     }
 }
 

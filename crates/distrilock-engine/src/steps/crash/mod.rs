@@ -32,33 +32,38 @@ impl Step {
     /// The step that follows the locking of the file.
     pub const FIRST: Self = Self::List;
 
-    /// Returns the step that follows this one, given its result: `yes` or no. A name is granted
-    /// only if every other daemon that may have listed it is alive, or has no holders that may
-    /// still work. The two final steps follow themselves.
+    /// Returns the step that follows this one if its result is yes. A name is granted only if every
+    /// other daemon that may have listed it is alive, or has no holders that may still work. The
+    /// two final steps follow themselves.
     ///
     /// A daemon *lists* a name in the lock directory before it grants it. These steps find out
     /// whether the file was free only because such a daemon has died.
     #[must_use]
     #[inline]
-    pub fn next(self, yes: bool) -> Self {
+    pub fn after_yes(self) -> Self {
         match self {
             Self::List => Self::IsAlone,
+            Self::IsAlone => Self::Grant,
+            Self::NextPeer => Self::IsAlive,
+            // It is still alive after the file was locked here, so its death did not free the file.
+            Self::IsAlive => Self::NextPeer,
+            // The dead daemon's holders may still work, and a grant would overlap with them.
+            Self::IsDelayed => Self::Withhold,
+            Self::Grant | Self::Withhold => self,
+        }
+    }
 
-            Self::IsAlone if yes => Self::Grant,
+    /// Like [`Self::after_yes`], if the result is no.
+    #[must_use]
+    #[inline]
+    pub fn after_no(self) -> Self {
+        match self {
+            Self::List => Self::IsAlone,
             Self::IsAlone => Self::NextPeer,
-
-            Self::NextPeer if yes => Self::IsAlive,
             // No daemon is left whose death could have freed the file.
             Self::NextPeer => Self::Grant,
-
-            // It is still alive after the file was locked here, so its death did not free the file.
-            Self::IsAlive if yes => Self::NextPeer,
             Self::IsAlive => Self::IsDelayed,
-
-            // The dead daemon's holders may still work, and a grant would overlap with them.
-            Self::IsDelayed if yes => Self::Withhold,
             Self::IsDelayed => Self::NextPeer,
-
             Self::Grant | Self::Withhold => self,
         }
     }

@@ -153,8 +153,9 @@ impl World {
             }
         };
         let has_cause = self.daemons.iter().any(|daemon| daemon.life == Life::Killed && daemon.is_listed);
-        assert!(step.next(yes) != Step::Withhold || has_cause, "the name is withheld for nothing");
-        Daemon { step: Some(step.next(yes)), ..it }
+        let next = if yes { step.after_yes() } else { step.after_no() };
+        assert!(next != Step::Withhold || has_cause, "the name is withheld for nothing");
+        Daemon { step: Some(next), ..it }
     }
 }
 
