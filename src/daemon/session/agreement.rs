@@ -47,16 +47,17 @@ impl Agreement {
         if self == Self::New { Self::Greeted } else { self }
     }
 
-    /// Returns the state after the op `timing`, whose times fit this daemon's or do not. An acquire
-    /// that the client has sent without waiting for that reply (`if_agreed`) runs only in `Agreed`,
-    /// so that no lock is granted on terms that the client would reject. A `timing` counts only
-    /// after `hello`, and only if nothing has been refused.
-    pub(super) fn after_timing(self, fits: bool) -> Self {
-        match self {
-            Self::New | Self::Refused => self,
-            Self::Greeted | Self::Agreed if fits => Self::Agreed,
-            Self::Greeted | Self::Agreed => Self::Greeted,
-        }
+    /// Returns the state after a `timing` whose times fit this daemon's. It counts only after
+    /// `hello`, and only if nothing has been refused.
+    pub(super) fn after_fitting_timing(self) -> Self {
+        if self == Self::Greeted { Self::Agreed } else { self }
+    }
+
+    /// Returns the state after a `timing` whose times do not fit this daemon's. An acquire that the
+    /// client has sent without waiting for that reply (`if_agreed`) runs only in `Agreed`, so that
+    /// no lock is granted on terms that the client would reject.
+    pub(super) fn after_unfitting_timing(self) -> Self {
+        if self == Self::Agreed { Self::Greeted } else { self }
     }
 
     /// Returns the state after any refusal, which rules out an agreement but does not undo one.

@@ -84,8 +84,11 @@ impl Session {
         let storage = &self.shared.locks.storage;
         let storage_times = storage.stop_time().zip(storage.valid_for_min());
         let storage_times_ms = storage_times.map(|(stop_time, valid_for_min)| (stop_time.0, valid_for_min.0));
-        let fits = timing.fits(millis(settings.dead_after), storage_times_ms);
-        self.agreement = self.agreement.after_timing(fits);
+        if timing.fits(millis(settings.dead_after), storage_times_ms) {
+            self.agreement = self.agreement.after_fitting_timing();
+        } else {
+            self.agreement = self.agreement.after_unfitting_timing();
+        }
         let mut reply = KeyedTimingReply::new(is_direct, stop_key);
         reply.agreed = self.agreement == Agreement::Agreed;
         self.codec.send_v1(&Reply::yes(id, reply), out);
