@@ -44,8 +44,9 @@ impl Graph {
     pub(crate) fn circles(&self, within: impl Fn(&str) -> bool) -> Vec<Vec<&str>> {
         let edges: BTreeSet<_> =
             self.edges(false).into_iter().filter(|(from, to)| within(from) && within(to)).collect();
+        let users: BTreeSet<&str> = edges.iter().map(|(user, _)| *user).collect();
         let reached: BTreeMap<&str, BTreeSet<&str>> =
-            edges.iter().map(|(path, _)| (*path, reachable(&edges, path))).collect();
+            users.into_iter().map(|user| (user, reachable(&edges, user))).collect();
         let circle_of = |path: &&str| -> Vec<&str> {
             reached
                 .keys()
@@ -100,7 +101,7 @@ impl Graph {
 fn reachable<'a>(edges: &BTreeSet<(&'a str, &'a str)>, start: &'a str) -> BTreeSet<&'a str> {
     let (mut reached, mut open) = (BTreeSet::new(), vec![start]);
     while let Some(path) = open.pop() {
-        let next = edges.iter().filter(|(from, _)| *from == path).map(|(_, to)| *to);
+        let next = edges.range((path, "")..).take_while(|(from, _)| *from == path).map(|(_, to)| *to);
         open.extend(next.filter(|to| reached.insert(*to)));
     }
     reached
