@@ -42,7 +42,9 @@ test("an idle connection keeps no program alive", async (t) => {
 });
 
 test("a killed program frees its lock, although its child lives on", async (t) => {
-  const { a, server } = await daemon(t);
+  // A grant that is slow causes a ping. If its reply is unread at the kill, the connection is
+  // reset, and a lock delay would keep the lock for longer than this test waits.
+  const { a, server } = await daemon(t, "--lock-delay=0");
   const text = `${WARM} const child = (await import("node:child_process")).spawn("sleep", ["600"], { stdio: "ignore" });
     await lock("x"); console.log(String(child.pid));`;
   const program = script(t, server, text);
