@@ -13,6 +13,7 @@ RELEASES = HERE.parent
 PROJECT = RELEASES.parent.parent
 CARGO = os.environ.get("CARGO", "cargo")
 TARGET = PROJECT / os.environ.get("CARGO_TARGET_DIR", "target")
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "distrilock-tests"
 
 
 class Failed(Exception):
@@ -65,6 +66,17 @@ class Release(Tree):
         output("tar", "-xf", scratch / "tree.tar", cwd=self.root)
         if (patch := HERE / f"{commit}-support.patch").exists():
             output("git", "apply", patch, cwd=self.root, GIT_CEILING_DIRECTORIES=scratch)
+
+    @cached_property
+    def tarball(self) -> Path:
+        """Its npm package. A commit never changes, so this is built once, and stays in the cache."""
+        cached = CACHE / f"npm-{self.commit}.tgz"
+        if not cached.exists():
+            CACHE.mkdir(parents=True, exist_ok=True)
+            unfinished = cached.with_suffix(f".{os.getpid()}")
+            shutil.copy(super().tarball, unfinished)
+            unfinished.rename(cached)
+        return cached
 
     @cached_property
     def node_modules(self) -> Path:
