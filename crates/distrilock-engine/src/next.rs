@@ -280,6 +280,10 @@ impl<F> Record<F> {
     /// Returns the next operation for a name on whose file this daemon has no lock. Operations for
     /// waiters come first, then a peek for queries, and last the deletion of an unused file.
     fn next_when_unlocked(&mut self, cx: &mut Context<'_, F>, retention: Retention) -> Option<FileOp> {
+        if self.turn == Quantum::Yielding && !self.head_wants_pool() && self.has_try_that_no_waiter_excludes() {
+            // To refuse it as busy would be false, and a try may overtake waiters at other daemons.
+            self.turn.stop_yielding();
+        }
         // The file is not tried for the moment, so requests that do not wait cannot be granted. For
         // a pool, `next_take` decides that.
         if self.gives_way(cx.now) && !self.head_wants_pool() {
@@ -313,6 +317,14 @@ impl<F> Record<F> {
             return Some(FileOp::Retire);
         }
         None
+    }
+
+    /// Returns whether the queue has a request that does not wait, and no waiting request that
+    /// keeps it out: either nobody waits, or all requests can share the lock.
+    fn has_try_that_no_waiter_excludes(&self) -> bool {
+        let nobody_waits = !self.waiters.has(|class| class.waits);
+        let all_share = !self.waiters.has(|class| class.mode != Mode::Shared);
+        self.has_tries() && (nobody_waits || all_share)
     }
 
     /// Returns the attempt to lock the file for `head`, the first waiter, which wants the whole

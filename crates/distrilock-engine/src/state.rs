@@ -13,7 +13,7 @@ use crate::time::{Millis, Moment};
 ///   Rested ────────────────▶ Running ─────────▶ Over ──┐ unlocked, or slots given back
 ///    ▲ ▲ ▲                      │ unlocked       │     │ while sessions wait
 ///    │ │ └──── timer ─ Broken ◀─┘                │     ▼
-///    │ │                 ▲─── nobody waits ──────┼── Yielding
+///    │ │                 ▲─ nobody waits, a try ─┼── Yielding
 ///    │ └─ unlocked, and nobody waits ────────────┘      │
 ///    └──────────────────────── timer ───────────────────┘
 /// ```
@@ -64,8 +64,8 @@ impl Quantum {
     }
 
     /// Ends the time in which waiters here leave the file to other daemons, because the last waiter
-    /// has left. A new request thus need not stand back. The timer is still armed and cannot be
-    /// cancelled, so the state is `Broken` until it expires.
+    /// has left, or because a request that does not wait would be refused for nothing. The timer is
+    /// still armed and cannot be cancelled, so the state is `Broken` until it expires.
     pub(crate) fn stop_yielding(&mut self) {
         if *self == Self::Yielding {
             *self = Self::Broken;

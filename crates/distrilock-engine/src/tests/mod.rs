@@ -807,6 +807,39 @@ fn the_turn_ends() {
     assert_eq!(n.release(3), [file(FileOp::Unlock)]);
 }
 
+/// Returns a name that session 2 holds shared, after a turn that is over.
+fn shared_after_a_turn() -> Scenario {
+    let mut n = Scenario::new();
+    n.held(1, Exclusive);
+    n.wait(2, Shared);
+    n.release(1);
+    n.done(Outcome::Locked);
+    n.elapsed(turn());
+    n
+}
+
+/// The holder that a shared try was about to join leaves. Nobody has excluded the try at any time.
+#[test]
+fn the_end_of_a_turn_refuses_no_try_that_is_alone() {
+    let mut n = shared_after_a_turn();
+    assert_eq!(n.try_it(3, Shared), [probe(Shared)]);
+    n.release(2);
+    assert_eq!(n.done(Outcome::Real), [file(FileOp::Unlock)]);
+    assert_eq!(n.done(UNLOCKED), [released(2), Effect::Arm(turn(), Millis(YIELD_MS)), file(FileOp::Try(Shared))]);
+    assert_eq!(n.done(Outcome::Locked), [granted(3, Shared)]);
+}
+
+#[test]
+fn the_end_of_a_turn_refuses_no_try_that_can_share_with_the_waiters() {
+    let mut n = shared_after_a_turn();
+    n.wait(3, Shared);
+    n.release(2);
+    n.done(Outcome::Real);
+    assert_eq!(n.done(UNLOCKED), [released(2), Effect::Arm(turn(), Millis(YIELD_MS))]);
+    assert_eq!(n.try_it(4, Shared), [file(FileOp::Try(Shared))]);
+    assert_eq!(n.done(Outcome::Locked), [granted(3, Shared), granted(4, Shared)]);
+}
+
 /// The file was unlocked during the turn, since nobody waited: others had their chance, and the end
 /// of the turn means nothing.
 #[test]
