@@ -138,8 +138,8 @@ impl Rules for Session {
 
     /// Whether the slots or members that an unfinished acquire has been granted are no longer
     /// valid: the pool has shrunk since the grant, or one of the members was paused, removed or
-    /// given other labels. The acquire then has to ask for them again or be refused, since the
-    /// client must not get what the pool no longer offers.
+    /// given other labels. The acquire then has to ask for them again, since the client must not
+    /// get what the pool no longer offers.
     fn is_stale(&self, part: &Part) -> bool {
         let Some(share) = part.slots.share() else { return false };
         let locks = &self.shared.locks;
@@ -210,10 +210,10 @@ impl Rules for Session {
     /// them all. All parts are checked again, since the rules and settings may have changed after
     /// the first ones were granted.
     fn veto_batch(&self, batch: &Acquire) -> Option<Veto> {
-        // A batch that waits has already started over if a part was stale or paused.
+        // A batch that waits has already started over if a part was paused.
         if !batch.waits {
             for part in batch.reserved() {
-                if self.is_stale(part) || (self.is_paused(&part.lock) && !self.is_held_by_job(&part.lock)) {
+                if self.is_paused(&part.lock) && !self.is_held_by_job(&part.lock) {
                     return Some(Veto { lock: part.lock.clone(), reason: Reason::Engine(Answer::BusyHere(None)) });
                 }
             }

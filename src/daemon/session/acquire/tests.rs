@@ -183,6 +183,9 @@ impl World {
                     let is_outdated = |part: &Part| rules.is_paused(&part.lock) || rules.is_stale(part);
                     assert!(!acquire.reserved().any(is_outdated), "A3: {acquire:?}");
                 }
+                if acquire.is_batch && !acquire.waits {
+                    assert!(!acquire.reserved().any(|part| rules.is_stale(part)), "A3: {acquire:?}");
+                }
                 assert!(*rules != Condition::PartDenied || was_held(current));
                 assert!(!acquire.is_batch || ![Condition::Closing, Condition::BatchDenied].contains(rules));
             }
@@ -299,4 +302,14 @@ fn a_try_asks_again_for_a_stale_share_but_not_for_a_paused_lock() {
         assert_eq!(step(acquire, granted(false), &Condition::Open), "CheckGrant");
         assert_eq!(step(acquire, Input::Verdict(Verdict::MayHold), &rules), effects);
     }
+}
+
+/// A pool shrinks just after a try for several locks has got its part of it.
+#[test]
+fn a_batch_that_does_not_wait_asks_again_for_a_stale_share() {
+    let (acquire, open) = (&mut batch("hp", false), &Condition::Open);
+    assert_eq!(step(acquire, Input::Start, open), "Ask h");
+    assert_eq!(step(acquire, granted(true), open), "Ask p");
+    assert_eq!(step(acquire, granted(false), &Condition::Stale), "Release p, Ask p, Advance(5)");
+    assert_eq!(step(acquire, granted(false), open), "Grant");
 }

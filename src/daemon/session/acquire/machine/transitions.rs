@@ -293,6 +293,12 @@ impl Acquire {
             return;
         }
 
+        // A batch that waits has checked its shares at each grant, and one with a `check` at the
+        // verdict. Any other does so now, and asks again, since the pool may still have room.
+        let has_unchecked_shares = self.is_batch && !self.waits && self.check.is_none();
+        if has_unchecked_shares && let Some(position) = self.first_stale(self.granted, rules) {
+            return self.ask_again_from(position, effects);
+        }
         if self.is_batch
             && let Some(Veto { lock, reason }) = rules.veto_batch(self)
         {
