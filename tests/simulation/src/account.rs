@@ -38,7 +38,8 @@ pub(crate) fn observe() {
         let all = all.iter().filter(|record| record.part.name == name);
         let known_us = |record: &witness::Record| if record.node == node { asked_us } else { board_us };
         for record in all.clone().filter(|record| record.work_began_us < asked_us && record.is_working()) {
-            if record.node.is_troubled_since(board_us) || record.node.may_end_sessions_since(record.work_began_us) {
+            // A job that has stalled may begin its work after its session has ended.
+            if record.node.is_troubled_since(board_us) || record.node.may_end_sessions_since(record.granted_us) {
                 continue;
             }
             let is_named = record.work_began_us > known_us(record) || holders.iter().any(|name| **name == record.job);
@@ -107,9 +108,13 @@ pub(crate) fn check_obstacles() {
         let mut client = Client::connect_as(plan().any_user(), "auditor", node);
         let request = Request::of(Part::plain(name), 0);
         let mut shown = peek(&mut client, name).unwrap_or_default();
-        // The time of a revoked holder must not run out between the peek and the try.
-        for _ in 0..HOLDERS_MAX {
-            if shown["delay"]["left_ms"].as_u64().is_none_or(|left_ms| left_ms >= 1000) {
+        for _ in 0..=HOLDERS_MAX {
+            // The time of a revoked holder must not run out between the peek and the try.
+            let is_about_to_change = shown["delay"]["left_ms"].as_u64().is_some_and(|left_ms| left_ms < 1000);
+            // The last daemon may have written its board during its own try, and what daemons show
+            // is about a second old (docs/reference/protocol.md).
+            let shows_last_try = shown["waiters_elsewhere"].as_u64().is_some_and(|waiters| waiters > 0);
+            if !is_about_to_change && !shows_last_try {
                 break;
             }
             sleep(SECOND + BOARD_LAG_US);

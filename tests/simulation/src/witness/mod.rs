@@ -56,7 +56,7 @@ pub(crate) struct Record {
     asked_us: u64,
     /// When it was granted or refused, or its session ended.
     answered_us: u64,
-    granted_us: u64,
+    pub(crate) granted_us: u64,
     /// The earliest time at which the daemon can have decided the grant.
     decided_after_us: u64,
     pub(crate) work_began_us: u64,
@@ -65,6 +65,8 @@ pub(crate) struct Record {
     released_us: u64,
     /// By when the daemon has forgotten it, if nothing disturbs the daemon.
     pub(crate) gone_us: u64,
+    /// Whether its connection broke while the request lay unread at a daemon that was starting again.
+    is_left_unread: bool,
     /// When its session was revoked, its job said `bye`, or the connection was closed.
     session_ended_us: u64,
     /// Its slots or members.
@@ -114,6 +116,7 @@ pub(crate) fn will_ask(client: &Client, request: &Request, outer: Option<&str>) 
         work_ended_us: NEVER,
         released_us: NEVER,
         gone_us: NEVER,
+        is_left_unread: false,
         session_ended_us: NEVER,
         units: Vec::new(),
         fence: None,
@@ -184,7 +187,7 @@ impl Record {
 
     /// The same for what its daemon shows to the others, which takes this long.
     pub(crate) fn may_be_shown_since(&self, since_us: u64, lag_us: u64) -> bool {
-        let shown_until_us = self.gone_us.saturating_add(lag_us);
+        let shown_until_us = self.forgotten_us().saturating_add(lag_us);
         // The usual time counts from when a daemon that was in trouble works as usual again.
         let delayed_us = |at_us: u64| {
             let caught_up_us = self.node.caught_up_us(at_us);
@@ -192,6 +195,16 @@ impl Record {
         };
         let last_us = shown_until_us.max(delayed_us(self.gone_us)).max(delayed_us(shown_until_us));
         self.asked_us != NEVER && last_us >= since_us
+    }
+
+    /// By when its daemon has forgotten it. The next process may grant a request that the last one
+    /// has not read, and only then finds the connection broken, and begins its lock delay.
+    fn forgotten_us(&self) -> u64 {
+        if !self.is_left_unread {
+            return self.gone_us;
+        }
+        let read_us = self.node.caught_up_us(self.asked_us);
+        self.gone_us.max(read_us.saturating_add(self.delay_us))
     }
 
     /// The other requests for its name that have reached their daemons.

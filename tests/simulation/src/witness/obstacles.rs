@@ -48,7 +48,7 @@ pub(crate) fn delays_end_us() -> u64 {
         let mut restarts = excuses::episodes();
         restarts.retain(Episode::ends_sessions);
         let after_restarts_us = restarts.iter().map(delay_ends_us);
-        let after_sessions_us = all.iter().map(|record| record.gone_us).filter(|gone_us| *gone_us != NEVER);
+        let after_sessions_us = all.iter().map(Record::forgotten_us).filter(|gone_us| *gone_us != NEVER);
         after_restarts_us.chain(after_sessions_us).max().unwrap_or(0)
     })
 }

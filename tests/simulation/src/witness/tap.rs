@@ -169,11 +169,13 @@ impl Tap {
         }
         let delay_us = records(|all| all.iter().rfind(|record| record.job == self.job).map_or(0, |it| it.delay_us));
         // A daemon that was held up has heard the last request later.
-        let heard_us = match self.node.caught_up_us(self.last_heard_us) {
-            // Its restart is still under way, and has a lock delay of its own if it takes long.
-            NEVER => now_us() + delay_us,
-            caught_up_us => caught_up_us,
-        };
+        let mut heard_us = self.node.caught_up_us(self.last_heard_us);
+        if heard_us == NEVER {
+            // Its restart is still under way. If that takes long, it has a lock delay of its own
+            // for what the last process has granted.
+            heard_us = now_us() + delay_us;
+            self.update_remaining(|record| record.is_left_unread = record.is_waiting());
+        }
         let stopped_us = heard_us + delay_us + self.revoked_for_us.unwrap_or(0);
         self.end_records(stopped_us.max(self.revoked_until_us).max(now_us()));
     }
