@@ -65,7 +65,7 @@ pub(crate) struct Record {
     released_us: u64,
     /// By when the daemon has forgotten it, if nothing disturbs the daemon.
     pub(crate) gone_us: u64,
-    /// Whether its connection broke while the request lay unread at a daemon that was starting again.
+    /// Whether its connection broke while it had no answer, and its daemon was starting again.
     is_left_unread: bool,
     /// When its session was revoked, its job said `bye`, or the connection was closed.
     session_ended_us: u64,
