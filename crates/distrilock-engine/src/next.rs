@@ -283,6 +283,8 @@ impl<F> Record<F> {
         if self.turn == Quantum::Yielding && !self.head_wants_pool() && self.has_try_that_no_waiter_excludes() {
             // To refuse it as busy would be false, and a try may overtake waiters at other daemons.
             self.turn.stop_yielding();
+            // The try has to be answered now, whatever an earlier operation has met (I6).
+            self.contention.due();
         }
         // The file is not tried for the moment, so requests that do not wait cannot be granted. For
         // a pool, `next_take` decides that.
