@@ -23,6 +23,9 @@ use crate::daemon::storage::network::Network;
 use crate::limits::{ROSTER_CHECK_MS, ROSTER_CHECKS_PER_LEASE, SWEEP_MS, SWEEP_NETWORK_MS};
 use distrilock_engine::time::{Millis, Moment};
 
+/// How often the thread looks for new promises while it ignores wake-ups, in milliseconds.
+const PROMISE_POLL_MS: u64 = 50;
+
 /// Runs the background work on the roster in the calling thread, for as long as the process lives.
 /// The roster is the shared table that shows which daemons live and which names they use.
 ///
@@ -55,6 +58,7 @@ pub(crate) fn maintain(files: &Files, after_round: impl Fn()) -> ! {
             advance_heartbeat(&mut own, &mut heartbeat);
         }
         drop(own);
+        let promised_until = roster.promises.until();
         // If this fails, the next check finds the same failure.
         let _ = write_registration(files, None);
 
@@ -74,10 +78,26 @@ pub(crate) fn maintain(files: &Files, after_round: impl Fn()) -> ! {
         if swept.is_some() {
             // Names are being released. A sleep ignores their wake-ups, which leaves a busy name
             // the time to be locked again before the next sweep.
-            thread::sleep(clock::duration(sweep_interval.min(until_check)));
+            sleep_unless_promised(files, sweep_interval.min(until_check), promised_until);
         } else {
             thread::park_timeout(clock::duration(until_check));
         }
+    }
+}
+
+/// Sleeps for `duration`, or until a holder has been promised more time than `promised_until`,
+/// which the last round has written. On a file server only this thread writes a promise, and until
+/// it has, other daemons would not wait that long if this one died.
+fn sleep_unless_promised(files: &Files, duration: Millis, promised_until: Option<Moment>) {
+    if files.network().is_none() {
+        thread::sleep(clock::duration(duration));
+        return;
+    }
+    let mut left_ms = duration.0;
+    while left_ms > 0 && files.roster.promises.until() == promised_until {
+        let step_ms = left_ms.min(PROMISE_POLL_MS);
+        thread::sleep(clock::duration(Millis(step_ms)));
+        left_ms -= step_ms;
     }
 }
 
