@@ -160,8 +160,10 @@ class Connection:
             for loan in self._loan, self._next_loan:
                 if loan:
                     _descriptors.abandon(loan)
-            self._is_disowned = self._is_broken = True
+            # This comes first: a thread that sees the flag closes what the sockets still refer to.
             self._descriptors.disown()
+            self._is_broken = True
+            self._is_disowned = True
         return not self._is_disowned
 
     def wake(self) -> None:

@@ -165,6 +165,36 @@ class RealTest(WithoutAging):
                 self.assertEqual(self.run_program(program), (0, ""))
                 self.assertEqual({file.read_text() for file in self.folder.glob("data*")}, {"ours"})
 
+    def test_two_threads_find_the_descriptors_closed(self) -> None:
+        """The connection's thread ends while a caller is still letting go of the descriptors."""
+        program = f"""
+            import threading, time, warnings
+            warnings.simplefilter("ignore")
+            connection, caller_lets_go = first._connection, threading.Event()
+            has_its_descriptors, disown = connection.has_its_descriptors, connection._descriptors.disown
+
+            def look_after_the_caller():
+                if threading.current_thread() is connection.thread:
+                    caller_lets_go.wait()
+                return has_its_descriptors()
+
+            def disown_after_the_thread():
+                if threading.current_thread() is not connection.thread:
+                    caller_lets_go.set()
+                    connection.thread.join()
+                disown()
+
+            while not connection.is_idle(): time.sleep(0.001)
+            connection.has_its_descriptors = look_after_the_caller
+            connection._descriptors.disown = disown_after_the_thread
+            os.closerange(3, 1024)
+            files = [open(f"{self.folder}/data{{number}}", "w") for number in range(20)]
+            distrilock.lock("a").release()
+            for file in files: file.write("ours")
+            """
+        self.assertEqual(self.run_program(program), (0, ""))
+        self.assertEqual({file.read_text() for file in self.folder.glob("data*")}, {"ours"})
+
     def test_green_threads_and_the_switch_end_reuse(self) -> None:
         """Each call has a new connection, and its thread ends with it."""
         green, switch = {"gevent.monkey": sys}, {"DISTRILOCK_NO_FAST_PATHS": "1"}
