@@ -650,9 +650,13 @@ pub(crate) const LOOK_AFTER_MS: u64 = 1000;
 /// wait one after the other cause one search. Nobody who waits for good notices such a delay.
 pub(crate) const DEADLOCK_BATCH_MS: u64 = 20;
 
-/// How many times as long as a search took the deadlock detector rests after it: searches take at
-/// most a tenth of a core, whatever clients do.
+/// How many times as long as a search took the deadlock detector rests after it, so that searches
+/// take a tenth of a core.
 pub(crate) const DEADLOCK_REST_FACTOR: u32 = 10;
+
+/// How long it rests at most, in milliseconds. A search that took longer than a tenth of this has
+/// mostly waited, and a stall of a minute must not hide deadlocks for ten.
+pub(crate) const DEADLOCK_REST_MS_MAX: u64 = 5000;
 
 /// How often the detector looks at other daemons and at jobs while a session may be part of a
 /// cycle: for [`DEADLOCK_EAGER_MS`] after a wait began, and while it suspects something.

@@ -27,6 +27,9 @@ const SETTINGS_PAUSE: Duration = Duration::from_secs(2);
 /// After a long reading, the pause is this many times as long.
 const SETTINGS_PAUSE_FACTOR: u32 = 20;
 
+/// The longest pause. A reading also lasts while the daemon stalls or this process is stopped.
+const SETTINGS_PAUSE_MAX: Duration = Duration::from_secs(30);
+
 /// One or both kinds of news.
 pub(crate) struct Update {
     changes: Option<ChangesWithDelays>,
@@ -70,7 +73,7 @@ async fn follow_once(servers: &ServerOptions, here: bool, to: &mpsc::Sender<News
             sleep(pause).await;
             let began = Instant::now();
             let restricted = lists::restricted(&client).await.ok();
-            pause = SETTINGS_PAUSE.max(began.elapsed() * SETTINGS_PAUSE_FACTOR);
+            pause = (began.elapsed() * SETTINGS_PAUSE_FACTOR).clamp(SETTINGS_PAUSE, SETTINGS_PAUSE_MAX);
             if restricted.is_some() && restricted != known {
                 known.clone_from(&restricted);
                 let _ = to.send(Ok(Update { changes: None, restricted })).await;

@@ -30,7 +30,7 @@ use crate::daemon::views::remote::RemoteLocks;
 use crate::daemon::views::waits::{Party, Waits};
 use crate::limits::{
     BOARD_AFTER_MS, DEADLOCK_BATCH_MS, DEADLOCK_CALM_ROUND_MS, DEADLOCK_EAGER_MS, DEADLOCK_REST_FACTOR,
-    DEADLOCK_ROUND_MS, DEADLOCKS_PER_SWEEP_MAX,
+    DEADLOCK_REST_MS_MAX, DEADLOCK_ROUND_MS, DEADLOCKS_PER_SWEEP_MAX,
 };
 use cycles::{Enclosed, called, describe, nesting, victims};
 use distrilock_engine::deadlock::{Deadlock, Queue, changed, only, stuck};
@@ -119,7 +119,7 @@ impl Deadlocks {
                 }
                 self.looks.store(false, Ordering::SeqCst);
                 (due, asked_ms) = (due.into_iter().chain([begun + round]).min(), now_ms());
-                thread::sleep(begun.elapsed() * DEADLOCK_REST_FACTOR);
+                thread::sleep(rest_after(begun.elapsed()));
             } else {
                 match due {
                     Some(due) => thread::park_timeout(due.saturating_duration_since(Instant::now())),
@@ -135,7 +135,7 @@ impl Deadlocks {
                 }
                 let is_eager = lasting.suspects() || now_ms() < asked_ms + DEADLOCK_EAGER_MS;
                 let pause = if is_eager { round } else { Duration::from_millis(DEADLOCK_CALM_ROUND_MS) };
-                due = is_entangled.then(|| Instant::now() + pause.max(begun.elapsed() * DEADLOCK_REST_FACTOR));
+                due = is_entangled.then(|| Instant::now() + pause.max(rest_after(begun.elapsed())));
             }
         }
     }
@@ -234,5 +234,22 @@ impl Deadlocks {
             let why = Withdrawal::Deadlock(message.into());
             self.locks.submit(&asked.name.clone(), Input::Withdraw { asked, why }, Source::Daemon);
         }
+    }
+}
+
+/// How long the detector rests after a look that took this long.
+fn rest_after(took: Duration) -> Duration {
+    took.saturating_mul(DEADLOCK_REST_FACTOR).min(Duration::from_millis(DEADLOCK_REST_MS_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A look can last as long as the storage hangs, or as the process is stopped.
+    #[test]
+    fn a_stall_does_not_put_the_detector_to_sleep() {
+        assert_eq!(rest_after(Duration::from_millis(100)), Duration::from_secs(1));
+        assert!(rest_after(Duration::from_secs(3600)) <= Duration::from_millis(DEADLOCK_CALM_ROUND_MS));
     }
 }

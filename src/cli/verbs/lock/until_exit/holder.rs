@@ -60,6 +60,14 @@ const SEARCH_PAUSE_MIN: Duration = Duration::from_millis(50);
 /// times as long as the search.
 const SEARCH_PAUSE_FACTOR: u32 = 50;
 
+/// The longest pause. A search also lasts while this process is stopped, and the lock must not
+/// outlast the script by a multiple of that.
+const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(5);
+
+fn pause_after_search(took: Duration) -> Duration {
+    took.saturating_mul(SEARCH_PAUSE_FACTOR).clamp(SEARCH_PAUSE_MIN, SEARCH_PAUSE_MAX)
+}
+
 /// Runs the holder, and returns its exit status, or `None` for invalid arguments.
 pub(in crate::cli::verbs::lock) fn main(arguments: &[OsString]) -> Option<u8> {
     let line = CommandLine::parse_run_first(&[&[OsString::from("distrilock")], arguments].concat()).ok()?;
@@ -242,7 +250,7 @@ impl Holder<'_> {
             if is_unlocked || self.work.has_ended() {
                 break asker;
             }
-            pause = SEARCH_PAUSE_MIN.max(began.elapsed() * SEARCH_PAUSE_FACTOR);
+            pause = pause_after_search(began.elapsed());
             if let Some(asker) = asker {
                 self.answer(asker);
             }
@@ -298,7 +306,7 @@ impl Holder<'_> {
         loop {
             let began = Instant::now();
             self.work.signal(Signal::SIGKILL);
-            let pause = SEARCH_PAUSE_MIN.max(began.elapsed() * SEARCH_PAUSE_FACTOR);
+            let pause = pause_after_search(began.elapsed());
             if self.work.has_ended() {
                 break;
             }
