@@ -252,3 +252,30 @@ fn needs_liveness_test(files: &Files, index: usize, record: Record) -> bool {
     // A record that has changed under the same ID is not that of a new daemon.
     previous.is_none_or(|previous| previous.record.id != record.id)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, mpsc};
+    use std::time::Duration;
+
+    use super::*;
+    use crate::daemon::storage::mount::Mount;
+
+    /// On a file server, a promise that the last round has not written ends the thread's sleep.
+    #[test]
+    fn a_new_promise_ends_the_sleep() {
+        const HOUR: Millis = Millis(3_600_000);
+        let directory = tempfile::tempdir().unwrap();
+        let network = Network::new(&Mount::Local, 0o700, None, None);
+        let files = Arc::new(Files::on(DaemonDir::new(directory.path(), &Mount::Local), Some(network)));
+        let (woke, has_woken) = mpsc::channel();
+        let of_sleeper = Arc::clone(&files);
+        thread::spawn(move || {
+            sleep_unless_promised(&of_sleeper, HOUR, None);
+            woke.send(()).unwrap();
+        });
+
+        let _promise = files.roster.promises.add(clock::now() + HOUR);
+        has_woken.recv_timeout(Duration::from_secs(60)).expect("the thread still sleeps");
+    }
+}
