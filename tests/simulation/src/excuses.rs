@@ -79,6 +79,11 @@ impl Episode {
         matches!(self.fault, Fault::Stall | Fault::SlowCalls | Fault::Outage)
     }
 
+    /// Whether the daemon's host is cut off from its file server for longer than the lease.
+    pub(crate) fn loses_lease(&self) -> bool {
+        plan().is_nfs && self.fault == Fault::Outage && self.ended_us() > self.began_us + LEASE_US
+    }
+
     /// Whether the daemon may not even answer a `ping`. It makes its calls on a local directory in
     /// the threads that serve the sessions.
     fn is_silence(&self) -> bool {
@@ -147,9 +152,8 @@ impl Node {
             // While it has to assume delegations, it waits for a lease if it loses its own
             // (docs/operating/nfs.md, "Delegations").
             let Some(tested_us) = restart.assumes_delegations_until_us(&troubles) else { continue };
-            for outage in troubles.iter().filter(|it| it.fault == Fault::Outage) {
-                let loses_lease = outage.ended_us() > outage.began_us + LEASE_US;
-                if loses_lease && outage.began_us <= tested_us && outage.ended_us() >= restart.began_us {
+            for outage in troubles.iter().filter(|it| it.loses_lease()) {
+                if outage.began_us <= tested_us && outage.ended_us() >= restart.began_us {
                     until_us = until_us.max(outage.recovered_us() + LEASE_US);
                 }
             }
