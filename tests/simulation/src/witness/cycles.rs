@@ -6,6 +6,7 @@ use std::ptr;
 use kernel::thread::NEVER;
 
 use super::Record;
+use crate::cluster::REPLY_US_MAX;
 use crate::request::Mode;
 use crate::trace::count;
 
@@ -43,7 +44,9 @@ fn steps_from<'a>(step: Step<'a>, since_us: u64, all: &'a [Record]) -> Vec<Step<
     let waiter = step.waiter;
     let has_waited = |record: &Record| record.asked_us != NEVER && record.answered_us >= since_us && !record.is_try();
     let mut steps = Vec::new();
-    for rival in waiter.others(all).filter(|rival| rival.may_be_there_since(since_us)) {
+    // Sessions have no order among each other: a daemon may read a request before the end of
+    // another session that has reached it a moment earlier.
+    for rival in waiter.others(all).filter(|rival| rival.may_be_shown_since(since_us, REPLY_US_MAX)) {
         if rival.part.mode == Mode::Shared && waiter.part.mode == Mode::Shared {
             continue;
         }
