@@ -651,7 +651,7 @@ pub(crate) const LOOK_AFTER_MS: u64 = 1000;
 pub(crate) const DEADLOCK_BATCH_MS: u64 = 20;
 
 /// How many times as long as a search took the deadlock detector rests after it, so that searches
-/// take a tenth of a core.
+/// of up to half a second take a tenth of a core.
 pub(crate) const DEADLOCK_REST_FACTOR: u32 = 10;
 
 /// How long it rests at most, in milliseconds. A search that took longer than a tenth of this has

@@ -18,6 +18,7 @@ pub(crate) mod omit;
 pub(crate) mod origin;
 pub(crate) mod patience;
 pub(crate) mod pem;
+pub(crate) mod rest;
 pub(crate) mod session_label;
 pub(crate) mod shortage;
 pub(crate) mod sync;

@@ -11,6 +11,7 @@ use super::connect::connect_to_ask;
 use super::lists;
 use crate::account::LockView;
 use crate::base::clock::millis;
+use crate::base::rest::Rest;
 use crate::cli::error::CommandError;
 use crate::cli::options::ServerOptions;
 use distrilock_client::ChangesWithDelays;
@@ -21,14 +22,8 @@ const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 /// What changes, or why nobody knows at the moment.
 pub(crate) type News = Result<Update, CommandError>;
 
-/// The least pause between two readings of the settings, which a daemon does not push.
-const SETTINGS_PAUSE: Duration = Duration::from_secs(2);
-
-/// After a long reading, the pause is this many times as long.
-const SETTINGS_PAUSE_FACTOR: u32 = 20;
-
-/// The longest pause. A reading also lasts while the daemon stalls or this process is stopped.
-const SETTINGS_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The pause between two readings of the settings, which a daemon does not push.
+const SETTINGS_REST: Rest = Rest { factor: 20, shortest: Duration::from_secs(2), longest: Duration::from_secs(30) };
 
 /// One or both kinds of news.
 pub(crate) struct Update {
@@ -68,12 +63,13 @@ async fn follow_once(servers: &ServerOptions, here: bool, to: &mpsc::Sender<News
         }
     };
     let follow_settings = async {
-        let (mut pause, mut known) = (SETTINGS_PAUSE, None);
+        let mut pause = SETTINGS_REST.shortest;
+        let mut known = None;
         loop {
             sleep(pause).await;
             let began = Instant::now();
             let restricted = lists::restricted(&client).await.ok();
-            pause = (began.elapsed() * SETTINGS_PAUSE_FACTOR).clamp(SETTINGS_PAUSE, SETTINGS_PAUSE_MAX);
+            pause = SETTINGS_REST.after(began.elapsed());
             if restricted.is_some() && restricted != known {
                 known.clone_from(&restricted);
                 let _ = to.send(Ok(Update { changes: None, restricted })).await;

@@ -13,6 +13,7 @@ use super::daemons::DaemonList;
 use super::{Boards, LastBoard, orphans};
 use crate::account::LockView;
 use crate::base::clock::now_ms;
+use crate::base::rest::Rest;
 use crate::base::sync::locked;
 use crate::daemon::membership::live_daemons;
 use crate::daemon::queue::peer_state::PeerState;
@@ -27,6 +28,10 @@ use crate::limits::{
     BOARD_WAIT_MS_MAX, WATCH_LOCKS_PER_SHARD_MAX,
 };
 use distrilock_protocol::v1::{DelayWord, LockDelay};
+
+/// How long each thread rests after a round.
+const REST: Rest =
+    Rest { factor: BOARD_REST_FACTOR, shortest: Duration::ZERO, longest: Duration::from_millis(BOARD_REST_MS_MAX) };
 
 /// Starts both threads and those of the runs, before there are sessions.
 ///
@@ -74,7 +79,7 @@ fn take_snapshots(boards: &Boards) {
         // The other thread waits for this, to look again.
         drop(elsewhere);
         boards.watchers.show(snapshot, &boards.locks.mailboxes);
-        let earliest = Instant::now() + rest_after(begun.elapsed());
+        let earliest = Instant::now() + REST.after(begun.elapsed());
         rest(boards, earliest, begun + every, || boards.watchers.has_new_watcher());
     }
 }
@@ -144,7 +149,7 @@ impl BoardThread {
                 // The first snapshot may wait for it.
                 boards.watchers.wake();
             }
-            let earliest = Instant::now() + rest_after(begun.elapsed());
+            let earliest = Instant::now() + REST.after(begun.elapsed());
             // A reading between two writings does not postpone the second one.
             let due = earliest.max(looked.unwrap_or(begun) + every);
             // Only a reading delays the next one: what is known may be of any age otherwise.
@@ -310,11 +315,6 @@ fn renewal_ms(unchanged_ms: u64) -> u64 {
     (unchanged_ms / 4).clamp(*BOARD_RENEWED_MS.start(), *BOARD_RENEWED_MS.end())
 }
 
-/// How long a thread rests after a round that took this long.
-fn rest_after(took: Duration) -> Duration {
-    took.saturating_mul(BOARD_REST_FACTOR).min(Duration::from_millis(BOARD_REST_MS_MAX))
-}
-
 /// Rests until the next round is due or, if somebody waits for one, until the earliest time for it.
 fn rest(boards: &Boards, earliest: Instant, due: Instant, is_awaited: impl Fn() -> bool) {
     while !boards.has_ended() {
@@ -345,7 +345,7 @@ mod tests {
     /// storage is not.
     #[test]
     fn rests() {
-        let rests = |took_ms| millis(rest_after(Duration::from_millis(took_ms)));
+        let rests = |took_ms| millis(REST.after(Duration::from_millis(took_ms)));
         assert_eq!([0, 20, 500, 501, 60_000, u64::MAX].map(rests), [0, 200, 5000, 5000, 5000, 5000]);
     }
 }

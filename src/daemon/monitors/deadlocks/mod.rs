@@ -24,6 +24,7 @@ use std::time::{Duration, Instant};
 
 use crate::access::{Access, Identity};
 use crate::base::clock::now_ms;
+use crate::base::rest::Rest;
 use crate::daemon::locks::jobs::Enclosing;
 use crate::daemon::locks::{Locks, Source};
 use crate::daemon::views::remote::RemoteLocks;
@@ -38,6 +39,13 @@ use distrilock_engine::pool::Pools;
 use distrilock_engine::{Asked, Input, Mode, SessionId, Withdrawal};
 use distrilock_protocol::name::LockName;
 use lasting::{Evidence, Lasting, Verdict};
+
+/// How long the detector rests after a search.
+const REST: Rest = Rest {
+    factor: DEADLOCK_REST_FACTOR,
+    shortest: Duration::ZERO,
+    longest: Duration::from_millis(DEADLOCK_REST_MS_MAX),
+};
 
 /// The detector, and what sessions say to it.
 #[derive(Debug)]
@@ -119,7 +127,7 @@ impl Deadlocks {
                 }
                 self.looks.store(false, Ordering::SeqCst);
                 (due, asked_ms) = (due.into_iter().chain([begun + round]).min(), now_ms());
-                thread::sleep(rest_after(begun.elapsed()));
+                thread::sleep(REST.after(begun.elapsed()));
             } else {
                 match due {
                     Some(due) => thread::park_timeout(due.saturating_duration_since(Instant::now())),
@@ -135,7 +143,7 @@ impl Deadlocks {
                 }
                 let is_eager = lasting.suspects() || now_ms() < asked_ms + DEADLOCK_EAGER_MS;
                 let pause = if is_eager { round } else { Duration::from_millis(DEADLOCK_CALM_ROUND_MS) };
-                due = is_entangled.then(|| Instant::now() + pause.max(rest_after(begun.elapsed())));
+                due = is_entangled.then(|| Instant::now() + pause.max(REST.after(begun.elapsed())));
             }
         }
     }
@@ -237,11 +245,6 @@ impl Deadlocks {
     }
 }
 
-/// How long the detector rests after a look that took this long.
-fn rest_after(took: Duration) -> Duration {
-    took.saturating_mul(DEADLOCK_REST_FACTOR).min(Duration::from_millis(DEADLOCK_REST_MS_MAX))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -249,7 +252,7 @@ mod tests {
     /// A look can last as long as the storage hangs, or as the process is stopped.
     #[test]
     fn a_stall_does_not_put_the_detector_to_sleep() {
-        assert_eq!(rest_after(Duration::from_millis(100)), Duration::from_secs(1));
-        assert!(rest_after(Duration::from_secs(3600)) <= Duration::from_millis(DEADLOCK_CALM_ROUND_MS));
+        assert_eq!(REST.after(Duration::from_millis(100)), Duration::from_secs(1));
+        assert!(REST.after(Duration::from_secs(3600)) <= Duration::from_millis(DEADLOCK_CALM_ROUND_MS));
     }
 }

@@ -33,6 +33,7 @@ use super::error::HolderError;
 use super::holder_socket::{Answer, Asker, HolderAddress, Question};
 use super::script::{NoScriptError, Script, pipes_between};
 use super::work::Work;
+use crate::base::rest::Rest;
 use crate::cli::error::{CommandError, describe_loss};
 use crate::cli::lock::acquire::AcquiredLock;
 use crate::cli::lock::connect::block_on;
@@ -53,20 +54,9 @@ use distrilock_client::{Client, LostError};
 /// The first argument that makes a process of our program the holder. Users do not type it.
 pub(in crate::cli::verbs::lock) const WORD: &str = "lock:holder";
 
-/// The shortest pause between two searches for the script's processes.
-const SEARCH_PAUSE_MIN: Duration = Duration::from_millis(50);
-
-/// What a script has left behind may run for hours, so the pause after a search for it is this many
-/// times as long as the search.
-const SEARCH_PAUSE_FACTOR: u32 = 50;
-
-/// The longest pause. A search also lasts while this process is stopped, and the lock must not
-/// outlast the script by a multiple of that.
-const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(5);
-
-fn pause_after_search(took: Duration) -> Duration {
-    took.saturating_mul(SEARCH_PAUSE_FACTOR).clamp(SEARCH_PAUSE_MIN, SEARCH_PAUSE_MAX)
-}
+/// The pause between two searches for the script's processes. What a script has left behind may run
+/// for hours, so searches get only a fiftieth of the time.
+const SEARCH_REST: Rest = Rest { factor: 50, shortest: Duration::from_millis(50), longest: Duration::from_secs(5) };
 
 /// Runs the holder, and returns its exit status, or `None` for invalid arguments.
 pub(in crate::cli::verbs::lock) fn main(arguments: &[OsString]) -> Option<u8> {
@@ -227,7 +217,7 @@ impl Holder<'_> {
     /// Holds the lock until the work has ended, the script releases it, or it is lost.
     async fn hold(mut self, mut shell_end: HoldEnd, listener: Option<UnixListener>) {
         let mut is_shell_running = true;
-        let mut pause = SEARCH_PAUSE_MIN;
+        let mut pause = SEARCH_REST.shortest;
         let last_asker = loop {
             let asker = tokio::select! {
                 biased;
@@ -250,7 +240,7 @@ impl Holder<'_> {
             if is_unlocked || self.work.has_ended() {
                 break asker;
             }
-            pause = pause_after_search(began.elapsed());
+            pause = SEARCH_REST.after(began.elapsed());
             if let Some(asker) = asker {
                 self.answer(asker);
             }
@@ -306,7 +296,7 @@ impl Holder<'_> {
         loop {
             let began = Instant::now();
             self.work.signal(Signal::SIGKILL);
-            let pause = pause_after_search(began.elapsed());
+            let pause = SEARCH_REST.after(began.elapsed());
             if self.work.has_ended() {
                 break;
             }
@@ -319,6 +309,6 @@ impl Holder<'_> {
 
 async fn until_ended(work: &mut Work) {
     while !work.has_ended() {
-        sleep(SEARCH_PAUSE_MIN).await;
+        sleep(SEARCH_REST.shortest).await;
     }
 }
