@@ -51,7 +51,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-use crate::base::clock::now_ms;
+use crate::base::clock::{self, now_ms};
 use crate::base::moved_member::DAEMON;
 use crate::base::sync::locked;
 use crate::base::worker::{SubmitError, Worker};
@@ -62,6 +62,7 @@ use crate::limits::{
 pub(crate) use author::{Author, Permitted, reservable_member};
 use departures::{DepartureCheck, Finding};
 use distrilock_engine::SessionId;
+use distrilock_engine::time::Moment;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Share;
 use distrilock_protocol::v1::{Change, Configured, ErrorWord, Unconfirmed};
@@ -88,8 +89,9 @@ pub(crate) struct SettingsStore {
     has_bad_copy: AtomicBool,
     has_lost_pools: AtomicBool,
     thread: OnceLock<Thread>,
-    /// Changes of this daemon take turns here, and not by polling the lock of the files.
-    writing: Mutex<()>,
+    /// Changes of this daemon take turns here, and not by polling the lock of the files. It has the
+    /// moment at which the last one succeeded.
+    writing: Mutex<Moment>,
     staged: Mutex<BTreeMap<SessionId, Staged>>,
     worker: Arc<Worker<Outcome>>,
     /// Counts the outcomes of jobs. An answer has a change if the job has paused a member.
@@ -331,9 +333,16 @@ impl SettingsStore {
         findings: &[Finding],
         edit: impl FnOnce(&mut Names, u64, u64) -> Result<EndedByAuthor, Refused>,
     ) -> Result<Written, Refused> {
-        let turn = locked(&self.writing);
-        let written = write::change(&self.locks, by, clears, findings, edit);
-        drop(turn);
+        let asked = clock::now();
+        let mut last_success = locked(&self.writing);
+        // The changes before this one may have waited for a daemon that hangs. That time counts
+        // for this one too, or each would wait for the whole limit in its turn.
+        let waiting_since = asked.max(*last_success);
+        let written = write::change(&self.locks, waiting_since, by, clears, findings, edit);
+        if written.is_ok() {
+            *last_success = clock::now();
+        }
+        drop(last_success);
         // After a refusal, too: its cause may be a change that this daemon has not read yet.
         let mut reader = locked(&self.reader);
         reader.unsettle();

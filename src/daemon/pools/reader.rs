@@ -23,7 +23,7 @@ use super::settings_file::{Content, Copies, FileVersion};
 use super::settings_table::SettingsTable;
 use super::stored::{Notes, is_of_earlier_release, parse};
 use super::{edit, write};
-use crate::base::clock::now_ms;
+use crate::base::clock::{self, now_ms};
 use crate::base::moved_member::DAEMON;
 use crate::base::sync::locked;
 use crate::base::wall_clock::unix_ms;
@@ -242,7 +242,8 @@ impl Reader {
             self.is_settled = false;
             // Without the folder, the directory may be unmounted or about to be removed.
             if files.has_folder()
-                && let Err((_, why)) = write::change(locks, DAEMON, false, &[], |_, _, _| Ok(EndedByAuthor::default()))
+                && let Err((_, why)) =
+                    write::change(locks, clock::now(), DAEMON, false, &[], |_, _, _| Ok(EndedByAuthor::default()))
             {
                 tracing::debug!("the pauses are not written yet: {why}");
             }
@@ -252,7 +253,7 @@ impl Reader {
     /// Stores the policies again that a daemon of 0.4 has dropped. They are in force here already.
     fn write_policies(&mut self, locks: &Arc<Locks>) {
         self.is_settled = false;
-        match write::change(locks, DAEMON, false, &[], |_, _, _| Ok(EndedByAuthor::default())) {
+        match write::change(locks, clock::now(), DAEMON, false, &[], |_, _, _| Ok(EndedByAuthor::default())) {
             Ok(_) => self.lacks_policies = false,
             Err((_, why)) => tracing::debug!("the policies are not written again yet: {why}"),
         }

@@ -18,6 +18,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::base::checksum::{checked_line, number_of};
+use crate::base::clock;
 use crate::daemon::storage::daemon_dir::framed_text;
 use crate::daemon::storage::daemon_dir::{
     DaemonDir, OpenedFile, SETTINGS, SETTINGS_NOTE, SharedFile, is_one_of, poll, sync_directory,
@@ -25,7 +26,7 @@ use crate::daemon::storage::daemon_dir::{
 use crate::daemon::storage::ranges::ALL;
 use crate::limits::{SETTINGS_BYTES_MAX, SETTINGS_LOCK_WAIT_MS};
 use distrilock_engine::Mode;
-use distrilock_engine::time::Millis;
+use distrilock_engine::time::{Millis, Moment};
 
 /// What a copy of this version begins with. The revision is the first line of its content.
 const HEAD: &str = "distrilock settings 1 ";
@@ -219,7 +220,7 @@ impl<'a> SettingsFiles<'a> {
         // A writer may have torn each copy just as it was read. So wait for writers, and read
         // again. If the first copy cannot be opened for that, the damage stands.
         let Ok(first) = self.open_to_read(0) else { return Ok(copies) };
-        lock(&first, Mode::Shared)?;
+        lock(&first, Mode::Shared, clock::now())?;
         self.read_both(Some(&first))
     }
 
@@ -267,18 +268,19 @@ impl<'a> SettingsFiles<'a> {
         self.dir.folder()?.open_unchecked(SETTINGS[copy], OFlags::RDONLY, 0)
     }
 
-    /// Locks the settings against other writers, and reads both copies under that lock.
+    /// Locks the settings against other writers, and reads both copies under that lock. The time
+    /// limit counts from `waiting_since`.
     ///
     /// # Errors
     /// If they cannot be opened or read, or another writer takes too long.
-    pub(crate) fn lock(self) -> io::Result<SettingsWriter<'a>> {
+    pub(crate) fn lock(self, waiting_since: Moment) -> io::Result<SettingsWriter<'a>> {
         // If both copies are gone, the note has to be cleared before the first is created. An empty
         // first copy beside a note would count as damage.
         if self.version()?.is_none() {
             self.clear_note();
         }
         let first = self.open_or_create(SETTINGS[0])?;
-        lock(&first, Mode::Exclusive)?;
+        lock(&first, Mode::Exclusive, waiting_since)?;
         let copies = self.read_both(Some(&first))?;
         Ok(SettingsWriter { files: self, first, copies })
     }
@@ -344,17 +346,19 @@ impl SettingsWriter<'_> {
     fn write_second(&self, framed: &[u8]) -> io::Result<()> {
         let second = self.files.open_or_create(SETTINGS[1])?;
         // With a lock on this file too, a file server refuses the write if the locks are lost.
-        lock(&second, Mode::Exclusive)?;
+        lock(&second, Mode::Exclusive, clock::now())?;
         // Reading the first copy shows that they were not lost before that. Only the error matters.
         let _bytes_read = self.first.read_at(&mut [0], 0)?;
         second.replace(framed)
     }
 }
 
-/// Locks a whole copy until it is closed. Fails with `TimedOut` if another daemon keeps it locked
-/// for [`SETTINGS_LOCK_WAIT_MS`].
-fn lock(file: &SharedFile, mode: Mode) -> io::Result<()> {
-    let is_locked = poll(Millis(SETTINGS_LOCK_WAIT_MS), &PAUSES, || file.lock_range(mode, ALL))?;
+/// Locks a whole copy until it is closed. Fails with `TimedOut` if another daemon still has it
+/// locked [`SETTINGS_LOCK_WAIT_MS`] after `waiting_since`.
+fn lock(file: &SharedFile, mode: Mode, waiting_since: Moment) -> io::Result<()> {
+    let waited_ms = clock::now().0.saturating_sub(waiting_since.0);
+    let left = Millis(SETTINGS_LOCK_WAIT_MS.saturating_sub(waited_ms));
+    let is_locked = poll(left, &PAUSES, || file.lock_range(mode, ALL))?;
     if !is_locked {
         return Err(io::Error::new(ErrorKind::TimedOut, "another daemon is changing them, and does not finish"));
     }
@@ -414,7 +418,7 @@ mod tests {
         let files = SettingsFiles::new(&dir);
         assert_eq!((files.version().unwrap(), files.read().unwrap().content), (None, Some(Content::default())));
         let written = |revision, text: &[u8]| {
-            assert!(files.lock().unwrap().write(revision, text).unwrap().is_none());
+            assert!(files.lock(clock::now()).unwrap().write(revision, text).unwrap().is_none());
             assert_eq!(files.read().unwrap().bad, None);
             fs::read(files.path(0)).unwrap()
         };
@@ -430,5 +434,19 @@ mod tests {
         fs::write(files.path(0), "").and_then(|()| fs::write(files.path(1), "")).unwrap();
         assert_eq!(files.read().unwrap().content, None);
         written(3, b"anew");
+    }
+
+    /// A change that has used up its time behind others of its own daemon still gets one try.
+    #[test]
+    fn a_writer_whose_time_is_over_gets_only_free_settings() {
+        let directory = tempfile::tempdir().unwrap();
+        let dir = DaemonDir::new(directory.path(), &crate::daemon::storage::mount::Mount::Local);
+        let files = SettingsFiles::new(&dir);
+        let long_ago = Moment(0);
+        let writer = files.lock(long_ago).unwrap();
+        let error = files.lock(long_ago).err().unwrap();
+        assert_eq!(error.kind(), ErrorKind::TimedOut);
+        drop(writer);
+        assert!(files.lock(long_ago).is_ok());
     }
 }

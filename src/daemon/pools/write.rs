@@ -23,6 +23,7 @@ use crate::daemon::membership::{self, Daemon};
 use crate::daemon::storage::Files;
 use crate::limits::{SETTINGS_BYTES_MAX, SETTINGS_CONFIRMED_WITHIN_MS, SETTINGS_LOGGED_MAX};
 use crate::systemd::ids;
+use distrilock_engine::time::Moment;
 use distrilock_protocol::limits::LIST_SESSIONS_MAX;
 use distrilock_protocol::v1::{ErrorWord, NameSettings, Unconfirmed};
 
@@ -155,8 +156,10 @@ impl Contents {
 /// `edit` makes the change. It gets the names, their revision and the wall-clock time, and returns
 /// the pauses that its author has ended. The `findings` say which members that have left their
 /// pools are still in use. Only a change that `clears` the files can replace lost or damaged ones.
+/// The time limit for the lock counts from `waiting_since`.
 pub(super) fn change(
     locks: &Locks,
+    waiting_since: Moment,
     by: &str,
     clears: bool,
     findings: &[Finding],
@@ -171,7 +174,7 @@ pub(super) fn change(
         return Err((ErrorWord::Storage, files.loss()));
     }
 
-    let writer = files.lock().map_err(failed)?;
+    let writer = files.lock(waiting_since).map_err(failed)?;
     let known = locks.name_settings.current();
     let now_unix_ms = unix_ms();
     let mut base = match Base::stored(&writer.copies, &known) {
