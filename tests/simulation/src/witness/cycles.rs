@@ -6,7 +6,6 @@ use std::ptr;
 use kernel::thread::NEVER;
 
 use super::Record;
-use crate::cluster::REPLY_US_MAX;
 use crate::request::Mode;
 use crate::trace::count;
 
@@ -25,7 +24,7 @@ pub(super) fn may_be_on_cycle(refused: &Record, all: &[Record]) -> bool {
     let mut done = 0;
     while let Some(step) = steps.get(done).copied() {
         done += 1;
-        for next in steps_from(step, refused.asked_us, all) {
+        for next in steps_from(step, refused, all) {
             if ptr::eq(next.waiter, refused) && next.has_passed_holder {
                 return true;
             }
@@ -39,14 +38,21 @@ pub(super) fn may_be_on_cycle(refused: &Record, all: &[Record]) -> bool {
     false
 }
 
-/// The waits that this one may have had to outlast since then.
-fn steps_from<'a>(step: Step<'a>, since_us: u64, all: &'a [Record]) -> Vec<Step<'a>> {
+/// Whether the other request may still have been there when the refused one was read. A daemon may
+/// read that before the end of another of its sessions that came a moment earlier
+/// (docs/reference/protocol.md, "Cycles").
+fn may_have_met(refused: &Record, other: &Record) -> bool {
+    let unread_us = if other.node == refused.node { refused.swap_us_max(other) } else { 0 };
+    other.may_be_shown_since(refused.asked_us, unread_us)
+}
+
+/// The waits that this one may have had to outlast since the refused request came.
+fn steps_from<'a>(step: Step<'a>, refused: &Record, all: &'a [Record]) -> Vec<Step<'a>> {
+    let since_us = refused.asked_us;
     let waiter = step.waiter;
     let has_waited = |record: &Record| record.asked_us != NEVER && record.answered_us >= since_us && !record.is_try();
     let mut steps = Vec::new();
-    // Sessions have no order among each other: a daemon may read a request before the end of
-    // another session that has reached it a moment earlier.
-    for rival in waiter.others(all).filter(|rival| rival.may_be_shown_since(since_us, REPLY_US_MAX)) {
+    for rival in waiter.others(all).filter(|rival| may_have_met(refused, rival)) {
         if rival.part.mode == Mode::Shared && waiter.part.mode == Mode::Shared {
             continue;
         }

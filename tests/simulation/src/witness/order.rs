@@ -22,7 +22,7 @@ const SMALL_POOL_MAX: u64 = 64;
 
 impl Record {
     /// Requests that come within this time of each other may swap places.
-    fn swap_us_max(&self, other: &Self) -> u64 {
+    pub(super) fn swap_us_max(&self, other: &Self) -> u64 {
         if plan().is_nfs && self.node != other.node {
             return 1400 * MS;
         }
