@@ -67,11 +67,8 @@ fn play() -> u8 {
 fn check_at_rest() {
     account::check_nothing_is_left();
     witness::history::check();
-    // A daemon that has seen another lose its lease takes that host for dead, and waits for a lock
-    // delay (docs/concepts/safety.md). The others may not have seen it, and grant those names.
-    if excuses::episodes().iter().any(excuses::Episode::loses_lease) {
-        sleep(plan().delay_us_max());
-    }
+    // That a name could be taken at one daemon says nothing about this delay at the others.
+    sleep(witness::lease_delays_end_us().saturating_sub(now_us()));
     moves::await_settled();
     if plan().names.contains(&"rigs") && plan().actions.contains(&Action::Policy) {
         policy::check();

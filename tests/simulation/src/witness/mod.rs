@@ -34,7 +34,7 @@ use crate::members::MEMBERS;
 use crate::request::{Mode, Part, Request};
 use crate::settings::{Key, may_be, reservations};
 use crate::trace::{self, seconds};
-pub(crate) use obstacles::delays_end_us;
+pub(crate) use obstacles::{delays_end_us, lease_delays_end_us};
 pub(crate) use tap::{Closer, Tap};
 
 /// One name of one request. Times are those at the daemon's socket, except for the work. Those

@@ -53,6 +53,14 @@ pub(crate) fn delays_end_us() -> u64 {
     })
 }
 
+/// When the last lock delay for a lost lease ends. Only the daemons that have seen the loss wait
+/// for it (docs/concepts/safety.md, "The lock delay").
+pub(crate) fn lease_delays_end_us() -> u64 {
+    let mut outages = excuses::episodes();
+    outages.retain(Episode::loses_lease);
+    outages.iter().map(delay_ends_us).max().unwrap_or(0)
+}
+
 impl Record {
     /// Whether something may have stood in its way at some time from then until now.
     pub(super) fn may_be_blocked(&self, all: &[Self], since_us: u64) -> bool {
