@@ -52,7 +52,15 @@ impl Locks {
     /// nothing any more, and deletes each lock file as soon as it is released. Unlike
     /// [`Locks::set_draining`], this cannot be undone.
     pub(crate) fn drain(self: &Arc<Self>) {
+        // The flag comes first, since the refusals are worded by it.
+        self.stopping.store(true, Ordering::SeqCst);
         self.submit_to_all(|| Input::Drain);
+    }
+
+    /// Returns whether this process is about to end, with or without a hand-over.
+    #[must_use]
+    pub(crate) fn is_ending(&self) -> bool {
+        self.stopping.load(Ordering::SeqCst) || self.mailboxes.is_handing_over()
     }
 
     /// Waits until no file operation is in flight, and this daemon has no lock file left to delete.

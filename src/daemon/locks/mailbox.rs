@@ -476,6 +476,11 @@ impl Mailboxes {
         self.post_to_all(|| Notice::HandOver);
     }
 
+    /// Returns whether the sessions are being handed over.
+    pub(super) fn is_handing_over(&self) -> bool {
+        self.handing_over.load(Ordering::SeqCst)
+    }
+
     /// Gives every session a notice that `notice` builds, and wakes it.
     pub(super) fn post_to_all(&self, notice: fn() -> Notice) {
         for shard in 0..SHARDS {

@@ -120,6 +120,8 @@ pub(crate) struct Locks {
     pub(crate) keeper_file: OnceLock<Arc<KeeperFile>>,
     /// While this is set, nothing new is granted.
     draining: AtomicBool,
+    /// Whether the engine has been told that the daemon stops.
+    stopping: AtomicBool,
     /// The main thread's runtime, which has the engine's timers.
     timers: tokio::runtime::Handle,
     /// How many tasks of [`Locks::on_main_thread`] have not finished yet.
@@ -168,6 +170,7 @@ impl Locks {
             telemetry,
             keeper_file: OnceLock::new(),
             draining: AtomicBool::new(false),
+            stopping: AtomicBool::new(false),
             timers,
             main_thread_tasks: AtomicUsize::new(0),
         }

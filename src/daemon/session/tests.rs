@@ -410,6 +410,17 @@ fn a_goodbye_that_is_cut_short() {
     assert_eq!(leaver.0.ended(), Some(&End::Stop));
 }
 
+/// The cause of a `closing` may be gone when it is worded. The message must not invent a stop then.
+#[test]
+fn a_refusal_says_that_the_daemon_stops_only_if_it_does() {
+    let table = Table::new();
+    let client = table.session();
+    let message = || client.0.word_refusal(&name("a"), &distrilock_engine::Answer::Closing).message;
+    assert_eq!(message(), "the daemon has ended the wait; connect again");
+    table.shared.locks.drain();
+    assert_eq!(message(), "the daemon stops; connect again");
+}
+
 /// A client that reads learns of its losses before its requests are refused; one that does not read
 /// holds nobody up.
 #[test]

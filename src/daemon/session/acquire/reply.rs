@@ -128,10 +128,14 @@ impl Session {
         if let Some(refused) = self.caller().wrong_host(&self.shared, name) {
             return refused;
         }
-        match self.refusal_of_anything_new() {
-            Some(message) => Refused::new(ErrorWord::Closing, message),
-            None => Refused::new(ErrorWord::Closing, "the daemon stops; connect again"),
+        if let Some(message) = self.refusal_of_anything_new() {
+            return Refused::new(ErrorWord::Closing, message);
         }
+        if self.shared.locks.is_ending() {
+            return Refused::new(ErrorWord::Closing, "the daemon stops; connect again");
+        }
+        // The cause may be gone by now: the host is allowed again, or draining is called off.
+        Refused::new(ErrorWord::Closing, "the daemon has ended the wait; connect again")
     }
 
     /// Improves the message `why` for a client that has mistaken a pool's member for a pool: it

@@ -32,7 +32,10 @@ pub(super) fn check_acquire(session: &Tap, id: RecordId, request: &Value, refusa
         "cancelled" => first.is_cancelled || session.has_said_bye,
         "closing" => {
             let is_ending = session.has_said_bye || session.revoked_for_us.is_some();
-            is_ending || may_be(Key::Drained(node), 1, since_us) || node.may_end_sessions_since(session.connected_us)
+            is_ending
+                || may_be(Key::Drained(node), 1, since_us)
+                || node.may_end_sessions_since(session.connected_us)
+                || id.parts(all).any(Record::may_be_listed_again)
         }
         "lost" => node.may_lose_locks_since(since_us),
         "storage" => {
@@ -118,10 +121,7 @@ impl Record {
     fn may_be_refused(&self, error: &str, all: &[Self]) -> bool {
         match error {
             "busy" => self.is_try() && self.may_be_blocked(all, self.asked_us),
-            "wrong_host" => {
-                self.node == cluster::nodes()[0]
-                    && may_be(Key::Restricted(self.part.name), 1, self.node.settings_read_us(self.asked_us))
-            }
+            "wrong_host" => self.may_be_on_wrong_host(),
             "deadlock" => cycles::may_be_on_cycle(self, all),
             "replaced" => {
                 let is_higher =
@@ -132,6 +132,18 @@ impl Record {
             "mismatch" => self.may_not_be_served() || self.may_disagree(all),
             _ => false,
         }
+    }
+
+    /// Whether its host may have been missing from the hosts of its name since it asked.
+    fn may_be_on_wrong_host(&self) -> bool {
+        let read_us = self.node.settings_read_us(self.asked_us);
+        self.node == cluster::nodes()[0] && may_be(Key::Restricted(self.part.name), 1, read_us)
+    }
+
+    /// Whether its host may have been missing, and be listed now. A wait that was ended in between
+    /// is refused as `closing` (docs/reference/protocol.md, on `hosts`).
+    fn may_be_listed_again(&self) -> bool {
+        self.may_be_on_wrong_host() && may_be(Key::Restricted(self.part.name), 0, now_us())
     }
 
     /// Whether this name must be free at once.
