@@ -70,12 +70,22 @@ impl Record {
             || self.may_be_reserved(self.part.name, since_us)
             // A reservation stops its owner too while a daemon puts it in force (protocol.md).
             || self.may_see_reservation_change(self.user, since_us)
+            || self.may_have_lost_its_pass(&rivals, since_us)
             || self.node.is_troubled_since(since_us)
             || self.needs_common_file() && self.node.another_may_hang_since(since_us)
             || self.others(all).any(|other| other.may_be_kept_since(all, since_us))
             || self.may_meet_queued_request(all, since_us)
             // docs/concepts/queue.md, "Limits": a waiter keeps its place during a lock delay.
             || rivals.iter().any(|other| other.is_waiting() && other.node.withholds_all_until_us() >= since_us.max(1))
+    }
+
+    /// Whether its daemon's clock may have ended its own reservation, which still holds a rival
+    /// back at another daemon (docs/concepts/queue.md, "Limits").
+    fn may_have_lost_its_pass(&self, rivals: &[&Self], since_us: u64) -> bool {
+        let own = Key::Reserved(self.part.name, self.user);
+        let may_have_ended_early =
+            own.is_timed() && may_be(own, 1, since_us) && may_be(Key::ClockAhead(self.node), 1, since_us);
+        may_have_ended_early && rivals.iter().any(|other| other.node != self.node && other.user != self.user)
     }
 
     /// Whether it is a try for a pool, and an earlier request at its daemon has just begun to queue
