@@ -64,13 +64,28 @@ pub(crate) fn succeed(command: &mut Command) {
     assert!(status.as_ref().is_ok_and(ExitStatus::success), "{command:?}: {status:?}");
 }
 
+/// The frequency of this host's time stamp counter, which emulated processors read directly. A
+/// guest that measures it on a busy host can get it wrong, and its clock then runs far too fast.
+/// On x86, Linux shows twice the frequency in MHz as `bogomips` (arch/x86/kernel/tsc.c).
+fn counter_khz() -> Option<String> {
+    if !cfg!(target_arch = "x86_64") {
+        return None;
+    }
+    let processors = fs::read_to_string("/proc/cpuinfo").ok()?;
+    let line = processors.lines().find(|line| line.starts_with("bogomips"))?;
+    let (_, value) = line.split_once(':')?;
+    let bogomips: f64 = value.trim().parse().ok()?;
+    Some(format!("{:.0}", bogomips / 2.0 * 1000.0))
+}
+
 /// A virtual machine with an image of the recipe and the programs under test. Its first serial port
 /// is its console; the second one has to be added.
 pub(crate) fn qemu(image: &Path, scratch: &Path, settings: &str, console: &Path) -> Command {
     let drive = |file: &Path, rest: &str| format!("file={},if=virtio,format=raw,{rest}", file.display());
+    let clock = counter_khz().map(|khz| format!("tsc_early_khz={khz}")).unwrap_or_default();
     let append = format!(
         "console=ttyS0 quiet loglevel=4 panic=-1 mitigations=off tsc=reliable random.trust_cpu=on audit=0 apparmor=0 \
-         {settings}"
+         {clock} {settings}"
     );
     // It ends with the thread that starts it.
     let mut command = Command::new("setpriv");
