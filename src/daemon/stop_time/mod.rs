@@ -323,4 +323,18 @@ mod tests {
         assert_eq!(seconds(&fitted(Cause::Replacement, 900_000)), 210);
         assert_eq!(seconds(&Revocation::of_daemon(Cause::Order, "", Millis(5_000)).fitted(None, Millis(900_000))), 10);
     }
+
+    /// A revocation may reach its holder only after the time that it names. The holder then still
+    /// gets its whole stop time.
+    #[test]
+    fn the_stop_time_counts_from_a_late_acknowledgement() {
+        let stop_time = Millis(45_000);
+        let began = clock::now();
+        let mut late = Revocation::of_daemon(Cause::Order, "", stop_time);
+        late.until = began;
+        late.stopped_at = began + Millis(900_000);
+        let end = late.acknowledged().end();
+        assert!(end >= began + stop_time, "{end:?}");
+        assert!(end <= clock::now() + stop_time, "{end:?}");
+    }
 }
