@@ -109,28 +109,32 @@ impl ConnectionFacts {
         self.has_deadline.store(has_deadline, Ordering::Release);
     }
 
+    /// Returns whether one of the session's waits has a time limit. The search for deadlocks asks
+    /// this, because such a wait ends by itself.
     pub(super) fn has_deadline(&self) -> bool {
         self.has_deadline.load(Ordering::Acquire)
     }
 
-    /// Records how the session is connected.
+    /// Records how the session is connected, for listings and metrics.
     pub(crate) fn set_connection_kind(&self, transport: ConnectionKind) {
         self.transport.store(transport as u8, Ordering::Relaxed);
     }
 
-    /// Sets the moment at which the session connected, if the previous process has handed it over.
+    /// Restores the moment at which the session connected to the daemon's previous process, so that
+    /// a restart does not reset its age in listings.
     pub(crate) fn set_connected_at(&self, since: Moment) {
         self.since_ms.store(since.0, Ordering::Relaxed);
     }
 
     /// Returns when the session connected, as a moment on the monotonic clock that all processes
-    /// share.
+    /// share. Listings compute the session's age from it, even after a restart.
     #[must_use]
     pub(crate) fn connected_at(&self) -> Moment {
         Moment(self.since_ms.load(Ordering::Relaxed))
     }
 
-    /// Records which dialect of the protocol the client speaks.
+    /// Records which version and encoding of the protocol the client speaks, for listings and
+    /// metrics.
     pub(crate) fn set_dialect(&self, dialect: Dialect) {
         self.dialect.store(dialect as u8, Ordering::Relaxed);
     }
@@ -221,7 +225,8 @@ impl ConnectionFacts {
         })
     }
 
-    /// Returns for how long the session's locks stay held if the daemon dies.
+    /// Returns for how long the session's locks stay held if the daemon dies. This *lock delay*
+    /// gives the client time to stop its work before anybody else gets them.
     pub(crate) fn delay(&self) -> Millis {
         Millis(self.delay_ms.load(Ordering::Relaxed).into())
     }
@@ -251,6 +256,9 @@ impl ConnectionFacts {
         self.tell_keeper();
     }
 
+    /// Returns whether `route` is what is known of the connection: that it is direct, that it
+    /// passes a proxy or NAT, or neither. Only the end of a direct one can prove that the client
+    /// has stopped.
     fn has_route(&self, route: Route) -> bool {
         self.route.load(Ordering::Relaxed) == route as u8
     }
@@ -266,7 +274,8 @@ impl ConnectionFacts {
         keep(socket, kept);
     }
 
-    /// Returns how many locks the session holds.
+    /// Returns how many locks the session holds. Listings show the number, and a stop, restart or
+    /// crash uses it to find the holders that need time to stop.
     #[must_use]
     pub(crate) fn locks(&self) -> u32 {
         self.locks.load(Ordering::Relaxed)

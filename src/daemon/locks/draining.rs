@@ -18,8 +18,8 @@ pub(crate) enum Drain {
 }
 
 impl Locks {
-    /// Returns whether the daemon grants nothing new, because somebody wants to stop it without
-    /// harm.
+    /// Returns whether the daemon is *draining*: it grants nothing new, so that an operator can
+    /// stop it once its holders have finished.
     #[must_use]
     pub(crate) fn is_draining(&self) -> bool {
         self.draining.load(Ordering::SeqCst)
@@ -57,7 +57,8 @@ impl Locks {
         self.submit_to_all(|| Input::Drain);
     }
 
-    /// Returns whether this process is about to end, with or without a hand-over.
+    /// Returns whether this process is about to end, for a stop or a restart. A refusal tells the
+    /// client that the daemon stops only if this is true.
     #[must_use]
     pub(crate) fn is_ending(&self) -> bool {
         self.stopping.load(Ordering::SeqCst) || self.mailboxes.is_handing_over()

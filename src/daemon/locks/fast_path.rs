@@ -166,7 +166,8 @@ impl Locks {
         self.name_settings.admission(name) == Admission::Open
     }
 
-    /// Returns whether a request is known to wait for a name at another daemon.
+    /// Returns whether a request is known to wait for a name at another daemon. The name must then
+    /// not be granted on the fast path, which skips the queue and would overtake that request.
     fn has_remote_waiter(&self, name: &LockName) -> bool {
         self.consulted_peers().is_some_and(|peers| peers.has_remote_waiter(name))
     }

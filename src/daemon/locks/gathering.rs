@@ -55,7 +55,8 @@ impl Gatherings {
         Gathering { all: self.clone(), key, progress }
     }
 
-    /// Returns all requests, each with its progress.
+    /// Returns every waiting request for several locks, with how many of them it has so far. A
+    /// change of the settings goes through this copy to notify the requests that it affects.
     pub(super) fn all(&self) -> Vec<(Key, Arc<Progress>)> {
         locked(&self.0).iter().map(|(key, progress)| (*key, Arc::clone(progress))).collect()
     }
@@ -72,7 +73,8 @@ impl Gatherings {
 }
 
 impl Gathering {
-    /// Records that the request has the first `granted` of its locks.
+    /// Records that a request for several locks now has the first `granted` of them. Listings and
+    /// changes of the settings learn from this which lock it waits for.
     pub(crate) fn set_granted(&self, granted: usize) {
         self.progress.granted.store(granted, Ordering::Relaxed);
     }

@@ -8,8 +8,8 @@ use crate::daemon::storage::OpenFile;
 use distrilock_engine::{Handed, Input};
 
 impl Locks {
-    /// Takes the locks and their open files out of all shards, for the next process. Nothing may be
-    /// granted afterwards.
+    /// Takes all locks and their open files out of the engine, so that a restart can pass them to
+    /// the daemon's next process without unlocking them. Nothing may be granted afterwards.
     pub(crate) fn hand_over(&self) -> Vec<Handed<OpenFile>> {
         self.shards.each().flat_map(|mut shard| shard.hand_over()).collect()
     }

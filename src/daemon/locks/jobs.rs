@@ -25,7 +25,9 @@ use distrilock_protocol::v1::Encloses;
 pub(crate) struct Fingerprint(u64);
 
 impl Fingerprint {
-    /// Returns the fingerprint of a text: the first eight bytes of its SHA-256 hash.
+    /// Returns the fingerprint of a text: the first eight bytes of its SHA-256 hash. Daemons
+    /// compare jobs' secret keys and identities in this form, so that the files that they share
+    /// need not reveal them.
     pub(crate) fn of(text: &str) -> Self {
         let hash = Sha256::digest(text);
         Self(u64::from_be_bytes(std::array::from_fn(|index| hash[index])))
@@ -107,7 +109,9 @@ impl Default for Jobs {
 }
 
 impl Jobs {
-    /// Returns a session's position in its job, if it has sent `job`.
+    /// Returns what a session has declared with the op `job`, if it has sent that: which sessions
+    /// it runs within, and whether others may run within it. The search for deadlocks needs this,
+    /// because an outer session waits for its inner ones without being in any queue.
     pub(crate) fn member(&self, session: SessionId) -> Option<Arc<Member>> {
         locked(&self.known).members.get(&session).cloned()
     }
@@ -131,13 +135,15 @@ impl Jobs {
         self.changes.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns the sessions that have a key, and so may enclose others.
+    /// Returns the sessions that have declared that others may run within them, as when one
+    /// `distrilock run` starts another. Such a session may wait for an inner one without being in
+    /// any queue, so the search for deadlocks across daemons has to know its locks too.
     pub(crate) fn enclosing_any(&self) -> Vec<SessionId> {
         locked(&self.known).by_key.values().copied().collect()
     }
 
-    /// Returns how often [`Jobs::set`] has been called. A reader compares two such counts to learn
-    /// whether its copy is out of date.
+    /// Returns a counter that rises whenever this table of nested sessions is written. A reader
+    /// compares two such counts to learn whether its copy is out of date.
     pub(crate) fn changes(&self) -> u64 {
         self.changes.load(Ordering::Relaxed)
     }

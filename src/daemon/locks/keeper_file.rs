@@ -58,7 +58,9 @@ impl Locks {
         self.telemetry.problems.set(Problem::KeeperFile, Some(format!("it cannot be created: {error}")));
     }
 
-    /// Returns whether the last attempt to create the keeper file has failed.
+    /// Returns whether the last attempt to create the *keeper file* has failed. That file tells
+    /// other daemons how long this one's holders may outlive it. Callers use this to try again, and
+    /// to warn only once.
     pub(crate) fn lacks_keeper_file(&self) -> bool {
         self.telemetry.problems.details(Problem::KeeperFile).is_some()
     }

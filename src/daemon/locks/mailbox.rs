@@ -131,6 +131,8 @@ struct Inbox {
 }
 
 impl Mailbox {
+    /// Locks the session's unread notices and the details of its client, which its own task shares
+    /// with the tasks that notify or list it.
     fn inbox(&self) -> MutexGuard<'_, Inbox> {
         locked(&self.inbox)
     }
@@ -176,13 +178,16 @@ impl Mailbox {
         Poll::Pending
     }
 
-    /// Returns how the session has introduced itself in its hello, if it has.
+    /// Returns what the client has said about itself in `hello`, such as its name and process id,
+    /// if it has sent that. This is not verified, and serves to describe the client to others.
     #[must_use]
     pub(crate) fn introduction(&self) -> Option<Arc<Introduction>> {
         self.inbox().introduction.clone()
     }
 
-    /// Returns whether the session has read all its notices.
+    /// Returns whether the session has read all its *notices*, the messages from the engine and
+    /// other tasks. The fast path grants a lock only then, so that the grant cannot overtake
+    /// earlier news, such as the loss of that lock.
     #[must_use]
     pub(crate) fn is_empty(&self) -> bool {
         self.inbox().notices.is_empty()
@@ -193,17 +198,20 @@ impl Mailbox {
         self.inbox().peer = Some(peer);
     }
 
-    /// Records the session's verified identity.
+    /// Records who the client has proved to be, by its Unix user, a certificate or a token. The
+    /// access rules and quotas go by this identity.
     pub(crate) fn set_identity(&self, identity: Arc<Identity>) {
         self.inbox().identity = Some(identity);
     }
 
-    /// Records that the session has sent a request, so that it is never closed as unused.
+    /// Records that the session has sent a request. A daemon that needs room for new sessions
+    /// closes only those that never have.
     pub(crate) fn record_first_request(&self) {
         self.set_silent_since(None);
     }
 
-    /// Returns the moment at which the session connected, if it has never sent a request.
+    /// Returns the moment at which the session connected, if it has never sent a request. A daemon
+    /// that needs room for new sessions closes the oldest of these first.
     pub(crate) fn silent_since(&self) -> Option<Moment> {
         self.inbox().silent_since
     }
@@ -214,13 +222,14 @@ impl Mailbox {
         self.inbox().silent_since = since;
     }
 
-    /// Returns the session's verified identity, or the default one if it has none.
+    /// Returns who the client has proved to be, or the default identity if it has proved nothing.
+    /// The access rules and quotas go by this.
     pub(crate) fn identity(&self) -> Arc<Identity> {
         self.inbox().identity.clone().unwrap_or_default()
     }
 
-    /// Records who has revoked the session and why, for others to read. This does not notify the
-    /// session.
+    /// Records that the session has been told to give up its locks, so that listings and other
+    /// sessions can see why, and until when it keeps them. This does not notify the session.
     pub(crate) fn set_revocation(&self, revocation: Arc<Revocation>) {
         self.inbox().revocation = Some(revocation);
     }
@@ -245,22 +254,27 @@ impl Mailbox {
         }
     }
 
-    /// Returns the locks that the session takes only as second names.
+    /// Returns a copy of the session's *aliases*: the locks that are only a second name for a path
+    /// that it locks, each with the first name. They let listings and the history show that path
+    /// once.
     pub(crate) fn aliases(&self) -> Aliases {
         self.inbox().aliases.as_deref().cloned().unwrap_or_default()
     }
 
-    /// Records the locks that the session takes only as second names. An empty set takes no memory.
+    /// Records which of the session's locks are only a second name for a path that it locks, so
+    /// that listings and the history show that path once. An empty set takes no memory.
     pub(crate) fn set_aliases(&self, aliases: Aliases) {
         self.inbox().aliases = if aliases.is_empty() { None } else { Some(Arc::new(aliases)) };
     }
 
-    /// Records the names of the client's host, which lists of hosts are compared with.
+    /// Records the names that the client has given for its host. They decide whether it may take a
+    /// lock that an operator has limited to certain hosts.
     pub(crate) fn set_host_names(&self, names: Option<Vec<String>>) {
         self.inbox().host_names = names.map(Arc::from);
     }
 
-    /// Records how the session has introduced itself in its hello.
+    /// Records what the client has said about itself in `hello`, such as its name and process id,
+    /// so that listings and the history can show who holds a lock.
     pub(crate) fn set_introduction(&self, introduction: Box<Introduction>) {
         self.inbox().introduction = Some(introduction.into());
     }
@@ -364,12 +378,14 @@ impl Mailboxes {
         self.shard(session).contains_key(&session.0)
     }
 
-    /// Returns the number that the next session will get.
+    /// Returns the number that the next session will get. A restart passes it to the daemon's next
+    /// process, so that no number is used twice.
     pub(crate) fn next_id(&self) -> u64 {
         self.next.load(Ordering::Relaxed)
     }
 
-    /// Makes sure that new sessions get no number below `next`.
+    /// Makes sure that new sessions get no number below `next`. After a restart, this keeps the
+    /// numbers of the previous process's sessions from being used again.
     pub(crate) fn skip_ids_below(&self, next: u64) {
         self.next.fetch_max(next, Ordering::Relaxed);
     }
@@ -414,20 +430,21 @@ impl Mailboxes {
         }
     }
 
-    /// Returns how many sessions are open.
+    /// Returns how many sessions are open, for the session limit and for status reports.
     #[must_use]
     pub(crate) fn count(&self) -> usize {
         self.open.load(Ordering::SeqCst)
     }
 
-    /// Puts a notice into a session's mailbox, unless the session has ended. The caller has to wake
-    /// the returned waker.
+    /// Leaves a message, such as a grant, for a session's task, unless the session has ended. The
+    /// caller has to wake the returned waker, and can first release any mutex that it holds.
     pub(crate) fn post(&self, session: SessionId, notice: Notice) -> Option<Waker> {
         let mailbox = self.find(session)?;
         deliver(&mailbox, notice)
     }
 
-    /// Puts a notice into a session's mailbox and wakes the session, unless it has ended.
+    /// Leaves a message for a session's task and wakes it, unless the session has ended. Other
+    /// tasks reach a client this way, because only the session's own task may use its socket.
     pub(super) fn post_and_wake(&self, session: SessionId, notice: Notice) {
         if let Some(waker) = self.post(session, notice) {
             waker.wake();
@@ -464,24 +481,26 @@ impl Mailboxes {
         self.post_to_all(|| Notice::Stop);
     }
 
-    /// Returns whether the daemon is stopping.
+    /// Returns whether the sessions have been told that the daemon is stopping. A holder's session
+    /// then ends as soon as it has released everything, so that it does not delay the stop.
     pub(crate) fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::SeqCst)
     }
 
-    /// Tells every session, including those that open later, that the next process will continue
-    /// it.
+    /// Tells every session, including those that open later, that the daemon restarts. Each then
+    /// stops between two messages, so that the next process can continue it.
     pub(crate) fn hand_over_all(&self) {
         self.handing_over.store(true, Ordering::SeqCst);
         self.post_to_all(|| Notice::HandOver);
     }
 
-    /// Returns whether the sessions are being handed over.
+    /// Returns whether a restart has begun to pass the sessions to the daemon's next process.
     pub(super) fn is_handing_over(&self) -> bool {
         self.handing_over.load(Ordering::SeqCst)
     }
 
-    /// Gives every session a notice that `notice` builds, and wakes it.
+    /// Gives every session a message that `notice` builds, and wakes it. This is for news that
+    /// concerns them all: a stop, a restart, or new access rules.
     pub(super) fn post_to_all(&self, notice: fn() -> Notice) {
         for shard in 0..SHARDS {
             self.post_to_shard(shard, notice);
@@ -529,8 +548,9 @@ impl Mailboxes {
         self.find(session)?.delay()
     }
 
-    /// Returns the times of a session's client, if it has asked for a lock delay by sending
-    /// `timing`.
+    /// Returns the times that a session's client has declared with `timing`, if any: how long it
+    /// works without contact, and how long it needs to stop. The reply to a `kick` computes from
+    /// them when the locks will be free.
     pub(crate) fn timing(&self, session: SessionId) -> Option<ClientTiming> {
         self.find(session)?.facts.timing()
     }
@@ -554,12 +574,14 @@ impl Mailboxes {
         if until < now { None } else { Some(until.since(now)) }
     }
 
-    /// Returns whether one of a session's waits has a time limit, and so ends by itself.
+    /// Returns whether one of a session's waits has a time limit, and so ends by itself. The search
+    /// for deadlocks leaves a cycle of nested jobs alone if such a limit will break it.
     pub(crate) fn has_deadline(&self, session: SessionId) -> bool {
         self.find(session).is_some_and(|mailbox| mailbox.facts.has_deadline())
     }
 
-    /// Returns a session's mailbox, unless the session has ended.
+    /// Returns the mailbox through which other tasks notify a session and read its details, or
+    /// `None` if the session has ended.
     pub(super) fn find(&self, session: SessionId) -> Option<Arc<Mailbox>> {
         self.shard(session).get(&session.0).cloned()
     }
@@ -581,7 +603,8 @@ pub(super) fn deliver(mailbox: &Mailbox, notice: Notice) -> Option<Waker> {
     inbox.waker.take()
 }
 
-/// Adds a notice to a mailbox, and wakes its session.
+/// Adds a message to a session's mailbox, and wakes the session's task to read it. It is for
+/// callers that already have the mailbox, and need not look it up by the session's number.
 fn deliver_and_wake(mailbox: &Mailbox, notice: Notice) {
     if let Some(waker) = deliver(mailbox, notice) {
         waker.wake();

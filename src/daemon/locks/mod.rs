@@ -300,7 +300,8 @@ impl Locks {
 
 #[cfg(test)]
 impl Locks {
-    /// Creates the locks of a local directory, with default settings.
+    /// Creates the locks of a local directory with default settings and no access rules, for tests
+    /// that need no whole daemon.
     pub(crate) fn of_directory(directory: &std::path::Path, timers: &tokio::runtime::Handle) -> Arc<Self> {
         let settings = Settings::for_directory(Some(directory.into()));
         let storage = Storage::new(crate::daemon::storage::Files::new(directory.into()), "local", None, &settings);
@@ -309,7 +310,8 @@ impl Locks {
         Arc::new(Self::new(&settings, storage, 1000, Access::without_rules().into(), peers, telemetry, timers.clone()))
     }
 
-    /// Starts a file operation that nobody runs, as if the disk hung.
+    /// Gives the engine an acquire, and drops the file operation that it asks for. Tests use this
+    /// to simulate a disk that hangs.
     pub(crate) fn hang(&self, asked: distrilock_engine::Asked, want: distrilock_protocol::want::Want) {
         self.shards.of(&asked.name.clone()).input(Input::Acquire { asked, want, wait: true }, &mut Vec::new());
     }

@@ -72,8 +72,8 @@ impl Supersede {
         Order { key: self.key, sequence: self.sequence, since: self.since, session }
     }
 
-    /// Returns whether this request replaces everything that `other` does, so that other daemons
-    /// need not hear of `other`.
+    /// Returns whether this request with `replace` ends every older request that `other` does, so
+    /// that other daemons need not hear of `other`. Equal keys mean the same lock and identity.
     fn covers(&self, other: &Self) -> bool {
         let is_at_least_as_new = other.since <= self.since && other.sequence <= self.sequence;
         let only_other_replaces_holders = other.all && !self.all;
@@ -160,7 +160,8 @@ impl Order {
         first..=last
     }
 
-    /// Returns the range of all requests with this key.
+    /// Returns the range of all requests that can replace each other because they share `key`, a
+    /// hash of their lock and identity. Callers take the last entry in it to find the newest one.
     fn all_of(key: u64) -> RangeInclusive<Self> {
         Self::up_to(key, Some(u64::MAX), Moment::NEVER)
     }
@@ -317,15 +318,17 @@ impl Replacements {
         known.unreplaced.range(first..=last).next().is_some() || known.holding.range(first..=last).next().is_some()
     }
 
-    /// Registers a request that the previous process has handed over. It stays replaceable, and is
-    /// announced to other daemons again.
+    /// Registers a request with `replace` again after a restart, so that newer requests can still
+    /// end it. It is also announced to the other daemons again, which may have older ones that it
+    /// replaces.
     pub(crate) fn take_over(&self, session: SessionId, consenting: Consenting, newer: &Supersede) {
         let mut known = locked(&self.0);
         known.unreplaced.insert(newer.order(session), Request { consenting, supersede: newer.clone() });
         known.announce(newer);
     }
 
-    /// Records that a request has been granted, so that it has no queue place to pass on any more.
+    /// Records that a request with `replace` has been granted. A newer request inherits the queue
+    /// position of a waiter that it replaces, but must not inherit one from a holder.
     pub(crate) fn granted(&self, session: SessionId, newer: &Supersede) {
         if let Some(request) = locked(&self.0).unreplaced.get_mut(&newer.order(session)) {
             request.consenting.place = None;

@@ -74,18 +74,21 @@ impl Shards {
         Self { shards, changes, hash: RandomState::new(), is_frozen: AtomicBool::new(false) }
     }
 
-    /// Returns the shard that a name belongs to.
+    /// Returns which *shard*, a part of the engine with its own mutex, decides about a name. Names
+    /// are spread by hash, so that requests for different ones seldom wait for each other.
     pub(super) fn index_of(&self, name: &LockName) -> ShardIndex {
         let shard_count = SHARDS as u64;
         ShardIndex(usize::try_from(self.hash.hash_one(name) % shard_count).expect("there are few shards"))
     }
 
-    /// Returns the numbers of all shards, in order.
+    /// Returns the numbers of all *shards*, the parts of the engine among which the names are
+    /// divided, for work that concerns every name. This locks nothing.
     pub(crate) fn all() -> impl Iterator<Item = ShardIndex> {
         (0..SHARDS).map(ShardIndex)
     }
 
-    /// Locks a shard's mutex.
+    /// Locks one *shard*, the part of the engine that decides about some of the names. All requests
+    /// for those names wait until the guard is dropped, so keep it briefly.
     pub(super) fn lock(&self, shard: ShardIndex) -> MutexGuard<'_, Shard> {
         locked(&self.shards[shard.0])
     }
@@ -102,7 +105,8 @@ impl Shards {
         self.changes[shard.0].load(Ordering::Acquire)
     }
 
-    /// Locks the shard that a name belongs to.
+    /// Locks the part of the engine (the *shard*) that has a name's holders and waiters, so that
+    /// the caller can read or change them.
     pub(super) fn of(&self, name: &LockName) -> MutexGuard<'_, Engine<OpenFile>> {
         self.lock(self.index_of(name))
     }
@@ -135,7 +139,8 @@ impl Shards {
         })
     }
 
-    /// Returns whether sessions of this daemon wait for a name.
+    /// Returns whether sessions of this daemon wait for a name. If so, a grant has to consider
+    /// whether a request at another daemon has waited longer.
     pub(crate) fn is_wanted(&self, name: &LockName) -> bool {
         self.of(name).is_wanted(name)
     }
@@ -149,7 +154,9 @@ impl Shards {
         Pool::misfit(pool, name, wanted)
     }
 
-    /// Returns the pool of this name as the settings define it, if there is one.
+    /// Returns the number of slots or the named members that an operator has configured for a name,
+    /// or `None` if the name is not such a *pool*. Callers use it to judge what a request could
+    /// get.
     pub(crate) fn pool(&self, name: &LockName) -> Option<Arc<Pool>> {
         self.of(name).pools()?.get(name).cloned()
     }
@@ -164,17 +171,22 @@ impl Shards {
         }
     }
 
-    /// Returns whether a pool has shrunk, or has lost its size, since a session took its slots.
+    /// Returns whether the configured number of a pool's slots has been lowered or removed since a
+    /// session took some. An unfinished acquire then has to take them again, since they may no
+    /// longer fit.
     pub(crate) fn has_shrunk_under(&self, name: &LockName, session: SessionId) -> bool {
         self.of(name).has_shrunk_under(name, session)
     }
 
-    /// Returns what a session holds of a pool.
+    /// Returns which slots or named members of a pool a session holds, if any. The op `report` uses
+    /// this to count a job's failure against the members that it ran on.
     pub(crate) fn share_of(&self, name: &LockName, session: SessionId) -> Option<Share> {
         self.of(name).share(name, session).cloned()
     }
 
-    /// Locks one shard after another, as the iterator advances.
+    /// Locks one part of the engine (a *shard*) after another as the iterator advances, for work
+    /// that concerns every name. Drop each guard before taking the next, so that requests in the
+    /// other shards can go on.
     pub(super) fn each(&self) -> impl Iterator<Item = MutexGuard<'_, Engine<OpenFile>>> {
         self.shards.iter().map(locked)
     }
@@ -185,6 +197,8 @@ impl Shards {
         self.is_frozen.store(true, Ordering::SeqCst);
     }
 
+    /// Returns whether the engine has to come to rest for a restart. Timers and news from other
+    /// daemons are then dropped, so that they start no new file operation.
     pub(super) fn is_frozen(&self) -> bool {
         self.is_frozen.load(Ordering::SeqCst)
     }
@@ -197,7 +211,8 @@ impl Shards {
         }
     }
 
-    /// Counts the holders and waiters of all names at once, locking one shard at a time.
+    /// Counts the holders and waiters of all names, for the daemon's status line. Requests go on
+    /// meanwhile, so the sums need not be those of a single moment.
     #[must_use]
     pub(crate) fn totals(&self) -> Totals {
         self.counts().fold(Totals::default(), Totals::with)
@@ -233,7 +248,7 @@ impl Shards {
     }
 
     /// Returns the first names after `after` that are held or waited for, at most `count`, in
-    /// order.
+    /// order. A listing builds one page from them.
     #[must_use]
     pub(crate) fn names(&self, after: Option<&LockName>, count: usize) -> Vec<LockName> {
         self.merge_names(after, count, |shard, after| shard.names(after).take(NAMES_AT_ONCE).cloned().collect())
@@ -336,17 +351,21 @@ impl Shards {
         all
     }
 
-    /// Returns how a session holds a name, if it does.
+    /// Returns in which mode, with which slots and since when a session holds a name, or `None` if
+    /// it does not hold it.
     pub(crate) fn holder(&self, name: &LockName, session: SessionId) -> Option<Holder> {
         self.of(name).holder(name, session)
     }
 
-    /// Returns the sessions of this daemon that hold a name.
+    /// Returns the sessions of this daemon that hold a name, so that an operator's `kick` can take
+    /// the lock from them.
     pub(crate) fn holders(&self, name: &LockName) -> Vec<SessionId> {
         self.of(name).holders(name)
     }
 
-    /// Returns whether a session of this daemon holds a name exclusively.
+    /// Returns whether a session of this daemon holds a name exclusively. Only then does this
+    /// daemon promise to wake another one when the lock is free: any other lock may have further
+    /// holders elsewhere.
     pub(crate) fn holds_exclusively(&self, name: &LockName) -> bool {
         self.of(name).holds_exclusively(name)
     }
@@ -374,7 +393,9 @@ impl Shards {
         names
     }
 
-    /// Returns whether a name has a file operation in flight.
+    /// Returns whether the engine awaits the result of an operation on a name's lock file. That
+    /// result may still refuse a new request, which therefore waits briefly before it replaces
+    /// older ones.
     pub(crate) fn is_in_flight(&self, name: &LockName) -> bool {
         self.of(name).is_in_flight(name)
     }
@@ -385,7 +406,8 @@ impl Shards {
         self.of(name).own_name(name).cloned()
     }
 
-    /// Returns what the engine knows of a name, without asking the file system.
+    /// Returns a snapshot of a name's holders and waiters at this daemon, for listings and checks.
+    /// It does not ask the file system, and so never waits for the disk.
     #[must_use]
     pub(crate) fn view(&self, name: &LockName) -> Option<View> {
         self.of(name).view(name)

@@ -13,7 +13,8 @@ use distrilock_protocol::v1::Token;
 pub(crate) struct StopKeys([u8; 32]);
 
 impl StopKeys {
-    /// Draws the secret for this process.
+    /// Draws the random secret from which this process derives all *stop keys*. With such a key, a
+    /// client proves on a new connection that an earlier session was its own.
     pub(super) fn new() -> Self {
         Self(rand::random())
     }

@@ -68,7 +68,8 @@ impl Storage {
         self.files.network().is_some() || op.may_wait()
     }
 
-    /// Returns the kind of file system under the lock directory, as the protocol calls it.
+    /// Returns the word for the lock directory's file system, such as `local`. The reply to
+    /// `hello`, the HTTP API and the metrics show it.
     #[must_use]
     pub(crate) fn kind(&self) -> &'static str {
         self.kind
@@ -124,7 +125,8 @@ impl Storage {
     }
 
     /// Returns how many file operations that may block are running or queued, and the age of the
-    /// oldest one.
+    /// oldest one. The HTTP API and the metrics show both, so that an operator can see slow or hung
+    /// storage.
     #[must_use]
     pub(crate) fn pending(&self) -> PendingCalls {
         self.threads.pending()
@@ -136,20 +138,22 @@ impl Storage {
         self.files.path(name).to_string_lossy().into_owned()
     }
 
-    /// Returns the times that are in force, on a file server that grants leases. They follow
-    /// changes of the server's lease time.
+    /// Returns the file server's current *lease time*, for which it keeps a silent host's locks,
+    /// and the times that follow from it, such as how often to check held locks. Returns `None` if
+    /// the file system has no leases.
     pub(crate) fn timing(&self) -> Option<Timing> {
         self.files.network().and_then(Network::timing)
     }
 
-    /// Returns what is known of the server's lease, if the directory is on a server that grants
-    /// leases.
+    /// Returns the state of this host's *lease*: when the file server last answered, and so for how
+    /// long it is certain to keep the locks. Returns `None` if the file system has no leases.
     pub(crate) fn lease(&self) -> Option<&Lease> {
         self.files.network().and_then(Network::lease)
     }
 
     /// Blocks until the storage threads have nothing to do, but no longer than `within`. Returns
-    /// whether they are idle.
+    /// whether they are idle. A stopping daemon uses this to decide whether to warn that a file
+    /// call hangs.
     pub(crate) fn wait_until_idle(&self, within: Duration) -> bool {
         self.threads.wait_until_idle(within)
     }

@@ -141,7 +141,8 @@ impl CallQueue {
 }
 
 impl StorageThreads {
-    /// Returns whether the caller runs on a storage thread, and so may make calls that block.
+    /// Returns whether the caller runs on one of the threads for file calls that may block. Such a
+    /// thread serves no sessions, so it makes further calls itself instead of queueing them.
     pub(super) fn is_current() -> bool {
         CURRENT.get()
     }
@@ -197,7 +198,8 @@ impl StorageThreads {
         locked(&self.under_way).calls.insert(name.clone(), call);
     }
 
-    /// Records that the operation on a name is complete.
+    /// Records that the operation on a name's lock file has returned, so that it no longer counts
+    /// as pending, and is not reported as stalled.
     pub(super) fn completed(&self, name: &LockName) {
         locked(&self.under_way).calls.remove(name);
     }

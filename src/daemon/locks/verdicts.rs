@@ -8,12 +8,15 @@ use distrilock_engine::{Mode, RequestId, SessionId};
 use distrilock_protocol::name::LockName;
 
 impl Locks {
-    /// Gives a session the result of checking one of its requests, and wakes it.
+    /// Sends a session the result of a check against the lock directory's files of newest requests,
+    /// such as that its acquire is outdated. Those checks run outside the session's task, because
+    /// they wait for the disk.
     pub(crate) fn tell_verdict(&self, session: SessionId, request: RequestId, verdict: Verdict) {
         self.mailboxes.post_and_wake(session, Notice::Checked(request, Box::new(verdict)));
     }
 
-    /// Logs a failure in the lock directory that happened outside the engine's file operations.
+    /// Logs a failure of the files that say which request for a name is the newest. They are not
+    /// accessed by the engine's file operations, so their failures have to be logged separately.
     pub(crate) fn log_fault(&self, name: &LockName, fault: &Fault) {
         self.telemetry.log.fault(name, fault);
     }

@@ -74,12 +74,14 @@ pub(super) fn probe_all_held(locks: &Arc<Locks>) {
     }
 }
 
-/// Asks the engine to probe a lock. If the lock turns out to be gone, the engine tells its holders.
+/// Asks the engine to check that the file server still knows a held lock, since a server can drop
+/// one without any report. If the lock is gone, the engine tells its holders.
 fn submit_probe(locks: &Arc<Locks>, name: &LockName) {
     locks.submit(name, Input::Probe(name.clone()), Source::Daemon);
 }
 
-/// Returns how long a round takes under the lease time that is in force.
+/// Returns the time over which one round of checking held locks with the file server is spread. It
+/// follows the server's lease time, and so can change while the daemon runs.
 fn probe_interval(locks: &Locks) -> Duration {
     locks.storage.timing().expect("only a server that grants leases is watched").probe_every
 }

@@ -77,7 +77,8 @@ pub(crate) fn prepare(locks: Arc<Locks>) -> std::io::Result<(Prepared, Announced
     Ok((Prepared { prover, to_thread }, announced))
 }
 
-/// Returns the network file system under the lock directory.
+/// Returns the network file system whose server is asked whether it still knows this host's locks.
+/// That watch is never started for a local lock directory, where this would panic.
 fn watched_network(locks: &Locks) -> &Network {
     locks.storage.files.network().expect("only a network file system is watched")
 }

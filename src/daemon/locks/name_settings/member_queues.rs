@@ -172,7 +172,9 @@ pub(in crate::daemon::locks) fn queue_name(pool: &LockName, number: u32) -> Lock
     LockName::parse(name.as_bytes()).expect("it has only bytes of names, and fits")
 }
 
-/// Hashes a pool's name for the names of its queues. Every daemon computes the same value.
+/// Hashes a pool's name to a short number, which stands for the pool in the names of the queues
+/// where daemons wait for its members. Every daemon must compute the same value, or they would not
+/// see each other's waiters.
 fn hash(pool: &LockName) -> u32 {
     fnv1a(pool.as_str().as_bytes())
 }
