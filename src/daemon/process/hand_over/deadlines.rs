@@ -73,12 +73,15 @@ impl Deadlines {
     }
 
     /// Returns the moment at which all holders have had their time to stop, if their connections
-    /// end at the moment `hung_up_at`.
+    /// end at the moment `hung_up_at`. A restart that has failed must not free their locks any
+    /// sooner.
     pub(super) fn free_at(self, hung_up_at: Moment) -> Moment {
         self.stopped_at.max(hung_up_at + self.stop_time)
     }
 
-    /// Returns the moment at which the locks are free if no process manages to start.
+    /// Returns the moment at which the locks are free if no process manages to start after a
+    /// restart: the sessions have waited in vain, and their holders have had their time to stop.
+    /// The old process publishes it for the other daemons.
     pub(super) fn latest(self) -> Moment {
         self.free_at(self.hang_up_at)
     }

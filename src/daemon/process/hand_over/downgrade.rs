@@ -69,7 +69,8 @@ fn predates_pools(program: &Path) -> io::Result<bool> {
     Ok(!has_mark)
 }
 
-/// Returns the device and inode of the file to which `path` leads.
+/// Returns the device and inode of the file to which `path` leads. A restart compares these to see
+/// whether the next program is the one that already runs.
 fn file_id(path: &Path) -> io::Result<FileId> {
     Ok(FileId::from(&nix::sys::stat::stat(path)?))
 }

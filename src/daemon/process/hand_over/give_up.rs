@@ -176,7 +176,8 @@ fn free_locks(store: &Store) {
     );
 }
 
-/// Returns the seconds until a moment, rounded up, or 0 if it has passed.
+/// Returns the seconds until a moment, rounded up, or 0 if it has passed. The log of a failed
+/// restart uses this to say when the locks will be free.
 fn seconds_until(moment: Moment) -> u64 {
     moment.since(clock::now()).0.div_ceil(1000)
 }

@@ -56,7 +56,8 @@ struct WrittenWaiter {
 }
 
 impl<F> HandedLock<F> {
-    /// Returns the sessions that hold the lock.
+    /// Returns the sessions that hold the lock. A restart uses this to find holders whose
+    /// connections do not go to the next process.
     pub(super) fn holders(&self) -> impl Iterator<Item = SessionId> {
         self.holders.iter().map(|holder| holder.session)
     }

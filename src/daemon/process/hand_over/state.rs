@@ -88,7 +88,8 @@ impl State {
         Some(StateParts { json, connection_bytes })
     }
 
-    /// Returns whether any of its lock files is locked.
+    /// Returns whether any file that the previous process has left at a restart is locked. If none
+    /// is, a failed restart keeps nobody waiting, and has no holders that need time to stop.
     pub(super) fn holds_locks(&self) -> bool {
         self.locks.iter().any(|lock| lock.locked.is_some())
     }
