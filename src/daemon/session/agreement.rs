@@ -42,7 +42,9 @@ pub(super) enum Agreement {
 }
 
 impl Agreement {
-    /// Returns the state after a successful `hello`. Only the first one changes anything.
+    /// Returns the state of the handshake after a successful `hello`; only the first one changes
+    /// it. This is the first of two steps, before `timing`, that must succeed for an acquire that
+    /// was sent without waiting for their replies (`if_agreed`).
     pub(super) fn after_hello(self) -> Self {
         if self == Self::New { Self::Greeted } else { self }
     }
@@ -60,7 +62,9 @@ impl Agreement {
         if self == Self::Agreed { Self::Greeted } else { self }
     }
 
-    /// Returns the state after any refusal, which rules out an agreement but does not undo one.
+    /// Returns the state of the handshake after any refusal. An unfinished handshake fails for
+    /// good, so that an acquire sent right behind it (`if_agreed`) is not granted on terms that
+    /// were refused. A finished one stays valid.
     pub(super) fn after_refusal(self) -> Self {
         if self == Self::Agreed { self } else { Self::Refused }
     }

@@ -114,7 +114,9 @@ impl Session {
         self.answer_after(async move { _ = slot.set(result.await) }, question);
     }
 
-    /// Queues a question, and has the main thread notify the session when `wait` has finished.
+    /// Defers the reply to a request (a *question*) until `wait` has finished, so that the session
+    /// can serve other requests while the disk is read. The main thread awaits it, and then sends
+    /// the session the ticket that identifies this question.
     fn answer_after(&mut self, wait: impl Future<Output = ()> + Send + 'static, question: Question) {
         let ticket = self.shared.await_for(self.id, wait);
         self.begin(Work::Answer { question: question.into(), awaited: Some(ticket) });

@@ -30,13 +30,15 @@ pub(super) enum LockLimit {
     Daemon,
 }
 
-/// Returns by how much `count` exceeds what every session may always have.
+/// Returns by how much `count` exceeds what every session may always have. Only that part counts
+/// against the daemon-wide limits, so that busy sessions cannot starve the others.
 fn excess(count: usize, guaranteed: usize) -> u32 {
     u32::try_from(count.saturating_sub(guaranteed)).unwrap_or(u32::MAX)
 }
 
 impl Session {
-    /// How many locks it holds or is acquiring.
+    /// Returns how many locks count against the session's limits: those that it holds, and those
+    /// that it is still acquiring.
     fn locks(&self) -> usize {
         self.held.len() + self.requests.acquiring()
     }
@@ -59,7 +61,8 @@ impl Session {
         });
     }
 
-    /// Gives back the session's part of its identity's quota and of the daemon's budgets.
+    /// Stops counting a session that has ended against the limits of its identity (the *quota*) and
+    /// of the whole daemon (the *budgets*), so that other sessions can use that room.
     pub(super) fn discharge(&mut self) {
         self.rights.share = None;
         self.charge_as(Charged::default());
@@ -79,7 +82,8 @@ impl Session {
         budgets.unanswered.change(old.unanswered as usize, new.unanswered as usize);
     }
 
-    /// Whether the session gets no new locks, because it is revoked or the daemon is draining.
+    /// Whether the session's acquires have to be refused: it has been told to give up its locks (it
+    /// is *revoked*), or an operator has made the daemon stop granting (it is *draining*).
     pub(super) fn is_granted_nothing_new(&self) -> bool {
         self.revoked.is_some() || self.shared.locks.is_draining()
     }

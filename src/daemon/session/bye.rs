@@ -20,8 +20,9 @@ pub(super) struct Bye {
 }
 
 impl Session {
-    /// Handles `bye`: starts to give up all waits and locks, and does as much of that as one time
-    /// slice allows.
+    /// Handles `bye`, by which a client ends its session: starts to give up all its waits and
+    /// locks. Whatever does not fit into one time slice continues later, so that other sessions can
+    /// run. The reply follows when all are gone.
     pub(super) fn bye(&mut self, id: Option<Id>, out: &mut Vec<u8>) {
         self.begin_bye(id);
         self.run_work(&mut TimeSlice::begin(), out);

@@ -49,8 +49,8 @@ impl Caller<'_> {
         shared.access.check(&self.mailbox.identity(), self.rights.picked.as_ref(), demand).err()
     }
 
-    /// Refuses as `denied` unless the caller has a right for `lock`. Without a lock, the caller
-    /// needs the right for all names.
+    /// Checks that the access rules give the sender of a request a right for `lock`, or for all
+    /// names if that is `None`. The error is the `denied` refusal to send to the client.
     pub(super) fn require(self, shared: &Shared, right: Right, lock: Option<&LockName>) -> Result<(), Refused> {
         match self.denial(shared, Demand { right, lock, want: None }) {
             Some(denial) => Err(Refused::new(ErrorWord::Denied, denial)),
@@ -58,7 +58,8 @@ impl Caller<'_> {
         }
     }
 
-    /// Whether the caller may see who holds a lock.
+    /// Whether the access rules let the sender of a request see who holds a lock. Replies use this
+    /// to leave out the locks that the client must not learn about.
     pub(super) fn sees(self, shared: &Shared, lock: &LockName) -> bool {
         self.require(shared, Right::Look, Some(lock)).is_ok()
     }

@@ -13,6 +13,8 @@ pub(super) struct Held {
 }
 
 impl Held {
+    /// Whether the session holds a lock. One that an unfinished acquire has taken does not count
+    /// until the client is sent the grant.
     pub(super) fn contains(&self, name: &LockName) -> bool {
         self.names.binary_search(name).is_ok()
     }
@@ -40,24 +42,31 @@ impl Held {
         }
     }
 
-    /// Records a `report` for a name that is held. Returns whether it is the first of this hold.
+    /// Records that the client has sent the exit status of its job under a held lock (the op
+    /// `report`). Returns whether that is the first time for this hold, so that one job's failure
+    /// is not counted twice.
     pub(super) fn report(&mut self, name: &LockName) -> bool {
         self.reported.insert(name.clone())
     }
 
-    /// Returns the names for which the client has sent `report`.
+    /// Returns the held locks for which the client has sent its job's exit status (the op
+    /// `report`). A restart passes them on, so that the next process does not count a repeated
+    /// report.
     pub(super) fn reported(&self) -> Vec<LockName> {
         self.reported.iter().cloned().collect()
     }
 
+    /// Returns how many locks the session holds, which count against its limits.
     pub(super) fn len(&self) -> usize {
         self.names.len()
     }
 
+    /// Whether the session holds no lock, apart from any that an unfinished acquire has taken.
     pub(super) fn is_empty(&self) -> bool {
         self.names.is_empty()
     }
 
+    /// Returns the names of the locks that the session holds, in sorted order.
     pub(super) fn iter(&self) -> impl Iterator<Item = &LockName> {
         self.names.iter()
     }
@@ -72,7 +81,8 @@ impl Held {
         self.names.get(index)
     }
 
-    /// All names, in order.
+    /// Returns the held names in sorted order, for a session that ends and has to release them, or
+    /// that goes to the daemon's next process.
     pub(super) fn into_names(self) -> Vec<LockName> {
         self.names
     }

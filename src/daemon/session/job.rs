@@ -98,7 +98,9 @@ impl Session {
         holds
     }
 
-    /// Whether a lock is held by a session at this daemon within whose job this session runs.
+    /// Whether a lock is held by a session at this daemon within whose job this one runs, as when
+    /// one `distrilock run` starts another. The job then has the lock already, so a pause of new
+    /// grants does not stop this session, and `replace` does not apply.
     pub(super) fn is_held_around(&self, lock: &LockName) -> bool {
         !self.holds_around(lock).is_empty()
     }

@@ -180,19 +180,21 @@ impl Session {
         }
     }
 
-    /// Returns the session's number.
+    /// Returns the number by which the engine, logs and listings identify the session.
     #[must_use]
     pub(crate) fn id(&self) -> SessionId {
         self.id
     }
 
-    /// Returns the parts of the daemon that all sessions share.
+    /// Returns the parts of the daemon that all sessions share. The session's connection reaches
+    /// the settings, the limits and the log through this.
     #[must_use]
     pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.shared
     }
 
-    /// Returns the codec, which knows the connection's framing and protocol version.
+    /// Returns the codec, which knows the connection's framing and protocol version. The connection
+    /// uses it to describe the client in logs and listings.
     #[must_use]
     pub(crate) fn codec(&self) -> &Codec {
         &self.codec
@@ -265,8 +267,8 @@ impl Session {
         self.mailbox.facts.set_dialect(dialect);
     }
 
-    /// Ends a session whose client does not read its replies: `bytes` are waiting to be sent, and
-    /// `bytes_max` is the limit.
+    /// Ends a session whose client does not read its replies, so that they cannot fill the daemon's
+    /// memory. `bytes` are waiting to be sent, and `bytes_max` is the limit.
     pub(crate) fn give_up(&mut self, bytes: usize, bytes_max: usize) {
         self.end_by(End::Violation(Violation::SlowReader { bytes, bytes_max }));
     }
@@ -359,7 +361,8 @@ impl Session {
         Asked { name: name.clone(), session: self.id, request }
     }
 
-    /// Returns a number that no request of this session has had.
+    /// Returns a number that no request of this session has had. The engine repeats it in its
+    /// answer, which is how the session finds the request again.
     fn new_request_id(&mut self) -> RequestId {
         self.next_request += 1;
         RequestId(self.next_request - 1)

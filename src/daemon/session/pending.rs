@@ -101,13 +101,17 @@ pub(super) struct PendingAcquire {
 }
 
 impl PendingAcquire {
-    /// Wraps a state machine for the table, and counts its locks against the session's limits.
+    /// Prepares an acquire for the session's table of unanswered requests, and works out how many
+    /// locks it counts against the limits. A request for a list (a *batch*) leaves out those in
+    /// `held`, which are counted already.
     pub(super) fn new(number: RequestId, machine: Acquire, deadline: Option<Instant>, held: &Held) -> Box<Self> {
         let charged_locks = machine.locks().filter(|lock| !machine.is_batch || !held.contains(lock)).count();
         Box::new(Self { machine, number, engine_request: number, deadline, gathering: None, charged_locks })
     }
 
-    /// Returns how the engine knows the request for the current part.
+    /// Returns the name, session and number that identify this acquire's current request to the
+    /// engine, for sending, moving or withdrawing it. An acquire of several locks makes one such
+    /// request for each.
     pub(super) fn asked(&self, session: SessionId) -> Asked {
         Asked { name: self.machine.current().lock.clone(), session, request: self.engine_request }
     }
@@ -155,33 +159,39 @@ struct Counts {
 }
 
 impl Pending {
-    /// Creates an entry without a deadline or an acquire.
+    /// Creates the entry by which a session remembers a request until it is answered: what it asks
+    /// for (`kind`), and where the reply goes (`to`). An acquire needs `of_acquire` instead.
     pub(super) fn new(number: RequestId, name: &LockName, kind: RequestKind, to: ReplyTo) -> Self {
         Self { number, name: name.clone(), kind, to, deadline: None, acquire: None }
     }
 
-    /// Creates the entry of an acquire, with the name and kind of its current part.
+    /// Creates the entry that keeps an acquire's state machine until the client has its reply. The
+    /// entry names the lock that is being acquired now, and says whether the request queues for it.
     pub(super) fn of_acquire(to: ReplyTo, acquire: Box<PendingAcquire>) -> Self {
         let pending = Self::new(acquire.number, &acquire.machine.current().lock, acquire.kind(), to);
         Self { acquire: Some(acquire), ..pending }
     }
 
-    /// The number under which the engine knows it.
+    /// Returns the number under which the engine knows this request. It differs from the session's
+    /// own number for an acquire of a list of locks, which takes a new one for each lock.
     pub(super) fn engine_request(&self) -> RequestId {
         self.acquire.as_ref().map_or(self.number, |acquire| acquire.engine_request)
     }
 
-    /// Returns how the engine knows this request.
+    /// Returns the name, session and number by which the engine identifies this request, so that
+    /// the session can withdraw it from the lock's queue.
     pub(super) fn asked(&self, session: SessionId) -> Asked {
         Asked { name: self.name.clone(), session, request: self.engine_request() }
     }
 
-    /// Returns the position of this request in a walk over the waits.
+    /// Returns a bookmark for this request. A session withdraws its waits one at a time, and
+    /// continues after the bookmark even if the table has changed meanwhile.
     pub(super) fn cursor(&self) -> WaitCursor {
         WaitCursor { number: self.number, engine_request: self.engine_request() }
     }
 
-    /// Returns when this wait has to be withdrawn, if it has a time limit.
+    /// Returns when this wait has to be withdrawn, if it has a time limit. The result sorts by time
+    /// and names the request, so that the session can find the wait that expires next.
     fn as_deadline(&self) -> Option<Deadline> {
         Some(Deadline { at: self.deadline?, request: self.number })
     }
@@ -206,6 +216,8 @@ impl Pending {
         [id, stamp].into_iter().flatten().chain(locks)
     }
 
+    /// Whether this request matches a lookup: by the id that the client gave it, by a lock that it
+    /// acquires, or by the lock whose *stamp* (the record of its job's last run) it asks for.
     fn has_key(&self, key: Key<'_>) -> bool {
         self.keys().any(|own| own == key)
     }
@@ -231,7 +243,9 @@ impl Pending {
         counts
     }
 
-    /// Whether this is the entry of an acquire that [`PendingRequests::lend`] has taken out.
+    /// Whether this is the entry of an acquire that [`PendingRequests::lend`] has taken out. That
+    /// lasts for one step of its state machine. The entry lacks the acquire's list of locks
+    /// meanwhile, so it cannot be indexed.
     fn is_lent(&self) -> bool {
         matches!(self.kind, RequestKind::Try | RequestKind::Wait) && self.acquire.is_none()
     }
@@ -257,59 +271,76 @@ struct Index {
 
 /// Lookups.
 impl PendingRequests {
+    /// Whether every request of the session has been answered, as it must be before the reply to
+    /// `bye`.
     pub(super) fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
+    /// Returns how many requests of the session are unanswered, including those that wait for a
+    /// lock. The daemon limits them to bound its memory.
     pub(super) fn len(&self) -> usize {
         self.all.len()
     }
 
+    /// Returns the session's unanswered requests, in the order of their numbers.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Pending> {
         self.all.iter()
     }
 
-    /// Returns the unfinished acquires, except one that is lent out.
+    /// Returns the session's unfinished acquires, for example to release what they have taken when
+    /// it ends. One that `lend` has taken out for a step of its state machine is missing.
     pub(super) fn acquires(&self) -> impl Iterator<Item = &PendingAcquire> {
         self.iter().filter_map(|pending| pending.acquire.as_deref())
     }
 
-    /// Finds a request by the number that the session gave it.
+    /// Finds a request by the number that the session gave it, or returns `None` if it has been
+    /// answered. Messages from other tasks name a request by that number, and may come after its
+    /// reply.
     pub(super) fn get(&self, number: RequestId) -> Option<&Pending> {
         self.all.get(self.position(number).ok()?)
     }
 
-    /// Finds a request by the id that the client gave it.
+    /// Finds an unanswered request by the id that the client gave it, in order to cancel it, or to
+    /// refuse a second request with that id.
     pub(super) fn with_id(&self, id: &Id) -> Option<&Pending> {
         self.find(Key::Id(id))
     }
 
-    /// Finds the acquire that wants a lock. Admission allows only one (I8).
+    /// Finds the session's unfinished acquire that includes a lock. There is at most one: the
+    /// engine allows a session only one wait for a name (I8), so the session uses this to refuse a
+    /// second.
     pub(super) fn acquire_of(&self, lock: &LockName) -> Option<&PendingAcquire> {
         self.find(Key::Acquire(lock))?.acquire.as_deref()
     }
 
-    /// Whether a request to read or write the stamp of a lock is unanswered.
+    /// Whether a request to read or write a lock's *stamp*, the record of its job's last run, is
+    /// unanswered. The session refuses a second one meanwhile.
     pub(super) fn asks_for_stamp(&self, lock: &LockName) -> bool {
         self.find(Key::Stamp(lock)).is_some()
     }
 
-    /// How many requests wait.
+    /// Returns how many of the session's requests queue for a lock, and so count against the limits
+    /// on waits.
     pub(super) fn waits(&self) -> usize {
         self.sum(|counts| counts.waits)
     }
 
-    /// How many locks are being acquired.
+    /// Returns how many locks the session's unfinished acquires count against its limits. They
+    /// count before they are granted, so that many requests at once cannot exceed a limit.
     pub(super) fn acquiring(&self) -> usize {
         self.sum(|counts| counts.locks)
     }
 
-    /// Whether a request of version 0.1 is unanswered.
+    /// Whether a request of protocol version 0.1 is unanswered. That version is answered in order,
+    /// so the session handles no further message meanwhile.
     pub(super) fn any_of_v0(&self) -> bool {
         self.sum(|counts| counts.of_v0) > 0
     }
 
-    /// Whether an unfinished acquire has been granted a part that the session did not hold before.
+    /// Whether an unfinished acquire has already taken a lock that the session did not hold before.
+    /// Others may wait for that lock, so the session can be part of a deadlock although its client
+    /// has no grant yet.
     pub(super) fn any_reserved(&self) -> bool {
         self.sum(|counts| counts.reserving) > 0
     }
@@ -334,7 +365,8 @@ impl PendingRequests {
         }
     }
 
-    /// Returns where the request with this number is, or as the error where it would be inserted.
+    /// Returns the index of the request with this number, or as the error the index at which
+    /// inserting it keeps the table sorted.
     fn position(&self, number: RequestId) -> Result<usize, usize> {
         self.all.binary_search_by_key(&number, |pending| pending.number)
     }
@@ -474,8 +506,8 @@ impl PendingRequests {
         Some(result)
     }
 
-    /// Whether a search without the index would go through more than `limit` requests, or more than
-    /// `limit` parts of acquires.
+    /// Whether a linear search would go through more than `limit` requests, or more than `limit`
+    /// locks of acquires. This decides when the table builds its index, and when it drops it.
     fn weighs_more_than(&self, limit: usize) -> bool {
         self.len() > limit || self.acquires().map(|acquire| acquire.machine.parts.len()).sum::<usize>() > limit
     }
@@ -547,7 +579,9 @@ impl Index {
 
 #[cfg(test)]
 impl PendingRequests {
-    /// Checks that the entries agree with their acquires, and the index with the entries.
+    /// Asserts, for tests, that nothing that the table stores twice has drifted apart: the entries
+    /// agree with their acquires, and the index with the entries. `held` says whether the session
+    /// holds a lock.
     pub(super) fn check(&self, held: impl Fn(&LockName) -> bool) {
         assert!(self.iter().is_sorted_by_key(|pending| pending.number) && !self.iter().any(Pending::is_lent));
         for acquire @ PendingAcquire { machine, .. } in self.acquires() {

@@ -16,8 +16,9 @@ use distrilock_protocol::limits::KICK_AFTER_MS;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Done, ErrorWord, Id, Op, Reply, Token};
 
-/// Whether a token can be the value of `$DISTRILOCK_FENCE`. No token that `distrilock token` makes
-/// is a number.
+/// Whether an access token looks like the value of `$DISTRILOCK_FENCE`: numbers separated by
+/// commas. Clients of release 0.3 can send that by mistake, so it is ignored rather than denied. No
+/// token that `distrilock token` makes is a number.
 fn is_fence(token: &Token) -> bool {
     token.secret().split(',').all(|fence| fence.parse::<u64>().is_ok())
 }
@@ -50,7 +51,9 @@ impl Session {
         self.codec.send_v1(&Reply::yes(id, Done {}), out);
     }
 
-    /// Refuses a request that a session may not send after `restrict`.
+    /// Refuses a request that a session may not send after `restrict`. With that op, a client
+    /// limits the session to the locks that it holds, before it shares the connection with programs
+    /// that it does not trust.
     pub(super) fn refuse_restricted(&mut self, id: Option<&Id>, out: &mut Vec<u8>) {
         let message = "this session is restricted to the locks that it holds; open a connection of your own";
         self.refuse(id, ErrorWord::Denied, message, out);
@@ -83,7 +86,8 @@ impl Session {
         Ok(())
     }
 
-    /// Refuses a request and ends the session, because its identity has too many sessions.
+    /// Refuses a request and ends the session, because the client's identity already has as many
+    /// sessions as the access rules allow. `limit` is the message that says so.
     pub(super) fn turn_away(&mut self, id: Option<&Id>, limit: &str, out: &mut Vec<u8>) {
         self.refuse(id, ErrorWord::Limit, limit, out);
         self.finish(End::Refused, CloseCode::Policy, limit, out);
@@ -108,23 +112,28 @@ impl Session {
         Ok(())
     }
 
-    /// Returns the session as the sender of a request: its id, its identity and its rights.
+    /// Returns the session as the sender of a request: its id, its identity and its rights. Access
+    /// checks and ops such as `list` take this, so that they need not see the session's locks or
+    /// connection.
     pub(super) fn caller(&self) -> Caller<'_> {
         Caller { id: self.id, mailbox: &self.mailbox, rights: &self.rights }
     }
 
-    /// Returns why the access rules do not let the session acquire a lock in this way, if so.
+    /// Returns the message for a refusal if the access rules forbid the session to acquire a lock
+    /// as `want` describes, for example in that mode. `None` means that they allow it.
     pub(super) fn denial_of_lock(&self, lock: &LockName, want: Want) -> Option<String> {
         self.caller().denial(&self.shared, Demand { right: Right::Lock, lock: Some(lock), want: Some(want) })
     }
 
-    /// Whether the rules in force are known to allow the session every lock, without a quota.
+    /// Whether the current access rules are known to allow the session every lock, with no limits
+    /// on its identity. Only then may it use the fast path, which checks neither. After a reload of
+    /// the rules, this is false until the session has looked up its rights again.
     pub(super) fn may_lock_everything(&self) -> bool {
         let Rights { generation, is_free, share, .. } = &self.rights;
         *is_free && share.is_none() && *generation == self.shared.access.generation()
     }
 
-    /// Whether the session may see who holds a lock.
+    /// Whether the access rules let the session see who holds a lock. If not, a `peek` is denied.
     pub(super) fn sees(&self, lock: &LockName) -> bool {
         self.caller().sees(&self.shared, lock)
     }

@@ -147,7 +147,8 @@ impl Session {
         self.start_acquire(ReplyTo::V0(form, command), acquire, out);
     }
 
-    /// Refuses a request of version 0.1 as "access denied".
+    /// Refuses a request of protocol version 0.1 that a rule forbids. That version has no outcome
+    /// for this, so the reply is an ordinary failure with the text "access denied".
     pub(super) fn deny_v0(&mut self, form: Form, command: u8, name: &LockName, out: &mut Vec<u8>) {
         self.answer_v0(form, command, name.as_str().as_bytes(), Outcome::Failed, DENIED, out);
     }
@@ -209,8 +210,9 @@ impl Session {
         self.answer_v0(form, command, name.as_str().as_bytes(), outcome, &reason, out);
     }
 
-    /// Returns the original's error text for a release whose lock file somebody has already
-    /// deleted.
+    /// Returns the error text for a release whose lock file somebody has already deleted. It
+    /// matches that of the original distrilock daemon, so that clients of protocol version 0.1 work
+    /// unchanged.
     fn file_gone_message(&self, name: &LockName) -> std::borrow::Cow<'static, str> {
         let path = self.shared.locks.storage.lock_path(name.as_str());
         Fault::system(Operation::Remove, path, nix::libc::ENOENT).to_string().into()

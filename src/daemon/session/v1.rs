@@ -288,7 +288,10 @@ impl Session {
         self.codec.send_v1(&Reply::yes(id, Done {}), out);
     }
 
-    /// Sends the engine's answer to a release, verify, stamp or peek as a reply of version 1.
+    /// Turns the engine's answer to a release, verify, stamp or peek into a reply of protocol
+    /// version 1; `Real` means that a verified lock is still held. If the daemon's stop has
+    /// interrupted the holder's work, a release is answered with `lost`, so that the client does
+    /// not take the work for complete.
     pub(super) fn reply_v1(&mut self, id: Option<&Id>, name: &LockName, answer: Answer, out: &mut Vec<u8>) {
         match answer {
             Answer::Released { .. } if self.is_cut_short() => self.released_as_lost(id, out),
@@ -309,7 +312,9 @@ impl Session {
         }
     }
 
-    /// Sends the result of a question: its reply, or its refusal.
+    /// Sends the result of an op as a reply or a refusal of protocol version 1. Ops such as `kick`
+    /// and `list` can thus be plain functions that return a `Result`, and know nothing of the
+    /// connection.
     pub(super) fn reply(&mut self, id: Option<&Id>, result: Result<impl Serialize, Refused>, out: &mut Vec<u8>) {
         match result {
             Ok(body) => self.codec.send_v1(&Reply::yes(id, body), out),
@@ -317,12 +322,14 @@ impl Session {
         }
     }
 
-    /// Refuses a request with this word and this message.
+    /// Refuses the request `id` in protocol version 1. The client's program acts on `error`, and
+    /// `message` explains the cause to its user.
     pub(super) fn refuse(&mut self, id: Option<&Id>, error: ErrorWord, message: &str, out: &mut Vec<u8>) {
         self.send_refusal(id, Refusal::new(error, message), out);
     }
 
-    /// Refuses a request for a reason that a check has returned.
+    /// Refuses the request `id` in protocol version 1. Checks cannot write to the client, so they
+    /// return their error word and message as a `Refused`, which this sends.
     pub(super) fn send_refused(&mut self, id: Option<&Id>, refused: Refused, out: &mut Vec<u8>) {
         self.send_refusal(id, refused.into_refusal(), out);
     }

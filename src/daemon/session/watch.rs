@@ -42,13 +42,17 @@ impl Session {
         }
     }
 
-    /// Forgets what the client has been shown, so that it gets the next snapshot in full.
+    /// Starts or restarts a `watch`, by which a client follows changes of the locks. It forgets
+    /// what the client has been shown and drops any update under way, so that the client gets the
+    /// next snapshot in full.
     fn begin_watching(&mut self, scope: Scope) {
         self.work.retain(|work| !matches!(work, Work::Show(_)));
         self.watching = Some(Watching { scope, shown: None });
     }
 
-    /// Returns whose locks the session watches, if it watches.
+    /// Returns whether the client follows the locks of this daemon or of all daemons, or `None` if
+    /// it has not sent `watch`. A restart passes this on, so that the next process continues the
+    /// updates.
     pub(super) fn watches(&self) -> Option<Scope> {
         self.watching.as_ref().map(|watching| watching.scope)
     }

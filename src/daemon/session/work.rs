@@ -81,7 +81,9 @@ impl Work {
         }
     }
 
-    /// Whether this work must be finished before the session answers `bye`.
+    /// Whether this work must be finished before the session answers `bye`. That reply tells the
+    /// client that its locks are free and its requests answered. Events about lost or watched locks
+    /// no longer matter to a client that leaves.
     pub(super) fn precedes_bye(&self) -> bool {
         !matches!(self, Self::TellLosses { .. } | Self::Show(_))
     }
@@ -97,7 +99,9 @@ impl Session {
         }
     }
 
-    /// Queues the work of refusing all waiting requests as `closing`.
+    /// Queues the work of refusing all the session's waiting requests as `closing`, because it will
+    /// get no new locks: it is ending, or the daemon has stopped granting. Its client would
+    /// otherwise wait in vain.
     pub(super) fn refuse_waits(&mut self) {
         self.begin(Work::Withdraw { after: None, why: Withdrawal::Closing });
     }
@@ -122,7 +126,9 @@ impl Session {
         None
     }
 
-    /// Returns the least that some unfinished work needs to go on, or `None` if none can.
+    /// Returns what the connection has to wait for before it continues the session's unfinished
+    /// work: only its next turn on the thread, or also a client that reads its replies. `None`
+    /// means that there is no work, or that all of it waits for the disk.
     pub(super) fn work_needs(&self) -> Option<Needs> {
         self.next_work(Outbox::Full).map(|next| next.needs)
     }

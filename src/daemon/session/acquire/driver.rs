@@ -15,7 +15,8 @@ use distrilock_engine::{Answer, IfBusy, Input as EngineInput, RequestId, Want, W
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Id, Op, Wait};
 
-/// Returns whether a request with this time limit queues for a busy lock.
+/// Returns whether a request with this time limit queues for a busy lock. The acquire's state
+/// machine needs to know only that; the session enforces the limit itself.
 fn waiting_of(wait: Wait) -> Waiting {
     if wait == Wait::No { Waiting::No } else { Waiting::Yes }
 }

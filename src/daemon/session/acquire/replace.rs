@@ -24,7 +24,8 @@ pub(super) struct Precedence {
 }
 
 impl Precedence {
-    /// Whether the request has `replace` or `sequence`.
+    /// Whether the request has `replace` or `sequence`, the options by which newer requests win
+    /// over older ones. Without them, it needs no check that it is the newest.
     pub(super) fn matters(&self) -> bool {
         self.replacing.is_some() || self.sequence.is_some()
     }
@@ -108,7 +109,9 @@ impl Session {
         Some(Box::new(NewestCheck { candidate, is_arriving: true, is_due_to_replace, place: None }))
     }
 
-    /// Whether one of an acquire's locks is paused, or a pool's member that it needs.
+    /// Whether one of an acquire's locks, or a pool's member that it needs, is *paused*: closed to
+    /// new holders. Such a request must not replace a holder, since it would end that work without
+    /// being able to start its own.
     fn is_stopped_by_pause(&self, acquire: &Acquire) -> bool {
         acquire.parts.iter().any(|part| self.is_paused(&part.lock) || self.needs_paused_member(part))
     }
@@ -144,7 +147,9 @@ impl Session {
         parts.join(", ")
     }
 
-    /// Returns the session's consent to be replaced for a lock, if this request has given it.
+    /// Returns the agreement to give way to newer requests for a lock, which this request has made
+    /// with `replace`, if it still stands. The request's number is compared so that late news about
+    /// an earlier request cannot affect a later one for the same lock.
     fn consent(&self, lock: &LockName, request: RequestId) -> Option<&Consent> {
         let consent = self.consents.get(lock)?;
         if consent.request == request { Some(consent) } else { None }

@@ -78,7 +78,8 @@ impl Session {
         self.send_refusal(id.as_ref(), refusal, out);
     }
 
-    /// Returns where the reply to an acquire goes.
+    /// Returns how to address the reply to an acquire: the protocol version of its request, and the
+    /// id or command that the reply has to repeat.
     fn reply_to(&self, acquire: &PendingAcquire) -> ReplyTo {
         self.requests.get(acquire.number).expect("an acquire keeps its entry until it has replied").to.clone()
     }
@@ -252,18 +253,23 @@ fn grants(batch: &Acquire, valid_ms: Option<u64>) -> Grants<'_> {
     Grants { locks: parts.into_iter().map(grant).collect(), valid_ms }
 }
 
-/// Returns a batch's first pool if the members of its pools make the grant too long for a message.
+/// Checks whether the reply to a request for several locks would exceed the size of a message,
+/// because it lists all that was granted of each pool. If so, the request has to be refused, and
+/// this returns its first pool for the refusal to name.
 pub(super) fn overlong_pool(batch: &Acquire) -> Option<&Part> {
     let pool = batch.parts.iter().find(|part| part.slots.share().is_some())?;
     if fits(&grants(batch, None)) { None } else { Some(pool) }
 }
 
-/// Whether the members of one part make its grant too long for a message.
+/// Whether the reply for one granted lock would exceed the size of a message, because it lists too
+/// many members of a pool. The request is then refused, since the client could not learn what it
+/// holds.
 pub(super) fn is_overlong(part: &Part) -> bool {
     part.slots.share().is_some_and(|share| !share.members.is_empty() && !fits(&grant(part)))
 }
 
 /// Whether the body of a reply fits into one message, with room to spare for the fields around it.
+/// A grant that does not fit cannot be sent, and becomes a refusal.
 fn fits(body: &impl serde::Serialize) -> bool {
     const ENVELOPE_BYTES: usize = 1024;
     serde_json::to_vec(body).map_or(0, |text| text.len()) + ENVELOPE_BYTES <= FRAME_BYTES_MAX
@@ -282,7 +288,8 @@ fn describe_holder(holder: &Claimant) -> String {
     }
 }
 
-/// Describes a lock delay, as a clause to append to a refusal's message.
+/// Says why and for how much longer a lock stays closed while its former holder stops (its *lock
+/// delay*). The clause is appended to a refusal, so that the user knows when to try again.
 fn describe_delay(delay: &LockDelay) -> String {
     format!("; lock delay, up to {} ms more: {}", delay.left_ms, delay.reason())
 }

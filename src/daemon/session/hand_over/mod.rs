@@ -77,18 +77,21 @@ pub(crate) struct HandedSession {
 }
 
 impl HandedSession {
-    /// Returns the session's number.
+    /// Returns the session's number. It stays the same across a restart, because the locks that are
+    /// handed over name their holders and waiters by it.
     #[must_use]
     pub(crate) fn id(&self) -> SessionId {
         self.id
     }
 
-    /// Takes out what the client said about itself in `hello`.
+    /// Takes out what the client said about itself in `hello`. The client does not repeat that
+    /// after a restart, so the new process needs it for listings and the history.
     pub(crate) fn introduction(&mut self) -> Option<Box<Introduction>> {
         self.introduction.take()
     }
 
-    /// Takes out the names that the client has given for its host.
+    /// Takes out the names that the client gave for its host before the restart. The new process
+    /// needs them to check locks that are limited to certain hosts.
     pub(crate) fn host_names(&mut self) -> Option<Vec<String>> {
         self.host_names.take()
     }
@@ -112,7 +115,8 @@ impl Session {
     }
 
     /// Whether the session has not ended, or has ended but keeps its locks because its client may
-    /// still be working.
+    /// still be working. In both cases a restart has to pass it on, or its locks would be freed too
+    /// early.
     pub(super) fn is_open_or_keeping(&self) -> bool {
         self.end.is_none() || self.keeps_locks_until().is_some()
     }
@@ -157,7 +161,9 @@ impl Session {
         }
     }
 
-    /// Whether the session has unfinished work that can go on even if its client does not read.
+    /// Whether the session still has locks to release or waits to withdraw, which can go on even if
+    /// its client does not read. A connection that has ended, or is stopped for a restart, keeps
+    /// running the session for that.
     #[must_use]
     pub(crate) fn has_work(&self) -> bool {
         self.work_needs() == Some(Needs::TimeSlice)

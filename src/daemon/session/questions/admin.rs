@@ -139,7 +139,8 @@ fn nobody_to_kick(shared: &Shared, whom: &Whom) -> Refused {
     }
 }
 
-/// Says who kicks and where they connected from, for the kicked sessions and for the log.
+/// Says who has sent a `kick`, which takes locks away from other sessions, and where they connected
+/// from. Those sessions and the log get this text, so that users know whom to ask.
 fn describe_kicker(caller: Caller<'_>) -> String {
     let description = caller.mailbox.description();
     let identity = caller.mailbox.identity();

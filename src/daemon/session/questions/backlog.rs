@@ -15,7 +15,9 @@ pub(in crate::daemon::session) enum Backlog {
     HandingOver,
 }
 
-/// Returns the refusal for a question that has to wait while the backlog is full.
+/// Returns the refusal for a request that has to wait for the disk (a *question*), such as
+/// `history`, when its session already has too many of those. The limit bounds the work that one
+/// client can queue.
 pub(super) fn too_many_questions() -> Refused {
     let message = format!("{BOARD_QUESTIONS_MAX} questions of this session are unanswered; wait for the replies");
     Refused::new(ErrorWord::Limit, message)

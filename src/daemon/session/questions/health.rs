@@ -45,7 +45,9 @@ pub(in crate::daemon::session) fn reply(
     Ok(Diagnosis::of(shared, checkup, lacks_descriptors).report(may_look))
 }
 
-/// Returns the refusal for a caller that cannot wait until the lock directory has been checked.
+/// Returns the refusal for a `health` request whose session ends, or whose daemon restarts, before
+/// the lock directory has been checked. There is no result to report, so the client has to ask
+/// again.
 fn not_checked() -> Refused {
     let message = "the session ends or the daemon restarts before the lock directory is checked; ask again";
     Refused::new(ErrorWord::Closing, message)

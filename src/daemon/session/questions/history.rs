@@ -45,7 +45,8 @@ pub(in crate::daemon::session) fn reply(answer: Option<&HistoryAnswer>) -> Resul
     }
 }
 
-/// Words a failure to read the history as a refusal.
+/// Turns a failure to read the history of locks into the client's refusal. Its error word lets the
+/// client distinguish a limit that was reached from slow or failing storage.
 fn refusal_for(error: &HistoryError) -> Refused {
     let word = if matches!(error, HistoryError::TooMany) { ErrorWord::Limit } else { ErrorWord::Storage };
     Refused::new(word, error.to_string())

@@ -108,24 +108,28 @@ pub(crate) struct PartialListing {
 }
 
 impl PartialListing {
-    /// Starts a page with the first locks after a name, of the daemons that `scope` includes.
+    /// Starts an empty page of a listing of locks, which `go_on` fills. `after` is the last name of
+    /// the previous page, if any, and `scope` says whether other daemons' locks are included.
     #[must_use]
     pub(crate) fn after(after: Option<LockName>, scope: Scope) -> Self {
         Self { after, all: scope == Scope::AllDaemons, ..Self::default() }
     }
 
-    /// Starts a page with one name and everything that any daemon knows of it.
+    /// Starts a listing for a client that asks about one name. It will show the holders and waiters
+    /// at all daemons, and the last run of the name's job.
     pub(in crate::daemon::session) fn of(name: LockName) -> Self {
         let runs = Some(RunsQuestion::about(Some(name.clone())));
         Self { only: Some(name), all: true, runs, ..Self::default() }
     }
 
-    /// Starts a page with one name in full, even if nobody uses it. The page may be too long for a
-    /// message.
+    /// Starts a listing of one name for the HTTP API, which shows the name even if nobody holds or
+    /// wants it. The entry is not shortened, so it may be too long for a message of the protocol.
     pub(crate) fn even_idle(name: LockName, scope: Scope) -> Self {
         Self { only: Some(name), all: scope == Scope::AllDaemons, has_idle: true, ..Self::default() }
     }
 
+    /// Returns the listing's query for when jobs last ran, if it shows that. The answer is on the
+    /// disk, so the session has it read before the page is built.
     pub(super) fn runs(&self) -> Option<&RunsQuestion> {
         self.runs.as_ref()
     }

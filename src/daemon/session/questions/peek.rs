@@ -20,7 +20,8 @@ pub(crate) enum Scope {
 }
 
 impl Scope {
-    /// Converts the field `all` of a request.
+    /// Converts the field `all` of a request, by which a client asks to see the holders and waiters
+    /// of all daemons that share the lock directory, rather than only this one's.
     pub(crate) fn of_flag(all: bool) -> Self {
         if all { Self::AllDaemons } else { Self::ThisDaemon }
     }

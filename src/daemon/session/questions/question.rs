@@ -38,7 +38,9 @@ pub(in crate::daemon::session) enum Question {
 }
 
 impl Question {
-    /// Whether a goodbye waits for its result. Other questions are answered with what is known.
+    /// Whether a client's `bye` has to wait until this request has its result from the disk. A page
+    /// of the history and a change of the settings have no useful answer before that. Other
+    /// requests are answered with what is known.
     pub(in crate::daemon::session) fn delays_bye(&self) -> bool {
         matches!(self, Self::History { .. } | Self::Configured { .. })
     }

@@ -173,7 +173,9 @@ pub(crate) trait Rules {
 }
 
 impl Part {
-    /// Creates a part that has not been granted yet. `position` is its place in the request.
+    /// Describes one lock of an acquire (a *part*) before it is granted. `position` is its index in
+    /// the client's list: locks are taken in sorted order, and the reply has to restore the
+    /// client's.
     pub(crate) fn new(position: usize, lock: LockName, want: Want, labels: Labels) -> Self {
         Self {
             lock,
@@ -188,8 +190,9 @@ impl Part {
         }
     }
 
-    /// Whether the part has been granted slots of a pool that has a size, rather than named
-    /// members.
+    /// Whether this lock of an acquire has been granted interchangeable slots of a pool, rather
+    /// than named members. The acquire then tracks the pool's size, since it has to take them again
+    /// if the pool shrinks before the reply.
     pub(crate) fn has_pool_slots(&self) -> bool {
         self.slots.share().is_some_and(|share| !share.ranges.is_empty())
     }
@@ -213,7 +216,8 @@ impl Part {
 }
 
 impl Acquire {
-    /// Creates a request for one lock.
+    /// Creates a request for one lock. It runs through the same state machine as a request for a
+    /// list (a *batch*), so that both share their checks.
     pub(crate) fn single(lock: LockName, want: Want, labels: Labels, waiting: Waiting) -> Self {
         Self { is_batch: false, ..Self::batch([Part::new(0, lock, want, labels)].into(), waiting, None) }
     }
@@ -233,21 +237,27 @@ impl Acquire {
         }
     }
 
+    /// Returns the names of all locks that the request asks for, whether or not it has them yet.
     pub(crate) fn locks(&self) -> impl Iterator<Item = &LockName> + Clone {
         self.parts.iter().map(|part| &part.lock)
     }
 
-    /// The part that the engine is asked for; the last one if all are granted.
+    /// Returns the lock that the request is acquiring now, or the last one if it has them all. A
+    /// request takes its locks (its *parts*) one at a time, so the engine's next answer is about
+    /// this one.
     pub(crate) fn current(&self) -> &Part {
         &self.parts[self.granted.min(self.parts.len() - 1)]
     }
 
-    /// Returns whether the request queues for a part, or only tries it.
+    /// Returns whether the request queues if this one of its locks is busy, or is refused at once.
+    /// A client that is willing to wait can exempt single locks from that.
     pub(crate) fn waiting_for(&self, part: &Part) -> Waiting {
         if self.waits && !part.want.no_wait { Waiting::Yes } else { Waiting::No }
     }
 
-    /// Whether this is a list of locks that waits. Such a request can keep parts reserved for long.
+    /// Whether the request is for a list of locks, and is willing to wait. It can then keep some of
+    /// them from others for a long time while it waits for the rest, so it has to react to changes
+    /// of the settings.
     pub(crate) fn is_waiting_batch(&self) -> bool {
         self.is_batch && self.waits
     }
@@ -264,11 +274,14 @@ impl Acquire {
         matches!(self.stage, Stage::Verifying) && self.current().lock == *lock
     }
 
-    /// Whether it waits only for the engine, so that it can be handed over.
+    /// Whether the request waits only for the engine's answer, with no withdrawal or check on the
+    /// disk under way. Only in that state can a restart pass it to the daemon's next process.
     pub(crate) fn is_at_rest(&self) -> bool {
         matches!(self.stage, Stage::Asking) && !self.is_arriving()
     }
 
+    /// Whether the request has been granted or refused. It takes no further input then, and the
+    /// session forgets it.
     pub(crate) fn is_done(&self) -> bool {
         matches!(self.stage, Stage::Done)
     }
@@ -281,7 +294,9 @@ impl Acquire {
         is_undecided && self.check.as_ref().is_some_and(|check| check.is_arriving)
     }
 
-    /// Whether the request has a sequence number, rather than being ordered by its arrival.
+    /// Whether the client has given the request a sequence number, which says how new its work is.
+    /// Such a request may turn out to be outdated, so it neither replaces others nor is refused as
+    /// busy before that number has been checked.
     pub(super) fn has_sequence(&self) -> bool {
         self.check.as_ref().is_some_and(|check| matches!(check.candidate.age, Age::Number(_)))
     }

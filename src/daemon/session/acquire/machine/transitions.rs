@@ -335,7 +335,8 @@ impl Acquire {
         }
     }
 
-    /// Puts the parts into the order in which every request takes them.
+    /// Puts the request's locks into the order in which every request takes them, so that no two
+    /// requests each have a lock that the other waits for.
     fn sort(&mut self) {
         self.parts.sort_unstable_by(|one, other| one.order().cmp(&other.order()));
     }
@@ -422,7 +423,9 @@ impl Acquire {
     }
 }
 
-/// Whether a refusal means that the lock was not free, at once or within the time limit.
+/// Whether a refusal means that the lock was not free, at once or within the time limit. Callers
+/// prefer a more telling reason if there is one: that the request is outdated, or that an operator
+/// has paused one of its locks.
 fn is_busy(answer: &Answer) -> bool {
     matches!(answer, Answer::BusyHere(_) | Answer::BusyElsewhere | Answer::TimedOut)
 }
