@@ -30,7 +30,9 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// The claim of a session that wants a lock, or holds it without slots and fence.
+    /// Creates the description of what a session wants of a lock, or holds of it, from the moment
+    /// `since`. It has no slots and no fence (fencing token); the caller adds those if there are
+    /// any.
     #[must_use]
     pub fn new(session: SessionId, want: Want, since: Moment) -> Self {
         let Want { extent, priority, reserves: reserved, .. } = want;

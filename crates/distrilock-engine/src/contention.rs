@@ -215,7 +215,8 @@ impl ContendedNames {
             || (self.fallback_armed && self.expecting.contains(name))
     }
 
-    /// Every name, of any list.
+    /// Iterates over all names that are scheduled for another attempt to lock them, at whichever
+    /// rate. The invariant checks use this to show that each still waits for another process (I7).
     pub(crate) fn names(&self) -> impl Iterator<Item = &LockName> {
         self.polled.iter().chain(&self.calm).chain(&self.expecting)
     }

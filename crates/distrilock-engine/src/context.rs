@@ -19,7 +19,8 @@ pub(crate) struct Context<'a, F> {
 }
 
 impl<F> Context<'_, F> {
-    /// Answers a request about the name.
+    /// Queues the answer to a request about the name. The engine does no I/O, so its caller
+    /// delivers the answer to the session.
     pub(crate) fn answer(&mut self, asker: Asker, answer: Answer) {
         let Asker { session, request } = asker;
         self.effects.push(Effect::Answer { name: self.name.clone(), session, request, answer });

@@ -100,7 +100,9 @@ impl<F> Engine<F> {
         }
     }
 
-    /// Returns the context for decisions about `name`. They append their effects to `effects`.
+    /// Bundles what every decision about the lock `name` needs: the name, the current time, and the
+    /// list of `effects` that the engine's caller will run. The result does not borrow the engine,
+    /// so a decision can change the engine while it uses the context.
     pub(crate) fn about<'a>(&self, name: &'a LockName, effects: &'a mut Vec<Effect<F>>) -> Context<'a, F> {
         Context { name, now: self.now, tells_past: self.config.tells_past, effects }
     }
@@ -230,7 +232,8 @@ impl<F> Engine<F> {
         is_idle
     }
 
-    /// Returns whether this daemon has left files behind that it still has to delete.
+    /// Returns whether this daemon has closed lock files that it still has to delete. A stopping
+    /// daemon waits for that, so that it leaves no unused files in the lock directory.
     #[must_use]
     pub fn owes_deletions(&self) -> bool {
         self.records.values().any(|record| record.leftover != Leftover::Nothing)

@@ -62,6 +62,8 @@ impl<F> File<F> {
         Self::Locked(file.expect("a locked file is open (I2)"), mode)
     }
 
+    /// Returns whether an operation on the lock file has begun and not completed. No second one may
+    /// begin until it has (I4).
     pub(crate) fn is_in_flight(&self) -> bool {
         matches!(self, Self::InFlight { .. })
     }
@@ -85,13 +87,17 @@ impl<F> File<F> {
         }
     }
 
-    /// Records that the fast path has locked this open file exclusively.
+    /// Records that the *fast path* has locked this open file exclusively. That path grants an
+    /// uncontended lock in one step, so there is no completion of an operation that would update
+    /// the state.
     pub(crate) fn mark_locked_exclusively(&mut self) {
         let file = self.take_open();
         *self = Self::Locked(file, Mode::Exclusive);
     }
 
-    /// Records that the fast path has unlocked this open file.
+    /// Records that the *fast path* has unlocked this file, which stays open for the next acquire.
+    /// That path releases an uncontended lock in one step, so there is no completion of an
+    /// operation that would update the state.
     pub(crate) fn mark_unlocked(&mut self) {
         let file = self.take_open();
         *self = Self::Idle(file);

@@ -78,12 +78,15 @@ impl<F, E> Handed<Result<F, E>> {
 }
 
 impl<F> Engine<F> {
-    /// Returns the names with a file operation in flight, which a hand-over has to wait for.
+    /// Returns the names on whose lock files an operation has begun and not completed. A restart
+    /// waits for them, because the operation has the open file, which cannot be handed to the next
+    /// process meanwhile.
     pub fn in_flight(&self) -> impl Iterator<Item = &LockName> {
         self.records.iter().filter(|(_, record)| record.file.is_in_flight()).map(|(name, _)| name)
     }
 
-    /// Returns whether this name has a file operation in flight.
+    /// Returns whether an operation on this name's lock file has begun and not completed. If so, a
+    /// queued request may be about to be granted or refused.
     #[must_use]
     pub fn is_in_flight(&self, name: &LockName) -> bool {
         self.records.get(name).is_some_and(|record| record.file.is_in_flight())

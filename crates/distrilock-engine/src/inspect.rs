@@ -152,12 +152,16 @@ impl<F> Engine<F> {
             .map(|(name, _)| name)
     }
 
-    /// Iterates in order over the names after `after` that are held.
+    /// Iterates in order over the names after `after` that sessions of this daemon hold. A file
+    /// server can drop locks without notice, so the daemon goes through these to verify them, or to
+    /// declare them lost.
     pub fn held(&self, after: Option<&LockName>) -> impl Iterator<Item = &LockName> {
         self.records_after(after).filter(|(_, record)| !record.holders.is_empty()).map(|(name, _)| name)
     }
 
-    /// Iterates in order over all names after `after` that have a record, with their admissions.
+    /// Iterates in order over all names after `after` that the engine knows, each with its
+    /// *admission*: whether its settings allow grants, or an operator has paused it. The daemon
+    /// compares these with the current settings to find the names that it has to update.
     pub fn admissions(&self, after: Option<&LockName>) -> impl Iterator<Item = (&LockName, Admission)> {
         self.records_after(after).map(|(name, record)| (name, record.admission))
     }

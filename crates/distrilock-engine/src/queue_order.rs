@@ -150,6 +150,7 @@ impl QueueOrder {
     }
 
     /// Returns for how long the first waiter here has been first among the waiters of all daemons.
+    /// Once that is long, the lock is polled less often.
     pub(crate) fn first_for(&self, now: Moment) -> Millis {
         now.since(self.first_since)
     }

@@ -65,6 +65,7 @@ pub(crate) struct Record<F> {
 impl Entry for Claim {
     type Class = ();
 
+    /// Returns the holder's session, by which the list of holders finds its entry.
     fn session(&self) -> SessionId {
         self.session
     }
@@ -102,7 +103,8 @@ impl<F> Record<F> {
         self.holders.of(session)
     }
 
-    /// Returns how many slots the sessions of this daemon hold.
+    /// Returns how many slots (seats of a counting semaphore) of this lock the sessions of this
+    /// daemon hold. If too few are left for a waiter, no file operation is worth making for it.
     pub(crate) fn slots_held(&self) -> usize {
         self.holders.iter().map(|holder| holder.slots.len()).sum()
     }
@@ -118,12 +120,14 @@ impl<F> Record<F> {
         self.holders.is_empty() && self.waiters.is_empty() && self.queries.is_empty() && self.releases.is_empty()
     }
 
-    /// Returns whether the file is open and unlocked, and no session uses the name.
+    /// Returns whether the lock file is open and unlocked, and no session uses the name. Such a
+    /// file is kept only to speed up the next acquire, and may be deleted and closed.
     pub(crate) fn is_idle(&self) -> bool {
         matches!(self.file, File::Idle(_)) && self.is_unused()
     }
 
-    /// Returns whether the file is closed, and no session uses the name.
+    /// Returns whether the lock file is closed, and no session uses the name. All that can be left
+    /// to do for such a name is to delete a file that was left behind.
     pub(crate) fn is_closed_and_unused(&self) -> bool {
         matches!(self.file, File::Closed) && self.is_unused()
     }

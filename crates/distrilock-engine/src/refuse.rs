@@ -19,19 +19,22 @@ use crate::waiter::Waiter;
 const NO_LIMIT: usize = usize::MAX;
 
 impl<F> Record<F> {
-    /// Refuses the first waiter with `answer`. The queue must not be empty.
+    /// Refuses the first waiter with `answer`, and takes it out of the queue so that it gets no
+    /// second answer (I6). The queue must not be empty.
     pub(crate) fn refuse_head(&mut self, cx: &mut Context<'_, F>, answer: Answer) {
         let head = self.waiters.pop_front().expect("there is a first waiter");
         cx.answer(head.asker(), answer);
     }
 
-    /// Refuses every request in the queue with `answer`, whether it waits or not.
+    /// Refuses every request in the queue with `answer`, whether it waits or not. This is for
+    /// causes that concern them all, such as a stopping daemon or a file operation that hangs.
     pub(crate) fn refuse_all(&mut self, cx: &mut Context<'_, F>, answer: &Answer) {
         let refuse = |waiter: Waiter| cx.answer(waiter.asker(), answer.clone());
         self.waiters.extract(NO_LIMIT, |_class| true, |_waiter, _was_tried| true, refuse);
     }
 
-    /// Refuses every request that does not wait with `answer`.
+    /// Refuses every *try* (a request that does not wait) with `answer`, because the lock cannot be
+    /// granted at the moment. Requests that wait stay in the queue.
     pub(crate) fn refuse_all_tries(&mut self, cx: &mut Context<'_, F>, answer: &Answer) {
         self.refuse_tries(cx, |_waiter, _was_tried| true, answer);
     }

@@ -19,6 +19,8 @@ impl Spans {
         self.0.iter().cloned()
     }
 
+    /// Converts the set into its ranges of lock-file bytes, in ascending order, so that the ranges
+    /// of several sets can be collected into one.
     pub(crate) fn into_ranges(self) -> Vec<Range<u32>> {
         self.0.into()
     }
@@ -64,12 +66,14 @@ impl Spans {
             .filter(|gap| !gap.is_empty())
     }
 
-    /// Returns the union of both sets.
+    /// Returns the lock-file bytes that are in either set, for example to add newly granted slots
+    /// to those that are held.
     pub(crate) fn with(&self, other: &Self) -> Self {
         self.edit_near(other, |near| near.iter().cloned().chain(other.iter()).collect())
     }
 
-    /// Returns the places of this set that are not in `other`.
+    /// Returns the lock-file bytes of this set that are not in `other`, for example to remove
+    /// released slots from those that are held.
     pub(crate) fn without(&self, other: &Self) -> Self {
         self.edit_near(other, |near| near.iter().flat_map(|span| other.gaps(span.clone())).collect())
     }

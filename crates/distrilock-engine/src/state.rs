@@ -127,7 +127,10 @@ impl Contention {
         matches!(self, Self::Refused | Self::Disturbed(_))
     }
 
-    /// Whether the last try met a process that deletes the file.
+    /// Returns whether the last attempt to lock the file was blocked by a process that holds
+    /// nothing, such as one that deletes the file. Nobody knows then whether the lock is free, so
+    /// requests must not be refused as busy. That process sends no wake-up either, so the file has
+    /// to be polled.
     pub(crate) fn is_disturbed(self) -> bool {
         matches!(self, Self::Disturbed(_) | Self::Again(_))
     }
@@ -248,23 +251,31 @@ impl Default for Linger {
 }
 
 impl Linger {
+    /// Returns whether the name is in the *linger queue*, which lists the released lock files that
+    /// stay open for the next acquire. Every idle file has to be there, so that it is closed in the
+    /// end (I10).
     pub(crate) fn is_listed(self) -> bool {
         matches!(self, Self::Listed { .. })
     }
 
-    /// Records that the name has joined the linger queue. Its file keeps its age.
+    /// Records that the name has joined the *linger queue*, which lists the released lock files
+    /// that stay open for the next acquire. The file keeps its age, which decides when it is
+    /// closed. This panics if the name is in the queue already.
     pub(crate) fn list(&mut self) {
         let Self::Unlisted { age } = *self else { panic!("a name is in the linger queue only once") };
         *self = Self::Listed { age };
     }
 
-    /// Records that the name has left the linger queue. Its file keeps its age.
+    /// Records that the name has left the *linger queue*, which lists the released lock files that
+    /// stay open for the next acquire, so that it can join again later. The file keeps its age.
+    /// This panics if the name was not in the queue.
     pub(crate) fn unlist(&mut self) {
         let Self::Listed { age } = *self else { panic!("only a listed name leaves the linger queue") };
         *self = Self::Unlisted { age };
     }
 
-    /// Restarts the linger time, because the file has just been used.
+    /// Restarts the time for which a released lock file stays open (*lingers*), because the file
+    /// has just been used. A busy name thus keeps its file.
     pub(crate) fn reset_age(&mut self) {
         let (Self::Unlisted { age } | Self::Listed { age }) = self;
         *age = 0;

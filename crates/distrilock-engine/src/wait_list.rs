@@ -16,11 +16,15 @@ pub(crate) trait Entry {
     /// What entries are looked up by, in addition to their session.
     type Class: Copy + Ord;
 
+    /// Returns the session that holds or waits, by which the list finds this entry.
     fn session(&self) -> SessionId;
 
+    /// Returns the properties by which a long list indexes this entry, such as a waiter's mode. The
+    /// list can then find all entries with those properties without a scan.
     fn class(&self) -> Self::Class;
 
-    /// An entry goes before those of higher ranks.
+    /// Returns the entry's sort key: lower ranks go first, and equal ones stay in the order of
+    /// their arrival. With this default, the list is first come, first served.
     fn rank(&self) -> i64 {
         0
     }
@@ -125,10 +129,12 @@ impl<T: Entry> WaitList<T> {
         self.next
     }
 
+    /// Returns the entry that is first in line: the earliest among those with the lowest rank.
     pub(crate) fn front(&self) -> Option<&T> {
         self.with_tickets().next().map(|(_, entry)| entry)
     }
 
+    /// Iterates over the entries from the first in line to the last: by rank, and then by arrival.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.with_tickets().map(|(_, entry)| entry)
     }

@@ -56,16 +56,23 @@ pub(crate) struct Demand {
 }
 
 impl Demand {
+    /// Describes what a request wants of a pool. `identity` says who asks, if members are reserved
+    /// for that identity. There is no deadline yet: a request gets one only while the pool cannot
+    /// serve it.
     pub(crate) fn new(share: Arc<Share>, identity: Option<Arc<str>>) -> Arc<Self> {
         Arc::new(Self { share, identity, deadline: None })
     }
 }
 
 impl Waiter {
+    /// Returns the session and its number for this request, which together say where the answer
+    /// goes.
     pub(crate) fn asker(&self) -> Asker {
         Asker { session: self.session, request: self.request }
     }
 
+    /// Returns how the request wants the lock: exclusively, shared, or in slots. That decides with
+    /// which holders it can coexist.
     pub(crate) fn mode(&self) -> Mode {
         self.extent.mode()
     }
@@ -124,6 +131,7 @@ impl Class {
 impl Entry for Waiter {
     type Class = Class;
 
+    /// Returns the waiter's session, by which the queue finds its request.
     fn session(&self) -> SessionId {
         self.session
     }
@@ -146,6 +154,8 @@ impl Entry for Waiter {
         rank(self.since.0, self.priority).saturating_add(shift)
     }
 
+    /// Returns the properties by which a long queue indexes this request. The engine can then find,
+    /// for example, all requests that do not wait without scanning the queue.
     fn class(&self) -> Class {
         Class { mode: self.mode(), waits: self.waits, fence: self.fence }
     }

@@ -42,15 +42,19 @@ impl Waiters {
         self.list.is_empty()
     }
 
+    /// Returns the request that is first in line for the lock. With priorities, that need not be
+    /// the oldest one.
     pub(crate) fn front(&self) -> Option<&Waiter> {
         self.list.front()
     }
 
-    /// Returns the request that was queued first, whatever its rank.
+    /// Returns the request that was queued first, even if others have passed it by priority. The
+    /// daemon's status takes the longest wait from it.
     pub(crate) fn oldest(&self) -> Option<&Waiter> {
         self.list.oldest().map(|(_, waiter)| waiter)
     }
 
+    /// Iterates over the requests from the first in line to the last.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Waiter> {
         self.list.iter()
     }
@@ -67,7 +71,8 @@ impl Waiters {
         self.list.push_back(waiter);
     }
 
-    /// Takes the first request out of the queue and out of the pool's index.
+    /// Takes the first request out of the queue, so that it can be granted or refused. If the lock
+    /// is a pool, the request also leaves the index of who waits for which member.
     pub(crate) fn pop_front(&mut self) -> Option<Waiter> {
         let waiter = self.list.pop_front()?;
         Some(unindexed(&mut self.pool, waiter))
@@ -79,6 +84,8 @@ impl Waiters {
         self.list.with_tickets().map(|(ticket, _)| ticket).collect()
     }
 
+    /// Returns the request with this *ticket*, the number that it got when it was queued, or `None`
+    /// if it has left. Work that spans several inputs remembers requests by their tickets.
     pub(crate) fn at(&self, ticket: u64) -> Option<&Waiter> {
         self.list.at(ticket)
     }
@@ -100,17 +107,20 @@ impl Waiters {
         }
     }
 
-    /// The request of a session.
+    /// Returns a session's queued request for this lock, if it has one.
     pub(crate) fn of_session(&self, session: SessionId) -> Option<&Waiter> {
         self.list.of(session)
     }
 
-    /// Returns this request, if it is queued.
+    /// Returns the request that `asker` identifies, if it is still queued. It compares the
+    /// request's number too, so that a later request of the same session is not mistaken for it.
     pub(crate) fn of(&self, asker: Asker) -> Option<&Waiter> {
         self.list.of(asker.session).filter(|waiter| waiter.request == asker.request)
     }
 
-    /// Takes this request out of the queue and out of the pool's index, if it is queued.
+    /// Takes this request out of the queue and, if the lock is a pool, out of the index of who
+    /// waits for which member. Returns `None` if it is no longer queued, in which case it must not
+    /// be answered again (I6).
     pub(crate) fn remove(&mut self, asker: Asker) -> Option<Waiter> {
         let waiter = self.list.remove(asker.session, |waiter| waiter.request == asker.request)?;
         Some(unindexed(&mut self.pool, waiter))
@@ -124,13 +134,16 @@ impl Waiters {
         Some(unindexed(&mut self.pool, waiter))
     }
 
-    /// Takes a session's request out of the queue and out of the pool's index, if it has one.
+    /// Takes a session's request, if it has one, out of the queue, for callers that do not know the
+    /// request's number. If the lock is a pool, the request also leaves the index of who waits for
+    /// which member.
     pub(crate) fn remove_of_session(&mut self, session: SessionId) -> Option<Waiter> {
         let waiter = self.list.remove(session, |_| true)?;
         Some(unindexed(&mut self.pool, waiter))
     }
 
-    /// Returns all requests in their order.
+    /// Returns all requests in the order of the queue, so that a restart can hand them to the
+    /// daemon's next process.
     pub(crate) fn into_vec(mut self) -> Vec<Waiter> {
         self.list.take_all()
     }
@@ -167,7 +180,8 @@ impl Waiters {
         );
     }
 
-    /// Records that a try of the file begins whose outcome applies to all queued requests.
+    /// Records that an attempt to lock the file begins on behalf of all queued requests. Only these
+    /// may be refused because of its outcome, which can be older than a request that arrives later.
     pub(crate) fn mark_all_tried(&mut self) {
         self.tried = 0..self.list.next_ticket();
     }
@@ -182,7 +196,8 @@ impl Waiters {
         };
     }
 
-    /// Returns whether the last try of the file, or the one in flight, was for the first request.
+    /// Returns whether the last attempt to lock the file, or the one in flight, was made for the
+    /// request that is now first. If not, its failure is no reason to refuse or delay that request.
     pub(crate) fn is_first_tried(&self) -> bool {
         self.front_if_tried().is_some()
     }
@@ -205,12 +220,16 @@ impl Waiters {
         self.tried.contains(&oldest) && self.tried.contains(&newest)
     }
 
-    /// Returns whether any request has a class for which `classes` returns true.
+    /// Returns whether `classes` accepts the *class* of any queued request: its mode, whether it
+    /// waits, and whether it wants a fencing token. A long queue is indexed by class, so this does
+    /// not scan it.
     pub(crate) fn has(&self, classes: impl Fn(Class) -> bool) -> bool {
         self.list.has(classes)
     }
 
-    /// Returns whether the newest request that does not wait still needs a try of the file.
+    /// Returns whether there is a *try* (a request that does not wait) that the last attempt to
+    /// lock the file was not made for; it checks only the newest. Such a request needs its answer
+    /// at once, so the next attempt must not wait for a timer.
     pub(crate) fn has_untried_try(&self) -> bool {
         self.list.last_ticket_of(|class| !class.waits).is_some_and(|last| !self.tried.contains(&last))
     }

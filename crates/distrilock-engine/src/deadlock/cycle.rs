@@ -89,6 +89,8 @@ impl Search<'_> {
         }
     }
 
+    /// Returns the waiting request at a position. The search for deadlocks refers to a request only
+    /// by two indexes: that of its lock's queue, and its own within that queue.
     fn waiter_at(&self, wait: Position) -> &Waiting {
         &self.queues[wait.queue].waiters[wait.index]
     }

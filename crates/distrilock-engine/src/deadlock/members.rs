@@ -26,21 +26,31 @@ struct ByPlace {
 }
 
 impl ByPlace {
+    /// Records that the holder or waiter with this `index` has or could use the pool member at
+    /// `place` (its byte in the lock file). The search for deadlocks can then go from a member to
+    /// the sessions that compete for it.
     fn insert(&mut self, place: u32, index: usize) {
         self.pairs.insert((place, index));
     }
 
-    /// Removes an index from a place, and returns whether it was there.
+    /// Forgets that the holder or waiter with this `index` has or could use the pool member at
+    /// `place` (its byte in the lock file), once it has turned out not to be deadlocked. Returns
+    /// whether that was recorded, in which case the member may have come within another waiter's
+    /// reach.
     fn remove(&mut self, place: u32, index: usize) -> bool {
         self.pairs.remove(&(place, index))
     }
 
-    /// Returns the indexes at a place, in ascending order.
+    /// Returns the holders or waiters that have or could use the pool member at `place` (its byte
+    /// in the lock file), as ascending indexes into the lock's holders or waiters. The search for
+    /// deadlocks thus finds them without going through the whole queue.
     fn at(&self, place: u32) -> impl Iterator<Item = usize> {
         self.pairs.range((place, 0)..=(place, usize::MAX)).map(|(_, index)| *index)
     }
 
-    /// Returns the lowest index at a place. Among waiters, that is the earliest one.
+    /// Returns the index of the first holder or waiter that has or could use the pool member at
+    /// `place` (its byte in the lock file). Among waiters that is the earliest one. The search for
+    /// deadlocks uses this to find who keeps the member from a request.
     fn first_at(&self, place: u32) -> Option<usize> {
         self.at(place).next()
     }
@@ -116,7 +126,8 @@ pub(super) enum Blocker {
 }
 
 impl Blocker {
-    /// Returns the session of this holder or waiter in its queue.
+    /// Returns the session that keeps a waiter waiting, so that a deadlock's cycle can be followed
+    /// to it. A blocker is only an index into the holders or waiters of `queue`.
     pub(super) fn session(self, queue: &Queue) -> SessionId {
         match self {
             Self::Holder(index) => queue.holders[index].session,
@@ -420,7 +431,9 @@ impl<'a> MemberSearch<'a> {
     }
 }
 
-/// Returns the places of the members that match any of these kinds.
+/// Returns every pool member that a request could use, as its *place* (its byte in the lock file).
+/// `kinds` has an entry for each sort of member that the request wants: how many, and which ones
+/// match. A member that matches several entries is repeated.
 fn places_in(kinds: &Kinds) -> impl Iterator<Item = u32> {
     kinds.iter().flat_map(|(_, places)| places).copied()
 }

@@ -76,6 +76,8 @@ enum Involvement<'a> {
 }
 
 impl<'a> Involvement<'a> {
+    /// Returns the name of the lock that is held or waited for. A session's holds and waits are
+    /// sorted by it, so that two snapshots can be compared.
     fn name(&self) -> &'a LockName {
         match self {
             Self::Holds(name, _) | Self::Waits(name, _) => name,

@@ -111,20 +111,24 @@ impl Waiting {
         Self { session, request, mode: extent.mode(), take: extent.slots(), room, wanted, since, rank }
     }
 
-    /// Returns the labels by which it selects members (its `where`), if it wants a pool and they
-    /// are known.
+    /// Returns the labels, such as `board=rpi4`, by which this request selects members of a pool,
+    /// if it wants a pool and they are known. The search for deadlocks works out from them which
+    /// members it could use.
     #[must_use]
     pub fn labels(&self) -> Option<&Labels> {
         self.wanted.as_ref().map(|wanted| &wanted.labels)
     }
 
-    /// Returns whether it stands behind all others because its pool cannot serve it at present.
+    /// Returns whether this request is *parked*: moved behind all others because its pool cannot
+    /// serve it with the current settings. The search for deadlocks must not count it as keeping
+    /// members from other waiters.
     pub(super) fn is_parked(&self) -> bool {
         self.mode == Mode::POOL && self.rank > PARKED_ABOVE_RANK
     }
 }
 
-/// Returns the part of a pool that a claim holds or wants, if it is for a pool.
+/// Returns the slots or members of a pool that a session holds or wants, for the snapshot in which
+/// deadlocks are searched. Returns `None` if its claim is not for a pool.
 fn share_of(claim: &Claim) -> Option<Arc<Share>> {
     if let Taken::Pool(share) = &claim.slots { Some(Arc::clone(share)) } else { None }
 }
@@ -172,7 +176,9 @@ impl Kept {
         }
     }
 
-    /// Returns whether these holders alone keep the name from a waiter.
+    /// Returns whether these holders, which are assumed never to release the lock, are enough to
+    /// keep it from `waiter`. If so, the wait cannot end whatever other sessions release, and
+    /// remains suspected of a deadlock.
     pub(super) fn blocks(self, waiter: &Waiting) -> bool {
         self.excludes(waiter.mode, waiter.take, waiter.room)
     }

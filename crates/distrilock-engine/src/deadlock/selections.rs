@@ -34,7 +34,8 @@ pub struct Selections<'a> {
 }
 
 impl<'a> Selections<'a> {
-    /// Creates an empty cache with the whole budget.
+    /// Creates an empty cache of which members of `pool` each request can use, for one search for
+    /// deadlocks. It starts with the whole budget of work that bounds the time of that search.
     #[must_use]
     pub fn new(pool: &'a Pool) -> Self {
         Self { pool, known: BTreeMap::new(), visits: 0 }
@@ -99,12 +100,16 @@ impl<'a> Selections<'a> {
         self.is_within_budget()
     }
 
+    /// Returns whether the search for deadlocks may still examine members of this pool. The limit
+    /// bounds its time; beyond it, the remaining requests count as not deadlocked.
     fn is_within_budget(&self) -> bool {
         self.visits <= VISITS_MAX
     }
 }
 
-/// Returns how many places these kinds list together, which is what a matching of them is charged.
+/// Counts the pool members that match a request, once for each *kind* (a count with its labels)
+/// that they match. The search for deadlocks charges this to its budget of work, as the cost of
+/// examining the request.
 pub(super) fn place_count(kinds: &Kinds) -> usize {
     kinds.iter().map(|(_, places)| places.len()).sum()
 }

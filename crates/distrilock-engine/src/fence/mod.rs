@@ -107,7 +107,8 @@ impl Block {
         Self { streak_start, taken: reservation.first, end: reservation.end }
     }
 
-    /// Returns whether any of its fences is left.
+    /// Returns whether any of the fences (fencing tokens) that this daemon has reserved in advance
+    /// is left. If none is, the next fence needs a write to the disk.
     #[must_use]
     pub fn has_more(&self) -> bool {
         self.taken < self.end

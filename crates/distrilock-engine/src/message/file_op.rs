@@ -72,7 +72,8 @@ pub enum FileOp {
 }
 
 impl FileOp {
-    /// Returns whether the operation tries to lock the file, or slots in it, for a request.
+    /// Returns whether the operation tries to lock the file, or slots in it, for a request. Such an
+    /// operation can lead to a grant, so the checks that must precede a grant apply to it.
     #[must_use]
     pub fn tries(self) -> bool {
         matches!(self, Self::Try(_) | Self::Retry(_) | Self::TryFence(_)) || self.slots().is_some()
@@ -103,7 +104,8 @@ impl FileOp {
         self.joins() || matches!(self, Self::Probe(_) | Self::ProbeFence(_) | Self::Stamp(..) | Self::Give { .. })
     }
 
-    /// Returns whether the operation also takes a fence (a fencing token) if it succeeds.
+    /// Returns whether the operation also takes a fence (a fencing token) if it succeeds. That may
+    /// have to wait for the disk or for another process, even on a local file system.
     pub(crate) fn takes_fence(self) -> bool {
         matches!(self, Self::TryFence(_) | Self::ProbeFence(_))
             || matches!(self, Self::Take { fence: true, .. } | Self::TakeFromPool { fence: true, .. })

@@ -110,7 +110,9 @@ impl<F> Engine<F> {
         self.settle(cx);
     }
 
-    /// Returns the requests for a name, if it is in use as a pool with members.
+    /// Returns the index of which requests wait for which members of the pool `name`, so that news
+    /// about a member can be applied to its waiters. Returns `None` unless the name is in use as a
+    /// pool with members.
     fn member_queue(&mut self, name: &LockName) -> Option<&mut MemberQueue> {
         let record = self.records.get_mut(name)?;
         record.waiters.pool.as_mut()?.members.as_mut()
@@ -168,7 +170,9 @@ impl<F> Engine<F> {
         self.records.values().any(|record| record.holders.iter().any(|holder| holder.mode() == Mode::POOL))
     }
 
-    /// Returns the pools of the settings, once those are known.
+    /// Returns the size or members of every pool, as the engine was last given them, or `None` if
+    /// it has not been given any settings yet. The daemon checks requests against them, and
+    /// compares new settings with them.
     #[must_use]
     pub fn pools(&self) -> Option<Arc<Pools>> {
         self.pools.clone()
@@ -183,7 +187,8 @@ impl<F> Engine<F> {
         record.waiters.pool.as_ref()?.tried.clone()
     }
 
-    /// Returns what a session holds of a pool.
+    /// Returns the slots or members of the pool `name` that a session holds, or `None` if it holds
+    /// no part of that pool.
     #[must_use]
     pub fn share(&self, name: &LockName, session: SessionId) -> Option<&Share> {
         let holder = self.records.get(name)?.held_by(session)?;

@@ -38,12 +38,16 @@ impl MemberOrder {
         }
     }
 
-    /// Returns the queues in which other daemons know of a waiter here.
+    /// Returns the numbers of the pool's queues (one for each member, or group of similar members)
+    /// in which this daemon has announced a waiter to the others. Those announcements have to be
+    /// withdrawn if the pool ceases to have members.
     pub(crate) fn announced_queues(&self) -> impl Iterator<Item = u32> {
         self.announced.keys().copied()
     }
 
-    /// Returns whether other daemons know of any waiter here.
+    /// Returns whether this daemon currently shows the other daemons a waiter for any member of the
+    /// pool. While it shows none, it may put off announcing new requests, which may be granted in a
+    /// moment.
     pub(crate) fn has_announced(&self) -> bool {
         !self.announced.is_empty()
     }

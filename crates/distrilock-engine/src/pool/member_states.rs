@@ -89,16 +89,22 @@ impl MemberStates {
         states
     }
 
+    /// Returns the pool's members as the settings define them. The indexes that the other methods
+    /// take refer to this list.
     pub(crate) fn members(&self) -> &Arc<Members> {
         &self.members
     }
 
-    /// Returns whether the member with this index has this status.
+    /// Returns whether the pool member with this index has this status, as far as this daemon
+    /// knows: held here, held by another process, or maybe free. That decides whether it is worth a
+    /// system call to test the member.
     pub(crate) fn is(&self, index: usize, status: Status) -> bool {
         self.statuses[index] == status
     }
 
-    /// Returns whether any member has this status.
+    /// Returns whether any member of the pool has this status (held here, held by another process,
+    /// or maybe free). It reads a counter, so callers can cheaply skip a search, for example when
+    /// no member can be free.
     pub(crate) fn has(&self, status: Status) -> bool {
         self.counts[status as usize] > 0
     }

@@ -28,7 +28,8 @@ pub enum Service {
 }
 
 impl Service {
-    /// Returns whether the member may be granted to a session with this identity.
+    /// Returns whether the member may be granted to a session with this identity. A paused member
+    /// goes only to the identities for which it is reserved.
     #[must_use]
     pub fn admits(&self, identity: Option<&str>) -> bool {
         match self {
@@ -102,8 +103,9 @@ pub(super) struct SelectedKind {
 pub(super) type Selection = Vec<SelectedKind>;
 
 impl Placed {
-    /// Returns the queues in which requests wait for this member: its own, and its block's. The two
-    /// can be the same.
+    /// Returns the numbers of the queues in which requests wait for this pool member: its own, and
+    /// that of its *block*, a group of similar members. The member goes to the earliest request in
+    /// either. The two can be the same.
     pub(crate) fn queues(&self) -> [u32; 2] {
         [self.place, self.block_queue]
     }
@@ -185,15 +187,19 @@ impl Members {
         queue
     }
 
+    /// Returns how many members the pool has, including paused ones.
     pub(crate) fn len(&self) -> usize {
         self.list.len()
     }
 
-    /// Returns whether there are so many members that requests queue for blocks of them.
+    /// Returns whether the pool has so many members that requests queue for *blocks* (groups of
+    /// similar members), because a queue for each member would cost too much.
     pub(crate) fn is_large(&self) -> bool {
         self.len() > BLOCK_MEMBERS
     }
 
+    /// Returns whether an operator has paused any member of the pool. If so, the members are not
+    /// interchangeable, and counting alone cannot show whether a request fits.
     pub(super) fn has_paused(&self) -> bool {
         self.has_paused
     }
@@ -206,7 +212,9 @@ impl Members {
         start..start + count
     }
 
-    /// Returns the index of the member with this name.
+    /// Returns the index of the pool member with this name, if there is one. Members are sorted by
+    /// their bytes in the lock file, which are hashes of their names, so this compares only the
+    /// names with the same hash.
     pub(crate) fn named(&self, name: &str) -> Option<usize> {
         self.at(place_of(name)).find(|index| self[*index].member.name == name)
     }
@@ -245,7 +253,9 @@ impl Members {
         blocks.flat_map(|block| &block.indexes).copied().chain(self.at(queue))
     }
 
-    /// Returns the number of the queue in which requests wait for this set.
+    /// Returns the number of the queue in which requests wait for this set: one pool member, or a
+    /// *block* of similar ones. Daemons with the same settings derive the same number, and use it
+    /// to compare their waiters.
     pub(super) fn queue_of(&self, set: MemberSet) -> u32 {
         match set {
             MemberSet::One(index) => self[index].place,
@@ -253,12 +263,15 @@ impl Members {
         }
     }
 
-    /// Returns the indexes of all members in these sets.
+    /// Returns the indexes of the individual pool members in these sets. A request's matching
+    /// members are stored as sets, each one member or a whole group of similar ones, but they are
+    /// tested and locked one by one.
     pub(super) fn expand<'a>(&'a self, sets: &'a [MemberSet]) -> impl Iterator<Item = usize> {
         sets.iter().flat_map(|set| self.indexes_in(set)).copied()
     }
 
-    /// Returns the indexes of the members in one set.
+    /// Returns the indexes of the pool members in one set, so that callers can treat a single
+    /// member and a *block* (a group of similar members) alike.
     fn indexes_in<'a>(&'a self, set: &'a MemberSet) -> &'a [usize] {
         match set {
             MemberSet::One(index) => std::slice::from_ref(index),
@@ -322,7 +335,8 @@ impl Members {
         sets
     }
 
-    /// Returns the indexes of the members with these names. Unknown names are ignored.
+    /// Returns the indexes of the pool members that a request asks for, or excludes, by name.
+    /// Unknown names are ignored.
     fn indexes_of(&self, names: &[String]) -> BTreeSet<usize> {
         names.iter().filter_map(|name| self.named(name)).collect()
     }
@@ -340,8 +354,9 @@ impl Members {
         kinds
     }
 
-    /// Returns, for each kind of a request, its count and the places of all members that match,
-    /// paused or not.
+    /// Lists the members that could serve a request, paused or not, for the search for deadlocks
+    /// and to explain a refusal. For each *kind* that it wants (a count with its labels), this
+    /// returns the count and the *places* (bytes of the lock file) of all matching members.
     pub(super) fn all_places_for(&self, wanted: &Share) -> Vec<(u32, Vec<u32>)> {
         self.places(&self.select(wanted, &|_| true), usize::MAX)
     }
@@ -386,6 +401,8 @@ impl Members {
 impl Index<usize> for Members {
     type Output = Placed;
 
+    /// Returns the pool member with this index, along with its byte in the lock file and whether it
+    /// is paused. It panics if there is none, so the index must come from this very list.
     fn index(&self, index: usize) -> &Placed {
         &self.list[index]
     }

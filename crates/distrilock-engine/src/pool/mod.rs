@@ -79,7 +79,8 @@ impl Pool {
         }
     }
 
-    /// Returns the members, or `None` for a pool that only has a size.
+    /// Returns the pool's *members*, the named items (such as test rigs) that it hands out. Returns
+    /// `None` for a pool that only has a size, and hands out numbered slots.
     #[must_use]
     pub fn members(&self) -> Option<&Arc<Members>> {
         match self {

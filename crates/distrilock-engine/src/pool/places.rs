@@ -31,7 +31,8 @@ pub fn places_of(taken: &Taken) -> Spans {
     slots.chain(members).collect()
 }
 
-/// Returns the span that covers only this place.
+/// Returns the range that covers only this *place*: the one byte of the lock file that is locked to
+/// hold a slot or a pool member. Sets of places are kept as ranges.
 fn span_at(place: u32) -> Range<u32> {
     place..place + 1
 }

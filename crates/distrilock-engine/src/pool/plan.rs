@@ -227,12 +227,16 @@ impl Plan {
 }
 
 impl Candidate {
-    /// Returns the indexes of all members that are offered to it, kind by kind.
+    /// Returns the indexes of all pool members from which the file operation may choose for this
+    /// request. They come in the order of the request's *kinds* (each a count with its labels), and
+    /// the best first within each.
     pub(super) fn offered(&self) -> impl Iterator<Item = usize> {
         self.offers.iter().flat_map(|offer| &offer.indexes).copied()
     }
 
-    /// Returns whether the member with this index is offered to it, for any kind.
+    /// Returns whether the file operation was allowed to choose the pool member with this index for
+    /// this request. The operation reports only what it has locked, so this shows for whom a member
+    /// was taken.
     fn is_offered(&self, index: usize) -> bool {
         self.offers.iter().any(|offer| offer.indexes.contains(&index))
     }

@@ -21,7 +21,8 @@ use crate::time::{Millis, Moment};
 use crate::waiter::Waiter;
 
 impl<F> Record<F> {
-    /// Returns whether the first waiter wants the name as a pool.
+    /// Returns whether the first waiter wants slots or members of a pool. If so, the next file
+    /// operation comes from the pool's planning, which may serve other requests than the first.
     pub(crate) fn head_wants_pool(&self) -> bool {
         self.waiters.front().is_some_and(|head| head.wanted.is_some())
     }

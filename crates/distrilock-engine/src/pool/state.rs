@@ -53,6 +53,9 @@ pub(crate) struct PoolState {
 }
 
 impl PoolState {
+    /// Returns the bytes of the lock file that stand for the slots and members which sessions of
+    /// this daemon hold. The kernel does not report an open file's own locks, so planning needs
+    /// these to avoid granting one twice (I1).
     pub(crate) fn held(&self) -> &Spans {
         &self.held
     }
@@ -95,7 +98,9 @@ impl PoolState {
         self.settings = settings.cloned();
     }
 
-    /// Returns whether the pool has shrunk since a holder took these places.
+    /// Returns whether the pool has shrunk, or has lost its size, since a holder took the slots at
+    /// these *places* (bytes of the lock file). They may then exceed the new size, so a request
+    /// that still waits for its other locks has to take them again.
     pub(crate) fn has_shrunk_under(&self, places: &Spans) -> bool {
         places.iter().any(|span| self.held_before_shrink.contains(span.start))
     }
@@ -124,8 +129,9 @@ impl PoolState {
         }
     }
 
-    /// Forgets the waiters at other daemons whose entries have expired, and wakes the requests
-    /// that were behind them.
+    /// Forgets the waiters at other daemons whose entries have expired, and wakes the requests that
+    /// were behind them. Otherwise a daemon that died while its waiter was first would block those
+    /// requests forever (I7).
     pub(crate) fn expire_remote<F>(&mut self, cx: &mut Context<'_, F>) {
         let expired = self.order.expire(cx);
         self.wake(&expired);

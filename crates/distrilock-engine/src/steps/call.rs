@@ -58,7 +58,9 @@ pub(super) enum Locks {
 }
 
 impl Locks {
-    /// Returns the locks of a file that is locked in this mode, if any, when an operation begins.
+    /// Returns the state from which a file operation tracks its own locks, so that it knows whether
+    /// it has anything to unlock. `locked` is the mode in which the file is locked when the
+    /// operation begins, if any.
     pub(super) fn at_start(locked: Option<Mode>) -> Self {
         if locked.is_some() { Self::Some } else { Self::Nothing }
     }

@@ -105,7 +105,8 @@ pub(crate) struct MemberQueue {
 
 /// Requests come and go.
 impl MemberQueue {
-    /// Creates a queue without requests.
+    /// Creates an empty index of the requests for a pool with members. `states` says which members
+    /// are known to be held, and which have been unused longest.
     pub(crate) fn new(states: MemberStates) -> Self {
         Self {
             states,
@@ -279,7 +280,9 @@ impl MemberQueue {
         group.queued = Some(QueuedLeader { position, queues });
     }
 
-    /// Returns the first waiter of this daemon in a queue.
+    /// Returns the position of this daemon's first waiter in one of the pool's queues. Each queue
+    /// is for one member or a group of similar ones, and later requests must leave those to that
+    /// waiter (I5).
     fn first_in(&self, queue: u32) -> Option<Position> {
         let entry = self.queues.range(QueueEntry { queue, position: Position::LOWEST }..).next()?;
         if entry.queue == queue { Some(entry.position) } else { None }
@@ -292,7 +295,9 @@ impl MemberQueue {
         queues.into_iter().filter_map(|queue| self.first_in(queue)).min()
     }
 
-    /// Returns how many changes of groups and queues have yet to be announced to other daemons.
+    /// Estimates how much news about the pool's first waiters has yet to be announced to other
+    /// daemons: it counts the groups of equal requests, and the members' queues, that have changed.
+    /// A large pool decides by this whether to announce at once or later.
     pub(crate) fn unannounced_count(&self) -> usize {
         self.changed.len() + self.unannounced.len()
     }
@@ -336,6 +341,8 @@ impl MemberQueue {
     }
 
     /// Has the first request of every group of equal ones considered for the next file operation.
+    /// Planning skips requests for which nothing has changed, so call this after a change that may
+    /// let any of them in.
     pub(crate) fn wake_all(&mut self) {
         self.ready.extend(self.leaders.keys());
     }
@@ -418,7 +425,9 @@ impl MemberQueue {
     }
 }
 
-/// Returns the queues in which a request with this selection waits.
+/// Returns the numbers of the queues in which a request has to wait, given the pool members that it
+/// can use (its `selection`). Each queue is for one member or a group of similar ones, and standing
+/// in it keeps later requests from taking those.
 fn queues_of(members: &Members, selection: &Selection) -> Vec<u32> {
     selection.iter().flat_map(|kind| &kind.sets).map(|set| members.queue_of(*set)).collect()
 }

@@ -80,7 +80,9 @@ impl MemberQueue {
         Some(Plan { supply, candidates })
     }
 
-    /// Returns whether there is a group of requests that do not wait. Such groups sort first.
+    /// Returns whether any request for the pool is a *try*, one that does not wait. A try needs a
+    /// current answer, so even members that were last seen held by other processes are tested for
+    /// it. Tries sort first, so the first group decides.
     fn has_tries(&self) -> bool {
         self.groups.keys().next().is_some_and(|key| !key.waits)
     }
@@ -237,7 +239,9 @@ impl MemberQueue {
         true
     }
 
-    /// Returns whether this position is ahead of all waiters here that want the whole name.
+    /// Returns whether the request at this position is ahead of all waiters of this daemon that
+    /// want the whole lock rather than members of its pool. Only then may it be granted members,
+    /// since nobody passes such a waiter (I5).
     fn is_before_whole_name(&self, position: Position) -> bool {
         self.whole_name.first().is_none_or(|first| position < *first)
     }
@@ -249,7 +253,9 @@ impl MemberQueue {
         queues.into_iter().all(|queue| self.is_first_in_queue(queue, position, waiter, order))
     }
 
-    /// Returns whether no known waiter of any daemon is ahead of this request in one queue.
+    /// Returns whether no known waiter of any daemon is ahead of this request in the queue for one
+    /// pool member, or for one group of similar members. Otherwise the request must leave those
+    /// members to the earlier one (I5).
     fn is_first_in_queue(&self, queue: u32, position: Position, waiter: &Waiter, order: &MemberOrder) -> bool {
         let is_before_remote = order.is_first(queue, waiter);
         is_before_remote && self.first_in(queue).is_none_or(|first| position <= first)

@@ -53,7 +53,10 @@ impl Step {
         }
     }
 
-    /// Like [`Self::after_yes`], if the result is no.
+    /// Returns the step that follows this one if its result is no; [`Self::after_yes`] is the
+    /// counterpart. The steps run between locking a file and granting its name. They go through the
+    /// other daemons to find out whether the file was free only because one has died whose holders
+    /// may still work.
     #[must_use]
     #[inline]
     pub fn after_no(self) -> Self {

@@ -43,17 +43,21 @@ pub struct Steps {
 }
 
 impl Steps {
-    /// Asks for a call, and remembers it so that its result can be interpreted.
+    /// Asks the caller to make a system call, and remembers which, so that its result can be
+    /// interpreted. The steps do no I/O themselves, so that a model checker can run them.
     pub(super) fn ask(&mut self, call: Call) -> Next {
         self.last_call = call;
         Next::Call(call)
     }
 
-    /// Ends the operation with what it has found.
+    /// Tells the caller that the file operation needs no more system calls, and gives it the
+    /// outcome to report to the engine.
     pub(super) fn end(&self) -> Next {
         Next::End(self.outcome.clone())
     }
 
+    /// Returns whether the file has any lock of this daemon at this point of the operation, whether
+    /// the operation took it or began with it.
     pub(super) fn is_locked(&self) -> bool {
         self.locks != Locks::Nothing
     }
@@ -70,12 +74,15 @@ impl Steps {
         }
     }
 
-    /// Adds the fence to the outcome, or the reason why there is none.
+    /// Adds the `result` of the call that takes a fence (fencing token) to the operation's outcome:
+    /// the number for the grant, or the reason why there is none.
     pub(super) fn record_fence(&mut self, result: CallResult) {
         self.outcome = with_fence(self.outcome.clone(), result);
     }
 
-    /// Lets the process that is in the way run, so that the lock can be tried again.
+    /// Asks the caller to give way to a process that blocks the lock without holding the name, such
+    /// as one that deletes the file, so that the lock can be tried again. It counts these attempts,
+    /// because their number is limited.
     pub(super) fn yield_and_recheck(&mut self) -> Next {
         self.rechecks += 1;
         self.ask(Call::Yield)

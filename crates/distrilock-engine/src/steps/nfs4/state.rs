@@ -172,19 +172,23 @@ impl Steps {
         matches!(self.file, File::Open(Locks::Some | Locks::WithTurn))
     }
 
-    /// Moves on to a phase, which must be one that can follow the current one.
+    /// Moves the file operation on to another phase, such as from opening the file to checking it.
+    /// It panics unless that phase can follow the current one, so that a mistake in the steps ends
+    /// the daemon instead of granting an unchecked lock.
     pub(super) fn enter(&mut self, phase: Phase) {
         assert!(self.phase.leads_to(phase), "{:?} does not lead to {phase:?}", self.phase);
         self.phase = phase;
     }
 
-    /// Asks for a call, and remembers it so that its result can be interpreted.
+    /// Asks the caller to make a system call, and remembers which, so that its result can be
+    /// interpreted. The steps do no I/O themselves, so that a model checker can run them.
     pub(super) fn ask(&mut self, call: Call) -> Next {
         self.last_call = call;
         Next::Call(call)
     }
 
-    /// Ends the operation with what it has found.
+    /// Tells the caller that the file operation needs no more system calls, and gives it the
+    /// outcome to report to the engine.
     pub(super) fn end(&self) -> Next {
         Next::End(self.outcome.clone())
     }
@@ -198,7 +202,8 @@ impl Steps {
         }
     }
 
-    /// Lets the process that is in the way run, so that the lock can be tried again.
+    /// Asks the caller to give way to a process that blocks the lock without holding the name, so
+    /// that the lock can be tried again. It counts these attempts, because their number is limited.
     pub(super) fn yield_and_recheck(&mut self) -> Next {
         self.rechecks += 1;
         self.ask(Call::Yield)
