@@ -150,7 +150,8 @@ impl Keeper {
         cloned.map(Self)
     }
 
-    /// The number of its process.
+    /// Returns the process ID of the keeper, the process that keeps the daemon's descriptors open
+    /// if the daemon dies.
     #[must_use]
     pub fn pid(&self) -> i32 {
         self.0.as_raw()
