@@ -360,7 +360,8 @@ fn not_found(path: &Path, error: io::Error) -> DirectoryError {
     DirectoryError::Unusable { path: path.to_owned(), what: "cannot be found", error, remedy }
 }
 
-/// Builds the error "the lock directory PATH WHAT: ERROR; REMEDY".
+/// Builds the error for a lock directory that the daemon cannot use. `what` says what is wrong and
+/// `remedy` what the operator can do, as in "the lock directory PATH WHAT: ERROR; REMEDY".
 fn unusable(path: &Path, what: &'static str, error: io::Error, remedy: &'static str) -> DirectoryError {
     DirectoryError::Unusable { path: path.to_owned(), what, error, remedy: remedy.into() }
 }
@@ -371,6 +372,8 @@ fn untrusted(path: &Path, error: MountError) -> DirectoryError {
 }
 
 /// Returns the nearest existing ancestor of a missing directory, or `None` if the directory exists.
+/// `--check` creates nothing, so it tests the permissions there to learn whether a daemon could
+/// create the directory.
 fn parent_of_missing(path: &Path) -> Option<&Path> {
     let nearest_existing = path.ancestors().find(|ancestor| ancestor.exists())?;
     if nearest_existing == path { None } else { Some(nearest_existing) }

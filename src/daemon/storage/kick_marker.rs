@@ -18,7 +18,9 @@ pub(super) fn file_name(owner: &str, name: &LockName) -> String {
     file_name_of_key(owner, Key::of(name))
 }
 
-/// Does the same as [`file_name`], for a lock of which only the hash is known.
+/// Returns the name of the empty file by which `kick --after 0` ends the wait for a dead daemon's
+/// clients under one lock. `owner` is the name of a file of that daemon. Unlike [`file_name`], this
+/// needs only the hash of the lock's name, which is all that a listing of such files shows.
 fn file_name_of_key(owner: &str, Key(key): Key) -> String {
     format!("{KICKED_PREFIX}{owner}-{key:016x}")
 }
@@ -39,8 +41,9 @@ pub(super) fn keys(folder: &Path, owner: &str) -> HashSet<Key> {
     file_names.flatten().filter_map(|file_name| key_in(&file_name, &prefix)).collect()
 }
 
-/// Returns the hash of a lock's name in a marker's file name, if that is `prefix` followed by a
-/// hexadecimal number.
+/// Returns the hash of the lock name for which an administrator has ended the wait after a crash,
+/// given the name of the marker file that says so. Returns `None` unless that is `prefix`, which
+/// identifies the dead daemon, followed by a hexadecimal number.
 fn key_in(file_name: &str, prefix: &str) -> Option<Key> {
     let digits = file_name.strip_prefix(prefix)?;
     u64::from_str_radix(digits, 16).ok().map(Key)

@@ -69,7 +69,8 @@ impl<'a> LocalExecutor<'a> {
         }
     }
 
-    /// Returns the lock file, if it is open.
+    /// Gives up the lock file, if it is open, so that the caller can pass it to the next operation.
+    /// The file keeps its locks.
     pub(super) fn into_file(self) -> Option<OpenFile> {
         self.file
     }

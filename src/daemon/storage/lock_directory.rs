@@ -49,8 +49,9 @@ impl Files {
         Self::on(DaemonDir::new(directory, &Mount::Local), None)
     }
 
-    /// Describes the lock directory that contains `dir`. `network` is `None` on a local file
-    /// system.
+    /// Creates the state that all operations on the lock files of one directory share. `dir` is its
+    /// subdirectory `.distrilock/`. `network` describes the file server, and is `None` on a local
+    /// file system.
     pub(super) fn on(dir: DaemonDir, network: Option<Network>) -> Self {
         let mark = Mark::new(dir.clone(), SUFFIX);
         Self { dir, network, mark, roster: Roster::default(), withheld: Withheld::default() }

@@ -89,7 +89,9 @@ impl LockedSlots {
         Self(Some(Box::new(slots.into_boxed_slice())))
     }
 
-    /// Returns the slot numbers in ascending order.
+    /// Returns the numbers of the slots (seats of a counting semaphore) whose bytes are locked
+    /// through this file, in ascending order. They are remembered because the kernel does not
+    /// report an open file's own locks.
     pub(super) fn as_slice(&self) -> &[u16] {
         match &self.0 {
             Some(slots) => slots,
@@ -225,6 +227,8 @@ impl OpenFile {
         })
     }
 
+    /// Returns the lock file's descriptor, for calls on its content, such as reading and writing
+    /// its last fencing token.
     pub(super) fn descriptor(&self) -> &OwnedFd {
         &self.descriptor
     }

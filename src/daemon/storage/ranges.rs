@@ -87,7 +87,9 @@ pub(super) const SHARED: ByteRange = ByteRange { start: 0, length: FENCE.start }
 /// Everything that [`SHARED`] leaves out.
 pub(super) const BEYOND_SHARED: ByteRange = ByteRange::all_from(FENCE.start);
 
-/// Returns the byte that holders read-lock to declare that the name has `total` slots.
+/// Returns the byte that holders read-lock to declare that the name has `total` slots. All holders
+/// of a counting semaphore must agree on its size, and this lock lets other daemons detect that
+/// they do not.
 pub(super) const fn number(total: u16) -> ByteRange {
     ByteRange::byte(NUMBERS.start + total as i64)
 }

@@ -133,7 +133,8 @@ impl Folder {
         }))
     }
 
-    /// Returns the status of an entry, without following a symbolic link.
+    /// Returns the status of an entry of this directory. It does not follow a symbolic link, since
+    /// anyone who can write the directory could have put one there.
     pub(crate) fn stat(&self, name: &str) -> Result<Stat, Errno> {
         statat(&self.descriptor, name, AtFlags::SYMLINK_NOFOLLOW)
     }
@@ -206,7 +207,8 @@ pub(crate) fn proc_path(file: &impl AsRawFd) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
-/// Returns the current path of an open file, if /proc shows it.
+/// Returns the current path of an open file, if /proc shows it. The keeper, the process that
+/// outlives a dead daemon, needs this because it inherits only descriptors.
 pub(crate) fn path_of(file: &impl AsRawFd) -> Option<PathBuf> {
     fs::read_link(proc_path(file)).ok()
 }

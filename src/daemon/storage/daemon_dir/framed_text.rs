@@ -11,8 +11,9 @@ use crate::base::checksum::fnv1a;
 /// the checksum, and a line feed.
 const FRAME_BYTES: usize = 10 + 1 + 8 + 1;
 
-/// Returns the length of the first line of a text with this `head`, which is the offset of its
-/// content.
+/// Returns the offset at which the content of a framed text begins. Before it stands one line:
+/// `head`, which says what the text is, and the length and checksum by which a reader detects a
+/// partly written text.
 pub(crate) const fn head_bytes(head: &str) -> usize {
     head.len() + FRAME_BYTES
 }

@@ -35,7 +35,9 @@ pub(crate) struct NameFileKind {
 }
 
 impl NameFileKind {
-    /// Returns the lock name that a file belongs to, or `None` if it is not a file of this kind.
+    /// Returns the lock that a per-name file, such as the record of a job's last run, belongs to.
+    /// Returns `None` unless the file's name is a valid lock name with the expected suffix, so that
+    /// listings and counts skip foreign files.
     fn name_of(&self, file_name: &str) -> Option<LockName> {
         let name = file_name.strip_suffix(self.suffix)?;
         LockName::parse(name.as_bytes()).ok()
@@ -88,11 +90,16 @@ pub(crate) struct NameFile<'a> {
 }
 
 impl<'a> NameFile<'a> {
-    /// Names the file of this kind for `name`, without any file call.
+    /// Returns a handle to a small file that the daemons keep about the lock `name`. `kind` says
+    /// which one, such as the record of its job's last run. This makes no file call, and the file
+    /// need not exist.
     pub(crate) fn of(files: &'a Files, kind: &'static NameFileKind, name: &LockName) -> Self {
         Self { files, kind, file: format!("{name}{}", kind.suffix) }
     }
 
+    /// Returns the full path of this small file about a lock, such as
+    /// `DIR/.distrilock/stamps/NAME.run`. Callers use it to name the file in errors, and to find
+    /// the directories above it. The file need not exist.
     pub(crate) fn path(&self) -> PathBuf {
         self.files.dir.path.join(self.kind.folder).join(&self.file)
     }

@@ -66,7 +66,8 @@ impl DaemonDir {
         }
     }
 
-    /// Creates `.distrilock/` with the mode of the lock directory, unless it exists.
+    /// Creates `.distrilock/`, where daemons keep their own files, unless it exists. It gets the
+    /// mode of the lock directory, so that the same users can use both.
     pub(crate) fn create(&self) -> io::Result<()> {
         create_like(&self.lock_directory, &self.path)
     }
@@ -82,7 +83,8 @@ impl DaemonDir {
         Folder::at(&self.path, OFlags::PATH, self.open_flags)
     }
 
-    /// Opens `.distrilock/` for reading. This fails unless the directory may be listed.
+    /// Opens `.distrilock/` for reading, for callers that need more than an `O_PATH` descriptor,
+    /// for example to lock the directory. This fails unless the directory may be listed.
     pub(crate) fn readable_folder(&self) -> io::Result<Folder> {
         Folder::at(&self.path, OFlags::RDONLY, self.open_flags)
     }
@@ -140,7 +142,8 @@ impl DaemonDir {
         Ok(())
     }
 
-    /// Returns the mode for a new file, which follows from the current mode of the lock directory.
+    /// Returns the permissions for a new file in `.distrilock/`. They follow the current mode of
+    /// the lock directory, so that the daemons of all users who share it can use the file.
     pub(in crate::daemon::storage) fn file_mode(&self) -> io::Result<u32> {
         let directory_mode = fs::metadata(&self.lock_directory)?.mode();
         Ok(file_mode(directory_mode))

@@ -91,6 +91,7 @@ impl SharedFile {
     }
 
     /// Returns true if the file has not been deleted, and false if it has or if stat(2) fails.
+    /// Other daemons cannot find a deleted file, so it is of no use to keep writing there.
     pub(crate) fn is_linked(&self) -> bool {
         self.metadata().is_ok_and(|metadata| metadata.nlink() > 0)
     }
@@ -141,7 +142,8 @@ pub(in crate::daemon::storage) fn unix_time(since_1970_ms: i64) -> UnixTime {
     UnixTime(u64::try_from(since_1970_ms).unwrap_or(0))
 }
 
-/// Returns when a file was last written, on the clock that stamps files.
+/// Returns when a file was last written, by the file system's clock. On a network file system that
+/// need not agree with this host's clock.
 pub(in crate::daemon::storage) fn modified_at(metadata: &Metadata) -> UnixTime {
     unix_time(modified_ms(metadata))
 }

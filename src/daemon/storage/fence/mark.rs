@@ -227,13 +227,16 @@ impl Mark {
         }
     }
 
-    /// Returns true if the lock directory is on a local file system.
+    /// Returns true if the lock directory is on a local file system. Only there may a daemon
+    /// reserve fences (fencing tokens) in advance: that relies on its lock, which a file server can
+    /// take away unnoticed.
     pub(super) fn is_local(&self) -> bool {
         !self.dir.is_remote
     }
 
-    /// Returns true if the file with the directory's upper bound of all granted fences exists and
-    /// is not empty.
+    /// Returns true if the file with the directory's upper bound of all granted fences (fencing
+    /// tokens) exists and is not empty. Without it, the collector must keep unused lock files that
+    /// contain a fence, or fences could start over.
     pub(in crate::daemon::storage) fn exists(&self) -> bool {
         lstat(&self.path()).is_ok_and(|stat| stat.st_size > 0)
     }
@@ -250,7 +253,8 @@ impl Mark {
         }
     }
 
-    /// Returns the path of the mark's file.
+    /// Returns the path of `.distrilock/fence`. That file has the *mark*, a number that is never
+    /// below any fencing token granted in this lock directory.
     fn path(&self) -> PathBuf {
         self.dir.path.join(FENCE_MARK)
     }
@@ -421,7 +425,9 @@ impl Mark {
         self.create()
     }
 
-    /// Opens the mark's file, or returns `None` if it is missing.
+    /// Opens the file with the *mark*, the directory's upper bound of all granted fencing tokens.
+    /// Returns `None` if it is missing, and does not create it: a new mark in place of a lost one
+    /// would make the tokens start over.
     fn open_if_exists(&self) -> Result<Option<SharedFile>, Cause> {
         if_exists(self.dir.open(FENCE_MARK)).map_err(io_cause(Operation::Open))
     }

@@ -69,7 +69,8 @@ impl OpenFile {
         }
     }
 
-    /// Builds the result that says why no fence can be taken from this file.
+    /// Builds the result that says why no fence (fencing token) can be taken from this lock file,
+    /// with the file's path for the message.
     fn fence_failed(&self, cause: Cause) -> CallResult {
         CallResult::Failed(Fault { cause, path: self.path.to_string_lossy().into() })
     }

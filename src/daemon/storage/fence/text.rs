@@ -27,7 +27,9 @@ pub(in crate::daemon::storage) enum Content {
     Foreign,
 }
 
-/// Returns the text that stands for a fence in a file. It is always [`TEXT_BYTES`] long.
+/// Returns the text that stores a fence (fencing token) in a file, with a checksum by which a
+/// reader detects a partial write. It is always [`TEXT_BYTES`] long, so it overwrites an earlier
+/// one completely.
 pub(in crate::daemon::storage) fn text(number: u64) -> String {
     MAGIC.to_owned() + &checked_line(number)
 }

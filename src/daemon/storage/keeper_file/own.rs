@@ -134,7 +134,9 @@ impl KeeperFile {
         self.retry_at_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, clear_if_due).is_ok()
     }
 
-    /// Notes that the file may be out of date, and has to be written again after [`RETRY_AFTER`].
+    /// Notes that a write of this daemon's keeper file has failed, and has to be repeated after
+    /// [`RETRY_AFTER`]. The file tells other daemons how long to wait for our clients after a
+    /// crash, so it must not stay out of date.
     fn schedule_retry(&self) {
         let retry_at = clock::now() + RETRY_AFTER;
         self.retry_at_ms.store(retry_at.0, Ordering::Relaxed);
@@ -224,7 +226,9 @@ impl KeeperFile {
         Ok(())
     }
 
-    /// Writes the current record into the open file, and saves it to the disk.
+    /// Writes into the open file what other daemons need to know if this one crashes, above all how
+    /// long its clients may keep working. It syncs the file, so that the content survives a crash
+    /// of the host and reaches a file server.
     fn save_into(&self, file: &File) -> io::Result<()> {
         self.record().write(file)?;
         file.sync_all()

@@ -53,14 +53,16 @@ impl Ceph {
     }
 }
 
-/// Returns the shortest of the [`TIMEOUTS`] in the directory of one of the kernel's clients, or
-/// `None` if none can be read.
+/// Returns how long a Ceph cluster keeps the locks of a silent host: the shortest of its
+/// [`TIMEOUTS`], or `None` if none can be read. `client` is the directory in debugfs in which the
+/// kernel describes its connection to that cluster.
 fn shortest_timeout(client: &Path) -> Option<Duration> {
     let map = fs::read_to_string(client.join("mdsmap")).ok()?;
     map.lines().filter_map(parse_timeout).min()
 }
 
-/// Parses a line of `mdsmap` that shows one of the [`TIMEOUTS`]. Returns `None` for other lines.
+/// Parses a line of the kernel's `mdsmap` file that shows one of the [`TIMEOUTS`] after which Ceph
+/// drops the locks of a silent host. Returns `None` for other lines.
 fn parse_timeout(line: &str) -> Option<Duration> {
     let seconds = TIMEOUTS.iter().find_map(|name| line.strip_prefix(name))?;
     Some(Duration::from_secs(seconds.trim().parse().ok()?))

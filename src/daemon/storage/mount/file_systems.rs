@@ -382,7 +382,9 @@ impl FileSystem {
         &UNTESTED
     }
 
-    /// Returns the first of a mount's options that this row lists, if there is one.
+    /// Returns the first of a mount's options that makes this row of the table of file systems
+    /// apply, if there is one. Some types are unsafe for locks only with certain options, and the
+    /// refusal names the option.
     pub(super) fn matching_option<'a>(&self, options: &'a [String]) -> Option<&'a str> {
         options.iter().map(String::as_str).find(|option| self.options.contains(option))
     }
@@ -393,7 +395,9 @@ impl FileSystem {
         matches!(Self::of(kind, "", &[]).verdict, Verdict::Local | Verdict::NoFiles)
     }
 
-    /// Returns whether a type whose verdict is [`Verdict::Unproven`] is made for several hosts.
+    /// Returns whether a type of file system whose locks are [`Verdict::Unproven`] is made for
+    /// several hosts. An eCryptfs on top of such a type is refused: it does not pass locks down, so
+    /// two hosts could get the same lock.
     pub(super) fn is_shared(kind: &str) -> bool {
         ["cifs", "smb3", "smbfs", "ncpfs", "gfs2", "ocfs2", "gpfs", "lustre"].contains(&kind)
     }

@@ -289,7 +289,8 @@ pub(crate) fn has_died(path: &Path) -> bool {
     false
 }
 
-/// Returns whether an error means that the directory does not exist any more.
+/// Returns whether an error means that the lock directory does not exist any more. Unlike a passing
+/// I/O error, that counts as a change of its mount, which ends the daemon.
 fn means_missing_directory(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }

@@ -249,8 +249,9 @@ fn is_mounted(mount_point: &Path, entries: &[MountEntry]) -> bool {
     }
 }
 
-/// Returns whether `entry` shows the very directory that the mount around it, `enclosing`, has at
-/// that place anyway.
+/// Returns whether `entry` is a bind mount of a directory on itself: it shows what the mount around
+/// it, `enclosing`, has there anyway. systemd makes such mounts for ReadWritePaths=, and they must
+/// not be mistaken for the shared file system that should be mounted there.
 fn is_mounted_on_itself(entry: &MountEntry, enclosing: &MountEntry) -> bool {
     let inner_path = entry.mount_point.strip_prefix(&enclosing.mount_point).unwrap_or(&entry.mount_point);
     entry.device == enclosing.device && entry.root == enclosing.root.join(inner_path)

@@ -181,7 +181,9 @@ fn count_calls_while_locking(locks: u64, path: &Path, mount_point: &Path) -> io:
     Ok(after.saturating_sub(before))
 }
 
-/// Returns how many LOCK calls the kernel has counted for an NFS mount so far.
+/// Returns how many LOCK calls the kernel has counted for an NFS mount so far. If taking a lock
+/// does not raise the count, this host has a *delegation*: it locks the file without asking the
+/// server.
 fn lock_calls(mount_point: &Path) -> io::Result<u64> {
     let counted = calls("LOCK", &fs::read(STATISTICS)?, mount_point);
     counted.ok_or_else(|| io::Error::other("the kernel does not report the mount's calls"))

@@ -66,7 +66,9 @@ impl Lease {
         }
     }
 
-    /// Returns after how much silence the lease is no longer relied on.
+    /// Returns for how long the file server may stay silent before this daemon stops trusting its
+    /// locks. A server can give away the locks of a host that it has not heard from for its lease
+    /// time.
     #[must_use]
     pub(crate) fn tolerated_silence(&self) -> Millis {
         Millis(self.silence_ms.load(Ordering::SeqCst))
@@ -83,8 +85,9 @@ impl Lease {
         self.start_new_epoch();
     }
 
-    /// Returns false while no silence at all is tolerated, because the server's lease time is too
-    /// short or unknown.
+    /// Returns whether the daemon relies on the file server to keep this host's locks for any time
+    /// at all. It does not while the server's lease time is too short or unknown, and then trusts
+    /// no lock.
     #[must_use]
     pub(crate) fn is_relied_on(&self) -> bool {
         self.tolerated_silence() > Millis::ZERO
@@ -98,7 +101,9 @@ impl Lease {
         self.epoch.store(handed.epoch, Ordering::SeqCst);
     }
 
-    /// Returns what the next process needs to [continue](Self::take_over) this lease.
+    /// Returns what the daemon's next process needs to [continue](Self::take_over) watching this
+    /// lease after a restart. With it, that process knows for how long the file server still keeps
+    /// the locks that it inherits.
     #[must_use]
     pub(crate) fn hand_over(&self) -> HandedLease {
         HandedLease { heard_at: Moment(self.heard_at_ms.load(Ordering::SeqCst)), epoch: self.epoch() }
@@ -130,19 +135,25 @@ impl Lease {
         self.start_new_epoch();
     }
 
-    /// Returns for how much longer no lock is trusted, whatever the server answers.
+    /// Returns for how much longer no lock is trusted, whatever the file server answers, or zero if
+    /// there is no such doubt. It follows, for example, a restart of the server after which another
+    /// host may have taken the same locks.
     #[must_use]
     pub(crate) fn doubted_for(&self, now: Moment) -> Millis {
         Moment(self.doubted_until_ms.load(Ordering::SeqCst)).since(now)
     }
 
-    /// Returns the number of the current stretch of time in which the lease did not expire.
+    /// Returns the *epoch*, a counter that increases whenever the file server may have dropped this
+    /// host's locks. A lock that was confirmed in an earlier epoch has to be confirmed again before
+    /// it is trusted.
     #[must_use]
     pub(crate) fn epoch(&self) -> u64 {
         self.epoch.load(Ordering::SeqCst)
     }
 
-    /// Returns how long ago the latest read that the server has answered was sent.
+    /// Returns for how long the file server counts as silent, which decides how much longer this
+    /// host's locks can be trusted. It counts from when the latest answered read was sent, since
+    /// the server cannot have renewed the lease before that.
     #[must_use]
     pub(crate) fn silent_for(&self, now: Moment) -> Millis {
         now.since(Moment(self.heard_at_ms.load(Ordering::SeqCst)))

@@ -41,7 +41,9 @@ struct LeaseTimeState {
 }
 
 impl LeaseTime {
-    /// Begins with the timing that the daemon has checked at its start.
+    /// Starts to track the file server's *lease time*, for which it keeps a silent host's locks and
+    /// which can change when it restarts. `start` has the timeouts that the daemon has checked at
+    /// its own start.
     pub(super) fn new(start: Timing) -> Self {
         let state = LeaseTimeState { lease: Some(start.lease), read_at: None, stop: start.stop, timing: start };
         Self { start, state: Mutex::new(state) }

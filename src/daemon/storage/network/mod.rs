@@ -169,13 +169,16 @@ impl Network {
         locked(&self.gate).close();
     }
 
-    /// Returns this host's lease on the server, if it can be watched.
+    /// Returns what is known of this host's *lease*, the time for which the file server still keeps
+    /// its locks. Returns `None` where that cannot be watched, as on an unknown file system.
     #[must_use]
     pub(crate) fn lease(&self) -> Option<&Lease> {
         self.lease.as_ref()
     }
 
-    /// Returns the timing that is in force, if there is a lease.
+    /// Returns the timeouts that are in force, such as how long the file server may be silent, and
+    /// how long holders then have to stop. Returns `None` if the daemon does not watch a lease on
+    /// this file system.
     #[must_use]
     pub(crate) fn timing(&self) -> Option<Timing> {
         self.lease_time.as_ref().map(LeaseTime::timing)
@@ -237,7 +240,8 @@ impl Network {
         }
     }
 
-    /// Returns the kind of server that keeps the locks.
+    /// Returns whether the locks are kept by NFSv4, by CephFS or by an unknown file system. These
+    /// differ in which byte ranges can be locked, and in how a lock is verified.
     #[must_use]
     pub(crate) fn backend(&self) -> Backend {
         self.backend
@@ -249,7 +253,9 @@ impl Network {
         &self.server
     }
 
-    /// Returns whether lock files may be deleted from this host.
+    /// Returns whether lock files may be deleted from this host. That is safe only if a delayed
+    /// deletion cannot remove a file that another host has locked since, which rules out NFS 4.0
+    /// and file systems without a known lease.
     pub(super) fn deletes(&self) -> bool {
         self.deletes
     }

@@ -231,6 +231,8 @@ impl Presence {
         }
     }
 
+    /// Returns the path of the file that shows this daemon to other hosts, so that it can be
+    /// deleted when it is replaced or the daemon ends.
     #[must_use]
     pub(crate) fn path(&self) -> &Path {
         &self.path

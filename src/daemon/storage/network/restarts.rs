@@ -95,25 +95,31 @@ impl Restarts {
         Ok(restarts)
     }
 
-    /// Returns whether the kernel shows restarts at all.
+    /// Returns whether the kernel's statistics for this mount show restarts of the NFS server. If
+    /// they do not, and the server lets hosts lock files locally (delegations), a restart can grant
+    /// a lock twice unnoticed.
     #[must_use]
     pub(crate) fn are_counted(&self) -> bool {
         self.are_counted
     }
 
-    /// Records whether the server may grant delegations. Only then does a restart cost the locks.
+    /// Records whether the NFS server may grant *delegations*, under which a host locks files
+    /// without asking it. Only then can a restart of the server grant a lock twice, so only then
+    /// does it count as the loss of all locks.
     pub(super) fn record_delegations(&self, delegations: Delegations) {
         self.may_delegate.store(delegations == Delegations::Possible, Ordering::SeqCst);
     }
 
-    /// Records that a check for delegations begins. A restart is [undecided](Self::is_undecided)
-    /// until the check has a result.
+    /// Records that the daemon begins to check whether the NFS server grants *delegations* (lets
+    /// hosts lock files locally). That decides whether a restart of the server costs the locks, so
+    /// a restart is [undecided](Self::is_undecided) until the check has a result.
     pub(super) fn begin_delegation_check(&self) {
         self.is_checking.store(true, Ordering::SeqCst);
     }
 
-    /// Records that the check has ended. Its result must have been
-    /// [recorded](Self::record_delegations) before, or a restart could pass as harmless in between.
+    /// Records the end of the check whether the NFS server grants *delegations* (lets hosts lock
+    /// files locally). Its result must have been [recorded](Self::record_delegations) before, or a
+    /// restart of the server could pass as harmless in between.
     pub(super) fn end_delegation_check(&self) {
         self.is_checking.store(false, Ordering::SeqCst);
     }
@@ -217,12 +223,14 @@ pub(in crate::daemon::storage) mod tests {
 
     use super::*;
 
-    /// Lets the statistics have these lines about the mount.
+    /// Writes a mock /proc/self/mountstats that has these lines about the mount `/m`.
     pub(in crate::daemon::storage) fn show(stats: &NamedTempFile, lines: &str) {
         std::fs::write(stats, format!("device files:/ mounted on /m with fstype nfs4 statvers=1.1\n\t{lines}"))
             .unwrap();
     }
 
+    /// Returns a watch for restarts of an NFS 4.`minor` server, and the mock statistics that it
+    /// reads. They begin with `lines`, and a test rewrites them to simulate a restart.
     pub(in crate::daemon::storage) fn counted(minor: u8, lines: &str) -> (Restarts, NamedTempFile) {
         let stats = NamedTempFile::new().unwrap();
         show(&stats, lines);

@@ -137,8 +137,9 @@ impl Timing {
         Ok(())
     }
 
-    /// Returns T_c, the silence of their daemon after which our clients give up. A short
-    /// `--dead-after` makes it shorter.
+    /// Returns T_c: how long our clients tolerate a silent daemon before they give up their locks.
+    /// They must have stopped before the daemon ends their sessions, so a short `--dead-after`
+    /// makes it shorter.
     fn client_silence(&self) -> Duration {
         CLIENT_SILENCE.min(self.dead_after * 4 / 9)
     }

@@ -128,7 +128,10 @@ impl UnlinkGuard {
         self.current = None;
     }
 
-    /// Returns the file through which a name's byte is locked, if it is locked.
+    /// Returns the open file through which this process has locked a name's byte of the *gate*, if
+    /// it has. That byte keeps the name's lock file from being opened while it is deleted. The
+    /// helper process that deletes it gets a copy of this descriptor, so that the byte stays locked
+    /// while the helper lives.
     pub(super) fn locked_through(&self, name: &LockName) -> Option<Arc<SharedFile>> {
         self.locked.get(&offset_of(self.backend, name)).cloned()
     }
@@ -184,7 +187,9 @@ fn offset_of(backend: Backend, name: &LockName) -> i64 {
     i64::try_from(offset).expect("61 bits and a little fit")
 }
 
-/// Returns the result of a failed call on the gate, with the gate's path for the message.
+/// Builds the result of a failed call on the *gate*, the file whose locks keep lock files from
+/// being opened while they are deleted. The message has the gate's path, so that it does not blame
+/// the lock file.
 pub(super) fn gate_failed(dir: &DaemonDir, errno: Errno) -> CallResult {
     let path = dir.path.join(GATE);
     CallResult::Failed(Fault::system(Operation::Lock, path.to_string_lossy(), errno as i32))

@@ -67,7 +67,9 @@ pub(crate) fn run_as_unlink_helper() -> Option<ExitCode> {
     }
 }
 
-/// Encodes the errno of a refused deletion as the helper's exit status, which is at most 255.
+/// Encodes the errno of a failed unlink(2) as the exit status of the helper process that deletes a
+/// lock file, from which the daemon decodes it. The offset sets it apart from the helper's other
+/// failures, and the status is at most 255.
 fn exit_code_of(errno: Errno) -> ExitCode {
     let errno = u8::try_from(errno as i32).unwrap_or(u8::MAX);
     ExitCode::from(ERRNO_BASE.saturating_add(errno))

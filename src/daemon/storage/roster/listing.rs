@@ -68,6 +68,9 @@ impl Listing {
 }
 
 impl Drop for Listing {
+    /// Lets the background thread remove the name from this daemon's list of names in use.
+    /// Otherwise the name would stay listed after its file is closed, and other daemons would
+    /// withhold it needlessly if this one crashed.
     fn drop(&mut self) {
         self.release();
     }
@@ -109,8 +112,9 @@ pub(super) struct Sweeper {
 }
 
 impl Sweeper {
-    /// Wakes the background thread that keeps this daemon's part of the roster up to date, if it
-    /// has started.
+    /// Wakes the background thread, if it has started, that keeps this daemon's part of the
+    /// *roster* up to date: the files that show other daemons that it lives, and which names it has
+    /// in use.
     pub(super) fn wake(&self) {
         if let Some(thread) = self.thread.get() {
             thread.unpark();

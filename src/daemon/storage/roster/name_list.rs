@@ -24,7 +24,8 @@ const LOST: [u8; KEY_BYTES] = [0; KEY_BYTES];
 const BYTES_MAX: u64 = 32 << 20;
 
 /// Returns the name of the file in which the daemon with this ID lists the lock names that it has
-/// in use.
+/// in use. Other daemons read it after that daemon's death, to learn under which names its clients
+/// may still work.
 pub(super) fn file_name(id: u64) -> String {
     format!("{HELD_PREFIX}{id:016x}")
 }
@@ -93,6 +94,9 @@ impl NameList {
         *self.bucket_count(key) -= 1;
     }
 
+    /// Returns whether this daemon lists no lock name as in use, so that others would have nothing
+    /// to wait for if it died. A removed name leaves a gap, so the list is empty when all its
+    /// positions are gaps.
     pub(super) fn is_empty(&self) -> bool {
         self.gaps.len() == self.keys.len()
     }

@@ -198,8 +198,8 @@ impl Roster {
         self.open.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the open roster file, if any, under a write guard, for closing or replacing it. This
-    /// takes no file lock.
+    /// Returns the open roster file (the shared table of daemons), if any, under a write guard, for
+    /// closing or replacing it. This takes no file lock.
     pub(super) fn table_mut(&self) -> RwLockWriteGuard<'_, Option<OpenTable>> {
         self.open.write().unwrap_or_else(PoisonError::into_inner)
     }

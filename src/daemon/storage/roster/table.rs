@@ -139,7 +139,9 @@ impl Record {
         bytes
     }
 
-    /// Whether the daemon runs, or has died and its holders may still work.
+    /// Returns whether the daemon of this entry in the shared table of daemons runs, or has died
+    /// and its holders may still work. Otherwise nobody has to wait for it, and another daemon may
+    /// take the entry.
     pub(super) fn is_active(self) -> bool {
         self.delay > Millis::ZERO
     }
@@ -195,7 +197,9 @@ impl Table {
         Ok(Record::decode(&bytes))
     }
 
-    /// Writes a daemon's record at `index`. The caller must have [locked](Self::lock_record) it.
+    /// Writes the entry at `index` of the shared table of daemons, from which the others learn how
+    /// long that daemon's holders may work after its death. The caller must have
+    /// [locked](Self::lock_record) the entry.
     pub(super) fn write_record(&self, index: usize, record: Record) -> io::Result<()> {
         self.0.write_all_at(&record.encode(), record_offset(index))
     }
@@ -286,7 +290,8 @@ impl Table {
     }
 }
 
-/// The place in the file of the record at an index.
+/// Returns the byte offset of a daemon's entry in the roster file, the shared table of daemons.
+/// Entries have a fixed size, so each can be locked and written without touching the others.
 fn record_offset(index: usize) -> u64 {
     (index * RECORD_BYTES) as u64
 }
