@@ -8,6 +8,7 @@ from pathlib import Path
 from lab import LOST, Job, Process, Recipe, children, until, words, write_script
 
 DAY_S = 86400
+TEST_S_MAX = 180
 
 
 class Schedule(Recipe):
@@ -18,6 +19,8 @@ class Schedule(Recipe):
         super().setUp()
         Path("/etc/distrilock").mkdir(exist_ok=True)
         Path("/etc/distrilock/client.toml").write_text(f'server = "{self.server}"\n')
+        # The recipes count calendar days, so a test must not meet midnight, which is in UTC here.
+        until(lambda: time.time() % DAY_S < DAY_S - TEST_S_MAX, 2 * TEST_S_MAX)
 
     def install(self, block: str, suffix: str = "") -> None:
         """Writes a block to the file that its first line names."""
@@ -67,12 +70,19 @@ class Cron(Schedule):
         write_script(Path("/usr/sbin/sendmail"), f"cat > {self.folder}/mail.$$")
         self.install(self.blocks[0])
         self.install(self.blocks[0], "-of-another-host")
-        for count, (ending, status) in enumerate([*self.mishaps(), (Job.end, 0)], 1):
-            cron = self.strike(2 + count)
-            self.job(count)
-            self.await_running(cron, 1)
-            ending(self.job(count))
-            self.assertEqual(self.mails(cron), [f"backup: status {status}"] if status else [])
+        endings = [*self.mishaps(), (Job.end, 0)]
+        # When one host fails, the other takes over within the same hour.
+        for hour, counts in (3, (1, 2)), (4, (3, 4)):
+            cron = self.strike(hour)
+            expected = []
+            for count, hosts_left in zip(counts, (2, 1)):
+                ending, status = endings[count - 1]
+                job = self.job(count)
+                self.await_running(cron, hosts_left)
+                ending(job)
+                if status:
+                    expected.append(f"backup: status {status}")
+            self.assertCountEqual(self.mails(cron), expected)
         self.assertEqual(self.mails(self.strike(8)), [])
         self.assertEqual(len(self.jobs()), 4)
 

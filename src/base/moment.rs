@@ -65,7 +65,8 @@ fn split_zone(text: &str) -> Option<(&str, TimeZone)> {
     Some((rest, zone(word)?))
 }
 
-fn zone(word: &str) -> Option<TimeZone> {
+/// Parses a time zone: `UTC`, `Europe/Paris` or `-05:00`.
+pub(crate) fn zone(word: &str) -> Option<TimeZone> {
     let Some(offset) = word.strip_prefix(['+', '-']) else {
         // These need no database, which containers often lack.
         let is_utc = ["Z", "UTC", "GMT"].iter().any(|name| name.eq_ignore_ascii_case(word));

@@ -28,6 +28,7 @@ mod releases;
 mod replace;
 mod roles;
 mod run;
+mod scheduled;
 mod scripts;
 mod short_help;
 mod signals;

@@ -15,6 +15,7 @@ pub(super) mod invocation;
 pub(super) mod lease;
 pub(super) mod names;
 pub(super) mod paths;
+pub(super) mod period;
 pub(super) mod pool;
 mod pool_choice;
 mod run;

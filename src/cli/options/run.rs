@@ -10,6 +10,7 @@ use nix::sys::signal::Signal;
 use super::acquire::AcquireOptions;
 use super::headings::{NO_HEADING, OF_COMMAND, OF_LOCK};
 use super::hosts::HostList;
+use super::period::Period;
 use super::usage_error::UsageError;
 use super::values::{self, OnLost};
 use crate::cli::status;
@@ -94,15 +95,16 @@ pub(crate) struct RunOptions {
     #[arg(long, conflicts_with_all = ["once_per", "once_per_success", "ok_if_busy"], help_heading = OF_COMMAND)]
     pub(crate) run_anyway: bool,
 
-    /// Run a scheduled job on only one host. TIME is the period of the schedule: 1d for a daily
-    /// job. Do nothing and exit with status 0 if the job is running, or started on any host within
-    /// the last 90% of TIME. If something else holds a lock, wait for it
-    #[arg(long, value_name = "TIME", value_parser = values::time, conflicts_with_all = ["shared", "min_hold", "slots", "any"], help_heading = OF_COMMAND)]
-    once_per: Option<Duration>,
+    /// Run a scheduled job on only one host. TIME is hour, day, week or month, in this host's time
+    /// zone or as in day@Europe/Paris; or a time such as 15m. Do nothing and exit with status 0 if
+    /// the job is running, or has started on any host in the same part of the calendar, or within
+    /// the last 90% of the time. If something else holds a lock, wait for it
+    #[arg(long, value_name = "TIME", value_parser = Period::parse, conflicts_with_all = ["shared", "min_hold", "slots", "any"], help_heading = OF_COMMAND)]
+    once_per: Option<Period>,
 
     /// Like --once-per, but only runs that ended with status 0 count: CMD runs again if it failed
-    #[arg(long, value_name = "TIME", value_parser = values::time, conflicts_with_all = ["once_per", "shared", "min_hold", "slots", "any"], help_heading = OF_COMMAND)]
-    once_per_success: Option<Duration>,
+    #[arg(long, value_name = "TIME", value_parser = Period::parse, conflicts_with_all = ["once_per", "shared", "min_hold", "slots", "any"], help_heading = OF_COMMAND)]
+    once_per_success: Option<Period>,
 
     /// With --once-per: if another run has begun, wait for its result. If it succeeds, do nothing
     /// and exit with status 0; if it fails, run CMD. Only runs that ended with status 0 count
@@ -142,17 +144,20 @@ pub(crate) struct RunOptions {
 /// Which earlier runs keep CMD from running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Once {
-    /// Those that began within this time.
-    PerStart(Duration),
-    /// Those that began within this time and ended with status 0.
-    PerSuccess(Duration),
+    /// All that began within the period.
+    PerStart,
+    /// Those that began within the period and ended with status 0.
+    PerSuccess,
 }
 
 impl RunOptions {
     /// What `--once-per` or `--once-per-success` says.
-    pub(crate) fn once(&self) -> Option<Once> {
-        let per_start = if self.join { Once::PerSuccess } else { Once::PerStart };
-        self.once_per.map(per_start).or(self.once_per_success.map(Once::PerSuccess))
+    pub(crate) fn once(&self) -> Option<(Once, &Period)> {
+        if let Some(period) = &self.once_per_success {
+            return Some((Once::PerSuccess, period));
+        }
+        let once = if self.join { Once::PerSuccess } else { Once::PerStart };
+        Some((once, self.once_per.as_ref()?))
     }
 
     /// Checks what clap cannot.

@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
-use super::run_record::RunRecord;
+use super::run_record::{RunRecord, run};
 use crate::client::Client;
 use crate::error::RequestError;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{ErrorWord, Listing, ModeWord, Op, PeekedStamp, RequestObject, RunsListed};
-use distrilock_protocol::want::{Run, may_have_begun};
+use distrilock_protocol::want::{Run, RunState, may_have_begun};
+
+/// The status of a command that could not be started (sysexits.h(3head)).
+const EX_UNAVAILABLE: u8 = 69;
 
 /// The recorded runs of a job. A job is a set of names: `db-shop` with `tape` is another one than
 /// `db-crm` with `tape`, or than `tape` alone. Runs that do not say whose they are, as those of
@@ -78,6 +81,21 @@ impl JobRuns {
             (Err(error), None) if is_too_new(&error) => Ok(()),
             (recorded, _) => recorded.map(drop),
         }
+    }
+
+    /// Replaces the record of a run that has not started after all by that of the previous run,
+    /// which began `previous` ago. The runs of other jobs under the same names stay.
+    #[doc(hidden)]
+    pub async fn take_back(&self, previous: Option<Duration>, period: Duration) -> Result<(), RequestError> {
+        let age_ms = match previous {
+            // A run that is too old to be expressed is forgotten, so that the job stays due.
+            Some(age) => u32::try_from(age.as_millis()).unwrap_or(u32::MAX),
+            None => u32::MAX,
+        };
+        // Without a state, forgetting would apply to all jobs. With one that has ended, the next
+        // record is not taken for the end of this one.
+        let state = Some(RunState::Ended { took_ms: 0, status: EX_UNAVAILABLE });
+        self.stamp(Some(Run { age_ms, state, ..run(Duration::ZERO, Some(period)) })).await.map(drop)
     }
 
     /// What is known of the job without its locks: enough to see that waiting for them is needless,

@@ -3,13 +3,13 @@
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::os::fd::RawFd;
 use std::process::Command;
 
 use nix::unistd::Pid;
 
-use crate::cli::process::exec::{become_program, close_inherited, own_command, report_not_run, take_inherited};
+use crate::cli::process::exec::{become_program, own_command, report_not_run, take_inherited};
 use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::process::signals::die_with;
 use crate::cli::status;
@@ -17,8 +17,14 @@ use crate::cli::status;
 /// The first argument that makes a process of our program an exec shim. Users do not type it.
 pub(super) const WORD: &str = "run:start";
 
-/// The command line of a shim, up to CMD's words. It inherits the ends of two pipes: it closes
-/// `ready` when only the gate is left, and becomes CMD when the other end of `gate` is closed.
+/// What the shim writes when it only waits for the gate.
+const READY: u8 = b'r';
+
+/// What it writes next if it cannot become CMD. An exit status could be CMD's own.
+pub(super) const FAILED: u8 = b'f';
+
+/// The command line of a shim, up to CMD's words. It inherits the ends of two pipes: it writes its
+/// progress to `ready`, and becomes CMD when the other end of `gate` is closed.
 pub(super) fn command(given_signals: GivenSignals, [ready, gate]: [RawFd; 2]) -> Command {
     let mut command = own_command(WORD);
     command.arg(given_signals.to_text());
@@ -35,9 +41,14 @@ pub(super) fn main(arguments: &[OsString]) -> Option<u8> {
         return Some(status::SYSTEM);
     }
     let (ready, gate) = (ready.to_str()?.parse().ok()?, gate.to_str()?.parse().ok()?);
-    close_inherited(&[ready]);
-    let become_cmd = |()| report_not_run(program, &become_program(Command::new(program).args(rest), given_signals));
-    Some(wait_for_end_of(gate).map_or(status::SYSTEM, become_cmd))
+    let Ok(mut progress) = take_inherited(ready, File::options().write(true)) else { return Some(status::SYSTEM) };
+    let status = match progress.write_all(&[READY]).and_then(|()| wait_for_end_of(gate)) {
+        Ok(()) => report_not_run(program, &become_program(Command::new(program).args(rest), given_signals)),
+        Err(_) => status::SYSTEM,
+    };
+    // This fails only if the guard is gone.
+    let _ = progress.write_all(&[FAILED]);
+    Some(status)
 }
 
 /// Waits until nobody can write to this pipe any more.

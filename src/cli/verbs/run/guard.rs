@@ -164,7 +164,7 @@ impl Guard<'_> {
             Ok(job) => job,
             Err(error) => {
                 if let Some(lock) = lock {
-                    lock.release(false).await;
+                    lock.release_unused().await;
                 }
                 return Err(error);
             }
@@ -177,7 +177,7 @@ impl Guard<'_> {
             job.kill();
             kill_all().await?;
             if let Some(lock) = lock {
-                lock.release(false).await;
+                lock.release_unused().await;
             }
             let ending = match not_started {
                 NotStarted::LauncherDied => return Ok(()),
@@ -235,14 +235,17 @@ impl Guard<'_> {
                 );
             }
         }
-        let lock = match options.once() {
-            Some(once) => once::obtain(locks, &self.plan, once, self.rule_out_cancel()).await?,
-            None if options.skip_if_busy => skip::obtain(locks, options).await?,
-            None => locks.obtain().await?,
+        let (lock, due_run) = match options.once() {
+            Some(once) => {
+                let (lock, due_run) = once::obtain(locks, &self.plan, once, self.rule_out_cancel()).await?;
+                (lock, Some(due_run))
+            }
+            None if options.skip_if_busy => (skip::obtain(locks, options).await?, None),
+            None => (locks.obtain().await?, None),
         };
         let is_restricted = self.restrict(&lock).await?;
         connection_copy::send(self.copy_sender, &lock.client);
-        let lock = GuardedLock::new(lock, is_restricted);
+        let lock = GuardedLock::new(lock, is_restricted, due_run);
         let environment = lock.environment();
         Ok((Some(lock), environment))
     }

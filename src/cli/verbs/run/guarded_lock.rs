@@ -12,6 +12,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
+use super::once::record::DueRun;
 use crate::cli::error::CommandError;
 use crate::cli::lock::acquire::AcquiredLock;
 use crate::cli::lock::environment::LockEnvironment;
@@ -37,6 +38,8 @@ pub(super) struct GuardedLock {
     pub(super) clock: StopClock,
     /// Whether the session has given up its rights, so that CMD may inherit the connection.
     pub(super) is_restricted: bool,
+    /// The run of a scheduled job, whose end has to be recorded.
+    pub(super) due_run: Option<DueRun>,
 }
 
 /// Where processes ask whether the lock is real.
@@ -47,13 +50,13 @@ struct VerifySocket {
 
 impl GuardedLock {
     /// Starts to answer. If that fails, CMD still runs, but cannot ask.
-    pub(super) fn new(lock: AcquiredLock, is_restricted: bool) -> Self {
+    pub(super) fn new(lock: AcquiredLock, is_restricted: bool, due_run: Option<DueRun>) -> Self {
         let lock = Arc::new(lock);
         let verify_socket = listen().ok().map(|(address, listener)| VerifySocket {
             address,
             task: tokio::spawn(answer_all(listener, Arc::clone(&lock))),
         });
-        Self { acquired: lock, verify_socket, clock: StopClock::start(), is_restricted }
+        Self { acquired: lock, verify_socket, clock: StopClock::start(), is_restricted, due_run }
     }
 
     /// What is held.
@@ -90,6 +93,14 @@ impl GuardedLock {
             Some(socket) => environment.with(guard_socket::VARIABLE, socket.address.variable()),
             None => environment,
         }
+    }
+
+    /// Releases the lock although CMD has not started. A scheduled job stays due.
+    pub(super) async fn release_unused(self) {
+        if let Some(due_run) = &self.due_run {
+            due_run.record_not_started(&self.acquired.client).await;
+        }
+        self.release(false).await;
     }
 
     /// Stops answering and releases the lock. If the job `has_stopped`, this ends a lock delay.

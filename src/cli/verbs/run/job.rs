@@ -58,6 +58,8 @@ pub(super) struct Job {
     reaped: bool,
     /// CMD starts when this is closed.
     gate: Option<OwnedFd>,
+    /// What the exec shim reports until it has become CMD.
+    shim_progress: Receiver,
     witness: Option<Witness>,
     sweep: Sweep,
     /// The signals that have asked CMD to end, whom each has reached, and when it last came.
@@ -97,6 +99,7 @@ impl Job {
             stopped_along: None,
             reaped: false,
             gate: Some(gate),
+            shim_progress: ready,
             witness: None,
             sweep: Sweep::Unwatched,
             asked_to_end: BTreeMap::new(),
@@ -123,6 +126,12 @@ impl Job {
             self.give_terminal();
         }
         self.gate = None;
+    }
+
+    /// Whether the exec shim has ended without becoming CMD. Call this once, after its end.
+    pub(super) fn has_failed_to_start(&self) -> bool {
+        let mut progress = [0; 2];
+        self.shim_progress.try_read(&mut progress).is_ok() && progress.contains(&exec_shim::FAILED)
     }
 
     /// Whether anybody has ever asked CMD to end.

@@ -3,7 +3,7 @@
 //! heartbeats, to notice a loss, or to end CMD.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, IsTerminal};
 use std::os::fd::AsRawFd;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
@@ -92,10 +92,9 @@ pub(super) fn report_not_acquired(options: &RunOptions, error: &CommandError) ->
         other_host::report(options, &error.to_string());
         return status::DONE;
     }
-    let status = match error.is_busy() && !options.acquire.verbose {
-        true => busy,
-        false => output::report(error, busy),
-    };
+    // Somebody who starts a scheduled job by hand would take silence for a run.
+    let explains_skip = options.acquire.verbose || (options.once().is_some() && io::stderr().is_terminal());
+    let status = if error.is_busy() && !explains_skip { busy } else { output::report(error, busy) };
     if status == status::UNREACHABLE && !error.is_busy() { options.unreachable_status() } else { status }
 }
 

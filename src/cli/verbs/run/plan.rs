@@ -3,6 +3,8 @@
 use std::ffi::{OsStr, OsString};
 use std::time::Duration;
 
+use jiff::Timestamp;
+
 use super::runner::note::build_note;
 use crate::cli::lock::plan::LockPlan;
 use crate::cli::options::usage_error::UsageError;
@@ -20,12 +22,21 @@ pub(super) struct RunPlan<'a> {
     /// The time that counts for `--once-per`: `--jitter`, a wait and a slow daemon move the start
     /// of CMD, but not the schedule.
     pub(super) began: BootTime,
+    /// The same moment on this host's wall clock.
+    pub(super) began_by_calendar: Timestamp,
 }
 
 impl<'a> RunPlan<'a> {
     pub(super) fn new(options: &'a RunOptions, servers: &'a ServerOptions, elects: bool) -> Result<Self, UsageError> {
         options.check().and(if elects { options.check_elect() } else { Ok(()) })?;
-        Ok(Self { options, servers, elects, words: options.words()?, began: BootTime::now() })
+        Ok(Self {
+            options,
+            servers,
+            elects,
+            words: options.words()?,
+            began: BootTime::now(),
+            began_by_calendar: Timestamp::now(),
+        })
     }
 
     /// Waits for `--jitter`, so that hosts that start together do not all ask at once.

@@ -17,10 +17,10 @@ use super::run_end::{preserve_run_of_unknown_job, read_by_job};
 use super::stamp_text::{Content, STAMPS, content, text};
 use crate::daemon::storage::daemon_dir::name_file::NameFile;
 use crate::daemon::storage::lock_directory::Files;
-use distrilock_engine::Run;
 use distrilock_engine::fault::{Cause, Fault, Operation};
 use distrilock_engine::steps::call::CallResult;
 use distrilock_engine::time::Millis;
+use distrilock_engine::{Run, RunState};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::want::JobKey;
 
@@ -31,6 +31,10 @@ pub(crate) fn read_or_write_stamp(files: &Files, name: &LockName, run: Option<Ru
     let stamp = NameFile::of(files, &STAMPS, name);
     let result = match run {
         Some(run) if run.counts => write_stamp(files, name, &stamp, run),
+        // Only this job's success will count. It has to learn now if that could not be recorded.
+        Some(Run { state: Some(RunState::Begun), job: Some(job), .. }) => {
+            reserve_stamp(&stamp).and_then(|()| read_age_ms(files, name, &stamp, Some(job)))
+        }
         Some(run) => read_age_ms(files, name, &stamp, run.job),
         None => read_age_ms(files, name, &stamp, None),
     };
@@ -38,6 +42,18 @@ pub(crate) fn read_or_write_stamp(files: &Files, name: &LockName, run: Option<Ru
         Ok(age_ms) => CallResult::Stamp(age_ms.map(Millis)),
         Err(cause) => CallResult::Failed(Fault { cause, path: stamp.path().to_string_lossy().into() }),
     }
+}
+
+/// Creates a stamp that records no run, unless there is one. It takes a place among the limited
+/// number of stamps, and a block of the disk, so that a later write does not fail for lack of room.
+fn reserve_stamp(stamp: &NameFile<'_>) -> Result<(), Cause> {
+    let file = stamp.open_or_create()?;
+    let bytes = STAMPS.read(&file).map_err(|error| Cause::io(Operation::ReadStamp, &error))?;
+    if bytes.is_empty() {
+        // Every release reads zeros as a stamp that was never written.
+        stamp.write(&file, &[0])?;
+    }
+    Ok(())
 }
 
 /// Returns how long ago the last run under a name began, or `None` if none is remembered. With a

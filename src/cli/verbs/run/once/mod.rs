@@ -11,8 +11,16 @@
 //!
 //! A run is recorded under each NAME, and not under its resources. `db-shop,tape`, `db-crm,tape`
 //! and `tape` are three jobs, and none is skipped because of another.
+//!
+//! `schedule` says when a run is due, `record` writes its start and its end, and `program` foresees
+//! whether CMD can start.
+
+mod program;
+pub(super) mod record;
+mod schedule;
 
 use std::cell::Cell;
+use std::ffi::OsStr;
 use std::future::pending;
 use std::time::Duration;
 
@@ -29,31 +37,24 @@ use crate::cli::lock::plan::LockPlan;
 use crate::cli::lock::time_limit::TimeLimit;
 use crate::cli::options::names::Names;
 use crate::cli::options::{Once, RunOptions};
+use crate::cli::options::period::Period;
 use crate::cli::status;
 use crate::cli::text::output::duration;
 use crate::cli::text::pause;
-use distrilock_client::{AcquireError, BootTime, Client, ErrorWord, JobRuns, JobState, RequestError, RunRecord};
-
-/// How long a daemon may take to read a record or to write one.
-const RECORD_TIME_MAX: Duration = Duration::from_secs(10);
-
-/// How long it may take to record what only people look at.
-const TOLD_TIME_MAX: Duration = Duration::from_secs(2);
+use distrilock_client::{AcquireError, BootTime, Client, ErrorWord, JobRuns, JobState, RequestError};
+use record::{CLOCK_ERROR, DueRun, NOT_RUN, RECORD_TIME_MAX, bounded, since};
+use schedule::Schedule;
 
 /// The first pause before a run that waits looks at the record, and the longest.
 const PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(30)];
-
-/// Ages that are read without the lock rest on an estimate of the file system's clock.
-const CLOCK_ERROR: Duration = Duration::from_secs(1);
-
-/// What follows if the daemon does not say whether CMD is due.
-const NOT_RUN: &str = "the command is not run";
 
 /// Why the job is skipped, which is no failure.
 #[derive(Debug, thiserror::Error)]
 enum NotDueError {
     #[error("doing nothing: the last run under {names} began {ago} ago")]
     Ran { names: String, ago: String },
+    #[error("doing nothing: the job {names} has run in this calendar period, which ends in {left}")]
+    RanInPeriod { names: String, left: String },
     #[error("doing nothing: another run under {0} is under way")]
     Runs(String),
     #[error("doing nothing: another run under {0} has ended while this one waited")]
@@ -66,36 +67,17 @@ impl VerbError for NotDueError {
     }
 }
 
-impl Once {
-    fn period(self) -> Duration {
-        match self {
-            Self::PerStart(period) | Self::PerSuccess(period) => period,
-        }
-    }
-
-    /// How old the last run has to be. Schedules are not exact: hosts start a job at slightly
-    /// different times, and when summer time begins, a daily job starts after 23 hours. So a tenth
-    /// less than the period is enough.
-    fn due_after(self) -> Duration {
-        self.period() - self.period() / 10
-    }
-
-    /// How long a run that is due waits for its locks, unless `-w` says so. The least outlasts a
-    /// lock delay. The most keeps a schedule that fires every few minutes from piling up runs.
-    fn wait_max(self) -> Duration {
-        self.period().clamp(Duration::from_secs(60), Duration::from_secs(3600))
-    }
-}
-
 /// Acquires the locks if CMD is due, and records its start once it is `confirmed`.
 pub(super) async fn obtain(
     asked: LockPlan<'_>,
     plan: &RunPlan<'_>,
-    once: Once,
+    (once, period): (Once, &Period),
     confirmed: impl Future<Output = ()>,
-) -> Result<AcquiredLock, CommandError> {
+) -> Result<(AcquiredLock, DueRun), CommandError> {
     let &RunPlan { options, began, .. } = plan;
-    let run = Run { options, once, began, asked: BootTime::now(), saw_no_end: Cell::new(false) };
+    let schedule = Schedule::new(once, period, plan.began_by_calendar)
+        .map_err(|error| CommandError::System { what: "read the calendar", error: std::io::Error::other(error) })?;
+    let run = Run { options, schedule, began, asked: BootTime::now(), saw_no_end: Cell::new(false) };
     let has_own_limit = asked.waits() && (options.join || asked.wait.is_some());
     // The time that a run may wait in a queue is too long to wait for a connection.
     let connecting = LockPlan { nonblock: !has_own_limit, pipelines: false, ..asked.clone() };
@@ -105,19 +87,23 @@ pub(super) async fn obtain(
         }
         // Even -n waits for as long as an answer may take: `last-run --forget` has the lock for a
         // moment, and a run that has it has to be recorded first.
-        let wait = if asked.waits() { Some(once.wait_max()) } else { limit.left() };
+        let wait = if asked.waits() { Some(schedule.wait_max()) } else { limit.left() };
         run.acquire(client, &LockPlan { nonblock: false, wait, ..asked.clone() }, &TimeLimit::at_most(wait)).await
     });
     let lock = acquired.await?;
-    let Err(error) = run.begin(&lock.client, confirmed).await else { return Ok(lock) };
-    lock.release().await;
-    Err(error)
+    match run.begin(&lock.client, &plan.words[0], confirmed).await {
+        Ok(due_run) => Ok((lock, due_run)),
+        Err(error) => {
+            lock.release().await;
+            Err(error)
+        }
+    }
 }
 
 /// A run of a job that may not be due.
 struct Run<'a> {
     options: &'a RunOptions,
-    once: Once,
+    schedule: Schedule,
     began: BootTime,
     /// When it began to wait, after `--jitter`.
     asked: BootTime,
@@ -194,6 +180,11 @@ impl Run<'_> {
     async fn look(&self, runs: &JobRuns) -> Result<Option<NotDueError>, RequestError> {
         let waited = since(self.asked);
         let JobState { last_run, is_running, ended, .. } = runs.peek().await?;
+        // A run that could not start its command has left the job to this one, even if it still has
+        // the lock for a moment.
+        if matches!(ended, Some((_, status::NOT_RUN))) && self.ran(last_run).is_none() {
+            return Ok(None);
+        }
         self.saw_no_end.set(self.saw_no_end.get() || ended.is_none());
         let joins = self.options.join;
         // However long it took, a run does not repeat the one that it has waited for.
@@ -210,30 +201,45 @@ impl Run<'_> {
 
     /// Whether a run that began so long ago is too close to this one.
     fn ran(&self, last_run: Option<Duration>) -> Option<NotDueError> {
-        let age = last_run.filter(|age| age.saturating_sub(since(self.began)) < self.once.due_after())?;
-        Some(NotDueError::Ran { names: self.options.acquire.names.shown(), ago: duration(millis(age)) })
+        let age = last_run?;
+        if self.schedule.is_due(age.saturating_sub(since(self.began))) {
+            return None;
+        }
+        let names = self.options.acquire.names.shown();
+        Some(match self.schedule.calendar_elapsed {
+            Some(elapsed) => {
+                let left = self.schedule.length.saturating_sub(elapsed + since(self.began));
+                NotDueError::RanInPeriod { names, left: duration(millis(left)) }
+            }
+            None => NotDueError::Ran { names, ago: duration(millis(age)) },
+        })
     }
 
     /// Decides, under the locks, whether CMD is due, and records its start.
-    async fn begin(&self, client: &Client, confirmed: impl Future<Output = ()>) -> Result<(), CommandError> {
-        let runs = runs(client, &self.options.acquire.names);
-        if let Some(ran) = self.ran(bounded(client, NOT_RUN, runs.last()).await?) {
+    async fn begin(
+        &self,
+        client: &Client,
+        program: &OsStr,
+        confirmed: impl Future<Output = ()>,
+    ) -> Result<DueRun, CommandError> {
+        let names = &self.options.acquire.names;
+        let runs = runs(client, names);
+        let last_run = bounded(client, NOT_RUN, runs.last()).await?;
+        if let Some(ran) = self.ran(last_run) {
             return Err(ran.into());
         }
+        let previous = last_run.map(|age| age.saturating_sub(since(self.began)));
         if (self.saw_no_end.get() || since(self.asked) > CLOCK_ERROR)
             && let Some(ended @ NotDueError::Ended(_)) = bounded(client, NOT_RUN, self.look_patiently(&runs)).await?
         {
             return Err(ended.into());
         }
         confirmed.await;
-        let begun = RunRecord::begun(since(self.began)).every(self.once.period());
-        match self.once {
-            Once::PerStart(_) => bounded(client, NOT_RUN, runs.record(begun)).await,
-            Once::PerSuccess(_) => {
-                let _ = timeout(stretched(TOLD_TIME_MAX), runs.record(begun.not_counted())).await;
-                Ok(())
-            }
+        let mut due_run = DueRun::new(names.0.to_vec(), self.schedule, self.began, previous);
+        if program::may_start(program) {
+            due_run.record_start(client).await?;
         }
+        Ok(due_run)
     }
 
     /// Looks again while the lock directory is slow, but not for so long that the job is lost.
@@ -266,59 +272,4 @@ fn is_in_the_way(error: &CommandError) -> bool {
 /// The NAMEs are the job. Its resources have no record.
 fn runs(client: &Client, names: &Names) -> JobRuns {
     JobRuns::new(client, names.0.iter().cloned())
-}
-
-/// Records that CMD ended with this status just now. This process `began` for it, and then CMD did.
-///
-/// # Errors
-/// If the next run depends on it.
-pub(super) async fn record_end(
-    AcquiredLock { client, .. }: &AcquiredLock,
-    names: &Names,
-    once: Once,
-    (began, cmd_began): (BootTime, BootTime),
-    status: u8,
-) -> Result<(), CommandError> {
-    let record = RunRecord::ended(since(began), status).took(since(cmd_began)).every(once.period());
-    let runs = runs(client, names);
-    if matches!(once, Once::PerSuccess(_)) && status == status::DONE {
-        return bounded(client, "the run may not be recorded", runs.record(record)).await;
-    }
-    // The stamp has the beginning of a run that counts. It is not written again: a daemon that
-    // hangs now would take a later moment for it, and skip the next run.
-    let _ = timeout(stretched(TOLD_TIME_MAX), runs.record(record.not_counted())).await;
-    Ok(())
-}
-
-fn since(moment: BootTime) -> Duration {
-    BootTime::now().saturating_since(moment)
-}
-
-async fn bounded<T>(
-    client: &Client,
-    so: &'static str,
-    request: impl Future<Output = Result<T, RequestError>>,
-) -> Result<T, CommandError> {
-    match timeout(stretched(RECORD_TIME_MAX), request).await {
-        Ok(done) => done.map_err(CommandError::record(client)),
-        Err(_) => {
-            Err(CommandError::NoAnswer { server: client.server().clone(), after: stretched(RECORD_TIME_MAX), so })
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A daily job is due again after 23 hours, when summer time begins, and a few seconds early;
-    /// but not when another host starts it late.
-    #[test]
-    fn due() {
-        let hour = Duration::from_secs(3600);
-        let due = |period: Duration, age: Duration| age >= Once::PerStart(period).due_after();
-        assert!(due(24 * hour, 23 * hour) && due(24 * hour, 23 * hour - hour / 60));
-        assert!(!due(24 * hour, 12 * hour) && !due(hour, 5 * hour / 60));
-        assert!(due(hour, hour - Duration::from_secs(5)) && due(Duration::ZERO, Duration::ZERO));
-    }
 }

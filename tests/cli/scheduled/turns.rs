@@ -1,0 +1,106 @@
+//! Which runs count, and when the next one is due.
+
+use std::fs;
+
+use distrilock_testing::{DISTRILOCK, Daemon, Keyboard, Running, V1, command, eventually, unix_ms, write_program};
+use serde_json::json;
+
+use super::support::{listed, output, run, stamp};
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// The first host cannot start the script. The failure is shown, the previous run stays the last
+/// one, and the next host runs the job.
+#[test]
+fn a_command_that_never_started_has_not_run() {
+    let daemon = Daemon::start();
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    fs::write(path("plain"), "#!/bin/sh\n").unwrap();
+    write_program(&path("crlf"), "#!/bin/sh\r\ntrue\r\n");
+    // Only execve(2) finds out that this one cannot start.
+    write_program(&path("nested"), &format!("#!{}\n", path("crlf").display()));
+    for program in ["missing", "plain", "crlf", "nested"] {
+        for previous_hours in [None, Some(30)] {
+            let job = format!("{program}-{}", previous_hours.unwrap_or(0));
+            if let Some(hours) = previous_hours {
+                stamp(&daemon, &job, json!({"age_ms": hours * HOUR_MS + 60_000, "period_ms": 24 * HOUR_MS}));
+            }
+            let sick = run(&daemon, &format!("run --once-per 1d {job} {}", path(program).display()));
+            assert_eq!((sick.code(), sick.err.lines().count()), (69, 1), "{job}: {}", sick.err);
+            let lock = listed(&daemon, &job);
+            assert_eq!(lock["attempt"]["status"], 69, "{lock}");
+            assert_eq!(lock["run"]["age_ms"].as_u64().map(|ms| ms / HOUR_MS), previous_hours, "{lock}");
+            for expected in ["ran\n", ""] {
+                assert_eq!(output(&daemon, &format!("run --once-per 1d {job} echo ran")), expected, "{job}");
+            }
+        }
+    }
+
+    // Another job that shares a name keeps its run.
+    output(&daemon, "run --once-per 1d shop,tape true");
+    assert_eq!(run(&daemon, &format!("run --once-per 1d crm,tape {}", path("nested").display())).code(), 69);
+    assert_eq!(output(&daemon, "run --once-per 1d shop,tape echo ran"), "");
+    assert_eq!(output(&daemon, "run --once-per 1d crm,tape echo ran"), "ran\n");
+    assert_eq!(output(&daemon, "run --once-per 1d shop,tape echo ran"), "");
+
+    // A command that exits with the same status itself has run.
+    write_program(&path("own"), "#!/bin/sh\nexit 69\n");
+    assert_eq!(run(&daemon, &format!("run --once-per 1d own {}", path("own").display())).code(), 69);
+    assert_eq!(output(&daemon, "run --once-per 1d own echo ran"), "");
+}
+
+/// A healthy host waits in the queue behind one that lacks the script, and then runs the job.
+#[test]
+fn the_waiter_behind_a_sick_host_takes_its_turn() {
+    let daemon = Daemon::start();
+    let mut stranger = V1::connect(&daemon.tcp());
+    stranger.acquire("nightly");
+    let mut hosts = Vec::new();
+    for program in ["/not/installed", "echo"] {
+        hosts.push(Running::start(command(&daemon.tcp(), &["run", "--once-per", "1d", "nightly", program, "ran"])));
+        eventually("it waits", || stranger.request(json!({"op": "peek", "lock": "nightly"}))["waiters"] == hosts.len());
+    }
+    eventually("it has looked at the record", || {
+        listed(&daemon, "nightly")["waiters"][1]["since_ms"].as_u64() > Some(1000)
+    });
+    stranger.release("nightly");
+    assert_eq!(hosts[0].end().code(), 69);
+    assert_eq!(hosts[1].end().out, "ran\n");
+}
+
+/// At noon, a run of last evening leaves the job due, and one of this morning does not.
+#[test]
+fn a_calendar_day_has_one_run() {
+    let daemon = Daemon::start();
+    let hours_until_noon = 12 - (unix_ms() / HOUR_MS % 24).cast_signed();
+    for option in ["--once-per", "--once-per-success"] {
+        let line = format!("run {option} day@{hours_until_noon:+03}:00 nightly echo ran");
+        stamp(&daemon, "nightly", json!({"age_ms": 11 * HOUR_MS}));
+        assert_eq!(output(&daemon, &line), "");
+        stamp(&daemon, "nightly", json!({"age_ms": 14 * HOUR_MS}));
+        assert_eq!(output(&daemon, &line), "ran\n");
+        assert_eq!(output(&daemon, &line), "");
+        let said = output(&daemon, "last-run nightly");
+        assert!(said.contains(" s ago on ") && said.contains(" and succeeded "), "{said}");
+        assert!(said.contains("next in 11 h") || said.contains("next in 10 h 5"), "{said}");
+    }
+    for (number, spelling) in ["hour", "Daily", "@weekly", "month@UTC"].iter().enumerate() {
+        assert_eq!(output(&daemon, &format!("run --once-per {spelling} job{number} echo ran")), "ran\n");
+    }
+    for (slip, remedy) in [("nightly", "hour, day, week or month"), ("day@Paris", "Europe/Paris"), ("day@", "UTC")] {
+        let refused = run(&daemon, &format!("run --once-per {slip} job true"));
+        assert!(refused.code() == 64 && refused.err.contains(remedy), "{}", refused.err);
+    }
+}
+
+/// Somebody repeats a failed job by hand, and learns why nothing happens.
+#[test]
+fn a_skipped_run_says_why_at_a_terminal() {
+    let daemon = Daemon::start();
+    assert_eq!(run(&daemon, "run --once-per 1d nightly false").code(), 1);
+    let mut keyboard = Keyboard::with_shell(&daemon.tcp());
+    keyboard.press(&format!("{DISTRILOCK} run --once-per 1d nightly false; echo status $?\n"));
+    keyboard.shows("doing nothing: the last run under nightly began", 1);
+    keyboard.shows("status 0", 1);
+}
