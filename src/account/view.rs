@@ -5,7 +5,8 @@ use std::ops::{Deref, DerefMut};
 
 use distrilock_protocol::pool::{Labels, PoolUse};
 use distrilock_protocol::v1::{
-    Attempt, LastRun, LockDelay, LockSettings, ModeWord, NameSettings, Obstacle, Pause, RecordedSequence, SessionInfo,
+    Attempt, BackgroundProcess, LastRun, LockDelay, LockSettings, ModeWord, NameSettings, Obstacle, Pause,
+    RecordedSequence, SessionInfo,
 };
 
 /// A lock with its sessions and settings. Its times are ages, except on boards and in snapshots,
@@ -51,6 +52,8 @@ pub(crate) struct Claimant {
     pub(crate) info: SessionInfo,
     pub(crate) reserved: Option<Reserved>,
     pub(crate) share: Option<Box<PoolShare>>,
+    /// The processes that keep the lock after the holder's command has ended.
+    pub(crate) background: Vec<BackgroundProcess>,
     /// Why a waiter waits.
     pub(crate) obstacle: Option<Box<Obstacle>>,
 }
@@ -189,7 +192,7 @@ impl LockView {
 
 impl From<SessionInfo> for Claimant {
     fn from(info: SessionInfo) -> Self {
-        Self { info, reserved: None, share: None, obstacle: None }
+        Self { info, reserved: None, share: None, background: Vec::new(), obstacle: None }
     }
 }
 

@@ -20,11 +20,13 @@ impl From<WithDelay<Listed>> for LockView {
                 return info.into();
             }
             let key = (info.session.clone(), info.node.clone(), info.node_pid);
-            let Detail { take, labels, members, ranges, why, cause, .. } = details.remove(&key).unwrap_or_default();
+            let Detail { take, labels, members, ranges, why, cause, background, .. } =
+                details.remove(&key).unwrap_or_default();
             Claimant {
                 info,
                 reserved: reservations.remove(&key).map(|waits_for| Reserved { waits_for }),
                 share: take.map(|take| PoolShare { take, labels, members, ranges }.into()),
+                background,
                 // Release 0.4 gives only the sentence.
                 obstacle: why.map(|why| Obstacle::new(cause.unwrap_or_else(|| "".into()), why).into()),
             }
@@ -151,7 +153,11 @@ impl Claimant {
     }
 
     fn detail_on_wire(&self) -> Option<Detail> {
-        let mut detail = (self.share.is_some() || self.obstacle.is_some()).then(|| Detail::about(self))?;
+        if self.share.is_none() && self.obstacle.is_none() && self.background.is_empty() {
+            return None;
+        }
+        let mut detail = Detail::about(self);
+        detail.background.clone_from(&self.background);
         if let Some(PoolShare { take, labels, members, ranges }) = self.share.as_deref().cloned() {
             (detail.take, detail.labels, detail.members, detail.ranges) = (Some(take), labels, members, ranges);
         }

@@ -118,3 +118,9 @@ pub const POOL_TAKE_MAX: u32 = POOL_SIZE_MAX;
 /// The most bytes in the keys and values of a request's `where`: every waiter keeps them, and lists
 /// show them.
 pub const WHERE_BYTES_MAX: usize = 2048;
+
+/// Processes in the op `background`: enough to recognize what a command has left behind.
+pub const BACKGROUND_PROCESSES_MAX: usize = 8;
+
+/// The name of such a process. Linux keeps 15 bytes of it (proc_pid_comm(5)).
+pub const BACKGROUND_NAME_BYTES_MAX: usize = 64;

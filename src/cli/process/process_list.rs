@@ -350,6 +350,11 @@ pub(crate) fn descendants_without(others: &[Descendant]) -> Vec<Descendant> {
 }
 
 impl Descendant {
+    /// What /proc shows of it now, unless it has ended.
+    pub(crate) fn handle(&self) -> Option<ProcessHandle> {
+        ProcessHandle::find(self.listed).filter(|now| now.found.started == self.started)
+    }
+
     /// Sends it a signal, and to nobody else: its number may be another process's by now, but the
     /// descriptor of a process never is (pidfd_open(2)).
     pub(crate) fn signal(&self, signal: Signal) -> Result<(), Errno> {

@@ -198,3 +198,17 @@ pub(crate) fn lock_to_json(lock: &LockView) -> Value {
     }
     object
 }
+
+/// The processes that keep a lock after its holder's command has ended, if any do. Not escaped.
+pub(crate) fn background_of(holder: &Claimant) -> Option<String> {
+    if holder.background.is_empty() {
+        return None;
+    }
+    let mut processes = Vec::new();
+    for process in &holder.background {
+        let name = if process.name.is_empty() { "a process" } else { &process.name };
+        let detached = if process.detached { ", detached" } else { "" };
+        processes.push(format!("{name} (pid {}{detached})", process.pid));
+    }
+    Some(processes.join(", "))
+}

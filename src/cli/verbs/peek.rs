@@ -160,6 +160,9 @@ fn state(lock: &LockView, unknown: &str, more: impl Fn(&SessionInfo) -> Option<S
         let mode = mode.map(|mode| format!(", {mode}")).unwrap_or_default();
         lines.push(format!("{name} is {}{mode}", sessions::held_by(holder)));
         lines.extend(more(holder));
+        if let Some(processes) = sessions::background_of(holder) {
+            lines.push(format!("  its command has ended, and the lock is kept by {processes}"));
+        }
     }
     lines.extend(lock.holders_total.map(|total| format!("{name} is held by {total} sessions in all")));
     lines.extend(SlotUse::of(lock).map(|used| format!("{used} are held")));

@@ -14,7 +14,7 @@ use distrilock_protocol::limits::{
 };
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::PoolUse;
-use distrilock_protocol::v1::{DelayWord, LockSettings, ModeWord};
+use distrilock_protocol::v1::{BackgroundProcess, DelayWord, LockSettings, ModeWord};
 
 /// The longest text of a session's number.
 const SESSION_BYTES_MAX: usize = 32;
@@ -217,12 +217,15 @@ fn tidy_share(share: &mut PoolShare) {
     }
 }
 
-fn tidy(Claimant { info: session, reserved, share, obstacle }: &mut Claimant, now_ms: u64) {
+fn tidy(Claimant { info: session, reserved, share, background, obstacle }: &mut Claimant, now_ms: u64) {
     if let Some(reserved) = reserved {
         reserved.waits_for.take_if(|name| LockName::parse(name.as_bytes()).is_err());
     }
     share.as_deref_mut().into_iter().for_each(tidy_share);
     *obstacle = None;
+    if !BackgroundProcess::are_valid(background) {
+        *background = Vec::new();
+    }
     clean(&mut session.session, SESSION_BYTES_MAX);
     if let Some(identity) = &mut session.identity {
         clean(identity, IDENTITY_BYTES_MAX);

@@ -20,7 +20,7 @@ use crate::limits::{MAKE_ROOM_EVERY_MS, UNUSED_AFTER_MS, UNUSED_AT_ONCE};
 use distrilock_engine::limits::SHARDS;
 use distrilock_engine::{Answer, RequestId, SessionId};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{ErrorWord, Introduction, RecordedSequence};
+use distrilock_protocol::v1::{BackgroundProcess, ErrorWord, Introduction, RecordedSequence};
 
 /// What a session learns from the engine or from the daemon.
 #[derive(Debug)]
@@ -114,6 +114,14 @@ pub(crate) struct Mailbox {
     inbox: Mutex<Inbox>,
 }
 
+/// What a session has said about its locks, only for listings.
+#[derive(Debug, Default)]
+struct Annotations {
+    aliases: Option<Arc<Aliases>>,
+    /// What the session has sent in `background`. It is not handed over: the client repeats it.
+    background: Vec<BackgroundProcess>,
+}
+
 #[derive(Debug, Default)]
 struct Inbox {
     notices: Vec<Notice>,
@@ -125,7 +133,8 @@ struct Inbox {
     peer: Option<Arc<str>>,
     identity: Option<Arc<Identity>>,
     revocation: Option<Arc<Revocation>>,
-    aliases: Option<Arc<Aliases>>,
+    /// Boxed, since few sessions have any.
+    annotations: Option<Box<Annotations>>,
     /// The moment at which the session connected, until it sends its first request.
     silent_since: Option<Moment>,
 }
@@ -250,7 +259,7 @@ impl Mailbox {
             peer: inbox.peer.clone(),
             identity: inbox.identity.clone(),
             revocation: inbox.revocation.clone(),
-            aliases: inbox.aliases.clone(),
+            aliases: inbox.annotations.as_ref().and_then(|annotations| annotations.aliases.clone()),
         }
     }
 
@@ -258,13 +267,16 @@ impl Mailbox {
     /// that it locks, each with the first name. They let listings and the history show that path
     /// once.
     pub(crate) fn aliases(&self) -> Aliases {
-        self.inbox().aliases.as_deref().cloned().unwrap_or_default()
+        self.description().aliases.as_deref().cloned().unwrap_or_default()
     }
 
     /// Records which of the session's locks are only a second name for a path that it locks, so
     /// that listings and the history show that path once. An empty set takes no memory.
     pub(crate) fn set_aliases(&self, aliases: Aliases) {
-        self.inbox().aliases = if aliases.is_empty() { None } else { Some(Arc::new(aliases)) };
+        // A session never loses an alias, so an empty set has none to replace.
+        if !aliases.is_empty() {
+            self.inbox().annotations.get_or_insert_default().aliases = Some(Arc::new(aliases));
+        }
     }
 
     /// Records the names that the client has given for its host. They decide whether it may take a
@@ -277,6 +289,16 @@ impl Mailbox {
     /// so that listings and the history can show who holds a lock.
     pub(crate) fn set_introduction(&self, introduction: Box<Introduction>) {
         self.inbox().introduction = Some(introduction.into());
+    }
+
+    /// Records which processes keep the session's locks after its command has ended, for listings.
+    /// Returns whether they have changed.
+    pub(crate) fn set_background(&self, processes: Vec<BackgroundProcess>) -> bool {
+        let mut inbox = self.inbox();
+        let annotations = inbox.annotations.get_or_insert_default();
+        let has_changed = annotations.background != processes;
+        annotations.background = processes;
+        has_changed
     }
 }
 
@@ -538,6 +560,16 @@ impl Mailboxes {
         match self.find(session) {
             Some(mailbox) => mailbox.description(),
             None => Description::default(),
+        }
+    }
+
+    /// Returns the processes that keep a session's locks after its command has ended, so that
+    /// listings can name them. Most sessions have none.
+    pub(crate) fn background(&self, session: SessionId) -> Vec<BackgroundProcess> {
+        let Some(mailbox) = self.find(session) else { return Vec::new() };
+        match &mailbox.inbox().annotations {
+            Some(annotations) => annotations.background.clone(),
+            None => Vec::new(),
         }
     }
 

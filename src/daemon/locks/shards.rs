@@ -99,6 +99,12 @@ impl Shards {
         self.changes[shard.0].fetch_add(1, Ordering::Release);
     }
 
+    /// Makes the cached views of a name be renewed, after a change that the engine does not see,
+    /// such as what a holder says of itself.
+    pub(crate) fn renew_views(&self, name: &LockName) {
+        self.changed(self.index_of(name));
+    }
+
     /// Returns how often a shard may have changed. If you read the shard after this call, you see
     /// all the changes that it counts.
     pub(crate) fn changes(&self, shard: ShardIndex) -> u64 {

@@ -35,6 +35,7 @@ pub(super) fn is_about_held(op: &Op) -> bool {
             | Op::Stamp { .. }
             | Op::StampOfJob { .. }
             | Op::Report { .. }
+            | Op::Background(_)
             | Op::Cancel(_)
             | Op::Stopping
             | Op::Restrict

@@ -23,8 +23,8 @@ use distrilock_engine::{Answer, Input, Mode, RequestId, Run};
 use distrilock_protocol::limits::LOCKS_PER_REQUEST_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{
-    Cancelled, Done, ErrorWord, Grant, Grants, Id, Introduction, OfJob, Op, OpKind, Pong, Refusal, Reply, Request,
-    Stamped, Token, is_about_job,
+    BackgroundProcess, Cancelled, Done, ErrorWord, Grant, Grants, Id, Introduction, OfJob, Op, OpKind, Pong, Refusal,
+    Reply, Request, Stamped, Token, is_about_job,
 };
 
 impl Session {
@@ -80,6 +80,7 @@ impl Session {
             Op::Stamp { lock, run } => self.stamp(id, &lock, run, out),
             Op::StampOfJob { lock, names, run } => self.stamp(id, &lock, Some(stamps::run_of_job(&names, run)), out),
             Op::Report { lock, status } => self.report(id, &lock, status, out),
+            Op::Background(processes) => self.background(id.as_ref(), processes, out),
             Op::PeekStamp { lock, names } => self.peek_stamp(id, lock, names, out),
             Op::Release(lock) => self.ask(&lock, RequestKind::Release, ReplyTo::V1(id), out, Input::Release),
             Op::Verify(lock) => self.ask(&lock, RequestKind::Verify, ReplyTo::V1(id), out, Input::Verify),
@@ -187,6 +188,20 @@ impl Session {
             Some(Ok(change)) => self.answer_with(change, |outcome| Question::Configured { id, outcome }),
             Some(Err((word, message))) => self.refuse(id.as_ref(), word, &message, out),
         }
+    }
+
+    /// Handles `background`: records which processes keep the session's locks after its command has
+    /// ended. This affects only what is shown, here and at other daemons.
+    fn background(&mut self, id: Option<&Id>, processes: Vec<BackgroundProcess>, out: &mut Vec<u8>) {
+        let has_changed = self.mailbox.set_background(processes);
+        if has_changed {
+            // A command has the locks of one request. The limit keeps any other client's turn
+            // short.
+            for lock in self.held.iter().take(LOCKS_PER_REQUEST_MAX) {
+                self.shared.locks.shards.renew_views(lock);
+            }
+        }
+        self.codec.send_v1(&Reply::yes(id, Done {}), out);
     }
 
     /// Handles `cancel`, by which a client gives up waiting: withdraws the acquire whose id is

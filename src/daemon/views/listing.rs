@@ -49,7 +49,12 @@ pub(crate) fn seen(locks: &Locks, claim: &Claim, since_ms: u64) -> SessionInfo {
 /// A holder of this daemon, with its reservation and its share of a pool.
 pub(crate) fn claimant(locks: &Locks, name: &LockName, claim: &Claim, since_ms: u64) -> Claimant {
     let waits_for = || locks.gatherings.waits_for(claim.session, name).map(|name| name.to_string());
-    Claimant { reserved: claim.reserved.then(|| Reserved { waits_for: waits_for() }), ..waiter(locks, claim, since_ms) }
+    let background = locks.mailboxes.background(claim.session);
+    Claimant {
+        background,
+        reserved: claim.reserved.then(|| Reserved { waits_for: waits_for() }),
+        ..waiter(locks, claim, since_ms)
+    }
 }
 
 fn waiter(locks: &Locks, claim: &Claim, since_ms: u64) -> Claimant {

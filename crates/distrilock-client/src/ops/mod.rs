@@ -1,5 +1,6 @@
 //! The requests that take no lock: they look at locks, change settings, or record runs.
 
+mod background;
 mod delays;
 mod health;
 mod history;

@@ -36,6 +36,7 @@ pub use id::{Id, Text};
 pub use op::account::{LockSettings, Obstacle};
 pub use op::acquire::{Entry, Grant, Grants, LockObject, Wait};
 pub use op::admin::{Drained, Kick, KickReply, Kicked, Whom};
+pub use op::background::BackgroundProcess;
 pub use op::change::{Change, ChangeError, is_pattern};
 pub use op::delay::{LockDelay, WithDelay};
 pub use op::detail::Detail;

@@ -32,12 +32,13 @@
 //!   `--skip-if-busy`. Both say so if a job that was not skipped could not run (`blocked`).
 //!   `other_host` leaves a trace of a run that is not for this host.
 //! - `inner_runs` describes the run to those under it that have lost their environment.
-//! - `job_status` tells the daemon how CMD has ended.
+//! - `job_status` tells the daemon how CMD has ended, and `background` what it has left behind.
 //! - `ci` is `--ci`: two more processes above the launcher, with `runner` and `step_link`.
 //! - `no_fork` is `-F`: one process, which becomes CMD.
 //!
 //! docs/internals/decisions/0015 has the reasons.
 
+mod background;
 mod blocked;
 mod children;
 mod ci;

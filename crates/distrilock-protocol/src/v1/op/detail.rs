@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::background::BackgroundProcess;
 use crate::pool::{Labels, Share};
 use crate::v1::CauseWord;
 
@@ -36,6 +37,9 @@ pub struct Detail {
     /// Why it waits, for programs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<CauseWord>,
+    /// The processes that keep the lock, if the holder's command has ended.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub background: Vec<BackgroundProcess>,
 }
 
 impl Detail {
@@ -44,10 +48,12 @@ impl Detail {
     pub fn bytes(&self) -> usize {
         const ROW: usize = 70;
         const RANGE: usize = 16;
+        const PROCESS: usize = 60;
         let labels = self.labels.iter().flat_map(|(key, value)| [key, value]);
         let texts = labels.chain(&self.members).chain(&self.node).chain(&self.why);
         let cause = self.cause.as_ref().map_or(0, |cause| cause.len());
-        ROW + cause + RANGE * self.ranges.len() + texts.map(|text| text.len() + 3).sum::<usize>()
+        let background: usize = self.background.iter().map(|process| PROCESS + process.name.len()).sum();
+        ROW + cause + background + RANGE * self.ranges.len() + texts.map(|text| text.len() + 3).sum::<usize>()
     }
 
     /// The part of a pool that a session of this daemon has or wants.

@@ -9,6 +9,7 @@
 pub mod account;
 pub mod acquire;
 pub mod admin;
+pub mod background;
 pub mod change;
 pub mod delay;
 pub mod detail;
@@ -31,6 +32,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use self::acquire::{Entry, Wait};
 use self::admin::Kick;
+use self::background::BackgroundProcess;
 use self::change::Change;
 use self::hello::{Introduction, Token};
 use self::history::HistoryQuery;
@@ -137,6 +139,8 @@ pub enum Op {
         /// The job's exit status; 0 is success.
         status: u8,
     },
+    /// Say which processes keep the session's locks, now that its command has ended.
+    Background(Vec<BackgroundProcess>),
     /// Ask for the highest sequence number with which a lock has been granted.
     Sequence {
         /// Which lock.
@@ -271,6 +275,7 @@ ops! {
     "health" Limited Health,
     "stopped" Limited Stopped,
     "report" Unlimited Report,
+    "background" Unlimited Background,
 }
 
 /// The body of the reply to `cancel`.
@@ -417,6 +422,8 @@ pub struct RequestObject<'a> {
     pub stop_key: Option<Token>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub if_agreed: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub processes: Option<Vec<BackgroundProcess>>,
 }
 
 fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Wait>, D::Error> {
@@ -503,6 +510,7 @@ impl<'a> RequestObject<'a> {
                 let status = self.status.take().flatten().ok_or_else(|| missing("status"))?;
                 Op::Report { lock: self.lock()?, status: within("status", status, u8::MAX)? }
             }
+            "background" => Op::Background(self.background()?),
             "sequence" => Op::Sequence { lock: self.lock()?, reset: self.reset.take().unwrap_or_default() },
             "peek" => Op::Peek { lock: self.lock()?, all: self.all() },
             "cancel" => Op::Cancel(self.request.take().ok_or_else(|| missing("request"))?),
@@ -635,6 +643,7 @@ impl<'a> From<&'a Op> for RequestObject<'a> {
             Op::Report { lock, status } => {
                 Self { status: Some(Some((*status).into())), ..Self::of_lock("report", lock) }
             }
+            Op::Background(processes) => Self { processes: Some(processes.clone()), ..Self::new("background") },
             Op::Sequence { lock, reset } => Self { reset: reset.then_some(true), ..Self::of_lock("sequence", lock) },
             Op::Peek { lock, all } => Self { all: all.then_some(true), ..Self::of_lock("peek", lock) },
             Op::Cancel(request) => Self { request: Some(request.clone()), ..Self::new("cancel") },

@@ -36,11 +36,11 @@ use crate::cli::lock::holders::{self, SHOWN_WITHIN};
 use crate::cli::lock::plan::LockPlan;
 use crate::cli::lock::time_limit::TimeLimit;
 use crate::cli::options::names::Names;
-use crate::cli::options::{Once, RunOptions};
 use crate::cli::options::period::Period;
+use crate::cli::options::{Once, RunOptions};
 use crate::cli::status;
-use crate::cli::text::output::duration;
-use crate::cli::text::pause;
+use crate::cli::text::output::{duration, escaped, message};
+use crate::cli::text::{pause, sessions};
 use distrilock_client::{AcquireError, BootTime, Client, ErrorWord, JobRuns, JobState, RequestError};
 use record::{CLOCK_ERROR, DueRun, NOT_RUN, RECORD_TIME_MAX, bounded, since};
 use schedule::Schedule;
@@ -77,7 +77,14 @@ pub(super) async fn obtain(
     let &RunPlan { options, began, .. } = plan;
     let schedule = Schedule::new(once, period, plan.began_by_calendar)
         .map_err(|error| CommandError::System { what: "read the calendar", error: std::io::Error::other(error) })?;
-    let run = Run { options, schedule, began, asked: BootTime::now(), saw_no_end: Cell::new(false) };
+    let run = Run {
+        options,
+        schedule,
+        began,
+        asked: BootTime::now(),
+        saw_no_end: Cell::new(false),
+        has_warned: Cell::new(false),
+    };
     let has_own_limit = asked.waits() && (options.join || asked.wait.is_some());
     // The time that a run may wait in a queue is too long to wait for a connection.
     let connecting = LockPlan { nonblock: !has_own_limit, pipelines: false, ..asked.clone() };
@@ -109,6 +116,8 @@ struct Run<'a> {
     asked: BootTime,
     /// Whether a look has found no run that had ended, so that any end comes from later on.
     saw_no_end: Cell<bool>,
+    /// Whether the user has been told that detached processes are in the way.
+    has_warned: Cell<bool>,
 }
 
 impl Run<'_> {
@@ -119,14 +128,13 @@ impl Run<'_> {
         plan @ LockPlan { options, .. }: &LockPlan<'_>,
         limit: &TimeLimit,
     ) -> Result<AcquiredLock, CommandError> {
-        let runs = runs(&client, &options.names);
         let error = tokio::select! {
             biased;
             acquired = acquire(client.clone(), plan, limit) => match acquired {
                 Err(error) if is_in_the_way(&error) => error,
                 acquired => return acquired,
             },
-            not_due = self.watch(&runs) => return Err(not_due.into()),
+            not_due = self.watch(&client) => return Err(not_due.into()),
             paused = self.paused(&client) => paused,
         };
         let last_look = async {
@@ -134,7 +142,7 @@ impl Run<'_> {
             if limit.elapsed() < SHOWN_WITHIN {
                 holders::peek_until_known(&client, &options.names, options.names.0.first()?).await.ok();
             }
-            self.look(&runs).await.ok()?
+            self.look(&client).await.ok()?
         };
         Err(match timeout(stretched(RECORD_TIME_MAX), last_look).await {
             Ok(Some(not_due)) => not_due.into(),
@@ -165,11 +173,11 @@ impl Run<'_> {
 
     /// Looks at the record, less and less often, until the job is not due. If it cannot be read,
     /// the run goes on waiting.
-    async fn watch(&self, runs: &JobRuns) -> NotDueError {
+    async fn watch(&self, client: &Client) -> NotDueError {
         let mut pause = PAUSES[0];
         loop {
             sleep(pause).await;
-            if let Ok(Some(not_due)) = self.look(runs).await {
+            if let Ok(Some(not_due)) = self.look(client).await {
                 return not_due;
             }
             pause = (pause * 2).min(PAUSES[1]);
@@ -177,12 +185,15 @@ impl Run<'_> {
     }
 
     /// Why the job is not due, as far as that can be seen without its locks.
-    async fn look(&self, runs: &JobRuns) -> Result<Option<NotDueError>, RequestError> {
+    async fn look(&self, client: &Client) -> Result<Option<NotDueError>, RequestError> {
         let waited = since(self.asked);
-        let JobState { last_run, is_running, ended, .. } = runs.peek().await?;
+        let JobState { last_run, is_running, ended, .. } = runs(client, &self.options.acquire.names).peek().await?;
         // A run that could not start its command has left the job to this one, even if it still has
         // the lock for a moment.
-        if matches!(ended, Some((_, status::NOT_RUN))) && self.ran(last_run).is_none() {
+        if matches!(ended, Some((_, status::NOT_RUN)))
+            && self.ran(last_run).is_none()
+            && self.latest_never_started(client).await?
+        {
             return Ok(None);
         }
         self.saw_no_end.set(self.saw_no_end.get() || ended.is_none());
@@ -195,8 +206,45 @@ impl Run<'_> {
             // With --join, a run that has begun is waited for, even if it counts already.
             Some(ran) if !joins || ended.is_some() => Some(ran),
             _ if ended.is_some_and(is_awaited) => Some(NotDueError::Ended(self.options.acquire.names.shown())),
-            _ => (is_running && !joins).then(|| NotDueError::Runs(self.options.acquire.names.shown())),
+            _ if is_running => {
+                if ended.is_some() {
+                    self.warn_of_detached(client).await;
+                }
+                if joins { None } else { Some(NotDueError::Runs(self.options.acquire.names.shown())) }
+            }
+            _ => None,
         })
+    }
+
+    /// Whether the latest run could not start its command. The status alone may be CMD's own.
+    async fn latest_never_started(&self, client: &Client) -> Result<bool, RequestError> {
+        let Some(name) = self.options.acquire.names.0.first() else { return Ok(false) };
+        let attempt = client.look_with_runs(name.as_str()).await?.and_then(|lock| lock.attempt);
+        // If yet another run has begun meanwhile, the next look finds it.
+        Ok(attempt.is_some_and(|attempt| matches!(attempt.took_ms, Some(0) | None)))
+    }
+
+    /// Warns if only detached processes of an earlier run keep the lock. An agent never ends, so
+    /// every later run would be skipped in silence.
+    async fn warn_of_detached(&self, client: &Client) {
+        let names = &self.options.acquire.names;
+        let Some(name) = names.0.first() else { return };
+        // Without an answer, the job counts as running, as it does at an earlier daemon.
+        let Ok(lock) = holders::peek(client, names, name).await else { return };
+        let Some(holder) = lock.holders.first() else { return };
+        let Some(processes) = sessions::background_of(holder) else { return };
+        let still_works = holder.background.iter().any(|process| !process.detached);
+        if still_works || self.has_warned.get() {
+            return;
+        }
+        self.has_warned.set(true);
+        let host = holder.host.as_deref().unwrap_or("its host");
+        message(&escaped(&format!(
+            "warning: the job {} is due, but cannot run: its last run has left {processes} on {host}, which keeps the \
+             lock; if that is an agent and does none of the job's work, kill it, and add -o to the job so that its lock \
+             ends with its command",
+            names.typed()
+        )));
     }
 
     /// Whether a run that began so long ago is too close to this one.
@@ -223,14 +271,13 @@ impl Run<'_> {
         confirmed: impl Future<Output = ()>,
     ) -> Result<DueRun, CommandError> {
         let names = &self.options.acquire.names;
-        let runs = runs(client, names);
-        let last_run = bounded(client, NOT_RUN, runs.last()).await?;
+        let last_run = bounded(client, NOT_RUN, runs(client, names).last()).await?;
         if let Some(ran) = self.ran(last_run) {
             return Err(ran.into());
         }
         let previous = last_run.map(|age| age.saturating_sub(since(self.began)));
         if (self.saw_no_end.get() || since(self.asked) > CLOCK_ERROR)
-            && let Some(ended @ NotDueError::Ended(_)) = bounded(client, NOT_RUN, self.look_patiently(&runs)).await?
+            && let Some(ended @ NotDueError::Ended(_)) = bounded(client, NOT_RUN, self.look_patiently(client)).await?
         {
             return Err(ended.into());
         }
@@ -243,10 +290,10 @@ impl Run<'_> {
     }
 
     /// Looks again while the lock directory is slow, but not for so long that the job is lost.
-    async fn look_patiently(&self, runs: &JobRuns) -> Result<Option<NotDueError>, RequestError> {
+    async fn look_patiently(&self, client: &Client) -> Result<Option<NotDueError>, RequestError> {
         let asked = BootTime::now();
         loop {
-            match self.look(runs).await {
+            match self.look(client).await {
                 Err(RequestError::Refused { word: ErrorWord::Storage, .. })
                     if since(asked) < stretched(RECORD_TIME_MAX) / 2 =>
                 {

@@ -1,0 +1,15 @@
+//! The processes that a command has left behind, for `distrilock run`.
+
+use serde::de::IgnoredAny;
+
+use crate::client::Client;
+use crate::error::RequestError;
+use distrilock_protocol::v1::{BackgroundProcess, Op, RequestObject};
+
+impl Client {
+    /// Says which processes keep this session's locks. Earlier daemons refuse with `unknown_op`.
+    #[doc(hidden)]
+    pub async fn show_background(&self, processes: Vec<BackgroundProcess>) -> Result<(), RequestError> {
+        self.ask::<IgnoredAny>(&RequestObject::from(&Op::Background(processes))).await.map(drop)
+    }
+}

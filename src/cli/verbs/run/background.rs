@@ -1,0 +1,110 @@
+//! Tells the daemon which processes keep the lock after CMD has ended, so that `who` can name them.
+//!
+//! A process is *detached* if it has closed the job's copy of the connection, as gpg-agent closes
+//! all descriptors. It would not keep a lock of flock(1), so its user probably does not expect it
+//! to keep this one. If the job has no such copy, or /proc hides the descriptors of a process, it
+//! is detached if it has left the job's session (setsid(2)).
+
+use std::fs;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::guarded_lock::GuardedLock;
+use crate::cli::options::RunOptions;
+use crate::cli::process::process_list::{ProcessHandle, descendants};
+use distrilock_client::{BackgroundProcess, Client};
+use distrilock_protocol::limits::BACKGROUND_PROCESSES_MAX;
+
+/// The pause before the first report. Many processes end within it.
+const PAUSE_MIN: Duration = Duration::from_millis(200);
+
+/// The longest pause between two reports, each of which reads all of /proc.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// The task that reports.
+pub(super) struct BackgroundReports(JoinHandle<()>);
+
+impl BackgroundReports {
+    /// Starts to report. Call this before the guard leaves the job's session.
+    pub(super) fn start(lock: &GuardedLock, options: &RunOptions) -> Self {
+        let client = lock.acquired.client.clone();
+        let mut connection = None;
+        if lock.is_restricted {
+            connection = fs::read_link(format!("/proc/self/fd/{}", client.connection().as_raw_fd())).ok();
+        }
+        let reporter = Reporter { client, connection, guard: ProcessHandle::this(), hides_names: options.no_argv };
+        Self(tokio::spawn(reporter.run()))
+    }
+
+    /// Ends the task, and waits until it has let go of the client.
+    pub(super) async fn end(self) {
+        self.0.abort();
+        let _ = self.0.await;
+    }
+}
+
+struct Reporter {
+    client: Client,
+    /// What /proc calls the connection, if the job has inherited a copy.
+    connection: Option<PathBuf>,
+    /// This process, as it was in the job's session.
+    guard: Option<ProcessHandle>,
+    hides_names: bool,
+}
+
+impl Reporter {
+    /// Reports less and less often. It repeats even an unchanged list, which a daemon forgets when
+    /// it restarts.
+    async fn run(self) {
+        let mut pause = PAUSE_MIN;
+        loop {
+            sleep(pause).await;
+            // Either the daemon is too old, or the session has ended, which the supervisor sees.
+            if self.client.show_background(self.processes()).await.is_err() {
+                return;
+            }
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+
+    fn processes(&self) -> Vec<BackgroundProcess> {
+        let mut processes = Vec::new();
+        for descendant in descendants() {
+            let Some(handle) = descendant.handle() else { continue };
+            let mut process = BackgroundProcess::default();
+            process.pid = descendant.pid.as_raw().cast_unsigned();
+            process.detached = self.is_detached(handle);
+            if !self.hides_names {
+                process.name = handle.name().replace(char::is_control, "?");
+            }
+            processes.push(process);
+        }
+        // Detached ones come last, so that a shortened list still shows whether there are others.
+        processes.sort_by_key(|process| (process.detached, process.pid));
+        processes.truncate(BACKGROUND_PROCESSES_MAX);
+        processes
+    }
+
+    fn is_detached(&self, process: ProcessHandle) -> bool {
+        if let Some(connection) = &self.connection
+            && let Ok(has_copy) = has_open(process, connection)
+        {
+            return !has_copy;
+        }
+        self.guard.is_some_and(|guard| !process.shares_session_with(guard))
+    }
+}
+
+/// Whether a process has a descriptor for what /proc calls `target`.
+fn has_open(process: ProcessHandle, target: &Path) -> std::io::Result<bool> {
+    for descriptor in fs::read_dir(process.file("fd"))? {
+        if fs::read_link(descriptor?.path())? == target {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
