@@ -125,6 +125,10 @@ pub(crate) const BOARD_WAIT_MS_MAX: u64 = 1500;
 /// of its own, and there may be thousands on a file server.
 pub(crate) const RUNS_FRESH_MS: u64 = 10_000;
 
+/// For how long the metrics use such a reading, in milliseconds for each name that it has. Scrapes
+/// then make a daemon read a hundred names a second at most.
+pub(crate) const RUNS_FRESH_MS_PER_NAME: u64 = 10;
+
 /// For how long they are still shown there while the next reading takes long, in milliseconds.
 pub(crate) const RUNS_STALE_MS: u64 = 60_000;
 
@@ -153,6 +157,9 @@ pub(crate) const DAEMONS_WAIT_MS_MAX: u64 = 3000;
 
 /// Pools that have metrics, and pauses: each adds series that Prometheus keeps for every daemon.
 pub(crate) const METRIC_NAMES_MAX: usize = 4096;
+
+/// Scheduled jobs that have metrics by name. Clients choose these names, some a new one each day.
+pub(crate) const METRIC_JOBS_MAX: usize = 500;
 
 /// Requests of a session that wait for the boards of others. Further ones are answered with what is
 /// known.

@@ -199,3 +199,39 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: db1, problem: no_keeper, impact: degraded}
             exp_annotations: {summary: the daemon on db1 has lost a safeguard (no_keeper)}
+  - name: jobs are late, fail and hang; a failure that the next host makes up for raises no alarm
+    interval: 1m
+    input_series:
+      - {series: 'distrilock_job_state{instance="db1",lock="backup",state="late"}', values: "1x40"}
+      - {series: 'distrilock_job_state{instance="db2",lock="backup",state="late"}', values: "1x40"}
+      - {series: 'distrilock_job_state{instance="db1",lock="sync",state="failed"}', values: "1x4 stale 1x4 stale 1x28"}
+      - {series: 'distrilock_job_state{instance="db1",lock="retried",state="failed"}', values: "1 1 stale"}
+      - {series: 'distrilock_job_state{instance="db1",lock="report",state="hung"}', values: "1x40"}
+      - {series: 'distrilock_job_state{instance="db1",lock="vacuum",state="running"}', values: "1x40"}
+      - {series: 'distrilock_jobs_readable{instance="db1"}', values: "1x40"}
+      - {series: 'distrilock_jobs_readable{instance="db3"}', values: "0x40"}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: DistrilockJobLate}
+      - eval_time: 11m
+        alertname: DistrilockJobLate
+        exp_alerts:
+          - exp_labels: {severity: warning, lock: backup}
+            exp_annotations: {summary: "no host has started the job backup in time"}
+      - {eval_time: 9m, alertname: DistrilockJobFailed}
+      - eval_time: 11m
+        alertname: DistrilockJobFailed
+        exp_alerts:
+          - exp_labels: {severity: warning, lock: sync}
+            exp_annotations: {summary: "the latest run of the job sync has failed, or was cut off"}
+      - {eval_time: 9m, alertname: DistrilockJobHangs}
+      - eval_time: 11m
+        alertname: DistrilockJobHangs
+        exp_alerts:
+          - exp_labels: {severity: warning, lock: report}
+            exp_annotations: {summary: "the job report is still running, and its next run is overdue"}
+      - {eval_time: 29m, alertname: DistrilockJobsUnknown}
+      - eval_time: 31m
+        alertname: DistrilockJobsUnknown
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: db3}
+            exp_annotations: {summary: "the daemon on db3 cannot tell whether all scheduled jobs have run"}

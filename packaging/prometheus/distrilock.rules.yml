@@ -111,3 +111,34 @@ groups:
           summary: >-
             {{ with $labels.member }}{{ . }} of {{ end }}{{ $labels.lock }} has been paused for
             {{ $value | humanizeDuration }}, and the pause has no end
+
+      # Every daemon reports every scheduled job. docs/operating/monitoring.md says how to leave out
+      # jobs that rest on weekends, and names that are used only once.
+      - alert: DistrilockJobLate
+        expr: max by (job, lock) (distrilock_job_state{state="late"})
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: no host has started the job {{ $labels.lock }} in time
+
+      # The range bridges the moments in which a frequent job runs again, only to fail again.
+      - alert: DistrilockJobFailed
+        expr: max by (job, lock) (max_over_time(distrilock_job_state{state="failed"}[3m]))
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: the latest run of the job {{ $labels.lock }} has failed, or was cut off
+
+      - alert: DistrilockJobHangs
+        expr: max by (job, lock) (distrilock_job_state{state="hung"})
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: the job {{ $labels.lock }} is still running, and its next run is overdue
+
+      - alert: DistrilockJobsUnknown
+        expr: distrilock_jobs_readable == 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: the daemon on {{ $labels.instance }} cannot tell whether all scheduled jobs have run

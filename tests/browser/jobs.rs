@@ -55,3 +55,18 @@ fn jobs_by_urgency() {
     eventually(&format!("it is forgotten: {}", text(&browser, "count")), || names(&browser)[1] == "late");
     is_content(&browser);
 }
+
+/// A daily job has been running for 28 hours. The page says that it hangs, as the metrics do.
+#[test]
+fn a_job_that_hangs() {
+    let daemon = Daemon::start();
+    let mut runner = session(&daemon, json!({"name": "runner", "host": "web2"}));
+    runner.acquire("nightly");
+    let run =
+        json!({"op": "stamp", "lock": "nightly", "age_ms": 28 * HOUR_MS, "period_ms": 24 * HOUR_MS, "status": null});
+    assert_eq!(runner.request(run)["ok"], true);
+    let browser = open(&daemon);
+    browser.value("document.querySelector('[data-view=jobs]').click()");
+    shows(&browser, "window", "Hangs");
+    is_content(&browser);
+}

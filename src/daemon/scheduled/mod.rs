@@ -8,6 +8,7 @@
 //! | `records/by_job` | **format**, within the end file: when each job last ran |
 //! | `runs` | reads the records on threads, for clients that do not hold the lock |
 //! | `runs_read` | what `runs` has read |
+//! | `job_state` | whether a job is late, has failed or hangs |
 //!
 //! **Callers.** The executors in `storage` read and write a stamp while the name is locked, and
 //! `locks` then writes the end file. `boards` owns the reader in `runs`; sessions and
@@ -16,6 +17,7 @@
 //! **What it may touch.** It writes only its records, and only for a holder of the name. `records`
 //! stands as low as `storage`, so it must not use `locks`.
 
+pub(crate) mod job_state;
 pub(crate) mod records;
 pub(crate) mod runs;
 pub(crate) mod runs_read;

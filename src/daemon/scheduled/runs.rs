@@ -3,7 +3,7 @@
 //! Each has its own thread, so a question about one name does not wait for a list.
 
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -18,7 +18,9 @@ use crate::base::patience::stretched;
 use crate::base::worker::{SubmitError, Worker};
 use crate::daemon::locks::Locks;
 use crate::daemon::queue::peer_state::PeerState;
-use crate::limits::{BOARD_WAIT_MS_MAX, RUNS_FRESH_MS, RUNS_QUESTIONS_MAX, RUNS_REST_MS_MAX, RUNS_STALE_MS};
+use crate::limits::{
+    BOARD_WAIT_MS_MAX, RUNS_FRESH_MS, RUNS_FRESH_MS_PER_NAME, RUNS_QUESTIONS_MAX, RUNS_REST_MS_MAX, RUNS_STALE_MS,
+};
 use distrilock_protocol::name::LockName;
 
 /// A reader that finishes no file for this long counts as hung.
@@ -50,6 +52,9 @@ pub(crate) struct Runs {
     locks: Arc<Locks>,
     peers: Arc<PeerState>,
     all: Cached<Option<RunsAnswer>>,
+    /// Whether a scrape has asked for the latest reading. Scrapes must not make the next client get
+    /// older runs than it would without them.
+    is_of_scrape: AtomicBool,
     list_reader: OnceLock<thread::Thread>,
     name_reader: Arc<Worker<RunsAnswer>>,
     /// These rise with each run that is read: a long reading is waited for, a hung one is not.
@@ -61,7 +66,16 @@ impl Runs {
     pub(crate) fn new(locks: Arc<Locks>, peers: Arc<PeerState>) -> Self {
         let (all, list_reader, list_progress, name_progress) = Default::default();
         let name_reader = Worker::new("runs", 1, RUNS_QUESTIONS_MAX, None);
-        Self { locks, peers, all, list_reader, name_reader, list_progress, name_progress }
+        Self {
+            locks,
+            peers,
+            all,
+            is_of_scrape: AtomicBool::new(false),
+            list_reader,
+            name_reader,
+            list_progress,
+            name_progress,
+        }
     }
 
     /// Starts both threads now, since the system may refuse them later.
@@ -83,16 +97,43 @@ impl Runs {
     /// All runs, for HTTP. They are read only now and then, however many clients ask. If that takes
     /// long, an earlier reading has to do.
     pub(crate) async fn recent(&self) -> RunsAnswer {
-        let within = |age_ms| self.all.fresh(Instant::now(), Duration::from_millis(age_ms)).flatten();
-        if let Some(Ok(fresh)) = within(RUNS_FRESH_MS) {
+        let is_of_scrape = self.is_of_scrape.swap(false, Ordering::Relaxed);
+        if !is_of_scrape && let Some(Ok(fresh)) = self.within(RUNS_FRESH_MS) {
             return Ok(fresh);
         }
+        self.read_again().await
+    }
+
+    /// The latest reading of all runs, if it is not older than this.
+    fn within(&self, age_ms: u64) -> Option<RunsAnswer> {
+        self.all.fresh(Instant::now(), Duration::from_millis(age_ms)).flatten()
+    }
+
+    async fn read_again(&self) -> RunsAnswer {
         let read = self.all.wait(self.all.refresh(Instant::now(), Duration::ZERO, || self.wake()));
-        let answer = match within(RUNS_STALE_MS - BOARD_WAIT_MS_MAX) {
+        let answer = match self.within(RUNS_STALE_MS - BOARD_WAIT_MS_MAX) {
             Some(earlier) => timeout(stretched(PATIENCE), read).await.unwrap_or(Some(earlier)),
             None => unless_hung(&self.list_progress, read).await,
         };
         answer.unwrap_or(Err(RunsUnknownError::Slow))
+    }
+
+    /// All runs, for the metrics. Scrapes never stop, so the more runs there are, the less often
+    /// they are read. A scrape waits only briefly for that, or it would lose its other metrics.
+    pub(crate) async fn for_scrape(&self) -> RunsAnswer {
+        let names = match self.all.latest() {
+            Some(Ok(read)) => read.known.len() as u64,
+            _ => 0,
+        };
+        let fresh_ms = RUNS_FRESH_MS.max(names * RUNS_FRESH_MS_PER_NAME);
+        if let Some(Ok(fresh)) = self.within(fresh_ms) {
+            return Ok(fresh);
+        }
+        self.is_of_scrape.store(true, Ordering::Relaxed);
+        match timeout(stretched(PATIENCE), self.read_again()).await {
+            Ok(answer) => answer,
+            Err(_) => self.within(2 * (fresh_ms + RUNS_STALE_MS)).unwrap_or(Err(RunsUnknownError::Slow)),
+        }
     }
 
     /// Fills in the answer, unless the storage hangs. The runs are read after the `boards`, so that

@@ -1,5 +1,7 @@
 //! A year in service: if a scheduled job does not run, somebody is told.
 
+mod alerts;
 mod background;
 mod support;
 mod turns;
+mod year;

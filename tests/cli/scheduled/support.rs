@@ -1,6 +1,9 @@
 //! What the tests of scheduled jobs share.
 
-use distrilock_testing::{Daemon, Ended, V1, command, ended};
+use std::fs;
+use std::io::{Read, Write};
+
+use distrilock_testing::{Daemon, Ended, V1, command, connect, ended};
 use serde_json::{Value, json};
 
 /// Runs a command line whose words have no spaces.
@@ -30,4 +33,30 @@ pub(super) fn stamp(daemon: &Daemon, name: &str, mut run: Value) {
     run["lock"] = json!(name);
     assert_eq!(session.request(run)["ok"], true);
     session.release(name);
+}
+
+/// Returns the metrics of a new daemon on the same directory, which has no earlier reading.
+pub(super) fn metrics_beside(daemon: &Daemon) -> String {
+    let mut observer = Daemon::setup().directory(daemon.directory()).start();
+    let mut stream = connect(&observer.ws());
+    stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").expect("it is sent");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("it is answered");
+    observer.terminate();
+    response
+}
+
+/// Returns the state of a job in the metrics.
+pub(super) fn state_of<'a>(metrics: &'a str, job: &str) -> Option<&'a str> {
+    let (_, rest) = metrics.split_once(&format!("distrilock_job_state{{lock=\"{job}\",state=\""))?;
+    rest.split('"').next()
+}
+
+/// Copies a record, as in `stamps/report-0.run`, to `report-1` and so on, until there are `count`.
+pub(super) fn multiply(daemon: &Daemon, record: &str, count: usize) {
+    let folder = daemon.directory().join(".distrilock");
+    let bytes = fs::read(folder.join(record)).expect("the first record exists");
+    for number in 1..count {
+        fs::write(folder.join(record.replace("-0.", &format!("-{number}."))), &bytes).expect("it is written");
+    }
 }

@@ -48,3 +48,19 @@ fn jobs_of_a_directory() {
     members(&object(&other, "/api/v1/jobs"), "", &mut found);
     assert_eq!(found.iter().map(String::as_str).collect::<Vec<_>>(), documented.into_keys().collect::<Vec<_>>());
 }
+
+/// A job ends just after the daemon has read its record. It has succeeded, and was not cut off.
+#[test]
+fn a_run_that_has_just_ended_has_not_failed() {
+    let daemon = Daemon::start();
+    let mut host = V1::connect(&daemon.tcp());
+    let state = || object(&daemon, "/api/v1/jobs")["jobs"][0]["state"].clone();
+    let run =
+        |status: Value| json!({"op": "stamp", "lock": "sync", "age_ms": 60_000, "period_ms": DAY_MS, "status": status});
+    host.acquire("sync");
+    assert_eq!(host.request(run(Value::Null))["ok"], true);
+    assert_eq!(state(), "running");
+    assert_eq!(host.request(run(json!(0)))["ok"], true);
+    host.release("sync");
+    assert_eq!(state(), "ok");
+}

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use hyper::StatusCode;
 use serde::Serialize;
 
+use super::jobs::JobStates;
 use super::query::Query;
 use super::response::{Refusal, Response, json};
 use super::site::Site;
@@ -68,6 +69,7 @@ struct Jobs {
 #[derive(Serialize)]
 struct JobEntry {
     lock: LockName,
+    state: &'static str,
     /// The last run that counts, and how the latest one went.
     #[serde(skip_serializing_if = "Option::is_none")]
     run: Option<LastRun>,
@@ -201,6 +203,7 @@ pub(super) async fn jobs(site: &Site, who: &Identity, query: &Query<'_>) -> Resu
     let after = query.lock_name("after")?;
     let runs =
         site.shared.boards.runs.recent().await.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
+    let states = JobStates::new(&site.shared, &runs).await;
     let _turn = site.pages.acquire().await.expect("it is never closed");
     let (mut page, mut slice) =
         (Jobs { jobs: Vec::new(), more: false, incomplete: runs.incomplete() }, TimeSlice::begin());
@@ -211,8 +214,8 @@ pub(super) async fn jobs(site: &Site, who: &Identity, query: &Query<'_>) -> Resu
                 page.more = true;
                 break;
             }
-            let (run, attempt) = runs.shown(known);
-            page.jobs.push(JobEntry { lock: lock.clone(), run, attempt });
+            let (run, attempt) = states.runs_of(lock, known);
+            page.jobs.push(JobEntry { lock: lock.clone(), state: states.of(lock, known).state.word(), run, attempt });
         }
         breathe(&mut slice).await;
     }

@@ -1,6 +1,6 @@
 //! `/metrics` in the text formats that Prometheus and others read. docs/reference/http.md says what
-//! each metric means. Their number is bounded: only names that have settings are labels, and
-//! only so many.
+//! each metric means. Their number is bounded: only names that have settings and scheduled jobs
+//! are labels, and only so many.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,6 +15,7 @@ use prometheus_client::registry::{Registry, Unit};
 
 use super::api::count;
 use super::format::{Format, with_both_spellings};
+use super::jobs::JobStates;
 use super::response::{Response, of_type};
 use super::site::Site;
 use crate::base::clock::now_ms;
@@ -22,6 +23,7 @@ use crate::base::host::descriptors_max;
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::health::Diagnosis;
 use crate::daemon::monitors::storage_health::Health;
+use crate::daemon::scheduled::job_state::JobState;
 use crate::daemon::server::handshake_slots::DescriptorPool;
 use crate::daemon::server::tls::is_by_kernel;
 use crate::daemon::server::write_batch::breathe;
@@ -29,7 +31,7 @@ use crate::daemon::shared::Shared;
 use crate::daemon::telemetry::counts::Histogram;
 use crate::daemon::telemetry::log::Trouble;
 use crate::daemon::telemetry::problem::Problem;
-use crate::limits::METRIC_NAMES_MAX;
+use crate::limits::{METRIC_JOBS_MAX, METRIC_NAMES_MAX};
 use distrilock_protocol::name::LockName;
 
 /// Metrics of one name.
@@ -148,6 +150,7 @@ pub(super) async fn page(site: &Site, format: Format, pool: DescriptorPool) -> R
     let mut families = sessions(site).await;
     families.extend(pools(&site.shared).await);
     families.extend(pauses(&site.shared));
+    families.extend(jobs(&site.shared, &health).await);
     families.extend(requests(&site.shared));
     families.extend(storage(&site.shared, &health));
     families.extend(troubles(&site.shared));
@@ -237,6 +240,36 @@ fn pauses(shared: &Shared) -> Vec<Family> {
     vec![
         Family::gauges("pause_start_timestamp_seconds", "When a pause began", starts),
         Family::gauges("pause_end_timestamp_seconds", "When it ends by itself", ends),
+    ]
+}
+
+/// How the scheduled jobs of the whole lock directory are doing.
+async fn jobs(shared: &Shared, health: &Health) -> Vec<Family> {
+    let readable =
+        |value| Family::gauge("jobs_readable", "1 if all records of jobs can be read, 0 if not", Some(value));
+    // A scrape has already waited for a silent file server, and must not do so again.
+    if health.storage.is_err() {
+        return vec![readable(0.0)];
+    }
+    let Ok(runs) = shared.boards.runs.for_scrape().await else { return vec![readable(0.0)] };
+    let jobs = JobStates::new(shared, &runs).await.by_urgency().await;
+
+    let mut totals = Vec::new();
+    for state in JobState::ALL {
+        let count = jobs.iter().filter(|(_, job)| job.state == state).count();
+        totals.push((vec![("state", state.word().to_owned())], float(count)));
+    }
+    let mut states = Vec::new();
+    let mut ages = Vec::new();
+    for (lock, job) in jobs.iter().take(METRIC_JOBS_MAX) {
+        states.push((vec![("lock", lock.to_string()), ("state", job.state.word().to_owned())], 1.0));
+        ages.push((vec![("lock", lock.to_string())], Duration::from_millis(job.age_ms).as_secs_f64()));
+    }
+    vec![
+        readable(f64::from(runs.unread == 0)),
+        Family::gauges("jobs", "Scheduled jobs, by their state; the same at all daemons", totals),
+        Family::gauges("job_state", "1 for the state that a scheduled job is in", states),
+        Family::gauges("job_age_seconds", "How long ago its latest run began", ages),
     ]
 }
 

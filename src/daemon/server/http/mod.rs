@@ -25,6 +25,7 @@ mod api;
 mod format;
 mod health;
 mod history;
+mod jobs;
 mod metrics;
 mod page;
 mod query;

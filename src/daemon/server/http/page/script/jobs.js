@@ -16,7 +16,7 @@ async function readJobs() {
   changed();
 }
 
-function datedJob({ lock, run, attempt }) {
+function datedJob({ lock, state: judged, run, attempt }) {
   const moment = Date.now();
   const { age_ms: age, host, status, took_ms: took } = attempt ?? run;
   const period = run?.period_ms ?? attempt?.period_ms ?? 0;
@@ -25,7 +25,7 @@ function datedJob({ lock, run, attempt }) {
   const isOpen = attempt != null && status == null;
   const isFree = isOpen && !locks.has(lock);
   return {
-    key: lock, name: shownName(lock), host, status, took, period, isOpen, isFree, isCut: isFree && before?.isFree === true, began: moment - age,
+    key: lock, name: shownName(lock), judged, host, status, took, period, isOpen, isFree, isCut: isFree && before?.isFree === true, began: moment - age,
     // Without a run that counts, the next one is due at once.
     due: run ? moment - run.age_ms + period : moment - age,
     text: [lock, shownName(lock), host].filter(Boolean).join("\n").toLowerCase(),
@@ -33,22 +33,20 @@ function datedJob({ lock, run, attempt }) {
 }
 
 /** How the latest run went, as `distrilock last-run` says it: in which order, with which weight, and in words. */
-function lastRun({ key, status, took, isOpen, isCut }) {
+function lastRun({ key, judged, status, took, isOpen, isCut }) {
   const after = took == null ? "" : `after ${duration(took)}`;
   if (status) return { order: 0, weight: "bad", text: "Failed", more: `${after} with status ${status}` };
   if (status === 0) return { order: 3, weight: "good", text: "Succeeded", more: after };
+  if (judged === "hung") return { order: 0, weight: "bad", text: "Hangs", more: "" };
   if (isOpen && locks.has(key)) return { order: 2, weight: "", text: "Is running", more: "" };
   return { order: 1, weight: isCut ? "warn" : "", text: isOpen ? "No end known" : "Not recorded", more: "" };
 }
 
-/**
- * When the next run is due. It may come a tenth of the period late, as schedules do. Where late runs are made up for,
- * the period is half of that of the schedule (docs/reference/distrilock.md), so that only after two is it certain that one is missing.
- */
-function nextRun({ due, period }) {
-  const late = now() - due;
-  if (late < 0) return { weight: "", text: `in ${duration(-late)}` };
-  if (late <= period / 10) return { weight: "", text: "due" };
+/** When the next run is due. A job is late when the metrics say so, or if a failed run has not been repeated within its period. */
+function nextRun({ judged, began, due, period }) {
+  if (now() < due) return { weight: "", text: `in ${duration(due - now())}` };
+  const late = now() - began - period;
+  if (judged === "ok" || judged === "running" || late <= 0) return { weight: "", text: "due" };
   return { weight: late > period * 1.1 ? "bad" : "warn", text: `${duration(late)} late` };
 }
 
