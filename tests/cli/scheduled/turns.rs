@@ -104,3 +104,16 @@ fn a_skipped_run_says_why_at_a_terminal() {
     keyboard.shows("doing nothing: the last run under nightly began", 1);
     keyboard.shows("status 0", 1);
 }
+
+/// Build 6 comes after build 7. The history shows that it was refused, and counts one run.
+#[test]
+fn an_outdated_build_is_not_a_run() {
+    let daemon = Daemon::start();
+    output(&daemon, "run --sequence 7 deploy sleep 1.1");
+    assert_eq!(run(&daemon, "run --sequence 6 deploy echo build-6").code(), 79);
+    eventually("it is recorded", || run(&daemon, "history deploy").out.contains("build-6"));
+    let rows = run(&daemon, "history deploy").out;
+    assert!(rows.lines().any(|row| row.contains("build-6") && row.ends_with("not granted: replaced")), "{rows}");
+    let summary = run(&daemon, "history --summary --json deploy").out;
+    assert!(summary.contains("\"runs\":1,") && summary.contains("\"replaced\":1"), "{summary}");
+}

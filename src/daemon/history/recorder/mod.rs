@@ -29,7 +29,7 @@ use crate::systemd::ids;
 use crate::systemd::journal::HISTORY_TARGET;
 use backlog::Backlog;
 use distrilock_engine::time::Millis;
-use distrilock_engine::{Claim, HoldEnd, Past, SessionId};
+use distrilock_engine::{Claim, HoldEnd, Past, SessionId, WaitEnd};
 use distrilock_protocol::name::LockName;
 use marks::{Mark, Marks};
 use recent::Recent;
@@ -116,6 +116,16 @@ impl History {
     ) -> Option<Admitted> {
         let is_grant = matches!(past, Past::Granted { .. });
         let mark = if is_grant { self.marks.of(name, &claim) } else { self.marks.take(name, &claim) };
+        // The engine grants a lock before the request is checked under it. One that is then found
+        // to be outdated has never had the lock, as far as its client knows.
+        if mark.is_replaced
+            && let Past::Ended { held_for, waited, .. } = past
+        {
+            past = Past::GaveUp { waited: waited + held_for, why: WaitEnd::Cancelled };
+            claim.since = claim.since - claim.waited;
+            claim.waited = Millis::ZERO;
+            claim.fence = None;
+        }
         let inherited_ms = mark.correct(&mut claim, !matches!(past, Past::GaveUp { .. }));
         let (Past::Granted { waited } | Past::Ended { waited, .. } | Past::GaveUp { waited, .. }) = &mut past;
         *waited = waited.saturating_sub(Millis(inherited_ms));
@@ -313,8 +323,8 @@ fn session_fields(who: &Description) -> (String, &str, String) {
 mod tests {
     use super::*;
     use crate::limits::HISTORY_BACKLOG_MAX;
+    use distrilock_engine::Want;
     use distrilock_engine::time::Moment;
-    use distrilock_engine::{WaitEnd, Want};
 
     fn name() -> LockName {
         LockName::parse(b"n").unwrap()

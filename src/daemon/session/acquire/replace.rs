@@ -223,10 +223,12 @@ impl Session {
     }
 
     /// Tells the history if a notice is about to replace a waiting request. Without this mark, the
-    /// history would show what the engine sees, which is only a cancellation.
+    /// history would show what the engine sees, which is a cancellation or a short hold.
     pub(in crate::daemon::session) fn mark_if_replaced(&self, notice: &Notice) {
         let request = match notice {
-            Notice::Replaced(replacement) => replacement.request,
+            Notice::Replaced(replacement) if self.consent(&replacement.lock, replacement.request).is_some() => {
+                replacement.request
+            }
             Notice::Checked(request, verdict) => match &**verdict {
                 Verdict::Refused(_, word, _) if *word == ErrorWord::REPLACED => *request,
                 _ => return,
@@ -236,6 +238,8 @@ impl Session {
         if let Some(pending) = self.requests.get(request)
             && pending.kind == RequestKind::Wait
             && let Some(acquire) = &pending.acquire
+            // A hold from an earlier request goes on, and must be recorded as one.
+            && !self.held.contains(&acquire.machine.current().lock)
         {
             self.shared.telemetry.history.marks.replaced(&acquire.machine.current().lock, self.id);
         }
