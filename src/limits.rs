@@ -78,6 +78,10 @@ pub(crate) const MAKE_ROOM_EVERY_MS: u64 = 100;
 /// stamp may matter.
 pub(crate) const STAMPS_MAX: usize = 16_384;
 
+/// From this many records of one kind on, the daemon reports a problem. At the rate above, three
+/// months are left then.
+pub(crate) const RECORDS_WARNING_FROM: usize = STAMPS_MAX / 4 * 3;
+
 /// From this many stamps on, their number is kept in a file. Fewer are as quickly counted.
 pub(crate) const STAMPS_TALLIED: usize = 256;
 

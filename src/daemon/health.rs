@@ -40,6 +40,7 @@ impl Diagnosis {
             Problem::Certificate => shared.tls.get().and_then(|tls| tls.invalidity()),
             Problem::Fences => files.fence_fault().map(|fault| format!("{fault}: {}", fault.remedy())),
             Problem::StorageFull => when(checkup.survey.is_full),
+            Problem::Records => checkup.survey.too_many_records(),
             Problem::SessionsFull => when(locks.mailboxes.count() >= shared.settings.sessions),
             Problem::HostClash | Problem::NoKeeper | Problem::AccessRules | Problem::TlsReload | Problem::TlsOff => {
                 recorded.details(problem)

@@ -43,7 +43,7 @@ impl Clock for Files {
 
 /// How far the server's clock is ahead of this host's. The mutex is never held across a file call.
 #[derive(Debug, Default)]
-pub(super) struct ServerClock(Mutex<Estimate>);
+pub(crate) struct ServerClock(Mutex<Estimate>);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Estimate {

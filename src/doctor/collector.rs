@@ -9,10 +9,13 @@ use nix::sys::stat::{Mode, umask};
 
 use crate::daemon::storage::directory::{Directory, DirectoryError};
 use crate::daemon::storage::mount::Mount;
-use crate::daemon::storage::{Collected, User};
+use crate::daemon::storage::{Collected, Files, User};
 use crate::settings::Settings;
 use distrilock_engine::fault::Fault;
 use distrilock_protocol::name::LockName;
+
+/// What is printed for a directory that no daemon has used yet.
+pub(super) const EMPTY: &str = "the directory is empty\n";
 
 /// Why nothing was collected, or not everything. Each message says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +38,11 @@ pub(crate) enum CollectError {
     NoLockDirectory { directory: PathBuf },
     #[error("{fault}: {}", .fault.remedy())]
     Storage { fault: Fault },
+    #[error(
+        "{} is in use, or has another program's content, so its fences may stay lower: stop the daemons or move \
+         that file away, and repeat this", file.display()
+    )]
+    FencesInUse { file: PathBuf },
 }
 
 /// Deletes the lock files in a directory that nobody uses and that were created at least `idle`
@@ -43,23 +51,7 @@ pub(crate) enum CollectError {
 /// # Errors
 /// If the directory is not one of daemons, cannot be used, or not be read to its end.
 pub(crate) fn collect(directory: PathBuf, idle: Duration, dry_run: bool) -> Result<String, CollectError> {
-    let directory = Directory::find(&Settings::for_directory(Some(directory)))?;
-    if let Mount::Nfs4(nfs) = &directory.mount
-        && nfs.minor == 0
-    {
-        return Err(CollectError::OldMount { directory: directory.path });
-    }
-    let files = directory.files().map_err(|error| CollectError::Mode { directory: directory.path.clone(), error })?;
-    match files.user() {
-        Ok(User::Daemons) => {}
-        Ok(User::Nobody) => return Ok("the directory is empty\n".to_owned()),
-        Ok(User::Others) => return Err(CollectError::NoLockDirectory { directory: directory.path }),
-        Err(error) => return Err(CollectError::Unreadable { directory: directory.path, error }),
-    }
-    if files.network().is_some() {
-        // The daemons of every host have to be able to open what is created there.
-        umask(Mode::empty());
-    }
+    let Some(files) = open(directory)? else { return Ok(EMPTY.to_owned()) };
     let (mut deleted, mut would, mut used) = (0_u64, 0_u64, 0_u64);
     let mut report = String::new();
     let see = |name: &LockName, collected| match collected {
@@ -78,4 +70,47 @@ pub(crate) fn collect(directory: PathBuf, idle: Duration, dry_run: bool) -> Resu
     } else {
         format!("{deleted} deleted, {used} in use or young\n")
     })
+}
+
+/// Makes all later fences of a directory higher than `floor`. Returns the text to print.
+///
+/// # Errors
+/// If the directory cannot be used, or a lock file stays: its fences would go on from its own last.
+pub(crate) fn raise_fences(directory: PathBuf, floor: u64) -> Result<String, CollectError> {
+    let Some(files) = open(directory.clone())? else { return Err(CollectError::NoLockDirectory { directory }) };
+    // This comes first, so that a lock file that is created during the sweep begins above `floor`.
+    files.skip_fences_up_to(floor).map_err(|fault| CollectError::Storage { fault })?;
+    let mut kept = None;
+    let swept = files.sweep(Duration::ZERO, |name, collected| {
+        if collected != Collected::Deleted {
+            kept = Some(files.path(name.as_str()));
+        }
+    });
+    swept.map_err(|fault| CollectError::Storage { fault })?;
+    match kept {
+        Some(file) => Err(CollectError::FencesInUse { file }),
+        None => Ok(format!("all new fences are above {floor}\n")),
+    }
+}
+
+/// Opens a lock directory in order to delete files in it. Returns `None` if it is empty.
+pub(super) fn open(directory: PathBuf) -> Result<Option<Files>, CollectError> {
+    let directory = Directory::find(&Settings::for_directory(Some(directory)))?;
+    if let Mount::Nfs4(nfs) = &directory.mount
+        && nfs.minor == 0
+    {
+        return Err(CollectError::OldMount { directory: directory.path });
+    }
+    let files = directory.files().map_err(|error| CollectError::Mode { directory: directory.path.clone(), error })?;
+    match files.user() {
+        Ok(User::Daemons) => {}
+        Ok(User::Nobody) => return Ok(None),
+        Ok(User::Others) => return Err(CollectError::NoLockDirectory { directory: directory.path }),
+        Err(error) => return Err(CollectError::Unreadable { directory: directory.path, error }),
+    }
+    if files.network().is_some() {
+        // The daemons of every host have to be able to open what is created there.
+        umask(Mode::empty());
+    }
+    Ok(Some(files))
 }

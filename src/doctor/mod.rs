@@ -6,6 +6,7 @@ mod cleaning;
 mod collector;
 mod finding;
 mod locks;
+mod old_records;
 mod settings;
 mod storage;
 
@@ -22,8 +23,9 @@ use crate::limits::DESCRIPTORS_LOW;
 use crate::settings::{Address, Settings};
 use crate::tls::{self, Tls};
 
-pub(crate) use collector::{CollectError, collect};
+pub(crate) use collector::{CollectError, collect, raise_fences};
 pub(crate) use finding::{Finding, report};
+pub(crate) use old_records::{OldRecords, remove_records};
 
 /// This directory exists if systemd is the service manager (sd_booted(3)).
 const SYSTEMD_RUNS: &str = "/run/systemd/system";

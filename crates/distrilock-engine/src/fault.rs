@@ -47,6 +47,8 @@ pub enum Cause {
     ForeignStamp,
     /// The lock directory has as many stamps as it may have.
     StampsFull,
+    /// It has as many sequence numbers as it may have.
+    SequencesFull,
     /// The file server does not answer.
     ServerSilent,
     /// The file server answers, but each answer takes longer than a lease can be relied on.
@@ -165,6 +167,7 @@ impl Fault {
             Cause::ForeignMark | Cause::MarkAtEnd | Cause::MarkMissing | Cause::MarkReplaced => Operation::Read,
             Cause::ForeignStamp => Operation::ReadStamp,
             Cause::StampsFull => Operation::WriteStamp,
+            Cause::SequencesFull => Operation::Create,
             Cause::DiskSilent | Cause::ServerSilent => Operation::WaitFor,
             Cause::ServerSlow => Operation::Prove,
             Cause::Replaced => Operation::Stat,
@@ -185,6 +188,7 @@ impl Fault {
             Cause::MarkMissing => "it is missing or empty, although fences were granted here",
             Cause::MarkReplaced => "it was replaced or set back",
             Cause::StampsFull => "there are as many stamps as a lock directory may have",
+            Cause::SequencesFull => "there are as many sequence numbers as a lock directory may have",
             Cause::DiskSilent | Cause::ServerSilent | Cause::ServerSlow => "connection timed out",
             Cause::DeadFile => "structure needs cleaning",
             Cause::Replaced => "stale file handle",
@@ -206,7 +210,7 @@ impl Fault {
                 "try again; if it stays so, find the process that keeps .distrilock/fence locked (lslocks)"
             }
             Cause::ForeignContent | Cause::ForeignStamp => "its content is not what daemons write: move it away",
-            Cause::StampsFull => "delete stamps in that folder that are no longer needed",
+            Cause::StampsFull | Cause::SequencesFull => RECORDS_FULL_REMEDY,
             Cause::ForeignMark => "its content is not what daemons write: restore it",
             Cause::FenceAboveMark => {
                 "if .distrilock/fence was lost, or replaced by an older copy, restore the newest one; if no daemon wrote the \
@@ -238,6 +242,10 @@ impl Fault {
         }
     }
 }
+
+/// What an operator can do when too many names have a record of a run or a sequence number.
+pub const RECORDS_FULL_REMEDY: &str =
+    "remove the records of names that are no longer used: distrilock gc DIR --records PATTERN --idle 30d";
 
 /// What an operator can do when the file server does not answer.
 const SILENT_SERVER_REMEDY: &str =
@@ -278,6 +286,10 @@ fn system_remedy(errno: i32) -> &'static str {
         (ErrorKind::IsADirectory, _) => "remove the directory that is where the lock file should be",
         (_, ELOOP) => "remove the symbolic link: the daemon does not follow lock files out of the directory",
         (ErrorKind::InvalidInput, _) => "remove what is where the lock file should be: it is not a regular file",
+        (ErrorKind::TooManyLinks, _) => {
+            "it has a second name, as after a snapshot by hard links (cp -al): keep this file, delete the snapshot, and \
+             copy the directory instead (docs/operating/backup.md)"
+        }
         (_, ENOLCK) => {
             "the file system has no locks left, or does not support them: hold fewer locks on this host (docs/operating/nfs.md)"
         }

@@ -83,9 +83,9 @@ pub(crate) struct LsOptions {
     #[arg(long)]
     pub(crate) wide: bool,
 
-    /// The order of the locks
-    #[arg(long, value_enum, value_name = "BY", default_value = "name")]
-    pub(crate) sort: SortBy,
+    /// The order of the locks. Default: by name, but a table with over 100 idle jobs has them last
+    #[arg(long, value_enum, value_name = "BY")]
+    pub(crate) sort: Option<SortBy>,
 
     /// List only locks of these names; * and ? are wildcards
     #[arg(value_name = "PATTERN", value_parser = NamePattern::parse)]

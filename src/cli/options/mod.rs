@@ -412,6 +412,15 @@ pub(super) struct GcOptions {
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = values::time)]
     pub(super) idle: Duration,
 
+    /// Instead of lock files, delete the last runs and sequence numbers of the names that match,
+    /// if they have not been written for --idle; * and ? are wildcards
+    #[arg(long, value_name = "PATTERN", value_parser = NamePattern::parse, requires = "idle")]
+    pub(super) records: Vec<NamePattern>,
+
+    /// After a restore: make all new fences higher than this, and delete all unused lock files
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(..1 << 63), conflicts_with_all = ["records", "idle", "dry_run"])]
+    pub(super) fences_above: Option<u64>,
+
     /// Write nothing; list the files that would be deleted
     #[arg(short = 'n', long)]
     pub(super) dry_run: bool,

@@ -1,18 +1,27 @@
 //! `distrilock gc`: deletes the unused lock files in a directory.
 //!
 //! It first waits for the holders of a daemon that was killed with its keeper. It leaves records of
-//! runs and sequence numbers alone, and refuses (status 65) a directory that has files but no
-//! `.distrilock`.
+//! runs and sequence numbers alone without `--records`, and refuses (status 65) a directory that
+//! has files but no `.distrilock`.
 
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::options::GcOptions;
+use crate::cli::options::names::is_chosen;
 use crate::cli::status;
 use crate::cli::text::output;
-use crate::doctor::{self, CollectError};
+use crate::doctor::{self, CollectError, OldRecords};
 
 /// Collects, and prints what was deleted or would be.
 pub(super) fn main(options: GcOptions) -> Result<u8, CommandError> {
-    let report = doctor::collect(options.directory, options.idle, options.dry_run)?;
+    let GcOptions { directory, idle, records, fences_above, dry_run } = options;
+    let report = if let Some(floor) = fences_above {
+        doctor::raise_fences(directory, floor)?
+    } else if records.is_empty() {
+        doctor::collect(directory, idle, dry_run)?
+    } else {
+        let old = OldRecords { is_chosen: &|name| is_chosen(&records, name.as_str()), idle, dry_run };
+        doctor::remove_records(directory, &old)?
+    };
     output::print(&report)?;
     Ok(status::DONE)
 }
@@ -20,7 +29,7 @@ pub(super) fn main(options: GcOptions) -> Result<u8, CommandError> {
 impl VerbError for CollectError {
     fn status(&self) -> Option<u8> {
         Some(match self {
-            Self::OldMount { .. } | Self::NoLockDirectory { .. } => status::REFUSED,
+            Self::OldMount { .. } | Self::NoLockDirectory { .. } | Self::FencesInUse { .. } => status::REFUSED,
             _ => status::SYSTEM,
         })
     }

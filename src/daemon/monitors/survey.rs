@@ -2,6 +2,11 @@
 
 use crate::daemon::locks::Locks;
 use crate::daemon::membership::{self, Daemon};
+use crate::daemon::scheduled::records::run_end::ENDS;
+use crate::daemon::scheduled::records::stamp_text::STAMPS;
+use crate::daemon::sequence::records::SEQUENCES;
+use crate::daemon::storage::daemon_dir::name_file::FileCount;
+use crate::limits::{RECORDS_WARNING_FROM, STAMPS_MAX};
 
 /// What an inspection of the lock directory has found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -12,6 +17,8 @@ pub(crate) struct Survey {
     pub(crate) earlier_daemons: Option<String>,
     /// Whether the file system is full.
     pub(crate) is_full: bool,
+    /// How many names have a stamp, an end file, and a sequence number.
+    records: [FileCount; 3],
 }
 
 impl Survey {
@@ -26,7 +33,32 @@ impl Survey {
             Ok(daemons) => describe_earlier(&daemons),
             Err(_) => previous.earlier_daemons,
         };
-        Self { keeper_file, earlier_daemons, is_full: files.is_full() }
+        let mut records = previous.records;
+        for (kind, count) in [&STAMPS, &ENDS, &SEQUENCES].into_iter().zip(&mut records) {
+            // As above, an error leaves the previous result in force.
+            if let Ok(new_count) = kind.count(&files.dir, *count) {
+                *count = new_count;
+            }
+        }
+        Self { keeper_file, earlier_daemons, is_full: files.is_full(), records }
+    }
+
+    /// Whether it has found anything wrong. The daemon then repeats it, to notice the repair.
+    pub(crate) fn has_problem(&self) -> bool {
+        self.keeper_file.is_some()
+            || self.earlier_daemons.is_some()
+            || self.is_full
+            || self.too_many_records().is_some()
+    }
+
+    /// Says how many names have records, if one kind of them is near its limit.
+    pub(crate) fn too_many_records(&self) -> Option<String> {
+        let [stamps, ends, sequences] = self.records.map(|count| count.files);
+        let runs = stamps.max(ends);
+        if runs.max(sequences) < RECORDS_WARNING_FROM {
+            return None;
+        }
+        Some(format!("{runs} names have a run and {sequences} a sequence number, of {STAMPS_MAX} each"))
     }
 }
 

@@ -15,7 +15,6 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::base::clock::until_next_second;
 use crate::daemon::health::Diagnosis;
-use crate::daemon::monitors::survey::Survey;
 use crate::daemon::server::SessionThreads;
 use crate::daemon::shared::Shared;
 use crate::daemon::telemetry::log::Trouble;
@@ -105,7 +104,7 @@ pub(super) async fn report_each_second(shared: Arc<Shared>, notifier: Arc<Notifi
         let checkup = shared.health_check.latest();
         let faults = shared.telemetry.log.faults();
         let has_new_faults = faults != previous_faults;
-        let was_unhealthy = checkup.storage.is_err() || checkup.survey != Survey::default();
+        let was_unhealthy = checkup.storage.is_err() || checkup.survey.has_problem();
         if descriptors == Descriptors::Enough && (has_new_faults || was_unhealthy) {
             shared.health_check.refresh();
         }

@@ -12,6 +12,7 @@ use crate::daemon::server_clock::ServerClock;
 use crate::daemon::storage::Files;
 use crate::daemon::storage::network::Network;
 use crate::daemon::storage::network::backend::Backend;
+use distrilock_engine::fault::{Cause, Fault};
 use distrilock_engine::{Answer, Mode};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{ErrorWord, RecordedSequence};
@@ -283,10 +284,14 @@ impl Checker<'_> {
         &self.locks.storage.files
     }
 
-    /// Logs the error if a system call failed. The other errors describe the state of a record.
+    /// Logs a failed system call or a lack of room. The other errors are the state of one record.
     fn log(&self, lock: &LockName, error: &RecordError) {
-        if let RecordError::System(fault) = error {
-            self.locks.log_fault(lock, fault);
+        match error {
+            RecordError::System(fault) => self.locks.log_fault(lock, fault),
+            RecordError::Full(path) => {
+                self.locks.log_fault(lock, &Fault { cause: Cause::SequencesFull, path: path.as_ref().into() })
+            }
+            RecordError::Damaged(_) | RecordError::Busy(_) => {}
         }
     }
 

@@ -15,7 +15,7 @@
 //! `locks`. A verdict can refuse what the engine has granted, but can never grant.
 
 mod check;
-pub(super) mod records;
+pub(crate) mod records;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

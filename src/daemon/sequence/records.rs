@@ -26,7 +26,7 @@ use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::ranges::ByteRange;
 use crate::limits::{ARRIVAL_PAGES, ARRIVALS_PER_PAGE, RECORD_WAIT_MS_MAX, STAMPS_MAX};
 use distrilock_engine::Mode;
-use distrilock_engine::fault::{Cause, Fault, Operation};
+use distrilock_engine::fault::{Cause, Fault, Operation, RECORDS_FULL_REMEDY};
 use distrilock_engine::time::Millis;
 use distrilock_protocol::name::LockName;
 
@@ -49,11 +49,12 @@ const PAUSES: RangeInclusive<Millis> = Millis(2)..=Millis(2);
 
 /// The files of the sequence numbers. Only a file that has not been written for a year is tested
 /// for expiry, and then it expires unless it is damaged.
-const SEQUENCES: NameFileKind = NameFileKind {
+pub(crate) const SEQUENCES: NameFileKind = NameFileKind {
     folder: daemon_dir::SEQUENCES,
     suffix: ".seq",
     bytes_max: SEQUENCE_BYTES,
     is_expired: |bytes, _| parse(bytes) != Parsed::Damaged,
+    needed_for: |bytes| if parse(bytes) == Parsed::Damaged { Millis(u64::MAX) } else { Millis::ZERO },
 };
 
 /// The highest number with which a name has been granted.
@@ -86,7 +87,7 @@ pub(crate) enum RecordError {
     Damaged(Box<str>),
     #[error("another daemon has been writing {0} for too long: look at the daemons of this lock directory")]
     Busy(Box<str>),
-    #[error("cannot create {0}: {STAMPS_MAX} names have a sequence number; delete the files of those that are unused")]
+    #[error("cannot create {0}: {STAMPS_MAX} names have a sequence number; {remedy}", remedy = RECORDS_FULL_REMEDY)]
     Full(Box<str>),
 }
 

@@ -20,10 +20,10 @@ use super::lock_directory::Files;
 use super::network::executor::DEAD_BYTES;
 use super::ranges::ALL;
 use crate::base::wall_clock;
-use distrilock_engine::FileOp;
 use distrilock_engine::fault::{Fault, Operation};
 use distrilock_engine::steps::call::CallResult;
 use distrilock_engine::time::UnixTime;
+use distrilock_engine::{FileOp, Mode, Outcome};
 use distrilock_protocol::name::LockName;
 
 /// What a collector did with one lock file.
@@ -106,6 +106,40 @@ impl Files {
                 report(name, Collected::Used);
             }
         })
+    }
+
+    /// Calls `work` while this process holds a name exclusively, so that it can delete the name's
+    /// records without any holder using them. Returns `None` at once if somebody else has the name.
+    ///
+    /// # Errors
+    /// If the lock file cannot be used.
+    pub(crate) fn while_unused<T>(&self, name: &LockName, work: impl FnOnce() -> T) -> Result<Option<T>, Fault> {
+        let (lock_file, outcome) = self.perform(name, FileOp::Try(Mode::Exclusive), None);
+        let result = match outcome {
+            Outcome::Locked => Ok(Some(work())),
+            Outcome::Failed(fault) => Err(fault),
+            _ => Ok(None),
+        };
+        if lock_file.is_some() {
+            // Give the lock back, and leave no lock file behind. No request waits for the outcome.
+            drop(self.perform(name, FileOp::Retire, lock_file));
+        }
+        result
+    }
+
+    /// Makes the fences (fencing tokens) of new lock files begin above `floor`. A directory that
+    /// was restored from a backup would otherwise repeat the fences granted since. This uses up
+    /// numbers as a daemon does, so it can never lower the directory's mark.
+    ///
+    /// # Errors
+    /// If the mark cannot be read or written.
+    pub(crate) fn skip_fences_up_to(&self, floor: u64) -> Result<(), Fault> {
+        // No lock file is involved, so none can be blamed.
+        let mark = self.mark.reserve(None, 1, c"")?.mark;
+        if mark < floor {
+            self.mark.reserve(None, floor - mark, c"")?;
+        }
+        Ok(())
     }
 
     /// Finds out whether the directory belongs to daemons. The collector has to know: in any other

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use crate::base::sync::locked;
+use distrilock_engine::fault::RECORDS_FULL_REMEDY;
 use distrilock_protocol::v1::Impact;
 
 macro_rules! problems {
-    ($($variant:ident $word:literal $impact:ident $summary:literal $remedy:literal,)*) => {
+    ($($variant:ident $word:literal $impact:ident $summary:literal $remedy:expr,)*) => {
         /// What can be wrong with a daemon, the worst first.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub(crate) enum Problem {
@@ -103,6 +104,9 @@ problems! {
     StorageFull "storage_full" Degraded
         "the lock directory is full, so fences, stamps and pauses cannot be written"
         "free space there",
+    Records "records" Degraded
+        "the records of --once-per or --sequence are near their limit, at which new names are refused"
+        RECORDS_FULL_REMEDY,
     SessionsFull "sessions_full" Degraded
         "the daemon has as many sessions as it may, and turns new connections away"
         "find the client that opens so many (/api/v1/sessions), or raise --sessions",

@@ -2,6 +2,8 @@
 
 mod alerts;
 mod background;
+mod backup;
+mod records;
 mod support;
 mod turns;
 mod year;

@@ -17,6 +17,9 @@ use distrilock_client::{Client, LockName};
 /// Each name is a request of its own. With more than this many, the whole list is quicker.
 const NAMED_MAX: usize = 16;
 
+/// More rows of idle jobs than this would hide the holders among them.
+const IDLE_JOBS_MANY: usize = 100;
+
 /// The locks that were asked for, in the order that was asked for, and why some may be missing.
 pub(super) async fn list(
     client: &Client,
@@ -30,11 +33,16 @@ pub(super) async fn list(
     locks.iter_mut().for_each(LockView::keep_only_job_runs);
     locks.retain(|lock| {
         let has_run = lock.run.is_some() || lock.attempt.is_some();
-        has_run || lock.has_sessions() || lock.is_locked() || lock.delay.is_some() || lock.is_restricted()
+        has_run || !is_idle(lock)
     });
     let unread = idle::add(client, &options.patterns, &mut locks).await;
     select(options, &mut locks);
     Ok((locks, missing.or(unread)))
+}
+
+/// Whether there is nothing to say of a lock but its last run.
+fn is_idle(lock: &LockView) -> bool {
+    !lock.has_sessions() && !lock.is_locked() && lock.delay.is_none() && !lock.is_restricted()
 }
 
 /// What is printed of them.
@@ -49,10 +57,13 @@ pub(super) fn select(options: &LsOptions, locks: &mut Vec<LockView>) {
     locks.retain(|lock| is_chosen(&options.patterns, &lock.lock));
     let age = |lock: &LockView| lock.holders.iter().map(|holder| holder.since_ms).max();
     match options.sort {
+        None if !options.json && locks.iter().filter(|lock| is_idle(lock)).count() > IDLE_JOBS_MANY => {
+            locks.sort_by_key(is_idle);
+        }
         // So they came.
-        SortBy::Name => {}
-        SortBy::Age => locks.sort_by_key(|lock| Reverse(age(lock))),
-        SortBy::Waiters => locks.sort_by_key(|lock| Reverse(lock.waiter_count())),
+        None | Some(SortBy::Name) => {}
+        Some(SortBy::Age) => locks.sort_by_key(|lock| Reverse(age(lock))),
+        Some(SortBy::Waiters) => locks.sort_by_key(|lock| Reverse(lock.waiter_count())),
     }
 }
 

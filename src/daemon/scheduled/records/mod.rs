@@ -8,4 +8,4 @@
 pub(crate) mod by_job;
 pub(crate) mod run_end;
 pub(crate) mod stamp;
-mod stamp_text;
+pub(crate) mod stamp_text;

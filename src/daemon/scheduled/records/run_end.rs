@@ -22,6 +22,7 @@ use crate::daemon::storage::daemon_dir::name_file::{NameFile, NameFileKind};
 use crate::daemon::storage::lock_directory::Files;
 use crate::limits::STAMP_KEPT_MS;
 use distrilock_engine::fault::{Cause, Fault, Operation};
+use distrilock_engine::time::Millis;
 use distrilock_engine::{Run, RunState, SessionId};
 use distrilock_protocol::limits::HELLO_HOST_BYTES_MAX;
 use distrilock_protocol::name::LockName;
@@ -34,12 +35,17 @@ const MAGIC: &str = "distrilock end ";
 const HEAD: &str = "distrilock end 1 ";
 
 /// Where the end files are, and when they expire.
-const ENDS: NameFileKind = NameFileKind {
+pub(crate) const ENDS: NameFileKind = NameFileKind {
     folder: daemon_dir::ENDS,
     suffix: ".end",
     // Earlier releases take a longer file for somebody else's.
     bytes_max: 512,
     is_expired: |bytes, now| content(bytes).is_expired(now.0.cast_signed()),
+    needed_for: |bytes| match content(bytes) {
+        Content::Nothing => Millis::ZERO,
+        Content::Run(run) => Millis(run.period_ms),
+        Content::Foreign => Millis(u64::MAX),
+    },
 };
 
 /// What is in a file.
@@ -448,12 +454,12 @@ pub(crate) fn read_run(files: &Files, name: &LockName, now_ms: i64) -> io::Resul
     if known.has_run() { Ok(Some(known)) } else { Ok(None) }
 }
 
-/// Reads a name's file. A missing file reads as empty, and so does a link or anything else that no
-/// daemon has put there.
+/// Reads a name's file. A missing file reads as empty, and so does a symbolic link or anything else
+/// that no daemon has put there.
 fn read_or_empty(files: &Files, kind: &'static NameFileKind, name: &LockName) -> io::Result<Vec<u8>> {
     match NameFile::of(files, kind, name).read() {
         Ok(bytes) => Ok(bytes.unwrap_or_default()),
-        Err(error) if daemon_dir::is_no_file(&error) => Ok(Vec::new()),
+        Err(error) if daemon_dir::is_no_file(&error) && !daemon_dir::is_hard_link(&error) => Ok(Vec::new()),
         Err(error) => Err(error),
     }
 }
@@ -685,7 +691,12 @@ mod tests {
         refused("a link");
         fs::remove_file(&path).unwrap();
         fs::hard_link(&outside, &path).unwrap();
-        refused("a second name");
+        let fault = keep_end(&files, &name("n"), &ended(0, 0, 9), on(None)).unwrap_err();
+        assert!(fs::read(&outside).unwrap().is_empty() && fault.path.ends_with("ends/n.end"));
+        // A file with a second name may be a true record, so readers report it.
+        assert!(daemon_dir::is_hard_link(&read_run(&files, &name("n"), 0).unwrap_err()));
+        let (all, unread) = read_all_runs(&files, 0, || ()).unwrap();
+        assert_eq!((&all[&name("n")].latest, unread), (&None, 1));
     }
 
     /// What others write into the directory reaches nobody who looks: no host name that a hello

@@ -3,6 +3,7 @@
 use crate::daemon::storage::daemon_dir;
 use crate::daemon::storage::daemon_dir::name_file::NameFileKind;
 use crate::limits::STAMP_KEPT_MS;
+use distrilock_engine::time::Millis;
 
 /// How a stamp begins.
 const MAGIC: &str = "distrilock run ";
@@ -16,6 +17,11 @@ pub(crate) const STAMPS: NameFileKind = NameFileKind {
     suffix: ".run",
     bytes_max: TEXT_BYTES,
     is_expired: |bytes, now| content(bytes).is_expired(now.0.cast_signed()),
+    needed_for: |bytes| match content(bytes) {
+        Content::Nothing => Millis::ZERO,
+        Content::Run { period_ms, .. } => Millis(period_ms),
+        Content::Foreign => Millis(u64::MAX),
+    },
 };
 
 /// What is in the file of a stamp.

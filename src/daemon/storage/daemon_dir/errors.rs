@@ -24,5 +24,11 @@ pub(crate) fn is_one_of(error: &io::Error, causes: &[Errno]) -> bool {
 /// that a daemon's file may be there but cannot be read.
 pub(crate) fn is_no_file(error: &io::Error) -> bool {
     let causes = [Errno::NOENT, Errno::INVAL, Errno::LOOP, Errno::ISDIR, Errno::NOTDIR, Errno::NXIO, Errno::STALE];
-    is_one_of(error, &causes)
+    is_one_of(error, &causes) || is_hard_link(error)
+}
+
+/// Returns true if an open has failed because the file has a second name. A snapshot by hard links
+/// does that to a job's record, which must then be reported as unreadable, and not as missing.
+pub(crate) fn is_hard_link(error: &io::Error) -> bool {
+    is_one_of(error, &[Errno::MLINK])
 }

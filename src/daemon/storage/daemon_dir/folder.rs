@@ -70,13 +70,16 @@ impl Folder {
     }
 
     /// Opens a regular file, even one that another host has just created. Fails with EINVAL for a
-    /// FIFO, a directory or a device, and for a hard link, which could lead to a file elsewhere.
+    /// FIFO, a directory or a device. Fails with EMLINK for a hard link, which could lead to a file
+    /// elsewhere.
     pub(super) fn open_checked(&self, name: &str, flags: OFlags, mode: u32) -> io::Result<SharedFile> {
         let file = self.uncached(|| self.open_unchecked(name, flags, mode))?;
         let metadata = file.metadata()?;
-        let has_other_names = metadata.nlink() > 1;
-        if !metadata.is_file() || has_other_names {
+        if !metadata.is_file() {
             return Err(Errno::INVAL.into());
+        }
+        if metadata.nlink() > 1 {
+            return Err(Errno::MLINK.into());
         }
         Ok(file)
     }

@@ -52,7 +52,7 @@ mod root;
 mod shared_file;
 mod tally;
 
-pub(crate) use errors::{if_exists, is_no_file, is_one_of};
+pub(crate) use errors::{if_exists, is_hard_link, is_no_file, is_one_of};
 pub(crate) use folder::{Folder, names_in, path_of, refresh, safe_options, sync_directory};
 pub(crate) use folder::{proc_path, remove, unique_name};
 pub(crate) use owned_file::OwnedFile;

@@ -7,17 +7,16 @@
 //! are many files, creating one first deletes a few that have expired.
 
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 
-use super::tally::Tally;
-use super::{DaemonDir, Folder, SharedFile, if_exists, is_no_file, timestamp_ms, unix_time};
+use super::tally::{Tally, Version, version};
+use super::{DaemonDir, Folder, SharedFile, if_exists, is_hard_link, is_no_file, timestamp_ms, unix_time};
 use crate::base::shortage::is_shortage;
 use crate::daemon::storage::lock_directory::Files;
 use crate::limits::{STAMP_KEPT_MS, STAMPS_DELETED_AT_ONCE, STAMPS_LOOKED_AT, STAMPS_MANY, STAMPS_MAX};
 use distrilock_engine::fault::{Cause, Operation};
 use distrilock_engine::time::{Millis, UnixTime};
-use distrilock_engine::{FileOp, Mode, Outcome};
 use distrilock_protocol::name::LockName;
 
 /// One kind of per-name file, such as the stamps: where the files are, and when they expire.
@@ -32,6 +31,19 @@ pub(crate) struct NameFileKind {
     /// Returns whether a file with this content may be deleted, at this time on the file system's
     /// clock.
     pub(crate) is_expired: fn(&[u8], UnixTime) -> bool,
+    /// Returns for how long after its last write a file with this content has to stay even if an
+    /// operator wants it removed: the period of its job. Somebody else's text always has to.
+    pub(crate) needed_for: fn(&[u8]) -> Millis,
+}
+
+/// How many files of one kind there are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct FileCount {
+    pub(crate) files: usize,
+    /// The state of their directory when they were counted.
+    version: Option<Version>,
+    /// Whether two counts have found that state. One can miss a change in the same clock tick.
+    is_settled: bool,
 }
 
 impl NameFileKind {
@@ -41,6 +53,32 @@ impl NameFileKind {
     fn name_of(&self, file_name: &str) -> Option<LockName> {
         let name = file_name.strip_suffix(self.suffix)?;
         LockName::parse(name.as_bytes()).ok()
+    }
+
+    /// Lists the lock names that have a file of this kind, so that old ones can be removed.
+    pub(crate) fn names(&self, dir: &DaemonDir) -> io::Result<Vec<LockName>> {
+        let Some(folder) = dir.subfolder_to_list(self.folder)? else {
+            return Ok(Vec::new());
+        };
+        let mut names = Vec::new();
+        for entry in folder.names()? {
+            names.extend(self.name_of(&entry?));
+        }
+        Ok(names)
+    }
+
+    /// Counts the files of this kind, so that the daemon can warn before they reach their limit. It
+    /// lists their directory only if that has changed since the `previous` count.
+    pub(crate) fn count(&self, dir: &DaemonDir, previous: FileCount) -> io::Result<FileCount> {
+        let Some(folder) = if_exists(dir.subfolder(self.folder))? else {
+            return Ok(FileCount::default());
+        };
+        let version = version(&folder);
+        let is_unchanged = version.is_some() && version == previous.version;
+        if is_unchanged && previous.is_settled {
+            return Ok(previous);
+        }
+        Ok(FileCount { files: self.names(dir)?.len(), version, is_settled: is_unchanged })
     }
 
     /// Reads an open file of this kind. It reads one byte beyond the limit, so that the caller can
@@ -72,7 +110,7 @@ impl NameFileKind {
                 Ok(bytes) => visit(name, &bytes),
                 Err(error) if is_shortage(&error) => return Err(error),
                 // The entry is gone, or is not a daemon's file, so nothing was missed.
-                Err(error) if is_no_file(&error) => {}
+                Err(error) if is_no_file(&error) && !is_hard_link(&error) => {}
                 Err(_) => unreadable += 1,
             }
         }
@@ -144,6 +182,28 @@ impl<'a> NameFile<'a> {
         // reach the server before the lock is released.
         if self.files.network().is_some() {
             file.sync_all().map_err(write_failed)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the file has to stay when an operator removes old records: it was written
+    /// less than `idle` before `now`, or its job still depends on it. A missing file need not.
+    pub(crate) fn is_needed(&self, idle: Millis, now: UnixTime) -> io::Result<bool> {
+        let Some(file) = self.open()? else {
+            return Ok(false);
+        };
+        let metadata = file.metadata()?;
+        let written = unix_time(timestamp_ms(metadata.mtime(), metadata.mtime_nsec()));
+        let age = Millis(now.0.saturating_sub(written.0));
+        let needed_for = (self.kind.needed_for)(&self.kind.read(&file)?);
+        Ok(age < idle.max(needed_for))
+    }
+
+    /// Deletes the file, if there is one, to make room for other names. The caller holds the name's
+    /// lock, so that no holder is using the record.
+    pub(crate) fn remove(&self) -> io::Result<()> {
+        if let Some(folder) = if_exists(self.files.dir.subfolder(self.kind.folder))? {
+            if_exists(folder.remove(&self.file).map_err(io::Error::from))?;
         }
         Ok(())
     }
@@ -246,23 +306,19 @@ fn delete_if_expired(
     name: &LockName,
     now: UnixTime,
 ) -> bool {
-    let (lock_file, outcome) = files.perform(name, FileOp::Try(Mode::Exclusive), None);
     let file = NameFile::of(files, kind, name);
-    let mut is_deleted = false;
     // The age and the content are read under the lock, so that no holder can renew the file before
-    // the deletion. A file that cannot be read or removed just stays.
-    if outcome == Outcome::Locked
-        && was_written_long_ago(kind, folder, name, now)
-        && let Ok(Some(text)) = file.read()
-        && (kind.is_expired)(&text, now)
-    {
-        is_deleted = folder.remove(&file.file).is_ok();
-    }
-    if lock_file.is_some() {
-        // Give the lock back, and leave no lock file behind. No request waits for the outcome.
-        drop(files.perform(name, FileOp::Retire, lock_file));
-    }
-    is_deleted
+    // the deletion. A file that cannot be locked, read or removed just stays.
+    let deletion = files.while_unused(name, || {
+        if was_written_long_ago(kind, folder, name, now)
+            && let Ok(Some(text)) = file.read()
+            && (kind.is_expired)(&text, now)
+        {
+            return folder.remove(&file.file).is_ok();
+        }
+        false
+    });
+    matches!(deletion, Ok(Some(true)))
 }
 
 #[cfg(test)]
@@ -270,8 +326,13 @@ mod tests {
     use super::*;
 
     /// Like a sequence number, these files have no time in them.
-    const UNDATED: NameFileKind =
-        NameFileKind { folder: "undated", suffix: ".u", bytes_max: 16, is_expired: |_, _| true };
+    const UNDATED: NameFileKind = NameFileKind {
+        folder: "undated",
+        suffix: ".u",
+        bytes_max: 16,
+        is_expired: |_, _| true,
+        needed_for: |_| Millis::ZERO,
+    };
 
     /// A file was chosen for its age, but a holder has written it before the deletion got the lock.
     /// It stays until it is old again.

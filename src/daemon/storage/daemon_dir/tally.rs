@@ -31,11 +31,11 @@ pub(super) struct Tally {
 
 /// A directory's inode, and the seconds and nanoseconds of its change time. It is a tuple because
 /// the file has it as a JSON array.
-type Version = (u64, i64, i64);
+pub(super) type Version = (u64, i64, i64);
 
 /// Returns the directory's inode and change time, or `None` if they cannot be read. They change
 /// when a file is added or deleted, and so show whether a stored count is outdated.
-fn version(folder: &Folder) -> Option<Version> {
+pub(super) fn version(folder: &Folder) -> Option<Version> {
     let found = folder.descriptor.metadata().ok()?;
     Some((found.ino(), found.ctime(), found.ctime_nsec()))
 }

@@ -367,7 +367,7 @@ fn judge_file(dir: &DaemonDir, name: &str, server_time: UnixTime) -> io::Result<
         Ok(file) => file,
         Err(error) if is_shortage(&error) => return Err(error),
         // It is not a regular file.
-        Err(error) if is_one_of(&error, &[Errno::INVAL, Errno::LOOP, Errno::ISDIR, Errno::NXIO]) => {
+        Err(error) if is_one_of(&error, &[Errno::INVAL, Errno::MLINK, Errno::LOOP, Errno::ISDIR, Errno::NXIO]) => {
             return Ok(DaemonState::Foreign);
         }
         Err(_) => return Ok(DaemonState::Unknown),

@@ -1,0 +1,80 @@
+//! The commands of docs/operating/backup.md, word for word.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use distrilock_testing::{DISTRILOCK, Daemon, V1, ended};
+
+use super::support::{output, run};
+
+const PAGE: &str = include_str!("../../../docs/operating/backup.md");
+const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/configure.toml");
+
+/// Runs the commands under a heading, in a folder that has the lock directories.
+fn follow(heading: &str, folder: &Path, directory: &str) {
+    let (_, section) = PAGE.split_once(&format!("## {heading}\n")).expect("the page has it");
+    let block = section.split("```").nth(1).and_then(|block| block.strip_prefix("sh")).expect("it has commands");
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", &format!("distrilock() {{ \"$0\" \"$@\"; }}{block}"), DISTRILOCK]);
+    shell.current_dir(folder).env("DIR", folder.join(directory)).env("NEW_DIR", folder.join("moved"));
+    let shell = ended(shell);
+    assert_eq!(shell.code(), 0, "{heading}: {}", shell.err);
+}
+
+fn next_fence(daemon: &Daemon) -> u64 {
+    output(daemon, "run --fence ledger printenv DISTRILOCK_FENCE").trim().parse().expect("it is a number")
+}
+
+/// A directory is backed up under its daemon, restored, and moved. Records and settings survive,
+/// and fences never fall.
+#[test]
+fn a_directory_is_backed_up_restored_and_moved() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    fs::create_dir(folder.join("first")).unwrap();
+    fs::create_dir(folder.join("restored")).unwrap();
+    let start = |name: &str| Daemon::setup().directory(&folder.join(name)).flag("--access", RULES).start();
+    let mut daemon = start("first");
+    output(&daemon, "pool set rig rig1");
+    output(&daemon, "run --once-per 1d nightly true");
+    output(&daemon, "run --sequence 7 deploy true");
+    next_fence(&daemon);
+    follow("Back up", folder, "first");
+    output(&daemon, &format!("gc {} --fences-above 5000000", daemon.directory().display()));
+    let mut highest = next_fence(&daemon);
+    assert!(highest > 5_000_000);
+
+    for (heading, result) in [("Restore", "restored"), ("Move", "moved")] {
+        daemon.terminate();
+        follow(heading, folder, "restored");
+        daemon = start(result);
+        assert_eq!(output(&daemon, "run --once-per 1d nightly echo ran"), "", "{heading}");
+        assert_eq!(run(&daemon, "run --sequence 6 deploy true").code(), 79, "{heading}");
+        assert_eq!(output(&daemon, "run --pool rig printenv DISTRILOCK_MEMBER"), "rig1\n", "{heading}");
+        let fence = next_fence(&daemon);
+        assert!(fence > highest, "{heading}: {fence} after {highest}");
+        highest = fence;
+    }
+
+    let lower = format!("gc {} --fences-above 1", daemon.directory().display());
+    output(&daemon, &lower);
+    assert!(next_fence(&daemon) > highest, "a low number lowers nothing");
+    let mut holder = V1::connect(&daemon.tcp());
+    holder.acquire("ledger");
+    assert_eq!(run(&daemon, &lower).code(), 65, "a held lock keeps its own fences");
+}
+
+/// A snapshot by hard links stops a job. The message names that cause, and its remedy works.
+#[test]
+fn a_snapshot_by_hard_links_gets_a_true_message() {
+    let daemon = Daemon::start();
+    output(&daemon, "run --once-per 1d nightly true");
+    let snapshot = daemon.directory().join("snapshot");
+    fs::hard_link(daemon.directory().join(".distrilock/stamps/nightly.run"), &snapshot).unwrap();
+    let refused = run(&daemon, "run --once-per 1d nightly echo ran");
+    assert!(refused.code() == 71 && refused.err.contains("delete the snapshot"), "{}", refused.err);
+    assert_eq!(run(&daemon, "ls").code(), 71, "the job is not left out in silence");
+    fs::remove_file(snapshot).unwrap();
+    assert_eq!(output(&daemon, "run --once-per 1d nightly echo ran"), "");
+}
