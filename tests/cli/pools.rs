@@ -220,3 +220,32 @@ fn a_run_waits_through_changes() {
     board("x86");
     waiter.says("ran");
 }
+
+/// A job needs all licences and a rig that is paused: before it asks, while it waits for the rig,
+/// or while it has the rig and waits for more. It keeps no licence, and starts after the pause.
+#[test]
+fn a_waiter_for_a_paused_member_keeps_nothing_else() {
+    let daemon = daemon();
+    let job = "run --pool licence --take 4 --pool rig --member rig1 --lease tape";
+    let pause = || assert_eq!(run(&daemon, "pause rig rig1 --reason broken", &[]).code(), 0);
+    for awaited in [None, Some(("rig", "run --pool rig --member rig1")), Some(("tape", "run tape"))] {
+        let mut waiter;
+        if let Some((lock, line)) = awaited {
+            let mut holder = holding(&daemon, line);
+            waiter = Running::start(command(&daemon.tcp(), &words(job, &["echo", "ran"])));
+            let mut onlooker = V1::connect(&daemon.tcp());
+            eventually("it waits", || onlooker.request(json!({"op": "peek", "lock": lock}))["waiters"] == 1);
+            pause();
+            assert_eq!(run(&daemon, "run -w 20 --pool licence true", &[]).code(), 0, "{lock}");
+            holder.signal(nix::sys::signal::Signal::SIGTERM);
+            holder.end();
+        } else {
+            pause();
+            waiter = waiting(&daemon, job);
+        }
+        assert_eq!(run(&daemon, "run -w 20 --pool licence --pool rig true", &[]).code(), 0, "{awaited:?}");
+        assert_eq!(waiter.out(), "");
+        assert_eq!(run(&daemon, "resume rig rig1", &[]).code(), 0);
+        assert_eq!(waiter.end().out, "ran\n");
+    }
+}

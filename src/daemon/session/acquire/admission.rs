@@ -131,7 +131,14 @@ impl Rules for Session {
         self.pause_in_the_way(lock).is_some()
     }
 
-    /// Whether this session, or one at this daemon that encloses it, holds a lock.
+    /// Whether only pauses of members keep a pool from serving one lock of an acquire (a *part*).
+    /// That can last for days, so the acquire must not keep its other locks meanwhile.
+    fn awaits_paused_member(&self, part: &Part) -> bool {
+        self.needs_paused_member(part) && !self.held.contains(&part.lock) && self.pool_mismatch(part).is_none()
+    }
+
+    /// Whether this session holds a lock, or one at this daemon that *encloses* it, as an outer
+    /// `distrilock run` does. A pause lets holders finish, so it must not stop their inner runs.
     fn is_held_by_job(&self, lock: &LockName) -> bool {
         self.held.contains(lock) || self.is_held_around(lock)
     }

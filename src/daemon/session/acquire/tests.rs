@@ -17,6 +17,7 @@ use distrilock_protocol::v1::ErrorWord;
 enum Condition {
     Open,
     Paused(LockName),
+    MemberPaused(LockName),
     Stale,
     Closing,
     PartDenied,
@@ -26,6 +27,10 @@ enum Condition {
 impl Rules for Condition {
     fn is_paused(&self, lock: &LockName) -> bool {
         matches!(self, Self::Paused(paused) if paused == lock)
+    }
+
+    fn awaits_paused_member(&self, part: &Part) -> bool {
+        matches!(self, Self::MemberPaused(pool) if *pool == part.lock)
     }
 
     fn is_held_by_job(&self, _: &LockName) -> bool {
@@ -202,7 +207,7 @@ impl World {
 /// Visits every state of an acquire, and returns how many there are.
 fn walk(start: &Acquire) -> usize {
     use Condition::*;
-    let pauses = start.locks().cloned().map(Paused);
+    let pauses = start.locks().flat_map(|lock| [Paused(lock.clone()), MemberPaused(lock.clone())]);
     let conditions: Vec<_> = pauses.chain([Open, Stale, Closing, PartDenied, BatchDenied]).collect();
     let (mut open, mut seen, mut replies) = (vec![(start.clone(), None::<World>)], BTreeSet::new(), BTreeSet::new());
     while let Some((acquire, world)) = open.pop() {

@@ -157,6 +157,8 @@ pub(crate) enum Effect {
 pub(crate) trait Rules {
     /// Whether the whole lock is paused for this session.
     fn is_paused(&self, lock: &LockName) -> bool;
+    /// Whether a part cannot be granted until a pause or reservation of a pool's member ends.
+    fn awaits_paused_member(&self, part: &Part) -> bool;
     /// Whether the session or an enclosing one holds a lock, so that a pause does not apply.
     fn is_held_by_job(&self, lock: &LockName) -> bool;
     /// Whether the pool of a granted part has shrunk since, or one of its members was paused,
@@ -308,13 +310,24 @@ impl Acquire {
     }
 
     /// For a waiting request for several locks, returns the first one that is *paused* (closed to
-    /// new holders) for it. The request then waits for that one alone, so that it blocks no other
-    /// lock during the pause. Any other request keeps no lock for long, and gets `None`.
+    /// new holders) for it, as a whole or in the members that it needs. The request then waits for
+    /// that one alone, so that it blocks no other lock during the pause. Any other request keeps no
+    /// lock for long, and gets `None`.
     pub(super) fn paused_part(&self, rules: &impl Rules) -> Option<LockName> {
         if !self.is_waiting_batch() {
             return None;
         }
-        self.first_paused(rules)
+        if let Some(lock) = self.first_paused(rules) {
+            return Some(lock);
+        }
+        self.parts.iter().find(|part| self.waits_alone_for_member(part, rules)).map(|part| part.lock.clone())
+    }
+
+    /// Whether the request gives back its other locks because this one of them needs a paused
+    /// member of a pool. A request with a `no_wait` lock does not: it keeps that one so that later
+    /// runs of its job are skipped, and those would otherwise pile up during the pause.
+    pub(super) fn waits_alone_for_member(&self, part: &Part, rules: &impl Rules) -> bool {
+        rules.awaits_paused_member(part) && !self.parts.iter().any(|part| part.want.no_wait)
     }
 
     /// Returns the position of the first *stale* lock among the first `count`, which must be

@@ -93,7 +93,7 @@ impl Acquire {
         if self.granted == 0 || is_try || self.is_verifying(&lock) {
             return;
         }
-        if rules.is_paused(&lock) {
+        if rules.is_paused(&lock) || self.waits_alone_for_member(self.current(), rules) {
             // The request for this lock stays in the engine's queue, so it is not sent again (A2).
             self.restart(Some(&lock), effects);
         } else if matches!(self.stage, Stage::Asking) && self.first_stale(self.granted, rules).is_some() {
@@ -128,6 +128,11 @@ impl Acquire {
             self.stage = Stage::Asking;
             // A session that is closing cancels its requests too, and must not ask again.
             if matches!(refusal, Some(Answer::Cancelled)) && rules.closing().is_none() {
+                // If that part now has to wait for a pause, the ones before it must not stay.
+                if let Some(paused) = self.paused_part(rules) {
+                    self.restart(Some(&paused), effects);
+                    return self.ask(effects);
+                }
                 let position = self.first_stale(self.granted, rules).unwrap_or(self.granted);
                 return self.ask_again_from(position, effects);
             }
@@ -231,7 +236,7 @@ impl Acquire {
     /// engine granted the parts. If a part is paused, or its pool has changed, the request asks
     /// again or is refused.
     fn on_verified(&mut self, rules: &impl Rules, effects: &mut Vec<Effect>) {
-        let paused = self.first_paused(rules);
+        let paused = if self.is_waiting_batch() { self.paused_part(rules) } else { self.first_paused(rules) };
         let stale = self.first_stale(self.parts.len(), rules);
         if paused.is_none() && stale.is_none() {
             self.replace_older(effects);
