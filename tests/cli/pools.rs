@@ -249,3 +249,25 @@ fn a_waiter_for_a_paused_member_keeps_nothing_else() {
         assert_eq!(waiter.end().out, "ran\n");
     }
 }
+
+/// Somebody reserves a rig on which a job of another daemon has just begun. The answer says so, and
+/// `--wait` returns only when that job has ended. Jobs on other rigs do not matter.
+#[test]
+fn a_reservation_shows_the_running_job_and_can_wait_for_it() {
+    let daemon = daemon();
+    let other = Daemon::setup().directory(daemon.directory()).flag("--access", RULES).start();
+    let _neighbour = holding(&daemon, "run --pool rig --member rig2");
+    let mut job = holding(&other, "run --pool rig --member rig1");
+    let reserve = "pause rig rig1 --allow unix:root --reason rewiring";
+    let reserved = run(&daemon, reserve, &[]);
+    assert!(reserved.code() == 0 && reserved.out.contains(" still "), "{}{}", reserved.out, reserved.err);
+    assert_eq!(run(&daemon, reserve, &["--wait", "0"]).code(), 1);
+    assert_eq!(run(&daemon, "pause rig* --reason all --wait 1", &[]).code(), 64);
+
+    let mut person = Running::start(command(&daemon.tcp(), &words(reserve, &["--wait", "1h"])));
+    person.says(" still ");
+    job.signal(nix::sys::signal::Signal::SIGTERM);
+    job.end();
+    assert_eq!(person.end().code(), 0);
+    assert!(!run(&daemon, reserve, &[]).out.contains(" still "));
+}

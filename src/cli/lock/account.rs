@@ -180,17 +180,25 @@ impl Membership {
     pub(crate) fn describe(&self) -> String {
         let Self { member, pool } = self;
         let pauses = pool.settings.pauses.iter().filter(|pause| pause.member.as_ref().is_none_or(|it| it == member));
-        let held = match pool.holder_of(member) {
-            Some(holder) => Some(sessions::held_by(holder)),
-            None if pool.pool.as_ref().is_some_and(|used| used.members_in_use.contains(member)) => {
-                Some("in use".into())
-            }
-            None => (pool.unnamed_in_use() > 0 || pool.is_locked() && pool.holders.is_empty())
-                .then(|| "possibly in use".into()),
-        };
+        let held = use_of_member(pool, member);
         let describe = |it| if pool.is_stopped_by(it) { pause::describe(it) } else { pause::describe_to_allowed(it) };
         let states: Vec<String> = held.into_iter().chain(pauses.map(describe)).collect();
         let state = if states.is_empty() { "not in use".to_owned() } else { states.join(", and ") };
         format!("{member} is a member of the pool {}, and is {state}", shown(&pool.lock))
     }
+}
+
+/// Says who has a member of a pool, or that somebody may. `None` if it is not in use. Not escaped.
+pub(crate) fn use_of_member(pool: &LockView, member: &str) -> Option<String> {
+    if let Some(holder) = pool.holder_of(member) {
+        return Some(sessions::held_by(holder));
+    }
+    if pool.pool.as_ref().is_some_and(|used| used.members_in_use.iter().any(|name| name == member)) {
+        return Some("in use".to_owned());
+    }
+    let has_unknown_holders = pool.is_locked() && pool.holders.is_empty();
+    if pool.unnamed_in_use() > 0 || has_unknown_holders {
+        return Some("possibly in use".to_owned());
+    }
+    None
 }

@@ -138,6 +138,10 @@ pub(crate) struct PauseOptions {
     #[arg(long, value_name = "WHO", value_delimiter = ',')]
     pub(crate) allow: Vec<String>,
 
+    /// Then wait up to this long until the jobs that have it have ended, or exit with status 1
+    #[arg(short, long, value_name = "TIME", value_parser = super::values::time)]
+    pub(crate) wait: Option<std::time::Duration>,
+
     #[command(flatten)]
     pub(crate) what: PausedOptions,
 }

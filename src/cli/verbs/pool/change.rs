@@ -21,6 +21,8 @@ pub(super) enum SettingsError {
     LabelFirst(String),
     #[error("the list of hosts is empty; to let all hosts hold the name, use: distrilock pool rm --hosts NAME")]
     NoHosts,
+    #[error("--wait needs a name or members, not a pattern; nothing was paused")]
+    WaitsForPattern,
     #[error("{path}: {error}; nothing was changed")]
     File { path: String, error: FileError },
     #[error(
@@ -41,7 +43,7 @@ pub(super) enum SettingsError {
 impl VerbError for SettingsError {
     fn status(&self) -> Option<u8> {
         Some(match self {
-            Self::Change(_) | Self::LabelFirst(_) | Self::NoHosts => status::USAGE,
+            Self::Change(_) | Self::LabelFirst(_) | Self::NoHosts | Self::WaitsForPattern => status::USAGE,
             Self::File { .. } | Self::Ambiguous { .. } | Self::InUse { .. } => status::REFUSED,
             Self::TooOld(_) | Self::Unsupported(..) => status::PROTOCOL,
         })

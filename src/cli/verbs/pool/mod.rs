@@ -6,6 +6,7 @@ mod change;
 mod file;
 mod file_members;
 mod file_values;
+mod in_use;
 mod members;
 pub(super) mod pause;
 pub(super) mod resume;

@@ -2,6 +2,10 @@
 
 use std::path::Path;
 
+use tokio::time::Instant;
+
+use super::in_use;
+use crate::cli::status;
 use super::advice::{member_named, pools_of, suggestion, warn};
 use super::change::{SettingsError, failure, failure_of_pools, is_unknown_change, report};
 use super::target::{Target, bare_name};
@@ -17,6 +21,9 @@ use distrilock_protocol::v1::is_pattern;
 
 /// Pauses a name, a pattern or a member.
 pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions) -> Result<u8, CommandError> {
+    if options.wait.is_some() && options.what.configured.keys.iter().any(|key| is_pattern(key)) {
+        return Err(SettingsError::WaitsForPattern.into());
+    }
     let all = client.settings().await.map_err(failure(client))?;
     let (targets, reason) = (targets(options, &all)?, &options.reason);
     let (done, stacks) = match options.allow.is_empty() {
@@ -35,6 +42,13 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions)
             false => format!("before, it was {}", pause::describe(old)),
         }));
     }
+    let paused_at = Instant::now();
+    if !options.allow.is_empty() || options.wait.is_some() {
+        match in_use::describe(client, &targets, paused_at).await {
+            Ok(in_use) => lines.extend(in_use),
+            Err(error) => lines.push(format!("cannot tell whether it is still in use: {error}")),
+        }
+    }
     let said = lines.iter().map(|line| escaped(line) + "\n").collect();
     let status = report(&done, options.what.reply, said)?;
     warn_of_name(&options.what.configured.typed, &all);
@@ -48,7 +62,11 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions)
         options.allow.iter().for_each(|who| warn_of_identity(who));
         warn_of_other_pauses(&targets, reason, &client.pauses().await.unwrap_or_default());
     }
-    Ok(status)
+    match options.wait {
+        // A daemon that has not confirmed the pause could start another job after the wait.
+        Some(time_max) if status == status::DONE => in_use::wait(client, &targets, paused_at, time_max).await,
+        _ => Ok(status),
+    }
 }
 
 /// Returns the outcome, and whether the daemon's pauses stack.

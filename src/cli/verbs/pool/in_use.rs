@@ -1,0 +1,65 @@
+//! Whether a job is still on what `pause` has just paused or reserved. A pause ends no job, so
+//! somebody who wants to work on a rig by hand has to know.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::target::Target;
+use crate::account::LockView;
+use crate::cli::error::CommandError;
+use crate::cli::lock::account::use_of_member;
+use crate::cli::lock::holders::{ASK_INTERVAL, SHOWN_WITHIN};
+use crate::cli::status;
+use crate::cli::text::output::{escaped, message};
+use crate::cli::text::sessions;
+use distrilock_client::{Client, LockName, RequestError};
+
+/// Returns a line for each target that may be in use. Not escaped. Patterns are left out.
+pub(super) async fn describe(
+    client: &Client,
+    targets: &[Target<'_>],
+    paused_at: Instant,
+) -> Result<Vec<String>, RequestError> {
+    let mut lines = Vec::new();
+    for of_name in targets.chunk_by(|one, other| one.name == other.name) {
+        let Ok(name) = LockName::parse(of_name[0].name.as_bytes()) else { continue };
+        // A job that began at another daemon just before the pause takes a moment to be shown.
+        let is_shown = paused_at.elapsed() >= SHOWN_WITHIN;
+        let lock = LockView::from(client.peek_with_delay(name.as_str(), true).await?);
+        for target in of_name {
+            let used = match target.member {
+                Some(member) => use_of_member(&lock, member),
+                None => lock.first_holder().map(sessions::held_by),
+            };
+            if let Some(used) = used {
+                lines.push(format!("{target} is still {used}"));
+            } else if lock.is_locked() && target.member.is_none() {
+                lines.push(format!("{target} is still in use"));
+            } else if lock.is_locked() && !is_shown {
+                lines.push(format!("{target} seems free, but a job that has only just begun may still show up"));
+            }
+        }
+    }
+    Ok(lines)
+}
+
+/// Waits until no target is in use, for `time_max` or as long as it takes to be sure.
+/// Returns the exit status.
+pub(super) async fn wait(
+    client: &Client,
+    targets: &[Target<'_>],
+    paused_at: Instant,
+    time_max: Duration,
+) -> Result<u8, CommandError> {
+    loop {
+        let is_last_look = paused_at.elapsed() >= time_max.max(SHOWN_WITHIN);
+        let lines = describe(client, targets, paused_at).await.map_err(CommandError::request(client))?;
+        let Some(line) = lines.first() else { return Ok(status::DONE) };
+        if is_last_look {
+            message(&escaped(&format!("{line}; the pause stays in force")));
+            return Ok(status::BUSY);
+        }
+        sleep(ASK_INTERVAL).await;
+    }
+}
