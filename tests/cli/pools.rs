@@ -271,3 +271,16 @@ fn a_reservation_shows_the_running_job_and_can_wait_for_it() {
     assert_eq!(person.end().code(), 0);
     assert!(!run(&daemon, reserve, &[]).out.contains(" still "));
 }
+
+/// Two names lead to the same byte of the lock file. Adding the second says so, and only then.
+#[test]
+fn members_that_exclude_each_other_are_named() {
+    let daemon = daemon();
+    assert_eq!(run(&daemon, "pool set lab device-1760", &[]).err, "");
+    let added = run(&daemon, "pool set lab device-3768", &[]);
+    assert!(added.code() == 0 && added.err.contains("device-1760 and device-3768 of lab cannot"), "{}", added.err);
+    assert_eq!(run(&daemon, "pool set lab device-3768b", &[]).err, "");
+    let _holder = holding(&daemon, "run --pool lab --member device-1760");
+    assert_eq!(run(&daemon, "run -n --pool lab --member device-3768 true", &[]).code(), 1);
+    assert_eq!(run(&daemon, "run -n --pool lab --member device-3768b true", &[]).code(), 0);
+}

@@ -214,3 +214,18 @@ impl<'de> Deserialize<'de> for Taken {
         })
     }
 }
+
+/// Returns the number that selects a member's byte in its pool's lock file: FNV-1a of its name,
+/// folded to 29 bits. All daemons have to agree on it, so it can never change.
+#[must_use]
+pub fn member_hash(name: &str) -> u32 {
+    const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const FNV_PRIME: u64 = 0x0100_0000_01b3;
+
+    let mut hash = FNV_OFFSET_BASIS;
+    for byte in name.bytes() {
+        hash = (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
+    }
+    let folded = (hash ^ (hash >> 29) ^ (hash >> 58)) % (1 << 29);
+    u32::try_from(folded).expect("it has 29 bits")
+}

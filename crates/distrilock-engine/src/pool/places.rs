@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use distrilock_protocol::pool::Taken;
+use distrilock_protocol::pool::{Taken, member_hash};
 
 use crate::spans::Spans;
 
@@ -37,20 +37,11 @@ fn span_at(place: u32) -> Range<u32> {
     place..place + 1
 }
 
-/// Returns the *place* of a member, the byte of the lock file that its holder locks: FNV-1a of its
-/// name, folded to 29 bits. All daemons have to agree on it, so it can never change. Two names with
-/// the same place exclude each other, which is safe.
+/// Returns the *place* of a member: the byte of the lock file that its holder locks, so that no
+/// other daemon can grant it. Two names with the same place exclude each other, which is safe.
 #[must_use]
 pub fn place_of(name: &str) -> u32 {
-    const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
-    const FNV_PRIME: u64 = 0x0100_0000_01b3;
-
-    let mut hash = FNV_OFFSET_BASIS;
-    for byte in name.bytes() {
-        hash = (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
-    }
-    let folded = (hash ^ (hash >> 29) ^ (hash >> 58)) % u64::from(MEMBERS.end - MEMBERS.start);
-    MEMBERS.start + u32::try_from(folded).expect("it has 29 bits")
+    MEMBERS.start + member_hash(name)
 }
 
 /// Converts a length to the type in which requests count slots and members.

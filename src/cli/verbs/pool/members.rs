@@ -17,6 +17,7 @@ use crate::cli::options::hosts::never_matching;
 use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::shown;
 use distrilock_client::{Client, NameSettings, Pause, shell};
+use distrilock_protocol::pool::member_hash;
 
 type ByName<'a> = BTreeMap<&'a str, &'a NameSettings>;
 
@@ -78,9 +79,29 @@ impl<'a> Additions<'a> {
         self.added.get(member)?.iter().copied().find(|to| is_move(member, &from.hosts, &to.hosts))
     }
 
+    /// Warns of two members whose names lead to the same byte of the lock file, if one is new.
+    fn warn_of_shared_bytes(&self) {
+        for pool in self.after.values() {
+            let is_new = |member: &str| !is_listed(&self.before, &pool.name, member);
+            let mut by_hash = BTreeMap::new();
+            for member in pool.members.iter().map(|member| member.name.as_str()) {
+                if let Some(other) = by_hash.insert(member_hash(member), member)
+                    && (is_new(member) || is_new(other))
+                {
+                    warn(&format!(
+                        "{other} and {member} of {} cannot be in use at the same time, since their names have the same \
+                         checksum; rename one of them",
+                        shown(&pool.name)
+                    ));
+                }
+            }
+        }
+    }
+
     /// Prints all warnings. It asks for the holders again, since one may have come meanwhile.
     pub(super) async fn warn(&self, client: &Client, stage: Stage) {
         let (moves, unknown) = self.moves_in_use(client).await;
+        self.warn_of_shared_bytes();
         // Without an answer, the warnings assume a daemon that does nothing for a moved member.
         let paused = if self.added.is_empty() { Vec::new() } else { client.pauses().await.unwrap_or_default() };
         let paused: ByName<'_> = paused.iter().map(|it| (&*it.name, it)).collect();
