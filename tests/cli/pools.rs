@@ -284,3 +284,32 @@ fn members_that_exclude_each_other_are_named() {
     assert_eq!(run(&daemon, "run -n --pool lab --member device-3768 true", &[]).code(), 1);
     assert_eq!(run(&daemon, "run -n --pool lab --member device-3768b true", &[]).code(), 0);
 }
+
+/// A daemon with these access rules and four rigs, and the address of its Unix socket.
+fn lab_with_rules(folder: &std::path::Path, rules: &str) -> (Daemon, String) {
+    let file = folder.join("access.toml");
+    std::fs::write(&file, rules).expect("it is written");
+    let mut admin = Daemon::setup().directory(folder).flag("--access", RULES).start();
+    assert_eq!(run(&admin, "pool set rig rig1,rig2,rig3,rig4", &[]).code(), 0);
+    admin.terminate();
+    let socket = format!("unix:{}/socket", folder.display());
+    (Daemon::setup().directory(folder).flag("--access", &file.to_string_lossy()).tcp(&socket).start(), socket)
+}
+
+/// A pass for repairs, even a renewed one, draws only the job that names the broken rig. A rig that
+/// is reserved for a test is still its owner's first choice.
+#[test]
+fn a_pass_for_repairs_draws_no_ordinary_job() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_daemon, socket) = lab_with_rules(folder.path(), &std::fs::read_to_string(RULES).unwrap());
+    let says = |line| ended(command(&socket, &words(line, &[]))).out;
+    let any_rig = || says("run -n --pool rig printenv DISTRILOCK_MEMBER");
+    says("pause rig rig2 --reason broken");
+    for _ in 0..2 {
+        says("pause rig rig2 --reason broken --allow me");
+        assert_eq!([any_rig(), any_rig(), any_rig()], ["rig1\n", "rig3\n", "rig4\n"]);
+    }
+    assert_eq!(says("run -n --pool rig --member rig2 echo repaired"), "repaired\n");
+    says("pause rig rig3 --reason soak --allow me");
+    assert_eq!([any_rig(), any_rig()], ["rig3\n"; 2]);
+}

@@ -115,7 +115,7 @@ impl Draft {
         }
     }
 
-    fn pause(&mut self, pause: Pause) -> Result<(), Refused> {
+    fn pause(&mut self, mut pause: Pause) -> Result<(), Refused> {
         if let Some(unknown) = pause.member.as_ref().filter(|member| !self.members.contains_key(*member)) {
             return Err(self.no_member(unknown));
         }
@@ -123,6 +123,10 @@ impl Draft {
             return Err(mismatch("the end of the pause is in the past, by the daemon's clock".into()));
         }
         let stack = self.pauses.entry(pause.member.clone()).or_default();
+        if let Some(replaced) = stack.iter().find(|other| other.reason == pause.reason) {
+            let was_out_of_service = replaced.member.is_some() && (replaced.allow.is_empty() || replaced.repair);
+            pause.repair = was_out_of_service && !pause.allow.is_empty();
+        }
         stack.retain(|other| other.reason != pause.reason);
         stack.push(pause);
         sort_pauses(stack);

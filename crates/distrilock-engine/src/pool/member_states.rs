@@ -155,15 +155,21 @@ impl MemberStates {
 }
 
 /// Computes the sort key by which free members are granted, the lowest first. Reserved members come
-/// before open ones, since others cannot use them. Within each of the two, unused members come in
-/// the pool's order, and then the others from the least recently used one on.
+/// before open ones, since others cannot use them, and those in repair come last. Within each
+/// group, unused members come in the pool's order, and then the others from the least recently used
+/// one on.
 fn preference_of(members: &Members, index: usize, last_used: u64) -> u64 {
-    const AFTER_RESERVED: u64 = 1 << 63;
+    const AFTER_RESERVED: u64 = 1 << 62;
+    const AFTER_OPEN: u64 = 1 << 63;
 
     let placed = &members[index];
     let goes_by_position = last_used == NEVER_USED || members.order == GrantOrder::Fixed;
     let key = if goes_by_position { placed.position as u64 } else { members.len() as u64 + last_used };
-    if placed.service == Service::Open { AFTER_RESERVED | key } else { key }
+    match placed.service {
+        Service::Paused(_) => key,
+        Service::Open => AFTER_RESERVED | key,
+        Service::InRepair(_) => AFTER_OPEN | key,
+    }
 }
 
 impl PartialEq for MemberStates {

@@ -25,6 +25,8 @@ pub enum Service {
     Open,
     /// Only to these identities, if there are any.
     Paused(Vec<String>),
+    /// Only to these identities, and only if no other free member fits their request.
+    InRepair(Vec<String>),
 }
 
 impl Service {
@@ -34,7 +36,9 @@ impl Service {
     pub fn admits(&self, identity: Option<&str>) -> bool {
         match self {
             Self::Open => true,
-            Self::Paused(allowed) => allowed.iter().any(|allowed| Some(allowed.as_str()) == identity),
+            Self::Paused(allowed) | Self::InRepair(allowed) => {
+                allowed.iter().any(|allowed| Some(allowed.as_str()) == identity)
+            }
         }
     }
 }

@@ -108,5 +108,5 @@ fn service_under(pauses: &[Pause]) -> Service {
             allowed.push(identity.clone());
         }
     }
-    Service::Paused(allowed)
+    if pauses.iter().any(|pause| pause.repair) { Service::InRepair(allowed) } else { Service::Paused(allowed) }
 }

@@ -115,6 +115,10 @@ pub struct Pause {
     /// The verified identity that made the reservation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
+    /// Whether the member was out of service for this reason before anybody was allowed to pass.
+    /// It is then granted only if no other member will do.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repair: bool,
 }
 
 impl Pause {
