@@ -11,7 +11,7 @@ use toml::Spanned;
 use super::globs::Globs;
 use super::lint;
 use super::pattern::{Glob, Who, WhoError};
-use super::quota::Limits;
+use super::quota::{Limits, ReservationLimits};
 use super::rule_set::RuleSet;
 use super::rules::{Rule, Rules, RulesId};
 use super::subjects::{Mentioned, Subjects};
@@ -49,7 +49,7 @@ struct File {
     limits: Vec<Spanned<FileLimit>>,
 }
 
-/// The longest `hold_max`: a year.
+/// The longest `hold_max` and `reserve_max`: a year.
 const HOLD_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 
 /// Where the lines of a text begin.
@@ -235,16 +235,29 @@ impl Rules {
         }
         let mut limits = Vec::new();
         for (number, limit) in (0..).zip(limits_of_file) {
-            let &FileLimit { ref who, sessions, locks, waits, requests_per_second, ref hold_max } = limit.get_ref();
-            let hold_max = hold_max.as_ref().map(|text| {
+            let &FileLimit {
+                ref who,
+                sessions,
+                locks,
+                waits,
+                requests_per_second,
+                ref hold_max,
+                reservations,
+                ref reserve_max,
+            } = limit.get_ref();
+            let time = |key: &str, text: &Option<Spanned<String>>| {
+                let Some(text) = text else { return Ok(None) };
                 human_values::time(text.get_ref(), HOLD_MAX)
-                    .map_err(|error| reader.wrong(text.span(), format!("hold_max: {error}")))
-            });
+                    .map(Some)
+                    .map_err(|error| reader.wrong(text.span(), format!("{key}: {error}")))
+            };
+            let hold_max = time("hold_max", hold_max)?;
+            let reservations = ReservationLimits { count: reservations, time: time("reserve_max", reserve_max)? };
             for text in who {
                 let subject = reader.subject(text)?;
                 reader.subjects.mentions[subject as usize].limit.get_or_insert(number);
             }
-            limits.push(Limits { sessions, locks, waits, requests_per_second, hold_max: hold_max.transpose()? });
+            limits.push(Limits { sessions, locks, waits, requests_per_second, hold_max, reservations });
         }
         let count = rules.len();
         let numbers = |mut of_name: Vec<u32>| {

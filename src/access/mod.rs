@@ -30,7 +30,7 @@ pub(crate) use file::RulesError;
 pub(crate) use identity::{Identity, Origin};
 use nix::unistd::Uid;
 use quota::Quota;
-pub(crate) use quota::Share;
+pub(crate) use quota::{ReservationLimits, Share};
 pub(crate) use rules::{Demand, Picked, RIGHTS, Right, Rules};
 pub use token::TokenHash;
 
@@ -185,6 +185,12 @@ impl Access {
     #[must_use]
     pub(crate) fn verified_name(&self, who: &Identity) -> Option<String> {
         self.verified(who).name()
+    }
+
+    /// How many members somebody may reserve and for how long, if any limits apply to them.
+    #[must_use]
+    pub(crate) fn reservation_limits(&self, who: &Identity) -> Option<ReservationLimits> {
+        Some(self.allowed(who, None)?.picked().limits()?.reservations)
     }
 
     /// For how long somebody may hold a lock, if that is limited.

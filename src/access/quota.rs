@@ -20,6 +20,16 @@ pub(crate) struct Limits {
     pub requests_per_second: Option<u32>,
     /// For how long they may hold a lock.
     pub hold_max: Option<Duration>,
+    pub reservations: ReservationLimits,
+}
+
+/// What an identity may reserve with the right `reserve` alone; what is absent is not limited.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ReservationLimits {
+    /// Members at once, of all pools together.
+    pub count: Option<usize>,
+    /// How far ahead a reservation may end.
+    pub time: Option<Duration>,
 }
 
 /// What the sessions of one identity have together.

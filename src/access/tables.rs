@@ -25,6 +25,8 @@ pub(super) struct FileLimit {
     pub(super) waits: Option<usize>,
     pub(super) requests_per_second: Option<u32>,
     pub(super) hold_max: Option<Spanned<String>>,
+    pub(super) reservations: Option<usize>,
+    pub(super) reserve_max: Option<Spanned<String>>,
 }
 
 /// `names = ["*"]` says the same as no names: a rule is then also for what is no lock, such as

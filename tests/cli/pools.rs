@@ -313,3 +313,33 @@ fn a_pass_for_repairs_draws_no_ordinary_job() {
     says("pause rig rig3 --reason soak --allow me");
     assert_eq!([any_rig(), any_rig()], ["rig3\n"; 2]);
 }
+
+/// A tester may reserve two rigs for twelve hours. Renewing and ending stay possible at the limit.
+#[test]
+fn access_rules_limit_reservations() {
+    let folder = tempfile::tempdir().unwrap();
+    let rules = r#"
+        [[rule]]
+        who = ["anyone"]
+        may = ["lock", "reserve"]
+        [[limit]]
+        who = ["anyone"]
+        reservations = 2
+        reserve_max = "12h"
+    "#;
+    let (_daemon, socket) = lab_with_rules(folder.path(), rules);
+    for (line, refusal) in [
+        ("pause --allow me rig rig1", "reserve_max"),
+        ("pause --allow me rig rig1 --for 13h", "reserve_max"),
+        ("pause --allow me rig rig1,rig2,rig3 --for 1h", "may have 2"),
+        ("pause --allow me rig rig1,rig2 --for 12h", ""),
+        ("pause --allow me rig rig3 --for 1h", "may have 2"),
+        ("pause --allow me rig rig2 --for 1h", ""),
+        ("resume rig rig1", ""),
+        ("pause --allow me rig rig3 --for 1h", ""),
+    ] {
+        let tester = ended(command(&socket, &words(line, &["--reason", "soak"])));
+        let status = if refusal.is_empty() { 0 } else { 77 };
+        assert!(tester.code() == status && tester.err.contains(refusal), "{line}: {}", tester.err);
+    }
+}

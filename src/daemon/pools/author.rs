@@ -1,8 +1,14 @@
 //! [`Author`]: who changes the settings, and what the right `reserve` alone allows (decision 50).
 
+use super::names::Names;
 use super::refused::Refused;
-use crate::access::Identity;
+use crate::access::{Identity, ReservationLimits};
+use crate::base::clock::millis;
+use crate::base::human_values::time_in_words;
 use distrilock_protocol::v1::{Change, ErrorWord, Pause};
+
+/// A client computes the end of `--for 12h` on its own clock, which may be this much ahead.
+const CLOCK_AHEAD_MS_MAX: u64 = 60_000;
 
 /// Who changes the settings.
 #[derive(Debug)]
@@ -11,6 +17,7 @@ pub(crate) struct Author {
     pub(crate) by: String,
     /// What is proven.
     pub(crate) identity: Identity,
+    pub(crate) reservation_limits: ReservationLimits,
     /// Its hello names a process, but no command line. The libraries name both.
     pub(crate) may_be_the_command: bool,
 }
@@ -43,6 +50,41 @@ impl Author {
         }
         Ok(name)
     }
+
+    /// Refuses a reservation that would last longer than the access rules allow its author.
+    pub(super) fn check_duration(&self, change: &Change, now_unix_ms: u64) -> Result<(), Refused> {
+        let Change::Reserve { until_unix_ms, .. } = change else { return Ok(()) };
+        let Some(time_max_ms) = self.reservation_limits.time.map(millis) else { return Ok(()) };
+        let latest_ms = now_unix_ms + time_max_ms + CLOCK_AHEAD_MS_MAX;
+        if until_unix_ms.is_some_and(|until_ms| until_ms <= latest_ms) {
+            return Ok(());
+        }
+        let time_max = time_in_words(time_max_ms);
+        let message = format!(
+            "your reservations have to end within {time_max} (reserve_max in the access rules); choose an end, as with --for '{time_max}'"
+        );
+        Err((ErrorWord::Limit, message))
+    }
+
+    /// Refuses a change that has raised the number of the author's reservations beyond the limit.
+    /// Somebody who has too many already, as after a change of the rules, can still end them.
+    pub(super) fn check_count(&self, before: usize, after: usize) -> Result<(), Refused> {
+        if let Some(count_max) = self.reservation_limits.count
+            && after > before.max(count_max)
+        {
+            let message = format!(
+                "you would have {after} reservations, and may have {count_max} (reservations in the access rules); resume another member first"
+            );
+            return Err((ErrorWord::Limit, message));
+        }
+        Ok(())
+    }
+}
+
+/// Counts the members that an identity has reserved for itself.
+pub(super) fn count_reservations(names: &Names, owner: Option<&str>) -> usize {
+    let pauses = names.values().flat_map(|settings| &settings.pauses);
+    pauses.filter(|pause| pause.member.is_some() && pause.owner.as_deref() == owner && !pause.stops(owner)).count()
 }
 
 fn user_by_number(who: &str) -> Option<String> {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::author::{Permitted, check_own, reservable_member};
+use super::author::{Author, Permitted, check_own, count_reservations, reservable_member};
 use super::draft::Draft;
 use super::names::{Names, bytes};
 use super::refused::{Refused, mismatch, over_limit};
@@ -59,15 +59,17 @@ impl EndedByAuthor {
     }
 }
 
-/// Applies changes that `by`, whose verified name is `owner`, makes to the settings of a revision.
+/// Applies the changes of an author, whose verified name is `owner`, to the settings of a revision.
 pub(super) fn apply(
     names: &mut Names,
     revision: u64,
     changes: Vec<Permitted>,
-    by: &str,
+    author: &Author,
     owner: Option<&str>,
     now_unix_ms: u64,
 ) -> Result<EndedByAuthor, Refused> {
+    let is_limited = changes.iter().any(|change| change.only_own);
+    let reserved_before = count_reservations(names, owner);
     let mut touched = BTreeSet::new();
     let mut ended = EndedByAuthor::default();
     let mut drafts: BTreeMap<_, _> =
@@ -86,13 +88,17 @@ pub(super) fn apply(
         let draft = drafts.entry(name.clone()).or_insert_with(|| Draft::new(NameSettings::new(&name)));
         if only_own {
             check_own(&change, owner, draft.pauses_of(reservable_member(&change)), draft.pauses_of(None))?;
+            author.check_duration(&change, now_unix_ms)?;
         }
         ended.record(&name, &change, if only_own { owner } else { None });
-        draft.apply(change, by, owner, now_unix_ms)?;
+        draft.apply(change, &author.by, owner, now_unix_ms)?;
         touched.insert(name);
     }
     names.extend(drafts.into_iter().filter_map(|(name, draft)| Some((name, draft.finish()?))));
     touched.iter().filter_map(|name| names.get(name)).try_for_each(check_size)?;
+    if is_limited {
+        author.check_count(reserved_before, count_reservations(names, owner))?;
+    }
     check_all(names)?;
     check_groups(names, &touched)?;
     Ok(ended)

@@ -280,7 +280,7 @@ impl SettingsStore {
         let findings = self.departure_check.run_on_some(files, &self.listing().moves.departures);
         let written = self.write(&author.by, clears, &findings, |names, revision, now_ms| {
             let policies = Policies::of(revision, names.values());
-            let ended = edit::apply(names, revision, changes, &author.by, owner.as_deref(), now_ms)?;
+            let ended = edit::apply(names, revision, changes, author, owner.as_deref(), now_ms)?;
             if is_old_apply {
                 mended = policies.put_back(names);
             }

@@ -130,6 +130,7 @@ pub(in crate::daemon::session) fn start(
     let author = Author {
         by: describe_author(caller, shared),
         identity: shared.access.verified(&caller.mailbox.identity()),
+        reservation_limits: shared.access.reservation_limits(&caller.mailbox.identity()).unwrap_or_default(),
         may_be_the_command: caller.mailbox.introduction().is_some_and(|it| it.pid.is_some() && it.command.is_none()),
     };
     match store.configure(all_changes, author) {
