@@ -250,6 +250,17 @@ fn a_waiter_for_a_paused_member_keeps_nothing_else() {
     }
 }
 
+/// While one run of a frequent job waits for a paused rig, the later ones are skipped.
+#[test]
+fn runs_do_not_pile_up_behind_a_paused_member() {
+    let daemon = daemon();
+    assert_eq!(run(&daemon, "pause rig rig1 --reason broken", &[]).code(), 0);
+    let job = "run --skip-if-busy build --pool rig --member rig1";
+    let _first = waiting(&daemon, job);
+    let later = run(&daemon, job, &["echo", "ran"]);
+    assert_eq!((later.code(), later.out + &later.err), (0, String::new()));
+}
+
 /// Somebody reserves a rig on which a job of another daemon has just begun. The answer says so, and
 /// `--wait` returns only when that job has ended. Jobs on other rigs do not matter.
 #[test]
@@ -269,7 +280,7 @@ fn a_reservation_shows_the_running_job_and_can_wait_for_it() {
     job.signal(nix::sys::signal::Signal::SIGTERM);
     job.end();
     assert_eq!(person.end().code(), 0);
-    assert!(!run(&daemon, reserve, &[]).out.contains(" still "));
+    assert_eq!(run(&daemon, reserve, &["--wait", "0"]).code(), 0);
 }
 
 /// Two names lead to the same byte of the lock file. Adding the second says so, and only then.
@@ -341,5 +352,20 @@ fn access_rules_limit_reservations() {
         let tester = ended(command(&socket, &words(line, &["--reason", "soak"])));
         let status = if refusal.is_empty() { 0 } else { 77 };
         assert!(tester.code() == status && tester.err.contains(refusal), "{line}: {}", tester.err);
+    }
+}
+
+/// `who` finds the holder of a member whose name is a path, a link or a text.
+#[test]
+fn who_knows_members_of_any_name() {
+    let daemon = daemon();
+    let link = daemon.directory().join("by-id");
+    std::os::unix::fs::symlink("/dev/zero", &link).unwrap();
+    let link = link.to_str().unwrap();
+    assert_eq!(run(&daemon, "pool set lab /dev/null /no/such/device", &["Pixel 7", link]).code(), 0);
+    let _holder = holding(&daemon, "run --pool lab --take 4");
+    for typed in ["/dev/null", link, "name:Pixel 7", "name:/no/such/device"] {
+        let said = run(&daemon, "who", &[typed]).out;
+        assert!(said.contains("is a member of the pool lab, and is held by"), "{typed}: {said}");
     }
 }

@@ -10,12 +10,10 @@ use super::{holders, lists};
 use crate::account::{LockRequest, LockView};
 use crate::base::patience::stretched;
 use crate::cli::options::invocation::DISTRILOCK;
-use crate::cli::options::names::{Names, as_argument, shown};
+use crate::cli::options::names::{Names, as_argument, member_named, shown};
 use crate::cli::text::output::{duration, escaped, message};
 use crate::cli::text::{pause, sessions};
-use distrilock_client::{
-    Client, ErrorWord, HistoryQuery, LockName, NameSettings, Obstacle, RequestError, TEXT_PREFIX, shell,
-};
+use distrilock_client::{Client, ErrorWord, HistoryQuery, LockName, NameSettings, Obstacle, RequestError, shell};
 
 /// How long the daemon may take for a fact that it reads from the lock directory.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
@@ -137,21 +135,25 @@ pub(crate) async fn skipped_runs(client: &Client, lock: &LockView) -> Option<Str
 
 /// Warns if a name that has no records of its own is that of a pool's member.
 pub(crate) async fn point_to_pools(client: &Client, name: &LockName) {
-    let text = shown(name.as_str());
-    let member = text.strip_prefix(TEXT_PREFIX).unwrap_or(&text);
+    let member = &member_named(name.as_str());
     let pools = if member == name.as_str() {
         let peeked = client.peek_with_delay(member, false).await.ok();
         peeked.and_then(|peeked| peeked.settings).unwrap_or_default().member_of
     } else {
-        // The lock's name encodes a text or a path, and a member's name does not.
-        let all = client.settings().await.unwrap_or_default().into_iter();
-        all.filter(|pool| pool.members.iter().any(|it| it.name == member)).map(|pool| pool.name).collect()
+        pools_with(client, member).await
     };
     for pool in pools {
         let (shown, typed) = (shown(&pool), as_argument(&pool));
         let advice = format!("{DISTRILOCK} history {} | grep -wFe {}", shell::word(&typed), shell::word(member));
         message(&escaped(&format!("warning: {member} is a member of the pool {shown}; for its use, see: {advice}")));
     }
+}
+
+/// The pools that have a member whose name is a text or a path. A peek does not find those, since
+/// the name of a lock encodes such a text, and the name of a member does not.
+pub(crate) async fn pools_with(client: &Client, member: &str) -> Vec<String> {
+    let all = optional("which pools have such a member", client.settings()).await.unwrap_or_default();
+    all.into_iter().filter(|pool| pool.member(member).is_some()).map(|pool| pool.name).collect()
 }
 
 /// A pool that has a member with the name of a lock.

@@ -202,6 +202,12 @@ pub(crate) fn exact_names(patterns: &[NamePattern]) -> Option<Vec<LockName>> {
     is_exact.then(|| texts.iter().flat_map(names).collect())
 }
 
+/// The member that somebody may have meant by a lock's name, which encodes a path or a text.
+pub(crate) fn member_named(name: &str) -> String {
+    let shown = shown(name);
+    shown.strip_prefix(TEXT_PREFIX).unwrap_or(&shown).to_owned()
+}
+
 /// Whether a name matches one of these patterns, or there are none.
 pub(crate) fn is_chosen(patterns: &[NamePattern], name: &str) -> bool {
     patterns.is_empty() || patterns.iter().any(|pattern| pattern.matches(name))

@@ -9,11 +9,11 @@
 
 use crate::account::{LockRequest, LockView};
 use crate::cli::error::CommandError;
-use crate::cli::lock::account::{Account, Membership, skipped_runs, warn_if_failing};
+use crate::cli::lock::account::{Account, Membership, pools_with, skipped_runs, warn_if_failing};
 use crate::cli::lock::holders;
 use crate::cli::options::PeekOptions;
 use crate::cli::options::invocation::DISTRILOCK;
-use crate::cli::options::names::shown;
+use crate::cli::options::names::{member_named, shown};
 use crate::cli::status;
 use crate::cli::text::jobs::Job;
 use crate::cli::text::output::{escaped, json_line, print};
@@ -70,11 +70,20 @@ async fn report_on(
         false if options.sequence.is_some() && !knows_sequence => status::SYSTEM,
         false => status::DONE,
     };
-    let lock = &account.lock;
     if options.json {
-        return Ok((json_line(&sessions::lock_to_json(lock)), status));
+        return Ok((json_line(&sessions::lock_to_json(&account.lock)), status));
     }
-    let memberships = Membership::all(client, &lock.lock, &lock.settings.member_of).await?;
+    let mut memberships = Membership::all(client, &account.lock.lock, &account.lock.settings.member_of).await?;
+    // A pool may list a path as it was typed, or with its links resolved.
+    for name in options.names.both(name) {
+        let member = member_named(name.as_str());
+        if in_full && member != name.as_str() {
+            let pools = pools_with(client, &member).await;
+            memberships.extend(Membership::all(client, &member, &pools).await?);
+            account.lock.settings.member_of.extend(pools);
+        }
+    }
+    let lock = &account.lock;
     let membership = |it: &Membership| format!("{}; see: {DISTRILOCK} who {}", it.describe(), it.pool_argument());
     let mut lines: Vec<String> = memberships.iter().map(membership).collect();
     lines.extend(if in_full { everything(&account) } else { briefly(lock) });

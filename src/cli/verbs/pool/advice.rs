@@ -22,12 +22,6 @@ pub(super) fn argument(name: &str) -> String {
     shell::word(&typed).into_owned()
 }
 
-/// The member that somebody may have meant by a lock's name, which encodes a path or a text.
-pub(super) fn member_named(name: &str) -> String {
-    let shown = shown(name);
-    shown.strip_prefix(TEXT_PREFIX).unwrap_or(&shown).to_owned()
-}
-
 /// Whether a pool lists a member.
 pub(super) fn has_member(pool: &NameSettings, member: &str) -> bool {
     pool.member(member).is_some()

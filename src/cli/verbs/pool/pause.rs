@@ -4,16 +4,17 @@ use std::path::Path;
 
 use tokio::time::Instant;
 
-use super::in_use;
-use crate::cli::status;
-use super::advice::{member_named, pools_of, suggestion, warn};
+use super::advice::{pools_of, suggestion, warn};
 use super::change::{SettingsError, failure, failure_of_pools, is_unknown_change, report};
+use super::in_use;
 use super::target::{Target, bare_name};
 use crate::base::name_pattern;
 use crate::base::wildcard::matches;
 use crate::cli::error::CommandError;
+use crate::cli::options::names::member_named;
 use crate::cli::options::paths::split_pattern;
 use crate::cli::options::pool::PauseOptions;
+use crate::cli::status;
 use crate::cli::text::output::{escaped, message};
 use crate::cli::text::pause;
 use distrilock_client::{Change, Client, Configured, NameSettings, Pause, TEXT_PREFIX, names, shell};

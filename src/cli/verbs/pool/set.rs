@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::advice::{argument, has_member, member_named, pools_of, suggestion, warn};
+use super::advice::{argument, has_member, pools_of, suggestion, warn};
 use super::change::{SettingsError, failure, failure_of_pools, report};
 use super::members::{Additions, Stage, stem};
 use super::table;
 use crate::cli::error::CommandError;
 use crate::cli::options::invocation::DISTRILOCK;
+use crate::cli::options::names::member_named;
 use crate::cli::options::names::shown;
 use crate::cli::options::pool::ReplyOptions;
 use crate::cli::text::output::{escaped, print};
