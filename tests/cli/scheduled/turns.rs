@@ -117,3 +117,14 @@ fn an_outdated_build_is_not_a_run() {
     let summary = run(&daemon, "history --summary --json deploy").out;
     assert!(summary.contains("\"runs\":1,") && summary.contains("\"replaced\":1"), "{summary}");
 }
+
+/// The summary has short failures but no short successes, and tells its reader so.
+#[test]
+fn the_summary_says_what_it_leaves_out() {
+    let daemon = Daemon::start();
+    assert_eq!(run(&daemon, "run flaky false").code(), 1);
+    eventually("it is recorded", || run(&daemon, "history --summary").out.contains("FAILED"));
+    let mut keyboard = Keyboard::with_shell(&daemon.tcp());
+    keyboard.press(&format!("{DISTRILOCK} history --summary\n"));
+    keyboard.shows("RUNS leaves out successes", 1);
+}

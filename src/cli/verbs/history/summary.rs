@@ -41,6 +41,9 @@ pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<
     if options.by_member && fetched.all.summaries.is_empty() {
         message("no pool with members matches; for other locks, use --summary alone");
     }
+    if !options.json && io::stderr().is_terminal() && fetched.all.summaries.iter().any(|summary| summary.failed > 0) {
+        message("RUNS leaves out successes that took less than a second, so the share of failures may be lower");
+    }
     fetched.all.incomplete.iter().for_each(|why| message(&format!("incomplete: {}", escaped(why))));
     Ok(status::DONE)
 }

@@ -53,7 +53,7 @@ function aboutUsage(summary) {
   return [
     ...part(`Since ${clock(usage.from)}`, facts([
       ["Busy", shareText(busy) + (paused ? " of what was not paused" : "")], ["Paused", paused ? shareText(paused) : null],
-      ["Runs", number(runs)], ["Failed", failed ? number(failed) : null, "bad"], ["Replaced", replaced ? number(replaced) : null],
+      ["Runs", failed ? `${number(runs)}, without successes under a second` : number(runs)], ["Failed", failed ? number(failed) : null, "bad"], ["Replaced", replaced ? number(replaced) : null],
       ["Gave up", gaveUp ? number(gaveUp) : null],
       ["Wait", longest >= 1000 ? `median: ${waitText(median)}, longest: ${waitText(longest)}` : "none"],
       ["Top users", users.length ? make("span", "", ...dotted(users.map(user))) : null],
