@@ -78,6 +78,8 @@ class Correction:
     #: The test that shows that the old result was wrong.
     test: str
     says: str = ""
+    #: A pattern for the earlier steps, a line each, if the correction applies only after some.
+    after: str = ""
     #: The directories differ afterwards, even if only a warning shows that.
     is_lasting: bool = False
 
@@ -94,10 +96,12 @@ def corrections(release: str) -> list[Correction]:
 def first(steps: list[Step], old: list[Outcome], new: list[Outcome], known: list[Correction]) -> Difference | None:
     """The first difference that is no correction. After a correction other than a warning, the two
     directories differ, and the rest of the program says nothing."""
-    for step, old_outcome, new_outcome in zip(steps, old, new, strict=True):
+    for index, (step, old_outcome, new_outcome) in enumerate(zip(steps, old, new, strict=True)):
+        earlier = "\n".join(map(str, steps[:index]))
+        applicable = [correction for correction in known if re.search(correction.after, earlier)]
         for text in _of_step(old_outcome, new_outcome):
             found = Difference(step, text, new_outcome.errors)
-            covering = [correction for correction in known if correction.covers(found)]
+            covering = [correction for correction in applicable if correction.covers(found)]
             if not covering:
                 return found
             if not text.startswith("stderr") or any(correction.is_lasting for correction in covering):
