@@ -28,6 +28,13 @@ pub(crate) fn on_two_hosts(server: &Server, report: &Report) {
         second.session().request(json!({"op": "settings"}))["names"].as_array().is_some_and(|names| names.len() == 2)
     });
 
+    let turns = [&first, &second, &second, &first].map(|node| {
+        let (mut session, reply) = tried(node, want("rig", 1));
+        session.release("rig");
+        reply["members"][0]["name"].clone()
+    });
+    report.check("members take turns across hosts", turns == ["rig1", "rig2", "rig1", "rig2"], format!("{turns:?}"));
+
     let [(_one, one), (_other, other), (_, third)] = [&first, &second, &first].map(|node| tried(node, want("rig", 1)));
     let are_apart = one["members"][0]["name"] == "rig1" && other["members"][0]["name"] == "rig2";
     report.check("each member has one holder", are_apart && third["error"] == "busy", format!("{one} {other} {third}"));

@@ -400,6 +400,49 @@ fn members_take_turns() {
     ["a2", "a2"].into_iter().for_each(job);
 }
 
+/// Each job comes to another daemon as soon as the last one has ended, in a small pool and in a
+/// large one. A long job's member goes last, although it was granted first.
+#[test]
+fn members_take_turns_across_daemons() {
+    for size in [3, 300] {
+        let daemons = two();
+        let servers = daemons.each_ref().map(Daemon::tcp);
+        let names: Vec<String> = (0..size).map(|number| format!("a{number}")).collect();
+        add_members(&servers[0], &names.iter().map(String::as_str).collect::<Vec<_>>());
+        let mut patient = want(1, "");
+        patient["wait_ms"] = Value::Null;
+        for job in 0..6 {
+            tries(&servers[job % 2], patient.clone(), &names[job % size]).release(POOL);
+        }
+
+        patient["where"] = json!({"@member": "a0,a1"});
+        let mut long = tries(&servers[0], patient.clone(), "a0");
+        tries(&servers[0], patient.clone(), "a1").release(POOL);
+        long.release(POOL);
+        let newcomer = setup().directory(daemons[0].directory()).start();
+        tries(&newcomer.tcp(), patient, "a1");
+    }
+}
+
+/// The table of last uses is overwritten, and then cannot be opened. No job notices that, and once
+/// the obstacle is gone, the daemons share their turns again.
+#[test]
+fn no_grant_depends_on_the_table_of_last_uses() {
+    let daemons = two();
+    let [one, other] = daemons.each_ref().map(Daemon::tcp);
+    add_members(&one, &["a1", "a2"]);
+    let table = daemons[0].directory().join(".distrilock/last-used");
+    let job = |member| tries(&one, want(1, ""), member).release(POOL);
+    std::fs::write(&table, vec![0xff; 1 << 20]).unwrap();
+    ["a1", "a2"].into_iter().for_each(job);
+    std::fs::remove_file(&table).unwrap();
+    std::fs::create_dir(&table).unwrap();
+    ["a1", "a2", "a1", "a2"].into_iter().for_each(job);
+    std::fs::remove_dir(&table).unwrap();
+    job("a1");
+    tries(&other, want(1, ""), "a2");
+}
+
 /// Waiters at both daemons outlast a swap of the only member, and a shared holder that comes in
 /// between.
 #[test]

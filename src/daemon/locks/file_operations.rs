@@ -129,6 +129,9 @@ impl Locks {
     pub(super) fn run_file_operation(self: &Arc<Self>, task: Task) -> LockInput {
         let Task { name, op, file, .. } = task;
         let mode_before = file.as_ref().and_then(OpenFile::locked);
+        if mode_before == Some(Mode::POOL) || matches!(op, FileOp::TakeFromPool { .. }) {
+            self.exchange_last_uses(&name, op, mode_before);
+        }
         // This wait precedes the calls, because nothing may come between the proof of a lock and
         // its grant (I3).
         if self.needs_recent_remote_waiters(&name, op) {
@@ -163,6 +166,29 @@ impl Locks {
             self.member_queues.record_taken(&name, slots);
         }
         Input::Done { name, file, outcome, leaves_file }
+    }
+
+    /// Lets a pool's members take turns across daemons: records which ones were released here, and
+    /// gives the engine those that were released elsewhere. `mode` is how the file is locked.
+    ///
+    /// This precedes the operation's calls. A release is thus recorded before its member is free,
+    /// even for an immediate retry, and nothing comes between a lock's proof and its grant (I3).
+    fn exchange_last_uses(&self, pool: &LockName, op: FileOp, mode: Option<Mode>) {
+        let mut released = self.shards.of(pool).take_released_members(pool);
+        // These were lost with the file's lock, perhaps long ago, and must not count as the latest.
+        if mode != Some(Mode::POOL) {
+            released.clear();
+        }
+        let chooses_members = matches!(op, FileOp::TakeFromPool { .. })
+            && self.shards.of(pool).plan(pool).is_some_and(|plan| plan.depends_on_last_use());
+        if released.is_empty() && !chooses_members {
+            return;
+        }
+        let files = &self.storage.files;
+        let used = files.last_used.exchange(&files.dir, pool, &released);
+        if !used.is_empty() {
+            self.shards.of(pool).record_used_members(pool, &used);
+        }
     }
 
     /// Returns whether this daemon needs a recent reading of the other daemons' queue before it

@@ -14,6 +14,7 @@ use sha2::{Digest, Sha256};
 use super::daemon_dir::DaemonDir;
 use super::fence::mark::Mark;
 use super::file_id::FileId;
+use super::last_used::LastUsed;
 use super::mount::Mount;
 use super::network::Network;
 use super::roster::state::Roster;
@@ -36,6 +37,8 @@ pub(crate) struct Files {
     pub(super) roster: Roster,
     /// The names that are not granted for a while after a crash that the roster does not cover.
     pub(super) withheld: Withheld,
+    /// The order in which all daemons have released the members of pools.
+    pub(crate) last_used: LastUsed,
 }
 
 impl Files {
@@ -54,7 +57,14 @@ impl Files {
     /// file system.
     pub(super) fn on(dir: DaemonDir, network: Option<Network>) -> Self {
         let mark = Mark::new(dir.clone(), SUFFIX);
-        Self { dir, network, mark, roster: Roster::default(), withheld: Withheld::default() }
+        Self {
+            dir,
+            network,
+            mark,
+            roster: Roster::default(),
+            withheld: Withheld::default(),
+            last_used: LastUsed::default(),
+        }
     }
 
     /// Returns what is known of the server, if the directory is on a network file system. There,

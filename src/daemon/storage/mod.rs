@@ -18,6 +18,7 @@
 //! | the calls on an open lock file | `lock_file`, `slots`, `pool`, `fence`, `ofd_lock` |
 //! | the meaning of each byte of a lock file, and the identity of a file | [`ranges`], `file_id` |
 //! | delaying the names of a daemon that has died | `roster`, [`keeper_file`], [`kept_file`], `withheld`, `kick_marker` |
+//! | letting the members of pools take turns across daemons | `last_used` |
 //! | passing locked files to the daemon's next process | `hand_over` |
 //! | deleting unused lock files, and protecting used ones from systemd-tmpfiles | `collect`, `cleaners` |
 //! | answering questions of the pools, the health checks and the doctor | `members_in_use`, `probes`, [`trial_lock`] |
@@ -38,6 +39,7 @@ mod hand_over;
 pub(crate) mod keeper_file;
 pub(crate) mod kept_file;
 mod kick_marker;
+mod last_used;
 mod local;
 pub(crate) mod lock_directory;
 mod lock_file;

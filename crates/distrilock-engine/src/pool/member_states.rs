@@ -1,7 +1,7 @@
 //! [`MemberStates`]: which members of a pool are worth testing, and which has been unused longest.
-//! It is only what this daemon has seen, and only decides what a take tests first.
+//! It is only what this daemon has seen or read, and only decides what a take tests first.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
@@ -22,6 +22,19 @@ pub(crate) enum Status {
 /// The last use of a member that was never seen in use. The clock's first tick is 1.
 const NEVER_USED: u64 = 0;
 
+/// How many of a pool's latest releases the daemons share. It is part of a file's format.
+pub const RELEASES_SHARED_MAX: usize = 256;
+
+/// A member that a session of this daemon has released.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct ReleasedMember {
+    /// Its byte of the lock file.
+    pub place: u32,
+    /// Where it stands in the pool's order.
+    pub position: usize,
+}
+
 /// The state of each member of a pool. The lists go by the indexes of the members.
 #[derive(Clone, Debug)]
 pub(crate) struct MemberStates {
@@ -40,6 +53,8 @@ pub(crate) struct MemberStates {
     /// The queues that have had a wake-up since the last take began. If that take finds one of
     /// their members busy, the finding may be outdated.
     pub(crate) woken_queues: BTreeSet<u32>,
+    /// The releases of which other daemons have yet to learn, the oldest first.
+    pub(super) unshared: VecDeque<ReleasedMember>,
 }
 
 impl MemberStates {
@@ -62,6 +77,7 @@ impl MemberStates {
             clock: 0,
             poll_cursor: 0,
             woken_queues: BTreeSet::new(),
+            unshared: VecDeque::new(),
         };
         for index in 0..members.len() {
             let place = members[index].place;
@@ -85,6 +101,7 @@ impl MemberStates {
             states.clock = before.clock;
             states.poll_cursor = before.poll_cursor;
             states.woken_queues = before.woken_queues;
+            states.unshared = before.unshared;
         }
         states
     }
@@ -117,12 +134,26 @@ impl MemberStates {
         self.counts[before as usize] -= 1;
         self.counts[status as usize] += 1;
 
-        let is_seen_in_use = before == Status::HeldHere || status == Status::HeldElsewhere;
-        if is_seen_in_use && self.members.order == GrantOrder::LeastRecentlyUsed {
-            self.clock += 1;
-            self.last_used[index] = self.clock;
-            self.preferences[index] = preference_of(&self.members, index, self.clock);
+        if self.members.order == GrantOrder::Fixed {
+            return;
         }
+        if before == Status::HeldHere || status == Status::HeldElsewhere {
+            self.record_use(index);
+        }
+        if before == Status::HeldHere {
+            if self.unshared.len() == RELEASES_SHARED_MAX {
+                self.unshared.pop_front();
+            }
+            let placed = &self.members[index];
+            self.unshared.push_back(ReleasedMember { place: placed.place, position: placed.position });
+        }
+    }
+
+    /// Makes a member the most recently used one, which is granted after the others of its group.
+    pub(super) fn record_use(&mut self, index: usize) {
+        self.clock += 1;
+        self.last_used[index] = self.clock;
+        self.preferences[index] = preference_of(&self.members, index, self.clock);
     }
 
     /// Returns a member's sort key: among free members, the one with the lowest is granted first.

@@ -19,6 +19,7 @@
 //! | `member_queue` | who is first here for each member |
 //! | `member_order` | who is first at other daemons |
 //! | `member_states` | which members may be free, and which has been unused longest |
+//! | `rotation` | what daemons exchange so that members take turns across all of them |
 //!
 //! A *take* is the file operation that locks a part of the pool. A *try* is a request that does not
 //! wait. A request can ask for several *kinds* of members, each with its own labels and count.
@@ -33,6 +34,7 @@ mod members;
 mod places;
 mod plan;
 mod queue;
+mod rotation;
 mod settings;
 pub(crate) mod state;
 
@@ -45,6 +47,7 @@ use distrilock_protocol::pool::{Member, Share, labels_text};
 use distrilock_protocol::selector::Selector;
 
 pub use matching::assign;
+pub use member_states::{RELEASES_SHARED_MAX, ReleasedMember};
 pub use members::{GrantOrder, Members, Placed, Service};
 use places::saturating_count;
 pub use places::{MEMBERS, PLACES, SLOTS, place_of, places_of};

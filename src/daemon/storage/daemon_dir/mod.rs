@@ -22,6 +22,7 @@
 //!   looks for them creates it. `QUEUE.N` has what does not fit into page N.
 //! - [`SETTINGS`]: pools, hosts and pauses, in two copies (`settings_file`). The first change
 //!   creates them, and [`SETTINGS_NOTE`].
+//! - [`LAST_USED`]: the order in which the members of pools were released (`last_used`).
 //! - [`STAMPS`]`/NAME.run`: when a run began that asked to be remembered (`stamp`). The first
 //!   daemon that writes a stamp creates the directory.
 //! - [`ENDS`]`/NAME.end`: how the latest run went, in the same way (`run_end`).
@@ -97,6 +98,9 @@ pub(crate) const SETTINGS: [&str; 2] = ["settings", "settings.copy"];
 
 /// The note that settings were written, unless it is empty.
 pub(crate) const SETTINGS_NOTE: &str = "settings-note";
+
+/// The table by which the members of pools take turns.
+pub(super) const LAST_USED: &str = "last-used";
 
 /// The directory of the stamps.
 pub(crate) const STAMPS: &str = "stamps";
