@@ -7,7 +7,7 @@
 //! admission ---- a limit, the access rules, its own job, the name's settings -----------------+
 //!    |                                                                                        |
 //!    |  +---+ a part is granted: ask for the next one                                         |
-//!    v  v   | a part is paused: release the others, wait for it alone, then start again       |
+//!    v  v   | a part is paused: release the others***, wait for it alone, then start again    |
 //! Asking ---+ a reserved part is stale**: withdraw (Rewinding), and ask for that one again    |
 //!  | | |                                                                                      |
 //!  | | +-- the engine refuses a part: busy, timed out, cancelled, deadlock, ... --------------+
@@ -30,6 +30,7 @@
 //!   part is stale after that check, the request goes back to Asking; if one is paused, a request
 //!   that waits does
 //! ** its pool has shrunk, or one of its members was paused, removed or given other labels
+//! *** if only a member is paused, the parts with `no_wait` stay reserved
 //! ```
 //!
 //! The engine is asked for one part at a time, in the order of their names, so that two requests

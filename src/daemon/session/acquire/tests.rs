@@ -232,7 +232,8 @@ fn every_acquire_replies_once_and_a_refusal_keeps_nothing() {
     let mut states = 0;
     for waits in [false, true] {
         let singles = ["a", "h"].map(|lock| Acquire::single(name(lock), Want::PLAIN, Labels::new(), waiting(waits)));
-        for acquire in singles.into_iter().chain(["a", "cab", "zha", "hat"].map(|letters| batch(letters, waits))) {
+        for acquire in singles.into_iter().chain(["a", "cab", "zha", "hat", "bat"].map(|letters| batch(letters, waits)))
+        {
             let ages = [Age::Number(1), Age::Arrival { since_ms: 5, keys: vec![1], ignored: Vec::new() }];
             states += walk(&acquire) + ages.map(|age| walk(&checked(acquire.clone(), age))).iter().sum::<usize>();
         }
@@ -265,6 +266,25 @@ fn a_batch_reserves_nothing_during_a_pause_and_keeps_its_place() {
     assert_eq!(step(acquire, granted(false), open), "Publish, Release b, Ask a, Advance(5)");
     assert_eq!(step(acquire, granted(false), open), "Ask b, Advance(5)");
     assert_eq!(step(acquire, granted(false), open), "Grant");
+}
+
+/// A member of the pool `p` is paused before a batch with a tried lock begins, or while it waits.
+/// The batch never lets go of that lock, and takes the others in their order after the pause.
+#[test]
+fn a_waiter_for_a_paused_member_keeps_only_its_tried_lock() {
+    let (open, paused) = (&Condition::Open, &Condition::MemberPaused(name("p")));
+    let early = &mut batch("apt", true);
+    assert_eq!(step(early, Input::Start, paused), "Publish, Ask t, Advance(5)");
+    assert_eq!(step(early, granted(false), paused), "Publish, Ask p, Advance(5)");
+    let late = &mut batch("apt", true);
+    assert_eq!(step(late, Input::Start, open), "Publish, Ask t");
+    assert_eq!([(); 2].map(|()| step(late, granted(false), open)), ["Ask a", "Ask p"]);
+    assert_eq!(step(late, Input::SettingsChanged, paused), "Publish, Release a");
+    for acquire in [early, late] {
+        assert_eq!(step(acquire, granted(false), open), "Publish, Release p, Ask a, Advance(5)");
+        assert_eq!(step(acquire, granted(false), open), "Ask p, Advance(5)");
+        assert_eq!(step(acquire, granted(false), open), "Grant");
+    }
 }
 
 /// A pool that a batch has reserved shrinks while the batch waits for its last lock. The lock that

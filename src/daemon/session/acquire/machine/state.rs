@@ -11,7 +11,7 @@ use distrilock_protocol::v1::ErrorWord;
 /// An acquire of one lock or of several.
 #[derive(Clone, Debug)]
 pub(crate) struct Acquire {
-    /// At least one. Sorted by [`Part::order`], except that a paused one comes first.
+    /// At least one. Sorted by [`Part::order`], except that a [`Paused`] one comes early.
     pub(crate) parts: Box<[Part]>,
     /// How many of the parts, from the front, have been granted.
     pub(crate) granted: usize,
@@ -72,6 +72,24 @@ pub(crate) enum Waiting {
 pub(crate) struct Veto {
     pub(crate) lock: LockName,
     pub(crate) reason: Reason,
+}
+
+/// The lock for which a request has to wait until a pause ends, and what of it is paused.
+#[derive(Debug)]
+pub(super) enum Paused {
+    /// The request keeps no other lock meanwhile.
+    Name(LockName),
+    /// The request keeps only its `no_wait` locks. They make later runs of its job skip, which
+    /// would otherwise pile up during the pause.
+    Member(LockName),
+}
+
+impl Paused {
+    /// Returns the paused name, or the pool of the paused member.
+    pub(super) fn lock(&self) -> &LockName {
+        let (Self::Name(lock) | Self::Member(lock)) = self;
+        lock
+    }
 }
 
 /// What an acquire is waiting for.
@@ -210,6 +228,12 @@ impl Part {
         }
     }
 
+    /// Whether this lock of a waiting request has to wait for a paused member of its pool. A
+    /// `no_wait` lock is refused instead.
+    pub(super) fn waits_for_paused_member(&self, rules: &impl Rules) -> bool {
+        !self.want.no_wait && rules.awaits_paused_member(self)
+    }
+
     /// Returns the key by which parts are sorted: those that are only tried come first, and then
     /// the names decide. Since all requests wait in the same order, no two wait for each other.
     pub(super) fn order(&self) -> (bool, &LockName) {
@@ -305,29 +329,29 @@ impl Acquire {
 
     /// Returns the first lock whose pause stops this request. A pause does not apply to a lock that
     /// the session's job already holds.
-    pub(super) fn first_paused(&self, rules: &impl Rules) -> Option<LockName> {
-        self.locks().find(|lock| rules.is_paused(lock) && !rules.is_held_by_job(lock)).cloned()
+    pub(super) fn first_paused(&self, rules: &impl Rules) -> Option<Paused> {
+        self.locks().find(|lock| rules.is_paused(lock) && !rules.is_held_by_job(lock)).cloned().map(Paused::Name)
     }
 
     /// For a waiting request for several locks, returns the first one that is *paused* (closed to
     /// new holders) for it, as a whole or in the members that it needs. The request then waits for
     /// that one alone, so that it blocks no other lock during the pause. Any other request keeps no
     /// lock for long, and gets `None`.
-    pub(super) fn paused_part(&self, rules: &impl Rules) -> Option<LockName> {
+    pub(super) fn paused_part(&self, rules: &impl Rules) -> Option<Paused> {
         if !self.is_waiting_batch() {
             return None;
         }
-        if let Some(lock) = self.first_paused(rules) {
-            return Some(lock);
+        if let Some(paused) = self.first_paused(rules) {
+            return Some(paused);
         }
-        self.parts.iter().find(|part| self.waits_alone_for_member(part, rules)).map(|part| part.lock.clone())
+        let part = self.parts.iter().find(|part| part.waits_for_paused_member(rules))?;
+        Some(Paused::Member(part.lock.clone()))
     }
 
-    /// Whether the request gives back its other locks because this one of them needs a paused
-    /// member of a pool. A request with a `no_wait` lock does not: it keeps that one so that later
-    /// runs of its job are skipped, and those would otherwise pile up during the pause.
-    pub(super) fn waits_alone_for_member(&self, part: &Part, rules: &impl Rules) -> bool {
-        rules.awaits_paused_member(part) && !self.parts.iter().any(|part| part.want.no_wait)
+    /// Whether the current lock was moved ahead of others because it was paused. The request must
+    /// not keep it while it waits for those, or two requests could wait for each other.
+    pub(super) fn is_out_of_order(&self) -> bool {
+        self.parts[self.granted..].iter().any(|later| later.order() < self.current().order())
     }
 
     /// Returns the position of the first *stale* lock among the first `count`, which must be

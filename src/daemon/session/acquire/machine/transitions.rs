@@ -1,6 +1,6 @@
 //! What each input does to an [`Acquire`]. A transition changes the state and appends effects.
 
-use super::state::{Acquire, Effect, Input, Part, Reason, Rules, Stage, Veto, Waiting};
+use super::state::{Acquire, Effect, Input, Part, Paused, Reason, Rules, Stage, Veto, Waiting};
 use crate::daemon::locks::mailbox::Verdict;
 use crate::daemon::sequence::Age;
 use distrilock_engine::{Answer, Want};
@@ -93,10 +93,13 @@ impl Acquire {
         if self.granted == 0 || is_try || self.is_verifying(&lock) {
             return;
         }
-        if rules.is_paused(&lock) || self.waits_alone_for_member(self.current(), rules) {
-            // The request for this lock stays in the engine's queue, so it is not sent again (A2).
-            self.restart(Some(&lock), effects);
-        } else if matches!(self.stage, Stage::Asking) && self.first_stale(self.granted, rules).is_some() {
+        // The request for this lock stays in the engine's queue, so it is not sent again (A2).
+        if rules.is_paused(&lock) {
+            self.restart(Some(&Paused::Name(lock)), effects);
+        } else if self.current().waits_for_paused_member(rules) {
+            self.restart(Some(&Paused::Member(lock)), effects);
+        }
+        if matches!(self.stage, Stage::Asking) && self.first_stale(self.granted, rules).is_some() {
             // If it waited on, it would keep what it cannot use, and then lose its turn for the
             // current part.
             self.stage = Stage::Rewinding;
@@ -131,10 +134,8 @@ impl Acquire {
                 // If that part now has to wait for a pause, the ones before it must not stay.
                 if let Some(paused) = self.paused_part(rules) {
                     self.restart(Some(&paused), effects);
-                    return self.ask(effects);
                 }
-                let position = self.first_stale(self.granted, rules).unwrap_or(self.granted);
-                return self.ask_again_from(position, effects);
+                return self.ask_from_first_stale(rules, effects);
             }
         }
         match &self.stage {
@@ -169,12 +170,11 @@ impl Acquire {
         if self.is_waiting_batch() && rules.closing().is_none() {
             let paused = self.paused_part(rules);
             // It asked out of order only to learn when the pause is over.
-            let is_resumed = self.granted == 0 && !self.parts.is_sorted_by_key(Part::order);
-            if paused.is_some() || is_resumed {
+            if paused.is_some() || self.is_out_of_order() {
                 // Count the new part, so that it is released with the others.
                 self.granted += 1;
                 self.restart(paused.as_ref(), effects);
-                return self.ask(effects);
+                return self.ask_from_first_stale(rules, effects);
             }
             if let Some(position) = self.first_stale(self.granted, rules) {
                 self.granted += 1;
@@ -195,7 +195,7 @@ impl Acquire {
         // A client may go ahead without a lock that is busy, but not without one that is paused. So
         // the refusal names a paused lock if there is one.
         let lock = match self.paused_part(rules) {
-            Some(paused) if is_busy(&answer) => paused,
+            Some(paused) if is_busy(&answer) => paused.lock().clone(),
             _ => self.current().lock.clone(),
         };
         self.refuse_and_release(lock, Reason::Engine(answer), effects);
@@ -250,7 +250,7 @@ impl Acquire {
         let is_paused_try = paused.is_some() && !self.waits;
         let refusal = if is_paused_try { Some(Answer::BusyHere(None)) } else { rules.closing() };
         if let Some(answer) = refusal {
-            let lock = paused.unwrap_or_else(|| self.parts[position].lock.clone());
+            let lock = paused.as_ref().map_or(&self.parts[position].lock, Paused::lock).clone();
             return self.refuse_and_release(lock, Reason::Engine(answer), effects);
         }
 
@@ -260,7 +260,7 @@ impl Acquire {
         }
         if self.is_batch && paused.is_some() {
             self.restart(paused.as_ref(), effects);
-            self.ask(effects);
+            self.ask_from_first_stale(rules, effects);
         } else {
             self.ask_again_from(position, effects);
         }
@@ -340,35 +340,52 @@ impl Acquire {
         }
     }
 
-    /// Puts the request's locks into the order in which every request takes them, so that no two
-    /// requests each have a lock that the other waits for.
+    /// Puts the locks that the request has yet to get into the order in which every request takes
+    /// them, so that no two requests each have a lock that the other waits for.
     fn sort(&mut self) {
-        self.parts.sort_unstable_by(|one, other| one.order().cmp(&other.order()));
+        self.parts[self.granted..].sort_unstable_by(|one, other| one.order().cmp(&other.order()));
     }
 
-    /// Starts over: releases what is reserved, sorts the parts, and moves `first` to the front. It
-    /// does not ask the engine for anything.
+    /// Starts over: releases what is reserved, sorts the parts, and moves the `paused` one to the
+    /// front, so that the request keeps no other lock from anybody during the pause. It does not
+    /// ask the engine for anything.
     ///
-    /// `first` is a paused lock. The request waits for that one alone, so that it keeps no other
-    /// lock from anybody during the pause.
-    fn restart(&mut self, first: Option<&LockName>, effects: &mut Vec<Effect>) {
+    /// Unless a whole name is paused, the `no_wait` parts stay reserved and in front. They are
+    /// first in the usual order too, so keeping them adds no cycle of waits.
+    fn restart(&mut self, paused: Option<&Paused>, effects: &mut Vec<Effect>) {
         effects.push(Effect::Publish);
+        let keeps_tried = !matches!(paused, Some(Paused::Name(_)));
+        let stays = |part: &&Part| keeps_tried && part.want.no_wait;
         // Release before sorting: the reserved parts are known by their positions.
-        self.release_reserved(effects);
+        let kept = self.parts[..self.granted].iter().take_while(stays).count();
+        self.go_back_to(kept, effects);
         self.sort();
-        if let Some(first) = first
-            && let Some(position) = self.parts.iter().position(|part| part.lock == *first)
+
+        let front = self.parts.iter().take_while(stays).count();
+        let others = &mut self.parts[front..];
+        if let Some(paused) = paused
+            && let Some(position) = others.iter().position(|part| part.lock == *paused.lock())
         {
-            self.parts[..=position].rotate_right(1);
+            others[..=position].rotate_right(1);
         }
-        self.granted = 0;
-        self.has_restarted = true;
+    }
+
+    /// Asks again for the first reserved lock whose pool has changed, or else for the next lock.
+    fn ask_from_first_stale(&mut self, rules: &impl Rules, effects: &mut Vec<Effect>) {
+        let position = self.first_stale(self.granted, rules).unwrap_or(self.granted);
+        self.ask_again_from(position, effects);
     }
 
     /// Releases the request's locks from this position on, because the grant of the first of them
     /// is no longer valid. It asks for that one again, at the request's old place in the queue. It
     /// keeps the earlier ones, so it still takes all in their order.
     fn ask_again_from(&mut self, position: usize, effects: &mut Vec<Effect>) {
+        self.go_back_to(position, effects);
+        self.ask(effects);
+    }
+
+    /// Releases the reserved locks from this position on, so that they have to be asked for again.
+    fn go_back_to(&mut self, position: usize, effects: &mut Vec<Effect>) {
         for part in &self.parts[position..self.granted] {
             if !part.already {
                 effects.push(Effect::Release(part.lock.clone()));
@@ -376,7 +393,6 @@ impl Acquire {
         }
         self.granted = position;
         self.has_restarted = true;
-        self.ask(effects);
     }
 
     /// Refuses a request that a newer one has replaced, or that the lock directory's check has
@@ -415,13 +431,7 @@ impl Acquire {
     fn refuse_and_release(&mut self, lock: LockName, reason: Reason, effects: &mut Vec<Effect>) {
         self.stage = Stage::Done;
         effects.push(Effect::Refuse(lock, reason));
-        self.release_reserved(effects);
-    }
-
-    /// Releases the locks that the request has been granted so far, when it is refused or starts
-    /// over. Those that the session held before the request stay, since the client still relies on
-    /// them (A4).
-    fn release_reserved(&self, effects: &mut Vec<Effect>) {
+        // Those that the session held before stay, since the client still relies on them (A4).
         for part in self.reserved() {
             effects.push(Effect::Release(part.lock.clone()));
         }
