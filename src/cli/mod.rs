@@ -64,7 +64,10 @@ fn act() -> ExitCode {
             let help = if is_long { CommandLine::with_grouped_verbs() } else { CommandLine::with_short_help() };
             print_help_or_error(help.try_get_matches_from(&arguments).err().unwrap_or(error), &arguments)
         }
-        Err(error) => print_help_or_error(error, &arguments),
+        Err(error) => match verbs::who_member::reparse(&error, &arguments) {
+            Some(line) => verbs::main(line, &arguments),
+            None => print_help_or_error(error, &arguments),
+        },
     }
 }
 

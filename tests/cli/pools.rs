@@ -250,15 +250,21 @@ fn a_waiter_for_a_paused_member_keeps_nothing_else() {
     }
 }
 
-/// While one run of a frequent job waits for a paused rig, the later ones are skipped.
+/// While one run of a frequent job waits for a paused rig, the later ones are skipped, and others
+/// can have its licences. Its name sorts before its resources, or between them.
 #[test]
 fn runs_do_not_pile_up_behind_a_paused_member() {
     let daemon = daemon();
-    assert_eq!(run(&daemon, "pause rig rig1 --reason broken", &[]).code(), 0);
-    let job = "run --skip-if-busy build --pool rig --member rig1";
-    let _first = waiting(&daemon, job);
-    let later = run(&daemon, job, &["echo", "ran"]);
-    assert_eq!((later.code(), later.out + &later.err), (0, String::new()));
+    for name in ["build", "nightly"] {
+        assert_eq!(run(&daemon, "pause rig rig1 --reason broken", &[]).code(), 0);
+        let job = &format!("run --skip-if-busy {name} --pool licence --take 4 --pool rig --member rig1");
+        let mut first = waiting(&daemon, job);
+        let later = run(&daemon, job, &["echo", "ran"]);
+        assert_eq!((later.code(), later.out + &later.err), (0, String::new()));
+        assert_eq!(run(&daemon, "run -w 20 --pool licence true", &[]).code(), 0, "{name}");
+        assert_eq!(run(&daemon, "resume rig rig1", &[]).code(), 0);
+        assert_eq!(first.end().out, "ran\n");
+    }
 }
 
 /// Somebody reserves a rig on which a job of another daemon has just begun. The answer says so, and
@@ -362,9 +368,15 @@ fn who_knows_members_of_any_name() {
     let link = daemon.directory().join("by-id");
     std::os::unix::fs::symlink("/dev/zero", &link).unwrap();
     let link = link.to_str().unwrap();
-    assert_eq!(run(&daemon, "pool set lab /dev/null /no/such/device", &["Pixel 7", link]).code(), 0);
-    let _holder = holding(&daemon, "run --pool lab --take 4");
-    for typed in ["/dev/null", link, "name:Pixel 7", "name:/no/such/device"] {
+    let long = "a long name ".repeat(20) + "indeed";
+    let members =
+        ["/dev/null", "/dev//full", "/no/such/device", "usb/1-2", "./tty", "Pixel 7", "10.0.0.7:5555", link, &long];
+    assert_eq!(run(&daemon, "pool set lab", &members).code(), 0);
+    let _holder = holding(&daemon, "run --pool lab --take 9");
+    for (verb, typed) in [("who", "Pixel 8"), ("who", "/no/such/thing"), ("peek", "Pixel 7")] {
+        assert_eq!(run(&daemon, verb, &[typed]).code(), 64, "{verb} {typed}");
+    }
+    for typed in members.into_iter().chain(["name:Pixel 7", "name:/no/such/device"]) {
         let said = run(&daemon, "who", &[typed]).out;
         assert!(said.contains("is a member of the pool lab, and is held by"), "{typed}: {said}");
     }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 
-use super::acquire::lock_names;
 use super::names::{NamePattern, Names};
 use super::selection::{self, MemberList, Selection};
 use super::values;
@@ -47,7 +47,7 @@ pub(crate) struct PeekOptions {
     pub(crate) json: bool,
 
     /// The name of the lock
-    #[arg(value_name = "NAME", value_parser = lock_names())]
+    #[arg(value_name = "NAME", value_parser = OsStringValueParser::new().try_map(|text| Names::parse_with_spelling(&text)))]
     pub(crate) names: Names,
 }
 

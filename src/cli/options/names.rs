@@ -9,7 +9,7 @@
 //! Both names count against limits. The journal and `watch --json` have both, the second one with
 //! `alias_of`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -22,10 +22,10 @@ use distrilock_client::{name_of_text, shell, shown_name};
 use distrilock_protocol::limits::LOCKS_PER_REQUEST_MAX;
 use distrilock_protocol::name::LockName;
 
-/// The names in `NAME[,NAME...]`, the former names of those that have one, and the first path that
-/// may have been meant as a name.
+/// The names in `NAME[,NAME...]`, the former names of those that have one, the first path that may
+/// have been meant as a name, and the [spelling](Self::spelling).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Names(pub(crate) Vec<LockName>, BTreeMap<LockName, LockName>, Option<String>);
+pub(crate) struct Names(pub(crate) Vec<LockName>, BTreeMap<LockName, LockName>, Option<String>, Option<String>);
 
 /// Splits `NAME[,NAME...]` into the names and paths at its beginning, if there are any, and the
 /// texts. A text may contain commas, so it ends only where the next one begins.
@@ -79,6 +79,33 @@ impl Names {
         Ok(names)
     }
 
+    /// Parses names, and keeps the spelling of a single one. A pool may have a member of exactly
+    /// that name, whereas a lock's name has its path resolved and a long text cut.
+    pub(crate) fn parse_with_spelling(text: &OsStr) -> Result<Self, ValueError> {
+        let mut names = Self::parse(text)?;
+        if names.0.len() == 1 {
+            names.3 = text.to_str().map(str::to_owned);
+        }
+        Ok(names)
+    }
+
+    /// The word on the command line, if [`Self::parse_with_spelling`] has kept it.
+    pub(crate) fn spelling(&self) -> Option<&str> {
+        self.3.as_deref()
+    }
+
+    /// The names of members that one of these may stand for, apart from the lock's name itself: as
+    /// it was typed, or a path with or without its links resolved.
+    pub(crate) fn as_members(&self, name: &LockName) -> BTreeSet<String> {
+        let mut members: BTreeSet<String> = self.both(name).map(|name| member_named(name.as_str())).collect();
+        if let Some(spelling) = self.spelling() {
+            members.insert(spelling.to_owned());
+            members.extend(spelling.strip_prefix(TEXT_PREFIX).map(str::to_owned));
+        }
+        members.remove(name.as_str());
+        members
+    }
+
     /// A single name, path or text.
     pub(crate) fn one(text: &str) -> Result<Self, ValueError> {
         match text.strip_prefix(TEXT_PREFIX) {
@@ -89,7 +116,7 @@ impl Names {
     }
 
     fn of_name(name: LockName) -> Self {
-        Self(vec![name], BTreeMap::new(), None)
+        Self(vec![name], BTreeMap::new(), None, None)
     }
 
     /// A path among these that was probably meant as a name.
@@ -104,7 +131,7 @@ impl Names {
         let former = without_looking(path).map(|path| escaped(path.as_os_str().as_bytes()));
         let former = former.and_then(|former| LockName::parse(former.as_bytes()).ok()).filter(|former| *former != name);
         let doubtful = path.to_str().filter(|_| looks_like_a_name(path)).map(str::to_owned);
-        Ok(Self(vec![name.clone()], former.map(|former| (name, former)).into_iter().collect(), doubtful))
+        Ok(Self(vec![name.clone()], former.map(|former| (name, former)).into_iter().collect(), doubtful, None))
     }
 
     /// The names as they can be typed into a shell.

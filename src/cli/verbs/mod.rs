@@ -28,6 +28,7 @@ mod sequence;
 mod verify;
 mod wait;
 mod watch;
+pub(super) mod who_member;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

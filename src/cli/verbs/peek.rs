@@ -13,7 +13,7 @@ use crate::cli::lock::account::{Account, Membership, pools_with, skipped_runs, w
 use crate::cli::lock::holders;
 use crate::cli::options::PeekOptions;
 use crate::cli::options::invocation::DISTRILOCK;
-use crate::cli::options::names::{member_named, shown};
+use crate::cli::options::names::shown;
 use crate::cli::status;
 use crate::cli::text::jobs::Job;
 use crate::cli::text::output::{escaped, json_line, print};
@@ -74,10 +74,8 @@ async fn report_on(
         return Ok((json_line(&sessions::lock_to_json(&account.lock)), status));
     }
     let mut memberships = Membership::all(client, &account.lock.lock, &account.lock.settings.member_of).await?;
-    // A pool may list a path as it was typed, or with its links resolved.
-    for name in options.names.both(name) {
-        let member = member_named(name.as_str());
-        if in_full && member != name.as_str() {
+    if in_full {
+        for member in options.names.as_members(name) {
             let pools = pools_with(client, &member).await;
             memberships.extend(Membership::all(client, &member, &pools).await?);
             account.lock.settings.member_of.extend(pools);
