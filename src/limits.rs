@@ -85,12 +85,25 @@ pub(crate) const RECORDS_WARNING_FROM: usize = STAMPS_MAX / 4 * 3;
 /// From this many stamps on, their number is kept in a file. Fewer are as quickly counted.
 pub(crate) const STAMPS_TALLIED: usize = 256;
 
-/// From this many stamps on, a new one makes old ones go.
+/// From this many records on, a new one makes year-old ones go, on a local file system.
 pub(crate) const STAMPS_MANY: usize = 4096;
 
 /// How old a stamp has to be to go, in milliseconds: a year, the longest time that `--once-per`
 /// takes, and a day.
 pub(crate) const STAMP_KEPT_MS: u64 = 366 * 86_400_000;
+
+/// From this many records on, runs go after [`FINISHED_RUN_KEPT_MS`], and records go on network
+/// file systems too. A sixteenth more may come before the next count, and that is still below
+/// [`RECORDS_WARNING_FROM`].
+pub(crate) const RECORDS_CROWDED_FROM: usize = 11_000;
+
+/// How old a run whose period is long over has to be to go from a crowded directory, in
+/// milliseconds: more than any calendar period. That leaves room for 300 new names a day.
+pub(crate) const FINISHED_RUN_KEPT_MS: u64 = 35 * 86_400_000;
+
+/// For how long a new record on a file server looks for old ones, and for how long it then begins
+/// to delete further ones, in milliseconds. Its run waits meanwhile.
+pub(crate) const EXPIRY_STEP_MS: u64 = 250;
 
 /// How many stamps are looked at for that, so that the run that waits for it does so for some
 /// milliseconds, and on a file server for a fraction of a second.
@@ -122,6 +135,9 @@ pub(crate) const BOARD_ASKED_MS: u64 = 10_000;
 /// request that asks for it waits for the next reading.
 pub(crate) const BOARD_FRESH_MS: u64 = 1500;
 
+/// For how long a release at another daemon may go unseen here, in milliseconds.
+pub(crate) const BOARD_LAG_MS: u64 = 2 * BOARD_EVERY_MS + BOARD_FRESH_MS;
+
 /// How long such a request waits at most, in milliseconds: then it is answered with what is known.
 pub(crate) const BOARD_WAIT_MS_MAX: u64 = 1500;
 
@@ -142,6 +158,9 @@ pub(crate) const RUNS_REST_MS_MAX: u64 = 250;
 
 /// Waiting questions about the runs of one name. Only a hung lock directory lets so many pile up.
 pub(crate) const RUNS_QUESTIONS_MAX: usize = 65_536;
+
+/// Readings of the runs that match patterns, which are kept for the next pages of their lists.
+pub(crate) const RUNS_READINGS_MAX: usize = 16;
 
 /// Lists whose next page needs no new reading, and for how many milliseconds after the last page.
 pub(crate) const LIST_CURSORS_MAX: usize = 256;

@@ -50,6 +50,12 @@ pub const KICK_AFTER_MS_MAX: u32 = 24 * 60 * 60 * 1000;
 /// Locks in one reply to `list`.
 pub const LIST_LOCKS_MAX: usize = 256;
 
+/// Patterns in `runs_of`. The daemon compares each with the names of all records.
+pub const LIST_PATTERNS_MAX: usize = 16;
+
+/// The length of one of them.
+pub const LIST_PATTERN_BYTES_MAX: usize = 255;
+
 /// Holders, or waiters, of a lock in one reply to `list` or `peek`.
 pub const LIST_SESSIONS_MAX: usize = 64;
 

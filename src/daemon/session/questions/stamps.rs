@@ -10,13 +10,10 @@ use crate::daemon::session::refused::Refused;
 use crate::daemon::shared::Shared;
 use crate::daemon::views::listing::{delay_here, seen};
 use crate::daemon::views::remote::RemoteLocks;
-use crate::limits::{BOARD_EVERY_MS, BOARD_FRESH_MS};
+use crate::limits::BOARD_LAG_MS;
 use distrilock_engine::Run;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{ErrorWord, ModeWord, PeekedStamp, SessionInfo};
-
-/// For how long a release at another daemon may go unseen here, in milliseconds.
-const BOARD_LAG_MS: u64 = 2 * BOARD_EVERY_MS + BOARD_FRESH_MS;
 
 /// Labels a run with the key of its job, which is identified by the set of locks that it takes.
 /// Several jobs can share a lock, and the key keeps their runs apart in the lock's *stamp*, its
