@@ -1,5 +1,9 @@
 //! `distrilock history` with the history in the lock directory: beside the journal, and summed up.
 
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
 use distrilock_testing::{Daemon, Ended, V1, ended, eventually, unix_ms, write_history};
 use serde_json::{Value, json};
 
@@ -155,4 +159,51 @@ fn usage_follows_sizes_and_pauses() {
     assert_eq!(super::json::described("history", &out(&["--json"])).len(), 3);
     assert_eq!(super::json::described("history --changes", &out(&["--json", "--changes"])).len(), 4);
     assert_eq!(super::json::described("history --summary", &out(&["--json", "--by-member"])).len(), 3);
+}
+
+/// The most memory that a process has had (`VmHWM` of proc_pid_status(5)).
+fn peak_bytes(pid: impl std::fmt::Display) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("it lives");
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("it has memory");
+    1024 * line.trim_end_matches("kB").trim().parse::<u64>().expect("it is a number")
+}
+
+/// The history grows by 6 MB, and neither the daemon nor the command keeps that in memory. Without
+/// a place for temporary files, the command still prints all rows in their order.
+#[test]
+fn a_long_history_is_not_kept_in_memory() {
+    const HOLDS_PER_FILE: u64 = 250;
+    const NOTE_BYTES: usize = 2000;
+    let daemon = Daemon::start();
+    let began_ms = unix_ms() - 3_600_000;
+    let add_file = |file: u64| {
+        let hold = |number: u64| {
+            let at_ms = began_ms + number;
+            json!({"lock": "job", "session": format!("s-{number}"), "node": "db1", "mode": "exclusive",
+                "note": "n".repeat(NOTE_BYTES), "asked_at_ms": at_ms, "granted_at_ms": at_ms, "ended_at_ms": at_ms + 1000})
+        };
+        let first = file * HOLDS_PER_FILE;
+        write_history(daemon.directory(), began_ms + first, (first..first + HOLDS_PER_FILE).map(hold));
+    };
+    let folder = journalctl("true");
+    let peaks = |temporary: &str, rows: u64| {
+        let mut command = history(folder.path(), &["--json"]);
+        command.env("DISTRILOCK_SERVER", daemon.tcp()).env("TMPDIR", folder.path().join(temporary));
+        let mut child = command.stdout(Stdio::piped()).spawn().expect("it starts");
+        let mut lines = BufReader::new(child.stdout.take().expect("it is a pipe")).lines().peekable();
+        // It has all rows once it prints, and cannot end before they are read.
+        lines.peek();
+        let peaks = [peak_bytes(daemon.pid()), peak_bytes(child.id())];
+        for number in 0..rows {
+            assert!(lines.next().unwrap().unwrap().contains(&format!("\"s-{number}\"")), "{number}");
+        }
+        drop(lines);
+        assert!(child.wait().expect("it ends").success());
+        peaks
+    };
+    add_file(0);
+    let short = peaks("missing", HOLDS_PER_FILE);
+    (1..12).for_each(add_file);
+    let long = peaks(".", 2 * HOLDS_PER_FILE);
+    assert!(short.iter().zip(long).all(|(short, long)| long < short + 3_000_000), "{short:?}, then {long:?}");
 }

@@ -41,19 +41,21 @@ pub(crate) fn aligned_rows<const N: usize>(rows: &[[String; N]], limit: Option<L
         let rest = room.saturating_sub(widths[0]);
         fit(&mut widths[1..], rest);
     }
-    let line = |row: &[String; N]| {
-        let above = limit.filter(|_| row[0].width() > widths[0]).map(|limit| wrapped(&row[0], limit.columns_max));
-        let mut line = String::new();
-        for (column, (cell, width)) in row.iter().zip(&widths).enumerate() {
-            let cell = if column == 0 && above.is_some() { String::new() } else { cut(cell, *width) };
-            line.push_str(&cell);
-            line.extend(std::iter::repeat_n(' ', width - cell.width() + GAP));
-        }
-        let line = line.trim_end();
-        let line = limit.map_or_else(|| line.to_owned(), |limit| cut(line, limit.columns_max));
-        format!("{}{line}\n", above.unwrap_or_default())
-    };
-    rows.iter().map(line).collect()
+    rows.iter().map(|row| aligned_row(row, &widths, limit)).collect()
+}
+
+/// The text of a row in columns of these widths, with its line end.
+pub(crate) fn aligned_row<const N: usize>(row: &[String; N], widths: &[usize; N], limit: Option<Limit>) -> String {
+    let above = limit.filter(|_| row[0].width() > widths[0]).map(|limit| wrapped(&row[0], limit.columns_max));
+    let mut line = String::new();
+    for (column, (cell, width)) in row.iter().zip(widths).enumerate() {
+        let cell = if column == 0 && above.is_some() { String::new() } else { cut(cell, *width) };
+        line.push_str(&cell);
+        line.extend(std::iter::repeat_n(' ', width - cell.width() + GAP));
+    }
+    let line = line.trim_end();
+    let line = limit.map_or_else(|| line.to_owned(), |limit| cut(line, limit.columns_max));
+    format!("{}{line}\n", above.unwrap_or_default())
 }
 
 /// All of the text, in lines that fit.

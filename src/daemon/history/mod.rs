@@ -14,7 +14,9 @@
 //! | `appender`, `prune` | append to this process's segment, and delete the oldest segments |
 //! | `record` | **format that other releases read**: a line of a segment |
 //! | `segment_file` | **format that other releases read**: the names and locks of the files |
-//! | `reader`, `segment` | read the segments of all daemons, and cache them |
+//! | `reader`, `segment` | index the segments of all daemons |
+//! | `entry`, `loader` | the index, and reading the events that it points to |
+//! | `unended` | pieces together the holds and waits that have no end of their own |
 //! | `reading`, `changes` | make pages of events, and of pauses and changes of settings |
 //! | `summary`, `usage` | add up how a name or a pool was used |
 //! | `earlier` | finds daemons of releases that write no history |
@@ -27,8 +29,7 @@
 //! `recorder` stands below `locks`, and must use neither that nor `storage`.
 //!
 //! Neither a session nor the main thread makes a file call for the history. The reader's thread,
-//! and the memory of what it has read, exist only while somebody asks, and for 20 s after the last
-//! question.
+//! and its index, exist only while somebody asks, and for 20 s after the last question.
 //!
 //! # What is recorded, and when
 //!
@@ -50,7 +51,9 @@
 mod appender;
 mod changes;
 mod earlier;
+mod entry;
 mod event;
+mod loader;
 mod prune;
 mod reader;
 mod reading;
@@ -61,6 +64,7 @@ pub(crate) mod segment_file;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod unended;
 mod usage;
 mod writer;
 

@@ -1,21 +1,22 @@
-//! [`Reader`]: reads the segments of all daemons, and joins them into one list of events. It keeps
-//! what it has read, so that a further page reads nothing, and a further question only what has
-//! changed.
+//! [`Reader`]: reads the segments of all daemons, and joins them into one index of events. It keeps
+//! that, so that a further question indexes only the segments that have changed.
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::Arc;
+use std::rc::Rc;
 
 use super::earlier::{self, BoardAuthor};
+use super::entry::Index;
+use super::loader::Loader;
 use super::reading::Reading;
 use super::record::{Closing, Gap, GapCause};
-use super::segment::{Entry, Segment};
+use super::segment::Segment;
 use super::segment_file::{HistoryFolder, ListedSegment};
+use super::unended::{End, Unended};
 use super::writer::NO_END;
 use crate::daemon::boards::board_file::ReadBoards;
 use crate::daemon::storage::Files;
 use crate::limits::HISTORY_CONTINUED_MS;
-use distrilock_protocol::v1::HistoryEvent;
 
 /// A segment, and what has become of its process.
 struct Found {
@@ -34,7 +35,7 @@ impl Found {
     }
 
     /// When and how the holds have ended that have no end in any segment; `None`: they go on.
-    fn end(&self, closing: Option<Closing>, now_ms: u64) -> Option<(u64, &'static str)> {
+    fn end(&self, closing: Option<Closing>, now_ms: u64) -> Option<End> {
         let alive_ms = self.listed.written_ms.max(self.died_ms.unwrap_or(0));
         match closing {
             None if self.is_locked => None,
@@ -50,6 +51,10 @@ impl Found {
 #[derive(Default)]
 pub(super) struct Reader {
     found: HashMap<String, Found>,
+    /// The last reading shares it.
+    index: Rc<Index>,
+    /// The number of the segment that was parsed last.
+    last_number: u32,
     boards: ReadBoards<BoardAuthor>,
 }
 
@@ -60,7 +65,7 @@ pub(super) struct Scope {
     pub(super) now_ms: u64,
     /// When this process started: without segments, the history begins then.
     pub(super) started_ms: u64,
-    /// How much is kept in memory at most.
+    /// How much is read at most.
     pub(super) bytes_max: u64,
 }
 
@@ -69,7 +74,7 @@ impl Reader {
     /// If the directory cannot be listed. A file that cannot be read is a gap.
     pub(super) fn read(&mut self, files: &Files, scope: Scope) -> io::Result<Reading> {
         let Scope { since_ms, now_ms, started_ms, bytes_max } = scope;
-        let mut reading = Reading::new(since_ms, started_ms);
+        let mut reading = Reading::new(since_ms, started_ms, Loader::new(files.dir.clone()));
         let unread = |from_ms, until_ms| Gap { from_ms, until_ms, cause: GapCause::Unread, node: String::new() };
         let mut before = std::mem::take(&mut self.found);
         if let Some(folder) = HistoryFolder::find(&files.dir)? {
@@ -77,7 +82,7 @@ impl Reader {
             for listed in folder.list()?.into_iter().rev() {
                 reading.begins_ms = reading.begins_ms.min(listed.started_ms);
                 let (name, gap) = (listed.name.clone(), unread(listed.started_ms, now_ms));
-                match read_one(&folder, listed, before.remove(&name), scope, &mut bytes_left) {
+                match self.read_one(&folder, listed, before.remove(&name), scope, &mut bytes_left) {
                     Ok(found) => drop(self.found.insert(name, found)),
                     Err(_) => reading.gaps.push(gap),
                 }
@@ -88,6 +93,9 @@ impl Reader {
             Err(_) => reading.gaps.push(unread(0, now_ms)),
         }
         self.join(&mut reading, now_ms);
+        if reading.loader.take_missed() {
+            reading.gaps.push(unread(0, now_ms));
+        }
         Ok(reading)
     }
 
@@ -96,11 +104,11 @@ impl Reader {
         self.found.values().filter_map(|found| found.content.as_ref())
     }
 
-    fn join(&self, reading: &mut Reading, now_ms: u64) {
+    fn join(&mut self, reading: &mut Reading, now_ms: u64) {
         let mut unended = Unended::default();
         for found in self.found.values() {
             let Some(segment) = &found.content else { continue };
-            reading.entries.extend(segment.ended.iter().cloned());
+            reading.loader.segments.insert(segment.number, found.listed.name.clone());
             reading.gaps.extend(segment.gaps.iter().cloned());
             reading.pruned_ms = reading.pruned_ms.max(segment.pruned_ms.min(now_ms));
             let alive_ms = found.alive_ms(now_ms);
@@ -113,112 +121,57 @@ impl Reader {
             reading.gaps.extend(unlisted_ms.map(|from_ms| Gap { from_ms, ..gap(GapCause::Missed) }));
             let end = found.end(segment.closing, now_ms);
             // A wait that goes on is in the next segment, which may be all that there is of it.
-            let counts = |event: &HistoryEvent| event.granted_at_ms.is_some() || segment.closing.is_none();
-            for (id, event) in segment.open.iter().filter(|(_, event)| counts(event)) {
-                let mut event = event.clone();
-                if let Some((at_ms, how)) = end {
-                    let began_ms = event.granted_at_ms.unwrap_or(event.asked_at_ms);
-                    (event.ended_at_ms, event.ended) = (Some(at_ms.max(began_ms)), Some(how.to_owned()));
-                }
-                unended.offer(*id, event, (false, end.is_none(), alive_ms));
+            for record in segment.open.values().filter(|record| record.is_hold || segment.closing.is_none()) {
+                unended.offer(*record, end, (false, end.is_none(), alive_ms));
             }
-            segment.late.iter().for_each(|(id, event)| unended.offer(*id, event.clone(), (true, false, 0)));
+            segment.late.iter().for_each(|record| unended.offer(*record, None, (true, false, 0)));
         }
-        reading.entries.iter().for_each(|entry| unended.has_ended(entry));
-        reading.entries.extend(unended.entries());
-        reading.entries.sort_by_key(|entry| entry.order());
-        // A write that fails half way is repeated in another segment.
-        reading.entries.dedup_by(|one, other| one.line == other.line);
+        let index = Rc::make_mut(&mut self.index);
+        index.keep_segments(|number| reading.loader.segments.contains_key(&number));
+        unended.add_to(index, &mut reading.loader);
+        // A stable sort would need room for a copy.
+        index.entries.sort_unstable_by_key(|entry| (entry.order(), entry.location));
+        reading.index = Rc::clone(&self.index);
     }
-}
 
-/// Reads a segment, unless it is as it was `before`, or too old.
-fn read_one(
-    folder: &HistoryFolder,
-    listed: ListedSegment,
-    before: Option<Found>,
-    scope: Scope,
-    bytes_left: &mut u64,
-) -> io::Result<Found> {
-    let is_needed = |found: &Found| found.alive_ms(scope.now_ms).saturating_add(HISTORY_CONTINUED_MS) >= scope.since_ms;
-    let mut take_room =
-        |bytes| bytes_left.checked_sub(bytes).map(|left| *bytes_left = left).ok_or(io::ErrorKind::FileTooLarge);
-    // An NFS client may list a file as it was a minute ago, so one in use is opened in any case.
-    let is_settled = |found: &Found| !found.is_locked && found.listed == listed;
-    let before = match before {
-        Some(found) if is_settled(&found) && !is_needed(&found) => return Ok(Found { content: None, ..found }),
-        Some(found) if is_settled(&found) && found.content.is_some() => {
-            take_room(found.listed.bytes)?;
-            return Ok(found);
-        }
-        before => before,
-    };
-    let open = folder.open(&listed.name)?;
-    let died_ms = open.file.noted_death_ms().and_then(|died_ms| died_ms.try_into().ok());
-    let listed = ListedSegment { bytes: open.bytes, written_ms: open.written_ms, ..listed };
-    let mut found = Found { listed, is_locked: open.is_locked, died_ms, content: None };
-    if is_needed(&found) {
-        take_room(open.bytes)?;
-        let known = before.filter(|before| before.listed == found.listed).and_then(|before| before.content);
-        found.content = Some(match known {
-            Some(known) => known,
-            None => Segment::parse(&open.read()?),
-        });
-    }
-    Ok(found)
-}
-
-/// How well a record knows a hold: whether a later process has ended it, whether it goes on, and
-/// until when its segment was in use.
-type Rank = (bool, bool, u64);
-
-/// The best record of each hold or wait whose own process has not written its end. Numbers can
-/// repeat once a host has rebooted, so two records are about the same only if they also began at
-/// about the same time.
-#[derive(Default)]
-struct Unended(HashMap<u64, Vec<(HistoryEvent, Rank)>>);
-
-impl Unended {
-    fn offer(&mut self, id: u64, event: HistoryEvent, rank: Rank) {
-        let known = self.0.entry(id).or_default();
-        let Some(place) = known.iter().take(REBOOTS_MAX).position(|(known, _)| is_same(known, began_ms(&event))) else {
-            return known.push((event, rank));
+    /// Reads a segment, unless it is as it was `before`, or too old.
+    fn read_one(
+        &mut self,
+        folder: &HistoryFolder,
+        listed: ListedSegment,
+        before: Option<Found>,
+        scope: Scope,
+        bytes_left: &mut u64,
+    ) -> io::Result<Found> {
+        let is_needed =
+            |found: &Found| found.alive_ms(scope.now_ms).saturating_add(HISTORY_CONTINUED_MS) >= scope.since_ms;
+        let mut take_room =
+            |bytes| bytes_left.checked_sub(bytes).map(|left| *bytes_left = left).ok_or(io::ErrorKind::FileTooLarge);
+        // An NFS client may list a file as it was a minute ago, so one in use is opened in any case.
+        let is_settled = |found: &Found| !found.is_locked && found.listed == listed;
+        let before = match before {
+            Some(found) if is_settled(&found) && !is_needed(&found) => return Ok(Found { content: None, ..found }),
+            Some(found) if is_settled(&found) && found.content.is_some() => {
+                take_room(found.listed.bytes)?;
+                return Ok(found);
+            }
+            before => before,
         };
-        let (best, best_rank) = &mut known[place];
-        let worse = if rank > *best_rank { std::mem::replace(best, event) } else { event };
-        *best_rank = rank.max(*best_rank);
-        // A later process knows how a hold ended, and little else.
-        if best.peer.is_none() && worse.peer.is_some() {
-            let began_ms = began_ms(&worse);
-            let (ended_at_ms, ended) = (best.ended_at_ms.map(|at_ms| at_ms.max(began_ms)), best.ended.take());
-            *best = worse;
-            (best.ended_at_ms, best.ended) = (ended_at_ms, ended);
+        let open = folder.open(&listed.name)?;
+        let died_ms = open.file.noted_death_ms().and_then(|died_ms| died_ms.try_into().ok());
+        let listed = ListedSegment { bytes: open.bytes, written_ms: open.written_ms, ..listed };
+        let mut found = Found { listed, is_locked: open.is_locked, died_ms, content: None };
+        if is_needed(&found) {
+            take_room(open.bytes)?;
+            let known = before.filter(|before| before.listed == found.listed).and_then(|before| before.content);
+            found.content = Some(match known {
+                Some(known) => known,
+                None => {
+                    self.last_number = self.last_number.checked_add(1).unwrap_or(1);
+                    Segment::parse(open.into_content(), self.last_number, Rc::make_mut(&mut self.index))?
+                }
+            });
         }
+        Ok(found)
     }
-
-    fn has_ended(&mut self, entry: &Entry) {
-        if let Some(known) = self.0.get_mut(&entry.id) {
-            let began_ms = began_ms(&entry.event());
-            known.retain(|(known, _)| !is_same(known, began_ms));
-        }
-    }
-
-    fn entries(self) -> impl Iterator<Item = Arc<Entry>> {
-        let events = self.0.into_iter().flat_map(|(id, known)| known.into_iter().map(move |(event, _)| (id, event)));
-        events.filter_map(|(id, event)| Entry::of(id, &event)).map(Arc::new)
-    }
-}
-
-/// With how many holds of the same number a record is compared.
-const REBOOTS_MAX: usize = 16;
-
-/// How far two processes may differ on when a hold began: each estimates the file server's clock.
-const SAME_MS: u64 = 60_000;
-
-fn began_ms(event: &HistoryEvent) -> u64 {
-    event.granted_at_ms.unwrap_or(event.asked_at_ms)
-}
-
-fn is_same(event: &HistoryEvent, at_ms: u64) -> bool {
-    began_ms(event).abs_diff(at_ms) <= SAME_MS
 }

@@ -1,19 +1,21 @@
-//! [`Reading`]: the history as it was read, and the pages that are made of it. A page costs what it
-//! has and what it passes over, so all pages together cost as much as the reading.
+//! [`Reading`]: the history as it was indexed, and the pages that are made of it. A page costs what
+//! it has and what it passes over, so all pages together cost as much as the reading.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
-use std::sync::Arc;
+use std::ops::{Range, RangeInclusive};
+use std::rc::Rc;
 
 use data_encoding::HEXLOWER;
 use serde::Serialize;
 
 use super::changes::{Changes, ended_ms};
-use super::record::{Gap, GapCause};
-use super::segment::Entry;
+use super::entry::{Entry, Index};
+use super::loader::{BATCH_BYTES_MAX, Loader};
+use super::record::{Gap, GapCause, Record, member_bytes};
 use super::summary::Subject;
 use crate::base::name_pattern;
+use crate::limits::HISTORY_EVENT_BYTES_MAX;
 use distrilock_protocol::limits::HELLO_HOST_BYTES_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{HistoryChange, HistoryEvent, HistoryPage, HistoryQuery, HistorySummary};
@@ -30,13 +32,14 @@ pub(super) struct Reading {
     pub(super) begins_ms: u64,
     /// Up to when segments were deleted; 0: none was.
     pub(super) pruned_ms: u64,
-    pub(super) entries: Vec<Arc<Entry>>,
+    pub(super) index: Rc<Index>,
+    pub(super) loader: Loader,
     pub(super) gaps: Vec<Gap>,
     pub(super) changes: Changes,
     /// The summaries of the pool whose members were last asked for, which may fill many pages.
     members: RefCell<Option<MemberSummaries>>,
-    /// `entries` sorted by name, once a summary needs that.
-    by_name: OnceCell<Vec<Arc<Entry>>>,
+    /// The places in the index, sorted by name, once a summary needs that.
+    by_name: OnceCell<Vec<usize>>,
 }
 
 struct MemberSummaries {
@@ -51,13 +54,14 @@ pub(super) fn since_ms(query: &HistoryQuery, now_ms: u64) -> Option<u64> {
 }
 
 impl Reading {
-    pub(super) fn new(since_ms: u64, begins_ms: u64) -> Self {
+    pub(super) fn new(since_ms: u64, begins_ms: u64, loader: Loader) -> Self {
         Self {
             since_ms,
             needed_ms: 0,
             begins_ms,
             pruned_ms: 0,
-            entries: Vec::new(),
+            index: Rc::default(),
+            loader,
             gaps: Vec::new(),
             changes: Changes::default(),
             members: RefCell::default(),
@@ -111,16 +115,34 @@ impl Reading {
         page: &mut HistoryPage,
     ) {
         let before = query.last_event().unwrap_or((u64::MAX, u64::MAX));
-        let earlier = &self.entries[..self.entries.partition_point(|entry| entry.order() < before)];
+        let entries = &self.index.entries;
+        let earlier = self.distinct(entries.partition_point(|entry| entry.order() < before));
+        let mut wanted = earlier
+            .rev()
+            .map(|place| &entries[place])
+            .filter(|entry| overlaps(entry, period) && is_wanted(&entry.lock));
         let mut last = before;
-        for entry in earlier.iter().rev().filter(|entry| overlaps(entry, period) && is_wanted(&entry.lock)) {
-            if entry.line.len() > bytes && !page.events.is_empty() {
+        while let Some(entry) = wanted.next() {
+            let needed = entry.location.bytes as usize;
+            if needed > bytes && !page.events.is_empty() {
                 page.next = Some(format!("{}-{}", last.0, last.1));
                 return;
             }
-            (last, bytes) = (entry.order(), bytes.saturating_sub(entry.line.len()));
-            page.events.push(entry.event_for_reply());
+            let upcoming = wanted.clone().map(|entry| entry.location);
+            let Some(mut event) = self.loader.event(entry.id, entry.location, upcoming, bytes) else { continue };
+            if needed > HISTORY_EVENT_BYTES_MAX {
+                fit_to_reply(entry.id, &mut event);
+            }
+            last = entry.order();
+            bytes = bytes.saturating_sub(needed);
+            page.events.push(event);
         }
+    }
+
+    /// Returns the places in the index before `end`, without those of repeated records.
+    fn distinct(&self, end: usize) -> impl DoubleEndedIterator<Item = usize> + Clone {
+        let entries = &self.index.entries;
+        (0..end).filter(move |place| *place == 0 || !entries[*place].repeats(&entries[*place - 1]))
     }
 
     fn add_changes(
@@ -143,15 +165,41 @@ impl Reading {
         }
     }
 
-    /// Returns the entries of each name from this one on.
-    fn names_from(&self, first: &str) -> impl Iterator<Item = &[Arc<Entry>]> {
-        let by_name = self.by_name.get_or_init(|| {
-            let mut entries = self.entries.clone();
-            entries.sort_by(|one, other| one.lock.cmp(&other.lock));
-            entries
-        });
-        by_name[by_name.partition_point(|entry| entry.lock.as_str() < first)..]
-            .chunk_by(|one, other| one.lock == other.lock)
+    fn by_name(&self) -> &[usize] {
+        self.by_name.get_or_init(|| {
+            let entries = &self.index.entries;
+            let mut places = Vec::with_capacity(entries.len());
+            places.extend(self.distinct(entries.len()));
+            places.sort_unstable_by_key(|place| (&entries[*place].lock, *place));
+            places
+        })
+    }
+
+    /// Returns each name from this one on, with its part of [`Self::by_name`].
+    fn names_from(&self, first: &str) -> impl Iterator<Item = (&LockName, Range<usize>)> {
+        let name_at = move |place: usize| &*self.index.entries[place].lock;
+        let mut end = self.by_name().partition_point(|place| name_at(*place).as_str() < first);
+        self.by_name()[end..].chunk_by(move |one, other| name_at(*one) == name_at(*other)).map(move |places| {
+            let start = end;
+            end += places.len();
+            (name_at(places[0]), start..end)
+        })
+    }
+
+    /// Returns the events in a part of [`Self::by_name`] that overlap the period. It reads ahead
+    /// into the next names that are wanted.
+    fn events_in(
+        &self,
+        part: Range<usize>,
+        period: &RangeInclusive<u64>,
+        is_wanted: &dyn Fn(&LockName) -> bool,
+    ) -> impl Iterator<Item = HistoryEvent> {
+        part.filter_map(move |start| {
+            let mut entries = self.by_name()[start..].iter().map(|place| &self.index.entries[*place]);
+            let entry = entries.next().filter(|entry| overlaps(entry, period))?;
+            let upcoming = entries.filter(|entry| overlaps(entry, period) && is_wanted(&entry.lock));
+            self.loader.event(entry.id, entry.location, upcoming.map(|entry| entry.location), BATCH_BYTES_MAX)
+        })
     }
 
     fn add_summaries(
@@ -162,10 +210,9 @@ impl Reading {
         page: &mut HistoryPage,
     ) {
         let (after, period) = (query.after.as_deref().unwrap_or_default(), &(page.since_ms..=page.until_ms));
-        for entries in self.names_from(after).filter(|it| it[0].lock.as_str() != after && is_wanted(&it[0].lock)) {
-            let subject =
-                Subject { lock: entries[0].lock.as_str(), changes: &self.changes, period, now_ms: page.now_ms };
-            let Some(summary) = subject.summary(events_in(entries, period)) else { continue };
+        for (lock, part) in self.names_from(after).filter(|(lock, _)| lock.as_str() != after && is_wanted(lock)) {
+            let subject = Subject { lock: lock.as_str(), changes: &self.changes, period, now_ms: page.now_ms };
+            let Some(summary) = subject.summary(self.events_in(part, period, is_wanted)) else { continue };
             if !push_within(&mut page.summaries, summary, &mut bytes) {
                 page.next = page.summaries.last().map(|last| last.lock.clone());
                 return;
@@ -184,15 +231,15 @@ impl Reading {
         let digits = |it: &HistorySummary| HEXLOWER.encode(it.member.as_deref().unwrap_or_default().as_bytes());
         let (after, period) = (query.last_member().unwrap_or_default(), &(page.since_ms..=page.until_ms));
         let pools = self.changes.settings.iter().filter(|it| !it.members.is_empty() && it.name.as_str() >= after.0);
-        let idle = pools.filter_map(|pool| Some((LockName::parse(pool.name.as_bytes()).ok()?, &self.entries[..0])));
+        let idle = pools.filter_map(|pool| Some((LockName::parse(pool.name.as_bytes()).ok()?, 0..0)));
         let mut names = BTreeMap::from_iter(idle);
-        names.extend(self.names_from(after.0).map(|entries| (entries[0].lock.clone(), entries)));
+        names.extend(self.names_from(after.0).map(|(lock, part)| (lock.clone(), part)));
         let mut known = self.members.borrow_mut();
-        for (pool, entries) in names.iter().filter(|(pool, _)| is_wanted(pool)) {
+        for (pool, part) in names.iter().filter(|(pool, _)| is_wanted(pool)) {
             known.take_if(|known| known.pool != *pool || known.period != *period);
             let MemberSummaries { all, .. } = known.get_or_insert_with(|| {
                 let subject = Subject { lock: pool.as_str(), changes: &self.changes, period, now_ms: page.now_ms };
-                let all = subject.by_member(events_in(entries, period));
+                let all = subject.by_member(self.events_in(part.clone(), period, is_wanted));
                 MemberSummaries { pool: pool.clone(), period: period.clone(), all }
             });
             for summary in &all[all.partition_point(|it| (pool.as_str(), digits(it).as_str()) <= after)..] {
@@ -210,6 +257,9 @@ impl Reading {
         for gap in self.gaps.iter().filter(|gap| gap.from_ms <= *period.end() && gap.until_ms >= *period.start()) {
             nodes.entry(gap.cause).or_default().insert(&gap.node);
         }
+        if self.loader.take_missed() {
+            nodes.entry(GapCause::Unread).or_default();
+        }
         nodes.into_iter().map(|(cause, nodes)| sentence(cause, &nodes)).collect()
     }
 }
@@ -223,8 +273,14 @@ fn push_within<T: Serialize>(items: &mut Vec<T>, item: T, bytes: &mut usize) -> 
     fits
 }
 
-fn events_in(entries: &[Arc<Entry>], period: &RangeInclusive<u64>) -> impl Iterator<Item = HistoryEvent> {
-    entries.iter().filter(|entry| overlaps(entry, period)).map(|entry| entry.event())
+/// Leaves an event as many members as fit a reply.
+fn fit_to_reply(id: u64, event: &mut HistoryEvent) {
+    let mut bytes = Record::End(id, event.clone()).line().trim_ascii_end().len();
+    while bytes > HISTORY_EVENT_BYTES_MAX
+        && let Some(member) = event.members.pop()
+    {
+        bytes -= member_bytes(&member);
+    }
 }
 
 fn overlaps(entry: &Entry, period: &RangeInclusive<u64>) -> bool {

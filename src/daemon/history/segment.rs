@@ -1,81 +1,46 @@
-//! [`Segment`]: what a reader keeps of one file. Events stay the lines that they were, which take a
-//! third of the memory, beside what they are found and ordered by.
+//! [`Segment`]: what a reader keeps of one file, besides its entries in the index.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::io::{self, BufRead};
 
-use super::record::{Closing, Extension, Gap, Record, member_bytes};
+use super::entry::{Index, Location};
+use super::record::{Closing, Extension, Gap, Record};
 use super::recorder::settings_event::Membership;
-use crate::limits::{HISTORY_EVENT_BYTES_MAX, HISTORY_LINE_BYTES_MAX};
-use distrilock_protocol::name::LockName;
+use crate::limits::HISTORY_LINE_BYTES_MAX;
 use distrilock_protocol::v1::{HistoryChange, HistoryEvent};
 
-/// A hold or a wait.
-#[derive(Debug)]
-pub(super) struct Entry {
-    pub(super) lock: LockName,
+/// A record of a hold or a wait that counts only if no segment has a better one.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Provisional {
     pub(super) id: u64,
-    pub(super) asked_at_ms: u64,
-    /// `u64::MAX` while it goes on.
-    pub(super) ended_at_ms: u64,
-    pub(super) line: Box<[u8]>,
+    /// When the hold began, or else the wait.
+    pub(super) began_ms: u64,
+    pub(super) is_hold: bool,
+    pub(super) has_peer: bool,
+    pub(super) location: Location,
 }
 
-impl Entry {
-    fn new(id: u64, event: &HistoryEvent, line: &[u8]) -> Option<Self> {
-        let (asked_at_ms, ended_at_ms) = (event.asked_at_ms, event.ended_at_ms.unwrap_or(u64::MAX));
-        let granted_at_ms = event.granted_at_ms.unwrap_or(asked_at_ms);
-        let lock = LockName::parse(event.lock.as_bytes()).ok()?;
-        [asked_at_ms, granted_at_ms, ended_at_ms].is_sorted().then(|| Self {
-            lock,
-            id,
-            asked_at_ms,
-            ended_at_ms,
-            line: line.into(),
-        })
-    }
-
-    pub(super) fn of(id: u64, event: &HistoryEvent) -> Option<Self> {
-        Self::new(id, event, Record::End(id, event.clone()).line().trim_ascii_end())
-    }
-
-    pub(super) fn event(&self) -> HistoryEvent {
-        match Record::parse(&self.line) {
-            Some(Record::End(_, event)) => event,
-            _ => unreachable!("an entry is made of such a line"),
-        }
-    }
-
-    /// Returns the event with as many members as fit a reply.
-    pub(super) fn event_for_reply(&self) -> HistoryEvent {
-        let (mut event, mut bytes) = (self.event(), self.line.len());
-        while bytes > HISTORY_EVENT_BYTES_MAX
-            && let Some(member) = event.members.pop()
-        {
-            bytes -= member_bytes(&member);
-        }
-        event
-    }
-
-    /// Pages are in this order, from its end.
-    pub(super) fn order(&self) -> (u64, u64) {
-        (self.asked_at_ms, self.id)
+impl Provisional {
+    fn new(id: u64, event: &HistoryEvent, location: Location) -> Self {
+        let began_ms = event.granted_at_ms.unwrap_or(event.asked_at_ms);
+        Self { id, began_ms, is_hold: event.granted_at_ms.is_some(), has_peer: event.peer.is_some(), location }
     }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Segment {
+    /// What the locations of its records call it.
+    pub(super) number: u32,
     /// Its daemon's host, unless the first line is damaged.
     pub(super) node: String,
     pub(super) is_off: bool,
-    pub(super) ended: Vec<Arc<Entry>>,
     /// What has no end in this segment.
-    pub(super) open: HashMap<u64, HistoryEvent>,
-    pub(super) late: Vec<(u64, HistoryEvent)>,
+    pub(super) open: HashMap<u64, Provisional>,
+    pub(super) late: Vec<Provisional>,
     pub(super) changes: Vec<(u64, HistoryChange)>,
     pub(super) memberships: Vec<Membership>,
-    /// The members of holds whose records are still to come.
-    members: HashMap<u64, Vec<String>>,
+    /// Where the further members begin of the holds whose records are still to come.
+    members: HashMap<u64, u32>,
     pub(super) gaps: Vec<Gap>,
     pub(super) unlisted_ms: Option<u64>,
     pub(super) pruned_ms: u64,
@@ -87,43 +52,51 @@ pub(super) struct Segment {
 }
 
 impl Segment {
-    /// Reads what anybody may have written.
-    pub(super) fn parse(content: &[u8]) -> Self {
-        let mut segment = Self::default();
-        for line in content.split_inclusive(|byte| *byte == b'\n') {
-            match line.strip_suffix(b"\n") {
-                Some(line) => segment.is_damaged |= segment.add(line).is_none(),
-                None => segment.is_torn = true,
+    /// Reads what anybody may have written, and adds what has ended to the index.
+    pub(super) fn parse(mut content: impl BufRead, number: u32, index: &mut Index) -> io::Result<Self> {
+        let mut segment = Self { number, ..Self::default() };
+        let narrow = |bytes: usize| u32::try_from(bytes).map_err(io::Error::other);
+        let mut line = Vec::new();
+        let mut offset = 0;
+        while content.read_until(b'\n', &mut line)? > 0 {
+            if let Some(whole) = line.strip_suffix(b"\n") {
+                let location = Location { segment: number, offset: narrow(offset)?, bytes: narrow(whole.len())? };
+                segment.is_damaged |= segment.add(whole, location, index).is_none();
+            } else {
+                segment.is_torn = true;
             }
+            offset += line.len();
+            line.clear();
         }
         segment.open.shrink_to_fit();
-        segment
+        Ok(segment)
     }
 
-    fn add(&mut self, line: &[u8]) -> Option<()> {
-        let mut record = (line.len() <= HISTORY_LINE_BYTES_MAX).then(|| Record::parse(line))??;
-        let mut is_extended = false;
-        if let Record::Open(id, event) | Record::End(id, event) | Record::Late(id, event) = &mut record
-            && let Some(members) = self.members.remove(id)
+    fn add(&mut self, line: &[u8], mut location: Location, index: &mut Index) -> Option<()> {
+        if line.len() > HISTORY_LINE_BYTES_MAX {
+            return None;
+        }
+        let record = Record::parse(line)?;
+        if let Record::Open(id, _) | Record::End(id, _) | Record::Late(id, _) = &record
+            && let Some(members_offset) = self.members.remove(id)
         {
-            event.members.extend(members);
-            is_extended = true;
+            location.bytes += location.offset - members_offset;
+            location.offset = members_offset;
         }
         match record {
             Record::Head { extension: Some(extension), .. } => match extension {
                 Extension::Change(id, change) => self.changes.push((id, change)),
                 Extension::Membership(membership) => self.memberships.push(membership),
-                Extension::Members(id, members) => self.members.entry(id).or_default().extend(members),
+                Extension::Members(id, _) => _ = self.members.entry(id).or_insert(location.offset),
             },
             Record::Head { node, is_off, .. } => (self.node, self.is_off) = (node, is_off),
-            Record::Open(id, event) => drop(self.open.insert(id, event)),
-            Record::Over(id) => drop(self.open.remove(&id)),
+            Record::Open(id, event) => _ = self.open.insert(id, Provisional::new(id, &event, location)),
+            Record::Over(id) => _ = self.open.remove(&id),
             Record::End(id, event) => {
-                let entry = if is_extended { Entry::of(id, &event) } else { Entry::new(id, &event, line) };
-                self.ended.push(Arc::new(entry?));
+                index.add(id, &event, location)?;
                 self.open.remove(&id);
             }
-            Record::Late(id, event) => self.late.push((id, event)),
+            Record::Late(id, event) => self.late.push(Provisional::new(id, &event, location)),
             Record::Gap(gap) => self.gaps.push(gap),
             Record::Unlisted(from_ms) => self.unlisted_ms = from_ms,
             Record::Pruned(until_ms) => self.pruned_ms = self.pruned_ms.max(until_ms),

@@ -2,7 +2,7 @@
 //! process appends to it, and has it locked for as long as it does. What the bytes mean is not
 //! known here.
 
-use std::io;
+use std::io::{self, BufRead, BufReader, Read};
 use std::os::unix::fs::{FileExt, MetadataExt};
 
 use rustix::fs::fstatvfs;
@@ -15,6 +15,9 @@ use crate::daemon::storage::daemon_dir::{
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::ranges::ALL;
 use crate::limits::FOLDER_ENTRIES_MAX;
+
+/// How much of a segment is read at once. Each read may be a round trip to a file server.
+const READ_BYTES: usize = 256 * 1024;
 
 /// The segment to which this process appends.
 #[derive(Debug)]
@@ -138,6 +141,22 @@ impl HistoryFolder {
         Ok(OpenSegment { file, is_locked, bytes: metadata.len(), written_ms })
     }
 
+    /// Reads parts of a segment, each given as an offset and a length.
+    pub(crate) fn read_ranges(
+        &self,
+        name: &str,
+        ranges: impl Iterator<Item = (u64, usize)>,
+    ) -> io::Result<Vec<Vec<u8>>> {
+        let file = self.0.open(name)?;
+        let mut parts = Vec::new();
+        for (offset, bytes) in ranges {
+            let mut part = vec![0; bytes];
+            file.read_exact_at(&mut part, offset)?;
+            parts.push(part);
+        }
+        Ok(parts)
+    }
+
     /// Deletes a segment, and returns whether it is gone. Its name is never used again, so it does
     /// not matter if a network file system applies the deletion late.
     pub(crate) fn remove(&self, name: &str) -> bool {
@@ -153,10 +172,8 @@ fn started_ms_in(file_name: &str) -> Option<u64> {
 }
 
 impl OpenSegment {
-    /// Reads the segment up to the size that it had when it was opened.
-    pub(crate) fn read(&self) -> io::Result<Vec<u8>> {
-        let mut content = vec![0; usize::try_from(self.bytes).map_err(io::Error::other)?];
-        self.file.read_exact_at(&mut content, 0)?;
-        Ok(content)
+    /// Returns a reader of the segment, up to the size that it had when it was opened.
+    pub(crate) fn into_content(self) -> impl BufRead {
+        BufReader::with_capacity(READ_BYTES, self.file.0.take(self.bytes))
     }
 }

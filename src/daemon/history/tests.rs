@@ -151,6 +151,27 @@ fn pages_and_periods() {
     assert_eq!(site.pages(query, usize::MAX, 0)[0].incomplete, ["the history starts 10 h ago"]);
 }
 
+/// A segment is deleted between two pages. The next page says that something is missing, and the
+/// next question still has the event that another segment repeats.
+#[test]
+fn a_segment_that_goes_while_it_is_read() {
+    let site = Site::new();
+    let end = |id| Record::End(id, site.event("a", (id, Some(id), Some(id + 1)), &json!({})));
+    let now_ms = site.now_ms();
+    let scope = Scope { since_ms: 0, now_ms, started_ms: now_ms, bytes_max: u64::MAX };
+    let mut reader = Reader::default();
+    site.write(&[end(1), end(2)], Closing::Stop);
+    let oldest = site.segments().remove(0);
+    reader.read(&site.files, scope).unwrap();
+    site.write(&[end(2), end(3)], Closing::Stop);
+    let reading = reader.read(&site.files, scope).unwrap();
+    fs::remove_file(oldest).unwrap();
+    let page = reading.page(&HistoryQuery::default(), &|_| true, usize::MAX, now_ms);
+    assert!(page.events.len() == 1 && page.incomplete[0].contains("cannot be read"), "{page:?}");
+    let page = reader.read(&site.files, scope).unwrap().page(&HistoryQuery::default(), &|_| true, usize::MAX, now_ms);
+    assert!(page.events.len() == 2 && page.incomplete.is_empty(), "{page:?}");
+}
+
 /// A hold has one event, whichever processes have written of it, and it does not last for ever.
 #[test]
 fn holds_across_processes() {

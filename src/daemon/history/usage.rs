@@ -1,11 +1,12 @@
 //! [`Usage`]: sweeps over a period, and adds up how many slots existed, were used, and were kept
 //! idle by a pause at each moment.
 
-use std::collections::HashMap;
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap};
 use std::ops::RangeInclusive;
 
 /// Something that lasts for a while. Members have numbers.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Span {
     /// A hold of the whole lock. Those who share it overlap.
     Whole,
@@ -23,7 +24,12 @@ enum Step {
 }
 
 #[derive(Default)]
-pub(super) struct Usage(Vec<(u64, Step)>);
+pub(super) struct Usage {
+    /// From when the lock had which size.
+    sizes: Vec<(u64, u32)>,
+    /// With their beginnings and ends.
+    spans: Vec<(u64, u64, Span)>,
+}
 
 /// The fields of a summary of these names.
 pub(super) struct Shares {
@@ -80,26 +86,47 @@ impl Moment {
 impl Usage {
     /// Sets the size from this time on. Of two at the same time, the later call counts.
     pub(super) fn resize(&mut self, at_ms: u64, size: u32) {
-        self.0.push((at_ms, Step::Size(size)));
+        self.sizes.push((at_ms, size));
     }
 
     pub(super) fn add(&mut self, span: Span, from_ms: u64, until_ms: u64) {
         if from_ms < until_ms {
-            self.0.extend([(from_ms, Step::Edge(span, 1)), (until_ms, Step::Edge(span, -1))]);
+            self.spans.push((from_ms, until_ms, span));
         }
     }
 
+    /// Returns all steps in the order of their times, without making a list of them.
+    fn steps(mut self) -> impl Iterator<Item = (u64, Step)> {
+        self.sizes.sort_by_key(|(at_ms, _)| *at_ms);
+        self.spans.sort_unstable();
+        let mut sizes = self.sizes.into_iter().peekable();
+        let mut spans = self.spans.into_iter().peekable();
+        let mut ends = BinaryHeap::<Reverse<(u64, Span)>>::new();
+        std::iter::from_fn(move || {
+            let next =
+                [sizes.peek().map(|size| size.0), spans.peek().map(|span| span.0), ends.peek().map(|end| end.0.0)];
+            let at_ms = next.into_iter().flatten().min()?;
+            if let Some((_, size)) = sizes.next_if(|(from_ms, _)| *from_ms == at_ms) {
+                return Some((at_ms, Step::Size(size)));
+            }
+            if let Some((_, until_ms, span)) = spans.next_if(|(from_ms, ..)| *from_ms == at_ms) {
+                ends.push(Reverse((until_ms, span)));
+                return Some((at_ms, Step::Edge(span, 1)));
+            }
+            let Reverse((_, span)) = ends.pop()?;
+            Some((at_ms, Step::Edge(span, -1)))
+        })
+    }
+
     pub(super) fn shares(mut self, period: &RangeInclusive<u64>) -> Shares {
-        self.0.retain(|(at_ms, _)| at_ms <= period.end());
         self.resize(*period.end(), 0);
-        self.0.sort_by_key(|(at_ms, _)| *at_ms);
         let (mut moment, mut reached_ms, mut sums, mut slots) = (Moment::default(), *period.start(), [0.0; 3], None);
-        for (at_ms, step) in &self.0 {
+        for (at_ms, step) in self.steps().take_while(|(at_ms, _)| at_ms <= period.end()) {
             for (sum, count) in sums.iter_mut().zip(moment.slots()) {
                 *sum += count as f64 * at_ms.saturating_sub(reached_ms) as f64;
             }
-            reached_ms = reached_ms.max(*at_ms);
-            moment.apply(step);
+            reached_ms = reached_ms.max(at_ms);
+            moment.apply(&step);
             slots = Some(moment.size).filter(|size| *size > 0).or(slots);
         }
         let share = |part: f64, all: f64| (part / all.max(1.0) * 1e6).round() / 1e6;

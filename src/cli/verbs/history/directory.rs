@@ -8,14 +8,17 @@ use jiff::tz::TimeZone;
 use tokio::time::timeout;
 
 use super::moment::{FORMS, instant};
+use super::row::{Details, Row};
 use super::rows::ROWS_MAX;
+use super::spool::{Spool, SpooledRow};
 use crate::base::name_pattern;
+use crate::base::session_label::label_parts;
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::options::HistoryOptions;
 use crate::cli::options::names::{exact_names, is_chosen};
 use crate::cli::status;
 use crate::limits::HISTORY_ANSWER_MS_MAX;
-use distrilock_client::{Client, ErrorWord, HistoryPage, HistoryQuery, RequestError, Server};
+use distrilock_client::{Client, ErrorWord, HistoryEvent, HistoryPage, HistoryQuery, RequestError, Server};
 use distrilock_protocol::v1::is_pattern;
 
 /// Clocks that differ by less than this are the same, in milliseconds.
@@ -53,6 +56,10 @@ pub(super) type Period = [Option<Timestamp>; 2];
 pub(super) struct Fetched {
     /// Its `next` is there if there were more than [`ROWS_MAX`] events.
     pub(super) all: HistoryPage,
+    /// The events, which `all` leaves out.
+    pub(super) rows: Vec<SpooledRow>,
+    /// The exact names that were asked for, and have no event.
+    pub(super) unseen: BTreeSet<String>,
     /// How far this host's clock is ahead of the directory's.
     ahead_ms: i64,
 }
@@ -118,16 +125,28 @@ async fn fetch_pages(
     (all.now_ms, all.since_ms, all.until_ms) = (page.now_ms, page.since_ms, page.until_ms);
     all.incomplete = std::mem::take(&mut page.incomplete);
     query.until_ms = query.until_ms.or(query.summary.then_some(page.until_ms));
+    let unseen = names.iter().map(ToString::to_string).collect();
+    let mut fetched = Fetched { all, rows: Vec::new(), unseen, ahead_ms };
+    let mut spool = Spool::default();
     loop {
-        all.events.extend(page.events.into_iter().filter(|event| is_chosen(&options.names, &event.lock)));
+        for event in page.events.into_iter().filter(|event| is_chosen(&options.names, &event.lock)) {
+            fetched.unseen.remove(&event.lock);
+            let row = row_of(event, &fetched);
+            fetched.rows.push(spool.keep(&row));
+        }
+        let all = &mut fetched.all;
         all.summaries.extend(page.summaries.into_iter().filter(|summary| is_chosen(&options.names, &summary.lock)));
         all.changes.extend(page.changes.into_iter().filter(|change| concerns(&change.lock)));
-        if all.incomplete.is_empty() {
-            all.incomplete = page.incomplete;
+        for why in page.incomplete {
+            // Each page repeats the sentences, with a later time in them.
+            let start = why.split(|c: char| c.is_ascii_digit()).next().unwrap_or_default();
+            if !all.incomplete.iter().any(|known| known.starts_with(start)) {
+                all.incomplete.push(why);
+            }
         }
-        if page.next.is_none() || all.events.len() + all.changes.len() >= ROWS_MAX {
+        if page.next.is_none() || fetched.rows.len() + all.changes.len() >= ROWS_MAX {
             all.next = page.next;
-            return Ok(Fetched { all, ahead_ms });
+            return Ok(fetched);
         }
         query.after = page.next;
         page = ask(client, &query).await?;
@@ -145,5 +164,41 @@ async fn ask(client: &Client, query: &HistoryQuery) -> Result<HistoryPage, Comma
         }
         Ok(page) => page.map_err(CommandError::request(client)),
         Err(_) => Err(CommandError::NoAnswer { server: server(), after: ANSWER_WITHIN, so: "its history is missing" }),
+    }
+}
+
+fn row_of(recorded: HistoryEvent, fetched: &Fetched) -> Row {
+    let HistoryEvent { asked_at_ms, granted_at_ms, ended_at_ms, .. } = recorded;
+    let until_ms = ended_at_ms.unwrap_or(fetched.all.now_ms);
+    let mut holder = label_parts(&recorded.introduction, recorded.peer.as_ref().unwrap_or(&recorded.session));
+    holder.retain(|part| !part.is_empty());
+    Row {
+        is_hold: granted_at_ms.is_some(),
+        from_us: granted_at_ms.map(|at_ms| fetched.here_us(at_ms)),
+        to_us: ended_at_ms.map(|at_ms| fetched.here_us(at_ms)),
+        at_us: fetched.here_us(until_ms),
+        is_late: false,
+        lock: recorded.lock.clone(),
+        session: recorded.session.clone(),
+        holder: holder.join(", "),
+        peer: recorded.peer.clone(),
+        mode: Some(match recorded.slots.filter(|_| recorded.mode == "slots") {
+            Some(of) => format!("slots of {of}"),
+            None => recorded.mode.to_string(),
+        }),
+        unit: String::new(),
+        host: Some(recorded.node.clone()),
+        held_ms: granted_at_ms.map(|granted_at_ms| until_ms.saturating_sub(granted_at_ms)),
+        waited_ms: Some(granted_at_ms.unwrap_or(until_ms).saturating_sub(asked_at_ms)),
+        ended: recorded.ended.clone(),
+        recorded: Some(Details {
+            identity: recorded.identity,
+            slots: recorded.slots,
+            taken: recorded.taken,
+            take: recorded.take,
+            members: recorded.members,
+            status: recorded.status,
+            replaced: recorded.replaced,
+        }),
     }
 }

@@ -3,6 +3,7 @@
 //! It has two sources, which `merge` joins. A daemon reads what all hosts have recorded in the lock
 //! `directory`. This host's journal reaches further back, and may have short holds: journalctl(1)
 //! reads it, `event` understands its JSON, and `rows` makes a hold of a grant and its end.
+//! The rows wait in the `spool` until `listing` prints them.
 //!
 //! A grant whose end is in neither source has `no end recorded`. If only the journal is read, the
 //! status is 69 without journalctl, and 71 if that fails. `--summary` fails without a daemon.
@@ -10,44 +11,36 @@
 mod changes;
 mod directory;
 mod event;
+mod listing;
 mod merge;
 mod moment;
 mod row;
 mod rows;
+mod spool;
 mod summary;
 
-use std::collections::{HashSet, VecDeque};
 use std::io::{self, BufRead, BufReader, Read};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
 use jiff::tz::TimeZone;
-use serde_json::json;
 
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::lock::account::point_to_pools;
 use crate::cli::lock::connect::{block_on, connect_to_ask};
-use crate::cli::lock::former_names::usual_present;
 use crate::cli::lock::other_log::OtherLog;
-use crate::cli::options::names::{exact_names, shown};
+use crate::cli::options::names::exact_names;
 use crate::cli::options::{HistoryOptions, ServerOptions, values};
 use crate::cli::status;
-use crate::cli::text::output::{duration, escaped, json_line, message, print};
-use crate::cli::text::table::columns;
+use crate::cli::text::output::{escaped, message};
 use changes::ChangeRow;
 use directory::{Fetched, fetch, fetch_changes, period};
 use event::{FIELDS, IDS, JournalEntry};
-use moment::{FORMS, exact, for_journal, local};
-use row::Row;
+use moment::{FORMS, for_journal};
 use rows::{FoundRows, ROWS_MAX, Rows};
 
 /// Bytes of a line of journalctl. It replaces a field beyond 4096 bytes by `null`, so that a line
 /// with all our fields is shorter.
 const LINE_BYTES_MAX: u64 = 1 << 20;
-
-const HEADINGS: [&str; 7] = ["LOCK", "HOLDER", "FROM", "TO", "HELD", "WAITED", "ENDED"];
-
-/// How many members of a hold the table names, so that one large hold does not widen all rows.
-const MEMBERS_MAX: usize = 8;
 
 /// Why there is no history, or not all of it.
 #[derive(Debug, thiserror::Error)]
@@ -108,13 +101,13 @@ pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<
         let mut names = exact_names(&options.names).unwrap_or_default();
         names.dedup();
         // Two cover `history POOL MEMBER`.
-        for name in names.iter().filter(|name| fetched.all.events.iter().all(|it| it.lock != name.as_str())).take(2) {
+        for name in names.iter().filter(|name| fetched.unseen.contains(name.as_str())).take(2) {
             point_to_pools(&client, name).await;
         }
         Ok(fetched)
     });
     match fetched {
-        Ok(fetched) => of_both(options, fetched, changes, other_log),
+        Ok(fetched) => of_both(options, fetched, &changes, other_log),
         Err(error) => {
             let why = error.to_string();
             message(&format!(
@@ -130,20 +123,18 @@ pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<
 fn of_both(
     options: &HistoryOptions,
     mut fetched: Fetched,
-    changes: Vec<ChangeRow>,
+    changes: &[ChangeRow],
     other_log: Option<OtherLog>,
 ) -> Result<u8, CommandError> {
     let child = journalctl(options).arg("--quiet").stderr(Stdio::null()).spawn().ok();
     let (mut found, ended) = child.map(|child| read(options, child)).transpose()?.unwrap_or_default();
     let incomplete = std::mem::take(&mut fetched.all.incomplete);
-    merge::merge(&mut found, fetched);
+    merge::merge(&mut found, fetched)?;
     if let Some(log) = other_log.filter(|_| found.rows.is_empty() && changes.is_empty()) {
         message("the history in the lock directory has nothing that matches; it omits holds of less than a second");
         message(&log.to_text());
     }
-    if !found.rows.iter().any(|row| is_time(&row.lock)) {
-        warn_of_time_as_name(options);
-    }
+    warn_of_time_as_name(options, &found)?;
     show(options, &found, changes)?;
     incomplete.iter().for_each(|why| message(&format!("incomplete: {}", escaped(why))));
     if !ended.success() {
@@ -157,11 +148,16 @@ fn is_time(name: &str) -> bool {
 }
 
 /// `history 2h` looks for a lock named `2h`.
-fn warn_of_time_as_name(options: &HistoryOptions) {
+fn warn_of_time_as_name(options: &HistoryOptions, found: &FoundRows) -> Result<(), CommandError> {
     let names = exact_names(&options.names).unwrap_or_default();
-    if let Some(name) = names.iter().find(|name| is_time(name.as_str())) {
-        message(&format!("warning: {name} is taken as the name of a lock; for a time, write --since {name}"));
+    let Some(name) = names.iter().find(|name| is_time(name.as_str())) else { return Ok(()) };
+    for row in &found.rows {
+        if is_time(&row.load()?.lock) {
+            return Ok(());
+        }
     }
+    message(&format!("warning: {name} is taken as the name of a lock; for a time, write --since {name}"));
+    Ok(())
 }
 
 /// Prints what the journal has; and says where the log is of a daemon that does not log there.
@@ -176,7 +172,7 @@ fn of_journal(options: &HistoryOptions, other_log: Option<&OtherLog>) -> Result<
     let (found, ended) = read(options, child)?;
     // If it is known why there is nothing, headings alone would say no more.
     if !found.rows.is_empty() || other_log.is_none() {
-        show(options, &found, Vec::new())?;
+        show(options, &found, &[])?;
     } else {
         explain(&found);
     }
@@ -213,8 +209,8 @@ fn read(options: &HistoryOptions, mut child: Child) -> Result<(FoundRows, ExitSt
     Ok((rows.finish(), ended))
 }
 
-fn show(options: &HistoryOptions, found: &FoundRows, changes: Vec<ChangeRow>) -> Result<(), CommandError> {
-    print(&if options.json { to_json(&found.rows) } else { table(&found.rows, changes, &TimeZone::system()) })?;
+fn show(options: &HistoryOptions, found: &FoundRows, changes: &[ChangeRow]) -> Result<(), CommandError> {
+    listing::print_rows(options, &found.rows, changes)?;
     explain(found);
     Ok(())
 }
@@ -254,99 +250,4 @@ fn journalctl(options: &HistoryOptions) -> Command {
     command.args(IDS.map(|id| format!("MESSAGE_ID={id}")));
     command.stdin(Stdio::null()).stdout(Stdio::piped());
     command
-}
-
-fn to_json(rows: &VecDeque<Row>) -> String {
-    let objects = rows.iter().map(|row| {
-        let Row { lock, holder, peer, session, mode, unit, host, held_ms, waited_ms, ended, .. } = row;
-        let kind = if row.is_hold { "held" } else { "waited" };
-        let mut object = json!({
-            "lock": lock, "what": kind, "holder": holder, "peer": peer, "session": session, "mode": mode, "unit": unit,
-            "host": host, "from": row.from_us.and_then(exact), "to": row.to_us.and_then(exact), "held_ms": held_ms,
-            "waited_ms": waited_ms, "ended": ended,
-        });
-        if let Some(recorded) = &row.recorded {
-            object["ongoing"] = json!(row.to_us.is_none());
-            let more = json!(recorded);
-            for member in ["identity", "slots", "taken", "take", "members", "status", "replaced"] {
-                more.get(member).into_iter().for_each(|value| object[member] = value.clone());
-            }
-        }
-        json_line(&object)
-    });
-    objects.collect()
-}
-
-fn table(rows: &VecDeque<Row>, changes: Vec<ChangeRow>, zone: &TimeZone) -> String {
-    let span = |ms: &Option<u64>| ms.map_or("-".to_owned(), duration);
-    let mut lines = vec![HEADINGS.map(str::to_owned)];
-    // A path through a link is held under two names.
-    let hold = |lock: &str, row: &Row| (lock.to_owned(), row.session.clone(), row.host.clone());
-    let holds: HashSet<_> = rows.iter().filter(|row| row.is_hold).map(|row| hold(&row.lock, row)).collect();
-    let repeats =
-        |row: &Row| row.is_hold && usual_present(&row.lock).is_some_and(|lock| holds.contains(&hold(&lock, row)));
-    let widened =
-        |ChangeRow { cells: [lock, by, from, to, what], .. }| [lock, by, from, to, span(&None), span(&None), what];
-    let mut changes = changes.into_iter().peekable();
-    for row in rows.iter().filter(|row| !repeats(row)) {
-        while let Some(change) = changes.next_if(|change| row.to_us.is_none_or(|to_us| change.at_us < to_us)) {
-            lines.push(widened(change));
-        }
-        let Row { lock, holder, held_ms, waited_ms, ended, .. } = row;
-        let ended = match (ended, row.is_hold) {
-            (Some(ended), true) => match row.recorded.as_ref().and_then(|recorded| recorded.status) {
-                Some(status @ 1..) => format!("{} (exit status {status})", escaped(ended)),
-                _ => escaped(ended),
-            },
-            (Some(ended), false) => format!("not granted: {}", escaped(ended)),
-            (None, true) if row.recorded.is_some() => "still held".to_owned(),
-            (None, false) => "still waiting".to_owned(),
-            (None, true) => "no end recorded".to_owned(),
-        };
-        let (from, to) = (local(row.from_us, zone), local(row.to_us, zone));
-        let lock = match row.recorded.as_ref().filter(|recorded| !recorded.members.is_empty()) {
-            Some(recorded) if recorded.members.len() > MEMBERS_MAX => {
-                let more = recorded.members.len().max(recorded.take.unwrap_or(0) as usize) - MEMBERS_MAX;
-                format!("{} ({} and {more} more)", shown(lock), recorded.members[..MEMBERS_MAX].join(", "))
-            }
-            Some(recorded) => format!("{} ({})", shown(lock), recorded.members.join(", ")),
-            None => shown(lock).to_string(),
-        };
-        lines.push([escaped(&lock), escaped(holder), from, to, span(held_ms), span(waited_ms), ended]);
-    }
-    lines.extend(changes.map(widened));
-    columns(&lines, None)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Recorded lines, with a text that would act on a terminal: a row for each hold, and what is
-    /// printed acts on none.
-    #[test]
-    fn what_is_printed() {
-        let mut rows = Rows::new(&[], &[]);
-        for line in include_str!("../../../../tests/cli/history.json").lines() {
-            if let Some(entry) = JournalEntry::parse(line.as_bytes()) {
-                rows.add(entry);
-            }
-        }
-        let found = rows.finish();
-        assert_eq!(
-            table(&found.rows, Vec::new(), &TimeZone::UTC),
-            "LOCK     HOLDER                         FROM                 TO                   HELD         WAITED  ENDED\n\
-             nightly  backup@db1, pid 4711, pg_dump  2026-11-28 03:00:00  2026-11-28 03:12:30  12 min 30 s  0 s     released\n\
-             nightly  ci@web2                        -                    2026-11-28 03:12:31  -            5 s     not granted: timed out\n\
-             nightly  a\\u{1b}[2Jb\u{fffd}                   2026-11-28 03:12:30  2026-11-28 03:12:32  2 s          1 s     lost: the file was deleted\n\
-             gpu      127.0.0.1:5                    2026-11-28 03:13:00  -                    -            2 s     no end recorded\n"
-        );
-        let json = to_json(&found.rows);
-        let first: serde_json::Value = serde_json::from_str(json.lines().next().unwrap()).unwrap();
-        assert_eq!(first["from"], "2026-11-28T03:00:00.000Z");
-        assert_eq!(first["to"], "2026-11-28T03:12:30.000Z");
-        assert_eq!(first["ended"], "released");
-        assert!(!json.contains('\u{1b}') && json.contains("\\u001b"));
-        assert_eq!((found.missed, found.strangers, found.stranger.as_deref()), (7, 1, Some("session-3.scope")));
-    }
 }

@@ -1,9 +1,9 @@
 //! [`Row`]: a line of the history, from the journal or from the lock directory.
 
-use distrilock_client::HistoryEvent;
+use serde::{Deserialize, Serialize};
 
 /// A hold, or a wait without a grant. Times are microseconds since 1970 on this host's clock.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Row {
     pub(super) lock: String,
     pub(super) session: String,
@@ -23,6 +23,35 @@ pub(super) struct Row {
     pub(super) ended: Option<String>,
     /// Whether a later process logged it, since its own could not.
     pub(super) is_late: bool,
-    /// Its event in the lock directory, which has more details.
-    pub(super) recorded: Option<Box<HistoryEvent>>,
+    /// What its event in the lock directory adds.
+    pub(super) recorded: Option<Details>,
+}
+
+/// The fields of a `HistoryEvent` that the journal lacks, as `--json` prints them.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Details {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) identity: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) slots: Option<u32>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) taken: Vec<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) take: Option<u32>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) members: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) status: Option<u8>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) replaced: bool,
+}
+
+impl Row {
+    /// Its lock, its session, and the host of its daemon.
+    pub(super) fn who(&self) -> [&str; 3] {
+        // journald has only the first part of a name that was set with its domain.
+        let host = self.host.as_deref().unwrap_or_default().split('.').next().unwrap_or_default();
+        [&self.lock, &self.session, host]
+    }
 }

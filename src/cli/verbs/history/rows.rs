@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use super::event::JournalEntry;
 use super::row::Row;
+use super::spool::{Spool, SpooledRow};
 use crate::cli::options::names::{NamePattern, is_chosen};
 use crate::limits::HISTORY_PER_MINUTE_MAX;
 
-/// As many rows as are kept; then the oldest goes. With the longest texts, they take some 100 MB.
+/// As many rows as are kept; then the oldest goes.
 pub(super) const ROWS_MAX: usize = 100_000;
 
 /// How far the time of a grant may be from the beginning of its hold, in microseconds: the queue to
@@ -38,13 +39,16 @@ pub(super) struct Rows<'a> {
     /// The grants that have not ended, numbered as they came.
     granted: BTreeMap<u64, Row>,
     numbers: HashMap<Key, u64>,
+    /// The last [`RECENT_ROWS`] that were found.
+    recent: VecDeque<Row>,
+    spool: Spool,
     found: FoundRows,
 }
 
 /// The rows, and what was left out.
 #[derive(Debug, Default)]
 pub(super) struct FoundRows {
-    pub(super) rows: VecDeque<Row>,
+    pub(super) rows: VecDeque<SpooledRow>,
     /// How many rows more there were before them.
     pub(super) too_many: u64,
     /// How many events the daemons have not logged.
@@ -56,7 +60,15 @@ pub(super) struct FoundRows {
 
 impl<'a> Rows<'a> {
     pub(super) fn new(names: &'a [NamePattern], units: &'a [String]) -> Self {
-        Self { names, units, granted: BTreeMap::new(), numbers: HashMap::new(), found: FoundRows::default() }
+        Self {
+            names,
+            units,
+            granted: BTreeMap::new(),
+            numbers: HashMap::new(),
+            recent: VecDeque::new(),
+            spool: Spool::default(),
+            found: FoundRows::default(),
+        }
     }
 
     /// Adds the journal's next entry.
@@ -112,7 +124,7 @@ impl<'a> Rows<'a> {
             (&row.lock, &row.session, &row.host) == (&end.lock, &end.session, &end.host)
                 && row.from_us.is_some_and(|from_us| from_us.abs_diff(began_us) < SAME_HOLD_US_MAX)
         };
-        self.found.rows.iter().rev().take(RECENT_ROWS).any(is_same)
+        self.recent.iter().rev().any(is_same)
     }
 
     /// Takes the grant of the same lock to the same session, if it has not ended.
@@ -130,7 +142,11 @@ impl<'a> Rows<'a> {
     }
 
     fn push(&mut self, row: Row) {
-        self.found.rows.push_back(row);
+        self.found.rows.push_back(self.spool.keep(&row));
+        self.recent.push_back(row);
+        if self.recent.len() > RECENT_ROWS {
+            self.recent.pop_front();
+        }
         if self.found.rows.len() > ROWS_MAX {
             self.found.rows.pop_front();
             self.found.too_many += 1;
@@ -187,7 +203,7 @@ mod tests {
         rows.add(entry(row("2", 990, None)));
         let found = rows.finish();
         let times = |row: &Row| (row.from_us.map(|us| us / 1_000_000), row.to_us.map(|us| us / 1_000_000));
-        let times: Vec<_> = found.rows.iter().map(times).collect();
+        let times: Vec<_> = found.rows.iter().map(|row| times(&row.load().unwrap())).collect();
         let expected = [(100, Some(160)), (200, None), (895, Some(900)), (950, None), (990, None)];
         assert_eq!(times, expected.map(|(from, to)| (Some(from), to)));
     }
@@ -203,7 +219,8 @@ mod tests {
         rows.add(entry(late("1")));
         rows.add(entry(late("2")));
         let found = rows.finish();
-        let rows: Vec<_> = found.rows.iter().map(|row| (&*row.session, row.to_us, row.waited_ms)).collect();
+        let rows = Vec::from_iter(found.rows.iter().map(|row| row.load().unwrap()));
+        let rows: Vec<_> = rows.iter().map(|row| (&*row.session, row.to_us, row.waited_ms)).collect();
         assert_eq!(rows, [("2", Some(160_000_000), Some(2000)), ("1", Some(161_000_000), Some(2000))]);
     }
 
@@ -216,7 +233,7 @@ mod tests {
         }
         let found = rows.finish();
         assert_eq!((found.rows.len(), found.too_many), (ROWS_MAX, 2 * ROWS_MAX as u64));
-        assert_eq!(found.rows[0].session, (2 * ROWS_MAX).to_string());
+        assert_eq!(found.rows[0].load().unwrap().session, (2 * ROWS_MAX).to_string());
     }
 
     /// Who logs as another unit is left out, and may be asked for.

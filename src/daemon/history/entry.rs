@@ -1,0 +1,77 @@
+//! [`Entry`]: what a reader keeps of a hold or a wait: what it is found and ordered by, and where its
+//! lines are. The texts stay in the files until a page needs them.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1::HistoryEvent;
+
+/// Where the lines of a record are: those with further members, if any, and then its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Location {
+    /// The number that the reader has given the segment.
+    pub(super) segment: u32,
+    pub(super) offset: u32,
+    /// The length, without the last line feed.
+    pub(super) bytes: u32,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    /// This pointer is half the size of a `LockName`.
+    pub(super) lock: Arc<LockName>,
+    pub(super) id: u64,
+    pub(super) asked_at_ms: u64,
+    /// `u64::MAX` while it goes on.
+    pub(super) ended_at_ms: u64,
+    pub(super) location: Location,
+}
+
+impl Entry {
+    /// Pages are in this order, from its end.
+    pub(super) fn order(&self) -> (u64, u64) {
+        (self.asked_at_ms, self.id)
+    }
+
+    /// Whether both are the same record. A write that fails half way is repeated in another segment.
+    pub(super) fn repeats(&self, other: &Self) -> bool {
+        self.order() == other.order() && self.ended_at_ms == other.ended_at_ms && self.lock == other.lock
+    }
+}
+
+/// The entries of all segments.
+#[derive(Clone, Default)]
+pub(super) struct Index {
+    pub(super) entries: Vec<Entry>,
+    /// The entries of a lock share its name.
+    names: HashSet<Arc<LockName>>,
+}
+
+impl Index {
+    /// Adds an event. Returns `None` if no daemon can have written it.
+    pub(super) fn add(&mut self, id: u64, event: &HistoryEvent, location: Location) -> Option<()> {
+        let asked_at_ms = event.asked_at_ms;
+        let ended_at_ms = event.ended_at_ms.unwrap_or(u64::MAX);
+        if ![asked_at_ms, event.granted_at_ms.unwrap_or(asked_at_ms), ended_at_ms].is_sorted() {
+            return None;
+        }
+        let name = LockName::parse(event.lock.as_bytes()).ok()?;
+        let lock = match self.names.get(&name) {
+            Some(known) => Arc::clone(known),
+            None => {
+                let new = Arc::new(name);
+                self.names.insert(Arc::clone(&new));
+                new
+            }
+        };
+        self.entries.push(Entry { lock, id, asked_at_ms, ended_at_ms, location });
+        Some(())
+    }
+
+    /// Forgets the entries of other segments, and the names that only they had.
+    pub(super) fn keep_segments(&mut self, is_kept: impl Fn(u32) -> bool) {
+        self.entries.retain(|entry| is_kept(entry.location.segment));
+        self.names.retain(|name| Arc::strong_count(name) > 1);
+    }
+}
