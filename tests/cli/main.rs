@@ -23,6 +23,7 @@ mod own_delay;
 mod pages;
 mod pairs;
 mod pipelining;
+mod pool_file_limits;
 mod pools;
 mod releases;
 mod replace;

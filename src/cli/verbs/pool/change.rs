@@ -4,6 +4,7 @@
 use serde_json::json;
 
 use super::file::FileError;
+use super::file_size::TooLarge;
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::options::pool::ReplyOptions;
 use crate::cli::status;
@@ -44,6 +45,8 @@ impl VerbError for SettingsError {
     fn status(&self) -> Option<u8> {
         Some(match self {
             Self::Change(_) | Self::LabelFirst(_) | Self::NoHosts | Self::WaitsForPattern => status::USAGE,
+            // A daemon would refuse these as `limit`.
+            Self::File { error: FileError::TooLarge(TooLarge::Names | TooLarge::Bytes), .. } => status::DENIED,
             Self::File { .. } | Self::Ambiguous { .. } | Self::InUse { .. } => status::REFUSED,
             Self::TooOld(_) | Self::Unsupported(..) => status::PROTOCOL,
         })
@@ -102,7 +105,8 @@ fn describe(Unconfirmed { node, pid, cause, .. }: &Unconfirmed) -> String {
     let pid = pid.map(|pid| format!(" (pid {pid})")).unwrap_or_default();
     match cause.as_str() {
         Unconfirmed::EARLIER_RELEASE => format!(
-            "the daemon at {node}{pid} is of an earlier release: it ignores settings, and grants paused locks; upgrade it"
+            "the daemon at {node}{pid} is of an earlier release, which ignores settings and grants paused locks, or has \
+             lost its files, as in a restore; upgrade it, or stop and start it"
         ),
         _ if node.is_empty() => "not all daemons could be asked, so some may not honour the change yet".to_owned(),
         _ => format!(

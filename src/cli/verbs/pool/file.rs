@@ -9,11 +9,13 @@ use toml::de::DeTable;
 
 use super::advice::warn;
 use super::file_members::members;
-use super::file_values::{Mistake, QUOTE_DOTS, Value, each, mistake, scalar, words};
+use super::file_pieces::{PIECE_BYTES, Pieces};
+use super::file_size::{TooLarge, Totals, check_memory};
+use super::file_values::{Mistake, Part, QUOTE_DOTS, Value, each, mistake, scalar, words};
 use super::table::in_order;
 use crate::cli::options::pool::{MemberOrder, one_name};
 use distrilock_client::{Change, NameSettings, PoolMember};
-use distrilock_protocol::limits::NAME_SETTINGS_BYTES_MAX;
+use distrilock_protocol::limits::{HOSTS_MAX, NAME_SETTINGS_BYTES_MAX};
 
 /// The first line of an export. A file that has it must have [`END`] as well.
 const BEGIN: &str = "# distrilock export: complete only with the line \"end of export\" below\n";
@@ -34,6 +36,8 @@ pub(super) enum FileError {
     Empty,
     #[error("this export was cut short; copy or export it again. If it is whole, end it with the line: {}", END.trim())]
     Cut,
+    #[error(transparent)]
+    TooLarge(#[from] TooLarge),
     #[error(transparent)]
     Read(#[from] std::io::Error),
 }
@@ -95,20 +99,42 @@ pub(super) fn read(text: &str) -> Result<Vec<NameSettings>, FileError> {
     if text.starts_with(HEADER) && !text.ends_with('\n') {
         warn("the last line of this export has no line break; check that the file was not cut short");
     }
-    names(text).map_err(|Mistake(at, mut what)| {
-        let before = text.bytes().take(at).filter(|byte| *byte == b'\n').count();
-        // It comes with text that is copied from a web page, and cannot be seen.
-        if text.lines().nth(before).is_some_and(|line| line.contains('\u{a0}')) {
-            what.push_str("; the line has a no-break space");
+    if text.len() > PIECE_BYTES {
+        check_pieces(text)?;
+        check_memory(text)?;
+    }
+    names(text, Part::Whole).map_err(|Mistake(at, what)| mistake_at(text, at, what))
+}
+
+/// Refuses a file that is wrong or past the limits, with little memory, and without reading on.
+fn check_pieces(text: &str) -> Result<(), FileError> {
+    let mut totals = Totals::default();
+    for piece in Pieces::new(text) {
+        // A long text or comment cannot be cut.
+        if piece.text.len() > 2 * PIECE_BYTES {
+            check_memory(&piece.text)?;
         }
-        if let Some(member) = text.lines().nth(before).and_then(unquoted_member) {
-            let _ = write!(what, "; this name needs quotes: members.{}", quoted(member));
-        }
-        if text.lines().nth(before).is_some_and(|line| line.starts_with("```")) {
-            what = "``` belongs to Markdown; remove this line and the one that closes it".to_owned();
-        }
-        FileError::Line { line: before + 1, what }
-    })
+        let names =
+            names(&piece.text, Part::Piece).map_err(|Mistake(at, what)| mistake_at(text, piece.in_file(at), what))?;
+        names.iter().try_for_each(|settings| totals.add(settings))?;
+    }
+    Ok(())
+}
+
+/// Names the line of a mistake, and adds what that line shows of its cause.
+fn mistake_at(text: &str, at: usize, mut what: String) -> FileError {
+    let before = text.bytes().take(at).filter(|byte| *byte == b'\n').count();
+    // It comes with text that is copied from a web page, and cannot be seen.
+    if text.lines().nth(before).is_some_and(|line| line.contains('\u{a0}')) {
+        what.push_str("; the line has a no-break space");
+    }
+    if let Some(member) = text.lines().nth(before).and_then(unquoted_member) {
+        let _ = write!(what, "; this name needs quotes: members.{}", quoted(member));
+    }
+    if text.lines().nth(before).is_some_and(|line| line.starts_with("```")) {
+        what = "``` belongs to Markdown; remove this line and the one that closes it".to_owned();
+    }
+    FileError::Line { line: before + 1, what }
 }
 
 /// The name in a line such as `members.Pixel 7 = {}`, which TOML takes only in quotes.
@@ -125,7 +151,7 @@ fn is_cut(text: &str) -> bool {
     !has(END) && (has(BEGIN) || ends_in(BEGIN) || ends_in(HEADER))
 }
 
-fn names(text: &str) -> Result<Vec<NameSettings>, Mistake> {
+fn names(text: &str, part: Part) -> Result<Vec<NameSettings>, Mistake> {
     let root = DeTable::parse(text)
         .map_err(|error| Mistake(error.span().map_or(0, |span| span.start), error.message().to_owned()))?;
     let mut names = BTreeMap::new();
@@ -134,7 +160,7 @@ fn names(text: &str) -> Result<Vec<NameSettings>, Mistake> {
         let table = value.get_ref().as_table();
         let table =
             table.ok_or_else(|| mistake(written, "each name is a table, as in [licence], with its settings below"))?;
-        let settings = settings(&name, table)?;
+        let settings = settings(&name, table, part)?;
         changes(&settings).iter().try_for_each(Change::check).map_err(|error| mistake(written, error))?;
         if settings.size.is_some() && settings.has_policy() {
             return Err(mistake(written, "order and pause_after are for a pool with members, not with a size"));
@@ -148,7 +174,9 @@ fn names(text: &str) -> Result<Vec<NameSettings>, Mistake> {
     }
     for (written, settings) in names.values() {
         let is_missing = |group: &&str| names.get(*group).is_none_or(|(_, group)| group.hosts.is_empty());
-        if let Some(group) = settings.hosts.iter().filter_map(|host| host.strip_prefix('@')).find(is_missing) {
+        if part == Part::Whole
+            && let Some(group) = settings.hosts.iter().filter_map(|host| host.strip_prefix('@')).find(is_missing)
+        {
             return Err(mistake(
                 written,
                 format!("the hosts include @{group}, but [{group}] has no hosts in this file"),
@@ -167,7 +195,7 @@ pub(super) fn changes(settings: &NameSettings) -> Vec<Change> {
     [set].into_iter().chain(policy.into_iter().flatten()).collect()
 }
 
-fn settings(name: &str, table: &DeTable<'_>) -> Result<NameSettings, Mistake> {
+fn settings(name: &str, table: &DeTable<'_>, part: Part) -> Result<NameSettings, Mistake> {
     let mut settings = NameSettings::new(name);
     for (key, value) in table {
         match &**key.get_ref() {
@@ -177,8 +205,8 @@ fn settings(name: &str, table: &DeTable<'_>) -> Result<NameSettings, Mistake> {
                 Change::size(name, size).check().map_err(|error| mistake(value, error))?;
                 settings.size = Some(size);
             }
-            "hosts" => settings.hosts = hosts(name, value)?,
-            "members" => settings.members = members(name, value)?,
+            "hosts" => settings.hosts = hosts(name, value, part)?,
+            "members" => settings.members = members(name, value, part)?,
             "order" => {
                 let order = scalar(value).and_then(|order| MemberOrder::from_str(order.trim(), true).ok());
                 let order = order.ok_or_else(|| mistake(value, "the order is \"rotate\" or \"fixed\""))?;
@@ -202,20 +230,23 @@ fn settings(name: &str, table: &DeTable<'_>) -> Result<NameSettings, Mistake> {
     Ok(settings)
 }
 
-fn hosts(name: &str, value: &Value<'_>) -> Result<Vec<String>, Mistake> {
+fn hosts(name: &str, value: &Value<'_>, part: Part) -> Result<Vec<String>, Mistake> {
     let mut hosts = Vec::new();
     for entry in each(value) {
         let list = scalar(entry).ok_or_else(|| mistake(entry, "hosts are texts, as in hosts = [\"db1\", \"web*\"]"))?;
-        Change::hosts(name, words(&list)).check().map_err(|error| mistake(entry, error))?;
+        // One more than the limit is enough to be refused.
+        Change::hosts(name, words(&list).take(HOSTS_MAX + 1)).check().map_err(|error| mistake(entry, error))?;
         if value.get_ref().is_array() && words(&list).count() > 1 {
-            warn(&format!("{list:?} is taken as several hosts; give each its own quotes, as in [\"db1\", \"db2\"]"));
+            part.warn(&format!(
+                "{list:?} is taken as several hosts; give each its own quotes, as in [\"db1\", \"db2\"]"
+            ));
         }
         let kept = |host: &str| {
             if host.starts_with('@') { host.to_owned() } else { host.trim_end_matches('.').to_lowercase() }
         };
         hosts.extend(words(&list).map(kept));
     }
-    if hosts.is_empty() {
+    if hosts.is_empty() && part == Part::Whole {
         return Err(mistake(
             value,
             "the list of hosts is empty; leave it out to allow all, or pause the name to allow none",
@@ -243,6 +274,22 @@ mod tests {
             assert_eq!(write(&read(text).unwrap()), format!("{BEGIN}{HEADER}{exported}\n{END}"), "{text}");
         }
         assert_eq!(read(&write(&[])).unwrap(), []);
+    }
+
+    /// Wherever a long file is cut into pieces, it means the same, and a mistake keeps its line.
+    #[test]
+    fn a_piece_may_end_anywhere() {
+        let text = "a = { hosts = ['@b', '',], members = [{ os = 1, labels = ['p', 'q'], name = 'x' }, 'y'] }\n\
+                    [ b ] # [,\nhosts = [\n'db1', # ],\n\"\"\"\ndb2\"\"\"\n]\n\
+                    [[c.members]]\nos = 1.5\nname = 'x'\nram = '[,'\n[[c.members]]\nname = 'y'\n\
+                    [d]\nmembers.x.os = 1\nmembers.x.ram = 2\n";
+        let expected = read(text).unwrap();
+        for (cut, _) in text.match_indices([',', '\n']) {
+            let long = format!("#{}\n{text}", "-".repeat(PIECE_BYTES - cut - 2));
+            assert_eq!(read(&long).unwrap(), expected, "{cut}");
+            let error = read(&format!("{long}order = 7")).unwrap_err().to_string();
+            assert!(error.starts_with(&format!("line {}: the order", long.lines().count() + 1)), "{cut}: {error}");
+        }
     }
 
     /// A space does not split a member's name where it belongs to it.

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use toml::de::{DeTable, DeValue};
 
-use super::advice::warn;
-use super::file_values::{Mistake, QUOTE_DOTS, Value, each, mistake, scalar, words};
+use super::file_values::{Mistake, Part, QUOTE_DOTS, Value, each, mistake, scalar, words};
 use distrilock_client::{Change, PoolMember};
-use distrilock_protocol::limits::NAME_SETTINGS_BYTES_MAX;
+use distrilock_protocol::limits::{LABEL_VALUE_BYTES_MAX, MEMBERS_MAX, NAME_SETTINGS_BYTES_MAX};
 
 /// The key under which Jenkins lists labels without values.
 const LABELS: &str = "labels";
@@ -17,7 +16,7 @@ const KEYWORDS: [&str; 8] = ["name", LABELS, "members", "size", "hosts", "order"
 
 /// Members are a table of their labels, an array of their names, or an array of tables that have a
 /// `name`.
-pub(super) fn members(name: &str, value: &Value<'_>) -> Result<Vec<PoolMember>, Mistake> {
+pub(super) fn members(name: &str, value: &Value<'_>, part: Part) -> Result<Vec<PoolMember>, Mistake> {
     const FORM: &str = "a member is written as in: members.rig1 = { board = \"rpi4\" }";
     let mut found = Vec::new();
     match value.get_ref() {
@@ -25,7 +24,7 @@ pub(super) fn members(name: &str, value: &Value<'_>) -> Result<Vec<PoolMember>, 
             for (member, labels) in table {
                 let member: &str = member.get_ref();
                 let member = match labels.get_ref() {
-                    DeValue::Table(table) => labelled(member, table)?,
+                    DeValue::Table(table) => labelled(member, table, part)?,
                     DeValue::String(_) | DeValue::Array(_) if !KEYWORDS.contains(&member) => {
                         with_list(PoolMember::new(member), labels)?
                     }
@@ -35,7 +34,7 @@ pub(super) fn members(name: &str, value: &Value<'_>) -> Result<Vec<PoolMember>, 
             }
         }
         _ => {
-            for entry in each(value) {
+            for (place, entry) in each(value).iter().enumerate() {
                 let Some(table) = entry.get_ref().as_table() else {
                     let list = scalar(entry).ok_or_else(|| mistake(entry, FORM))?;
                     let names = if value.get_ref().is_array() { vec![list.trim()] } else { member_names(&list) };
@@ -47,9 +46,15 @@ pub(super) fn members(name: &str, value: &Value<'_>) -> Result<Vec<PoolMember>, 
                     );
                     continue;
                 };
+                let may_be_cut = part == Part::Piece && (place == 0 || place == each(value).len() - 1);
+                if may_be_cut && !table.contains_key("name") {
+                    // Its labels are checked all the same.
+                    check(name, entry, &labelled("m", table, part)?)?;
+                    continue;
+                }
                 let member =
                     table.get("name").and_then(scalar).ok_or_else(|| mistake(entry, "this member has no name"))?;
-                let mut member = labelled(&member, table)?;
+                let mut member = labelled(&member, table, part)?;
                 member.labels.remove("name");
                 found.push((entry, member));
             }
@@ -57,10 +62,7 @@ pub(super) fn members(name: &str, value: &Value<'_>) -> Result<Vec<PoolMember>, 
     }
     let mut members = BTreeMap::new();
     for (at, member) in found {
-        Change::members(name, [member.clone()]).check().map_err(|error| mistake(at, error))?;
-        if serde_json::to_vec(&member).is_ok_and(|text| text.len() > NAME_SETTINGS_BYTES_MAX) {
-            return Err(mistake(at, format!("a member has at most {NAME_SETTINGS_BYTES_MAX} bytes of labels")));
-        }
+        check(name, at, &member)?;
         if let Some(twice) = members.insert(member.name.clone(), member) {
             return Err(mistake(at, format!("the member {} is listed twice", twice.name)));
         }
@@ -68,17 +70,35 @@ pub(super) fn members(name: &str, value: &Value<'_>) -> Result<Vec<PoolMember>, 
     Ok(members.into_values().collect())
 }
 
-/// The members in one text. Spaces separate them only if nothing else does, and if the words are
-/// alike: "Pixel 7" is one name.
-fn member_names(list: &str) -> Vec<&str> {
-    let numbers = words(list).filter(|word| word.starts_with(|c: char| c.is_ascii_digit())).count();
-    if list.trim().contains([',', ';', '\n']) || (1..words(list).count()).contains(&numbers) {
-        return list.split([',', ';', '\n']).map(str::trim).collect();
+fn check(pool: &str, at: &Value<'_>, member: &PoolMember) -> Result<(), Mistake> {
+    Change::members(pool, [member.clone()]).check().map_err(|error| mistake(at, error))?;
+    if serde_json::to_vec(member).is_ok_and(|text| text.len() > NAME_SETTINGS_BYTES_MAX) {
+        return Err(mistake(at, format!("a member has at most {NAME_SETTINGS_BYTES_MAX} bytes of labels")));
     }
-    words(list).collect()
+    Ok(())
 }
 
-fn labelled(name: &str, labels: &DeTable<'_>) -> Result<PoolMember, Mistake> {
+/// Whether `check` is sure to refuse a member, so that the rest of a long text need not be read.
+fn has_too_many_labels(member: &PoolMember) -> bool {
+    member.labels.len() > NAME_SETTINGS_BYTES_MAX
+}
+
+/// The members in one text. Spaces separate them only if nothing else does, and if the words are
+/// alike: "Pixel 7" is one name. One more than a pool can have is enough to be refused.
+fn member_names(list: &str) -> Vec<&str> {
+    let numbers = || words(list).filter(|word| word.starts_with(|c: char| c.is_ascii_digit())).count();
+    if list.trim().contains([',', ';', '\n']) || (1..words(list).count()).contains(&numbers()) {
+        return list
+            .split([',', ';', '\n'])
+            .map(str::trim)
+            .filter(|name| !name.is_empty())
+            .take(MEMBERS_MAX + 1)
+            .collect();
+    }
+    words(list).take(MEMBERS_MAX + 1).collect()
+}
+
+fn labelled(name: &str, labels: &DeTable<'_>, part: Part) -> Result<PoolMember, Mistake> {
     let mut member = PoolMember::new(name);
     for (key, value) in labels {
         match value.get_ref() {
@@ -88,7 +108,8 @@ fn labelled(name: &str, labels: &DeTable<'_>) -> Result<PoolMember, Mistake> {
                 continue;
             }
             // The text is a label as well: jobs may read it, and select by it.
-            DeValue::String(list) => add_valid(&mut member, list),
+            // One that is too long for a label is refused below.
+            DeValue::String(list) if list.len() <= LABEL_VALUE_BYTES_MAX => add_valid(&mut member, list, part),
             _ => {}
         }
         let wrong = || mistake(key, format!("the value of a label is one text or number; {QUOTE_DOTS}"));
@@ -109,8 +130,12 @@ fn label_of(word: &str) -> (&str, &str) {
 fn with_list(mut member: PoolMember, list: &Value<'_>) -> Result<PoolMember, Mistake> {
     for entry in each(list) {
         let text = scalar(entry).ok_or_else(|| mistake(entry, "labels are texts, as in [\"linux\", \"ram=8\"]"))?;
-        let items = if list.get_ref().is_array() { vec![text.trim()] } else { words(&text).collect() };
-        for (key, value) in items.into_iter().map(label_of).filter(|(_, value)| !value.is_empty()) {
+        let items: &mut dyn Iterator<Item = &str> =
+            if list.get_ref().is_array() { &mut std::iter::once(text.trim()) } else { &mut words(&text) };
+        for (key, value) in items.map(label_of).filter(|(_, value)| !value.is_empty()) {
+            if has_too_many_labels(&member) {
+                break;
+            }
             if member.labels.insert(key.into(), value.into()).is_some_and(|other| other != value) {
                 return Err(mistake(entry, format!("the label {key:?} has two values")));
             }
@@ -120,11 +145,11 @@ fn with_list(mut member: PoolMember, list: &Value<'_>) -> Result<PoolMember, Mis
 }
 
 /// Adds those words of a text that can be labels, and warns of the others.
-fn add_valid(member: &mut PoolMember, list: &str) {
+fn add_valid(member: &mut PoolMember, list: &str, part: Part) {
     for (key, value) in words(list).map(label_of).filter(|(_, value)| !value.is_empty()) {
         match Change::members("pool", [PoolMember::new("member").label(key, value)]).check() {
             Ok(()) => _ = member.labels.entry(key.into()).or_insert_with(|| value.into()),
-            Err(error) => warn(&format!("{} does not get one of its labels: {error}", member.name)),
+            Err(error) => part.warn(&format!("{} does not get one of its labels: {error}", member.name)),
         }
     }
 }

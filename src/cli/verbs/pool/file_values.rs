@@ -5,7 +5,26 @@ use std::fmt::Display;
 use toml::Spanned;
 use toml::de::DeValue;
 
+use super::advice::warn;
+
 pub(super) const QUOTE_DOTS: &str = "a name with a dot needs quotes, as in \"backup.db\"";
+
+/// How much of a file is being read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Part {
+    Whole,
+    /// What a piece lacks may be in another one.
+    Piece,
+}
+
+impl Part {
+    /// A piece gets no warning, because the whole file is read after it.
+    pub(super) fn warn(self, text: &str) {
+        if self == Self::Whole {
+            warn(text);
+        }
+    }
+}
 
 /// A mistake, at a byte of the file.
 pub(super) struct Mistake(pub(super) usize, pub(super) String);

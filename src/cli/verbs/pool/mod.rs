@@ -5,6 +5,8 @@ mod apply;
 mod change;
 mod file;
 mod file_members;
+mod file_pieces;
+mod file_size;
 mod file_values;
 mod in_use;
 mod members;

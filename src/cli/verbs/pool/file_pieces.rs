@@ -1,0 +1,103 @@
+//! [`Pieces`]: cuts a long TOML text into short ones. The parser needs up to several hundred times
+//! the size of its text, so a file is checked piece by piece before it is parsed as a whole.
+//!
+//! A piece ends at the end of a line, or at a comma within brackets. It repeats the heading and the
+//! brackets that are open at its start, and closes those that are open at its end. So each piece of
+//! a valid text is valid, and has a part of its values.
+
+use toml_parser::Source;
+use toml_parser::lexer::{Lexer, TokenKind};
+
+/// A piece ends as soon as it can after this many bytes.
+pub(super) const PIECE_BYTES: usize = 64 * 1024;
+
+/// No key with its value has this many tokens. A text that does is cut anywhere, and then refused.
+const ENTRY_TOKENS_MAX: usize = 1024;
+
+pub(super) struct Piece {
+    pub(super) text: String,
+    /// How much of the text is repeated from earlier pieces.
+    repeated_bytes: usize,
+    /// Where the rest begins in the file.
+    start: usize,
+}
+
+impl Piece {
+    /// Converts a position in the piece to one in the file.
+    pub(super) fn in_file(&self, at: usize) -> usize {
+        self.start + at.saturating_sub(self.repeated_bytes)
+    }
+}
+
+pub(super) struct Pieces<'a> {
+    text: &'a str,
+    tokens: Lexer<'a>,
+    /// Where the next piece begins.
+    start: usize,
+    /// The last heading, such as `[rig]`.
+    heading: String,
+    /// Each open bracket with its key, such as `members=[`, and what closes it.
+    open: Vec<(String, char)>,
+}
+
+impl<'a> Pieces<'a> {
+    pub(super) fn new(text: &'a str) -> Self {
+        Self { text, tokens: Source::new(text).lex(), start: 0, heading: String::new(), open: Vec::new() }
+    }
+
+    /// Reads up to the next place at which a piece can end, and returns that. Returns `None` at the
+    /// end of the text.
+    fn next_boundary(&mut self) -> Option<usize> {
+        // The tokens since the last bracket of a value, without spaces and comments.
+        let mut entry = String::new();
+        let mut token_count = 0;
+        for token in self.tokens.by_ref() {
+            let span = token.span();
+            let is_in_heading = self.open.is_empty() && (entry.is_empty() || entry.starts_with('['));
+            match token.kind() {
+                TokenKind::Newline if self.open.is_empty() => {
+                    if entry.starts_with('[') {
+                        self.heading = entry;
+                    }
+                    return Some(span.end());
+                }
+                TokenKind::Comma if !self.open.is_empty() => return Some(span.end()),
+                TokenKind::Whitespace | TokenKind::Comment | TokenKind::Newline => continue,
+                TokenKind::LeftSquareBracket if !is_in_heading => {
+                    self.open.push((std::mem::take(&mut entry) + "[", ']'))
+                }
+                TokenKind::LeftCurlyBracket => self.open.push((std::mem::take(&mut entry) + "{", '}')),
+                TokenKind::RightSquareBracket | TokenKind::RightCurlyBracket if !is_in_heading => drop(self.open.pop()),
+                _ => entry.push_str(&self.text[span.start()..span.end()]),
+            }
+            token_count += 1;
+            if token_count > ENTRY_TOKENS_MAX {
+                return Some(span.end());
+            }
+        }
+        None
+    }
+}
+
+impl Iterator for Pieces<'_> {
+    type Item = Piece;
+
+    fn next(&mut self) -> Option<Piece> {
+        let start = self.start;
+        if start == self.text.len() {
+            return None;
+        }
+        let mut text = if self.heading.is_empty() { String::new() } else { format!("{}\n", self.heading) };
+        text.extend(self.open.iter().map(|(opening, _)| opening.as_str()));
+        let repeated_bytes = text.len();
+        while self.start < self.text.len().min(start + PIECE_BYTES) {
+            self.start = self.next_boundary().unwrap_or(self.text.len());
+        }
+        text.push_str(&self.text[start..self.start]);
+        // A bracket that the file itself leaves open is a mistake.
+        if self.start < self.text.len() {
+            text.extend(self.open.iter().rev().map(|(_, closing)| *closing));
+        }
+        Some(Piece { text, repeated_bytes, start })
+    }
+}
