@@ -39,6 +39,7 @@ impl Diagnosis {
             Problem::SettingsCopy => when(shared.settings_store.has_bad_copy()),
             Problem::Certificate => shared.tls.get().and_then(|tls| tls.invalidity()),
             Problem::Fences => files.fence_fault().map(|fault| format!("{fault}: {}", fault.remedy())),
+            Problem::FencesFell => files.fences_fell_from().map(|fence| format!("they had reached {fence} or more")),
             Problem::StorageFull => when(checkup.survey.is_full),
             Problem::Records => checkup.survey.too_many_records(),
             Problem::SessionsFull => when(locks.mailboxes.count() >= shared.settings.sessions),

@@ -46,7 +46,8 @@ pub(super) fn main(options: &FenceOptions) -> Result<u8, CommandError> {
     let highest = seen.map(|seen| seen.number).max(earlier).unwrap_or_default();
     if highest > options.number {
         output::message(&format!(
-            "fence {} is too old for {}: {highest} was seen, so somebody else has had the lock since",
+            "fence {} is too old for {}: {highest} was seen, so somebody else has had the lock since, or the lock \
+             directory was restored from a backup",
             options.number,
             output::escaped(&options.file.display().to_string())
         ));

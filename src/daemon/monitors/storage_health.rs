@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::survey::Survey;
@@ -104,6 +105,21 @@ impl HealthCheck {
         })
     }
 
+    /// Records the highest fence before the daemon stops, since a restore may follow.
+    pub(crate) async fn record_fences(&self) {
+        if self.locks.storage.files.fence_check_due_in_ms().is_none() {
+            return;
+        }
+        let locks = Arc::clone(&self.locks);
+        let (done, recorded) = oneshot::channel::<()>();
+        // The stop goes on if there is no thread, or if the storage hangs.
+        let _ = std::thread::Builder::new().name("checkup".into()).spawn(move || {
+            locks.storage.files.check_fences();
+            drop(done);
+        });
+        let _ = timeout(self.patience, recorded).await;
+    }
+
     fn state(&self) -> CheckState {
         *locked(&self.state)
     }
@@ -131,6 +147,7 @@ impl HealthCheck {
         self.checkup.finish(Instant::now(), Some(Some(storage)));
         drop(state);
         if is_due {
+            self.locks.storage.files.check_fences();
             let survey = Survey::take(&self.locks, self.survey.latest());
             self.survey.finish(Instant::now(), Some(survey));
         }

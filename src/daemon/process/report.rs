@@ -27,6 +27,9 @@ use crate::tls::Tls;
 /// connection that waits is counted every second.
 const SHORTAGE_SECONDS: u32 = 3;
 
+/// Records can be near their limit for months, so they are recounted only after so many seconds.
+const RECOUNT_SECONDS: u32 = 60;
+
 /// Whether connections have had to wait for a free descriptor lately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Descriptors {
@@ -86,6 +89,7 @@ pub(super) async fn report_each_second(shared: Arc<Shared>, notifier: Arc<Notifi
     let mut previous_faults = BTreeMap::new();
     let mut previous_shortages = shared.telemetry.log.count(Trouble::Exhausted);
     let mut seconds_without_shortage = SHORTAGE_SECONDS;
+    let mut seconds_since_recount = 0;
     loop {
         sleep(until_next_second()).await;
         log_summaries(&shared);
@@ -104,8 +108,10 @@ pub(super) async fn report_each_second(shared: Arc<Shared>, notifier: Arc<Notifi
         let checkup = shared.health_check.latest();
         let faults = shared.telemetry.log.faults();
         let has_new_faults = faults != previous_faults;
-        let was_unhealthy = checkup.storage.is_err() || checkup.survey.has_problem();
-        if descriptors == Descriptors::Enough && (has_new_faults || was_unhealthy) {
+        let was_unhealthy = checkup.storage.is_err() || checkup.survey.has_urgent_problem();
+        seconds_since_recount = (seconds_since_recount + 1) % RECOUNT_SECONDS;
+        let is_recount_due = seconds_since_recount == 0 && checkup.survey.too_many_records().is_some();
+        if descriptors == Descriptors::Enough && (has_new_faults || was_unhealthy || is_recount_due) {
             shared.health_check.refresh();
         }
         previous_faults = faults;

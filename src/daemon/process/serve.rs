@@ -209,6 +209,7 @@ impl Daemon {
         self.end_background_tasks();
         // The stop goes on after a timeout: the kernel frees the remaining locks at the exit.
         let _ = timeout(STORAGE_WAIT, self.shared.locks.effects_done()).await;
+        self.shared.health_check.record_fences().await;
         self.shared.history.close(Closing::Stop).await;
         // Daemons that stop at the same time can hold up each other's deletions. So a timeout is
         // worth a warning only if a file call is still under way.

@@ -1,4 +1,4 @@
-//! What the health checks ask of a lock directory. None of it touches a lock file.
+//! What the health checks ask of a lock directory. None of it locks a file.
 
 use std::io;
 
@@ -41,5 +41,21 @@ impl Files {
     /// fences (fencing tokens), if an operator has to repair it.
     pub(crate) fn fence_fault(&self) -> Option<Fault> {
         self.mark.damage()
+    }
+
+    /// Looks whether fences have fallen, and records the highest one for later processes. This may
+    /// wait for a file server.
+    pub(crate) fn check_fences(&self) {
+        self.mark.check_for_fall();
+    }
+
+    /// Returns in how many milliseconds [`Self::check_fences`] is due, if it has a fence to record.
+    pub(crate) fn fence_check_due_in_ms(&self) -> Option<u64> {
+        self.mark.witness.check_due_in_ms()
+    }
+
+    /// Returns how high fences are known to have been, if they are lower now.
+    pub(crate) fn fences_fell_from(&self) -> Option<u64> {
+        self.mark.witness.fell_from()
     }
 }

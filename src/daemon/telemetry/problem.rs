@@ -78,8 +78,8 @@ problems! {
         "the daemon cannot record which locks it holds, so work can overlap after a crash"
         "make room in the lock directory, and make .distrilock/roster writable; the daemon then recovers by itself",
     EarlierDaemons "earlier_daemons" Degraded
-        "daemons of an earlier release ignore the pauses, pools and hosts of this lock directory"
-        "upgrade or stop them",
+        "some daemons have lost their files, as in a restore, or are of an earlier release that ignores pauses, pools and hosts"
+        "after a restore, stop all daemons and start them again; otherwise upgrade or stop these",
     SettingsLost "settings_lost" Degraded
         "the pools and lists of hosts have vanished from the lock directory"
         "restore them with distrilock pool apply FILE, or restart the daemon to do without them",
@@ -101,6 +101,9 @@ problems! {
     Fences "fences" Degraded
         "requests for a fence are refused"
         "after the repair, the next fence of a new lock clears this",
+    FencesFell "fences_fell" Degraded
+        "fences have fallen, as after a restore, so their numbers repeat"
+        "stop the daemons, and run distrilock gc DIR --fences-above N, with N above every fence that your resources have seen",
     StorageFull "storage_full" Degraded
         "the lock directory is full, so fences, stamps and pauses cannot be written"
         "free space there",

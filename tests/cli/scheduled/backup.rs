@@ -4,7 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use distrilock_testing::{DISTRILOCK, Daemon, V1, ended};
+use distrilock_testing::{DISTRILOCK, Daemon, V1, ended, eventually, not_run};
+use rustix::fs::{XattrFlags, setxattr};
 
 use super::support::{output, run};
 
@@ -24,6 +25,19 @@ fn follow(heading: &str, folder: &Path, directory: &str) {
 
 fn next_fence(daemon: &Daemon) -> u64 {
     output(daemon, "run --fence ledger printenv DISTRILOCK_FENCE").trim().parse().expect("it is a number")
+}
+
+const FALLEN: &str = "fences have fallen";
+
+fn reports_fall(daemon: &Daemon) -> bool {
+    run(daemon, "status").out.contains(FALLEN)
+}
+
+/// Restores the backup into the directory `locks`, without raising the fences.
+fn unpack(folder: &Path) {
+    let mut tar = Command::new("tar");
+    tar.current_dir(folder).args(["-C", "locks", "-xpf", "distrilock.tar"]);
+    assert_eq!(ended(tar).code(), 0);
 }
 
 /// A directory is backed up under its daemon, restored, and moved. Records and settings survive,
@@ -55,6 +69,7 @@ fn a_directory_is_backed_up_restored_and_moved() {
         let fence = next_fence(&daemon);
         assert!(fence > highest, "{heading}: {fence} after {highest}");
         highest = fence;
+        assert!(!reports_fall(&daemon), "{heading}");
     }
 
     let lower = format!("gc {} --fences-above 1", daemon.directory().display());
@@ -77,4 +92,81 @@ fn a_snapshot_by_hard_links_gets_a_true_message() {
     assert_eq!(run(&daemon, "ls").code(), 71, "the job is not left out in silence");
     fs::remove_file(snapshot).unwrap();
     assert_eq!(output(&daemon, "run --once-per 1d nightly echo ran"), "");
+}
+
+/// A backup is restored while the daemon is stopped. The next one says that fences have fallen, until
+/// they are raised. Starting over with an empty directory is no fall.
+#[test]
+fn a_restore_under_stopped_daemons_is_noticed() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    if setxattr(folder, "user.test", b"", XattrFlags::empty()).is_err() {
+        return not_run("the file system has no extended attributes");
+    }
+    let directory = folder.join("locks");
+    fs::create_dir(&directory).unwrap();
+    let start = || Daemon::setup().directory(&directory).start();
+    let stop_and_empty = |mut daemon: Daemon| {
+        daemon.terminate();
+        fs::remove_dir_all(directory.join(".distrilock")).unwrap();
+    };
+    let mut daemon = start();
+    next_fence(&daemon);
+    daemon.terminate();
+    follow("Back up", folder, "locks");
+    daemon = start();
+    let highest = (0..3).map(|_| next_fence(&daemon)).max().unwrap();
+    stop_and_empty(daemon);
+    unpack(folder);
+
+    daemon = start();
+    assert!(next_fence(&daemon) < highest, "it is granted as ever");
+    eventually("the log says so", || daemon.said().contains(FALLEN));
+    assert!(run(&daemon, "status").out.contains(&format!("had reached {highest} or more")));
+    daemon.terminate();
+    daemon = start();
+    eventually("a restart does not hide it", || reports_fall(&daemon));
+    daemon.terminate();
+    output(&daemon, &format!("gc {} --fences-above {highest}", directory.display()));
+    daemon = start();
+    assert!(next_fence(&daemon) > highest && !reports_fall(&daemon));
+
+    stop_and_empty(daemon);
+    daemon = start();
+    assert!(next_fence(&daemon) == 1 && !reports_fall(&daemon));
+}
+
+/// An old copy of a lock file comes back under a running daemon, which says so until the fences have
+/// risen again.
+#[test]
+fn a_lock_file_that_is_set_back_is_noticed() {
+    let daemon = Daemon::start();
+    // A shared hold keeps the file from being deleted.
+    let mut holder = V1::connect(&daemon.tcp());
+    assert_eq!(holder.request(serde_json::json!({"op": "acquire", "lock": "ledger", "mode": "shared"}))["ok"], true);
+    let next_fence = || output(&daemon, "run --shared --fence ledger printenv DISTRILOCK_FENCE");
+    assert_eq!(next_fence(), "1\n");
+    let old = fs::read(daemon.file("ledger")).unwrap();
+    assert!(next_fence() == "2\n" && !reports_fall(&daemon));
+    fs::write(daemon.file("ledger"), old).unwrap();
+    assert!(next_fence() == "2\n" && reports_fall(&daemon));
+    assert!(next_fence() == "3\n" && !reports_fall(&daemon));
+}
+
+/// A backup is unpacked over two running daemons. `status` names that as the cause.
+#[test]
+fn a_restore_over_running_daemons_is_named() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    fs::create_dir(folder.join("locks")).unwrap();
+    let [daemon, _other] =
+        [(); 2].map(|()| Daemon::setup().directory(&folder.join("locks")).flag("--access", RULES).start());
+    output(&daemon, "pool set rig rig1");
+    next_fence(&daemon);
+    follow("Back up", folder, "locks");
+    next_fence(&daemon);
+    unpack(folder);
+    for cause in [FALLEN, "it was replaced, as by a restore", "have lost their files, as in a restore"] {
+        eventually(cause, || run(&daemon, "status").out.contains(cause));
+    }
 }

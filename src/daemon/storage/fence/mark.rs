@@ -43,6 +43,7 @@ use nix::sys::stat::{fstat, lstat};
 use rustix::fs::CWD;
 
 use super::text::{Content, TEXT_BYTES, content, content_of, text};
+use super::witness::Witness;
 use crate::base::clock;
 use crate::base::sync::locked;
 use crate::daemon::storage::daemon_dir::{
@@ -87,6 +88,7 @@ pub(in crate::daemon::storage) struct Mark {
     paused_until_ms: AtomicU64,
     /// Why the latest raise has failed, if it has.
     last_fault: Mutex<Option<Fault>>,
+    pub(in crate::daemon::storage) witness: Witness,
 }
 
 /// The raises of this process, which run one after the other.
@@ -185,6 +187,7 @@ impl Mark {
     /// touched until the first fence is needed.
     pub(in crate::daemon::storage) fn new(dir: DaemonDir, suffix: &'static str) -> Self {
         Self {
+            witness: Witness::new(dir.clone()),
             dir,
             suffix,
             known: AtomicU64::new(0),
@@ -251,6 +254,16 @@ impl Mark {
             Cause::System { .. } | Cause::MarkBusy => None,
             _ => Some(fault),
         }
+    }
+
+    /// Has the witness compare the mark with the fences that are known to have been granted. This may
+    /// wait for a file server.
+    pub(in crate::daemon::storage) fn check_for_fall(&self) {
+        self.witness.check(|| {
+            let Some(file) = if_exists(self.dir.open(FENCE_MARK))? else { return Ok(None) };
+            let mark = Copies::read(&file)?.higher().ok_or(ErrorKind::InvalidData)?;
+            Ok(Some(mark))
+        });
     }
 
     /// Returns the path of `.distrilock/fence`. That file has the *mark*, a number that is never

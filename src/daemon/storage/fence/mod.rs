@@ -15,6 +15,7 @@
 
 pub(super) mod mark;
 pub(super) mod text;
+mod witness;
 
 use std::io::IoSliceMut;
 
@@ -104,6 +105,10 @@ impl OpenFile {
             return CallResult::Fence(fence);
         }
 
+        // The first raise could hide that the mark was set back while no daemon ran.
+        if !mark.witness.has_checked() {
+            mark.check_for_fall();
+        }
         // The directory's mark is raised first, so that it covers these fences even if the lock
         // file is lost.
         let previous_block = self.block.take().map(|block| *block);
@@ -115,6 +120,7 @@ impl OpenFile {
         if let Err(errno) = self.write_fence(reservation.end) {
             return self.failed(Operation::Write, errno);
         }
+        mark.witness.observe(&self.path, last, reservation);
         // A block relies on the lock, and a file server may take a lock away unnoticed.
         if mark.is_local() {
             self.block = Some(Box::new(Block::new(reservation, previous_block, last)));

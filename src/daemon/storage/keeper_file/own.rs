@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -223,6 +224,10 @@ impl KeeperFile {
             return Err(error);
         }
         fs::symlink_metadata(&owned.path)?;
+        // A copy in its place is not locked, so other daemons take it for that of a dead one.
+        if owned.file.metadata()?.nlink() == 0 {
+            return Err(io::Error::other("it was replaced, as by a restore under a running daemon"));
+        }
         Ok(())
     }
 

@@ -39,12 +39,20 @@ pub mod io {
 pub mod fs {
     use super::*;
     pub use kernel::inode::Stat;
-    pub use rustix::fs::{AtFlags, FallocateFlags, FileType, FlockOperation, Mode, OFlags, StatxFlags};
+    pub use rustix::fs::{AtFlags, FallocateFlags, FileType, FlockOperation, Mode, OFlags, StatxFlags, XattrFlags};
 
     pub const CWD: BorrowedFd<'static> = BorrowedFd::of(kernel::libc::AT_FDCWD);
 
     pub fn openat(base: impl AsFd, path: impl Arg, flags: OFlags, mode: Mode) -> Result<OwnedFd> {
         at(base, path, |path| path.open(flags.bits().cast_signed(), mode.bits())).map(OwnedFd)
+    }
+
+    pub fn getxattr(_: impl Arg, _: &str, _: &mut [u8]) -> Result<usize> {
+        Err(Errno::OPNOTSUPP)
+    }
+
+    pub fn setxattr(_: impl Arg, _: &str, _: &[u8], _: XattrFlags) -> Result<()> {
+        Err(Errno::OPNOTSUPP)
     }
 
     pub fn unlinkat(base: impl AsFd, path: impl Arg, _: AtFlags) -> Result<()> {
