@@ -1,7 +1,9 @@
 //! What the tests of scheduled jobs share.
 
 use std::fs;
-use std::io::{Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{Shutdown, TcpListener};
+use std::thread;
 
 use distrilock_testing::{Daemon, Ended, V1, command, connect, ended};
 use serde_json::{Value, json};
@@ -9,6 +11,29 @@ use serde_json::{Value, json};
 /// Runs a command line whose words have no spaces.
 pub(super) fn run(daemon: &Daemon, line: &str) -> Ended {
     ended(command(&daemon.tcp(), &Vec::from_iter(line.split(' '))))
+}
+
+/// Runs a command line through a relay that can `edit` each request. `None` ends the connection.
+pub(super) fn run_through(daemon: &Daemon, line: &str, edit: fn(String) -> Option<String>) -> Ended {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let address = listener.local_addr().expect("it is bound").to_string();
+    let daemon_address = daemon.tcp();
+    thread::spawn(move || {
+        let (client, _) = listener.accept().expect("the command connects");
+        drop(listener);
+        let server = connect(&daemon_address);
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                let _ = io::copy(&mut &server, &mut &client);
+                let _ = client.shutdown(Shutdown::Both);
+            });
+            for request in BufReader::new(&client).lines().map_while(Result::ok).map_while(edit) {
+                let _ = (&server).write_all(format!("{request}\n").as_bytes());
+            }
+            let _ = server.shutdown(Shutdown::Both);
+        });
+    });
+    ended(command(&address, &Vec::from_iter(line.split(' '))))
 }
 
 /// Returns what a command line prints. It has to succeed without a message.

@@ -5,7 +5,7 @@ use std::fs;
 use distrilock_testing::{DISTRILOCK, Daemon, Keyboard, Running, V1, command, eventually, unix_ms, write_program};
 use serde_json::json;
 
-use super::support::{listed, output, run, stamp};
+use super::support::{listed, output, run, run_through, stamp};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -127,4 +127,15 @@ fn the_summary_says_what_it_leaves_out() {
     let mut keyboard = Keyboard::with_shell(&daemon.tcp());
     keyboard.press(&format!("{DISTRILOCK} history --summary\n"));
     keyboard.shows("RUNS leaves out successes", 1);
+}
+
+/// The connection ends while a due run gives up its rights. The job stays due.
+#[test]
+fn a_run_that_is_cut_off_while_it_prepares_has_not_run() {
+    let daemon = Daemon::start();
+    let cut_off = run_through(&daemon, "run --once-per 1d nightly echo ran", |request| {
+        if request.contains(r#""op":"restrict""#) { None } else { Some(request) }
+    });
+    assert!(cut_off.code() != 0 && cut_off.out.is_empty(), "{}", cut_off.err);
+    assert_eq!(listed(&daemon, "nightly")["run"], json!(null));
 }

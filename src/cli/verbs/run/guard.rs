@@ -235,15 +235,24 @@ impl Guard<'_> {
                 );
             }
         }
-        let (lock, due_run) = match options.once() {
+        let (lock, mut due_run) = match options.once() {
             Some(once) => {
-                let (lock, due_run) = once::obtain(locks, &self.plan, once, self.rule_out_cancel()).await?;
+                let (lock, due_run) = once::obtain(locks, &self.plan, once).await?;
                 (lock, Some(due_run))
             }
             None if options.skip_if_busy => (skip::obtain(locks, options).await?, None),
             None => (locks.obtain().await?, None),
         };
         let is_restricted = self.restrict(&lock).await?;
+        // This is the last request before CMD starts: once the connection has ended, a recorded
+        // start cannot be taken back.
+        if let Some(due_run) = &mut due_run {
+            self.rule_out_cancel().await;
+            if let Err(error) = due_run.record_start(&lock.client, &self.plan.words[0]).await {
+                lock.release().await;
+                return Err(error);
+            }
+        }
         connection_copy::send(self.copy_sender, &lock.client);
         let lock = GuardedLock::new(lock, is_restricted, due_run);
         let environment = lock.environment();

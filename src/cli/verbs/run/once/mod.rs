@@ -20,7 +20,6 @@ pub(super) mod record;
 mod schedule;
 
 use std::cell::Cell;
-use std::ffi::OsStr;
 use std::future::pending;
 use std::time::Duration;
 
@@ -67,12 +66,11 @@ impl VerbError for NotDueError {
     }
 }
 
-/// Acquires the locks if CMD is due, and records its start once it is `confirmed`.
+/// Acquires the locks if CMD is due. The caller records its start.
 pub(super) async fn obtain(
     asked: LockPlan<'_>,
     plan: &RunPlan<'_>,
     (once, period): (Once, &Period),
-    confirmed: impl Future<Output = ()>,
 ) -> Result<(AcquiredLock, DueRun), CommandError> {
     let &RunPlan { options, began, .. } = plan;
     let schedule = Schedule::new(once, period, plan.began_by_calendar)
@@ -98,7 +96,7 @@ pub(super) async fn obtain(
         run.acquire(client, &LockPlan { nonblock: false, wait, ..asked.clone() }, &TimeLimit::at_most(wait)).await
     });
     let lock = acquired.await?;
-    match run.begin(&lock.client, &plan.words[0], confirmed).await {
+    match run.decide(&lock.client).await {
         Ok(due_run) => Ok((lock, due_run)),
         Err(error) => {
             lock.release().await;
@@ -227,6 +225,9 @@ impl Run<'_> {
     /// Warns if only detached processes of an earlier run keep the lock. An agent never ends, so
     /// every later run would be skipped in silence.
     async fn warn_of_detached(&self, client: &Client) {
+        if self.has_warned.get() {
+            return;
+        }
         let names = &self.options.acquire.names;
         let Some(name) = names.0.first() else { return };
         // Without an answer, the job counts as running, as it does at an earlier daemon.
@@ -234,7 +235,7 @@ impl Run<'_> {
         let Some(holder) = lock.holders.first() else { return };
         let Some(processes) = sessions::background_of(holder) else { return };
         let still_works = holder.background.iter().any(|process| !process.detached);
-        if still_works || self.has_warned.get() {
+        if still_works {
             return;
         }
         self.has_warned.set(true);
@@ -263,13 +264,8 @@ impl Run<'_> {
         })
     }
 
-    /// Decides, under the locks, whether CMD is due, and records its start.
-    async fn begin(
-        &self,
-        client: &Client,
-        program: &OsStr,
-        confirmed: impl Future<Output = ()>,
-    ) -> Result<DueRun, CommandError> {
+    /// Decides, under the locks, whether CMD is due.
+    async fn decide(&self, client: &Client) -> Result<DueRun, CommandError> {
         let names = &self.options.acquire.names;
         let last_run = bounded(client, NOT_RUN, runs(client, names).last()).await?;
         if let Some(ran) = self.ran(last_run) {
@@ -281,12 +277,7 @@ impl Run<'_> {
         {
             return Err(ended.into());
         }
-        confirmed.await;
-        let mut due_run = DueRun::new(names.0.to_vec(), self.schedule, self.began, previous);
-        if program::may_start(program) {
-            due_run.record_start(client).await?;
-        }
-        Ok(due_run)
+        Ok(DueRun::new(names.0.to_vec(), self.schedule, self.began, previous))
     }
 
     /// Looks again while the lock directory is slow, but not for so long that the job is lost.

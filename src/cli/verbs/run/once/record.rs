@@ -5,10 +5,12 @@
 //! the start is not recorded, so no other host is misled even for a moment. Otherwise the record is
 //! taken back.
 
+use std::ffi::OsStr;
 use std::time::Duration;
 
 use tokio::time::timeout;
 
+use super::program::may_start;
 use super::schedule::Schedule;
 use crate::base::patience::stretched;
 use crate::cli::error::CommandError;
@@ -47,11 +49,18 @@ impl DueRun {
         Self { names, schedule, began, previous, is_counted: false }
     }
 
-    /// Records that CMD is about to start.
+    /// Records that CMD is about to start, unless its `program` is known not to.
     ///
     /// # Errors
     /// If the run, or its success, cannot be recorded. Every host would then run the job.
-    pub(super) async fn record_start(&mut self, client: &Client) -> Result<(), CommandError> {
+    pub(in crate::cli::verbs::run) async fn record_start(
+        &mut self,
+        client: &Client,
+        program: &OsStr,
+    ) -> Result<(), CommandError> {
+        if !may_start(program) {
+            return Ok(());
+        }
         if self.schedule.once == Once::PerStart {
             self.count(client, NOT_RUN, RunRecord::begun).await?;
             self.is_counted = true;
