@@ -42,6 +42,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario { name: "pools", ways: &[FUSE], run: crate::common::pools::follow },
     Scenario { name: "race", ways: ITSELF, run: crate::delay::killed_under_a_rival },
     Scenario { name: "deletion", ways: ALL, run: deletion },
+    Scenario { name: "records", ways: &[FUSE], run: records },
     Scenario { name: "earlier", ways: ITSELF, run: earlier_release },
     Scenario { name: "page", ways: &[KERNEL], run: page },
     Scenario { name: "failover", ways: ALL, run: server_restart },
@@ -169,6 +170,10 @@ fn deletion(server: &Server, report: &Report) {
         }
     }
     report.eventually("the lock files go", || server.lock_files("deletion").is_empty());
+}
+
+fn records(server: &Server, report: &Report) {
+    crate::common::records::old_ones_go(server, report, &server.folder("records"));
 }
 
 /// A daemon of an earlier release locks other ranges. As long as one has the gate open, no daemon

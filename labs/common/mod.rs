@@ -10,6 +10,7 @@ pub(crate) mod jobs;
 pub(crate) mod order;
 pub(crate) mod partition;
 pub(crate) mod pools;
+pub(crate) mod records;
 pub(crate) mod remote_shell;
 pub(crate) mod report;
 pub(crate) mod witness;

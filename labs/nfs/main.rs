@@ -91,6 +91,7 @@ const SCENARIOS: &[Scenario] = &[
     Scenario { name: "crash", together: false, machines: &[V40, NEW_V42], run: crash },
     Scenario { name: "pools", together: false, machines: &[V42], run: pools },
     Scenario { name: "nocto", together: false, machines: &[V42], run: nocto::a_job_succeeds_once },
+    Scenario { name: "records", together: false, machines: &[V42], run: records },
     Scenario { name: "relock", together: false, machines: OLD, run: relock::tight },
     Scenario { name: "command", together: false, machines: BOTH_WITH_SESSIONS, run: command::short_lease },
     Scenario { name: "unlink", together: true, machines: WITH_SESSIONS, run: unlink::in_flight },
@@ -128,6 +129,11 @@ fn work(server: &Server, report: &Report) {
 /// The lab's usual lease is too short for ten jobs on an emulated processor.
 fn pools(server: &Server, report: &Report) {
     server.with_lease(60, || common::pools::follow(server, report));
+}
+
+/// The lab's usual lease is too short for a command on a slow machine.
+fn records(server: &Server, report: &Report) {
+    server.with_lease(60, || common::records::old_ones_go(server, report, "/export/records".as_ref()));
 }
 
 fn crash(server: &Server, report: &Report) {

@@ -1,9 +1,7 @@
 //! Removes the records of names that are no longer used: their last run and their sequence number.
 //!
-//! Daemons do that by themselves only after a year, because they cannot know what a job or an old
-//! pipeline still relies on. On a network they never do: if the host is cut off, a deletion can
-//! take effect after the name has been used again (decision 8). An operator knows which names are
-//! finished.
+//! Daemons do that by themselves only when they need the room, because they cannot know what a job
+//! or an old pipeline still relies on. An operator knows which names are finished.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -12,18 +10,14 @@ use std::time::Duration;
 use super::collector::{CollectError, EMPTY, open};
 use crate::base::clock::millis;
 use crate::base::wall_clock;
-use crate::daemon::scheduled::records::run_end::ENDS;
-use crate::daemon::scheduled::records::stamp_text::STAMPS;
-use crate::daemon::sequence::records::SEQUENCES;
+use crate::daemon::scheduled::record_kinds::RECORD_KINDS;
 use crate::daemon::storage::Files;
-use crate::daemon::storage::daemon_dir::name_file::{NameFile, NameFileKind};
+use crate::daemon::storage::daemon_dir::retention::Retention;
+use crate::daemon::storage::daemon_dir::room::Expiry;
 use crate::daemon::storage::keeper_file::Crashed;
 use distrilock_engine::fault::{Fault, Operation};
 use distrilock_engine::time::{Millis, UnixTime};
 use distrilock_protocol::name::LockName;
-
-/// The files of a name. They go together or not at all.
-const KINDS: [&NameFileKind; 3] = [&STAMPS, &ENDS, &SEQUENCES];
 
 /// Which records to remove.
 pub(crate) struct OldRecords<'a> {
@@ -46,18 +40,19 @@ pub(crate) fn remove_records(directory: PathBuf, old: &OldRecords<'_>) -> Result
 fn remove_all(files: &Files, old: &OldRecords<'_>) -> Result<String, Fault> {
     let failed = |operation, error| Fault::io(operation, files.directory().to_string_lossy(), &error);
     let mut names = BTreeSet::new();
-    for kind in KINDS {
+    for kind in RECORD_KINDS {
         names.extend(kind.names(&files.dir).map_err(|error| failed(Operation::Read, error))?);
     }
     names.retain(old.is_chosen);
-    let idle = Millis(millis(old.idle));
+    let retention = Retention::Idle(Millis(millis(old.idle)));
+    let expiry_at = |now| Expiry { files, record: &RECORD_KINDS, retention, now };
 
     let mut count = 0;
     if old.dry_run {
         let mut report = String::new();
         for name in &names {
             // Reading the file server's clock would create a file.
-            if is_obsolete(files, name, idle, wall_clock::now())? {
+            if expiry_at(wall_clock::now()).applies_to(name)? {
                 count += 1;
                 report += &format!("{name}\n");
             }
@@ -70,40 +65,11 @@ fn remove_all(files: &Files, old: &OldRecords<'_>) -> Result<String, Fault> {
         crashed.outwait();
     }
     let now_ms = files.time_ms().map_err(|error| failed(Operation::Write, error))?;
-    let now = UnixTime(now_ms.try_into().unwrap_or(0));
+    let expiry = expiry_at(UnixTime(now_ms.try_into().unwrap_or(0)));
     for name in &names {
-        // The first look spares names in use a moment in which their lock is busy.
-        if is_obsolete(files, name, idle, now)?
-            && let Some(is_removed) = files.while_unused(name, || remove_if_obsolete(files, name, idle, now))?
-            && is_removed?
-        {
+        if expiry.remove(name)? {
             count += 1;
         }
     }
     Ok(format!("records: {count} deleted, {} in use or young\n", names.len() - count))
-}
-
-fn is_obsolete(files: &Files, name: &LockName, idle: Millis, now: UnixTime) -> Result<bool, Fault> {
-    for kind in KINDS {
-        let file = NameFile::of(files, kind, name);
-        if file
-            .is_needed(idle, now)
-            .map_err(|error| Fault::io(Operation::Read, file.path().to_string_lossy(), &error))?
-        {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-/// Removes all files of a name, unless a holder has just renewed one. The caller has its lock.
-fn remove_if_obsolete(files: &Files, name: &LockName, idle: Millis, now: UnixTime) -> Result<bool, Fault> {
-    if !is_obsolete(files, name, idle, now)? {
-        return Ok(false);
-    }
-    for kind in KINDS {
-        let file = NameFile::of(files, kind, name);
-        file.remove().map_err(|error| Fault::io(Operation::Write, file.path().to_string_lossy(), &error))?;
-    }
-    Ok(true)
 }

@@ -34,7 +34,7 @@ const SETTINGS_TABLE: &str = "the table of settings";
 
 /// The parts of features that stand lower than their folder, each with the module that it counts
 /// as.
-const LOWER_PARTS: [(&str, &str); 11] = [
+const LOWER_PARTS: [(&str, &str); 12] = [
     ("src/daemon/boards/board_file", FORMATS),
     ("src/daemon/history/recorder", "telemetry"),
     ("src/daemon/history/segment_file", FORMATS),
@@ -43,6 +43,7 @@ const LOWER_PARTS: [(&str, &str); 11] = [
     ("src/daemon/pools/settings_table", SETTINGS_TABLE),
     ("src/daemon/queue/queue_file", FORMATS),
     ("src/daemon/queue/wake/peer_sockets", FORMATS),
+    ("src/daemon/scheduled/record_kinds", FORMATS),
     ("src/daemon/scheduled/records", "storage"),
     ("src/daemon/scheduled/runs_read", "views"),
     ("src/daemon/sequence/records", FORMATS),

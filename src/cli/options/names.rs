@@ -215,8 +215,13 @@ impl NamePattern {
         Ok(Self(names.0.iter().chain(names.all_former()).map(ToString::to_string).collect()))
     }
 
+    /// The patterns that it stands for, as a daemon matches them.
+    pub(crate) fn texts(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(String::as_str)
+    }
+
     fn matches(&self, name: &str) -> bool {
-        self.0.iter().map(String::as_str).any(name_pattern::matcher(name))
+        self.texts().any(name_pattern::matcher(name))
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use crate::base::clock::millis;
 use crate::base::sync::locked;
+use crate::daemon::scheduled::runs::RunsOf;
 use crate::limits::{LIST_CURSOR_MS, LIST_CURSORS_MAX};
 use distrilock_engine::SessionId;
 use distrilock_protocol::name::LockName;
@@ -16,8 +17,8 @@ pub(crate) struct Cursor {
     pub(crate) session: SessionId,
     /// The last name that it was given.
     pub(crate) after: LockName,
-    /// Whether the runs were read for the list.
-    pub(crate) has_runs: bool,
+    /// Whose runs were read for the list, if any.
+    pub(crate) runs_of: Option<RunsOf>,
 }
 
 /// The latest cursors, and when their pages were made.

@@ -2,9 +2,7 @@
 
 use crate::daemon::locks::Locks;
 use crate::daemon::membership::{self, Daemon};
-use crate::daemon::scheduled::records::run_end::ENDS;
-use crate::daemon::scheduled::records::stamp_text::STAMPS;
-use crate::daemon::sequence::records::SEQUENCES;
+use crate::daemon::scheduled::record_kinds::RECORD_KINDS;
 use crate::daemon::storage::daemon_dir::name_file::FileCount;
 use crate::limits::{RECORDS_WARNING_FROM, STAMPS_MAX};
 
@@ -17,8 +15,8 @@ pub(crate) struct Survey {
     pub(crate) earlier_daemons: Option<String>,
     /// Whether the file system is full.
     pub(crate) is_full: bool,
-    /// How many names have a stamp, an end file, and a sequence number.
-    records: [FileCount; 3],
+    /// How many names have a file of each kind.
+    records: [FileCount; RECORD_KINDS.len()],
 }
 
 impl Survey {
@@ -34,7 +32,7 @@ impl Survey {
             Err(_) => previous.earlier_daemons,
         };
         let mut records = previous.records;
-        for (kind, count) in [&STAMPS, &ENDS, &SEQUENCES].into_iter().zip(&mut records) {
+        for (kind, count) in RECORD_KINDS.into_iter().zip(&mut records) {
             // As above, an error leaves the previous result in force.
             if let Ok(new_count) = kind.count(&files.dir, *count) {
                 *count = new_count;
@@ -43,17 +41,14 @@ impl Survey {
         Self { keeper_file, earlier_daemons, is_full: files.is_full(), records }
     }
 
-    /// Whether it has found anything wrong. The daemon then repeats it, to notice the repair.
-    pub(crate) fn has_problem(&self) -> bool {
-        self.keeper_file.is_some()
-            || self.earlier_daemons.is_some()
-            || self.is_full
-            || self.too_many_records().is_some()
+    /// Whether it has found anything urgent. The daemon then repeats it, to notice the repair.
+    pub(crate) fn has_urgent_problem(&self) -> bool {
+        self.keeper_file.is_some() || self.earlier_daemons.is_some() || self.is_full
     }
 
     /// Says how many names have records, if one kind of them is near its limit.
     pub(crate) fn too_many_records(&self) -> Option<String> {
-        let [stamps, ends, sequences] = self.records.map(|count| count.files);
+        let [ends, stamps, sequences] = self.records.map(|count| count.files);
         let runs = stamps.max(ends);
         if runs.max(sequences) < RECORDS_WARNING_FROM {
             return None;

@@ -6,8 +6,10 @@
 //! | `records/stamp_text` | **format that other releases read**: `stamps/NAME.run` |
 //! | `records/run_end` | **format that other releases read**: `ends/NAME.end`, how the latest run went |
 //! | `records/by_job` | **format**, within the end file: when each job last ran |
+//! | `record_kinds` | lists these files and that of the sequence number |
 //! | `runs` | reads the records on threads, for clients that do not hold the lock |
 //! | `runs_read` | what `runs` has read |
+//! | `pattern_readings` | keeps what it has read for patterns, for the next pages of their lists |
 //! | `job_state` | whether a job is late, has failed or hangs |
 //!
 //! **Callers.** The executors in `storage` read and write a stamp while the name is locked, and
@@ -18,6 +20,8 @@
 //! stands as low as `storage`, so it must not use `locks`.
 
 pub(crate) mod job_state;
+mod pattern_readings;
+pub(crate) mod record_kinds;
 pub(crate) mod records;
 pub(crate) mod runs;
 pub(crate) mod runs_read;

@@ -1,6 +1,7 @@
 //! [`Runs`]: reads how jobs last ran, for clients that do not hold their locks. Each run is two
-//! files, so only what somebody asks for is read: one name, or all names once for a whole list.
-//! Each has its own thread, so a question about one name does not wait for a list.
+//! files, so only what somebody asks for is read: one name, or once for a whole list all names
+//! or those that match its patterns. Each of the three has its own thread, so a small question does
+//! not wait for a large one.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,10 +11,12 @@ use std::{io, thread};
 
 use tokio::time::timeout;
 
+use super::pattern_readings::{PatternReadings, Patterns};
 use super::records::run_end::{read_all_runs, read_run};
 use super::runs_read::{RunsAnswer, RunsRead, RunsUnknownError};
 use crate::base::cached::Cached;
 use crate::base::clock::now_ms;
+use crate::base::name_pattern;
 use crate::base::patience::stretched;
 use crate::base::worker::{SubmitError, Worker};
 use crate::daemon::locks::Locks;
@@ -26,18 +29,25 @@ use distrilock_protocol::name::LockName;
 /// A reader that finishes no file for this long counts as hung.
 const PATIENCE: Duration = Duration::from_millis(BOARD_WAIT_MS_MAX);
 
+/// Whose runs are wanted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RunsOf {
+    All,
+    Name(LockName),
+    Matching(Patterns),
+}
+
 /// Which runs a session asks for, and the slot for the answer.
 #[derive(Clone, Debug)]
 pub(crate) struct RunsQuestion {
-    /// `None`: all of them.
-    name: Option<LockName>,
+    pub(crate) of: RunsOf,
     answer: Arc<OnceLock<RunsAnswer>>,
 }
 
 impl RunsQuestion {
-    /// A question about one name, or about all.
-    pub(crate) fn about(name: Option<LockName>) -> Self {
-        Self { name, answer: Arc::default() }
+    /// A question that has no answer yet.
+    pub(crate) fn about(of: RunsOf) -> Self {
+        Self { of, answer: Arc::default() }
     }
 
     /// The answer, or an error if there is none yet.
@@ -46,7 +56,7 @@ impl RunsQuestion {
     }
 }
 
-/// The two readers, and the latest reading of all runs.
+/// The readers, and their latest readings for lists.
 #[derive(Debug)]
 pub(crate) struct Runs {
     locks: Arc<Locks>,
@@ -57,6 +67,8 @@ pub(crate) struct Runs {
     is_of_scrape: AtomicBool,
     list_reader: OnceLock<thread::Thread>,
     name_reader: Arc<Worker<RunsAnswer>>,
+    pattern_reader: Arc<Worker<RunsAnswer>>,
+    by_patterns: PatternReadings,
     /// These rise with each run that is read: a long reading is waited for, a hung one is not.
     list_progress: AtomicU64,
     name_progress: AtomicU64,
@@ -73,12 +85,14 @@ impl Runs {
             is_of_scrape: AtomicBool::new(false),
             list_reader,
             name_reader,
+            pattern_reader: Worker::new("runs", 1, RUNS_QUESTIONS_MAX, Some(Duration::ZERO)),
+            by_patterns: PatternReadings::default(),
             list_progress,
             name_progress,
         }
     }
 
-    /// Starts both threads now, since the system may refuse them later.
+    /// Starts the two threads that it cannot do without, since the system may refuse them later.
     pub(crate) fn start(self: &Arc<Self>) -> io::Result<()> {
         if let Err(SubmitError::NoThread(error)) = self.name_reader.run(|| Err(RunsUnknownError::Slow)) {
             return Err(error);
@@ -89,9 +103,16 @@ impl Runs {
         Ok(())
     }
 
-    /// The question about all runs, answered by the latest reading.
-    pub(crate) fn latest(&self) -> RunsQuestion {
-        RunsQuestion { name: None, answer: Arc::new(self.all.latest().map(Into::into).unwrap_or_default()) }
+    /// Answers the question of a list's next page by the latest reading. Returns false if that is
+    /// no longer kept.
+    pub(crate) fn answer_from_latest(&self, question: &RunsQuestion) -> bool {
+        let latest = match &question.of {
+            RunsOf::All => self.all.latest(),
+            RunsOf::Matching(patterns) => self.by_patterns.latest(patterns).map(Ok),
+            RunsOf::Name(_) => None,
+        };
+        let Some(answer) = latest else { return false };
+        question.answer.set(answer).is_ok()
     }
 
     /// All runs, for HTTP. They are read only now and then, however many clients ask. If that takes
@@ -139,15 +160,19 @@ impl Runs {
     /// Fills in the answer, unless the storage hangs. The runs are read after the `boards`, so that
     /// no run is older than its holder.
     pub(crate) async fn answer(self: &Arc<Self>, question: RunsQuestion, boards: impl Future) {
-        let progress = if question.name.is_some() { &self.name_progress } else { &self.list_progress };
+        let progress = if matches!(question.of, RunsOf::Name(_)) { &self.name_progress } else { &self.list_progress };
         let mut read = pin!(async {
             drop(timeout(stretched(PATIENCE), boards).await);
             let runs = Arc::clone(self);
-            let answer = match question.name {
-                Some(name) => {
-                    let answer = self.name_reader.run(move || runs.read(Some(name))).ok()?;
-                    answer.await.ok()?
-                }
+            let asked = Instant::now();
+            let own_reading = match question.of {
+                RunsOf::All => None,
+                of @ RunsOf::Name(_) => Some(self.name_reader.run(move || runs.read(of)).ok()?),
+                // If the system refuses a thread, the reading of all runs has these as well.
+                RunsOf::Matching(patterns) => self.pattern_reader.run(move || runs.read_matching(patterns, asked)).ok(),
+            };
+            let answer = match own_reading {
+                Some(reading) => reading.await.ok()?,
                 None => self.all.wait(self.all.reread(|| self.wake())).await?,
             };
             question.answer.set(answer).ok()
@@ -168,23 +193,44 @@ impl Runs {
                 thread::park();
             }
             self.all.start();
-            let (started, answer) = (Instant::now(), Some(self.read(None)));
+            let (started, answer) = (Instant::now(), Some(self.read(RunsOf::All)));
             self.all.finish(Instant::now(), Some(answer));
             thread::sleep(started.elapsed().min(Duration::from_millis(RUNS_REST_MS_MAX)));
         }
     }
 
-    fn read(&self, name: Option<LockName>) -> RunsAnswer {
+    /// Reads the runs that match. Equal questions that have waited together share one reading.
+    fn read_matching(&self, patterns: Patterns, asked: Instant) -> RunsAnswer {
+        if let Some(reading) = self.by_patterns.latest(&patterns)
+            && reading.at > asked
+        {
+            return Ok(reading);
+        }
+        let reading = self.read(RunsOf::Matching(Arc::clone(&patterns)))?;
+        self.by_patterns.keep(patterns, Arc::clone(&reading));
+        Ok(reading)
+    }
+
+    fn read(&self, of: RunsOf) -> RunsAnswer {
         let (files, failed) = (&self.locks.storage.files, |error| RunsUnknownError::Failed(Arc::new(error)));
         let ahead_ms = self.peers.server_clock.rough_ahead_ms(files).map_err(failed)?;
         let (at, time_ms) = (Instant::now(), ahead_ms.saturating_add_unsigned(now_ms()));
-        let read = match name {
-            Some(name) => {
+        let read_list = |is_wanted: &dyn Fn(&str) -> bool| {
+            read_all_runs(files, time_ms, |name| {
+                self.list_progress.fetch_add(1, Ordering::Relaxed);
+                is_wanted(name.as_str())
+            })
+        };
+        let read = match of {
+            RunsOf::Name(name) => {
                 let run = read_run(files, &name, time_ms);
                 self.name_progress.fetch_add(1, Ordering::Relaxed);
                 run.map(|run| (run.map(|run| (name, run)).into_iter().collect(), 0))
             }
-            None => read_all_runs(files, time_ms, || _ = self.list_progress.fetch_add(1, Ordering::Relaxed)),
+            RunsOf::All => read_list(&|_| true),
+            RunsOf::Matching(patterns) => {
+                read_list(&|name| patterns.iter().map(String::as_str).any(name_pattern::matcher(name)))
+            }
         };
         read.map(|(known, unread)| Arc::new(RunsRead { at, known, unread })).map_err(failed)
     }

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::patience::stretched_ms;
 use crate::daemon::storage::daemon_dir::framed_text::{content_of, json_of, json_text};
 use crate::daemon::storage::daemon_dir::name_file::{NameFile, NameFileKind};
+use crate::daemon::storage::daemon_dir::retention::Relevance;
 use crate::daemon::storage::daemon_dir::{
     self, ARRIVALS, DaemonDir, SharedFile, if_exists, poll, reread, sync_directory,
 };
@@ -47,14 +48,16 @@ const READINGS_MAX: u32 = 3;
 /// The pause between two tries of a writer's lock.
 const PAUSES: RangeInclusive<Millis> = Millis(2)..=Millis(2);
 
-/// The files of the sequence numbers. Only a file that has not been written for a year is tested
-/// for expiry, and then it expires unless it is damaged.
+/// The files of the sequence numbers.
 pub(crate) const SEQUENCES: NameFileKind = NameFileKind {
     folder: daemon_dir::SEQUENCES,
     suffix: ".seq",
     bytes_max: SEQUENCE_BYTES,
-    is_expired: |bytes, _| parse(bytes) != Parsed::Damaged,
-    needed_for: |bytes| if parse(bytes) == Parsed::Damaged { Millis(u64::MAX) } else { Millis::ZERO },
+    relevance: |bytes| match parse(bytes) {
+        Parsed::NoNumber => Relevance::Nothing,
+        Parsed::Number(_) => Relevance::Number,
+        Parsed::Damaged => Relevance::Unknown,
+    },
 };
 
 /// The highest number with which a name has been granted.
@@ -157,7 +160,7 @@ impl<'a> SequenceFile<'a> {
     pub(crate) fn lock(files: &'a Files, name: &LockName) -> Result<Self, RecordError> {
         let named = NameFile::of(files, &SEQUENCES, name);
         let path = named.path();
-        let file = match named.open_or_create() {
+        let file = match named.open_or_create(&[&SEQUENCES]) {
             Ok(file) => file,
             Err(Cause::System { errno, .. }) => {
                 return Err(RecordError::System(Fault::system(Operation::Create, text_of(&path), errno)));
@@ -178,9 +181,8 @@ impl<'a> SequenceFile<'a> {
         parse(&self.bytes).into_number(&self.named)
     }
 
-    /// Stores a number durably, or clears the record if `sequence` is `None`. The file is never
-    /// deleted: on a network file system that could take effect after another host has written to
-    /// it (decision 8).
+    /// Stores a number durably, or clears the record if `sequence` is `None`. The file stays,
+    /// since only an exclusive holder of the name may delete it.
     pub(crate) fn write(&self, sequence: Option<&Sequence>) -> Result<(), RecordError> {
         let mut text = match sequence {
             Some(sequence) => json_text(SEQUENCE_HEAD, sequence),

@@ -18,6 +18,7 @@ use crate::access::{Demand, Right};
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::locks::Drain;
 use crate::daemon::locks::mailbox::Verdict;
+use crate::daemon::scheduled::runs::RunsOf;
 use crate::daemon::sequence::SequenceOp;
 use distrilock_engine::{Answer, Input, Mode, RequestId, Run};
 use distrilock_protocol::limits::LOCKS_PER_REQUEST_MAX;
@@ -94,7 +95,8 @@ impl Session {
                 self.ask(&lock, kind, ReplyTo::V1(id), out, Input::Peek);
             }
             Op::Cancel(request) => self.cancel(id.as_ref(), &request, out),
-            Op::List { after, all, runs } => self.list(id, ListQuery { after, all, runs }, out),
+            Op::List { after, all, runs } => self.list(id, ListQuery { after, all, runs, of: RunsOf::All }, out),
+            Op::ListRunsOf { after, patterns } => self.list(id, ListQuery::with_runs_of(after, patterns), out),
             Op::ListOne(lock) => self.answer_from_boards(Question::List { id, page: PartialListing::of(lock) }, out),
             Op::History(query) => self.history(id, *query, out),
             Op::Watch { all } => self.watch(id.as_ref(), Scope::of_flag(all), out),

@@ -12,12 +12,13 @@ use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::sys::stat::lstat;
 
-use super::daemon_dir::{SharedFile, safe_options, timestamp_ms, unix_time};
+use super::daemon_dir::{Folder, SharedFile, safe_options, timestamp_ms, unix_time};
 use super::fence::text::{Content, TEXT_BYTES, content_of};
 use super::keeper_file::Crashed;
 use super::local::LocalExecutor;
 use super::lock_directory::Files;
-use super::network::executor::DEAD_BYTES;
+use super::lock_file::OpenFile;
+use super::network::executor::{DEAD_BYTES, unlink_record};
 use super::ranges::ALL;
 use crate::base::wall_clock;
 use distrilock_engine::fault::{Fault, Operation};
@@ -113,10 +114,14 @@ impl Files {
     ///
     /// # Errors
     /// If the lock file cannot be used.
-    pub(crate) fn while_unused<T>(&self, name: &LockName, work: impl FnOnce() -> T) -> Result<Option<T>, Fault> {
+    pub(super) fn while_unused<T>(
+        &self,
+        name: &LockName,
+        work: impl FnOnce(&OpenFile) -> T,
+    ) -> Result<Option<T>, Fault> {
         let (lock_file, outcome) = self.perform(name, FileOp::Try(Mode::Exclusive), None);
         let result = match outcome {
-            Outcome::Locked => Ok(Some(work())),
+            Outcome::Locked => Ok(lock_file.as_ref().map(work)),
             Outcome::Failed(fault) => Err(fault),
             _ => Ok(None),
         };
@@ -125,6 +130,14 @@ impl Files {
             drop(self.perform(name, FileOp::Retire, lock_file));
         }
         result
+    }
+
+    /// Deletes a `file` of a name's record. `lock` is what [`Self::while_unused`] has locked.
+    pub(super) fn remove_under(&self, lock: &OpenFile, folder: &Folder, file: &str) -> io::Result<()> {
+        match self.network() {
+            Some(network) => unlink_record(network, lock, folder, file),
+            None => Ok(folder.remove(file)?),
+        }
     }
 
     /// Makes the fences (fencing tokens) of new lock files begin above `floor`. A directory that

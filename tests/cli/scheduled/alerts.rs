@@ -1,6 +1,8 @@
 //! The metrics from which the alerts for jobs follow. labs/prometheus tests the rules themselves.
 
-use distrilock_testing::{Daemon, V1, eventually};
+use std::io::Write;
+
+use distrilock_testing::{Daemon, V1, eventually, hold_file};
 use serde_json::json;
 
 use super::support::{metrics_beside, multiply, output, run, stamp, state_of};
@@ -39,6 +41,18 @@ fn any_daemon_knows_the_state_of_each_job() {
 
     output(&daemon, "last-run --forget late");
     assert_eq!(state_of(&metrics_beside(&daemon), "late"), None, "a retired job has no alert");
+}
+
+/// A run has no end, and another daemon's board cannot be read. The job does not pass for running.
+#[test]
+fn a_run_that_may_be_cut_off_is_unknown() {
+    let daemon = Daemon::start();
+    stamp(&daemon, "nightly", json!({"age_ms": HOUR_MS, "period_ms": DAY_MS, "status": null}));
+    let mut board = hold_file(&daemon.directory().join(".distrilock/board-later"));
+    board.write_all(b"distrilock board 9 of a later release").unwrap();
+    let metrics = metrics_beside(&daemon);
+    assert_eq!(state_of(&metrics, "nightly"), Some("unknown"));
+    assert!(metrics.contains("\ndistrilock_jobs_readable 0"), "{metrics}");
 }
 
 /// Hundreds of dated names were given up. They are counted, but do not hide a job that is late now.

@@ -1,11 +1,12 @@
 //! Names with dates and branches fill the room for records.
 
-use std::fs;
+use std::fs::{self, File};
+use std::time::{Duration, SystemTime};
 
 use distrilock_testing::{Daemon, V1, eventually, files};
 use serde_json::json;
 
-use super::support::{multiply, output, run, stamp};
+use super::support::{multiply, output, run, run_through, stamp};
 
 /// The operator is warned before the limit. At the limit, no run starts that could not be recorded,
 /// and the command that the refusal names makes room.
@@ -37,6 +38,42 @@ fn full_records_are_reported_and_can_be_removed() {
         assert_eq!(output(&daemon, "run --once-per 1h --join migrate echo ran"), expected);
     }
     eventually("the warning ends", || !run(&daemon, "status").out.contains("--records"));
+}
+
+/// Hourly jobs with dated names ran 40 days ago. Their runs stay while there is room. Then new
+/// names replace them, each with both of its files, and their sequence numbers stay.
+#[test]
+fn finished_runs_make_room_in_a_crowded_directory() {
+    const AGE_MS: u64 = 40 * 86_400_000;
+    let daemon = Daemon::start();
+    output(&daemon, "run --sequence 5 report-0 true");
+    stamp(&daemon, "report-0", json!({"age_ms": AGE_MS, "period_ms": 3_600_000, "status": 0}));
+    let records = daemon.directory().join(".distrilock");
+    for record in ["stamps/report-0.run", "ends/report-0.end", "sequences/report-0.seq"] {
+        multiply(&daemon, record, 1000);
+        for entry in fs::read_dir(records.join(record).parent().unwrap()).unwrap() {
+            let file = File::open(entry.unwrap().path()).unwrap();
+            file.set_modified(SystemTime::now() - Duration::from_millis(AGE_MS)).unwrap();
+        }
+    }
+    // Links take up room too, and are much cheaper to make than files.
+    let filler = daemon.directory().join("filler");
+    fs::write(&filler, "").unwrap();
+    for number in 1000..10_999 {
+        fs::hard_link(&filler, records.join(format!("stamps/other-{number}.run"))).unwrap();
+    }
+    let reports = |folder: &str| -> Vec<String> {
+        let files = files(&records.join(folder));
+        files.iter().filter_map(|file| Some(file.strip_prefix("report-")?.split_once('.')?.0.to_owned())).collect()
+    };
+    for (job, runs) in [("first", 1000), ("second", 992)] {
+        assert_eq!(output(&daemon, &format!("run --once-per 1h {job} echo ran")), "ran\n");
+        assert_eq!((reports("stamps").len(), reports("sequences").len()), (runs, 1000), "{job}");
+        assert_eq!(reports("stamps"), reports("ends"), "half of a record is left");
+        // Otherwise the daemon would count again only after hundreds of names.
+        fs::remove_file(records.join("stamps.count")).unwrap();
+    }
+    assert_eq!(output(&daemon, "run --once-per 1h first echo ran"), "");
 }
 
 /// All files of a finished name go together. Those that are young, needed, held, foreign or not
@@ -74,5 +111,35 @@ fn holders_come_before_many_idle_jobs() {
     holder.acquire("vacuum");
     for (line, row) in [("ls", 1), ("ls --sort name", 102), ("ls --json", 101)] {
         assert_eq!(output(&daemon, line).lines().position(|row| row.contains("vacuum")), Some(row), "{line}");
+    }
+}
+
+/// A record cannot be read. That shows in a list only if its patterns match the name, or if the
+/// daemon cannot be asked for them. The rows are the same, on every page.
+#[test]
+fn a_pattern_reads_only_the_records_that_it_matches() {
+    let daemon = Daemon::start();
+    for name in ["report-0", "name:a:b", "other", "unreadable"] {
+        output(&daemon, &format!("run --once-per 1h {name} true"));
+    }
+    multiply(&daemon, "stamps/report-0.run", 600);
+    let directory = daemon.directory();
+    fs::hard_link(directory.join(".distrilock/stamps/unreadable.run"), directory.join("snapshot")).unwrap();
+    let line = "ls --json report-* a:?";
+    assert_eq!(output(&daemon, line).lines().count(), 601);
+    output(&daemon, "run --once-per 1h report-new true");
+    assert_eq!(output(&daemon, line).lines().count(), 602, "a new list has a new reading");
+    assert!(run(&daemon, "ls unread*").err.contains("cannot read 1 of"));
+
+    let at_earlier_daemon = run_through(&daemon, line, |request| Some(request.replace("runs_of", "unknown")));
+    let with_many_patterns = run(&daemon, &format!("{line}{}", " x*".repeat(16)));
+    for listed in [at_earlier_daemon, with_many_patterns] {
+        assert_eq!(listed.out.lines().count(), 602);
+        assert!(listed.err.contains("cannot read 1 of"), "{}", listed.err);
+    }
+    for patterns in [json!(vec!["x"; 17]), json!(["x".repeat(256)])] {
+        let mut session = V1::connect(&daemon.tcp());
+        assert_eq!(session.request(json!({"op": "list", "all": true, "runs_of": patterns}))["error"], "bad_request");
+        assert_eq!(session.request(json!({"op": "ping"}))["ok"], true);
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::client::Client;
 use crate::error::RequestError;
+use distrilock_protocol::limits::{LIST_PATTERN_BYTES_MAX, LIST_PATTERNS_MAX};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{
     ErrorWord, LastRun, Listed, Listing, ModeWord, Op, RequestObject, RunsListed, Text, WithDelay,
@@ -269,12 +270,36 @@ impl Client {
         Ok(page)
     }
 
+    /// For the command: lists like [`list_with_delays`](Self::list_with_delays), but may leave out
+    /// the runs of names that match none of the patterns. Not part of the library's interface.
+    ///
+    /// # Errors
+    /// As for [`list_everywhere`](Self::list_everywhere).
+    #[doc(hidden)]
+    pub async fn list_with_runs_of(&self, patterns: &[&str]) -> Result<Vec<WithDelay<Listed>>, RequestError> {
+        if patterns.len() <= LIST_PATTERNS_MAX && patterns.iter().all(|it| it.len() <= LIST_PATTERN_BYTES_MAX) {
+            let runs_of = || Some(patterns.iter().map(|pattern| Text::from(*pattern)).collect());
+            let request = || RequestObject { all: Some(true), runs_of: runs_of(), ..RequestObject::new("list") };
+            match self.list_pages(request).await {
+                // The daemon is of 0.5 or earlier, or the whole list has whatever can be known.
+                Err(RequestError::Refused { word: ErrorWord::BadRequest | ErrorWord::Storage, .. }) => {}
+                listed => return listed,
+            }
+        }
+        self.list_with_delays(true).await
+    }
+
     pub(crate) async fn list_all_of(&self, all: Option<bool>, runs: Option<bool>) -> Result<Locks, RequestError> {
+        self.list_pages(|| RequestObject { all, runs, ..RequestObject::new("list") }).await
+    }
+
+    /// Collects all pages of a list, given the request for its `first` one.
+    async fn list_pages<'a>(&self, first: impl Fn() -> RequestObject<'a>) -> Result<Locks, RequestError> {
         let mut locks: Locks = Vec::new();
         let (mut bytes, mut why) = (0, None);
         loop {
             let after = locks.last().map(|last| last.lock.as_str());
-            let request = RequestObject { after: after.map(Text::from), all, runs, ..RequestObject::new("list") };
+            let request = RequestObject { after: after.map(Text::from), ..first() };
             let page: Listing = self.ask(&request).await?;
             // With a page that makes no progress, this would never end.
             let names = after.into_iter().chain(page.locks.iter().map(|lock| lock.lock.as_str()));

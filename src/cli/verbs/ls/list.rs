@@ -7,7 +7,7 @@ use super::{idle, rows};
 use crate::account::LockView;
 use crate::cli::error::CommandError;
 use crate::cli::lock::{former_names, lists};
-use crate::cli::options::names::{exact_names, is_chosen};
+use crate::cli::options::names::{NamePattern, exact_names, is_chosen};
 use crate::cli::options::{LsOptions, SortBy};
 use crate::cli::text::output::json_line;
 use crate::cli::text::sessions;
@@ -27,7 +27,8 @@ pub(super) async fn list(
 ) -> Result<(Vec<LockView>, Option<String>), CommandError> {
     let listed = match exact_names(&options.patterns).filter(|names| !options.here && names.len() <= NAMED_MAX) {
         Some(names) => client.list_named(&Vec::from_iter(names.iter().map(LockName::as_str))).await,
-        None => client.list_with_delays(!options.here).await,
+        None if options.here || options.patterns.is_empty() => client.list_with_delays(!options.here).await,
+        None => client.list_with_runs_of(&Vec::from_iter(options.patterns.iter().flat_map(NamePattern::texts))).await,
     };
     let (mut locks, missing) = lists::known(listed).map_err(CommandError::request(client))?;
     locks.iter_mut().for_each(LockView::keep_only_job_runs);

@@ -42,6 +42,11 @@ impl ByJob {
         *self == Self::default()
     }
 
+    /// Returns whether more than one job may have run under the name.
+    pub(super) fn are_several(&self) -> bool {
+        self.runs.len() > 1 || self.anyone_ms > 0
+    }
+
     /// Returns when the last run began that counts for `job`, or `None` if there is none.
     /// `stamp_ms` is the time that the name's stamp has.
     pub(super) fn began_ms(&self, stamp_ms: i64, job: JobKey) -> Option<i64> {

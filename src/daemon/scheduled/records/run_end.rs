@@ -19,10 +19,10 @@ use super::stamp_text::{self, STAMPS};
 use crate::daemon::storage::daemon_dir;
 use crate::daemon::storage::daemon_dir::framed_text::{json_of, json_text};
 use crate::daemon::storage::daemon_dir::name_file::{NameFile, NameFileKind};
+use crate::daemon::storage::daemon_dir::retention::Relevance;
 use crate::daemon::storage::lock_directory::Files;
-use crate::limits::STAMP_KEPT_MS;
 use distrilock_engine::fault::{Cause, Fault, Operation};
-use distrilock_engine::time::Millis;
+use distrilock_engine::time::{Millis, UnixTime};
 use distrilock_engine::{Run, RunState, SessionId};
 use distrilock_protocol::limits::HELLO_HOST_BYTES_MAX;
 use distrilock_protocol::name::LockName;
@@ -40,13 +40,19 @@ pub(crate) const ENDS: NameFileKind = NameFileKind {
     suffix: ".end",
     // Earlier releases take a longer file for somebody else's.
     bytes_max: 512,
-    is_expired: |bytes, now| content(bytes).is_expired(now.0.cast_signed()),
-    needed_for: |bytes| match content(bytes) {
-        Content::Nothing => Millis::ZERO,
-        Content::Run(run) => Millis(run.period_ms),
-        Content::Foreign => Millis(u64::MAX),
+    relevance: |bytes| match content(bytes) {
+        Content::Nothing => Relevance::Nothing,
+        // The periods of the other jobs are not recorded, and may be longer.
+        Content::Run(run) if run.jobs.are_several() => {
+            Relevance::OpenEnded { began: UnixTime(run.began_ms.unsigned_abs()), period: Millis(run.period_ms) }
+        }
+        Content::Run(run) => stamp_text::relevance_of_run(run.began_ms, run.period_ms),
+        Content::Foreign => Relevance::Unknown,
     },
 };
+
+/// The files of a name's runs. The stamp is deleted last, because it is a valid record by itself.
+pub(crate) const RUN: [&NameFileKind; 2] = [&ENDS, &STAMPS];
 
 /// What is in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -269,18 +275,6 @@ fn content(bytes: &[u8]) -> Content {
     if has_magic || is_cut_in_magic || is_blank { Content::Nothing } else { Content::Foreign }
 }
 
-impl Content {
-    /// Returns whether the file may be deleted: it records no run, or one that is older than both
-    /// its period and the longest time that anyone asks for. Stamps follow the same rule.
-    fn is_expired(&self, now_ms: i64) -> bool {
-        match self {
-            Self::Nothing => true,
-            Self::Run(run) => now_ms.abs_diff(run.began_ms) > run.period_ms.max(STAMP_KEPT_MS),
-            Self::Foreign => false,
-        }
-    }
-}
-
 impl Written {
     /// If this report is the end of the unfinished run `begun`, returns that run with the end
     /// added. The recorded beginning is kept because it is more exact than the one in this report:
@@ -417,26 +411,24 @@ fn read_stamp_ms(files: &Files, name: &LockName) -> io::Result<Option<i64>> {
     }
 }
 
-/// Reads the remembered runs of all names. This is for display only, since no lock keeps others
-/// from writing meanwhile. `now_ms` is the time on the file system's clock, and `on_progress` is
-/// called after each file. Also returns how many files could not be read.
+/// Reads the remembered runs of all wanted names. This is for display only, since no lock keeps
+/// others from writing meanwhile. `now_ms` is the time on the file system's clock, and `is_wanted`
+/// is called before each file. Also returns how many files could not be read.
 ///
 /// # Errors
 /// If a directory cannot be read, or the system is short of resources.
 pub(crate) fn read_all_runs(
     files: &Files,
     now_ms: i64,
-    mut on_progress: impl FnMut(),
+    is_wanted: impl Fn(&LockName) -> bool,
 ) -> io::Result<(BTreeMap<LockName, KnownRun>, usize)> {
     let mut runs = BTreeMap::<LockName, KnownRun>::new();
     // The stamps come first, because `add_end` compares with them.
-    let unread_stamps = STAMPS.read_each(&files.dir, |name, bytes| {
+    let unread_stamps = STAMPS.read_each(&files.dir, &is_wanted, |name, bytes| {
         runs.entry(name).or_default().add_stamp(bytes, now_ms);
-        on_progress();
     })?;
-    let unread_ends = ENDS.read_each(&files.dir, |name, bytes| {
+    let unread_ends = ENDS.read_each(&files.dir, &is_wanted, |name, bytes| {
         runs.entry(name).or_default().add_end(bytes, now_ms);
-        on_progress();
     })?;
     runs.retain(|_, known| known.has_run());
     Ok((runs, unread_stamps + unread_ends))
@@ -475,7 +467,7 @@ enum IfMissing {
 /// somebody else's text. The caller holds the name's lock.
 fn update(file: &NameFile<'_>, if_missing: IfMissing, change: impl FnOnce(Written) -> Written) -> Result<(), Cause> {
     let opened = match if_missing {
-        IfMissing::Create => file.open_or_create()?,
+        IfMissing::Create => file.open_or_create(&RUN)?,
         IfMissing::Skip => match file.open() {
             Ok(Some(opened)) => opened,
             Ok(None) => return Ok(()),
@@ -530,6 +522,20 @@ mod tests {
         }
     }
 
+    /// A second job runs under a name. The period in the record no longer says when it may go.
+    #[test]
+    fn a_shared_name_may_matter_beyond_its_period() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Files::new(directory.path().to_owned());
+        let relevance_after = |job| {
+            tell(&files, "n", Run { job: Some(JobKey(job)), ..ended(1000, 900, 0) });
+            (ENDS.relevance)(&fs::read(end_of(directory.path())).unwrap())
+        };
+        assert!(matches!(relevance_after(1), Relevance::Scheduled { .. }));
+        assert!(matches!(relevance_after(1), Relevance::Scheduled { .. }));
+        assert!(matches!(relevance_after(2), Relevance::OpenEnded { .. }));
+    }
+
     fn name(text: &str) -> LockName {
         LockName::parse(text.as_bytes()).unwrap()
     }
@@ -548,7 +554,7 @@ mod tests {
         let files = Files::new(directory.to_owned());
         let now_ms = files.time_ms().unwrap();
         let known = read_run(&files, &name(lock), now_ms).unwrap();
-        let (mut all, unread) = read_all_runs(&files, now_ms, || ()).unwrap();
+        let (mut all, unread) = read_all_runs(&files, now_ms, |_| true).unwrap();
         assert_eq!((&all.remove(&name(lock)), unread), (&known, 0), "alone and among all");
         known
     }
@@ -635,7 +641,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let files = Files::new(directory.path().to_owned());
         let now_ms = files.time_ms().unwrap();
-        assert!(read_all_runs(&files, now_ms, || ()).unwrap().0.is_empty());
+        assert!(read_all_runs(&files, now_ms, |_| true).unwrap().0.is_empty());
         read_or_write_stamp(&files, &name("n"), Some(Run::new(60_000, 90_000)));
         read_or_write_stamp(&files, &name("forgotten"), Some(Run::new(u32::MAX, 1)));
         let folder = directory.path().join(".distrilock/stamps");
@@ -645,7 +651,7 @@ mod tests {
         fs::write(directory.path().join("outside"), stamp_text::text(now_ms, 1)).unwrap();
         std::os::unix::fs::symlink(directory.path().join("outside"), folder.join("link.run")).unwrap();
         fs::write(folder.join("old.run"), text_without_period(now_ms)).unwrap();
-        let runs: Vec<_> = read_all_runs(&files, now_ms + 1000, || ()).unwrap().0.into_iter().collect();
+        let runs: Vec<_> = read_all_runs(&files, now_ms + 1000, |_| true).unwrap().0.into_iter().collect();
         let [(n, KnownRun { last: Some((age_ms, 90_000)), latest: None, .. }), (old, of_old)] = &runs[..] else {
             panic!("{runs:?}")
         };
@@ -695,7 +701,7 @@ mod tests {
         assert!(fs::read(&outside).unwrap().is_empty() && fault.path.ends_with("ends/n.end"));
         // A file with a second name may be a true record, so readers report it.
         assert!(daemon_dir::is_hard_link(&read_run(&files, &name("n"), 0).unwrap_err()));
-        let (all, unread) = read_all_runs(&files, 0, || ()).unwrap();
+        let (all, unread) = read_all_runs(&files, 0, |_| true).unwrap();
         assert_eq!((&all[&name("n")].latest, unread), (&None, 1));
     }
 

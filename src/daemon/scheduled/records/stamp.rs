@@ -13,7 +13,7 @@
 
 use std::io;
 
-use super::run_end::{preserve_run_of_unknown_job, read_by_job};
+use super::run_end::{RUN, preserve_run_of_unknown_job, read_by_job};
 use super::stamp_text::{Content, STAMPS, content, text};
 use crate::daemon::storage::daemon_dir::name_file::NameFile;
 use crate::daemon::storage::lock_directory::Files;
@@ -47,7 +47,7 @@ pub(crate) fn read_or_write_stamp(files: &Files, name: &LockName, run: Option<Ru
 /// Creates a stamp that records no run, unless there is one. It takes a place among the limited
 /// number of stamps, and a block of the disk, so that a later write does not fail for lack of room.
 fn reserve_stamp(stamp: &NameFile<'_>) -> Result<(), Cause> {
-    let file = stamp.open_or_create()?;
+    let file = stamp.open_or_create(&RUN)?;
     let bytes = STAMPS.read(&file).map_err(|error| Cause::io(Operation::ReadStamp, &error))?;
     if bytes.is_empty() {
         // Every release reads zeros as a stamp that was never written.
@@ -90,7 +90,15 @@ fn read_age_ms(
 /// overwrite a file that is not a stamp.
 fn write_stamp(files: &Files, name: &LockName, stamp: &NameFile<'_>, run: Run) -> Result<Option<u64>, Cause> {
     let failed = |error: io::Error| Cause::io(Operation::WriteStamp, &error);
-    let file = stamp.open_or_create()?;
+    // The clock is read first, so that the time that it takes to make room does not move the run.
+    let began_ms = if run.is_forgotten() {
+        // No period reaches back to 1970.
+        0
+    } else {
+        let now_ms = files.time_ms().map_err(failed)?;
+        now_ms.saturating_sub(run.age_ms.into())
+    };
+    let file = stamp.open_or_create(&RUN)?;
     let previous_bytes = STAMPS.read(&file).map_err(failed)?;
     let previous_ms = match content(&previous_bytes) {
         Content::Foreign => return Err(Cause::ForeignStamp),
@@ -101,13 +109,6 @@ fn write_stamp(files: &Files, name: &LockName, stamp: &NameFile<'_>, run: Run) -
         // This comes first, because the stamp may be the only record of the previous run.
         preserve_run_of_unknown_job(files, name, previous_ms);
     }
-    let began_ms = if run.is_forgotten() {
-        // No period reaches back to 1970.
-        0
-    } else {
-        let now_ms = files.time_ms().map_err(failed)?;
-        now_ms.saturating_sub(run.age_ms.into())
-    };
     stamp.write(&file, text(began_ms, run.period_ms).as_bytes())?;
     Ok(Some(run.age_ms.into()))
 }
@@ -118,9 +119,7 @@ mod tests {
 
     use super::super::stamp_text::{TEXT_BYTES, text_without_period};
     use super::*;
-    use crate::daemon::storage::daemon_dir::name_file::delete_old;
-    use crate::limits::{STAMP_KEPT_MS, STAMPS_MAX};
-    use distrilock_engine::{FileOp, Mode, Outcome};
+    use crate::limits::STAMPS_MAX;
 
     fn stamp(files: &Files, age_ms: Option<u32>) -> CallResult {
         read_or_write_stamp(files, &LockName::parse(b"n").unwrap(), age_ms.map(|age_ms| Run::new(age_ms, 90_000)))
@@ -215,50 +214,6 @@ mod tests {
         std::os::unix::fs::symlink(elsewhere.path(), path.parent().unwrap()).unwrap();
         refused("a link in the place of the folder");
         assert_eq!(fs::read_dir(elsewhere.path()).unwrap().count(), 0);
-    }
-
-    /// Many names have a stamp, as those with a date in them do. One that nobody can need any more
-    /// makes room; one that is younger, or asks for more time, or whose lock is held, stays, and so
-    /// does a file of others. Lock files do not stay behind.
-    #[test]
-    fn old_stamps_make_room() {
-        let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().to_owned());
-        stamp(&files, Some(0));
-        let folder = directory.path().join(".distrilock/stamps");
-        let now_ms = files.time_ms().unwrap();
-        let day_ms = 86_400_000;
-        let year_ms = i64::try_from(STAMP_KEPT_MS).unwrap();
-        let of_age = |age_ms: i64, period_ms: u64| text(now_ms - age_ms, period_ms);
-        let all = [
-            ("old", of_age(year_ms + day_ms, 1), false),
-            ("forgotten", text(0, 1), false),
-            ("torn", String::new(), false),
-            ("young", of_age(year_ms - day_ms, 1), true),
-            ("patient", of_age(year_ms + day_ms, 2 * STAMP_KEPT_MS), true),
-            ("held", of_age(year_ms + day_ms, 1), true),
-            ("notes", "my notes".to_owned(), true),
-            ("new", of_age(year_ms + day_ms, 1), true),
-        ];
-        let long_ago = std::time::SystemTime::now() - std::time::Duration::from_millis(STAMP_KEPT_MS + 86_400_000);
-        for (name, text, _) in &all {
-            let path = folder.join(format!("{name}.run"));
-            fs::write(&path, text).unwrap();
-            if *name != "new" {
-                File::options().write(true).open(&path).unwrap().set_modified(long_ago).unwrap();
-            }
-        }
-        let held = LockName::parse(b"held").unwrap();
-        let (lock, outcome) = files.perform(&held, FileOp::Try(Mode::Exclusive), None);
-        assert_eq!(outcome, Outcome::Locked);
-        let names: Vec<LockName> = all.iter().map(|(name, ..)| LockName::parse(name.as_bytes()).unwrap()).collect();
-        let opened = files.dir.subfolder(STAMPS.folder).unwrap();
-        assert_eq!(delete_old(&files, &STAMPS, &opened, &names), 3);
-        for (name, _, stays) in all {
-            assert_eq!(folder.join(format!("{name}.run")).exists(), stays, "{name}");
-            assert_eq!(files.path(name).exists(), name == "held", "{name}");
-        }
-        drop(lock);
     }
 
     /// The number of stamps has a limit; those that exist can still be renewed.

@@ -1,9 +1,9 @@
-//! The format of a stamp, which other releases read, and the rule for when a stamp expires.
+//! The format of a stamp, which other releases read, and what may depend on one.
 
 use crate::daemon::storage::daemon_dir;
 use crate::daemon::storage::daemon_dir::name_file::NameFileKind;
-use crate::limits::STAMP_KEPT_MS;
-use distrilock_engine::time::Millis;
+use crate::daemon::storage::daemon_dir::retention::Relevance;
+use distrilock_engine::time::{Millis, UnixTime};
 
 /// How a stamp begins.
 const MAGIC: &str = "distrilock run ";
@@ -16,11 +16,10 @@ pub(crate) const STAMPS: NameFileKind = NameFileKind {
     folder: daemon_dir::STAMPS,
     suffix: ".run",
     bytes_max: TEXT_BYTES,
-    is_expired: |bytes, now| content(bytes).is_expired(now.0.cast_signed()),
-    needed_for: |bytes| match content(bytes) {
-        Content::Nothing => Millis::ZERO,
-        Content::Run { period_ms, .. } => Millis(period_ms),
-        Content::Foreign => Millis(u64::MAX),
+    relevance: |bytes| match content(bytes) {
+        Content::Nothing => Relevance::Nothing,
+        Content::Run { began_ms, period_ms } => relevance_of_run(began_ms, period_ms),
+        Content::Foreign => Relevance::Unknown,
     },
 };
 
@@ -78,16 +77,13 @@ fn parse_whole(bytes: &[u8], numbers: &[u8]) -> Option<Content> {
     if is_whole { Some(Content::Run { began_ms, period_ms }) } else { None }
 }
 
-impl Content {
-    /// Returns whether the file may be deleted because no run can depend on it any more. Its own
-    /// period does not decide that, since another job may use the name with a longer one. So a
-    /// stamp is kept for at least a year, the most that anyone asks for.
-    pub(super) fn is_expired(self, now_ms: i64) -> bool {
-        match self {
-            Self::Nothing => true,
-            // A forgotten stamp has the time 0, so it is always old enough.
-            Self::Run { began_ms, period_ms } => now_ms.abs_diff(began_ms) > period_ms.max(STAMP_KEPT_MS),
-            Self::Foreign => false,
-        }
+/// Returns what may depend on a recorded run, if its job is the only one of its name.
+pub(super) fn relevance_of_run(began_ms: i64, period_ms: u64) -> Relevance {
+    // A forgotten run has the time 0.
+    if began_ms <= 0 {
+        return Relevance::Nothing;
     }
+    let began = UnixTime(began_ms.cast_unsigned());
+    let period = Millis(period_ms);
+    if period_ms == 0 { Relevance::OpenEnded { began, period } } else { Relevance::Scheduled { began, period } }
 }

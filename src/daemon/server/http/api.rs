@@ -203,7 +203,8 @@ pub(super) async fn jobs(site: &Site, who: &Identity, query: &Query<'_>) -> Resu
     let after = query.lock_name("after")?;
     let runs =
         site.shared.boards.runs.recent().await.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
-    let states = JobStates::new(&site.shared, &runs).await;
+    // This waits for the disk, which must not hold up the pages of locks.
+    let states = JobStates::new(&site.shared, &site.rereads, &runs).await;
     let _turn = site.pages.acquire().await.expect("it is never closed");
     let (mut page, mut slice) =
         (Jobs { jobs: Vec::new(), more: false, incomplete: runs.incomplete() }, TimeSlice::begin());
@@ -215,7 +216,8 @@ pub(super) async fn jobs(site: &Site, who: &Identity, query: &Query<'_>) -> Resu
                 break;
             }
             let (run, attempt) = states.runs_of(lock, known);
-            page.jobs.push(JobEntry { lock: lock.clone(), state: states.of(lock, known).state.word(), run, attempt });
+            let state = states.of(lock, run, attempt.as_ref()).state.word();
+            page.jobs.push(JobEntry { lock: lock.clone(), state, run, attempt });
         }
         breathe(&mut slice).await;
     }

@@ -23,7 +23,7 @@ use crate::base::host::descriptors_max;
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::health::Diagnosis;
 use crate::daemon::monitors::storage_health::Health;
-use crate::daemon::scheduled::job_state::JobState;
+use crate::daemon::scheduled::job_state::JobHealth;
 use crate::daemon::server::handshake_slots::DescriptorPool;
 use crate::daemon::server::tls::is_by_kernel;
 use crate::daemon::server::write_batch::breathe;
@@ -150,7 +150,7 @@ pub(super) async fn page(site: &Site, format: Format, pool: DescriptorPool) -> R
     let mut families = sessions(site).await;
     families.extend(pools(&site.shared).await);
     families.extend(pauses(&site.shared));
-    families.extend(jobs(&site.shared, &health).await);
+    families.extend(jobs(site, &health).await);
     families.extend(requests(&site.shared));
     families.extend(storage(&site.shared, &health));
     families.extend(troubles(&site.shared));
@@ -244,18 +244,20 @@ fn pauses(shared: &Shared) -> Vec<Family> {
 }
 
 /// How the scheduled jobs of the whole lock directory are doing.
-async fn jobs(shared: &Shared, health: &Health) -> Vec<Family> {
+async fn jobs(site: &Site, health: &Health) -> Vec<Family> {
+    let shared = &site.shared;
     let readable =
-        |value| Family::gauge("jobs_readable", "1 if all records of jobs can be read, 0 if not", Some(value));
+        |value| Family::gauge("jobs_readable", "1 if the states of all jobs are known, 0 if not", Some(value));
     // A scrape has already waited for a silent file server, and must not do so again.
     if health.storage.is_err() {
         return vec![readable(0.0)];
     }
     let Ok(runs) = shared.boards.runs.for_scrape().await else { return vec![readable(0.0)] };
-    let jobs = JobStates::new(shared, &runs).await.by_urgency().await;
+    let jobs = JobStates::new(shared, &site.rereads, &runs).await.by_urgency().await;
+    let are_all_known = runs.unread == 0 && jobs.iter().all(|(_, job)| job.state != JobHealth::Unknown);
 
     let mut totals = Vec::new();
-    for state in JobState::ALL {
+    for state in JobHealth::ALL {
         let count = jobs.iter().filter(|(_, job)| job.state == state).count();
         totals.push((vec![("state", state.word().to_owned())], float(count)));
     }
@@ -266,7 +268,7 @@ async fn jobs(shared: &Shared, health: &Health) -> Vec<Family> {
         ages.push((vec![("lock", lock.to_string())], Duration::from_millis(job.age_ms).as_secs_f64()));
     }
     vec![
-        readable(f64::from(runs.unread == 0)),
+        readable(f64::from(are_all_known)),
         Family::gauges("jobs", "Scheduled jobs, by their state; the same at all daemons", totals),
         Family::gauges("job_state", "1 for the state that a scheduled job is in", states),
         Family::gauges("job_age_seconds", "How long ago its latest run began", ages),

@@ -6,6 +6,7 @@ use hyper::StatusCode;
 use tokio::sync::Semaphore;
 
 use super::admission::Admission;
+use super::jobs::Rereads;
 use super::response::Refusal;
 use super::upgrade;
 use crate::base::clock::now_ms;
@@ -24,6 +25,7 @@ pub(in crate::daemon::server) struct Site {
     pub(in crate::daemon::server) slots_in_reserve: Arc<HandshakeSlots>,
     /// Each thread makes one page of locks at a time, and serves others before the next one.
     pub(super) pages: Semaphore,
+    pub(super) rereads: Rereads,
     /// When the daemon started.
     pub(super) began_ms: u64,
 }
@@ -94,6 +96,7 @@ impl Site {
             slots: HandshakeSlots::new(HTTP_CONNECTIONS_MAX),
             slots_in_reserve: HandshakeSlots::new(HTTP_CONNECTIONS_IN_RESERVE_MAX),
             pages: Semaphore::new(shared.telemetry.stalls.threads().len()),
+            rereads: Rereads::default(),
             began_ms: now_ms(),
             shared,
         }

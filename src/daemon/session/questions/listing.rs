@@ -7,7 +7,7 @@ use super::peek::Scope;
 use crate::account::LockView;
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::boards::cursors::Cursor;
-use crate::daemon::scheduled::runs::RunsQuestion;
+use crate::daemon::scheduled::runs::{RunsOf, RunsQuestion};
 use crate::daemon::scheduled::runs_read::RunsRead;
 use crate::daemon::session::caller::Caller;
 use crate::daemon::session::refused::Refused;
@@ -28,6 +28,15 @@ pub(in crate::daemon::session) struct ListQuery {
     /// Whether to list the locks of other daemons as well.
     pub(crate) all: bool,
     pub(crate) runs: RunsListed,
+    /// Whose runs to read, if any are listed.
+    pub(crate) of: RunsOf,
+}
+
+impl ListQuery {
+    /// Asks for the locks of all daemons, and for the runs of the names that match `patterns`.
+    pub(in crate::daemon::session) fn with_runs_of(after: Option<LockName>, patterns: Vec<String>) -> Self {
+        Self { after, all: true, runs: RunsListed::Also, of: RunsOf::Matching(patterns.into()) }
+    }
 }
 
 /// A page that has been started.
@@ -42,17 +51,21 @@ pub(in crate::daemon::session) struct Started {
 /// records of job runs are read once for all pages of a list, so a request that continues the
 /// caller's previous page reuses the last reading while that is fresh.
 pub(in crate::daemon::session) fn start(caller: Caller<'_>, shared: &Shared, query: ListQuery) -> Started {
-    let ListQuery { after, all, runs } = query;
+    let ListQuery { after, all, runs, of } = query;
     let boards = &shared.boards;
-    let has_runs = runs != RunsListed::No;
+    let runs_of = if runs == RunsListed::No { None } else { Some(of) };
     let mut reuses_reading = false;
     if all && let Some(after) = &after {
-        let cursor = Cursor { session: caller.id, after: after.clone(), has_runs };
+        let cursor = Cursor { session: caller.id, after: after.clone(), runs_of: runs_of.clone() };
         reuses_reading = boards.cursors.take(&cursor) && !boards.last_read().is_outdated();
     }
     let mut page = PartialListing::after(after, Scope::of_flag(all));
-    if has_runs {
-        page.runs = Some(if reuses_reading { boards.runs.latest() } else { RunsQuestion::about(None) });
+    if let Some(of) = runs_of {
+        let question = RunsQuestion::about(of);
+        if reuses_reading {
+            reuses_reading = boards.runs.answer_from_latest(&question);
+        }
+        page.runs = Some(question);
         page.only_jobs = runs == RunsListed::Only;
     }
     Started { page, needs_boards: all && !reuses_reading }
@@ -81,7 +94,8 @@ pub(in crate::daemon::session) fn reply(
         && let Some(last) = listing.locks.last()
         && let Ok(after) = LockName::parse(last.lock.as_bytes())
     {
-        shared.boards.cursors.keep(Cursor { session: caller.id, after, has_runs: page.runs.is_some() });
+        let runs_of = page.runs().map(|question| question.of.clone());
+        shared.boards.cursors.keep(Cursor { session: caller.id, after, runs_of });
     }
     Ok(Some(listing))
 }
@@ -118,7 +132,7 @@ impl PartialListing {
     /// Starts a listing for a client that asks about one name. It will show the holders and waiters
     /// at all daemons, and the last run of the name's job.
     pub(in crate::daemon::session) fn of(name: LockName) -> Self {
-        let runs = Some(RunsQuestion::about(Some(name.clone())));
+        let runs = Some(RunsQuestion::about(RunsOf::Name(name.clone())));
         Self { only: Some(name), all: true, runs, ..Self::default() }
     }
 

@@ -4,7 +4,7 @@ use crate::access::Right;
 use crate::base::clock;
 use crate::daemon::scheduled::records::by_job::job_key;
 use crate::daemon::scheduled::records::run_end::Runner;
-use crate::daemon::scheduled::runs::RunsQuestion;
+use crate::daemon::scheduled::runs::{RunsOf, RunsQuestion};
 use crate::daemon::session::caller::Caller;
 use crate::daemon::session::refused::Refused;
 use crate::daemon::shared::Shared;
@@ -35,7 +35,7 @@ pub(in crate::daemon::session) fn start(
     lock: &LockName,
 ) -> Result<RunsQuestion, Refused> {
     caller.require(shared, Right::Look, Some(lock))?;
-    Ok(RunsQuestion::about(Some(lock.clone())))
+    Ok(RunsQuestion::about(RunsOf::Name(lock.clone())))
 }
 
 /// Tells a client that need not hold the lock when a job last ran, how that run ended, and whether

@@ -2,6 +2,8 @@
 //! network file system. That module decides their order, and explains the anchor, the gate and the
 //! dead mark.
 
+use std::io;
+
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::{Mode as Permissions, lstat};
@@ -19,7 +21,7 @@ use super::backend::Backend;
 use super::unlink_helper;
 use super::{Network, Proof};
 use crate::base::clock;
-use crate::daemon::storage::daemon_dir::refresh;
+use crate::daemon::storage::daemon_dir::{Folder, refresh};
 use crate::daemon::storage::file_id::FileId;
 use crate::daemon::storage::lock_directory::Files;
 use crate::daemon::storage::lock_file::{DeletionWatch, LockedSlots, OpenFile, Performed, failed};
@@ -511,6 +513,27 @@ impl<'a> NetworkExecutor<'a> {
         }
         CallResult::Yes
     }
+}
+
+/// Deletes a `file` of the record of a name whose `lock` this process holds exclusively. The
+/// deletion ends while the server still knows that lock, so it cannot remove what the name's next
+/// holder records. The caller must not have the file open.
+pub(in crate::daemon::storage) fn unlink_record(
+    network: &Network,
+    lock: &OpenFile,
+    folder: &Folder,
+    file: &str,
+) -> io::Result<()> {
+    // The lease was alive when the proof was sent, not necessarily when it was answered.
+    let deadline = clock::now() + network.unlink_time_max();
+    let is_held = match network.prove(&lock.descriptor, Mode::Shared, ANCHOR)? {
+        Proof::Held { epoch } => network.is_unbroken_since(epoch) && !network.is_in_doubt(),
+        Proof::Lost => false,
+    };
+    if !is_held {
+        return Err(Errno::ENOLCK.into());
+    }
+    unlink_helper::unlink_in(folder.descriptor.try_clone()?, file, deadline, lock.descriptor.try_clone()?.into())
 }
 
 /// Turns a failure into `Gone` if its errno means that the server has forgotten the file or this

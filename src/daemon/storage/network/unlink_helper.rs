@@ -11,8 +11,11 @@
 //! The helper's standard input is the gate, which thus stays locked for as long as the helper
 //! lives. If the gate were unlocked by the daemon's death, another host could delete the file
 //! first, and this deletion would remove the file that comes after it.
+//!
+//! The files of a name's record are deleted in the same way, with the name's locked file in the
+//! place of the gate.
 
-use std::ffi::{CStr, OsStr};
+use std::ffi::{CStr, CString, OsStr};
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
@@ -82,24 +85,36 @@ fn exit_code_of(errno: Errno) -> ExitCode {
 /// `gate` has the lock that keeps others from opening or deleting the file meanwhile. If it is an
 /// error, nothing is deleted, and that error is reported.
 pub(in crate::daemon::storage) fn unlink(path: &CStr, deadline: Moment, gate: io::Result<File>) -> CallResult {
-    let errno = match run_helper(path, deadline, gate) {
-        Ok(Some(0)) => return CallResult::Yes,
-        Ok(Some(status)) if status > i32::from(ERRNO_BASE) => Errno::from_raw(status - i32::from(ERRNO_BASE)),
+    match outcome_of(gate.and_then(|gate| run_helper(path, deadline, gate, Stdio::null()))) {
+        Ok(()) => CallResult::Yes,
+        Err(Errno::ENOENT | Errno::ESTALE) => CallResult::Gone,
+        Err(errno) => failed(Operation::Remove, path, errno),
+    }
+}
+
+/// Deletes a `file` of an open `directory` as [`unlink`] does. `lock` keeps writers away from it.
+pub(super) fn unlink_in(directory: File, file: &str, deadline: Moment, lock: File) -> io::Result<()> {
+    // Somebody could replace the directory by a symbolic link. So the helper gets its descriptor,
+    // as the standard error to which it never writes.
+    let path = CString::new(format!("/proc/self/fd/2/{file}"))?;
+    Ok(outcome_of(run_helper(&path, deadline, lock, directory.into()))?)
+}
+
+/// Decodes how the helper has ended.
+fn outcome_of(ended: io::Result<Option<i32>>) -> Result<(), Errno> {
+    match ended {
+        Ok(Some(0)) => Ok(()),
+        Ok(Some(status)) if status > i32::from(ERRNO_BASE) => Err(Errno::from_raw(status - i32::from(ERRNO_BASE))),
         // The helper was killed, or started only after its deadline.
-        Ok(_) => Errno::ETIMEDOUT,
-        Err(error) => error.raw_os_error().map_or(Errno::EIO, Errno::from_raw),
-    };
-    match errno {
-        Errno::ENOENT | Errno::ESTALE => CallResult::Gone,
-        errno => failed(Operation::Remove, path, errno),
+        Ok(_) => Err(Errno::ETIMEDOUT),
+        Err(error) => Err(error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)),
     }
 }
 
 /// Runs this program again as the helper that deletes `path`, and returns its exit status, or
 /// `None` if a signal ended it. `gate` becomes its standard input, so that the lock which keeps
 /// others away from `path` lasts as long as the helper does.
-fn run_helper(path: &CStr, deadline: Moment, gate: io::Result<File>) -> io::Result<Option<i32>> {
-    let gate = gate?;
+fn run_helper(path: &CStr, deadline: Moment, gate: File, stderr: Stdio) -> io::Result<Option<i32>> {
     let deadline_text = deadline.0.to_string();
     let arguments = [OsStr::new(HELPER_FLAG), OsStr::new(&deadline_text), OsStr::from_bytes(path.to_bytes())];
     let helper = Command::new("/proc/self/exe")
@@ -107,7 +122,7 @@ fn run_helper(path: &CStr, deadline: Moment, gate: io::Result<File>) -> io::Resu
         .env_clear()
         .stdin(gate)
         .stdout(Stdio::piped())
-        .stderr(Stdio::null())
+        .stderr(stderr)
         .spawn()?;
     wait_or_kill(helper, deadline)
 }

@@ -29,6 +29,13 @@ impl From<u8> for ExitCode {
 
 pub struct Stdio;
 
+/// Only the deletion of a record passes a file, and no simulated directory has enough records.
+impl From<File> for Stdio {
+    fn from(_: File) -> Self {
+        Self
+    }
+}
+
 impl Stdio {
     pub fn piped() -> Self {
         Self

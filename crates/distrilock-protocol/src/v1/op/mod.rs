@@ -43,6 +43,7 @@ use self::settings::{Configure, SettingsQuery};
 use self::timing::Timing;
 use super::id::whole;
 use super::{ErrorWord, Id, Rejected, Text, VERSION};
+use crate::limits::{LIST_PATTERN_BYTES_MAX, LIST_PATTERNS_MAX};
 use crate::name::LockName;
 use crate::pool::Labels;
 use crate::want::{Run, RunState, Want};
@@ -168,6 +169,13 @@ pub enum Op {
     },
     /// List one name as [`List`](Self::List) does with the other daemons and the runs.
     ListOne(LockName),
+    /// List the locks of all daemons, and the runs of only some names.
+    ListRunsOf {
+        /// From the first name after this one.
+        after: Option<LockName>,
+        /// The patterns of those names.
+        patterns: Vec<String>,
+    },
     /// Ask who held which lock, through any daemon of the lock directory.
     History(Box<HistoryQuery>),
     /// Ask to be shown all locks, and from then on what changes.
@@ -255,7 +263,7 @@ ops! {
     "stamp" Limited Stamp | StampOfJob | PeekStamp,
     "peek" Limited Peek,
     "cancel" Unlimited Cancel,
-    "list" Limited List | ListOne,
+    "list" Limited List | ListOne | ListRunsOf,
     "watch" Limited Watch,
     "kick" Unlimited Kick,
     "drain" Unlimited Drain,
@@ -378,6 +386,8 @@ pub struct RequestObject<'a> {
     pub all: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runs: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub runs_of: Option<Vec<Text<'a>>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub jobs: Option<bool>,
     #[serde(default, deserialize_with = "whole", skip_serializing_if = "Option::is_none")]
@@ -518,6 +528,7 @@ impl<'a> RequestObject<'a> {
                 (self.all, self.runs) = (None, None);
                 Op::ListOne(self.lock()?)
             }
+            "list" if self.runs_of.is_some() && self.all == Some(true) => self.list_runs_of()?,
             "list" => {
                 let after = self.after.take().map(|Text(after)| name(&after)).transpose()?;
                 let all = self.all();
@@ -561,6 +572,18 @@ impl<'a> RequestObject<'a> {
 
     fn all(&mut self) -> bool {
         self.all.take().unwrap_or_default()
+    }
+
+    fn list_runs_of(&mut self) -> Result<Op, Wrong> {
+        self.all = None;
+        let after = self.after.take().map(|Text(after)| name(&after)).transpose()?;
+        let patterns: Vec<String> = self.runs_of.take().into_iter().flatten().map(|Text(it)| it.into_owned()).collect();
+        if patterns.len() > LIST_PATTERNS_MAX || patterns.iter().any(|it| it.len() > LIST_PATTERN_BYTES_MAX) {
+            let why =
+                format!("\"runs_of\" takes at most {LIST_PATTERNS_MAX} patterns of {LIST_PATTERN_BYTES_MAX} bytes");
+            return Err((ErrorWord::BadRequest, why));
+        }
+        Ok(Op::ListRunsOf { after, patterns })
     }
 
     /// What belongs to a run is left over without an age.
@@ -654,6 +677,12 @@ impl<'a> From<&'a Op> for RequestObject<'a> {
                 Self { after, all: all.then_some(true), runs, jobs, ..Self::new("list") }
             }
             Op::ListOne(lock) => Self { all: Some(true), runs: Some(true), ..Self::of_lock("list", lock) },
+            Op::ListRunsOf { after, patterns } => Self {
+                after: after.as_ref().map(|after| after.as_str().into()),
+                all: Some(true),
+                runs_of: Some(patterns.iter().map(|pattern| pattern.as_str().into()).collect()),
+                ..Self::new("list")
+            },
             Op::History(query) => Self::of_history(query),
             Op::Watch { all } => Self { all: all.then_some(true), ..Self::new("watch") },
             Op::Kick(kick) => Self::of_kick(kick),

@@ -1,0 +1,42 @@
+//! [`PatternReadings`]: the runs that were last read for some patterns. The next pages of a list
+//! use them, since a reading for each page would make its cost grow with the square of its length.
+
+use std::sync::{Arc, Mutex};
+
+use super::runs_read::RunsRead;
+use crate::base::sync::locked;
+use crate::limits::{RUNS_READINGS_MAX, STAMPS_MAX};
+
+/// Patterns of names, of which one has to match.
+pub(crate) type Patterns = Arc<[String]>;
+
+/// The readings, the newest first.
+#[derive(Debug, Default)]
+pub(super) struct PatternReadings(Mutex<Vec<(Patterns, Arc<RunsRead>)>>);
+
+impl PatternReadings {
+    pub(super) fn latest(&self, patterns: &Patterns) -> Option<Arc<RunsRead>> {
+        locked(&self.0).iter().find(|(kept, _)| kept == patterns).map(|(_, reading)| Arc::clone(reading))
+    }
+
+    /// Adds a reading. The earlier ones that stay have no more runs than one full directory.
+    pub(super) fn keep(&self, patterns: Patterns, reading: Arc<RunsRead>) {
+        let mut readings = locked(&self.0);
+        let mut runs = 0;
+        let is_displaced = |(kept, earlier): &mut (Patterns, Arc<RunsRead>)| {
+            if *kept == patterns {
+                return true;
+            }
+            runs += earlier.known.len();
+            runs > STAMPS_MAX
+        };
+        let mut displaced: Vec<_> = readings.extract_if(.., is_displaced).collect();
+        readings.insert(0, (patterns, reading));
+        if readings.len() > RUNS_READINGS_MAX {
+            displaced.extend(readings.pop());
+        }
+        // Sessions take the mutex too, and must not wait while thousands of runs are freed.
+        drop(readings);
+        drop(displaced);
+    }
+}
