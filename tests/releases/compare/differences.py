@@ -3,6 +3,7 @@ are none."""
 
 from __future__ import annotations
 
+import json
 import re
 import tomllib
 from collections.abc import Iterator
@@ -46,14 +47,22 @@ def _of_json(path: str, old: object, new: object) -> Iterator[str]:
         yield f"{path}: {old!r}, now {new!r}"
 
 
-def _of_step(old: Outcome, new: Outcome) -> Iterator[str]:
+def _of_step(old: Outcome, new: Outcome) -> Iterator[tuple[str, str]]:
+    """Each difference, with the release's line of JSON if it lies within one."""
     if old.status != new.status:
-        yield f"status: {old.status}, now {new.status}"
-    yield from _of_json("variables", old.variables, new.variables)
-    yield from _of_json("json", old.rows, new.rows)
-    yield from _of_json("settings afterwards", old.settings, new.settings)
+        yield f"status: {old.status}, now {new.status}", ""
+    for text in _of_json("variables", old.variables, new.variables):
+        yield text, ""
+    if len(old.rows) != len(new.rows):
+        yield f"json: {len(old.rows)} rows, now {len(new.rows)}", ""
+    else:
+        for old_row, new_row in zip(old.rows, new.rows, strict=True):
+            for text in _of_json("json[]", old_row, new_row):
+                yield text, json.dumps(old_row, sort_keys=True)
+    for text in _of_json("settings afterwards", old.settings, new.settings):
+        yield text, ""
     if bool(old.errors) != bool(new.errors):
-        yield "stderr: " + ("a message, now empty" if old.errors else "empty, now a message")
+        yield "stderr: " + ("a message, now empty" if old.errors else "empty, now a message"), ""
 
 
 @dataclass(frozen=True)
@@ -62,6 +71,8 @@ class Difference:
     text: str
     #: What today's command has written to stderr.
     errors: str
+    #: The release's line of JSON, if the difference lies within one.
+    row: str
 
     def kind(self) -> tuple[tuple[str, ...], str]:
         """What it has in common with the same difference in other programs."""
@@ -80,11 +91,18 @@ class Correction:
     says: str = ""
     #: A pattern for the earlier steps, a line each, if the correction applies only after some.
     after: str = ""
+    #: A pattern for the release's line of JSON, if only the way in which that is shown has changed.
+    row: str = ""
     #: The directories differ afterwards, even if only a warning shows that.
     is_lasting: bool = False
 
     def covers(self, found: Difference) -> bool:
-        pairs = (self.line, str(found.step)), (self.difference, found.text), (self.says, found.errors)
+        pairs = (
+            (self.line, str(found.step)),
+            (self.difference, found.text),
+            (self.says, found.errors),
+            (self.row, found.row),
+        )
         return all(re.search(pattern, text) for pattern, text in pairs)
 
 
@@ -94,16 +112,18 @@ def corrections(release: str) -> list[Correction]:
 
 
 def first(steps: list[Step], old: list[Outcome], new: list[Outcome], known: list[Correction]) -> Difference | None:
-    """The first difference that is no correction. After a correction other than a warning, the two
-    directories differ, and the rest of the program says nothing."""
+    """The first difference that is no correction. After a correction other than a warning or that of a
+    row, the two directories differ, and the rest of the program says nothing."""
     for index, (step, old_outcome, new_outcome) in enumerate(zip(steps, old, new, strict=True)):
         earlier = "\n".join(map(str, steps[:index]))
         applicable = [correction for correction in known if re.search(correction.after, earlier)]
-        for text in _of_step(old_outcome, new_outcome):
-            found = Difference(step, text, new_outcome.errors)
+        for text, row in _of_step(old_outcome, new_outcome):
+            found = Difference(step, text, new_outcome.errors, row)
             covering = [correction for correction in applicable if correction.covers(found)]
             if not covering:
                 return found
+            if all(correction.row for correction in covering):
+                continue
             if not text.startswith("stderr") or any(correction.is_lasting for correction in covering):
                 return None
     return None
