@@ -34,11 +34,12 @@ const SETTINGS_TABLE: &str = "the table of settings";
 
 /// The parts of features that stand lower than their folder, each with the module that it counts
 /// as.
-const LOWER_PARTS: [(&str, &str); 12] = [
+const LOWER_PARTS: [(&str, &str); 13] = [
     ("src/daemon/boards/board_file", FORMATS),
     ("src/daemon/history/recorder", "telemetry"),
     ("src/daemon/history/segment_file", FORMATS),
     ("src/daemon/pools/current_settings", SETTINGS_TABLE),
+    ("src/daemon/pools/member_lists", SETTINGS_TABLE),
     ("src/daemon/pools/settings_file", FORMATS),
     ("src/daemon/pools/settings_table", SETTINGS_TABLE),
     ("src/daemon/queue/queue_file", FORMATS),
