@@ -604,7 +604,7 @@ pub(crate) const HISTORY_PER_MINUTE_MAX: u32 = 900;
 /// Default of `--history-bytes`: the history of all daemons in the lock directory. A hold takes two
 /// lines of some 300 bytes, so this is a week with ten holds a minute.
 pub(crate) const HISTORY_BYTES: u64 = 64 * 1024 * 1024;
-/// What it can be set to. A daemon that is asked for all of the history has it in memory.
+/// What it can be set to. A daemon that is asked for all of it keeps an index in memory.
 pub(crate) const HISTORY_BYTES_RANGE: std::ops::RangeInclusive<u64> = 256 * 1024..=1024 * 1024 * 1024;
 
 /// Files of the history. Each process that records anything leaves one, and a reader opens all.
