@@ -195,6 +195,8 @@ impl Acquire {
         // A client may go ahead without a lock that is busy, but not without one that is paused. So
         // the refusal names a paused lock if there is one.
         let lock = match self.paused_part(rules) {
+            // An earlier run may keep this lock while it waits for the member, so this one skips.
+            Some(Paused::Member(_)) if self.current().want.no_wait => self.current().lock.clone(),
             Some(paused) if is_busy(&answer) => paused.lock().clone(),
             _ => self.current().lock.clone(),
         };
