@@ -28,7 +28,7 @@ fn the_first_seeds_pass() {
         ["grants", "lost by a revoke", "operator Pause", "slow links", "stalled clients", "operator SkewClock"];
     let pools = ["by name", "several kinds", "several pools", "large pools", "a reservation", "the policy", "reports"];
     let delays = ["ten seconds to stop", "a minute to stop", "promised times that are used", "different stop times"];
-    let moves = ["a moved member", "checks of an idle move", "operator StepClock"];
+    let moves = ["a moved member", "checks of an idle move", "checks of a paused member", "operator StepClock"];
     for counted in [&refusals[..], &accounts, &waits, &faults, &others, &pools, &delays, &moves].concat() {
         assert!(printed.contains(&format!("{counted}: ")), "no {counted} in {printed}");
     }

@@ -73,6 +73,9 @@ fn check_at_rest() {
     if plan().names.contains(&"rigs") && plan().actions.contains(&Action::Policy) {
         policy::check();
     }
+    if plan().names.contains(&"rigs") && plan().actions.contains(&Action::PauseMember) {
+        policy::check_paused_member();
+    }
     if plan().names.contains(&"seats") && plan().actions.contains(&Action::Resize) {
         policy::check_shrinking();
     }
