@@ -36,6 +36,7 @@ impl Cases {
             Self::UsageError(run) => (run, vec![AfterItself]),
             Self::Alone(run) => {
                 let mut situations = vec![AfterItself, StrangerHasTheName, BesideItself, Paused, OnAnotherHost];
+                situations.extend(run.once.then_some(AfterAFailedStart));
                 situations.extend(run.numbered.then_some(AfterANewerBuild));
                 situations.extend(run.leases.then_some(StrangerHasTheResource));
                 situations.extend(run.takes_members.then_some(StrangerHasTheMembers));

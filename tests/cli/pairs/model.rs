@@ -11,6 +11,8 @@ const REPLACED: i32 = 79;
 pub(super) enum Situation<'a> {
     /// The same run has succeeded a moment ago.
     AfterItself,
+    /// The same run has had the lock a moment ago, but could not start its command.
+    AfterAFailedStart,
     /// A run with a higher `--sequence` has had the first name.
     AfterANewerBuild,
     /// Another program holds the first name.
@@ -54,7 +56,7 @@ pub(super) fn outcome(run: &Run, situation: Situation<'_>) -> Outcome {
         Situation::AfterItself if run.joins => Outcome::Leaves(0),
         Situation::AfterItself if run.once => skipped,
         Situation::AfterANewerBuild if run.numbered => Outcome::IsRefused(REPLACED),
-        Situation::AfterItself | Situation::AfterANewerBuild => Outcome::Runs,
+        Situation::AfterItself | Situation::AfterAFailedStart | Situation::AfterANewerBuild => Outcome::Runs,
         Situation::StrangerHasTheName if run.any => Outcome::Runs,
         Situation::StrangerHasTheName => name_is_taken(run),
         Situation::StrangerHasTheResource if run.leases => kept_out(run),

@@ -5,7 +5,8 @@ use std::io::{ErrorKind, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::Child;
-use std::time::{Duration, Instant};
+use std::sync::LazyLock;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Result, bail, ensure};
 use distrilock_testing::{PATIENCE, command, default_for_children, number_of};
@@ -18,6 +19,12 @@ pub(super) const BRIEF: [&str; 3] = ["sh", "-c", "echo works: $DISTRILOCK_HELD"]
 
 /// A command that stays until it reads a line. Then it becomes its further arguments, if any.
 pub(super) const STAYING: [&str; 4] = ["sh", "-c", r#"echo holds; read -r _; exec "$@""#, "sh"];
+
+/// A value of `TZ` in which the tests begin around noon, so that no day ends within a case.
+static ZONE: LazyLock<String> = LazyLock::new(|| {
+    let utc_hour = UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs() / 3600 % 24;
+    format!("NOON{}", utc_hour.cast_signed() - 12)
+});
 
 pub(super) struct Process {
     child: Child,
@@ -32,7 +39,8 @@ impl Process {
         let (socket, theirs) = UnixStream::pair()?;
         let stream = || theirs.try_clone().map(OwnedFd::from);
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let child = command("", &words).stdin(stream()?).stdout(stream()?).stderr(stream()?).spawn()?;
+        let child =
+            command("", &words).env("TZ", &*ZONE).stdin(stream()?).stdout(stream()?).stderr(stream()?).spawn()?;
         socket.set_read_timeout(Some(Duration::from_millis(25)))?;
         Ok(Self { child, socket, output: String::new(), has_ended: false })
     }

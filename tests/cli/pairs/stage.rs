@@ -85,6 +85,7 @@ impl<'a> Stage<'a> {
         let [first, _, resource, rigs] = &self.names;
         let holder = match situation {
             Situation::AfterItself => self.after(run)?,
+            Situation::AfterAFailedStart => self.after_failed_start(run)?,
             Situation::AfterANewerBuild => self.after(&Run { words: vec!["--sequence=9"], ..Run::default() })?,
             Situation::StrangerHasTheName => self.stranger(first, json!({}))?,
             Situation::StrangerHasTheResource => {
@@ -148,6 +149,12 @@ impl<'a> Stage<'a> {
             ensure!(reply["ok"] == true, "{reply}");
             next.release(name);
         }
+        Ok(Holder::Nobody)
+    }
+
+    fn after_failed_start(&self, run: &Run) -> Result<Holder> {
+        let mut process = Process::start(&self.words(run, self.servers[1], &["/no/such/program"]))?;
+        ends_as(&mut process, Outcome::IsRefused(69)).context("the first run")?;
         Ok(Holder::Nobody)
     }
 
