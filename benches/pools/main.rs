@@ -4,11 +4,15 @@
 //! `cargo bench --bench pools [-- --quick] [--daemon PATH]`. Run it as root, for the reason that
 //! the benchmark `turns` gives. System time is shown apart, because the kernel walks all locks of
 //! a file in each fcntl(2).
+//!
+//! `--upkeep` measures only a pause and an idle queue. `--any` or `--where` picks one kind of
+//! request.
 
 mod crowd;
 #[path = "../turns/meter.rs"]
 mod meter;
 mod phases;
+mod upkeep;
 
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
@@ -90,14 +94,22 @@ fn main() {
     if crowd::run_as_relay() {
         return;
     }
-    let is_quick = env::args().any(|word| word == "--quick");
+    let has_flag = |flag: &str| env::args().any(|word| word == flag);
+    let is_quick = has_flag("--quick");
     let (wanted, settle) = if is_quick { (100, Duration::ZERO) } else { (10_000, REPORTED_AFTER) };
     let members = phases::members_within_limit(wanted);
     if members < wanted {
         println!("The descriptors (ulimit -Hn) allow only {members} members, not {wanted}.\n");
     }
     for (selects, title) in [(false, "Any member"), (true, "A `where` for each member")] {
+        if has_flag(if selects { "--any" } else { "--where" }) {
+            continue;
+        }
         println!("{title}: {}; {members} members, and twice as many waiters, at two daemons\n", members / 10);
+        upkeep::print([members / 10, members], selects, settle);
+        if has_flag("--upkeep") {
+            continue;
+        }
         println!("| phase | user, s | system, s | ratio: user | system | both | elapsed | longest turn so far |");
         println!("|---|--:|--:|--:|--:|--:|--:|--:|");
         let [small, large] = [members / 10, members].map(|members| play(members, selects, settle));

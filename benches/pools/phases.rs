@@ -109,21 +109,21 @@ impl Pool {
         }
     }
 
-    fn apply(&mut self) {
+    pub(crate) fn apply(&mut self) {
         let line = |n| format!("members.{} = {{ serial = \"sn-{n}\", tty = \"/dev/ttyUSB{n}\" }}\n", name(n));
         let (file, lines) = (NamedTempFile::new().expect("a file"), (0..self.members).map(line).collect::<String>());
         std::fs::write(&file, format!("[{POOL}]\n{lines}")).expect("there is room");
         self.distrilock(&["pool", "apply", &file.path().to_string_lossy()]);
     }
 
-    fn hold(&mut self) {
+    pub(crate) fn hold(&mut self) {
         let grants = self.acquire(0..self.members, None);
         self.holders = grants.iter().map(|(session, grant)| (*session, self.member_in(*session, grant))).collect();
         let held: HashSet<_> = self.holders.iter().map(|(_, member)| member).collect();
         assert_eq!(held.len(), self.members, "a member has two holders");
     }
 
-    fn queue(&mut self) {
+    pub(crate) fn queue(&mut self) {
         for (session, reply) in self.acquire(self.members..3 * self.members, Some(&json!({"id": "ping", "op": "ping"})))
         {
             assert!(reply["id"] == "ping", "all members are held, but session {session} got {reply}");
@@ -140,10 +140,19 @@ impl Pool {
         }
     }
 
+    /// Pauses these members in one change.
+    pub(crate) fn pause_members(&self, members: Range<usize>) {
+        self.configure(members, |member| json!({"do": "pause", "name": POOL, "member": member, "reason": "broken"}));
+    }
+
+    /// Resumes these members in one change.
+    pub(crate) fn resume_members(&self, members: Range<usize>) {
+        self.configure(members, |member| json!({"do": "resume", "name": POOL, "member": member}));
+    }
+
     fn pause(&mut self) {
-        let pause = |member| json!({"do": "pause", "name": POOL, "member": member, "reason": "broken"});
-        (0..SINGLE_PAUSES).for_each(|member| self.configure(member..member + 1, pause));
-        self.configure(SINGLE_PAUSES..self.members, pause);
+        (0..SINGLE_PAUSES).for_each(|member| self.pause_members(member..member + 1));
+        self.pause_members(SINGLE_PAUSES..self.members);
     }
 
     fn list(&mut self) {
@@ -153,10 +162,10 @@ impl Pool {
     }
 
     fn resume(&mut self) {
-        self.configure(0..self.members, |member| json!({"do": "resume", "name": POOL, "member": member}));
+        self.resume_members(0..self.members);
     }
 
-    fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         self.crowd.end();
         let begun = Instant::now();
         for mut session in self.sockets.iter().map(|socket| V1::connect(socket)) {

@@ -33,6 +33,8 @@ pub struct Pace {
     pub calm_us_per_name: u64,
     /// How many members of a large pool one poll checks: few where wake-ups always come.
     pub members: usize,
+    /// Whether a wake-up can be expected when another daemon releases, or any holder ends.
+    pub has_wake_ups: bool,
 }
 
 impl Pace {
@@ -45,6 +47,7 @@ impl Pace {
         calm_delay_min: Millis(RECHECK_MS),
         calm_us_per_name: 2 * RETRY_US_PER_NAME,
         members: BLOCK_MEMBERS / 4,
+        has_wake_ups: true,
     };
 
     /// On a network file system, where a try is a request to the server.
@@ -56,6 +59,7 @@ impl Pace {
         calm_delay_min: Millis(NETWORK_RECHECK_MS),
         calm_us_per_name: NETWORK_RETRY_US_PER_NAME,
         members: BLOCK_MEMBERS,
+        has_wake_ups: false,
     };
 
     /// Returns the delay before the next try if this many names are polled. It grows with their

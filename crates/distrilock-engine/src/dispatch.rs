@@ -64,11 +64,7 @@ impl<F> Engine<F> {
 
             // Other daemons.
             Input::Hint(name) => self.wake_up(&mut self.about(&name, effects)),
-            Input::HintAll => {
-                for name in self.lists.contended.rarely_tried() {
-                    self.wake_up(&mut self.about(&name, effects));
-                }
-            }
+            Input::HintAll => self.wake_up_all(effects),
             Input::ExpectHint(name) => self.expect_wake_up(&mut self.about(&name, effects)),
             Input::MemberHint(name, queue) => self.member_hint(&mut self.about(&name, effects), queue),
             Input::RemoteWaiter(name, waiter) => self.set_remote_waiter(&mut self.about(&name, effects), waiter),

@@ -358,7 +358,7 @@ impl Lists {
     fn update_contended<F>(&mut self, config: &Config, cx: &mut Context<'_, F>, record: &Record<F>) {
         let is_held_elsewhere = record.contention == Contention::Refused;
         let expects_wake_up = record.queue_order.as_ref().is_some_and(|order| order.expects_wake_up);
-        if is_held_elsewhere && expects_wake_up {
+        if is_held_elsewhere && (expects_wake_up || record.awaits_quiet_pool(config.pace)) {
             self.contended.add_expecting(cx);
         } else if is_held_elsewhere && record.is_calm(config.pace, cx.now) {
             self.contended.add_calm(cx, config.pace);

@@ -135,6 +135,11 @@ pub const DEFERRED_TRY_MS: u64 = 1500;
 /// locks.
 pub(crate) const BLOCK_MEMBERS: usize = if cfg!(test) { 4 } else { 64 };
 
+/// A local pool with this many members is polled only every [`FALLBACK_MS`] while nothing happens
+/// in it. Each test walks the kernel's list of the file's locks, so with 10,000 held members, the
+/// full rate takes 5 % of a core.
+pub(crate) const QUIET_POOL_MEMBERS_MIN: usize = if cfg!(test) { 64 } else { 1024 };
+
 /// The most waiters that one file operation (a *take*) serves with a member each. Other daemons
 /// cannot take members meanwhile, so it must stay short.
 pub(crate) const BATCH_MAX: usize = if cfg!(test) { 3 } else { 16 };

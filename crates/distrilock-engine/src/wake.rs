@@ -66,7 +66,7 @@ impl<F> Engine<F> {
         for name in names {
             if let Some(record) = self.records.get_mut(&name) {
                 record.contention.due();
-                record.poll_members(self.config.pace);
+                record.poll_members(self.config.pace, self.now);
             }
             self.settle(&mut self.about(&name, effects));
         }
@@ -95,6 +95,7 @@ impl<F> Engine<F> {
         if let Some(order) = &mut record.queue_order {
             order.expects_wake_up = false;
         }
+        record.sweep_members();
         if record.contention != Contention::Refused {
             return;
         }
@@ -102,9 +103,20 @@ impl<F> Engine<F> {
         // In a large pool, the wake-up for a member's own queue says which members to check.
         let is_large_pool = record.pool().is_some_and(Pool::is_large);
         if !is_large_pool {
-            record.poll_members(self.config.pace);
+            record.poll_members(self.config.pace, self.now);
         }
         self.settle(cx);
+    }
+
+    /// Handles the end of another daemon, which sends no more wake-ups for what it has held.
+    pub(crate) fn wake_up_all(&mut self, effects: &mut Vec<Effect<F>>) {
+        // A pool with a take in flight is in none of the lists.
+        for record in self.records.values_mut() {
+            record.sweep_members();
+        }
+        for name in self.lists.contended.rarely_tried() {
+            self.wake_up(&mut self.about(&name, effects));
+        }
     }
 
     /// Records that the daemon which holds the name will send a wake-up when it releases it.

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use super::mailbox::Notice;
 use super::name_settings::member_queues;
+use super::polls::InputKind;
 use super::shards::{Shard, ShardIndex};
 use super::storage_threads::{StorageThreads, Task};
 use super::{LockEffect, Locks, Source};
@@ -47,12 +48,13 @@ impl Locks {
         self: &Arc<Self>,
         shard: ShardIndex,
         source: Source<'_>,
+        kind: InputKind,
         feed: impl FnOnce(&mut Shard, &mut Vec<LockEffect>),
     ) -> bool {
         // The buffers are taken and not borrowed, because an effect can submit another input on
         // this thread, as when a failed file call evicts a file.
         let mut scratch = SCRATCH.take();
-        self.decide(shard, source, &mut scratch, feed);
+        self.decide(shard, source, &mut scratch, kind, feed);
         let has_led_to_work = !scratch.due.is_empty();
         self.run_due_effects(shard, source, &mut scratch);
         if !scratch.due.is_empty() {
@@ -72,12 +74,14 @@ impl Locks {
         shard: ShardIndex,
         source: Source<'_>,
         scratch: &mut Scratch,
+        kind: InputKind,
         feed: impl FnOnce(&mut Shard, &mut Vec<LockEffect>),
     ) {
         let mut wakers = Vec::new();
         let mut events_to_log = Vec::new();
         let mut engine = self.shards.lock(shard);
         feed(&mut engine, &mut scratch.new);
+        let changes_views = kind.changes_views(&scratch.new);
         for effect in scratch.new.drain(..) {
             match effect {
                 Effect::Answer { name, session, request, answer } => {
@@ -104,7 +108,9 @@ impl Locks {
         }
         // Waking and logging need no mutex, so other users of the shard do not wait for them.
         drop(engine);
-        self.shards.changed(shard);
+        if changes_views {
+            self.shards.changed(shard);
+        }
         for waker in wakers {
             waker.wake();
         }
@@ -154,7 +160,7 @@ impl Locks {
                         // A storage thread runs the operation, and submits the result itself.
                         continue;
                     };
-                    self.decide(shard, source, scratch, |engine, effects| {
+                    self.decide(shard, source, scratch, self.kind_of(&done), |engine, effects| {
                         // The calls that a session's own task makes take microseconds, so the
                         // engine's time is still good then.
                         if matches!(source, Source::Daemon) {

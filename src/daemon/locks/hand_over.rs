@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::polls::InputKind;
 use super::{Locks, Source};
 use crate::base::clock;
 use crate::daemon::storage::OpenFile;
@@ -24,7 +25,7 @@ impl Locks {
             self.member_queues.record_taken(&lock.name, &holder.slots);
         }
         let shard = self.shards.index_of(&lock.name);
-        self.run_effects(shard, Source::Daemon, |engine, effects| {
+        self.run_effects(shard, Source::Daemon, InputKind::Change, |engine, effects| {
             engine.input(Input::Now(clock::now()), effects);
             let name = lock.name.clone();
             engine.take_over(lock, |session| self.mailboxes.is_open(session), effects);

@@ -32,6 +32,7 @@ mod lock_delay;
 pub(crate) mod mailbox;
 mod name_settings;
 pub(crate) mod peers;
+mod polls;
 pub(crate) mod remount;
 pub(crate) mod replacements;
 mod replacing;
@@ -224,7 +225,7 @@ impl Locks {
         // complete.
         let is_completion = matches!(input, Input::Done { .. });
         let is_dropped_when_frozen = matches!(source, Source::Daemon) && !is_completion;
-        self.run_effects(shard, source, |engine, effects| {
+        self.run_effects(shard, source, self.kind_of(&input), |engine, effects| {
             // This is checked under the shard's mutex, so that a shard that was once seen frozen
             // and at rest stays at rest.
             if is_dropped_when_frozen && self.shards.is_frozen() {

@@ -10,6 +10,37 @@ use crate::limits::{PATTERNS_MAX, SETTINGS_LOGGED_MAX, SETTINGS_NAMES_MAX};
 use distrilock_protocol::limits::{MEMBERS_MAX, NAME_SETTINGS_BYTES_MAX};
 use distrilock_protocol::v1::{Change, ErrorWord, NameSettings, Pause, is_pattern};
 
+/// How much of the settings a change can touch.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// Only pauses: of whole names, and of these members. It need not see the other members.
+    Pauses(BTreeSet<String>),
+    /// Any part.
+    Any,
+    /// It begins by removing everything but the pauses.
+    Clear,
+}
+
+impl Scope {
+    pub(super) fn of(changes: &[Permitted]) -> Self {
+        if changes.first().is_some_and(|first| first.change == Change::clear()) {
+            return Self::Clear;
+        }
+        let mut members = BTreeSet::new();
+        for Permitted { change, .. } in changes {
+            match change {
+                Change::Pause { member, .. }
+                | Change::Reserve { member, .. }
+                | Change::Resume { member, .. }
+                | Change::Lift { member, .. } => members.extend(member.clone()),
+                Change::IfRevision { .. } => {}
+                _ => return Self::Any,
+            }
+        }
+        Self::Pauses(members)
+    }
+}
+
 /// The pauses that a change ends or replaces, for those that it cannot find in the settings: ended
 /// ones, and those of a move.
 #[derive(Debug, Default)]
@@ -68,8 +99,8 @@ pub(super) fn apply(
     owner: Option<&str>,
     now_unix_ms: u64,
 ) -> Result<EndedByAuthor, Refused> {
-    let is_limited = changes.iter().any(|change| change.only_own);
-    let reserved_before = count_reservations(names, owner);
+    let is_limited = author.reservation_limits.count.is_some() && changes.iter().any(|change| change.only_own);
+    let reserved_before = if is_limited { Some(count_reservations(names, owner)) } else { None };
     let mut touched = BTreeSet::new();
     let mut ended = EndedByAuthor::default();
     let mut drafts: BTreeMap<_, _> =
@@ -96,7 +127,7 @@ pub(super) fn apply(
     }
     names.extend(drafts.into_iter().filter_map(|(name, draft)| Some((name, draft.finish()?))));
     touched.iter().filter_map(|name| names.get(name)).try_for_each(check_size)?;
-    if is_limited {
+    if let Some(reserved_before) = reserved_before {
         author.check_count(reserved_before, count_reservations(names, owner))?;
     }
     check_all(names)?;

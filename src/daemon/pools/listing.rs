@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::member_lists::MemberLists;
 use super::moves::Moves;
-use super::names::bytes;
+use super::names::{Names, bytes};
 use super::settings_table::SettingsTable;
 use crate::limits::LIST_BYTES_ENOUGH;
 use distrilock_protocol::limits::FRAME_BYTES_MAX;
@@ -16,7 +17,15 @@ use distrilock_protocol::v1::NameSettings;
 const WHOLE_BYTES_MAX: usize = FRAME_BYTES_MAX - 640;
 
 /// The pieces of each name that is too large for one message.
-pub(super) type Pieces = BTreeMap<String, Vec<NameSettings>>;
+pub(super) type Pieces = BTreeMap<String, Vec<Piece>>;
+
+/// A part of a name's settings that fits into a message.
+#[derive(Debug)]
+pub(super) struct Piece {
+    /// How many members it has, after those of the earlier pieces. They stay in the table.
+    members: usize,
+    rest: NameSettings,
+}
 
 /// The settings at one moment.
 #[derive(Clone, Debug, Default)]
@@ -35,34 +44,51 @@ impl Listing {
 
     /// One piece of a name in the table.
     pub(crate) fn piece(&self, whole: &NameSettings, part: u64) -> Option<NameSettings> {
-        let mut piece = self.pieces.get(&whole.name)?.get(usize::try_from(part).ok()?)?.clone();
+        let (earlier, later) = self.pieces.get(&whole.name)?.split_at_checked(usize::try_from(part).ok()?)?;
+        let Piece { members, rest } = later.first()?;
+        let start: usize = earlier.iter().map(|piece| piece.members).sum();
+        let mut piece = rest.clone();
+        piece.members = whole.members.get(start..start + members)?.to_vec();
         piece.pauses.retain(|pause| whole.pauses_of(pause.member.as_deref()).contains(pause));
         Some(piece)
     }
 }
 
-/// Cuts the large ones of these names.
-pub(super) fn pieces<'a>(names: impl Iterator<Item = &'a NameSettings>) -> Arc<Pieces> {
-    Arc::new(names.filter(|it| bytes(it) > WHOLE_BYTES_MAX).map(|it| (it.name.clone(), cut(it.clone()))).collect())
+/// Cuts the large ones of these names, which have these `lists`. It leaves the names as they were.
+pub(super) fn pieces(names: &mut Names, lists: &MemberLists) -> Arc<Pieces> {
+    let mut pieces = Pieces::new();
+    for (name, settings) in names {
+        // The sizes of the members are known, so only the rest is measured and copied.
+        let members = std::mem::take(&mut settings.members);
+        let list = lists.by_pool.get(name);
+        let list_bytes = list.map_or(0, |list| r#","members":"#.len() + list.json.len());
+        if bytes(settings) + list_bytes > WHOLE_BYTES_MAX {
+            let member_bytes = list.map(|list| list.member_bytes.as_slice()).unwrap_or_default();
+            pieces.insert(name.clone(), cut(settings.clone(), member_bytes));
+        }
+        settings.members = members;
+    }
+    Arc::new(pieces)
 }
 
-fn cut(mut first: NameSettings) -> Vec<NameSettings> {
-    let (members, pauses) = (std::mem::take(&mut first.members), std::mem::take(&mut first.pauses));
+fn cut(mut first: NameSettings, member_bytes: &[usize]) -> Vec<Piece> {
+    let pauses = std::mem::take(&mut first.pauses);
     first.failures.clear();
-    let (mut filled, mut pieces) = (bytes(&first), vec![first]);
-    for member in members {
-        with_room(&mut pieces, &mut filled, bytes(&member)).members.push(member);
+    let mut filled = bytes(&first);
+    let mut pieces = vec![Piece { members: 0, rest: first }];
+    for item_bytes in member_bytes {
+        with_room(&mut pieces, &mut filled, *item_bytes).members += 1;
     }
     for pause in pauses {
-        with_room(&mut pieces, &mut filled, bytes(&pause)).pauses.push(pause);
+        with_room(&mut pieces, &mut filled, bytes(&pause)).rest.pauses.push(pause);
     }
     pieces
 }
 
 /// The piece for the next item. `filled` counts the bytes of the last one.
-fn with_room<'a>(pieces: &'a mut Vec<NameSettings>, filled: &mut usize, item_bytes: usize) -> &'a mut NameSettings {
+fn with_room<'a>(pieces: &'a mut Vec<Piece>, filled: &mut usize, item_bytes: usize) -> &'a mut Piece {
     if *filled + item_bytes > LIST_BYTES_ENOUGH {
-        pieces.push(NameSettings::new(&pieces[0].name));
+        pieces.push(Piece { members: 0, rest: NameSettings::new(&pieces[0].rest.name) });
         *filled = 0;
     }
     *filled += item_bytes + 1;

@@ -9,6 +9,7 @@
 //! | `unknown`, `policies` | keep what a later release has stored, and put back what 0.4 drops |
 //! | `reader` | keeps this daemon's settings up to date |
 //! | `settings_table`, `current_settings` | the settings as `locks` reads them |
+//! | `member_lists`, `abridged` | spare a change the work for members that stay as they are |
 //! | `write` | writes one change, and waits until the other daemons confirm it |
 //! | `edit`, `draft`, `names` | apply a change to the settings |
 //! | `author`, `refused` | who may change what, and why a change is refused |
@@ -24,6 +25,7 @@
 //! **What it may touch.** It writes the files of the settings, and submits no input to the engine.
 //! Settings take effect only through the table that it gives to `locks`.
 
+mod abridged;
 mod author;
 pub(crate) mod current_settings;
 mod departures;
@@ -32,6 +34,7 @@ mod edit;
 mod ended;
 mod failures;
 mod listing;
+mod member_lists;
 mod moved_pauses;
 mod moves;
 mod names;
@@ -66,7 +69,7 @@ use distrilock_engine::time::Moment;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Share;
 use distrilock_protocol::v1::{Change, Configured, ErrorWord, Unconfirmed};
-use edit::EndedByAuthor;
+use edit::{EndedByAuthor, Scope};
 use failures::JobOutcome;
 use listing::Listing;
 use moves::Moves;
@@ -241,7 +244,7 @@ impl SettingsStore {
         self.read();
         let (table, mut pausing) = (self.locks.name_settings.current(), BTreeSet::new());
         let written = match jobs.iter().any(|job| job.changes(&table)) {
-            true => self.write(DAEMON, false, &[], |names, _, now_ms| {
+            true => self.write(DAEMON, &Scope::Any, &[], |names, _, now_ms| {
                 pausing = failures::count(names, jobs, now_ms);
                 Ok(EndedByAuthor::default())
             }),
@@ -269,16 +272,16 @@ impl SettingsStore {
 
     fn apply(&self, mut changes: Vec<Permitted>, author: &Author) -> Outcome {
         let owner = author.resolve(&mut changes)?;
-        let clears = changes.first().is_some_and(|first| first.change == Change::clear());
+        let scope = Scope::of(&changes);
         // `pool apply` of 0.4 knows no policies, so its file cannot mean to remove them. Later
         // commands name the revision that they have compared.
         let names_revision = changes.iter().any(|it| matches!(it.change, Change::IfRevision { .. }));
-        let is_old_apply = clears && author.may_be_the_command && !names_revision;
+        let is_old_apply = scope == Scope::Clear && author.may_be_the_command && !names_revision;
         let mut mended = Vec::new();
         let files = &self.locks.storage.files;
         // Members that have left a pool earlier, and are free by now, need no pause in another.
         let findings = self.departure_check.run_on_some(files, &self.listing().moves.departures);
-        let written = self.write(&author.by, clears, &findings, |names, revision, now_ms| {
+        let written = self.write(&author.by, &scope, &findings, |names, revision, now_ms| {
             let policies = Policies::of(revision, names.values());
             let ended = edit::apply(names, revision, changes, author, owner.as_deref(), now_ms)?;
             if is_old_apply {
@@ -320,7 +323,7 @@ impl SettingsStore {
         if settled.has_same_effect(&known) {
             return;
         }
-        if let Err((_, why)) = self.write(DAEMON, false, &findings, |_, _, _| Ok(EndedByAuthor::default())) {
+        if let Err((_, why)) = self.write(DAEMON, &Scope::Any, &findings, |_, _, _| Ok(EndedByAuthor::default())) {
             tracing::debug!("a moved member stays paused for now: {why}");
         }
     }
@@ -329,7 +332,7 @@ impl SettingsStore {
     fn write(
         &self,
         by: &str,
-        clears: bool,
+        scope: &Scope,
         findings: &[Finding],
         edit: impl FnOnce(&mut Names, u64, u64) -> Result<EndedByAuthor, Refused>,
     ) -> Result<Written, Refused> {
@@ -338,7 +341,7 @@ impl SettingsStore {
         // The changes before this one may have waited for a daemon that hangs. That time counts
         // for this one too, or each would wait for the whole limit in its turn.
         let waiting_since = asked.max(*last_success);
-        let written = write::change(&self.locks, waiting_since, by, clears, findings, edit);
+        let written = write::change(&self.locks, waiting_since, by, scope, findings, edit);
         if written.is_ok() {
             *last_success = clock::now();
         }

@@ -13,15 +13,17 @@ use std::time::Duration;
 
 use distrilock_engine::time::Moment;
 
-use super::edit::EndedByAuthor;
+use super::abridged::parse_whole;
+use super::edit::{EndedByAuthor, Scope};
 use super::ended::EndedPauses;
 use super::listing::{Listing, Pieces, pieces};
+use super::member_lists::MemberLists;
 use super::moves::Moves;
 use super::names::{Names, by_name};
 use super::settings_file::SettingsFiles;
 use super::settings_file::{Content, Copies, FileVersion};
 use super::settings_table::SettingsTable;
-use super::stored::{Notes, is_of_earlier_release, parse};
+use super::stored::{Notes, is_of_earlier_release};
 use super::{edit, write};
 use crate::base::clock::{self, now_ms};
 use crate::base::moved_member::DAEMON;
@@ -53,6 +55,9 @@ pub(super) struct Reader {
     revision_lock: Option<RevisionLock>,
     /// Of the settings that were read last.
     pieces: Arc<Pieces>,
+    /// The table before the present one. The next one takes over its members, since to copy and
+    /// free thousands would cost more than all the rest of a pause.
+    spare: Option<Arc<SettingsTable>>,
     /// What is in force, for sessions, which cannot wait for the reader.
     pub(super) listing: Arc<Mutex<Listing>>,
     /// A daemon of 0.4 has dropped policies from the files.
@@ -111,23 +116,23 @@ impl Reader {
         if was_wrong {
             tracing::warn!("this host's clock has gone back, so pauses that had ended are in force again");
             self.ended.restore(&mut names, now_ms);
-            self.pieces = pieces(names.values());
+            self.pieces = pieces(&mut names, &table.lists);
         }
         self.ended.collect(&mut names, now_ms);
-        let current = SettingsTable::new(table.revision, names.into_values(), now_ms);
+        let current = SettingsTable::with_lists(table.revision, names.into_values(), table.lists.clone(), now_ms);
         self.publish(locks, current.with_fault(table.fault().map(str::to_owned)));
     }
 
     /// Puts settings in force that have just been read.
-    fn accept(&mut self, locks: &Arc<Locks>, revision: u64, mut names: Names, notes: Notes) {
+    fn accept(&mut self, locks: &Arc<Locks>, revision: u64, mut names: Names, notes: Notes, lists: MemberLists) {
         let now_ms = unix_ms();
         self.moves = Arc::new(Moves::of(&names, notes.departures, revision));
         self.ended = notes.ended;
         // The daemon that has taken them for ended may have had a wrong clock.
         self.ended.restore(&mut names, now_ms);
-        self.pieces = pieces(names.values());
+        self.pieces = pieces(&mut names, &lists);
         self.ended.collect(&mut names, now_ms);
-        self.publish(locks, SettingsTable::new(revision, names.into_values(), now_ms));
+        self.publish(locks, SettingsTable::with_lists(revision, names.into_values(), lists, now_ms));
     }
 
     /// This daemon has changed the files.
@@ -183,23 +188,29 @@ impl Reader {
                 // A request may have been checked before the change, and granted after the search.
                 locks.enforce_hosts();
             }
-            Some((revision, content)) => match parse(content) {
-                Some((mut names, notes)) => {
-                    if revision < known.revision {
-                        tracing::warn!(
-                            MESSAGE_ID = ids::SETTINGS_DAMAGED,
-                            "the settings were replaced by older ones; check the pauses: distrilock pool ls"
-                        );
+            Some((revision, content)) => {
+                match parse_whole(content, &known, self.spare.take().and_then(Arc::into_inner)) {
+                    Some((mut names, notes, unchanged)) => {
+                        if revision < known.revision {
+                            tracing::warn!(
+                                MESSAGE_ID = ids::SETTINGS_DAMAGED,
+                                "the settings were replaced by older ones; check the pauses: distrilock pool ls"
+                            );
+                        }
+                        self.lacks_policies = false;
+                        if is_of_earlier_release(content) {
+                            let policies = write::latest_policies(&files.note().unwrap_or_default(), &known);
+                            self.lacks_policies = !policies.put_back(&mut names).is_empty();
+                        }
+                        let lists = known.lists.next(&names, &unchanged);
+                        if !unchanged.is_empty() && lists == known.lists {
+                            self.spare = Some(Arc::clone(&known));
+                        }
+                        self.accept(locks, revision, names, notes, lists);
                     }
-                    self.lacks_policies = false;
-                    if is_of_earlier_release(content) {
-                        let policies = write::latest_policies(&files.note().unwrap_or_default(), &known);
-                        self.lacks_policies = !policies.put_back(&mut names).is_empty();
-                    }
-                    self.accept(locks, revision, names, notes);
+                    None => self.fail(locks, files.damage()),
                 }
-                None => self.fail(locks, files.damage()),
-            },
+            }
             None => self.fail(locks, files.damage()),
         }
         if self.lacks_policies {
@@ -234,7 +245,7 @@ impl Reader {
             );
         }
         if *known != kept {
-            self.pieces = pieces(kept.iter());
+            self.pieces = pieces(&mut by_name(kept.iter().cloned()), &kept.lists);
             self.moves = Arc::default();
             self.publish(locks, kept);
         }
@@ -243,7 +254,7 @@ impl Reader {
             // Without the folder, the directory may be unmounted or about to be removed.
             if files.has_folder()
                 && let Err((_, why)) =
-                    write::change(locks, clock::now(), DAEMON, false, &[], |_, _, _| Ok(EndedByAuthor::default()))
+                    write::change(locks, clock::now(), DAEMON, &Scope::Any, &[], |_, _, _| Ok(EndedByAuthor::default()))
             {
                 tracing::debug!("the pauses are not written yet: {why}");
             }
@@ -253,7 +264,7 @@ impl Reader {
     /// Stores the policies again that a daemon of 0.4 has dropped. They are in force here already.
     fn write_policies(&mut self, locks: &Arc<Locks>) {
         self.is_settled = false;
-        match write::change(locks, clock::now(), DAEMON, false, &[], |_, _, _| Ok(EndedByAuthor::default())) {
+        match write::change(locks, clock::now(), DAEMON, &Scope::Any, &[], |_, _, _| Ok(EndedByAuthor::default())) {
             Ok(_) => self.lacks_policies = false,
             Err((_, why)) => tracing::debug!("the policies are not written again yet: {why}"),
         }

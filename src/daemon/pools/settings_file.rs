@@ -72,12 +72,24 @@ pub(crate) struct Copies {
 }
 
 /// What is in the place of one copy.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 enum Found {
     Nothing,
     Empty,
     Damaged,
+    /// Bytes whose checksum has not been computed yet.
+    Unchecked(Vec<u8>),
     Whole(Content),
+}
+
+impl Found {
+    /// Finds out whether unchecked bytes are a whole copy.
+    fn checked(self) -> Self {
+        match self {
+            Self::Unchecked(bytes) => parse_copy(&bytes).map_or(Self::Damaged, Self::Whole),
+            found => found,
+        }
+    }
 }
 
 /// The settings, locked against other writers.
@@ -233,7 +245,13 @@ impl<'a> SettingsFiles<'a> {
             None => self.read_copy(0)?,
         };
         let second = self.read_copy(1)?;
-        let copies = match (first, second) {
+        // The checksum is most of what a pause costs in large settings, and equal copies need one.
+        let are_equal = first == second;
+        let first = match first.checked() {
+            Found::Whole(content) if are_equal => return Ok(Copies { content: Some(content), bad: None }),
+            first => first,
+        };
+        let copies = match (first, second.checked()) {
             (Found::Whole(first), Found::Whole(second)) if first == second => {
                 Copies { content: Some(first), bad: None }
             }
@@ -380,7 +398,7 @@ fn version_of(path: &Path) -> io::Result<Option<FileVersion>> {
     }
 }
 
-/// Reads an open copy, and classifies its content. The file's offset has to be 0.
+/// Reads an open copy, without checking it. The file's offset has to be 0.
 fn found_in(file: &SharedFile) -> io::Result<Found> {
     let metadata = file.metadata()?;
     if !metadata.is_file() {
@@ -389,11 +407,7 @@ fn found_in(file: &SharedFile) -> io::Result<Found> {
     let bytes_max = (SETTINGS_BYTES_MAX + framed_text::head_bytes(HEAD) + checked_line(0).len()) as u64;
     let capacity = usize::try_from(metadata.len().min(bytes_max)).unwrap_or(0) + 1;
     let bytes = file.read_all(capacity, bytes_max)?;
-    match parse_copy(&bytes) {
-        Some(content) => Ok(Found::Whole(content)),
-        None if bytes.is_empty() => Ok(Found::Empty),
-        None => Ok(Found::Damaged),
-    }
+    if bytes.is_empty() { Ok(Found::Empty) } else { Ok(Found::Unchecked(bytes)) }
 }
 
 /// Splits the bytes of a copy into its revision and its text. Returns `None` unless it is whole.

@@ -4,8 +4,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use super::member_lists::{ListsByPool, MemberLists};
 use crate::base::label_index::LabelIndex;
 use crate::base::name_pattern;
+use distrilock_engine::pool::Members;
 use distrilock_engine::{Admission, Pass};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{NameSettings, Pause, is_pattern};
@@ -19,10 +21,8 @@ pub(crate) struct SettingsTable {
     names: BTreeMap<String, NameSettings>,
     /// Those of the names that are patterns.
     patterns: Vec<String>,
-    /// The pools that list a member, by the name of the member.
-    pools_by_member: BTreeMap<String, Vec<String>>,
-    /// For each pool with members, an index of their labels.
-    labels: BTreeMap<String, LabelIndex>,
+    /// The indexes of the pools' members.
+    pub(super) lists: MemberLists,
     /// For each name or pattern with reservations, all identities that they allow.
     allowed: BTreeMap<String, BTreeSet<String>>,
     /// Why the settings cannot be read, if this is only the last known table.
@@ -34,7 +34,19 @@ impl SettingsTable {
     /// by the wall-clock time `now_unix_ms` are left out, and so are names that have nothing else.
     #[must_use]
     pub(crate) fn new(revision: u64, names: impl IntoIterator<Item = NameSettings>, now_unix_ms: u64) -> Self {
-        let mut table = Self { revision, ..Self::default() };
+        let names = names.into_iter().map(|settings| (settings.name.clone(), settings)).collect();
+        let lists = MemberLists::default().next(&names, &ListsByPool::new());
+        Self::with_lists(revision, names.into_values(), lists, now_unix_ms)
+    }
+
+    /// Like [`Self::new`], for a caller that has the `lists` of these names already.
+    pub(super) fn with_lists(
+        revision: u64,
+        names: impl IntoIterator<Item = NameSettings>,
+        lists: MemberLists,
+        now_unix_ms: u64,
+    ) -> Self {
+        let mut table = Self { revision, lists, ..Self::default() };
         for mut settings in names {
             settings.pauses.retain(|pause| pause.until_unix_ms.is_none_or(|until_ms| until_ms > now_unix_ms));
             if settings.is_defined() || !settings.pauses.is_empty() {
@@ -44,12 +56,6 @@ impl SettingsTable {
         for (name, settings) in &table.names {
             if is_pattern(name) {
                 table.patterns.push(name.clone());
-            }
-            for member in &settings.members {
-                table.pools_by_member.entry(member.name.clone()).or_default().push(name.clone());
-            }
-            if !settings.members.is_empty() {
-                table.labels.insert(name.clone(), LabelIndex::new(&settings.members));
             }
             let allowed: BTreeSet<String> = settings.pauses.iter().flat_map(|pause| &pause.allow).cloned().collect();
             if !allowed.is_empty() {
@@ -122,13 +128,24 @@ impl SettingsTable {
 
     /// Returns the index of the labels of a pool's members, if it has members.
     pub(crate) fn labels_of(&self, pool: &LockName) -> Option<&LabelIndex> {
-        self.labels.get(pool.as_str())
+        Some(&self.lists.by_pool.get(pool.as_str())?.labels)
+    }
+
+    /// Returns the engine's form of a pool's members without their pauses, if it has members.
+    pub(crate) fn unpaused_members(&self, pool: &str) -> Option<&Members> {
+        Some(&self.lists.by_pool.get(pool)?.unpaused)
+    }
+
+    /// Takes the table apart, and returns the pools whose members are those of these lists.
+    pub(super) fn into_pools_with(mut self, lists: &ListsByPool) -> BTreeMap<String, NameSettings> {
+        self.names.retain(|name, _| lists.contains_key(name) && lists.get(name) == self.lists.by_pool.get(name));
+        self.names
     }
 
     /// Returns the names of the pools that have a member of this name, in order.
     #[must_use]
     pub(crate) fn pools_of_member(&self, member: &str) -> &[String] {
-        self.pools_by_member.get(member).map(Vec::as_slice).unwrap_or_default()
+        self.lists.pools_by_member.get(member).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// Returns the pauses of a whole lock, as opposed to those of its members, each with the name

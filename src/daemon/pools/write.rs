@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
+use super::abridged::{Abridged, whole_text};
 use super::departures::Finding;
-use super::edit::{self, EndedByAuthor};
+use super::edit::{self, EndedByAuthor, Scope};
 use super::ended::EndedPauses;
+use super::member_lists::ListsByPool;
 use super::moved_pauses;
 use super::moves::{Arrival, Moves};
 use super::names::{Names, by_name};
@@ -51,6 +53,8 @@ struct Base {
     notes: Notes,
     /// The stored fields that this release does not know. They are written back.
     unknown: Unknown,
+    /// The lists of the pools of which `names` has only some members. They are written back too.
+    omitted: ListsByPool,
     /// The files are damaged or lack something, so they are written even if nothing changes.
     needs_repair: bool,
     /// An earlier release wrote the files, and may have dropped policies.
@@ -60,8 +64,14 @@ struct Base {
 impl Base {
     /// The settings in the files. If there are no files, it has only the pauses that this daemon
     /// knows (`known`). Returns `None` if the files are damaged beyond use.
-    fn stored(copies: &Copies, known: &SettingsTable) -> Option<Self> {
+    fn stored(copies: &Copies, known: &SettingsTable, scope: &Scope) -> Option<Self> {
         let content = copies.content.as_ref()?;
+        if let Scope::Pauses(members) = scope
+            && let Some(Abridged { names, notes, omitted }) = Abridged::for_pauses(content, known, members)
+        {
+            let needs_repair = copies.bad.is_some();
+            return Some(Self { notes, omitted, needs_repair, ..Self::from_memory(content.revision, names) });
+        }
         let (names, notes) = parse(content)?;
         if content.revision == 0 {
             // There are no settings yet, or the files have vanished. That ends no pause.
@@ -75,6 +85,7 @@ impl Base {
             names,
             notes,
             unknown,
+            omitted: ListsByPool::new(),
             needs_repair: copies.bad.is_some(),
             is_of_earlier_release: stored::is_of_earlier_release(content),
         })
@@ -87,6 +98,7 @@ impl Base {
             names,
             notes: Notes::default(),
             unknown: Unknown::default(),
+            omitted: ListsByPool::new(),
             needs_repair: true,
             is_of_earlier_release: false,
         }
@@ -115,17 +127,18 @@ impl Contents {
         Self { names, ended, moves }
     }
 
-    /// The text to store, with the `unknown` fields of other releases. If it is too long, the ended
-    /// pauses are left out; if it still is, the change is refused.
-    fn text(&self, unknown: &Unknown) -> Result<Vec<u8>, Refused> {
+    /// The text to store, with the `unknown` fields of other releases and the `omitted` members. If
+    /// it is too long, the ended pauses are left out; if it still is, the change is refused.
+    fn text(&self, unknown: &Unknown, omitted: &ListsByPool) -> Result<Vec<u8>, Refused> {
+        let incomplete = || (ErrorWord::Storage, "the change would lose members; please report this bug".to_owned());
         let mut names = self.names.clone();
         self.moves.put_into(&mut names);
         let mut notes = Notes { ended: self.ended.clone(), departures: self.moves.departures.clone() };
         notes.ended.trim();
-        let mut text = stored::text(&names, &notes, unknown);
+        let mut text = whole_text(&mut names, &notes, unknown, omitted).ok_or_else(incomplete)?;
         if text.len() > SETTINGS_BYTES_MAX {
             notes.ended = EndedPauses::default();
-            text = stored::text(&names, &notes, unknown);
+            text = whole_text(&mut names, &notes, unknown, omitted).ok_or_else(incomplete)?;
         }
         if text.len() > SETTINGS_BYTES_MAX {
             return Err((
@@ -155,13 +168,13 @@ impl Contents {
 ///
 /// `edit` makes the change. It gets the names, their revision and the wall-clock time, and returns
 /// the pauses that its author has ended. The `findings` say which members that have left their
-/// pools are still in use. Only a change that `clears` the files can replace lost or damaged ones.
+/// pools are still in use. Only a change of [`Scope::Clear`] can replace lost or damaged files.
 /// The time limit for the lock counts from `waiting_since`.
 pub(super) fn change(
     locks: &Locks,
     waiting_since: Moment,
     by: &str,
-    clears: bool,
+    scope: &Scope,
     findings: &[Finding],
     edit: impl FnOnce(&mut Names, u64, u64) -> Result<EndedByAuthor, Refused>,
 ) -> Result<Written, Refused> {
@@ -170,6 +183,7 @@ pub(super) fn change(
         let path = files.path(0);
         (ErrorWord::Storage, format!("cannot change the settings in {}: {error}", path.display()))
     };
+    let clears = *scope == Scope::Clear;
     if !clears && locks.name_settings.current().fault() == Some(&files.loss()) {
         return Err((ErrorWord::Storage, files.loss()));
     }
@@ -177,7 +191,7 @@ pub(super) fn change(
     let writer = files.lock(waiting_since).map_err(failed)?;
     let known = locks.name_settings.current();
     let now_unix_ms = unix_ms();
-    let mut base = match Base::stored(&writer.copies, &known) {
+    let mut base = match Base::stored(&writer.copies, &known, scope) {
         Some(base) => base,
         // The edit replaces everything but the pauses, of which this daemon may still know.
         None if clears => Base::from_memory(known.revision, by_name(known.iter().cloned())),
@@ -212,7 +226,7 @@ pub(super) fn change(
     }
 
     base.unknown.follow(&old.names, &new.names);
-    let text = new.text(&base.unknown)?;
+    let text = new.text(&base.unknown, &base.omitted)?;
     if let Some(error) = writer.write(next_revision, &text).map_err(failed)? {
         tracing::warn!(MESSAGE_ID = ids::SETTINGS_DAMAGED, "only one copy of the settings was written: {error}");
     }

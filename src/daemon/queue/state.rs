@@ -19,6 +19,10 @@ use distrilock_protocol::name::LockName;
 /// A request that is older than this has not got its lock at the first try.
 const WAITER_FROM_MS: u64 = 100;
 
+/// With many remote waiters, the engine is told of them again after this many milliseconds for
+/// each. Changes reach it at once, so the interval matters only if this daemon's rounds hang.
+const RENEWED_MS_PER_NAME: u64 = 3;
+
 /// What stands for a name between daemons. Nobody can choose a name that has the key of another.
 pub(super) fn key_of(name: &LockName) -> u64 {
     u64::from_be_bytes(*Sha256::digest(name.as_str()).first_chunk().expect("a digest has 32 bytes"))
@@ -249,7 +253,8 @@ impl State {
         self.own_page = reading.own_page;
         let mut names = BTreeMap::new();
         if self.until_ms < reading.next_ms + QUEUE_LATE_MS_MAX {
-            self.until_ms = reading.next_ms + QUEUE_LATE_MS_MAX + QUEUE_RENEWED_MS;
+            let renewed_ms = QUEUE_RENEWED_MS.max(RENEWED_MS_PER_NAME * self.announced.len() as u64);
+            self.until_ms = reading.next_ms + QUEUE_LATE_MS_MAX + renewed_ms;
             names = std::mem::take(&mut self.announced);
         }
         for (key, ranks) in reading.remote_waiters {
@@ -312,6 +317,35 @@ mod tests {
         assert_eq!(state.reading_awaited_until_ms(60_600), 62_000);
         state.read_ms = 59_000;
         assert_eq!(state.reading_awaited_until_ms(60_600), 60_500);
+    }
+
+    /// Thousands of queues stand still for a minute. The engine gets a bounded number of renewals a
+    /// second, each before the last one has expired.
+    #[test]
+    fn renewals_have_a_bounded_rate() {
+        const NAMES: u64 = 2000;
+        let ranks = Ranks { first: 5, unshared: Some(5) };
+        let head = QueueHead { ranks, sharing: Sharing::Unshared, since: Moment(0) };
+        let mut state = State::default();
+        let mut news = BTreeMap::new();
+        for number in 0..NAMES {
+            let name = LockName::parse(format!("n{number}").as_bytes()).unwrap();
+            news.insert(key_of(&name), Some(ranks));
+            state.set_head(name, Some(head), 0);
+        }
+        let mut inputs = 0;
+        let mut until = Moment(0);
+        for begun_ms in (0..60_000).step_by(300) {
+            assert!(Moment(begun_ms) <= until);
+            let remote_waiters = std::mem::take(&mut news);
+            for (_, waiter) in
+                state.learn(Reading { remote_waiters, begun_ms, next_ms: begun_ms + 300, own_page: None })
+            {
+                inputs += 1;
+                until = waiter.unwrap().until;
+            }
+        }
+        assert!(inputs <= NAMES + 60 * 400, "{inputs}");
     }
 
     /// A request for members defers in a queue in which it does not stand. The engine must not go

@@ -39,7 +39,7 @@ struct ShownShard<L> {
     /// How often the shard had changed before it was read.
     changes: u64,
     /// Somebody in it does not hold or wait for long enough yet; or has a reservation, which can
-    /// come to wait for another lock without a change in the shard.
+    /// come to wait for another lock without a change in the shard. A crash delay also ends so.
     is_young: bool,
     locks: Vec<L>,
     unlisted: usize,
@@ -135,6 +135,7 @@ fn shown_name<L>(
         shown.delays.entry(holder.session).or_insert_with(read).as_deref().cloned()
     }));
     let withheld = withheld(locks, name).filter(|_| view.holders.is_empty());
+    shown.is_young |= withheld.is_some();
     let delay = delay.or(withheld.map(|delay| LockDelay::new(delay.cause, now_ms() + delay.left_ms)));
     // All waiters are shown, since places depend on new ones as well.
     let holders = view.holders.iter().filter(old_enough).take(BOARD_SESSIONS_MAX);

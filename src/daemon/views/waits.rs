@@ -218,7 +218,9 @@ impl ShownWaits {
         let begun_ms = now_ms();
         let changes = Shards::all().map(|shard| locks.shards.changes(shard)).sum::<u64>() + locks.jobs.changes();
         let mut differs = false;
-        if may_differ || self.changes != Some(changes) || self.page != page {
+        // What is confirmed must be current, and a session is revoked without a change in a shard.
+        let confirms = self.waits.sessions.first().is_some_and(Party::is_entangled);
+        if may_differ || confirms || self.changes != Some(changes) || self.page != page {
             self.page = page;
             let all = Waits::read(locks, page);
             let are_all_old = all.latest_ms().is_none_or(|latest_ms| latest_ms + BOARD_AFTER_MS <= begun_ms);

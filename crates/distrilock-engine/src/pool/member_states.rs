@@ -50,6 +50,8 @@ pub(crate) struct MemberStates {
     clock: u64,
     /// The index at which the next poll begins.
     poll_cursor: usize,
+    /// How many members the cursor has yet to pass since [`Self::begin_sweep`].
+    unswept: usize,
     /// The queues that have had a wake-up since the last take began. If that take finds one of
     /// their members busy, the finding may be outdated.
     pub(crate) woken_queues: BTreeSet<u32>,
@@ -76,6 +78,7 @@ impl MemberStates {
             preferences: Vec::with_capacity(members.len()),
             clock: 0,
             poll_cursor: 0,
+            unswept: members.len(),
             woken_queues: BTreeSet::new(),
             unshared: VecDeque::new(),
         };
@@ -106,6 +109,26 @@ impl MemberStates {
         states
     }
 
+    /// Takes a list that differs from the present one only in the services of the members with the
+    /// `changed` indexes.
+    pub(super) fn change_services(&mut self, members: &Arc<Members>, changed: &[usize]) {
+        self.members = Arc::clone(members);
+        for &index in changed {
+            self.preferences[index] = preference_of(members, index, self.last_used[index]);
+        }
+    }
+
+    /// Records a sign that members may have been released, so that polls go through all of them at
+    /// their full rate.
+    pub(crate) fn begin_sweep(&mut self) {
+        self.unswept = self.statuses.len();
+    }
+
+    /// Returns whether polls have gone through all members since the last sign of a release.
+    pub(crate) fn is_swept(&self) -> bool {
+        self.unswept == 0
+    }
+
     /// Returns the pool's members as the settings define them. The indexes that the other methods
     /// take refer to this list.
     pub(crate) fn members(&self) -> &Arc<Members> {
@@ -133,6 +156,10 @@ impl MemberStates {
         let before = std::mem::replace(&mut self.statuses[index], status);
         self.counts[before as usize] -= 1;
         self.counts[status as usize] += 1;
+        // If a poll has found this member, others may have been released in silence too.
+        if status == Status::HeldHere {
+            self.begin_sweep();
+        }
 
         if self.members.order == GrantOrder::Fixed {
             return;
@@ -170,6 +197,7 @@ impl MemberStates {
             let index = (self.poll_cursor + step) % member_count;
             if self.is(index, Status::HeldElsewhere) {
                 self.poll_cursor = index + 1;
+                self.unswept = self.unswept.saturating_sub(step + 1);
                 return Some(index);
             }
         }

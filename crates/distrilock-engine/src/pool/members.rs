@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::ops::{Index, Range};
+use std::sync::Arc;
 
 use distrilock_protocol::limits::MEMBERS_PER_REQUEST_MAX;
 use distrilock_protocol::pool::{Member, Share};
@@ -52,6 +53,9 @@ pub enum GrantOrder {
     LeastRecentlyUsed,
 }
 
+/// Indexes of members, by the key and then the value of a label.
+type ByLabel = BTreeMap<String, BTreeMap<String, Vec<usize>>>;
+
 /// The members of a pool. Each is known by its index.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Members {
@@ -59,16 +63,18 @@ pub struct Members {
     list: Vec<Placed>,
     /// All blocks, sorted by the numbers of their queues.
     blocks: Vec<Block>,
-    /// The indexes of the members that have a label, by its key and then its value.
-    by_label: BTreeMap<String, BTreeMap<String, Vec<usize>>>,
+    /// The indexes of the members that have a label.
+    by_label: Arc<ByLabel>,
     has_paused: bool,
     pub(super) order: GrantOrder,
 }
 
 /// A member with its place.
-#[derive(Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Placed {
-    pub(crate) member: Member,
+    pub(crate) member: Arc<Member>,
+    /// Members have the same class if they agree in all labels that many members have.
+    label_class: usize,
     pub(crate) service: Service,
     /// Its place in the lock file, which is also the number of its own queue.
     pub(crate) place: u32,
@@ -119,21 +125,77 @@ impl Members {
     /// Indexes the members, which are given in the order of the settings, and forms their *blocks*:
     /// groups of similar members that share one queue, so that a request need not queue for
     /// thousands of members.
-    pub(super) fn new(members: Vec<(Member, Service)>, order: GrantOrder) -> Self {
+    #[must_use]
+    pub fn new(members: Vec<(Member, Service)>, order: GrantOrder) -> Self {
         let mut list = Vec::with_capacity(members.len());
         for (position, (member, service)) in members.into_iter().enumerate() {
             let place = place_of(&member.name);
-            list.push(Placed { member, service, place, block_queue: place, position });
+            list.push(Placed {
+                member: Arc::new(member),
+                label_class: 0,
+                service,
+                place,
+                block_queue: place,
+                position,
+            });
         }
         list.sort_by_key(|placed| placed.place);
 
-        let mut by_label = BTreeMap::<String, BTreeMap<String, Vec<usize>>>::new();
+        let mut by_label = ByLabel::new();
         for (index, placed) in list.iter().enumerate() {
             for (key, value) in &placed.member.labels {
                 by_label.entry(key.clone()).or_default().entry(value.clone()).or_default().push(index);
             }
         }
 
+        let mut classes = BTreeMap::new();
+        for Placed { member, label_class, .. } in &mut list {
+            let labels = member.labels.iter();
+            let common: Vec<_> = labels.filter(|(key, value)| by_label[*key][*value].len() > BLOCK_MEMBERS).collect();
+            let next_class = classes.len();
+            *label_class = *classes.entry(common).or_insert(next_class);
+        }
+        Self::with_blocks(list, Arc::new(by_label), order)
+    }
+
+    /// Returns the same members with this order, and with other services for the named ones.
+    /// Unknown names are ignored. Names, labels and their index are shared, so this costs a small
+    /// part of [`Self::new`].
+    #[must_use]
+    pub fn with_services(&self, services: Vec<(&str, Service)>, order: GrantOrder) -> Self {
+        let mut list = self.list.clone();
+        for (name, service) in services {
+            if let Some(index) = self.named(name) {
+                list[index].service = service;
+            }
+        }
+        Self::with_blocks(list, Arc::clone(&self.by_label), order)
+    }
+
+    /// Returns the indexes of the members that were open in `old` and are paused here, in order.
+    /// Returns `None` if anything else differs.
+    pub(super) fn paused_since(&self, old: &Self) -> Option<Vec<usize>> {
+        if self.len() != old.len() || self.order != old.order {
+            return None;
+        }
+        let mut paused = Vec::new();
+        for (index, (new, old)) in self.list.iter().zip(&old.list).enumerate() {
+            if new.member != old.member || new.position != old.position {
+                return None;
+            }
+            if new.service == old.service {
+                continue;
+            }
+            if old.service != Service::Open {
+                return None;
+            }
+            paused.push(index);
+        }
+        Some(paused)
+    }
+
+    /// Completes a list of members with what depends on their services.
+    fn with_blocks(list: Vec<Placed>, by_label: Arc<ByLabel>, order: GrantOrder) -> Self {
         let has_paused = list.iter().any(|placed| placed.service != Service::Open);
         let mut members = Self { list, blocks: Vec::new(), by_label, has_paused, order };
         members.blocks = members.partition();
@@ -157,10 +219,7 @@ impl Members {
         // Members are alike if they agree in their pauses and in all labels that many members have.
         let mut alike = BTreeMap::<_, Vec<usize>>::new();
         for (index, placed) in self.list.iter().enumerate() {
-            let labels = placed.member.labels.iter();
-            let common: Vec<_> =
-                labels.filter(|(key, value)| self.with_label(key, value).len() > BLOCK_MEMBERS).collect();
-            alike.entry((common, &placed.service)).or_default().push(index);
+            alike.entry((placed.label_class, &placed.service)).or_default().push(index);
         }
 
         let mut blocks = Vec::new();
@@ -230,7 +289,7 @@ impl Members {
     pub fn offers(&self, member: &Member, identity: Option<&str>) -> bool {
         let Some(index) = self.named(&member.name) else { return false };
         let placed = &self[index];
-        placed.member == *member && placed.service.admits(identity)
+        *placed.member == *member && placed.service.admits(identity)
     }
 
     /// Returns the queues in which requests wait for the member at a *place*, a byte of the lock

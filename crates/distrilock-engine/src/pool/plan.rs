@@ -143,7 +143,7 @@ impl Plan {
                 let placed = &members[index];
                 let is_untested = tested_places.insert(placed.place);
                 if is_untested && is_free(placed.place) {
-                    share.members.push(placed.member.clone());
+                    share.members.push(Member::clone(&placed.member));
                 }
             }
         }
@@ -218,7 +218,7 @@ impl Plan {
                 // Removing the member keeps it from going to a second request (I1).
                 let index = unassigned.remove(found);
                 let mut share = Share::clone(&candidate.wanted);
-                share.members = vec![members[index].member.clone()];
+                share.members = vec![Member::clone(&members[index].member)];
                 parts.push((*asker, share));
             }
         }
@@ -305,7 +305,7 @@ impl Candidate {
             for place in places.by_ref().take(offer.take as usize) {
                 // Several members can have this place; the one that was offered is meant.
                 if let Some(index) = members.at(*place).find(|index| offer.indexes.contains(index)) {
-                    by_position.insert(members[index].position, members[index].member.clone());
+                    by_position.insert(members[index].position, Member::clone(&members[index].member));
                 }
             }
             found.extend(by_position.into_values());

@@ -94,13 +94,32 @@ impl<F> Record<F> {
     /// Has the next file operation test members again that other processes held, since a wake-up
     /// for their release may be lost or never sent: all of them in a small pool, and as many as the
     /// pace allows in a large one.
-    pub(crate) fn poll_members(&mut self, pace: Pace) {
+    pub(crate) fn poll_members(&mut self, pace: Pace, now: Moment) {
         let count_max = if self.pool().is_some_and(Pool::is_large) { pace.members } else { usize::MAX };
         if let Some(pool) = &mut self.waiters.pool
             && let Some(members) = &mut pool.members
         {
             members.poll(count_max);
+            // Planning would otherwise double each of a quiet pool's rare polls.
+            if pool.is_quiet() {
+                pool.polled_at = Some(now);
+            }
         }
+    }
+
+    /// Records a sign that another process may have released members, without saying which. A
+    /// quiet pool is then polled at the full rate again.
+    pub(crate) fn sweep_members(&mut self) {
+        if let Some(pool) = &mut self.waiters.pool
+            && let Some(members) = &mut pool.members
+        {
+            members.states.begin_sweep();
+        }
+    }
+
+    /// Returns whether the first waiter wants members of a pool that needs only rare polls.
+    pub(crate) fn awaits_quiet_pool(&self, pace: Pace) -> bool {
+        pace.has_wake_ups && self.head_wants_pool() && self.waiters.pool.as_ref().is_some_and(|pool| pool.is_quiet())
     }
 
     /// Announces to the other daemons who is first here in each queue of a pool with members, so

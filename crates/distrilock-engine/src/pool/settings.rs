@@ -17,7 +17,7 @@ use crate::waiter::{Demand, Waiter};
 
 impl<F> Record<F> {
     /// Copies the settings of the name's pool into its record, from which grants are planned;
-    /// `None` means that the name is not a pool. It then starts to check all requests, since the
+    /// `None` means that the name is not a pool. It then starts to check the requests, since the
     /// pool may have gained or lost what they want. `idle` is what was known of the members when
     /// the pool's last session left, so that their rotation continues.
     pub(crate) fn set_pool(
@@ -28,6 +28,18 @@ impl<F> Record<F> {
     ) {
         let pool = self.waiters.pool.get_or_insert_default();
         let members = settings.and_then(|settings| settings.members());
+
+        // A pause concerns few requests, and the pool would grant nothing while all are checked.
+        if pool.unchecked.is_empty()
+            && let Some(members) = members
+            && let Some(queue) = &mut pool.members
+            && let Some(tickets) = queue.pause_members(members)
+        {
+            pool.set_settings(settings);
+            pool.unchecked = tickets.into();
+            self.recheck_some(cx);
+            return;
+        }
 
         // The queues of members end with the members, so withdraw what was announced in them.
         if pool.members.is_some() != members.is_some() {

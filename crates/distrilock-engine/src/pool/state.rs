@@ -9,7 +9,7 @@ use super::member_queue::MemberQueue;
 use super::member_states::Status;
 use crate::contention::Pace;
 use crate::context::Context;
-use crate::limits::FALLBACK_MS;
+use crate::limits::{FALLBACK_MS, QUIET_POOL_MEMBERS_MIN};
 use crate::message::Timer;
 use crate::pool::{Plan, Pool};
 use crate::spans::Spans;
@@ -44,8 +44,8 @@ pub(crate) struct PoolState {
     pub(crate) is_armed: bool,
     /// The earliest moment for which a [`Timer::Misfit`] is armed.
     pub(crate) deadline: Option<Moment>,
-    /// The moment at which planning last polled, or else first planned.
-    polled_at: Option<Moment>,
+    /// The moment at which planning or a quiet pool's timer last polled, or else of the first plan.
+    pub(super) polled_at: Option<Moment>,
     /// The places of all holders, so that no step has to go through the holders.
     held: Spans,
     /// The held places that were taken before the pool last shrank, or lost its size.
@@ -117,6 +117,14 @@ impl PoolState {
             members.poll(Pace::LOCAL.members);
         }
         members.plan(gate, &self.order, &self.held)
+    }
+
+    /// Returns whether polls are costly and unlikely to find anything: the pool has very many
+    /// members, and all have been tested since the last sign of a release.
+    pub(crate) fn is_quiet(&self) -> bool {
+        let Some(MemberQueue { states, .. }) = &self.members else { return false };
+        // A plan that stays refused waits for something else than members, as for the whole name.
+        self.tried.is_none() && states.members().len() >= QUIET_POOL_MEMBERS_MIN && states.is_swept()
     }
 
     /// Has the next file operation reconsider the first requests in these queues of members,

@@ -317,6 +317,71 @@ fn a_release_elsewhere_costs_few_calls() {
     }
 }
 
+/// A pool of the members `a0` to `a99`, which other daemons hold. Returns their names as well.
+fn full_pool() -> (Pooled, String) {
+    let names: Vec<String> = (0..100).map(|n| format!("a{n}")).collect();
+    let mut pool = Pooled::new(members(&names.join(" ")));
+    pool.elsewhere = names.iter().flat_map(|name| places(name).into_ranges()).collect();
+    (pool, names.join(" "))
+}
+
+/// Each member has a waiter of its own, and as many want any. A pause is applied in one step, and
+/// everybody goes on waiting for the right members.
+#[test]
+fn a_pause_checks_only_the_requests_that_it_concerns() {
+    let (mut pool, names) = full_pool();
+    for session in 0..200 {
+        // A parked request returns behind those that came in the same millisecond.
+        pool.input(Input::Now(Moment(session)));
+        let wanted = if session < 100 { format!("id=a{session}") } else { String::new() };
+        assert_eq!(pool.wait(session, 1, &wanted), "");
+    }
+    let paused = members(&names.replace("a7 ", "a7- "));
+    pool.effects.clear();
+    assert_eq!(pool.set(paused), "");
+    assert!(!pool.effects.contains(&Effect::Arm(Timer::Pool(name("n")), Millis::ZERO)));
+
+    pool.input(Input::Leave { name: name("n"), session: SessionId(9) });
+    for (freed, granted) in [("a7", ""), ("a8", "8:a8"), ("a9", "100:a9")] {
+        pool.elsewhere = pool.elsewhere.without(&places(freed));
+        assert_eq!(pool.input(Input::MemberHint(name("n"), crate::pool::place_of(freed))), granted);
+    }
+    assert_eq!(pool.set(members(&names)), "7:a7");
+}
+
+/// A daemon that has seen a pause come derives the same blocks as one that starts with it.
+#[test]
+fn changed_services_equal_a_new_pool() {
+    let (_, names) = full_pool();
+    let services = vec![("a7", member("a7-").1), ("gone", member("gone-").1)];
+    let changed = members(&names).members().unwrap().with_services(services, GrantOrder::LeastRecentlyUsed);
+    assert_eq!(Pool::Members(changed.into()), members(&names.replace("a7 ", "a7- ")));
+}
+
+/// Nothing happens in a full pool, so the frequent polls end. A closed file or a daemon's end
+/// brings them back, and the rare ones find a member that was released in silence.
+#[test]
+fn a_quiet_pool_is_polled_rarely() {
+    let poll_all = |pool: &mut Pooled, timer: Timer| -> String {
+        (0..100).map(|_| pool.input(Input::Elapsed(timer.clone()))).collect()
+    };
+    for sign in [Some(Input::Hint(name("n"))), Some(Input::HintAll), None] {
+        let (mut pool, _) = full_pool();
+        assert_eq!(pool.wait(1, 1, ""), "");
+        assert_eq!(poll_all(&mut pool, Timer::Recheck), "");
+        pool.probes = 0;
+        assert_eq!(poll_all(&mut pool, Timer::Recheck), "");
+        assert_eq!(pool.probes, 0);
+
+        pool.elsewhere = pool.elsewhere.without(&places("a7"));
+        let answers = match sign {
+            Some(sign) => pool.input(sign) + &poll_all(&mut pool, Timer::Recheck),
+            None => poll_all(&mut pool, Timer::Fallback),
+        };
+        assert_eq!(answers, "1:a7");
+    }
+}
+
 proptest::proptest! {
     /// In a pool with blocks, requests come and go and members are paused. A plain walk through the
     /// queue agrees with each grant, and finds no waiter that could have been granted.
@@ -324,13 +389,17 @@ proptest::proptest! {
     fn the_index_agrees_with_a_walk(steps in proptest::collection::vec((0..14u64, 1..4u32, 0..8usize), 1..80)) {
         const NAMES: [&str; 14] = ["a1", "a2", "a3", "a4", "a5", "a6", "a7", "a8", "a9", "b1", "b2", "b3", "b4", "c1"];
         const WHERES: [&str; 7] = ["", "a", "b", "a @except=a2", "@except=b1,a5", "@member=a1,a2,c1", "id=a3"];
-        let (mut pool, mut paused) = (Pooled::new(members(&NAMES.join(" "))), "");
+        let (mut pool, mut paused) = (Pooled::new(members(&NAMES.join(" "))), Vec::new());
         let (mut queue, mut held) = (Vec::<(u64, Selector)>::new(), Vec::<(u64, String)>::new());
         for (now_ms, (session, take, which)) in (1..).zip(steps) {
             pool.input(Input::Now(Moment(now_ms)));
             let answers = if which == WHERES.len() {
-                paused = NAMES[usize::try_from(session).unwrap()];
-                pool.set(members(&NAMES.join(" ").replace(paused, &format!("{paused}-"))))
+                if take == 1 {
+                    paused.clear();
+                }
+                paused.push(NAMES[usize::try_from(session).unwrap()]);
+                let names = NAMES.map(|it| if paused.contains(&it) { format!("{it}-") } else { it.to_owned() });
+                pool.set(members(&names.join(" ")))
             } else if queue.iter().any(|it| it.0 == session) || held.iter().any(|it| it.0 == session) {
                 queue.retain(|it| it.0 != session);
                 held.retain(|it| it.0 != session);
@@ -341,7 +410,7 @@ proptest::proptest! {
             };
             let mut kept = Vec::new();
             queue.retain(|(session, kind)| {
-                let usable = NAMES.into_iter().filter(|it| *it != paused && kind.matches(it, &member(it).0.labels));
+                let usable = NAMES.into_iter().filter(|it| !paused.contains(it) && kind.matches(it, &member(it).0.labels));
                 let usable: Vec<_> = usable.collect();
                 let free = usable.iter().filter(|it| !kept.contains(*it) && held.iter().all(|held| held.1 != **it));
                 let (free, take) = (Vec::from_iter(free.copied()), kind.take as usize);

@@ -8,7 +8,6 @@ use crate::daemon::pools::settings_table::SettingsTable;
 use distrilock_engine::Input;
 use distrilock_engine::pool::{GrantOrder, Pool, Pools, Service};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::pool::{Member, natural_order};
 use distrilock_protocol::v1::{NameSettings, Pause};
 
 impl Locks {
@@ -39,7 +38,7 @@ impl Locks {
         // Large pools take long to compare and to drop. This reference makes both happen here, and
         // not under a shard's mutex.
         let old_pools = self.pools_in_engine();
-        let new_pools: Pools = table.iter().filter_map(|settings| named_pool(settings, &old_pools)).collect();
+        let new_pools: Pools = table.iter().filter_map(|settings| named_pool(table, settings, &old_pools)).collect();
         let new_pools = Arc::new(new_pools);
         self.member_queues.set_pools(&new_pools);
         self.submit_to_all(|| Input::Pools(Arc::clone(&new_pools)));
@@ -65,10 +64,10 @@ impl Locks {
 /// Returns the name and the pool that a name's settings define, or `None` if they define no pool.
 /// An unchanged pool keeps its `Arc` from `old_pools`, so that comparing pointers shows what has
 /// changed.
-fn named_pool(settings: &NameSettings, old_pools: &Pools) -> Option<(LockName, Arc<Pool>)> {
+fn named_pool(table: &SettingsTable, settings: &NameSettings, old_pools: &Pools) -> Option<(LockName, Arc<Pool>)> {
     // No request can ask for a name that does not parse.
     let name = LockName::parse(settings.name.as_bytes()).ok()?;
-    let pool = Arc::new(pool_of(settings)?);
+    let pool = Arc::new(pool_of(table, settings)?);
     if let Some(old_pool) = old_pools.get(&name)
         && *old_pool == pool
     {
@@ -80,21 +79,19 @@ fn named_pool(settings: &NameSettings, old_pools: &Pools) -> Option<(LockName, A
 /// Builds the engine's form of the pool that a name's settings define: a number of interchangeable
 /// slots (`size`), or named members, each with its labels and with who may get it despite its
 /// pauses. Returns `None` if the settings have neither, so that the name is an ordinary lock.
-fn pool_of(settings: &NameSettings) -> Option<Pool> {
+fn pool_of(table: &SettingsTable, settings: &NameSettings) -> Option<Pool> {
     if let Some(size) = settings.size {
         return Some(Pool::Size(size));
     }
-    if settings.members.is_empty() {
-        return None;
+    let members = table.unpaused_members(&settings.name)?;
+    let mut services = Vec::new();
+    for pauses in settings.pauses.chunk_by(|one, other| one.member == other.member) {
+        if let Some(member) = &pauses[0].member {
+            services.push((member.as_str(), service_under(pauses)));
+        }
     }
-    let mut members = Vec::with_capacity(settings.members.len());
-    for member in &settings.members {
-        let service = service_under(settings.pauses_of(Some(&member.name)));
-        members.push((Member::new(member.name.clone(), member.labels.clone()), service));
-    }
-    members.sort_by(|(one, _), (other, _)| natural_order(&one.name, &other.name));
     let order = if settings.fixed_order { GrantOrder::Fixed } else { GrantOrder::LeastRecentlyUsed };
-    Some(Pool::of_members(members, order))
+    Some(Pool::Members(Arc::new(members.with_services(services, order))))
 }
 
 /// Returns to whom a pool's member with these pauses may be granted. A pause stops grants except to

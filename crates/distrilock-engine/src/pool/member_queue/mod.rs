@@ -6,8 +6,10 @@
 //!
 //! Equal requests form a *group*. Only its first one, the *leader*, stands in the queues of the
 //! members. A leader is *ready* once something has happened that may let it in, and a plan looks at
-//! the ready ones alone. This file keeps the indexes; `planning` makes the plans.
+//! the ready ones alone. This file keeps the indexes; `planning` makes the plans, and `pausing`
+//! finds the requests that a pause concerns.
 
+mod pausing;
 mod planning;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,7 +60,7 @@ struct Group {
     waiters: BTreeMap<Position, Waiter>,
     /// The members that they can use.
     selection: Selection,
-    /// The [`MemberQueue::version`] for which the selection was made; 0 before the first one.
+    /// The [`MemberQueue::version`] for which the selection was made; 0 if there is no valid one.
     version: u64,
     /// The leader as the indexes have it, which may be out of date until the next sync.
     queued: Option<QueuedLeader>,
