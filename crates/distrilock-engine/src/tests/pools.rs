@@ -344,7 +344,7 @@ fn a_pause_checks_only_the_requests_that_it_concerns() {
     pool.input(Input::Leave { name: name("n"), session: SessionId(9) });
     for (freed, granted) in [("a7", ""), ("a8", "8:a8"), ("a9", "100:a9")] {
         pool.elsewhere = pool.elsewhere.without(&places(freed));
-        assert_eq!(pool.input(Input::MemberHint(name("n"), crate::pool::place_of(freed))), granted);
+        assert_eq!(pool.input(Input::MemberHint(name("n"), place_of(freed))), granted);
     }
     assert_eq!(pool.set(members(&names)), "7:a7");
 }
