@@ -7,7 +7,7 @@ use distrilock_protocol::selector::Selector;
 
 use super::*;
 use crate::limits::{BLOCK_MEMBERS, MISFIT_GRACE_MS};
-use crate::pool::{GrantOrder, Pool, Service, places_of};
+use crate::pool::{GrantOrder, Pool, Service, place_of, places_of};
 use crate::time::{Millis, Moment};
 
 /// A pool of this daemon, beside what other daemons hold. Its file operations complete at once.
