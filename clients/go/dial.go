@@ -238,7 +238,8 @@ func remedy(err error) string {
 	case errors.As(err, new(x509.CertificateInvalidError)):
 		return "; renew the daemon's certificate, or check the clock of this host"
 	case errors.As(err, &operation) && operation.Op == "remote error":
-		return "; name a certificate that the daemon accepts with Config.Cert or $DISTRILOCK_CERT"
+		return "; name a certificate that the daemon accepts with Config.Cert or $DISTRILOCK_CERT" +
+			"; for a token alone, start the daemon with --tls-client-auth optional"
 	case errors.As(err, new(tls.RecordHeaderError)), errors.Is(err, io.EOF), errors.Is(err, errProtocol):
 		return "; check the address: distrilockd has port 40800 for tcp:// and 40802 for tls://"
 	}

@@ -232,7 +232,8 @@ _REMEDIES = {
 
 #: What a server says of the client's certificate (RFC 8446, section 6.2), and what to do.
 _ALERTS = {
-    "CERTIFICATE_REQUIRED": "it serves only clients with a certificate; name yours with cert= and key=",
+    "CERTIFICATE_REQUIRED": "it serves only clients with a certificate; name yours with cert= and key=; "
+    "for a token alone, start the daemon with --tls-client-auth optional",
     "UNKNOWN_CA": "use one of an authority that the daemon knows (its --tls-client-ca)",
     "CERTIFICATE_EXPIRED": "renew it, or check the clocks of both hosts",
     "CERTIFICATE_REVOKED": "make a new one",

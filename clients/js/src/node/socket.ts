@@ -18,7 +18,11 @@ const REMEDIES: [code: RegExp, remedy: string][] = [
   [/ECONNREFUSED|ENOENT/, "start the daemon (systemctl start distrilock.socket, or distrilockd), or check the address"],
   [/EACCES/, "join the socket's group, or use TCP"],
   [/ENOTFOUND|EAI_AGAIN/, "check the host's name"],
-  [/CERTIFICATE_REQUIRED/, "it serves only clients with a certificate; name yours with cert and key"],
+  [
+    /CERTIFICATE_REQUIRED/,
+    "it serves only clients with a certificate; name yours with cert and key; " +
+      "for a token alone, start the daemon with --tls-client-auth optional",
+  ],
   [/ALERT/, "it does not accept this client's certificate; the daemon's log says why"],
   [/ALTNAME/, "connect to a name that is in the certificate"],
   [/EXPIRED|NOT_YET_VALID/, "renew the certificate, or check this host's clock"],

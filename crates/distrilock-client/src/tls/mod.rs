@@ -155,7 +155,9 @@ fn explain(error: &io::Error) -> Option<String> {
             None => format!("its certificate cannot be trusted: {}", shown(&why.to_string())),
         },
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
-            "it serves only clients with a certificate: name yours (`cert` and `key`)".into()
+            "it serves only clients with a certificate: name yours (`cert` and `key`); for a token alone, start the \
+             daemon with --tls-client-auth optional"
+                .into()
         }
         Error::AlertReceived(
             alert @ (AlertDescription::UnknownCA
