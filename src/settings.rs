@@ -109,7 +109,7 @@ pub struct Settings {
 
     /// Whether a client over TLS needs a certificate, or may have one. Default: required, if
     /// authorities are known
-    #[arg(long, value_name = "WHETHER", value_enum)]
+    #[arg(long, value_name = "WHETHER", value_enum, env = CLIENT_AUTH_VARIABLE)]
     pub tls_client_auth: Option<ClientCertificates>,
 
     /// How long to keep a released lock file open for the next acquire before deleting it; 0: not
@@ -250,6 +250,9 @@ pub struct Settings {
     #[arg(long, value_name = "LEVEL", default_value = "info")]
     pub log: tracing::Level,
 }
+
+/// The variable that gives `--tls-client-auth` its default.
+pub(crate) const CLIENT_AUTH_VARIABLE: &str = "DISTRILOCKD_TLS_CLIENT_AUTH";
 
 /// Whether clients over TLS have certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -190,6 +190,14 @@ impl Rules {
         new
     }
 
+    /// The lines of all rules that apply to an identity, whatever they allow.
+    #[must_use]
+    pub(crate) fn lines_for(&self, who: &Identity) -> Vec<usize> {
+        let picked = self.picked(who);
+        let own = RuleSet::Many(picked.rules.clone());
+        own.among(&picked.rules).map(|number| self.rules[number as usize].line).collect()
+    }
+
     /// Whether rules were picked from these ones.
     #[must_use]
     pub(crate) fn has(&self, picked: &Picked) -> bool {

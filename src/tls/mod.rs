@@ -34,7 +34,7 @@ pub(crate) use error::TlsError;
 use file::{contents, text_of};
 pub(crate) use name::hosts_of;
 pub(crate) use name::name_of;
-pub(crate) use paths::TlsPaths;
+pub(crate) use paths::{DEFAULT_FOLDER, TlsPaths};
 pub(crate) use revocation::{revoked_by, serial_of};
 
 /// How long before its end a certificate is worth a warning: those that are renewed by themselves

@@ -238,7 +238,8 @@ const FILE_PLACES: [&str; 3] =
     ["src/daemon/storage", "crates/distrilock-engine/src/steps", "crates/distrilock-keeper/src"];
 
 /// What uses such a word elsewhere, by the file's end, and why.
-const FILE_WORDS_ELSEWHERE: [(&str, &str, &str); 15] = [
+const FILE_WORDS_ELSEWHERE: [(&str, &str, &str); 16] = [
+    ("cli/verbs/cert/files.rs", "flock", "locks the folder in which it makes the files of clients"),
     ("cli/verbs/fence.rs", "fcntl", "where nix has the type for flock(2), which locks the records of fences"),
     ("cli/verbs/help.rs", "flock", "names a section of the manual"),
     ("cli/process/exec.rs", "fcntl", "leaves a descriptor open for the next program"),

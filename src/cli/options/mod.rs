@@ -467,6 +467,12 @@ pub(super) enum CertVerb {
 
         /// Who the client is, as access rules call it: cert:NAME
         name: String,
+
+        /// Make all that the host NAME needs to use the daemon on this host, which it reaches as
+        /// HOST, and print the next steps. This includes the authority, the daemon's certificate
+        /// and an access rule, if they are missing
+        #[arg(long, value_name = "HOST[:PORT]")]
+        daemon: Option<String>,
     },
     /// Revoke the certificate of a client, DIR/NAME.pem: daemons refuse what is on the list
     /// DIR/crl.pem
@@ -519,6 +525,17 @@ pub(super) enum AccessVerb {
 pub(super) struct TokenOptions {
     /// What the access rules call it, as in ci; it has the characters of lock names
     pub(super) name: String,
+
+    /// Make all that the host NAME needs to use the daemon on this host, which it reaches as HOST,
+    /// and print the next steps in place of the token. This includes the access rule and, if it is
+    /// missing, the daemon's certificate
+    #[arg(long, value_name = "HOST[:PORT]")]
+    pub(super) daemon: Option<String>,
+
+    /// With --daemon: keep the certificates and access.toml in this folder. Default:
+    /// /etc/distrilock/tls, with the rules in /etc/distrilock/access.toml
+    #[arg(long, value_name = "DIR", requires = "daemon")]
+    pub(super) tls_dir: Option<PathBuf>,
 }
 
 /// The options of `help`.

@@ -1,20 +1,14 @@
-//! `distrilock access` and `distrilock token`: for those who write access rules.
+//! `distrilock access`: for those who write access rules.
 
 use std::path::PathBuf;
 
-use data_encoding::HEXLOWER;
-
-use crate::access::{self, AccessError, DEFAULT_FILE, Demand, Identity, RIGHTS, Right, TokenHash};
+use crate::access::{self, AccessError, DEFAULT_FILE, Demand, Identity, RIGHTS, Right};
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::options::names::{Names, shown};
-use crate::cli::options::{AccessOptions, AccessVerb, TokenOptions};
+use crate::cli::options::{AccessOptions, AccessVerb};
 use crate::cli::status;
 use crate::cli::text::output::{escaped, message, print};
-use distrilock_protocol::name::LockName;
 use distrilock_protocol::want::{Extent, Want};
-
-/// A token has this many random bytes: nobody guesses 256 bits.
-const TOKEN_BYTES: usize = 32;
 
 /// What cannot be understood of a question about access rules.
 #[derive(Debug, thiserror::Error)]
@@ -73,19 +67,4 @@ pub(super) fn main(options: &AccessOptions) -> Result<u8, CommandError> {
             Ok(status::BUSY)
         }
     }
-}
-
-/// Prints a new token on stdout, and the line for the rules on stderr: they go to different places.
-pub(super) fn main_of_token(options: &TokenOptions) -> Result<u8, CommandError> {
-    let name = LockName::parse(options.name.as_bytes()).map_err(|error| QuestionError(error.to_string()))?;
-    let token = HEXLOWER.encode(&rand::random::<[u8; TOKEN_BYTES]>());
-    message(&format!(
-        "the token follows; only its owner should see it. For the daemon, add this under [tokens] in {DEFAULT_FILE}, and reload it:"
-    ));
-    // In a bare key of TOML, a dot begins a table.
-    let is_bare = name.as_str().bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));
-    let key = if is_bare { name.to_string() } else { format!("\"{name}\"") };
-    message(&format!("{key} = [\"{}\"]", TokenHash::of(&token)));
-    print(&format!("{token}\n"))?;
-    Ok(status::DONE)
 }

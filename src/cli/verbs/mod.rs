@@ -1,7 +1,7 @@
 //! The verbs, a module for each. They do not use each other.
 //!
 //! `run` has `elect` as well, `lock` has `try`, `peek` has `who`, `pool` has `pause` and
-//! `resume`, `access` has `token`, `complete` has `completions`, and `daemon_status` is `status`.
+//! `resume`, `cert` has `token`, `complete` has `completions`, and `daemon_status` is `status`.
 
 mod access;
 mod bench;
@@ -95,7 +95,7 @@ pub(super) fn main(line: CommandLine, arguments: &[OsString]) -> ExitCode {
         Verb::Gc(options) => gc::main(options),
         Verb::History(options) => history::main(&options, servers),
         Verb::Access(options) => access::main(&options),
-        Verb::Token(options) => access::main_of_token(&options),
+        Verb::Token(options) => cert::main_of_token(&options),
         Verb::Cert(options) => cert::main(&options),
         Verb::Help(options) => help::main(&options),
         Verb::Completions(options) => complete::main_of_completions(&options),

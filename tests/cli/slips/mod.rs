@@ -8,5 +8,6 @@ mod daemon;
 mod empty_variables;
 mod harness;
 mod hints;
+mod new_clients;
 mod options;
 mod settings;

@@ -1,30 +1,26 @@
-//! `distrilock cert`: an authority for those who have none, and what it signs. The files are where
-//! daemons look for them, and as they want them (docs/operating/tls.md).
+//! An authority for those who have none, and what it signs. The files are where daemons look for
+//! them, and as they want them (docs/operating/tls.md).
 
-use std::fs::{self, Permissions};
-use std::io;
-use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use nix::sys::stat::{Mode, umask};
-use nix::unistd::Uid;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType,
 };
 
 use data_encoding::BASE64;
+use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::ParsedCertificate;
 
+use super::error::CertError;
+use super::files::{Readers, create_public_directory, read, shown, write, write_public};
 use crate::base::host::host_name;
-use crate::base::pem::{self, Contents, PemError};
-use crate::cli::error::{CommandError, VerbError};
-use crate::cli::options::{CertOptions, CertVerb};
-use crate::cli::status;
+use crate::base::pem::{self, Contents};
 use crate::cli::text::output::{escaped, message};
 use crate::tls;
-use distrilock_client::names;
+use distrilock_client::shell;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -37,71 +33,12 @@ const SIGNED_DAYS: u32 = 825;
 /// Clocks of hosts differ: certificates are valid from this long ago.
 const BEFORE: Duration = Duration::from_secs(3600);
 
-/// The group that the daemon's key belongs to.
-const GROUP: &str = "distrilock";
-
-/// Who may read a key besides its owner.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Readers {
-    Nobody,
-    /// The daemon, which does not run as root.
-    Daemon,
-}
-
-/// Why no certificate is made.
-#[derive(Debug, thiserror::Error)]
-enum CertError {
-    #[error("{0}")]
-    Name(String),
-    #[error(
-        "{} is there already: certificates of this authority would be worth nothing with another one; to begin anew, \
-         remove it first", .0.display()
-    )]
-    Exists(PathBuf),
-    #[error("cannot {what} {}: {error}", path.display())]
-    File { what: &'static str, path: PathBuf, error: io::Error },
-    #[error(
-        "{} and its key have not signed anything that counts: distrilock cert uses only authorities that it has made; \
-         make one in a new folder, as in: distrilock cert ca authority", .0.display()
-    )]
-    Authority(PathBuf),
-    #[error("{}", error.of(path))]
-    Pem { path: PathBuf, error: PemError },
-    #[error("cannot make the certificate: {0}")]
-    Make(#[from] rcgen::Error),
-}
-
-impl VerbError for CertError {
-    fn status(&self) -> Option<u8> {
-        Some(if matches!(self, Self::Name(_)) { status::USAGE } else { status::SYSTEM })
-    }
-}
-
-pub(super) fn main(options: &CertOptions) -> Result<u8, CommandError> {
-    // Nobody else can read a key at any moment.
-    umask(Mode::from_bits_truncate(0o077));
-    match &options.verb {
-        CertVerb::Ca { directory } => make_authority(directory)?,
-        CertVerb::Host { directory, names } => sign_host(directory, names)?,
-        CertVerb::Client { directory, name } => sign_client(directory, name)?,
-        CertVerb::Revoke { directory, name } => revoke(directory, name)?,
-    }
-    Ok(status::DONE)
-}
-
-fn make_authority(directory: &Path) -> Result<(), CertError> {
+pub(super) fn make_authority(directory: &Path) -> Result<(), CertError> {
     let (certificate, key_file) = (directory.join("ca.pem"), directory.join("ca.key"));
     if let Some(old) = [&certificate, &key_file].into_iter().find(|path| path.exists()) {
         return Err(CertError::Exists(old.clone()));
     }
-    if !directory.exists() {
-        // The directories above it may have to be made as well, and the daemon reads other files
-        // there.
-        let before = umask(Mode::from_bits_truncate(0o022));
-        let created = fs::create_dir_all(directory);
-        umask(before);
-        created.map_err(|error| CertError::File { what: "create", path: directory.into(), error })?;
-    }
+    create_public_directory(directory)?;
     let key = KeyPair::generate()?;
     // Each authority has a name of its own: clients look for the one that has signed by its name.
     let number: String = key.public_key_raw().iter().rev().take(4).map(|byte| format!("{byte:02x}")).collect();
@@ -110,12 +47,11 @@ fn make_authority(directory: &Path) -> Result<(), CertError> {
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let signed = params.self_signed(&key)?;
     write(&key_file, &key.serialize_pem(), Readers::Nobody)?;
-    write_public(&certificate, &signed.pem())?;
-    message(&format!("made the authority {}; whoever has {} can sign as well", shown(&certificate), shown(&key_file)));
-    Ok(())
+    write_public(&certificate, signed.pem())
 }
 
-fn sign_host(directory: &Path, names: &[String]) -> Result<(), CertError> {
+/// Makes the daemon's certificate. Returns until when it is valid.
+pub(super) fn sign_host(directory: &Path, names: &[String]) -> Result<String, CertError> {
     check_host_names(names)?;
     let mut params = valid_for(SIGNED_DAYS, &names[0]);
     params.subject_alt_names = CertificateParams::new(names)
@@ -135,12 +71,30 @@ fn sign_host(directory: &Path, names: &[String]) -> Result<(), CertError> {
             "the previous certificate was also for {dropped}; if this host still needs them, list all names"
         ));
     }
-    message(&format!(
-        "made {}, valid until {until}; if the daemon serves TLS already: systemctl reload distrilock, otherwise: \
-         systemctl restart distrilock.socket",
-        shown(&certificate)
-    ));
-    Ok(())
+    Ok(until)
+}
+
+/// Checks that a client that trusts the authority accepts the daemon's certificate for `host`.
+pub(super) fn check_host(directory: &Path, host: &str) -> Result<(), CertError> {
+    let path = directory.join("cert.pem");
+    let certificate = read_certificate(&path)?;
+    let authority = directory.join("ca.pem");
+    if !authority.exists() || !tls::is_signed_by(&certificate, read_certificate(&authority)?) {
+        return Err(CertError::HostCertificate(path));
+    }
+    if let Ok(parsed) = ParsedCertificate::try_from(&certificate)
+        && let Ok(name) = ServerName::try_from(host)
+        && verify_server_name(&parsed, &name).is_ok()
+    {
+        return Ok(());
+    }
+    let hosts: Vec<String> = tls::hosts_of(&certificate).iter().map(|known| shell::word(known).into_owned()).collect();
+    let hosts = hosts.join(" ");
+    Err(CertError::Name(format!(
+        "the daemon's certificate is for {hosts}, not for {host}; correct --daemon, or add the name: \
+         distrilock cert host {} {hosts} {host}",
+        shell::word(&directory.to_string_lossy())
+    )))
 }
 
 /// Warns of names by which no client can connect. A certificate that has no other must not replace
@@ -174,7 +128,7 @@ fn replaced_certificates(certificate: &Path) -> Result<Vec<CertificateDer<'stati
 }
 
 /// The files of a client's certificate and its key.
-fn files_of_client(directory: &Path, name: &str) -> Result<(PathBuf, PathBuf), CertError> {
+pub(super) fn files_of_client(directory: &Path, name: &str) -> Result<(PathBuf, PathBuf), CertError> {
     let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_' | '@');
     let is_taken = ["ca", "cert", "crl", "key"].contains(&name);
     if is_taken || name.is_empty() || name.starts_with('.') || !name.chars().all(fits) {
@@ -184,7 +138,8 @@ fn files_of_client(directory: &Path, name: &str) -> Result<(PathBuf, PathBuf), C
     Ok((directory.join(format!("{name}.pem")), directory.join(format!("{name}.key"))))
 }
 
-fn sign_client(directory: &Path, name: &str) -> Result<(), CertError> {
+/// Makes a client's certificate. Returns until when it is valid.
+pub(super) fn sign_client(directory: &Path, name: &str) -> Result<String, CertError> {
     let (certificate, key) = files_of_client(directory, name)?;
     let mut params = valid_for(SIGNED_DAYS, name);
     let text = || name.try_into();
@@ -193,21 +148,14 @@ fn sign_client(directory: &Path, name: &str) -> Result<(), CertError> {
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     if let Ok(previous) = read_certificate(&certificate) {
         let all = replaced_certificates(&certificate)?.into_iter().chain([previous]);
-        write_public(&replaced_file(&certificate), &all.map(|it| pem_of("CERTIFICATE", &it)).collect::<String>())?;
+        write_public(&replaced_file(&certificate), all.map(|it| pem_of("CERTIFICATE", &it)).collect::<String>())?;
     }
-    let until = sign(directory, params, &certificate, &key, Readers::Nobody)?;
-    message(&format!(
-        "made {} and {}, valid until {until}; the client's host needs both, and {}",
-        shown(&certificate),
-        shown(&key),
-        shown(&directory.join("ca.pem"))
-    ));
-    Ok(())
+    sign(directory, params, &certificate, &key, Readers::Nobody)
 }
 
 /// Adds a client's certificates, also those from before a renewal, to
 /// the list of those that daemons refuse.
-fn revoke(directory: &Path, name: &str) -> Result<(), CertError> {
+pub(super) fn revoke(directory: &Path, name: &str) -> Result<(), CertError> {
     let (certificate, _) = files_of_client(directory, name)?;
     let list = directory.join("crl.pem");
     let (own, issuer) = authority(directory)?;
@@ -246,7 +194,7 @@ fn revoke(directory: &Path, name: &str) -> Result<(), CertError> {
         revoked_certs: revoked.into_iter().map(revoked_since).collect(),
         key_identifier_method: KeyIdMethod::Sha256,
     };
-    write_public(&list, &(params.signed_by(&issuer)?.pem()? + &others))?;
+    write_public(&list, params.signed_by(&issuer)?.pem()? + &others)?;
     message(&format!(
         "added {} to {}; systemctl reload distrilock puts it in force, and sessions that are connected continue",
         shown(&certificate),
@@ -293,7 +241,7 @@ fn sign(
     let validity = tls::Validity::of(signed.der()).filter(|_| tls::is_signed_by(signed.der(), own));
     let validity = validity.ok_or_else(|| CertError::Authority(directory.join("ca.pem")))?;
     write(key_file, &key.serialize_pem(), readers)?;
-    write_public(certificate, &signed.pem())?;
+    write_public(certificate, signed.pem())?;
     Ok(validity.to_string())
 }
 
@@ -309,39 +257,4 @@ fn authority(directory: &Path) -> Result<(CertificateDer<'static>, Issuer<'stati
 fn read_certificate(path: &Path) -> Result<CertificateDer<'static>, CertError> {
     let found = pem::certificates(&read(path)?).map_err(|error| CertError::Pem { path: path.into(), error })?;
     Ok(found.into_iter().next().expect("there is no empty list"))
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, CertError> {
-    fs::read(path).map_err(|error| CertError::File { what: "read", path: path.into(), error })
-}
-
-/// Writes a file that its owner can read, and at most the daemon besides.
-fn write(path: &Path, text: &str, readers: Readers) -> Result<(), CertError> {
-    replace(path, text, |new| {
-        if readers == Readers::Daemon
-            && Uid::effective().is_root()
-            && let Some(group) = names::group(GROUP)?
-        {
-            chown(new, None, Some(group.gid))?;
-            fs::set_permissions(new, Permissions::from_mode(0o640))?;
-        }
-        Ok(())
-    })
-}
-
-fn write_public(path: &Path, text: &str) -> Result<(), CertError> {
-    replace(path, text, |new| fs::set_permissions(new, Permissions::from_mode(0o644)))
-}
-
-/// Replaces a file at once: a daemon that reads it finds the old one or the new one.
-fn replace(path: &Path, text: &str, prepare: impl FnOnce(&Path) -> io::Result<()>) -> Result<(), CertError> {
-    let mut new = path.as_os_str().to_owned();
-    new.push(".new");
-    let new = Path::new(&new);
-    let written = fs::write(new, text).and_then(|()| prepare(new)).and_then(|()| fs::rename(new, path));
-    written.map_err(|error| CertError::File { what: "write", path: path.into(), error })
-}
-
-fn shown(path: &Path) -> String {
-    escaped(&path.display().to_string())
 }

@@ -1,0 +1,69 @@
+//! [`CertError`]: why no certificate or token is made.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::access::AccessError;
+use crate::base::pem::PemError;
+use crate::cli::error::VerbError;
+use crate::cli::status;
+
+/// The way out where `--daemon` does not fit.
+const BY_HAND: &str = "leave out --daemon, and write the client's files yourself (docs/reference/client-toml.md)";
+
+/// Why nothing is made.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CertError {
+    #[error("{0}")]
+    Name(String),
+    #[error(
+        "{} is there already: certificates of this authority would be worth nothing with another one; to begin anew, \
+         remove it first", .0.display()
+    )]
+    Exists(PathBuf),
+    #[error("cannot {what} {}: {error}", path.display())]
+    File { what: &'static str, path: PathBuf, error: io::Error },
+    #[error(
+        "{} and its key have not signed anything that counts: distrilock cert uses only authorities that it has made; \
+         make one in a new folder, as in: distrilock cert ca authority", .0.display()
+    )]
+    Authority(PathBuf),
+    #[error("{}", error.of(path))]
+    Pem { path: PathBuf, error: PemError },
+    #[error("cannot make the certificate: {0}")]
+    Make(#[from] rcgen::Error),
+    #[error(
+        "the daemon's certificate {} has expired, or is of another authority than ca.pem beside it: renew it \
+         (distrilock cert host -h), or {BY_HAND}", .0.display()
+    )]
+    HostCertificate(PathBuf),
+    #[error("distrilock.service has the option {0}, and may not read what --daemon writes: remove that, or {BY_HAND}")]
+    OtherFiles(&'static str),
+    #[error(
+        "distrilock.service has the option --open, and the first access rules would shut out its clients on other \
+         hosts: give them certificates and remove that, or {BY_HAND}"
+    )]
+    Open,
+    #[error(
+        "the rule in line {line} of {} is for anyone, which would then include every host that can reach the TLS \
+         port: write \"local\", \"cert:*\" in its place, or {BY_HAND}", path.display()
+    )]
+    Anyone { path: PathBuf, line: usize },
+    #[error("cannot add to {}: write its tables with the headings [tokens] and [[rule]], or {BY_HAND}", .0.display())]
+    Layout(PathBuf),
+    #[error(transparent)]
+    Rules(#[from] AccessError),
+}
+
+impl CertError {
+    /// Wraps an error of the system, for `map_err`.
+    pub(super) fn file(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |error| Self::File { what, path: path.into(), error }
+    }
+}
+
+impl VerbError for CertError {
+    fn status(&self) -> Option<u8> {
+        Some(if matches!(self, Self::Name(_)) { status::USAGE } else { status::SYSTEM })
+    }
+}

@@ -1,0 +1,102 @@
+//! `distrilock cert` and `distrilock token`: credentials for daemons and clients.
+//!
+//! - `new_client` is `--daemon` of both verbs: all that another host needs.
+//! - `next_steps` is what it tells the user to do, and `service` what it knows of the daemon.
+//! - `rules_file` adds clients to the access rules.
+//! - `certificates` is the authority, and what it signs.
+//! - `files` writes secrets, and `error` says why nothing is made.
+
+mod certificates;
+mod error;
+mod files;
+mod new_client;
+mod next_steps;
+mod rules_file;
+mod service;
+
+use std::io::{self, IsTerminal};
+use std::path::Path;
+
+use data_encoding::HEXLOWER;
+
+use crate::access::DEFAULT_FILE;
+use crate::cli::error::CommandError;
+use crate::cli::options::{CertOptions, CertVerb, TokenOptions};
+use crate::cli::status;
+use crate::cli::text::output::{message, print};
+use crate::tls::DEFAULT_FOLDER;
+use distrilock_protocol::name::LockName;
+use error::CertError;
+use files::shown;
+use new_client::Credential;
+
+/// A token has this many random bytes: nobody guesses 256 bits.
+const TOKEN_BYTES: usize = 32;
+
+pub(super) fn main(options: &CertOptions) -> Result<u8, CommandError> {
+    files::keep_private();
+    match &options.verb {
+        CertVerb::Ca { directory } => {
+            certificates::make_authority(directory)?;
+            message(&format!(
+                "made the authority {}; whoever has {} can sign as well",
+                shown(&directory.join("ca.pem")),
+                shown(&directory.join("ca.key"))
+            ));
+        }
+        CertVerb::Host { directory, names } => {
+            let until = certificates::sign_host(directory, names)?;
+            message(&format!(
+                "made {}, valid until {until}; if the daemon serves TLS already: systemctl reload distrilock, otherwise: \
+                 systemctl restart distrilock.socket",
+                shown(&directory.join("cert.pem"))
+            ));
+        }
+        CertVerb::Client { directory, name, daemon: Some(daemon) } => {
+            print(&new_client::set_up(directory, name, daemon, Credential::Certificate)?)?;
+        }
+        CertVerb::Client { directory, name, daemon: None } => {
+            let (certificate, key) = certificates::files_of_client(directory, name)?;
+            let until = certificates::sign_client(directory, name)?;
+            message(&format!(
+                "made {} and {}, valid until {until}; the client's host needs both, and {}",
+                shown(&certificate),
+                shown(&key),
+                shown(&directory.join("ca.pem"))
+            ));
+        }
+        CertVerb::Revoke { directory, name } => certificates::revoke(directory, name)?,
+    }
+    Ok(status::DONE)
+}
+
+pub(super) fn main_of_token(options: &TokenOptions) -> Result<u8, CommandError> {
+    let name = LockName::parse(options.name.as_bytes()).map_err(|error| CertError::Name(error.to_string()))?;
+    let token = HEXLOWER.encode(&rand::random::<[u8; TOKEN_BYTES]>());
+    if let Some(daemon) = &options.daemon {
+        files::keep_private();
+        let directory = options.tls_dir.as_deref().unwrap_or(Path::new(DEFAULT_FOLDER));
+        print(&new_client::set_up(directory, name.as_str(), daemon, Credential::Token(&token))?)?;
+    } else {
+        print_token(name.as_str(), &token)?;
+    }
+    Ok(status::DONE)
+}
+
+/// Prints the token on stdout, and what the rules need on stderr: they go to different places.
+fn print_token(name: &str, token: &str) -> Result<(), CommandError> {
+    let mut rule_in_words = String::new();
+    if io::stderr().is_terminal() {
+        let rule = rules_file::rule_for(&format!("token:{name}"));
+        message(&format!("a token may do nothing without a rule; this one lets it take any lock:\n{rule}"));
+    } else {
+        // Scripts find the hash as the second line, the last one, or the only one with "=".
+        rule_in_words = format!(" It needs a [[rule]] with who [\"token:{name}\"] and may [\"lock\"].");
+    }
+    message(&format!(
+        "the token follows; only its owner should see it.{rule_in_words} For the daemon, add this under [tokens] in \
+         {DEFAULT_FILE}, and reload it:"
+    ));
+    message(&rules_file::token_line(name, token));
+    print(&format!("{token}\n"))
+}

@@ -1,0 +1,180 @@
+//! `--daemon`: makes all that a new client host needs (docs/one-daemon.md).
+//!
+//! Every check comes before the first file is written. The daemon is never restarted or relaxed
+//! from here: the user does that, with the commands that are printed.
+
+use std::fs;
+use std::path::{self, Path};
+
+use nix::unistd::Uid;
+use rustls::pki_types::ServerName;
+
+use super::certificates;
+use super::error::CertError;
+use super::files::{self, shown};
+use super::next_steps::{self, DaemonNeeds};
+use super::rules_file::RulesFile;
+use super::service::Service;
+use crate::base::host::own_names;
+use crate::settings::ClientCertificates;
+use distrilock_client::Server;
+
+/// How the client proves who it is.
+#[derive(Clone, Copy)]
+pub(super) enum Credential<'a> {
+    Certificate,
+    Token(&'a str),
+}
+
+impl Credential<'_> {
+    /// The name of the secret file in the client's folder.
+    fn file(self) -> &'static str {
+        match self {
+            Self::Certificate => "client.key",
+            Self::Token(_) => "token",
+        }
+    }
+}
+
+/// Where clients reach the daemon.
+struct Address {
+    server: Server,
+    host: String,
+    port: String,
+}
+
+impl Address {
+    fn parse(text: &str) -> Option<Self> {
+        let server: Server = format!("tls://{}", text.strip_prefix("tls://").unwrap_or(text)).parse().ok()?;
+        let Server::Tls(host_and_port) = server.clone() else { return None };
+        let (host, port) = host_and_port.rsplit_once(':')?;
+        let host = host.trim_matches(['[', ']']);
+        ServerName::try_from(host).ok()?;
+        Some(Self { server, host: host.to_owned(), port: port.to_owned() })
+    }
+}
+
+/// Sets up the client on the host `name`. Returns what was made, and what to do next.
+pub(super) fn set_up(
+    directory: &Path,
+    name: &str,
+    daemon: &str,
+    credential: Credential<'_>,
+) -> Result<String, CertError> {
+    let address = Address::parse(daemon).ok_or_else(|| {
+        CertError::Name(format!(
+            "{daemon:?} is no host: --daemon takes the name by which clients reach this host, as HOST or HOST:PORT"
+        ))
+    })?;
+    if ServerName::try_from(name).is_err() {
+        return Err(CertError::Name(format!("{name:?} is no host: with --daemon, NAME is the client's host name")));
+    }
+    let directory = &path::absolute(directory).map_err(CertError::file("find", directory))?;
+    let (certificate, _) = certificates::files_of_client(directory, name)?;
+    let clients = directory.join("clients");
+    files::create_public_directory(directory)?;
+    // Runs for several hosts at once would otherwise make two authorities, or lose a token.
+    let _lock = files::lock_private_directory(&clients)?;
+
+    let service = Service::using(directory)?;
+    let mut rules = RulesFile::read(directory)?;
+    let has_certificate = directory.join("cert.pem").exists();
+    if has_certificate {
+        certificates::check_host(directory, &address.host)?;
+    }
+    let mut client_certificates = match &service {
+        Some(service) => service.client_certificates(),
+        None if has_token_client(&clients) => ClientCertificates::Optional,
+        None => ClientCertificates::Required,
+    };
+    match credential {
+        // A known client keeps its rights, even if the administrator has taken them all away.
+        Credential::Certificate if certificate.exists() => rules.warn_if_without_rule(&format!("cert:{name}"))?,
+        Credential::Certificate => rules.add_certificate(name)?,
+        Credential::Token(token) => {
+            if !rules.exists() && service.as_ref().is_some_and(|service| service.has_option("--open")) {
+                return Err(CertError::Open);
+            }
+            if client_certificates == ClientCertificates::Required {
+                rules.check_closed_to_strangers()?;
+            }
+            client_certificates = ClientCertificates::Optional;
+            rules.add_token(name, token)?;
+        }
+    }
+
+    let mut report = String::new();
+    if !has_certificate {
+        report += &make_daemon_certificate(directory, &address.host)?;
+    }
+    report += &rules.write()?;
+    let folder = clients.join(name).join("distrilock");
+    report += &make_folder(directory, &folder, name, &address.server, credential)?;
+
+    let needs = DaemonNeeds { directory, port: &address.port, rules: &rules, client_certificates };
+    report += &match &service {
+        Some(service) => next_steps::for_service(service, &needs),
+        None => next_steps::for_daemon_by_hand(&needs),
+    };
+    if own_names().iter().chain([&address.host]).any(|own| own.eq_ignore_ascii_case(name)) {
+        // With that client.toml, root could no longer administer, nor other users connect.
+        report += &format!("{name} is the daemon's own host. Copy nothing: its programs need no credentials.\n");
+    } else {
+        report += &next_steps::for_client(&folder, name, credential.file());
+    }
+    Ok(report)
+}
+
+fn has_token_client(clients: &Path) -> bool {
+    let Ok(entries) = fs::read_dir(clients) else { return false };
+    entries.flatten().any(|client| client.path().join("distrilock/token").exists())
+}
+
+fn make_daemon_certificate(directory: &Path, host: &str) -> Result<String, CertError> {
+    let mut report = String::new();
+    if !directory.join("ca.pem").exists() {
+        certificates::make_authority(directory)?;
+        report += &format!("Made a certificate authority in {}.\n", shown(directory));
+    }
+    let until = certificates::sign_host(directory, &[host.to_owned()])?;
+    Ok(format!("{report}Made the daemon's certificate for {host}, valid until {until}.\n"))
+}
+
+/// Makes the folder that the client's host gets. Its modes are those that it needs there; here,
+/// the private directory above it protects it.
+fn make_folder(
+    directory: &Path,
+    folder: &Path,
+    name: &str,
+    server: &Server,
+    credential: Credential<'_>,
+) -> Result<String, CertError> {
+    // It may have the secret of the other kind.
+    if folder.exists() {
+        fs::remove_dir_all(folder).map_err(CertError::file("replace", folder))?;
+    }
+    // Every user has to see client.toml, or their jobs would ask a local daemon instead.
+    files::create_public_directory(folder)?;
+    files::write_public(&folder.join("ca.pem"), files::read(&directory.join("ca.pem"))?)?;
+    // Root's copy gets the group root, so chgrp alone shares it. A user's group may be everybody's.
+    let secret_mode = if Uid::effective().is_root() { 0o640 } else { 0o600 };
+    let secret = folder.join(credential.file());
+    let mut settings = format!("server = \"{server}\"\nca = \"ca.pem\"\n");
+    let report = match credential {
+        Credential::Certificate => {
+            let until = certificates::sign_client(directory, name)?;
+            let (certificate, key) = certificates::files_of_client(directory, name)?;
+            files::write_public(&folder.join("client.pem"), files::read(&certificate)?)?;
+            files::write_with_mode(&secret, files::read(&key)?, secret_mode)?;
+            settings += "cert = \"client.pem\"\nkey = \"client.key\"\n";
+            format!("Made client.toml and a certificate for {name}, valid until {until}.\n")
+        }
+        Credential::Token(token) => {
+            files::write_with_mode(&secret, format!("{token}\n"), secret_mode)?;
+            settings += "token_file = \"token\"\n";
+            format!("Made client.toml and a token for {name}.\n")
+        }
+    };
+    files::write_public(&folder.join("client.toml"), settings)?;
+    Ok(report)
+}

@@ -1,0 +1,67 @@
+//! [`Service`]: the package's daemon, as far as a new client depends on it.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::process::Command;
+
+use super::error::CertError;
+use crate::settings::{CLIENT_AUTH_VARIABLE, ClientCertificates};
+use crate::tls::DEFAULT_FOLDER;
+
+/// The service's `EnvironmentFile=`.
+pub(super) const DEFAULTS_FILE: &str = "/etc/default/distrilock";
+
+/// With one of these, the daemon would not read the files that we write.
+const OPTIONS_FOR_OTHER_FILES: [&str; 3] = ["--access", "--tls-cert", "--tls-client-ca"];
+
+/// The daemon under the shipped units.
+pub(super) struct Service {
+    /// The words of its unit, its drop-ins and [`DEFAULTS_FILE`].
+    words: Vec<String>,
+    pub(super) listens_with_tls: bool,
+}
+
+impl Service {
+    /// The service, if systemd has it and `directory` is where it looks for its certificate.
+    pub(super) fn using(directory: &Path) -> Result<Option<Self>, CertError> {
+        // The test of sd_booted(3).
+        if directory != Path::new(DEFAULT_FOLDER) || !Path::new("/run/systemd/system").exists() {
+            return Ok(None);
+        }
+        let Some(units) = systemctl(&["cat", "distrilock-tls.socket", "distrilock.service"]) else { return Ok(None) };
+        let defaults = match fs::read(DEFAULTS_FILE) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            read => read.map_err(CertError::file("read", Path::new(DEFAULTS_FILE)))?,
+        };
+        let defaults = String::from_utf8_lossy(&defaults);
+        let lines = units.lines().chain(defaults.lines()).filter(|line| !line.trim_start().starts_with(['#', ';']));
+        let words = lines.flat_map(|line| line.split([' ', '\t', '=', '"', '\''])).filter(|word| !word.is_empty());
+        let service = Self {
+            words: words.map(str::to_owned).collect(),
+            listens_with_tls: systemctl(&["is-active", "distrilock-tls.socket"]).is_some(),
+        };
+        match OPTIONS_FOR_OTHER_FILES.into_iter().find(|option| service.has_option(option)) {
+            Some(option) => Err(CertError::OtherFiles(option)),
+            None => Ok(Some(service)),
+        }
+    }
+
+    pub(super) fn has_option(&self, option: &str) -> bool {
+        self.words.iter().any(|word| word == option)
+    }
+
+    pub(super) fn client_certificates(&self) -> ClientCertificates {
+        let value_of = |name: &str| self.words.windows(2).rfind(|pair| pair[0] == name).map(|pair| pair[1].as_str());
+        match value_of("--tls-client-auth").or_else(|| value_of(CLIENT_AUTH_VARIABLE)) {
+            Some("optional") => ClientCertificates::Optional,
+            _ => ClientCertificates::Required,
+        }
+    }
+}
+
+/// What systemctl(1) prints, if it succeeds.
+fn systemctl(arguments: &[&str]) -> Option<String> {
+    let output = Command::new("systemctl").args(arguments).output().ok()?;
+    if output.status.success() { Some(String::from_utf8_lossy(&output.stdout).into_owned()) } else { None }
+}
