@@ -1,6 +1,7 @@
 //! The command `distrilock`, against real daemons and ones that follow a script.
 
 mod account;
+mod advice;
 mod ci;
 mod completions;
 mod delays;
