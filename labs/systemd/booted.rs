@@ -1,5 +1,4 @@
-//! Two booted hosts, one of each suite, with the package and one lock directory. The scenarios that
-//! use them run outside.
+//! Several booted hosts, of both suites. The scenarios that use them run outside.
 
 use std::env;
 use std::fs;
@@ -34,23 +33,44 @@ impl Drop for BootedHost {
     }
 }
 
-/// Boots the hosts of a scenario. Also returns the folder that they have at [`WITNESS`].
+/// Boots two hosts with the package and one lock directory. Also returns the folder that they have
+/// at [`WITNESS`].
 pub(crate) fn two_hosts(scenario: &str, report: &Report) -> ([BootedHost; 2], PathBuf) {
-    let arguments: Vec<PathBuf> = env::args_os().skip(3).map(PathBuf::from).collect();
-    let [scratch, trees @ ..] = &arguments[..] else { panic!("the host's side says where everything is") };
+    let hosts = plain_hosts(["web1", "web2"], scenario, report);
+    thread::scope(|scope| {
+        for host in &hosts {
+            scope.spawn(|| prepare(host));
+        }
+    });
+    let (scratch, _) = scratch_and_trees();
+    (hosts, scratch.join(scenario).join("witness"))
+}
+
+/// Boots hosts without distrilock, of each suite in turn.
+pub(crate) fn plain_hosts<const N: usize>(
+    names: [&'static str; N],
+    scenario: &str,
+    report: &Report,
+) -> [BootedHost; N] {
+    let (scratch, trees) = scratch_and_trees();
     let folder = scratch.join(scenario);
     for shared in ["locks", "witness"].map(|name| folder.join(name)) {
         fs::create_dir_all(&shared).expect("a fresh folder");
         fs::set_permissions(&shared, fs::Permissions::from_mode(0o1777)).expect("our own folder");
     }
-    let trees = [("web1", &trees[0]), ("web2", trees.last().expect("there is one"))];
-    let mut hosts = trees.map(|(name, tree)| boot(name, tree, scratch, &folder, report));
-    thread::scope(|scope| {
-        for host in &mut hosts {
-            scope.spawn(|| prepare(host));
-        }
-    });
-    (hosts, folder.join("witness"))
+    let mut trees = trees.iter().cycle();
+    let mut hosts = names.map(|name| boot(name, trees.next().expect("there is one"), &scratch, &folder, report));
+    for host in &mut hosts {
+        host.container.wait_until_up();
+        host.container.must(&format!("hostname {}", host.name));
+    }
+    hosts
+}
+
+fn scratch_and_trees() -> (PathBuf, Vec<PathBuf>) {
+    let mut arguments = env::args_os().skip(3).map(PathBuf::from);
+    let scratch = arguments.next().expect("the host's side says where everything is");
+    (scratch, arguments.collect())
 }
 
 fn boot(name: &'static str, tree: &Path, scratch: &Path, folder: &Path, report: &Report) -> BootedHost {
@@ -67,9 +87,7 @@ fn boot(name: &'static str, tree: &Path, scratch: &Path, folder: &Path, report: 
 
 /// Installs the package, with the shared lock directory. The daemon's user has the same number on
 /// both, as on hosts that share a directory.
-fn prepare(host: &mut BootedHost) {
-    host.container.wait_until_up();
-    host.container.must(&format!("hostname {}", host.name));
+fn prepare(host: &BootedHost) {
     host.container.must(
         "export DEBIAN_FRONTEND=noninteractive
          useradd --system --uid 600 --home-dir /var/lib/distrilock distrilock

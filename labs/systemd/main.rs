@@ -26,6 +26,7 @@ mod load;
 mod machine;
 mod mounts;
 mod nodes;
+mod one_daemon;
 mod outside;
 mod own_units;
 mod package;
@@ -88,8 +89,11 @@ const SCENARIOS: &[Scenario] = &[
 ];
 
 /// The scenarios that run on the host and boot the containers that they need.
-const OUTSIDE: &[Scenario] =
-    &[Scenario { name: "work", run: work::jobs_take_turns }, Scenario { name: "singleton", run: singleton::two_hosts }];
+const OUTSIDE: &[Scenario] = &[
+    Scenario { name: "work", run: work::jobs_take_turns },
+    Scenario { name: "singleton", run: singleton::two_hosts },
+    Scenario { name: "one-daemon", run: one_daemon::by_the_guide },
+];
 
 /// The scenarios of a list that words select; all without words, or with suites only.
 fn chosen(scenarios: &'static [Scenario], words: &[String]) -> Vec<&'static Scenario> {
