@@ -5,6 +5,10 @@ use std::collections::BTreeSet;
 use crate::sources::{files_under, none, other_files, root, rust_files, text};
 
 const INDEX: &str = "docs/README.md";
+const INTERNALS: &str = "docs/internals";
+
+/// How long the pages for users may be together, as `wc -w` counts.
+const USER_WORDS_MAX: usize = 42_000;
 
 /// The lines of a page outside its fenced and indented code blocks.
 fn prose(page: &str) -> impl Iterator<Item = &str> {
@@ -51,6 +55,14 @@ fn pages() -> Vec<String> {
     let mut paths = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"].map(str::to_owned).to_vec();
     paths.extend(["docs", "clients", "packaging", "tests", "labs"].into_iter().flat_map(files_under));
     paths.retain(|path| path.ends_with(".md") && !path.contains("/node_modules/"));
+    paths
+}
+
+/// The pages for users. The protocol and the internals are for developers.
+fn user_pages() -> Vec<String> {
+    let mut paths = files_under("docs");
+    paths.retain(|path| path.ends_with(".md") && !path.starts_with(INTERNALS) && path != "docs/reference/protocol.md");
+    assert!(paths.len() > 20, "this test finds only {paths:?}");
     paths
 }
 
@@ -109,4 +121,29 @@ fn every_page_is_in_the_index() {
     assert!(pages.len() > 20, "this test finds only {pages:?}");
     pages.retain(|path| !listed.contains(path));
     none(&pages, &format!("pages that {INDEX} does not list"));
+}
+
+/// Each feature adds a paragraph, until the manual is too long to read.
+#[test]
+fn the_pages_for_users_stay_short() {
+    let words: usize = user_pages().iter().map(|path| text(path).split_whitespace().count()).sum();
+    assert!(
+        words <= USER_WORDS_MAX,
+        "the pages for users have {words} words, more than {USER_WORDS_MAX}: remove what is said twice, or move what \
+         only developers need to {INTERNALS}"
+    );
+}
+
+/// A page for users links to the internals instead of saying what its reader needs.
+#[test]
+fn only_the_index_links_to_the_internals() {
+    let mut offences = Vec::new();
+    for path in user_pages() {
+        for (file, _) in links(&path, &text(&path)) {
+            if path != INDEX && file.starts_with(INTERNALS) {
+                offences.push(format!("{path}: {file}"));
+            }
+        }
+    }
+    none(&offences, "links from pages for users to the internals");
 }
