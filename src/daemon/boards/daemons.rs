@@ -12,7 +12,7 @@ use super::board_file::FoundBoard;
 use super::content::Board;
 use crate::daemon::membership::{Daemon, Liveness, Release};
 
-/// The state of a daemon (docs/reference/http.md).
+/// The state of a daemon (docs/reference/protocol.md).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum DaemonHealth {

@@ -1,4 +1,4 @@
-//! The pages of the daemon, and that docs/reference/http.md describes them as they are.
+//! The pages of the daemon, and that the manual describes them as they are.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
@@ -6,7 +6,9 @@ use std::io::{Read, Write};
 use distrilock_testing::{Daemon, Gob, V1, Ws, connect, eventually};
 use serde_json::{Value, json};
 
-const MANUAL: &str = include_str!("../../../docs/reference/http.md");
+/// The first page has the metrics, and the second the JSON objects.
+const MANUAL: &str =
+    concat!(include_str!("../../../docs/reference/http.md"), include_str!("../../../docs/reference/protocol.md"));
 
 /// A response.
 pub(crate) struct Page {
@@ -111,10 +113,10 @@ fn objects_are_as_documented() {
         let mut found = BTreeSet::new();
         members(&object(&scene.daemon, path), "", &mut found);
         let unknown: Vec<_> = found.iter().filter(|member| !documented.contains_key(member.as_str())).collect();
-        assert!(unknown.is_empty(), "{path}: not in docs/reference/http.md: {unknown:?}");
+        assert!(unknown.is_empty(), "{path}: not in docs/reference/protocol.md: {unknown:?}");
         let always = documented.iter().filter(|(_, text)| !text.contains(" if "));
         let missing: Vec<_> = always.filter(|(member, _)| !found.contains(**member)).collect();
-        assert!(missing.is_empty(), "{path}: only in docs/reference/http.md: {missing:?}");
+        assert!(missing.is_empty(), "{path}: only in docs/reference/protocol.md: {missing:?}");
     }
 }
 

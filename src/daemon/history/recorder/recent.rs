@@ -1,5 +1,5 @@
 //! [`Recent`]: how the last holds of each lock have ended, and the last waits in vain, for people
-//! who look at a lock (docs/reference/http.md). It has what the log has, in memory, since this
+//! who look at a lock (docs/reference/protocol.md). It has what the log has, in memory, since this
 //! process started: the daemon may not read the journal.
 //!
 //! It keeps 4,096 ends in all, including those of other processes that this one has logged.

@@ -227,8 +227,8 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         types: &["gfs2", "ocfs2"],
         options: &[],
         verdict: Verdict::Unproven,
-        why: "a host that is cut off works on while another one is granted its lock, unless the cluster powers it off",
-        remedy: "set up fencing by power, or use NFSv4",
+        why: "a host that is cut off keeps working while another one is granted its lock, unless the cluster powers it off",
+        remedy: "let the cluster power off such hosts, or use NFSv4",
     },
     FileSystem {
         // ll_sbi_flags in lustre/llite/llite_lib.c.
