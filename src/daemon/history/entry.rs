@@ -1,5 +1,5 @@
-//! [`Entry`]: what a reader keeps of a hold or a wait: what it is found and ordered by, and where its
-//! lines are. The texts stay in the files until a page needs them.
+//! [`Entry`]: what a reader keeps of a hold or a wait: what it is found and ordered by, and where
+//! its lines are. The texts stay in the files until a page needs them.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -34,7 +34,8 @@ impl Entry {
         (self.asked_at_ms, self.id)
     }
 
-    /// Whether both are the same record. A write that fails half way is repeated in another segment.
+    /// Whether both are the same record. A write that fails half way is repeated in another
+    /// segment.
     pub(super) fn repeats(&self, other: &Self) -> bool {
         self.order() == other.order() && self.ended_at_ms == other.ended_at_ms && self.lock == other.lock
     }

@@ -1,5 +1,5 @@
-//! [`Loader`]: reads events from their segments again, a limited batch at a time. A batch opens each
-//! file once, since that takes a round trip to a file server, and leaves none open.
+//! [`Loader`]: reads events from their segments again, a limited batch at a time. A batch opens
+//! each file once, since that takes a round trip to a file server, and leaves none open.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -48,8 +48,8 @@ impl Loader {
         Some(Location { segment: IN_MEMORY, offset, bytes: line.len().try_into().ok()? })
     }
 
-    /// Returns an event, unless its file has been deleted or damaged since it was indexed. If it has
-    /// to be read, up to `ahead_bytes` of the `upcoming` ones are read with it.
+    /// Returns an event, unless its file has been deleted or damaged since it was indexed. If it
+    /// has to be read, up to `ahead_bytes` of the `upcoming` ones are read with it.
     pub(super) fn event(
         &self,
         id: u64,

@@ -147,7 +147,8 @@ impl Reader {
             |found: &Found| found.alive_ms(scope.now_ms).saturating_add(HISTORY_CONTINUED_MS) >= scope.since_ms;
         let mut take_room =
             |bytes| bytes_left.checked_sub(bytes).map(|left| *bytes_left = left).ok_or(io::ErrorKind::FileTooLarge);
-        // An NFS client may list a file as it was a minute ago, so one in use is opened in any case.
+        // An NFS client may list a file as it was a minute ago, so one in use is opened in any
+        // case.
         let is_settled = |found: &Found| !found.is_locked && found.listed == listed;
         let before = match before {
             Some(found) if is_settled(&found) && !is_needed(&found) => return Ok(Found { content: None, ..found }),

@@ -94,8 +94,8 @@ fn a_snapshot_by_hard_links_gets_a_true_message() {
     assert_eq!(output(&daemon, "run --once-per 1d nightly echo ran"), "");
 }
 
-/// A backup is restored while the daemon is stopped. The next one says that fences have fallen, until
-/// they are raised. Starting over with an empty directory is no fall.
+/// A backup is restored while the daemon is stopped. The next one says that fences have fallen,
+/// until they are raised. Starting over with an empty directory is no fall.
 #[test]
 fn a_restore_under_stopped_daemons_is_noticed() {
     let folder = tempfile::tempdir().unwrap();
@@ -136,8 +136,8 @@ fn a_restore_under_stopped_daemons_is_noticed() {
     assert!(next_fence(&daemon) == 1 && !reports_fall(&daemon));
 }
 
-/// An old copy of a lock file comes back under a running daemon, which says so until the fences have
-/// risen again.
+/// An old copy of a lock file comes back under a running daemon, which says so until the fences
+/// have risen again.
 #[test]
 fn a_lock_file_that_is_set_back_is_noticed() {
     let daemon = Daemon::start();

@@ -27,6 +27,9 @@ const END: &str = "# end of export\n";
 const HEADER: &str = "# The pools and hosts of a distrilock directory, for: distrilock pool apply FILE\n\
                       # Pauses are not kept here, and applying this file leaves them as they are.\n";
 
+/// How much of an unknown key a message repeats.
+const KEY_SHOWN_CHARS_MAX: usize = 256;
+
 /// Why a file cannot be applied.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FileError {
@@ -219,6 +222,7 @@ fn settings(name: &str, table: &DeTable<'_>, part: Part) -> Result<NameSettings,
                 settings.pause_after = (count > 0).then_some(count);
             }
             other => {
+                let other = String::from_iter(other.chars().take(KEY_SHOWN_CHARS_MAX));
                 let hint = if value.get_ref().is_table() { format!("; {QUOTE_DOTS}") } else { String::new() };
                 return Err(mistake(
                     key,

@@ -256,8 +256,8 @@ impl Mark {
         }
     }
 
-    /// Has the witness compare the mark with the fences that are known to have been granted. This may
-    /// wait for a file server.
+    /// Has the witness compare the mark with the fences that are known to have been granted. This
+    /// may wait for a file server.
     pub(in crate::daemon::storage) fn check_for_fall(&self) {
         self.witness.check(|| {
             let Some(file) = if_exists(self.dir.open(FENCE_MARK))? else { return Ok(None) };

@@ -86,7 +86,8 @@ impl Witness {
         Some((since_ms + RECORD_WITHIN_MS).saturating_sub(now_ms()))
     }
 
-    /// Takes note of fences that have replaced the `last` one in a lock file, which is still locked.
+    /// Takes note of fences that have replaced the `last` one in a lock file, which is still
+    /// locked.
     pub(super) fn observe(&self, lock_file: &CStr, last: Option<u64>, reservation: Reservation) {
         self.update(|state| {
             let mut reached = state.names.remove(lock_file).unwrap_or(0);
@@ -113,8 +114,8 @@ impl Witness {
     /// `read_mark` returns `None` if there is no mark. This may wait for a file server.
     pub(super) fn check(&self, read_mark: impl Fn() -> io::Result<Option<u64>>) {
         locked(&self.state).unrecorded_since_ms = None;
-        // The mark is read without its lock, so that no raise waits for us. A raise or a fresh start
-        // in the middle of the reading can make it seem low, but not twice.
+        // The mark is read without its lock, so that no raise waits for us. A raise or a fresh
+        // start in the middle of the reading can make it seem low, but not twice.
         let mut compared = self.compare(&read_mark);
         if matches!(compared, Ok(Some(_))) {
             compared = self.compare(&read_mark);
