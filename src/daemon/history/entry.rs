@@ -25,6 +25,8 @@ pub(super) struct Entry {
     pub(super) asked_at_ms: u64,
     /// `u64::MAX` while it goes on.
     pub(super) ended_at_ms: u64,
+    /// A summary by member reads only such events.
+    pub(super) has_members: bool,
     pub(super) location: Location,
 }
 
@@ -66,7 +68,14 @@ impl Index {
                 new
             }
         };
-        self.entries.push(Entry { lock, id, asked_at_ms, ended_at_ms, location });
+        self.entries.push(Entry {
+            lock,
+            id,
+            asked_at_ms,
+            ended_at_ms,
+            has_members: !event.members.is_empty(),
+            location,
+        });
         Some(())
     }
 

@@ -186,18 +186,18 @@ impl Reading {
         })
     }
 
-    /// Returns the events in a part of [`Self::by_name`] that overlap the period. It reads ahead
-    /// into the next names that are wanted.
+    /// Returns the needed events in a part of [`Self::by_name`]. It reads ahead into the next
+    /// names that are wanted.
     fn events_in(
         &self,
         part: Range<usize>,
-        period: &RangeInclusive<u64>,
+        is_needed: impl Fn(&Entry) -> bool,
         is_wanted: &dyn Fn(&LockName) -> bool,
     ) -> impl Iterator<Item = HistoryEvent> {
         part.filter_map(move |start| {
             let mut entries = self.by_name()[start..].iter().map(|place| &self.index.entries[*place]);
-            let entry = entries.next().filter(|entry| overlaps(entry, period))?;
-            let upcoming = entries.filter(|entry| overlaps(entry, period) && is_wanted(&entry.lock));
+            let entry = entries.next().filter(|entry| is_needed(entry))?;
+            let upcoming = entries.filter(|entry| is_needed(entry) && is_wanted(&entry.lock));
             self.loader.event(entry.id, entry.location, upcoming.map(|entry| entry.location), BATCH_BYTES_MAX)
         })
     }
@@ -212,7 +212,10 @@ impl Reading {
         let (after, period) = (query.after.as_deref().unwrap_or_default(), &(page.since_ms..=page.until_ms));
         for (lock, part) in self.names_from(after).filter(|(lock, _)| lock.as_str() != after && is_wanted(lock)) {
             let subject = Subject { lock: lock.as_str(), changes: &self.changes, period, now_ms: page.now_ms };
-            let Some(summary) = subject.summary(self.events_in(part, period, is_wanted)) else { continue };
+            let Some(summary) = subject.summary(self.events_in(part, |entry| overlaps(entry, period), is_wanted))
+            else {
+                continue;
+            };
             if !push_within(&mut page.summaries, summary, &mut bytes) {
                 page.next = page.summaries.last().map(|last| last.lock.clone());
                 return;
@@ -239,7 +242,8 @@ impl Reading {
             known.take_if(|known| known.pool != *pool || known.period != *period);
             let MemberSummaries { all, .. } = known.get_or_insert_with(|| {
                 let subject = Subject { lock: pool.as_str(), changes: &self.changes, period, now_ms: page.now_ms };
-                let all = subject.by_member(self.events_in(part.clone(), period, is_wanted));
+                let is_needed = |entry: &Entry| entry.has_members && overlaps(entry, period);
+                let all = subject.by_member(self.events_in(part.clone(), is_needed, is_wanted));
                 MemberSummaries { pool: pool.clone(), period: period.clone(), all }
             });
             for summary in &all[all.partition_point(|it| (pool.as_str(), digits(it).as_str()) <= after)..] {
