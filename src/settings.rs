@@ -7,11 +7,12 @@ use std::process::ExitCode;
 use std::str::FromStr;
 use std::time::Duration;
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, CommandFactory, Parser, ValueEnum};
 
 use crate::base::clock::millis;
 use crate::base::human_values::{self, HumanValueError};
+use crate::base::near_miss::{self, Synonyms};
 use crate::base::omit::is_omitted;
 use crate::base::origin::Origins;
 use crate::limits;
@@ -24,6 +25,20 @@ const TIME_MAX: Duration = Duration::from_secs(86_400);
 /// The exit status for a command line that makes no sense: EX_USAGE of sysexits(3), as that of the
 /// command.
 const USAGE: u8 = 64;
+
+/// What other daemons call these options. None of them leads to an option that lowers a guard.
+const SYNONYMS: &Synonyms = &[
+    ("access", &["token", "tokens", "toke", "token-file", "secret", "password", "auth", "acl", "rules", "allow"]),
+    ("tcp", &["listen", "bind", "address", "addr", "host", "port", "socket", "unix"]),
+    ("ws", &["http", "web", "metrics"]),
+    ("wss", &["https"]),
+    ("tls", &["ssl", "secure"]),
+    ("tls-cert", &["cert", "cert-file", "certificate"]),
+    ("tls-key", &["key", "key-file"]),
+    ("tls-client-ca", &["ca", "cacert", "ca-file", "tls-ca", "client-ca"]),
+    ("directory", &["dir", "data-dir", "lock-dir", "state-dir", "path"]),
+    ("log", &["log-level", "verbose", "debug", "quiet"]),
+];
 
 /// What `-h` prints: one screen, with the options that most people need.
 pub(crate) const SHORT_HELP: &str = "\
@@ -378,11 +393,23 @@ impl Settings {
     /// The exit status if there is nothing else to do.
     pub fn of_command_line() -> Result<Self, ExitCode> {
         Self::try_parse().map_err(|error| {
-            let error = Self::short_help().unwrap_or(error);
+            let mut error = Self::short_help().unwrap_or(error);
+            Self::correct_tips(&mut error);
             // Nobody may be there to read it.
             let _ = error.print();
             if error.use_stderr() { ExitCode::from(USAGE) } else { ExitCode::SUCCESS }
         })
+    }
+
+    /// Says what may have been meant by an unknown option.
+    fn correct_tips(error: &mut clap::Error) {
+        let mut command = Self::command();
+        command.build();
+        near_miss::correct_tips(error, &mut command, SYNONYMS);
+        if error.get(ContextKind::SuggestedArg).is_some_and(|option| option.to_string() == "--access") {
+            let tip = "it takes a file of access rules, which also lists the tokens; see: distrilock help token";
+            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        }
     }
 
     /// The short help, if the command line asks for it. clap does not say which flag it saw.

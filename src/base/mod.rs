@@ -14,6 +14,7 @@ pub(crate) mod label_index;
 pub(crate) mod moment;
 pub(crate) mod moved_member;
 pub(crate) mod name_pattern;
+pub(crate) mod near_miss;
 pub(crate) mod omit;
 pub(crate) mod origin;
 pub(crate) mod patience;

@@ -11,6 +11,10 @@ use serde::Serialize;
 pub(crate) enum Level {
     /// As it should be.
     Ok,
+    /// It is certain, but only the user knows whether it is meant. The exit status stays 0, and
+    /// programs that read JSON get a level that they know.
+    #[serde(rename = "unknown")]
+    Note,
     /// It cannot be seen from here, and is right unless somebody has changed a default. The exit
     /// status stays 0, since nothing on this host could make it go away.
     Unknown,
@@ -40,6 +44,11 @@ impl Finding {
     /// All is well.
     pub(crate) fn ok(check: &'static str, why: &'static str, found: impl Into<String>) -> Self {
         Self { check, level: Level::Ok, found: found.into(), why, remedy: None }
+    }
+
+    /// It may not be what the user means; with what to do then.
+    pub(crate) fn note(check: &'static str, why: &'static str, found: String, remedy: String) -> Self {
+        Self { check, level: Level::Note, found, why, remedy: Some(remedy) }
     }
 
     /// It cannot be seen from here; with how to check it.
@@ -88,7 +97,7 @@ pub(crate) fn report(
     let worst = findings
         .iter()
         .map(|finding| finding.level)
-        .filter(|level| *level != Level::Unknown)
+        .filter(|level| *level >= Level::Warning)
         .max()
         .unwrap_or(Level::Ok);
     if json {
@@ -99,6 +108,7 @@ pub(crate) fn report(
         for Finding { check, level, found, why, remedy } in findings {
             let word = match level {
                 Level::Ok => "ok",
+                Level::Note => "note",
                 Level::Unknown => "unknown",
                 Level::Warning => "warning",
                 Level::Wrong => "wrong",
@@ -110,7 +120,7 @@ pub(crate) fn report(
         }
     }
     Ok(match worst {
-        Level::Ok | Level::Unknown => 0,
+        Level::Ok | Level::Note | Level::Unknown => 0,
         Level::Warning => 1,
         Level::Wrong => 2,
     })

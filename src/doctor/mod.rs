@@ -73,6 +73,13 @@ pub(crate) fn default_directory_of(daemon: &str) -> Option<PathBuf> {
     locks::is_used_by(&directory, daemon).is_ok_and(|used| used).then_some(directory.path)
 }
 
+/// What a daemon on this lock directory would give its clients as `directory_id`.
+#[must_use]
+pub(crate) fn id_of(path: &Path) -> Option<String> {
+    let directory = Directory::find(&Settings::for_directory(Some(path.to_owned()))).ok()?;
+    directory.files().ok()?.shared_id().ok()
+}
+
 fn access(settings: &Settings) -> Finding {
     const CHECK: &str = "access";
     const WHY: &str = "whoever may lock can keep others waiting";

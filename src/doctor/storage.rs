@@ -26,7 +26,7 @@ pub(super) fn examine(directory: &Directory, findings: &mut Vec<Finding>) {
     match mount {
         Mount::Local => {
             findings.push(match doubt {
-                None => Finding::ok("file system", WHY, format!("{} is local: locks cannot be lost", path.display())),
+                None => Finding::ok("file system", WHY, format!("{} is local to this host; other hosts share its locks only by connecting to this host's daemon", path.display())),
                 Some(Doubt { found, remedy }) => {
                     Finding::warning("file system", "locks in a local directory exclude no other host", found, remedy)
                 }

@@ -459,7 +459,6 @@ fn bad_command_lines() {
         (&["run", "--note", &note, "x", "true"], "256 bytes"),
         (&["run", "--note", "a\u{1b}[2J", "x", "true"], "control"),
         (&["run", "-x", "-s", "x", "true"], "--exclusive"),
-        (&["run", "-n", "-w", "1", "x", "true"], "--nonblock"),
         (&["run", "-F", "-o", "x", "true"], "--close"),
         (&["run", "-F", "--max-hold", "1", "x", "true"], "--max-hold"),
         (&["run", "-s", "-N", "2", "x", "true"], "one holder"),

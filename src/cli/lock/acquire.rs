@@ -15,7 +15,7 @@ use super::connect::connect;
 use super::plan::LockPlan;
 use super::suspension::JobState;
 use super::time_limit::TimeLimit;
-use super::{holders, misuse, nesting, nesting_fallback, refusal, stop_monitor, waiting};
+use super::{holders, misuse, nesting, nesting_fallback, refusal, reservation, stop_monitor, waiting};
 use crate::base::patience::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::options::AcquireOptions;
@@ -237,6 +237,7 @@ pub(crate) async fn acquire(
             acquired = request => acquired,
             name = nesting_fallback::own_lock_in_the_way(&client, plan) => Err(CommandError::OwnLock(name)),
             never = waiting::show(&client, &names, &options.names, plan.audience, options.verbose) => match never {},
+            never = reservation::explain_wait(&client, options) => match never {},
             never = waiting::log_mismatches(&client, options, plan.audience) => match never {},
         }
     });
@@ -259,6 +260,9 @@ pub(crate) async fn acquire(
                 lock.get_or_insert_with(|| name.clone());
             }
             let error = refusal::explained(&client, plan, error).await;
+            if error.is_paused() {
+                reservation::explain(&client, options).await;
+            }
             if options.verbose && error.is_busy() {
                 say_who_holds(&client, options).await;
             }

@@ -1,16 +1,24 @@
 //! Warns of a request that takes a pool, or a pool's member, as if it were a plain lock, or that
-//! misspells a member. Such a request is granted, but does not do what its user most likely meant.
-//! Only an `--except` that narrowly misses a member is refused.
+//! misspells a member or a held lock. Such a request is granted, but does not do what its user most
+//! likely meant. Only an `--except` that narrowly misses a member is refused.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tokio::time::timeout;
 
 use super::pool_environment;
+use crate::base::patience::stretched;
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::options::AcquireOptions;
 use crate::cli::options::names::{as_argument, shown};
 use crate::cli::status;
 use crate::cli::text::output::{escaped, message};
+use crate::cli::text::warnings::has_reader;
 use distrilock_client::{Client, LockName, LockSettings, shell};
+
+/// How long the question about another spelling may delay a job.
+const SPELLING_WITHIN: Duration = Duration::from_millis(500);
 
 /// A request that is repeated, as with `--retry`, is warned of once.
 static HAS_ASKED: AtomicBool = AtomicBool::new(false);
@@ -64,10 +72,30 @@ pub(super) async fn warn(client: &Client, options: &AcquireOptions) {
         return;
     }
     for name in options.names.0.iter().chain(options.resources()).filter(|name| !options.pool.is(name)) {
+        warn_of_capitals(client, options, name).await;
         let settings = client.lock_settings(name).await;
         warning(name, &settings, options)
             .into_iter()
             .for_each(|warning| message(&format!("warning: {}", escaped(&warning))));
+    }
+}
+
+/// `Deploy` while `deploy` is held. Both may be meant, so cron is not told. A name without
+/// capitals costs no request.
+async fn warn_of_capitals(client: &Client, options: &AcquireOptions, name: &LockName) {
+    let lower = name.as_str().to_ascii_lowercase();
+    let is_requested = options.names.0.iter().chain(options.resources()).any(|own| own.as_str() == lower);
+    if is_requested || !(options.verbose || has_reader()) {
+        return;
+    }
+    if let Ok(Ok(peeked)) = timeout(stretched(SPELLING_WITHIN), client.peek(&lower)).await
+        && peeked.locked
+    {
+        message(&escaped(&format!(
+            "warning: {} is held, but {} is another lock, since names are case-sensitive (add -x if they are unrelated)",
+            shown(&lower),
+            shown(name.as_str())
+        )));
     }
 }
 

@@ -6,6 +6,7 @@
 //!   `suspension` deals with Ctrl-Z during it.
 //! - `account` gathers what is known of a name. `refusal` explains a busy lock with it, and
 //!   `misuse` warns of a pool or a member that is taken as a plain lock.
+//!   `reservation` says why somebody does not pass their own reservation.
 //! - `stop_time` is how long ending the work takes, which the client has to know.
 //! - `environment` and `guard_socket` are what a command that runs under a lock finds: variables,
 //!   and whom to ask. `nesting` deals with a lock under which this process already runs,
@@ -35,6 +36,7 @@ pub(super) mod other_servers;
 pub(super) mod plan;
 pub(super) mod pool_environment;
 pub(super) mod refusal;
+pub(super) mod reservation;
 pub(super) mod stop_monitor;
 pub(super) mod stop_time;
 pub(super) mod suspension;

@@ -63,7 +63,7 @@ impl<'a> LockPlan<'a> {
         Self {
             options,
             nonblock: options.nonblock,
-            wait: options.wait,
+            wait: options.wait(),
             retry: options.retry,
             markers: &[],
             tried: &[],

@@ -27,14 +27,14 @@ pub(crate) struct AcquireOptions {
     #[arg(short, long)]
     pub(crate) shared: bool,
 
-    /// Do not wait; fail if the lock is not free
-    #[arg(short, long = "nonblock", visible_aliases = ["nb", "nonblocking"], aliases = ["nowait", "no-wait"], conflicts_with = "wait")]
+    /// Do not wait, even with -w; fail if the lock is not free
+    #[arg(short, long = "nonblock", visible_aliases = ["nb", "nonblocking"], aliases = ["nowait", "no-wait"])]
     pub(crate) nonblock: bool,
 
     /// Wait for at most this time: seconds, or with units, as in 500ms, 10s, 5m, 1h30m; 0 is the
     /// same as -n
     #[arg(short, long, visible_alias = "timeout", value_name = "TIME", value_parser = values::time)]
-    pub(crate) wait: Option<Duration>,
+    pub(super) wait: Option<Duration>,
 
     /// If the daemon is away, or goes away during the wait, try again for this time; the place in
     /// the queue is lost. A lock that is held is lost with its daemon
@@ -102,6 +102,11 @@ impl AcquireOptions {
     /// still end a running job of the same number.
     pub(crate) fn may_be_repeated(&self) -> bool {
         self.replace.is_none_or(|whom| whom == Replace::Waiting && self.sequence.is_some())
+    }
+
+    /// The time of `-w`, unless `-n` overrides it. As in flock(1), their order does not matter.
+    pub(crate) fn wait(&self) -> Option<Duration> {
+        if self.nonblock { None } else { self.wait }
     }
 
     /// Whether `-n` or `-w` is given.

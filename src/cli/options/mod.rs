@@ -123,6 +123,11 @@ impl ServerOptions {
         }
     }
 
+    /// Whether the command line or the environment names a server.
+    pub(super) fn is_named(&self) -> bool {
+        !self.named.is_empty() || std::env::var("DISTRILOCK_SERVER").is_ok_and(|text| !text.trim().is_empty())
+    }
+
     /// The options that say which daemon to use and how, as they can be typed into a shell.
     pub(super) fn typed(&self) -> Vec<String> {
         let servers = self.named.iter().flat_map(|list| &list.0).map(|server| ("server", server.to_string()));

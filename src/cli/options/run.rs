@@ -3,7 +3,6 @@
 use std::ffi::{OsStr, OsString};
 use std::time::Duration;
 
-use clap::error::ContextKind;
 use clap::{Args, Command};
 use nix::sys::signal::Signal;
 
@@ -11,8 +10,9 @@ use super::acquire::AcquireOptions;
 use super::headings::{NO_HEADING, OF_COMMAND, OF_LOCK};
 use super::hosts::HostList;
 use super::period::Period;
-use super::usage_error::UsageError;
+use super::usage_error::{OPTION_SYNONYMS, UsageError};
 use super::values::{self, OnLost};
+use crate::base::near_miss;
 use crate::cli::status;
 use distrilock_client::LostError;
 
@@ -273,13 +273,9 @@ impl RunOptions {
     }
 }
 
-/// The option of `run` that clap suggests for this unknown one.
+/// The option of `run` that was probably meant by this unknown one.
 fn similar_option(unknown: &str) -> Option<String> {
-    if super::usage_error::means_where(unknown) {
-        return Some("--where".to_owned());
-    }
-    let error = RunOptions::augment_args(Command::new("run")).try_get_matches_from(["run", unknown]).err()?;
-    error.get(ContextKind::SuggestedArg).map(ToString::to_string)
+    near_miss::similar_option(&RunOptions::augment_args(Command::new("run")), unknown, OPTION_SYNONYMS)
 }
 
 /// Whether the command line has a `--` before these last words of it. clap does not say that.

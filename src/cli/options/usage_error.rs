@@ -6,6 +6,7 @@ use nix::unistd::Pid;
 
 use super::invocation::DISTRILOCK;
 use super::values::ValueError;
+use crate::base::near_miss::Synonyms;
 use distrilock_protocol::limits::{HELLO_NOTE_BYTES_MAX, KICK_REASON_BYTES_MAX, POOL_TAKE_MAX, WHERE_BYTES_MAX};
 use distrilock_protocol::selector::KINDS_MAX;
 
@@ -112,7 +113,18 @@ pub(crate) enum UsageError {
     OneString,
 }
 
-/// Whether an unknown option is what other tools call `--where`.
-pub(crate) fn means_where(option: &str) -> bool {
-    matches!(option.split('=').next(), Some("--label" | "--labels"))
-}
+/// What other tools call these options.
+pub(crate) const OPTION_SYNONYMS: &Synonyms = &[
+    ("where", &["label", "labels"]),
+    ("except", &["exclude"]),
+    ("hosts", &["host"]),
+    ("server", &["host", "address", "addr", "url", "endpoint", "endpoints"]),
+    ("wait", &["max-wait", "wait-time"]),
+    ("nonblock", &["try", "no-block", "fail-if-busy"]),
+    ("shared", &["read"]),
+    ("exclusive", &["write"]),
+    ("max-hold", &["ttl", "expire", "max-time"]),
+    ("once-per", &["every"]),
+    ("dry-run", &["dry"]),
+    ("end", &["undo", "cancel", "resume"]),
+];

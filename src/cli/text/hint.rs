@@ -8,7 +8,9 @@ use clap::{Command, CommandFactory, Error, Parser};
 
 use super::output::escaped;
 use super::programs::is_program;
-use crate::cli::options::usage_error::means_where;
+use super::warnings::number_after_nonblock;
+use crate::base::near_miss::{correct_tips, is_typo};
+use crate::cli::options::usage_error::OPTION_SYNONYMS;
 use crate::cli::options::{CommandLine, Verb, with_pool_as_name};
 use distrilock_client::shell;
 
@@ -20,8 +22,8 @@ const SYNONYMS: [(&str, &[&str]); 13] = [
     ("who", &["show", "get", "info", "inspect", "describe", "owner", "check"]),
     ("ls", &["list", "locks", "ps", "show", "get", "info", "status"]),
     ("kick", &["kill", "stop", "cancel", "break", "steal", "revoke", "force-unlock"]),
-    ("pause", &["freeze", "disable", "suspend"]),
-    ("resume", &["unpause", "unreserve", "unfreeze", "enable"]),
+    ("pause", &["freeze", "disable", "suspend", "block"]),
+    ("resume", &["unpause", "unreserve", "unfreeze", "enable", "unblock", "continue"]),
     ("history", &["log", "logs"]),
     ("status", &["health", "stats"]),
     ("set", &["add", "create", "new"]),
@@ -29,16 +31,19 @@ const SYNONYMS: [(&str, &[&str]); 13] = [
     ("apply", &["import"]),
 ];
 
+/// What people type to release a lock, which no verb does.
+const RELEASE_WORDS: [&str; 9] = ["unlock", "ulock", "nlock", "unhold", "release", "free", "rm", "remove", "delete"];
+
 /// Returns what to write instead of these arguments, if there is a guess, and removes clap's tips
 /// where they would mislead.
 pub(crate) fn hint(error: &mut Error, arguments: &[OsString]) -> Option<String> {
     // Its tip for an unknown option, `-- -u`, would take a lock named `-u`.
     error.remove(ContextKind::Suggested);
-    if error.get(ContextKind::InvalidArg).is_some_and(|option| means_where(&option.to_string()))
-        && error.get(ContextKind::SuggestedArg).is_some_and(|option| option.to_string() == "--lease")
-    {
-        error.insert(ContextKind::SuggestedArg, ContextValue::String("--where".to_owned()));
+    if !error.use_stderr() {
+        return None;
     }
+    correct_tips(error, &mut innermost_verb(arguments), OPTION_SYNONYMS);
+    keep_only_completions(error);
     let words: Vec<&str> = arguments.iter().skip(1).map(|word| word.to_str()).collect::<Option<_>>()?;
     let fails_alike = |at: &usize| parse(&words[..=*at]).is_err_and(|other| other.kind() == error.kind());
     let culprit = || (0..words.len()).find(fails_alike);
@@ -55,6 +60,33 @@ pub(crate) fn hint(error: &mut Error, arguments: &[OsString]) -> Option<String> 
     Some(escaped(&hint))
 }
 
+/// The verb whose options these arguments use, or the program if they have no verb.
+fn innermost_verb(arguments: &[OsString]) -> Command {
+    let mut root = CommandLine::command().ignore_errors(true);
+    root.build();
+    let all = root.try_get_matches_from_mut(arguments).unwrap_or_default();
+    let mut command = &root;
+    let mut matches = &all;
+    while let Some((name, inner_matches)) = matches.subcommand()
+        && let Some(inner) = command.find_subcommand(name)
+    {
+        command = inner;
+        matches = inner_matches;
+    }
+    command.clone()
+}
+
+/// Keeps the verbs that clap suggests only if they begin with the typed word. It would also
+/// suggest `kick` for `unkick`.
+fn keep_only_completions(error: &mut Error) {
+    let Some(ContextValue::Strings(mut verbs)) = error.remove(ContextKind::SuggestedSubcommand) else { return };
+    let Some(typed) = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string) else { return };
+    verbs.retain(|verb| verb.starts_with(&typed));
+    if !verbs.is_empty() {
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(verbs));
+    }
+}
+
 fn for_unknown_verb(words: &[&str], at: usize) -> Option<String> {
     let (before, word, after) = (&words[..at], words[at], &words[at + 1..]);
     if word == "reserve" {
@@ -67,6 +99,13 @@ fn for_unknown_verb(words: &[&str], at: usize) -> Option<String> {
     }
     let root = CommandLine::command();
     let parent = verb_of(before);
+    // These come first, since they look like the verbs that do the opposite.
+    if parent.is_none() && RELEASE_WORDS.contains(&word) {
+        return Some(how_to_release(before, after));
+    }
+    if ["undrain", "uncordon"].contains(&word) {
+        return valid(&[before, &["drain", "--end"], after]).map(|line| format!("you may mean: {line}"));
+    }
     let similar = similar_verb(parent.as_ref().map_or(Some(&root), |parent| root.find_subcommand(parent))?, word);
     // `check ./job` lacks its verb, and `pool pause` has one too many.
     let has_script = parent.is_none() && after.first().is_some_and(|next| next.contains('/') && is_program(next));
@@ -81,7 +120,6 @@ fn for_unknown_verb(words: &[&str], at: usize) -> Option<String> {
         return Some(format!("to see what {parent} can do: distrilock help {parent}"));
     }
     match (word, valid(&[before, &["run", word], after]), similar) {
-        ("unlock" | "release" | "free" | "rm" | "remove" | "delete", ..) => Some(how_to_release(before, after)),
         ("version", ..) => Some("you may mean: distrilock --version".to_owned()),
         (_, None, Some(verb)) => Some(format!("you may mean {verb}; see: distrilock help {verb}")),
         (_, line, _) => {
@@ -102,6 +140,10 @@ fn for_unknown_argument(words: &[&str], at: usize) -> Option<String> {
     if ["-u", "--unlock"].contains(&words[at]) && matches!(verb.as_deref(), None | Some("run" | "lock")) {
         return Some(how_to_release(&[], &words[at + 1..]));
     }
+    if verb.as_deref() == Some("lock") && words[at] == "--force" {
+        let verb_at = words.iter().position(|word| *word == "lock")?;
+        return Some(how_to_release(&words[..verb_at], &words[verb_at + 1..]));
+    }
     let Some(verb) = verb else {
         // The verb comes after its options, or there is none, as with flock(1).
         let root = CommandLine::command();
@@ -120,6 +162,12 @@ fn for_unknown_argument(words: &[&str], at: usize) -> Option<String> {
         "try" => &["run", "-n"],
         _ => return None,
     };
+    if !words[at].starts_with('-')
+        && !is_program(words[at])
+        && let Some(hint) = number_after_nonblock(&words[..at])
+    {
+        return Some(hint);
+    }
     let at = words.iter().position(|word| *word == verb)?;
     let line = valid(&[&words[..at], run, &words[at + 1..]]).map(as_run);
     line.or_else(|| {
@@ -136,10 +184,17 @@ fn for_text_as_name(words: &[&str], value: &str) -> Option<String> {
     Some(format!("if {value} is a name: {line}"))
 }
 
-fn how_to_release(global_options: &[&str], names: &[&str]) -> String {
-    let who = valid(&[global_options, &["who"], names]).or_else(|| valid(&[global_options, &["ls"]]));
+fn how_to_release(global_options: &[&str], words: &[&str]) -> String {
+    let mut names = words.to_vec();
+    names.retain(|word| !["--force", "-f", "--unlock", "-u"].contains(word));
+    let who = valid(&[global_options, &["who"], &names]).or_else(|| valid(&[global_options, &["ls"]]));
     let who = who.unwrap_or_else(|| "distrilock ls".to_owned());
-    format!("a lock is released when the distrilock run or lock that holds it ends; {who} says which one that is")
+    let kick = valid(&[global_options, &["kick"], &names, &["--reason", "stuck"]]);
+    let kick = kick.unwrap_or_else(|| "see distrilock help kick".to_owned());
+    format!(
+        "a lock is released when the distrilock run or lock that holds it ends; to see which one that is: {who}; to stop \
+         its work and free the lock: {kick}"
+    )
 }
 
 /// The verb of `parent` of which this word is a synonym or a misspelling.
@@ -148,18 +203,7 @@ fn similar_verb<'a>(parent: &'a Command, word: &str) -> Option<&'a str> {
     let verbs = || parent.get_subcommands().filter(|verb| !verb.is_hide_set()).map(Command::get_name);
     let mut meant = SYNONYMS.iter().filter(|(_, others)| others.contains(&word.as_str())).map(|(verb, _)| *verb);
     let synonym = meant.find(|meant| verbs().any(|verb| verb == *meant));
-    synonym.or_else(|| verbs().find(|verb| is_typo(word.as_bytes(), verb.as_bytes())))
-}
-
-/// Whether at most one letter was added, dropped, changed, or swapped with the next.
-fn is_typo(typed: &[u8], meant: &[u8]) -> bool {
-    let same = typed.iter().zip(meant).take_while(|(a, b)| a == b).count();
-    match (&typed[same..], &meant[same..]) {
-        ([a, b, typed @ ..], [c, d, meant @ ..]) if (a, b, typed) == (d, c, meant) => true,
-        (typed, meant) => {
-            typed.get(1..) == meant.get(1..) || typed.get(1..) == Some(meant) || meant.get(1..) == Some(typed)
-        }
-    }
+    synonym.or_else(|| verbs().find(|verb| is_typo(&word, verb)))
 }
 
 /// The verb among these words, which need not be a whole command line.

@@ -24,6 +24,7 @@ use std::io::{self, IsTerminal};
 
 use super::output::{complain, escaped, message};
 use super::programs::{file_name, is_program, launches};
+use crate::base::host::host_name;
 use crate::cli::options::names::{NamePattern, Names};
 use crate::cli::options::pool::PoolVerb;
 use crate::cli::options::{AcquireOptions, CommandLine, RunOptions, ServerOptions, Verb};
@@ -31,6 +32,9 @@ use distrilock_client::{Server, shell};
 
 /// Variables that CI systems set for their jobs: most of them, Jenkins, Azure Pipelines, TeamCity.
 const CI_VARIABLES: [&str; 4] = ["CI", "JENKINS_URL", "TF_BUILD", "TEAMCITY_VERSION"];
+
+/// What people guess that `DISTRILOCK_SERVER` is called, after `DISTRILOCK_`.
+const SERVER_GUESSES: [&str; 7] = ["HOST", "ADDR", "ADDRESS", "URL", "ENDPOINT", "SERVERS", "SOCKET"];
 
 /// Options of `run` that other programs are unlikely to have.
 const DISTINCTIVE_OPTIONS: [&str; 6] =
@@ -52,7 +56,12 @@ pub(crate) fn warn(line: &CommandLine, arguments: &[OsString]) {
         Verb::Run(options) | Verb::Elect(options) => {
             let run = RunLine::new(options, &words);
             let missing = run.missing_value().or_else(|| run.missing_name());
-            mistakes.extend([missing, run.second_name(), run.late_option(), run.ignored_string()]);
+            mistakes.extend([
+                missing,
+                run.count_as_name().or_else(|| run.second_name()),
+                run.late_option(),
+                run.ignored_string(),
+            ]);
             doubts.extend([run.bare_period(), run.unset_variable()]);
             acquire = Some(&options.acquire);
         }
@@ -62,6 +71,7 @@ pub(crate) fn warn(line: &CommandLine, arguments: &[OsString]) {
         Verb::LastRun(options) => doubts.push(options.names.doubtful_path().map(relative_path)),
         Verb::Pool(_) | Verb::Pause(_) | Verb::Resume(_) | Verb::Kick(_) | Verb::Drain(_) => {
             doubts.push(empty_server(&line.servers));
+            mistakes.push(ignored_server_variable(&line.servers));
         }
         _ => {}
     }
@@ -69,6 +79,11 @@ pub(crate) fn warn(line: &CommandLine, arguments: &[OsString]) {
         let leased = || options.leases.iter().find_map(|lease| lease.doubtful_path.as_deref());
         let path = options.names.doubtful_path().or_else(leased).map(relative_path);
         doubts.extend([path, unfinished_name(options, &words), empty_server(&line.servers)]);
+        mistakes.push(ignored_server_variable(&line.servers));
+    }
+    if matches!(line.verb, Verb::Peek(_) | Verb::Who(_) | Verb::Ls(_) | Verb::Wait(_) | Verb::Status(_) | Verb::Ping(_))
+    {
+        mistakes.push(ignored_server_variable(&line.servers));
     }
     let warning = |text: String| escaped(&format!("warning: {text}"));
     mistakes.into_iter().flatten().for_each(|text| complain(&warning(text)));
@@ -124,6 +139,42 @@ fn empty_server(servers: &ServerOptions) -> Option<String> {
     let is_empty = servers.named.is_empty() && env::var("DISTRILOCK_SERVER").is_ok_and(|text| text.trim().is_empty());
     is_empty
         .then(|| "$DISTRILOCK_SERVER is empty, so the default server is used; if you mean that, unset it".to_owned())
+}
+
+/// `DISTRILOCK_HOST=db1`, while the daemon of this host would grant the lock. A script may well
+/// have such a variable of its own, so it is a mistake only if it names another daemon.
+fn ignored_server_variable(options: &ServerOptions) -> Option<String> {
+    if options.is_named() {
+        return None;
+    }
+    let mut variables = SERVER_GUESSES.iter().map(|guess| format!("DISTRILOCK_{guess}"));
+    let variable = variables.find(|name| env::var_os(name).is_some_and(|value| !value.is_empty()))?;
+    let wanted = env::var(&variable).ok()?;
+    let used = options.list().ok()?.first()?.to_string();
+    let is_local = used.starts_with("unix:") || names_this_host(&used);
+    if !is_local || used.ends_with(&wanted) || names_this_host(&wanted) {
+        return None;
+    }
+    Some(format!(
+        "${variable} is ignored, and the daemon at {used} is used; write: export DISTRILOCK_SERVER=\"${variable}\""
+    ))
+}
+
+/// Whether the host in an address is this one, as far as that shows without a name server.
+fn names_this_host(address: &str) -> bool {
+    let host = address.rsplit("://").next().unwrap_or(address);
+    let first_label = host.split(['.', ':', '/']).next();
+    host.starts_with("[::1]") || [Some("127"), Some("localhost"), host_name().split('.').next()].contains(&first_label)
+}
+
+/// `-n 3` among these words, as `consul lock` writes a semaphore.
+pub(super) fn number_after_nonblock(words: &[&str]) -> Option<String> {
+    let pair = words.windows(2).find(|pair| pair[0] == "-n")?;
+    let number: u16 = pair[1].parse().ok()?;
+    Some(format!(
+        "-n takes no number, so {number} is taken as the name of the lock; for one of {number} slots, write -N {number}; to \
+         wait for {number} s at most, write -w {number}"
+    ))
 }
 
 /// `--ca FILE --server HOST`, without `tls://`.
@@ -182,6 +233,17 @@ impl<'a> RunLine<'a> {
                  value, put -- after it"
             )
         })
+    }
+
+    /// `run -n 3 licence CMD`. A lock may be called 3, but then a program follows.
+    fn count_as_name(&self) -> Option<String> {
+        let own: Vec<&str> = self.own.iter().map(String::as_str).collect();
+        let warning = number_after_nonblock(&own)?;
+        let first = self.command.first()?;
+        if self.is_delimited() || first.starts_with('-') || first.contains('/') || is_program(first) {
+            return None;
+        }
+        Some(warning)
     }
 
     /// `run db cache -- CMD`, or a pattern that the shell has expanded.

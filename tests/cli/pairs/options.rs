@@ -61,7 +61,7 @@ pub(super) const ROWS: &[Row] = &[
     row(&["--lease=RESOURCE=1:2"], &["--shared"], |run| run.leases = true),
     row(&["NAMES", "--any"], &["--lease"], |run| (run.two_names, run.any) = (true, true)),
     row(&["--nonblock"], &[], |run| run.nonblock = true),
-    row(&["--wait=1h"], &["--nonblock"], |run| run.has_time_limit = true),
+    row(&["--wait=1h"], &[], |run| run.has_time_limit = true),
     row(&["--retry=1m"], &[], |_| {}),
     row(&["--priority=5"], &[], |_| {}),
     row(&["--fence"], &[], |_| {}),

@@ -8,6 +8,8 @@ mod daemon;
 mod empty_variables;
 mod harness;
 mod hints;
+mod mistaken_locks;
 mod new_clients;
 mod options;
 mod settings;
+mod tips;

@@ -12,12 +12,13 @@ use crate::cli::error::{CommandError, VerbError, describe_connect, status_of_con
 use crate::cli::lock::connect::{block_on, connect_beside, connect_to_ask};
 use crate::cli::lock::health::DaemonHealth;
 use crate::cli::lock::other_servers::Other;
+use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::{DoctorOptions, ServerOptions};
 use crate::cli::status;
 use crate::cli::text::output;
 use crate::doctor::{self, Finding};
 use crate::settings::Settings;
-use distrilock_client::{ConnectError, Server};
+use distrilock_client::{ConnectError, Server, shell};
 use distrilock_protocol::v1::{Impact, ProblemReport};
 
 /// Why it is not known which directory to examine.
@@ -84,25 +85,44 @@ fn findings_of(server: &Server, health: &DaemonHealth) -> Vec<Finding> {
 }
 
 /// Asks this host's daemon, if one runs on the directory. Only on a Unix socket does a daemon say
-/// where its directory is.
+/// where its directory is; of one that the user names otherwise, only its id can be compared.
 fn ask_daemon_of(directory: &Path, servers: &ServerOptions) -> Vec<Finding> {
     let Ok(directory) = directory.canonicalize() else { return Vec::new() };
     let asked = block_on(async {
         let mut elsewhere = None;
-        for server in servers.list()?.into_iter().filter(|server| matches!(server, Server::Unix(_))) {
+        for server in
+            servers.list()?.into_iter().filter(|server| servers.is_named() || matches!(server, Server::Unix(_)))
+        {
             let Ok(client) = connect_beside(server, servers).await else { continue };
-            let Some(path) = &client.welcome().path else { continue };
+            let Some(path) = &client.welcome().path else {
+                if let Some(id) = &client.welcome().directory_id
+                    && doctor::id_of(&directory).is_some_and(|own| own != *id)
+                {
+                    elsewhere = Some(not_used(&directory, client.server(), None));
+                }
+                continue;
+            };
             if Path::new(path) == directory {
                 return Ok(findings_of(client.server(), &DaemonHealth::ask(&client).await));
             }
-            let found = output::escaped(&format!("{} uses another directory, {path}", client.server()));
-            let remedy = "if it should use this one, set its --directory; to examine its own, leave DIR out";
-            elsewhere =
-                Some(Finding::unknown("daemon", "a directory that no daemon uses only looks healthy", found, remedy));
+            elsewhere = Some(not_used(&directory, client.server(), Some(path.as_str())));
         }
         Ok(elsewhere.into_iter().collect())
     });
     asked.unwrap_or_default()
+}
+
+/// The daemon has another directory, which is at `its_path` if it says so.
+fn not_used(directory: &Path, server: &Server, its_path: Option<&str>) -> Finding {
+    const WHY: &str = "the other findings say nothing about that daemon's locks";
+    let mut found = format!("the daemon at {server} does NOT use {}; it uses another directory", directory.display());
+    let mut remedy =
+        format!("if it should use this one, start it with --directory {}", shell::word(&directory.to_string_lossy()));
+    if let Some(path) = its_path {
+        found = format!("{found}, {path}");
+        remedy = format!("{remedy}; to examine its own: {DISTRILOCK} doctor {}", shell::word(path));
+    }
+    Finding::note("daemon", WHY, output::escaped(&found), output::escaped(&remedy))
 }
 
 /// Whether another server that is named uses the same lock directory.

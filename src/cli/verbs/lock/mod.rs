@@ -84,7 +84,7 @@ pub(super) fn main_of_try(
     servers: &ServerOptions,
     arguments: &[OsString],
 ) -> Result<u8, CommandError> {
-    if let Some(wait) = options.acquire.wait {
+    if let Some(wait) = options.acquire.wait() {
         return Err(UsageError::TryWaits { locks: typed(&options), wait }.into());
     }
     options.acquire.nonblock = true;

@@ -15,6 +15,7 @@ pub(super) mod resume;
 mod set;
 mod table;
 mod target;
+mod unknown_name;
 
 use serde_json::json;
 

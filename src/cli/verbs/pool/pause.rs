@@ -8,6 +8,7 @@ use super::advice::{pools_of, suggestion, warn};
 use super::change::{SettingsError, failure, failure_of_pools, is_unknown_change, report};
 use super::in_use;
 use super::target::{Target, bare_name};
+use super::unknown_name;
 use crate::base::name_pattern;
 use crate::base::wildcard::matches;
 use crate::cli::error::CommandError;
@@ -54,6 +55,7 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions)
     let status = report(&done, options.what.reply, said)?;
     warn_of_name(&options.what.configured.typed, &all);
     warn_of_members(targets[0], reason, &all);
+    unknown_name::warn_if_unused(client, targets[0], options, &all).await;
     if let Some(member) = bare_name(&options.what, &all).filter(|member| pools_of(&all, member).len() > 1) {
         let commands = commands_for_members(member, options, &all);
         let text = escaped(&format!("only the lock {member} is paused, since several pools have such a member"));

@@ -33,6 +33,7 @@ use crate::cli::error::{CommandError, VerbError};
 use crate::cli::lock::acquire::{AcquiredLock, acquire};
 use crate::cli::lock::holders::{self, SHOWN_WITHIN};
 use crate::cli::lock::plan::LockPlan;
+use crate::cli::lock::reservation;
 use crate::cli::lock::time_limit::TimeLimit;
 use crate::cli::options::names::Names;
 use crate::cli::options::period::Period;
@@ -133,7 +134,10 @@ impl Run<'_> {
                 acquired => return acquired,
             },
             not_due = self.watch(&client) => return Err(not_due.into()),
-            paused = self.paused(&client) => paused,
+            paused = self.paused(&client) => {
+                reservation::explain(&client, options).await;
+                paused
+            }
         };
         let last_look = async {
             // A run at another daemon is not known to be under way until that daemon shows it.
@@ -153,7 +157,7 @@ impl Run<'_> {
     /// silenced job would otherwise pile up, and one of them start at the end of the pause.
     async fn paused(&self, client: &Client) -> CommandError {
         let asked = &self.options.acquire;
-        if self.options.join || asked.wait.is_some() {
+        if self.options.join || asked.wait().is_some() {
             return pending().await;
         }
         let mut rest = PAUSES[0];

@@ -1,0 +1,71 @@
+//! Which option somebody meant by one that does not exist.
+//!
+//! clap suggests whatever has many letters in common, and opposites usually do: `--nonblock` for
+//! `--block`, `--open` for `--token`. Here a suggestion needs a listed synonym, a single slip of
+//! the finger, or the beginning of an option. Adding or dropping `no` or `un` is none of these.
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{Command, Error};
+
+/// Options, and what people call them who know other tools. All are without their dashes.
+pub(crate) type Synonyms = [(&'static str, &'static [&'static str])];
+
+/// A shorter word resembles too many others, as `all` does `allow`.
+const LETTERS_MIN: usize = 4;
+
+/// Replaces clap's guesses of options and values in an error of this command.
+pub(crate) fn correct_tips(error: &mut Error, command: &mut Command, synonyms: &Synonyms) {
+    // The message lists all possible values anyway.
+    error.remove(ContextKind::SuggestedValue);
+    if error.kind() != ErrorKind::UnknownArgument {
+        return;
+    }
+    if error.remove(ContextKind::SuggestedArg).is_some() {
+        // clap has put its guess into the usage line as well.
+        error.insert(ContextKind::Usage, ContextValue::StyledStr(command.render_usage()));
+    }
+    let Some(typed) = error.get(ContextKind::InvalidArg).map(ToString::to_string) else { return };
+    if let Some(option) = similar_option(command, &typed, synonyms) {
+        error.insert(ContextKind::SuggestedArg, ContextValue::String(option));
+    }
+}
+
+/// The option of this command that was probably meant. Both have their dashes.
+pub(crate) fn similar_option(command: &Command, typed: &str, synonyms: &Synonyms) -> Option<String> {
+    let word = typed.strip_prefix("--")?.split('=').next()?.to_ascii_lowercase().replace('_', "-");
+    let mut spellings = Vec::new();
+    for argument in command.get_arguments().filter(|argument| !argument.is_hide_set()) {
+        let Some(option) = argument.get_long() else { continue };
+        spellings.push((option, option));
+        for alias in argument.get_all_aliases().unwrap_or_default() {
+            spellings.push((alias, option));
+        }
+        if synonyms.iter().any(|(meant, others)| *meant == option && others.contains(&word.as_str())) {
+            return Some(format!("--{option}"));
+        }
+    }
+    if word.len() < LETTERS_MIN {
+        return None;
+    }
+    let mut candidates: Vec<_> = spellings.iter().filter(|(spelling, _)| is_typo(&word, spelling)).collect();
+    if candidates.is_empty() {
+        candidates = spellings.iter().filter(|(spelling, _)| spelling.starts_with(&word)).collect();
+    }
+    let (_, shortest) = candidates.iter().min_by_key(|(_, option)| option.len())?;
+    // `--mix-hold` is as near to `--min-hold` as to `--max-hold`.
+    if candidates.iter().any(|(_, option)| !option.starts_with(*shortest)) {
+        return None;
+    }
+    Some(format!("--{shortest}"))
+}
+
+/// Whether at most one letter was added, dropped, changed, or swapped with the next.
+pub(crate) fn is_typo(typed: &str, meant: &str) -> bool {
+    let same = typed.bytes().zip(meant.bytes()).take_while(|(a, b)| a == b).count();
+    match (&typed.as_bytes()[same..], &meant.as_bytes()[same..]) {
+        ([a, b, typed @ ..], [c, d, meant @ ..]) if (a, b, typed) == (d, c, meant) => true,
+        (typed, meant) => {
+            typed.get(1..) == meant.get(1..) || typed.get(1..) == Some(meant) || meant.get(1..) == Some(typed)
+        }
+    }
+}
