@@ -130,6 +130,12 @@ impl Identity {
         self.token.is_some() || self.certificate.is_some() || matches!(self.origin, Origin::Unix(_))
     }
 
+    /// What a refusal calls it. "anyone may not" would read as if nobody may.
+    #[must_use]
+    pub(crate) fn in_refusal(&self) -> String {
+        if self.is_known() { self.to_string() } else { "an anonymous client".to_owned() }
+    }
+
     /// The name under which its sessions are counted together. `peer` is the address from which one
     /// of them connected, with its port.
     pub(super) fn quota_key(&self, peer: &str) -> String {

@@ -228,6 +228,7 @@ impl Access {
             (Right::Reserve, Some(lock)) => format!("reserve members of {lock}"),
             (Right::Configure | Right::Reserve, None) => "pause all locks or change their settings".into(),
         };
+        let who = who.in_refusal();
         let contact = allowed.rules.contact().unwrap_or("the administrator of the daemon");
         if let Some(most) = allowed.lower_priority(demand) {
             return Err(format!(
@@ -239,6 +240,16 @@ impl Access {
             right => format!(" for the right \"{right}\""),
         };
         Err(format!("{who} may not {what}: no access rule allows it; ask {contact}{right}"))
+    }
+
+    /// The rights that somebody has for at least one name. This is for display, and grants nothing.
+    pub(crate) fn rights(&self, who: &Identity) -> Vec<&'static str> {
+        let allowed = self.allowed(who, None);
+        let has = |right: Right| match &allowed {
+            Some(allowed) => allowed.rules.gives_anywhere(allowed.picked(), right),
+            None => check_without_rules(who, right, None).is_ok(),
+        };
+        RIGHTS.iter().filter(|(_, right)| has(*right)).map(|(word, _)| *word).collect()
     }
 
     /// Who a session is that presents a token.
@@ -369,6 +380,7 @@ fn check_without_rules(who: &Identity, right: Right, socket: Option<&Path>) -> R
                 .to_owned()
         }
     };
+    let who = who.in_refusal();
     Err(format!("{who} may not {what}: {remedy}; or write access rules ({DEFAULT_FILE})"))
 }
 

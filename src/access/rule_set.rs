@@ -22,7 +22,8 @@ pub(super) fn none_of(count: usize) -> Bits {
     vec![0; count.div_ceil(64)].into()
 }
 
-fn has(bits: &[u64], number: u32) -> bool {
+/// Whether the rule of this number is among them.
+pub(super) fn has(bits: &[u64], number: u32) -> bool {
     bits[number as usize / 64] >> (number % 64) & 1 == 1
 }
 

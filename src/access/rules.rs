@@ -19,7 +19,7 @@ use serde::Deserialize;
 use super::globs::Globs;
 use super::identity::Identity;
 use super::quota::Limits;
-use super::rule_set::{Bits, RuleSet};
+use super::rule_set::{self, Bits, RuleSet};
 use super::subjects::Subjects;
 use super::token::TokenHash;
 use crate::base::sync::locked;
@@ -210,6 +210,11 @@ impl Rules {
     pub(crate) fn allows(&self, picked: &Picked, demand: Demand<'_>) -> Option<usize> {
         let Demand { right, lock, want } = demand;
         self.first(picked, lock, |rule| rule.gives(right) && rule.fits(want))
+    }
+
+    /// Whether an identity has a right for at least one name.
+    pub(super) fn gives_anywhere(&self, picked: &Picked, right: Right) -> bool {
+        (0..).zip(&self.rules).any(|(number, rule)| rule_set::has(&picked.rules, number) && rule.gives(right))
     }
 
     /// Whether an identity may acquire a lock in every way; `None`: every lock.

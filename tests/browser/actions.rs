@@ -154,15 +154,21 @@ fn a_kick_ends_only_whom_it_names() {
     let browser = open(&daemon);
     go(&browser, "open=rig");
     ["hung", "far"].iter().for_each(|name| shows(&browser, "detail-body .holders", name));
+    let is_grey = || browser.is("document.querySelector('[aria-label^=\"Kick all\"]').matches('.denied')");
+    eventually("a stranger is not offered a kick", is_grey);
     begin(&browser, "Kick the holder of c", &[]);
     shows(&browser, "act-effect", "Only the daemon on");
     assert!(browser.is("document.getElementById('act-confirm').hidden"));
     begin(&browser, "Kick the holder of a", &[("reason", "it hangs")]);
     shows(&browser, "act-effect", "stops the work of hung.");
+    shows(&browser, "act-effect", "You do not have the right \"kick\"");
     confirm(&browser, "may = [\"kick\"]");
     fill(&browser, &[("token", "ops")]);
     confirm(&browser, "Told 1 session to stop");
     assert!(hung.receive().to_string().contains("it hangs"));
+    let rights = "fetch('api/v1/node', {headers: {Authorization: 'Bearer ops'}}).then((it) => it.json()).then((it) => it.rights)";
+    assert_eq!(browser.value(rights), json!(["look", "lock", "kick", "configure", "reserve"]));
+    eventually("ops is offered everything", || browser.is("!document.querySelector('.denied')"));
 
     go(&browser, "open=deploy");
     begin(&browser, "Kick the holder of deploy", &[("reason", "too late")]);
@@ -188,7 +194,8 @@ fn without_rules_the_page_gives_a_command() {
     shows(&browser, "empty", "Open deploy.*");
     browser.click("#empty .actions button");
     begin(&browser, "Pause deploy.*", &[("reason", "-it's a freeze"), ("hours", "72")]);
-    confirm(&browser, "a token or a client certificate");
+    shows(&browser, "act-effect", "a token or a client certificate");
+    assert!(browser.is("document.getElementById('act-confirm').hidden"), "what cannot work is not offered");
     assert!(settings(&mut V1::connect(&socket), "deploy.*").is_null());
     assert_eq!(ended(shell(&text(&browser, "act-command code"))).code(), 0);
     shows(&browser, "detail", ": -it's a freeze");

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::actions::{begin, configure, go};
 use crate::chromium::Browser;
-use crate::page::{counts, is_content, shows};
+use crate::page::{counts, is_content, shows, text};
 use crate::picture::{QUICKLY, TESTERS, Who, daemon, past_of_the_rigs, rules, save, session};
 
 /// The visitor is signed in, and what the scene has just done lies further back in the history.
@@ -77,6 +77,14 @@ fn pictures() {
     ["still held", "job failed", "paused", "reserved"].iter().for_each(|kind| shows(&browser, "legend", kind));
     shows(&browser, "grants", "0");
     save(&browser, "lab");
+    shows(&browser, "storage", "Working");
+    // One rig is paused and one is reserved: no other number may claim to count the pauses.
+    shows(&browser, "window", "2 unavailable");
+    assert_eq!(text(&browser, "show-paused"), "Paused or reserved");
+    browser.resize(1200, 800);
+    let are_whole = "[...document.querySelectorAll('#window .name, #window .name span')].every((it) => it.scrollWidth <= it.clientWidth)";
+    eventually("names and counts are not cut off", || browser.is(&format!("innerWidth === 1200 && {are_whole}")));
+    save(&browser, "laptop");
     browser.resize(390, 844);
     go(&browser, "view=members");
     shows(&browser, "window", "Pixel 7");

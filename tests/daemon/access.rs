@@ -81,7 +81,10 @@ fn everyone_gets_what_the_rules_say() {
     user.acquire("private");
     let mut stranger = place.tcp();
     stranger.request(json!({"op": "hello", "name": "token:ci", "user": "root"}));
-    refused(&stranger.request(json!({"op": "acquire", "lock": "ci-1"})), &["anyone", "ci-1", "ops@example.com"]);
+    refused(
+        &stranger.request(json!({"op": "acquire", "lock": "ci-1"})),
+        &["an anonymous client may not", "ci-1", "ops@example.com"],
+    );
     refused(&stranger.request(json!({"op": "acquire", "locks": ["ci-1", "public"]})), &["ci-1"]);
     refused(&stranger.request(json!({"op": "peek", "lock": "private"})), &["private"]);
     refused(&stranger.request(json!({"op": "kick", "lock": "public", "reason": "x"})), &["end the sessions"]);
@@ -185,10 +188,10 @@ fn clients_of_a_proxy_are_not_local() {
     Ws::connect(&address).acquire("ci-1");
     let mut remote = Ws::with_headers(&address, &[("X-Forwarded-For", "198.51.100.7")]).unwrap();
     let acquire = || json!({"op": "acquire", "lock": "ci-2"});
-    refused(&remote.request(acquire()), &["anyone", "ci-2"]);
+    refused(&remote.request(acquire()), &["an anonymous client", "ci-2"]);
     manager.leave();
     manager.run("");
-    refused(&remote.request(acquire()), &["anyone", "ci-2"]);
+    refused(&remote.request(acquire()), &["an anonymous client", "ci-2"]);
     assert_eq!(remote.request(json!({"op": "hello", "token": TOKEN}))["identity"], "token:ci");
     remote.acquire("ci-2");
 }

@@ -161,7 +161,7 @@ impl Session {
         for _ in 0..CHECKED_AT_ONCE {
             let Some(lock) = self.held.next(last_checked.as_ref()) else { return };
             if !self.may_keep(&allowed, lock) {
-                let reason = format!("{identity} may not lock {lock} any more");
+                let reason = format!("{} may not lock {lock} any more", identity.in_refusal());
                 let revocation =
                     Revocation::new(Cause::Order, "the access rules".into(), reason, Millis(KICK_AFTER_MS.into()));
                 return self.revoke(&revocation, out);

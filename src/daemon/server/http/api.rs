@@ -122,6 +122,8 @@ struct Node {
     #[serde(flatten)]
     health: HealthReport,
     draining: bool,
+    /// What the caller may do with at least one name.
+    rights: Vec<&'static str>,
     sessions: usize,
     sessions_max: usize,
     locks: usize,
@@ -280,7 +282,7 @@ pub(super) async fn daemons(site: &Site) -> Response {
 }
 
 /// What is known of this daemon and its storage.
-pub(super) async fn node(site: &Site, pool: DescriptorPool) -> Response {
+pub(super) async fn node(site: &Site, who: &Identity, pool: DescriptorPool) -> Response {
     let shared = &site.shared;
     let checkup = shared.health_check.health().await;
     let health = Diagnosis::of(shared, &checkup, pool == DescriptorPool::Reserve).report(true);
@@ -303,6 +305,7 @@ pub(super) async fn node(site: &Site, pool: DescriptorPool) -> Response {
         kind: shared.locks.storage.kind(),
         health,
         draining: shared.locks.is_draining(),
+        rights: shared.access.rights(who),
         sessions: shared.locks.mailboxes.count(),
         sessions_max: shared.settings.sessions,
         locks,

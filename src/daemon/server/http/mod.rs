@@ -162,7 +162,7 @@ impl Site {
             Route::Events => history::page(self, &who, &query, false).await,
             Route::Summary => history::page(self, &who, &query, true).await,
             Route::Daemons => Ok(api::daemons(self).await),
-            Route::Node => Ok(api::node(self, pool).await),
+            Route::Node => Ok(api::node(self, &who, pool).await),
         }
     }
 }

@@ -2,12 +2,14 @@
 
 const subjectOf = (name, member) => (member == null ? shownName(name) : `${member} of ${shownName(name)}`);
 
-/** A button that opens the dialog for the action that `describe` returns. */
-function actionButton(verb, subject, describe) {
+/** A button that opens the dialog for the action that `describe` returns, and that takes at least `right`. */
+function actionButton(verb, subject, describe, right = "configure") {
   const button = make("button", "", verb);
   button.type = "button";
   button.ariaLabel = visible(`${verb} ${subject}`);
-  button.onclick = () => openDialog({ verb, title: `${verb} ${subject}?`, right: "configure", ...describe() });
+  button.dataset.right = right;
+  markRight(button);
+  button.onclick = () => openDialog({ verb, title: `${verb} ${subject}?`, right, ...describe() });
   return button;
 }
 
@@ -21,7 +23,7 @@ function lockActions(name) {
   return actionBar(
     actionButton(...whole("Pause"), () => pausing(name)),
     actionButton(...whole("Reserve"), () => reserving(name)),
-    lock?.holders.length && actionButton(...kick, () => kickingHolders(name)),
+    lock?.holders.length && actionButton(...kick, () => kickingHolders(name), "kick"),
     named?.size && actionButton("Resize", subject, () => resizing(named)),
     named?.members.length && actionButton("Add a member", `to ${subject}`, () => adding(name)),
   );
@@ -29,11 +31,11 @@ function lockActions(name) {
 
 function memberActions({ pool, name, labels, mayBeHeld, isRemoved }) {
   const subject = subjectOf(pool, name);
-  const kick = mayBeHeld && actionButton("Kick", `the holder of ${subject}`, () => kickingHolders(pool, name));
+  const kick = mayBeHeld && actionButton("Kick", `the holder of ${subject}`, () => kickingHolders(pool, name), "kick");
   if (isRemoved) return actionBar(kick);
   return actionBar(
     actionButton("Pause", subject, () => pausing(pool, name)),
-    actionButton("Reserve", subject, () => reserving(pool, name)),
+    actionButton("Reserve", subject, () => reserving(pool, name), "reserve"),
     kick,
     actionButton("Label", subject, () => labelling(pool, name, labels ?? {})),
     actionButton("Remove", subject, () => removing(pool, name)),
@@ -84,7 +86,6 @@ const identitiesIn = (text) => text.split(",").map((one) => one.trim());
 const reserving = (name, member) => ({
   effect: "Jobs that hold it finish. After that, only jobs with one of these identities get it.",
   fields: { reason: "", allow: "me", hours: "" },
-  right: member == null ? "configure" : "reserve",
   warning: ({ reason }) => pauseWarning({ name, member, reason }),
   words: (values) => pauseWords(name, member, values, ...identitiesIn(values.allow).flatMap((one) => ["--allow", resolved(one)])),
   run({ reason, allow: text, hours }) {

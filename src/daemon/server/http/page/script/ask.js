@@ -40,6 +40,7 @@ function learn(next) {
     if (samples.length > SAMPLES) samples.shift();
   }
   node = next;
+  setRights(node.rights);
   showDaemon();
   soon();
 }

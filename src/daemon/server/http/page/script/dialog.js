@@ -22,12 +22,14 @@ function openDialog(next) {
   // The outcome of an action must not be taken for that of the next one.
   if (at("act").dataset.stage === "busy") return at("act").showModal();
   action = next;
+  const lack = lacks(action.right) ? `You do not have the right "${action.right}". ${remedyFor(action.right)}` : "";
+  if (lack && !canSignIn()) action.obstacle ??= lack;
   put(at("act-title"), action.title);
-  put(at("act-effect"), action.obstacle ?? action.effect);
+  put(at("act-effect"), action.obstacle ?? `${action.effect} ${lack}`.trim());
   put(at("act-confirm"), action.verb);
   at("act-confirm").classList.toggle("harsh", Boolean(action.isHarsh));
   for (const { name } of at("act-fields").elements) showField(name, action.fields?.[name]);
-  if (action.needsToken || (!visitor.identity && canSignIn() && !action.obstacle)) showField("token", "");
+  if (action.needsToken || ((lack || !visitor.identity) && canSignIn() && !action.obstacle)) showField("token", "");
   at("act-token").required = Boolean(action.needsToken);
   at("act-shell").open = Boolean(action.obstacle);
   setStage("asking");

@@ -38,7 +38,7 @@ function showDaemon() {
   document.title = `${visible(node.node)}: locks`;
   chart(rates);
   const { server, error, calls, oldest_call_ms: oldest } = storage;
-  put(at("storage"), error ? "Fails" : server && server.margin_ms === 0 ? "Locks in doubt" : "Answers");
+  put(at("storage"), error ? "Failing" : server && server.margin_ms === 0 ? "Locks in doubt" : "Working");
   at("storage").dataset.state = error || (server && server.margin_ms === 0) ? "bad" : "good";
   at("lease").hidden = !server;
   if (server) at("margin").style.width = `${Math.min(100, (100 * server.margin_ms) / server.lease_ms)}%`;

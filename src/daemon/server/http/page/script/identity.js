@@ -8,6 +8,21 @@ const hello = (secret) => ({ op: "hello", version: 1, name: "browser", note: "wa
 /** A token does not leave this host unless it is encrypted. */
 const canSignIn = () => visitor.hasTokens && isSecureContext;
 
+/** Whether the daemon has said that the visitor has this right for no name at all. */
+const lacks = (right) => Boolean(right && visitor.rights && !visitor.rights.includes(right));
+
+/** Greys out a button whose right is missing. It still leads to signing in, or to a command. */
+function markRight(button) {
+  const { right } = button.dataset;
+  button.classList.toggle("denied", lacks(right));
+  button.title = lacks(right) ? `You do not have the right "${right}"` : "";
+}
+
+function setRights(rights) {
+  visitor.rights = rights;
+  document.querySelectorAll("button[data-right]").forEach(markRight);
+}
+
 function welcomed({ node: host, identity, tokens }) {
   here = host;
   Object.assign(visitor, { identity, hasTokens: Boolean(tokens) });
@@ -24,6 +39,8 @@ async function signIn(secret) {
   token = secret;
   sessionStorage.setItem("token", token);
   welcomed(reply);
+  // They are unknown until the daemon is asked again.
+  setRights(undefined);
   at("login").hidden = true;
   say({ id: "watch", op: "watch", all: true });
   settings.due = 0;

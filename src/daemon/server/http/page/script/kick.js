@@ -22,7 +22,6 @@ function kicking(sessions, whom, targetWords, check) {
   const spared = far.length && own.length ? `Holders at the daemon on ${daemonsText(far)} are not affected. Kick them there.` : "";
   const { socket } = link;
   return {
-    right: "kick",
     isHarsh: true,
     effect: `This stops the work of ${own.length ? namesText(own) : "whoever holds it through this daemon"}. A session that is kicked loses all of its locks.`,
     obstacle: isOutOfReach ? `Only the daemon on ${daemonsText(far)} can kick ${namesText(far)}. Use its page, or a shell on its host.` : undefined,
@@ -59,7 +58,7 @@ function kickingHolders(name, member) {
 }
 
 const isSessionName = (name) => /^s-[0-9a-f]+$/i.test(name);
-const sessionActions = (session) => actionBar(actionButton("Kick", `the session ${session.session} of ${nameOf(session)}`, () => kickingSession(session)));
+const sessionActions = (session) => actionBar(actionButton("Kick", `the session ${session.session} of ${nameOf(session)}`, () => kickingSession(session), "kick"));
 
 /** The command that ends a session. `whom` is what its daemon is to be told. */
 function kickCommand(session, whom) {

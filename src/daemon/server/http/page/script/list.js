@@ -25,8 +25,9 @@ function arrange() {
   if (state.view === "locks") {
     const isMeant = (daemon) => [daemon, hostOf(daemon)].includes(state.node);
     if (state.node) found = found.filter((lock) => lock.daemons.some(isMeant));
-    for (const [name, isShown] of Object.entries(shows)) {
-      put(document.querySelector(`#show [value="${name}"] + span b`), number(found.filter(isShown).length));
+    // Pauses are counted only at the top: one row can have many.
+    for (const name of ["all", "waited", "long"]) {
+      put(document.querySelector(`#show [value="${name}"] + span b`), number(found.filter(shows[name]).length));
     }
     at("show-paused").hidden = state.show !== "paused" && !items.some(shows.paused);
     found = found.filter(shows[state.show]);

@@ -41,6 +41,7 @@ const stackWord = (pauses) => (pauses.every(({ allow }) => allow) ? "reserved" :
 function pauseFlag(key) {
   if (pausesOf(key).length) return stackWord(pausesOf(key));
   const { paused = 0, reserved = 0 } = settings.byName.get(key)?.memberCounts ?? {};
+  if (paused && reserved) return `${number(paused + reserved)} unavailable`;
   return paused + reserved ? `${number(paused + reserved)} ${paused ? "paused" : "reserved"}` : "";
 }
 
@@ -61,7 +62,8 @@ function aboutPause(pause) {
   const which = isPattern(name) ? `Names that match ${name} are` : state.view === "members" && !member ? "The whole pool is" : "It is";
   const whom = allow ? [" for ", make("bdi", "", allow.join(", "))] : [];
   const isOneOfSeveral = pausesOver(name, member).filter((other) => other.name === name && other.member === member).length > 1;
-  return make("div", "pause", actionBar(actionButton("Resume", subjectOf(name, member), () => resuming(pause))),
+  const right = member && allow && pause.owner === visitor.identity ? "reserve" : "configure";
+  return make("div", "pause", actionBar(actionButton("Resume", subjectOf(name, member), () => resuming(pause), right)),
     make("p", "", make("b", "", asSentence(pauseWord(pause))), ...whom, " by ", make("bdi", "", by), reason ? ": " : "", make("bdi", "", reason)),
     make("p", "hint", `${which} granted to nobody ${allow ? "else" : "new"} from ${clock(pause.since_unix_ms)} ${untilText(pause.until_unix_ms)}.`),
     command("resume", ...adminServer(), ...withMember(name, member, ...(isOneOfSeveral ? reasonOption(reason) : []))));
