@@ -99,7 +99,8 @@ func readBlocks(path, label string) ([][]byte, error) {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	case blocks == nil:
 		return nil, fmt.Errorf("%s has no %s in PEM form (-----BEGIN ...-----) or DER; name the right file, or convert "+
-			"it with openssl (pkcs12 -nodes, pkcs7 -print_certs, pkey)", path, strings.ToLower(label))
+			"a .p12 with openssl pkcs12 -nodes -in FILE -out NEW, "+
+			"or a .p7b with openssl pkcs7 -inform DER -print_certs -in FILE -out NEW", path, strings.ToLower(label))
 	}
 	return blocks, nil
 }
@@ -189,7 +190,8 @@ func blocksOfPEM(text, wanted string) (blocks [][]byte, err error) {
 			}
 			blocks = append(blocks, der)
 		case label != certificateLabel && pemForeign.MatchString(label) && !strings.HasSuffix(label, "REQUEST"):
-			return nil, wrong(fmt.Sprintf("%.40q is not a plain certificate; openssl x509 or pkcs7 -print_certs converts it", label))
+			return nil, wrong(fmt.Sprintf("%.40q is not a plain certificate; convert it with openssl x509 -in FILE -out NEW, "+
+				"or if it is PKCS7, with openssl pkcs7 -print_certs -in FILE -out NEW", label))
 		}
 	}
 	return blocks, nil

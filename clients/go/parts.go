@@ -29,7 +29,7 @@ func configureParts(changes []Change) ([][]object, error) {
 		}
 	}
 	if otherBytes > partBytesMax {
-		return nil, failf(ErrLimit, "the changes exceed 64 KiB; make several calls, or use distrilock pool apply")
+		return nil, failf(ErrLimit, "the changes exceed 64 KiB; make several calls, or use distrilock pool apply FILE")
 	}
 	return batches(pieces, partBytesMax)
 }

@@ -11,7 +11,7 @@ pub struct TokenHash([u8; 32]);
 impl TokenHash {
     /// What a hash looks like, for those who wrote something else.
     pub(super) const FORM: &str =
-        "a token stands here as sha256: and 64 hexadecimal digits; distrilock token makes a new one, and prints both";
+        "a token stands here as sha256: and 64 hexadecimal digits; distrilock token NAME makes one, and prints both";
 
     /// The hash of a token.
     #[must_use]

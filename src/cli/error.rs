@@ -277,7 +277,15 @@ fn status_of_disconnect(ended: &DisconnectedError) -> u8 {
 /// A line for each server that was tried.
 pub(super) fn describe_connect(error: &ConnectError) -> String {
     let ConnectError::Unreachable(attempts) = error else { return error.to_string() };
-    attempts.iter().map(|attempt| format!("cannot connect to {attempt}")).collect::<Vec<_>>().join("\n")
+    let lines: Vec<_> = attempts.iter().map(|attempt| format!("cannot connect to {attempt}")).collect();
+    with_own_options(&lines.join("\n"))
+}
+
+/// The library's errors name the methods of its builder, where users of the command need options.
+fn with_own_options(text: &str) -> String {
+    text.replace("(`ca`)", "(--ca FILE)")
+        .replace("(`cert` and `key`)", "(--cert FILE --key FILE)")
+        .replace(" (`stop_within`)", "")
 }
 
 fn connect_remedy(error: &ConnectError) -> &'static str {
@@ -329,7 +337,7 @@ fn who(lock: Option<&LockName>) -> String {
 
 /// What a daemon says, with the names of locks as people write them. Not escaped.
 fn said(error: &impl std::fmt::Display) -> String {
-    with_paths(&error.to_string())
+    with_own_options(&with_paths(&error.to_string()))
 }
 
 /// Whether the lock is lost because its daemon stops in order.

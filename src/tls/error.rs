@@ -10,8 +10,8 @@ use crate::base::pem::PemError;
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error(
-        "TLS needs a certificate, and {} is not there: make one (distrilock cert, see docs/operating/tls.md), or name yours with \
-         --tls-cert and --tls-key", path.display()
+        "TLS needs a certificate, and {} is not there: make one with distrilock cert ca DIR and \
+         distrilock cert host DIR HOST (docs/operating/tls.md), or name yours with --tls-cert and --tls-key", path.display()
     )]
     NoCertificate { path: PathBuf },
     #[error("--tls-client-auth needs the authorities of the clients' certificates: name them with --tls-client-ca")]

@@ -98,7 +98,7 @@ fn a_lease_at_an_old_daemon() {
     let run = start(daemon.server(), "run --replace=all --lease pool=1:2 x true").end();
     assert!(run.code() == 1 && run.err.contains("too old to tell a --lease from NAME"), "{run:?}");
     let run = start(daemon.server(), "run --sequence 1 --lease pool=1:2 x true").end();
-    assert!(run.code() == 76 && run.err.contains("too old for the option `sequence`"), "{run:?}");
+    assert!(run.code() == 76 && run.err.contains("too old for the option `--sequence`"), "{run:?}");
 }
 
 /// `--any` leaves a name with free slots to one who waits for all of it at another daemon.
@@ -151,7 +151,7 @@ fn an_old_daemon() {
     });
     for (option, value) in [("replace", "all"), ("priority", "1"), ("sequence", "0")] {
         let run = start(daemon.server(), &format!("run --{option} {value} --kill-after 12 x true")).end();
-        assert!(run.code() == 76 && run.err.contains(&format!("too old for the option `{option}`")), "{run:?}");
+        assert!(run.code() == 76 && run.err.contains(&format!("too old for the option `--{option}`")), "{run:?}");
     }
     assert_eq!(daemon.heard("acquire")[0]["stop_ms"], 14_000);
 }

@@ -127,7 +127,7 @@ export function partsOf(changes: readonly Change[]): Message[][] {
       PART_BYTES_MAX,
     ).length > 1
   ) {
-    throw new LimitError("the changes exceed 64 KiB; make several calls, or use `distrilock pool apply` (limit)");
+    throw new LimitError("the changes exceed 64 KiB; make several calls, or use `distrilock pool apply FILE` (limit)");
   }
   return batches(pieces, PART_BYTES_MAX);
 }

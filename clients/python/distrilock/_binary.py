@@ -54,7 +54,8 @@ def text_of(data: bytes) -> bytes:
         rest = rest[len(unsigned) :]
     if rest.strip():
         raise ValueError(
-            "text and binary data that were joined; openssl x509 -inform DER -in FILE -out NEW makes text of a certificate"
+            "text and binary data that were joined; openssl x509 -inform DER -in PART -out NEW makes text of a "
+            "binary part, which you can then join with the rest"
         )
     return text
 

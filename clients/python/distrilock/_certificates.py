@@ -225,7 +225,7 @@ def _load_chain(context: ssl.SSLContext, text: str, cert: Path, key: Optional[Pa
 _REMEDIES = {
     9: "check the clock of this host",
     10: "renew it, or check the clock of this host",
-    26: "make one for servers, as distrilock cert host does",
+    26: "make one for servers, as distrilock cert host DIR HOST does",
     62: "connect to a name that is in the certificate, or make one for this name",
     64: "connect to a name that is in the certificate, or make one for this address",
 }
@@ -237,7 +237,9 @@ _ALERTS = {
     "UNKNOWN_CA": "use one of an authority that the daemon knows (its --tls-client-ca)",
     "CERTIFICATE_EXPIRED": "renew it, or check the clocks of both hosts",
     "CERTIFICATE_REVOKED": "make a new one",
-    "UNSUPPORTED_CERTIFICATE": "it is not for clients (extendedKeyUsage=clientAuth); distrilock cert client makes one",
+    "UNSUPPORTED_CERTIFICATE": (
+        "it is not for clients (extendedKeyUsage=clientAuth); distrilock cert client DIR NAME makes one"
+    ),
     "BAD_CERTIFICATE": "the daemon's log says why",
     "CERTIFICATE_UNKNOWN": "the daemon's log says why",
     "DECRYPT_ERROR": "the daemon's log says why",

@@ -146,7 +146,7 @@ def configure_requests(changes: Sequence[Change]) -> List[Dict[str, object]]:
         else:
             pieces.append(fields)
     if sum(_bytes(each) for each in pieces if not each.keys() & {"member", "members"}) > PART_BYTES_MAX:
-        raise LimitError("the changes exceed 64 KiB; make several calls, or use `distrilock pool apply` (limit)")
+        raise LimitError("the changes exceed 64 KiB; make several calls, or use `distrilock pool apply FILE` (limit)")
     parts = _batches(pieces, PART_BYTES_MAX)
     if len(parts) == 1:
         return [{"op": "configure", "changes": parts[0]}]

@@ -233,7 +233,7 @@ impl Fault {
                 "the file server answers too slowly for its lease: check the network and the server's load"
             }
             Cause::DeadFile => {
-                "a collector was killed there: run distrilock gc on the file server, or mount with vers=4.1 or 4.2"
+                "a collector was killed there: run distrilock gc DIR on the file server, or mount with vers=4.1 or 4.2"
             }
             Cause::Replaced => {
                 "its inode number keeps changing: move the lock directory to another file system, or find out what \

@@ -115,7 +115,8 @@ impl Snapshot {
 
     fn change(&mut self, changes: ChangesWithDelays) -> Vec<LockView> {
         let at = Instant::now();
-        let unlisted = || "there are more locks than daemons show live; ask each daemon with ls --here".to_owned();
+        let unlisted =
+            || "there are more locks than daemons show live; ask each daemon with: distrilock ls --here".to_owned();
         self.missing = changes.incomplete.or_else(|| (changes.unlisted > 0).then(unlisted));
         let mut gone = changes.gone;
         if changes.reset {

@@ -46,6 +46,10 @@ pub(crate) async fn explained(client: &Client, plan: &LockPlan<'_>, mut error: A
     }
     if let AcquireError::TooOld { option } = &mut error {
         *option = match *option {
+            "pool" => "--pool",
+            "priority" => "--priority",
+            "replace" => "--replace",
+            "sequence" => "--sequence",
             "among" => "--member",
             "except" => "--except",
             "plus" => "--pool, repeated for one pool",

@@ -2,6 +2,7 @@
 
 use super::pause;
 use crate::account::{LockView, paused_members};
+use crate::cli::options::invocation::DISTRILOCK;
 use distrilock_client::CauseWord;
 
 /// How many paused members a summary names.
@@ -21,7 +22,7 @@ pub(crate) fn each(lock: &LockView) -> Vec<String> {
             .map_or_else(|| format!("is {state}"), |member| format!("has its member {member} {state}"))
     });
     let more = lock.settings.pauses.len().saturating_sub(PAUSES_SHOWN_MAX);
-    let pauses = pauses.chain((more > 0).then(|| format!("has {more} more pauses; see: distrilock pool ls")));
+    let pauses = pauses.chain((more > 0).then(|| format!("has {more} more pauses; see: {DISTRILOCK} pool ls")));
     let refusal = lock.refusal.iter().map(|refusal| match refusal.cause {
         CauseWord::WrongHost => format!("is not granted to this host: {}", refusal.why),
         _ => format!("is not granted now: {}", refusal.why),

@@ -389,7 +389,9 @@ enum KickError {
     WholePool(LockName),
     #[error("{0} may be held through another daemon, which does not show that; name all daemons with --server")]
     Unshown(String),
-    #[error("the daemon is too old to kick the holder of a member; kick its session, which distrilock who shows")]
+    #[error(
+        "the daemon is too old to kick the holder of a member; kick its session, which {DISTRILOCK} who POOL shows"
+    )]
     TooOld,
 }
 

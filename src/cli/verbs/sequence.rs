@@ -52,7 +52,7 @@ fn failure(client: &Client, error: RequestError) -> CommandError {
     match error {
         RequestError::Refused { word: ErrorWord::UnknownOp | ErrorWord::BadRequest, .. } => CommandError::Acquire {
             server: client.server().clone(),
-            error: AcquireError::TooOld { option: "sequence" },
+            error: AcquireError::TooOld { option: "--sequence" },
         },
         error => CommandError::request(client)(error),
     }

@@ -85,7 +85,7 @@ pub(crate) enum RecordError {
     System(Fault),
     #[error(
         "{0} is damaged, so the highest sequence number is unknown: make sure that no newer run has been, then reset \
-         it (distrilock sequence --reset)"
+         it (distrilock sequence --reset NAME)"
     )]
     Damaged(Box<str>),
     #[error("another daemon has been writing {0} for too long: look at the daemons of this lock directory")]

@@ -208,7 +208,7 @@ impl Directory {
             tracing::warn!(
                 MESSAGE_ID = ids::STORAGE_UNPROVEN,
                 "the lock directory is on NFS 4.0: waiters are slow to notice a release there, and lock files stay \
-                 until distrilock gc runs on the server; mount it with vers=4.2"
+                 until distrilock gc DIR runs on the server; mount it with vers=4.2"
             );
         }
     }

@@ -70,7 +70,7 @@ problems! {
         "give the hosts different names, or set nfs4_unique_id (nfs(5))",
     NoKeeper "no_keeper" Degraded
         "the daemon has no keeper, so its death would cost a full lock delay, which earlier releases ignore"
-        "restart the daemon: systemctl restart keeps its sessions; without systemd, run distrilock drain first",
+        "restart the daemon: systemctl restart distrilock keeps its sessions; without systemd, run distrilock drain first",
     KeeperFile "keeper_file" Degraded
         "the keeper file is missing or out of date, so work can overlap after a crash"
         "make the lock directory writable, and restart the daemon if this stays",
@@ -88,16 +88,16 @@ problems! {
         "write both again: distrilock pool export | distrilock pool apply -",
     AccessRules "access_rules" Degraded
         "the access rules could not be reloaded, so their changes are not in force"
-        "correct the file, then reload the daemon (systemctl reload, or SIGHUP)",
+        "correct the file, then reload the daemon (systemctl reload distrilock, or SIGHUP)",
     TlsReload "tls_reload" Degraded
         "the TLS files could not be reloaded, so new certificates and revocations are not in force"
-        "correct them, then reload the daemon (systemctl reload, or SIGHUP)",
+        "correct them, then reload the daemon (systemctl reload distrilock, or SIGHUP)",
     TlsOff "tls_off" Degraded
         "the sockets for TLS are not served"
         "correct that, then restart the daemon",
     Certificate "certificate" Degraded
         "clients refuse the daemon's certificate"
-        "check this host's clock, or replace the certificate and reload the daemon (systemctl reload, or SIGHUP)",
+        "check this host's clock, or replace the certificate and reload the daemon (systemctl reload distrilock, or SIGHUP)",
     Fences "fences" Degraded
         "requests for a fence are refused"
         "after the repair, the next fence of a new lock clears this",

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use distrilock_client::{Client, Replace, Wanted};
-use distrilock_testing::Daemon;
+use distrilock_testing::{Daemon, command, ended};
 use nix::sys::signal::Signal;
 
 use super::{Outcome, server};
@@ -28,6 +28,24 @@ async fn slips_are_refused() -> Outcome {
     ] {
         let error = acquire.acquire().await.expect_err(advice).to_string();
         assert!(error.contains(advice), "{advice}: {error}");
+    }
+    Ok(())
+}
+
+/// With the methods that those errors name, the same acquires are granted.
+#[tokio::test]
+async fn the_advice_of_a_refusal_works() -> Outcome {
+    let folder = tempfile::tempdir()?;
+    let socket = format!("unix:{}/socket", folder.path().display());
+    let _daemon = Daemon::setup().tcp(&socket).start();
+    assert_eq!(ended(command(&socket, &["pool", "set", "rig", "rig1", "board=rpi4"])).code(), 0);
+    let client = Client::connect(&[server(&socket)]).await?;
+    for acquire in [
+        client.lock("rig").matching("board", "rpi4").pool(1),
+        client.lock("a").replace(Replace::All).wait(),
+        client.lock("b").replace(Replace::All).wait_at_most(Duration::from_secs(600)),
+    ] {
+        acquire.acquire().await?.release().await?;
     }
     Ok(())
 }

@@ -47,7 +47,8 @@ pub fn about_key(key: &[u8], error: &Error) -> String {
 /// on after "the certificate".
 #[must_use]
 pub fn about(error: &CertificateError) -> Option<String> {
-    const NEW: &str = "distrilock cert makes one that is right (docs/operating/tls.md)";
+    const NEW: &str = "distrilock cert host DIR HOST or distrilock cert client DIR NAME makes one that is right \
+                       (docs/operating/tls.md)";
     let other = if let CertificateError::Other(why) = error { format!("{why:?}") } else { String::new() };
     let what = match error {
         _ if other.contains(OF_AUTHORITY) => {

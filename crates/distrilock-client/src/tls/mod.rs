@@ -183,7 +183,7 @@ fn remedy(alert: AlertDescription) -> &'static str {
         AlertDescription::CertificateExpired => "renew it, or check the clocks of both hosts",
         AlertDescription::CertificateRevoked => "make a new one",
         AlertDescription::UnsupportedCertificate => {
-            "it is not for clients (extendedKeyUsage=clientAuth); distrilock cert client makes one that is"
+            "it is not for clients (extendedKeyUsage=clientAuth); distrilock cert client DIR NAME makes one that is"
         }
         _ => "the daemon's log says why",
     }

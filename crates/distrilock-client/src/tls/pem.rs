@@ -150,8 +150,8 @@ impl Contents {
             }
         }
         if !rest.0.trim_ascii().is_empty() {
-            let why = "text and binary data were joined; openssl x509 -inform DER -in FILE -out NEW makes text of a \
-                       certificate";
+            let why = "text and binary data were joined; openssl x509 -inform DER -in PART -out NEW makes text of a \
+                       binary part, which you can then join with the rest";
             return Err(PemError::Part { line: 1, why: why.into() });
         }
         Ok(contents)

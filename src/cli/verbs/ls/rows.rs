@@ -2,6 +2,7 @@
 
 use crate::account::{Claimant, LockView};
 use crate::cli::lock::holders::SHOWN_WITHIN;
+use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::shown;
 use crate::cli::text::delay;
 use crate::cli::text::jobs::{self, Job};
@@ -105,7 +106,7 @@ fn add_settings(lock: &LockView, name: &str, rows: &mut Vec<Row>) {
     restrictions::hosts(lock).into_iter().for_each(|hosts| add("only on hosts", "", "", &hosts));
     lock.settings.member_of.iter().for_each(|pool| add("member", "", "", &format!("of the pool {}", shown(pool))));
     if lock.settings.more {
-        add("and more", "", "", "see: distrilock pool ls");
+        add("and more", "", "", &escaped(&format!("see: {DISTRILOCK} pool ls")));
     }
 }
 

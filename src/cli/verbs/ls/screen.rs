@@ -52,7 +52,7 @@ impl Screen {
         let mut lines: Vec<&str> = text.lines().take(rows).collect();
         let rest;
         if total > rows && rows > 1 {
-            rest = format!("... and {} more lines; name locks to see those, as in ls --watch 'db*'", total - rows + 1);
+            rest = format!("... and {} more lines; name locks, as in: distrilock ls --watch 'db*'", total - rows + 1);
             lines[rows - 1] = &rest;
         }
         let enter = if self.is_shown { "" } else { ENTER };

@@ -11,6 +11,7 @@ use super::file::{self, FileError};
 use super::members::{Additions, Stage};
 use super::table;
 use crate::cli::error::CommandError;
+use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::shown;
 use crate::cli::options::pool::ReplyOptions;
 use crate::cli::status;
@@ -52,8 +53,9 @@ pub(super) async fn apply(
         let (revision, present) = match client.settings_with_revision().await {
             // Applying a file is the remedy for that.
             Err(RequestError::Refused { word: ErrorWord::Storage, .. }) if !dry_run => {
-                let said = "the settings are written anew; check which pauses are left: distrilock pool ls\n";
-                return report(&send(None).await.map_err(failure(client))?, reply, said.to_owned());
+                let said =
+                    format!("the settings are written anew; check which pauses are left: {DISTRILOCK} pool ls\n");
+                return report(&send(None).await.map_err(failure(client))?, reply, said);
             }
             read => read.map_err(failure(client))?,
         };

@@ -41,7 +41,7 @@ const OPEN_TO_WRITE: u32 = 0o200;
 pub(super) enum NoScriptError {
     #[error(
         "--until-exit is for a line in a script, but no script goes on after this command; to run a command under the \
-         lock, use {DISTRILOCK} run"
+         lock, use: {DISTRILOCK} run NAME CMD"
     )]
     Alone,
     #[error("/proc does not show the script that runs this command, so its end could not be noticed")]
