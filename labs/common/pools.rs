@@ -1,5 +1,5 @@
-//! A new user follows docs/guides/pools.md on two hosts. Every `sh` block runs as written, on the
-//! hosts that its first line names. All blocks append their output to one file outside the lock
+//! A new user follows docs/guides/pools.md on two hosts. Every block runs as written, on the hosts
+//! that its first line names. All blocks append their output to one file outside the lock
 //! directory, so the order of its lines is a witness of which job had which rig.
 
 use std::collections::BTreeSet;
@@ -73,6 +73,21 @@ pub(crate) fn follow(server: &Server, report: &Report) {
     report.check("the file adds the lab, and keeps all that was exported", found == json!(expected), found);
 }
 
+/// The page's blocks, each as a script whose first line names its hosts. tests/docs compares the
+/// output that `console` blocks show.
+fn scripts() -> Vec<String> {
+    let mut scripts = Vec::new();
+    for block in PAGE.split("```") {
+        if let Some(script) = block.strip_prefix("sh\n") {
+            scripts.push(script.to_owned());
+        } else if let Some(session) = block.strip_prefix("console\n") {
+            let commands = session.lines().filter_map(|line| line.split_once("$ "));
+            scripts.extend(commands.map(|(host, command)| format!("# on {host}\n{command}\n")));
+        }
+    }
+    scripts
+}
+
 /// Runs the page's blocks, one after the other, and returns all that they print.
 fn run_blocks(hosts: &[Host; 2], nodes: &[Node; 2], report: &Report) -> String {
     let log = Path::new(SCRATCH).join("pools.log");
@@ -86,7 +101,7 @@ fn run_blocks(hosts: &[Host; 2], nodes: &[Node; 2], report: &Report) -> String {
         }
     }
     let read = || fs::read_to_string(&log).unwrap_or_default();
-    for block in PAGE.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next()) {
+    for block in &scripts() {
         let (place, commands) = block.split_once('\n').expect("a block has lines");
         let before = read().len();
         let named = hosts.iter().zip(nodes).filter(|(host, _)| place.contains(&host.name));
