@@ -1,4 +1,4 @@
-//! What programs ask for in JSON (docs/reference/http.md): locks, sessions, and this daemon.
+//! What programs ask for in JSON (docs/reference/protocol.md): locks, sessions, and this daemon.
 //!
 //! - `/api/v1/locks` reads other daemons' locks on demand, which can delay the first answer by a
 //!   second.
