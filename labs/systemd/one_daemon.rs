@@ -47,6 +47,7 @@ pub(crate) fn by_the_guide(report: &Report) {
     let lab = Lab { hosts: booted.each_ref().map(|host| &host.container), report };
     lab.connect();
     lab.on_each(PREPARE);
+    lab.without_root();
     let round = |first_step: &str| {
         lab.follow(&lab.play(first_step));
         lab.follow(&lab.play(&any_output(first_step).replace("host2", "host3")));
@@ -139,6 +140,20 @@ impl Lab<'_> {
                 must(host, &format!("systemd-run --unit={BY_HAND} -p Type=notify -p User=root {command}"));
             }
         }
+    }
+
+    /// A user keeps the files in a folder of their own, and has no ~/.config on host2 yet.
+    fn without_root(&self) {
+        self.on_each("useradd -m anna && cp -rp ~root/.ssh ~anna && chown -R anna ~anna");
+        let as_user = |line: &str| must(self.hosts[0], &format!("runuser -l anna -c '{line}'"));
+        let output = as_user("distrilock token host2 --daemon host1 --tls-dir tls");
+        let commands: Vec<&str> = output.lines().filter_map(|line| line.strip_prefix("    ")).collect();
+        let [serve, copy] = commands[..] else { panic!("other steps: {output}") };
+        must(self.hosts[0], &format!("systemd-run --unit=anna -p Type=notify -p User=anna {serve}"));
+        as_user(copy);
+        let output = as_user("ssh host2 distrilock run x -- stat -c %a .config/distrilock/token");
+        self.report.check("a user without root sets up their account", output == "600\n", output);
+        self.hosts[0].must("systemctl stop anna");
     }
 
     /// All hosts start the command of the page's crontab at once.

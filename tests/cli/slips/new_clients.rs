@@ -1,6 +1,10 @@
 //! `cert client --daemon` and `token --daemon`, in a folder of the test. The scenario `one-daemon`
 //! of labs/systemd has /etc, the package and scp.
 
+use std::env;
+
+use distrilock_client::{Client, Server};
+
 use super::harness::{Row, advice, check, typed};
 
 /// Shell lines that may use the functions of tests/support/new-clients.
@@ -35,6 +39,22 @@ fn either_kind_of_client_works_after_the_other() {
             .then(typed("grep -f tls/clients/b/distrilock/token steps log tls/access.toml").status(1))
     };
     check([mixed("by_cert a; by_token b"), mixed("by_token b; by_cert a")]);
+}
+
+/// The library reads its process's environment, so the test starts itself again as the client.
+#[tokio::test]
+async fn the_rust_library_needs_only_the_folder() {
+    if env::var_os("AS_NEW_CLIENT").is_some() {
+        let client = Client::builder().defaults().unwrap().connect(&Server::defaults().unwrap()).await.unwrap();
+        client.lock("x").acquire().await.unwrap().release().await.unwrap();
+        return;
+    }
+    let program = env::current_exe().unwrap();
+    let on = |host: &str| {
+        row(&format!("on {host} AS_NEW_CLIENT=1 '{}' the_rust_library_needs_only_the_folder", program.display()))
+            .prints("ok. 1 passed")
+    };
+    check([on("a").given(&script(&format!("by_cert a; by_token b; {NOT_AS_LOCAL}; serve"))).then(on("b"))]);
 }
 
 /// The user adds a token, and does not restart the daemon as told.

@@ -37,7 +37,7 @@ pub(super) enum CertError {
          (distrilock cert host -h), or {BY_HAND}", .0.display()
     )]
     HostCertificate(PathBuf),
-    #[error("distrilock.service has the option {0}, and may not read what --daemon writes: remove that, or {BY_HAND}")]
+    #[error("distrilock.service has the option {0}, and may not read what --daemon writes: {BY_HAND}")]
     OtherFiles(&'static str),
     #[error(
         "distrilock.service has the option --open, and the first access rules would shut out its clients on other \

@@ -75,9 +75,7 @@ impl RulesFile {
     }
 
     pub(super) fn warn_if_without_rule(&self, who: &str) -> Result<(), CertError> {
-        if let Some(rules) = &self.old
-            && rules.lines_for(&identity(who)?).is_empty()
-        {
+        if self.old.is_some() && self.checked()?.lines_for(&identity(who)?).is_empty() {
             message(&format!(
                 "warning: {who} was made before, and {} gives it no rights; to let it take any lock, add:\n{}",
                 shown(&self.path),
@@ -110,7 +108,7 @@ impl RulesFile {
             }
             self.add_rule(&who);
         }
-        self.checked()
+        self.checked().map(drop)
     }
 
     fn add_rule(&mut self, who: &str) {
@@ -118,9 +116,10 @@ impl RulesFile {
         self.changes += &format!("Added a rule to {}: {who} may take any lock.\n", shown(&self.path));
     }
 
-    /// Inline tables cannot be extended, and a daemon does not start with invalid rules.
-    fn checked(&self) -> Result<(), CertError> {
-        Rules::parse(&self.text).map(drop).map_err(|_| CertError::Layout(self.path.clone()))
+    /// The rules with the changes. They are invalid if the file has inline tables, which cannot be
+    /// extended.
+    fn checked(&self) -> Result<Rules, CertError> {
+        Rules::parse(&self.text).map_err(|_| CertError::Layout(self.path.clone()))
     }
 
     /// Writes the changes, if there are any, and describes them.
