@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from types import FrameType
 from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple
 
-from . import _config, _holders, _slips
+from . import _config, _holders, _keywords, _slips
 from ._names import lock_name
 from ._params import AcquireParams, Claim, HeldLock
 from ._connect import Attempt, Credentials, Opened, Path, Servers, connect, client_info, introductions, servers_of
@@ -65,6 +65,7 @@ class BaseClient:
     #: What decides whether another call may reuse the connection.
     _reuse: Optional[Reuse] = None
 
+    @_keywords.checked("Client")
     def __init__(
         self,
         server: Servers = None,

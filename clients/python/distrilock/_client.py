@@ -11,7 +11,7 @@ from datetime import datetime
 from types import TracebackType
 from typing import Any, Callable, Dict, List, Optional, Tuple, Type, cast
 
-from . import _nesting, _slips, _threads
+from . import _keywords, _nesting, _slips, _threads
 from ._pages import Pages
 from ._params import AcquireParams, Name, QueueOptions, Replace, Subset, Wait, wanted_of
 from ._base import BaseClient, BaseHeld, is_held_by_thread
@@ -129,6 +129,7 @@ class Client(BaseClient):
         self._configuring = threading.Lock()
         super()._start(opened)
 
+    @_keywords.checked("Client.lock")
     def lock(
         self,
         *names: Name,
@@ -294,6 +295,7 @@ def lock_dedicated(
         shortcut.close()
 
 
+@_keywords.checked("lock", Client.__init__)
 def lock(
     *names: Name,
     wait: Wait = None,

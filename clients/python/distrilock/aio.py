@@ -35,7 +35,7 @@ from typing import (
     cast,
 )
 
-from . import _holders, _nesting, _slips, _threads
+from . import _holders, _keywords, _nesting, _slips, _threads
 from ._pages import Pages
 from ._params import AcquireParams, Claim, Name, QueueOptions, Replace, Subset, Wait, wanted_of
 from ._base import BaseClient, BaseHeld
@@ -295,6 +295,7 @@ class Watch(BaseWatch):
 class Client(BaseClient):
     """A connection to a daemon: one session, which may hold many locks. `connect` makes one."""
 
+    @_keywords.checked("Client.lock")
     def lock(
         self,
         *names: Name,
@@ -507,6 +508,7 @@ def _connecting(options: Dict[str, Any], attempt: Attempt) -> Future[BaseClient]
     return future
 
 
+@_keywords.checked("aio.connect", Client.__init__)
 def connect(server: Servers = None, **options: Any) -> Opening[Client]:
     """Connects to a daemon. The options are those of distrilock.Client."""
 
@@ -523,6 +525,7 @@ def connect(server: Servers = None, **options: Any) -> Opening[Client]:
     return Opening(opened)
 
 
+@_keywords.checked("aio.lock", Client.__init__)
 def lock(
     *names: Name,
     wait: Wait = None,

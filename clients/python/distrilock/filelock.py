@@ -43,11 +43,11 @@ import re
 import sys
 import threading
 import time
-import warnings
 from types import TracebackType
 from typing import Any, Callable, Dict, Optional, SupportsFloat, Tuple, Type, TypeVar, Union
 from weakref import WeakValueDictionary
 
+from . import _keywords
 from ._params import AcquireParams, Wanted
 from ._base import thread_token
 from ._client import Client, Held, ReleasedByBlock, lock_dedicated
@@ -67,7 +67,7 @@ _Function = TypeVar("_Function", bound=Callable[..., Any])
 _logger = logging.getLogger("filelock")
 
 #: What Client takes.
-_CLIENT_OPTIONS = set(inspect.signature(Client.__init__).parameters) - {"self"}
+_CLIENT_OPTIONS = _keywords.options_of(Client.__init__)
 
 #: A singleton keeps its own, whatever a later call says. Functions are made anew for each call, and
 #: the others do not change who waits for whom.
@@ -241,9 +241,8 @@ class BaseFileLock(ReleasedByBlock, contextlib.ContextDecorator, metaclass=_Sing
         """The arguments are those of filelock, `on_lost`, and those of distrilock.Client, such as
         `server`."""
         self._lock_file, self.is_singleton = os.fspath(lock_file), is_singleton
-        for name in options:
-            if name not in _CLIENT_OPTIONS:
-                raise TypeError(f"{type(self).__name__}() got an unexpected keyword argument {name!r}")
+        if options.keys() - _CLIENT_OPTIONS:
+            _keywords.check(type(self).__name__, options, _keywords.options_of(FileLock.__init__, Client.__init__))
         if options.get("server") is not None:
             servers_of(options["server"], Config())  # A wrong address is refused now.
         if on_acquired is not None and mode != -1 and ~mode & 0o600:
@@ -366,6 +365,7 @@ class BaseFileLock(ReleasedByBlock, contextlib.ContextDecorator, metaclass=_Sing
             raise LostError(f"{self._lock_file} is not locked")
         held.check()
 
+    @_keywords.checked("FileLock.acquire")
     def acquire(
         self,
         timeout: Optional[float] = None,
@@ -377,7 +377,7 @@ class BaseFileLock(ReleasedByBlock, contextlib.ContextDecorator, metaclass=_Sing
     ) -> Proxy:
         """Acquires the lock once more. Raises Timeout if it does not become free in time."""
         if poll_intervall is not None:
-            warnings.warn("use poll_interval instead of poll_intervall", DeprecationWarning, stacklevel=2)
+            warn("use poll_interval instead of poll_intervall", DeprecationWarning)
             poll_interval = poll_intervall
         state, began = self._state, time.monotonic()
         timeout = self.timeout if timeout is None else timeout

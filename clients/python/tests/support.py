@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -10,7 +11,7 @@ import tempfile
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import Callable, Optional
+from typing import Callable, List, Optional
 
 # A shell ignores Ctrl-C for what it runs in the background, and programs pass that on. What is
 # caught here is at its default in the programs of the tests.
@@ -32,6 +33,11 @@ def program(name: str) -> str:
     """A program of the project: that in the variable of its name, or the one that cargo has
     built."""
     return os.environ.get(name.upper()) or str(PROJECT / "target/debug" / name)
+
+
+def examples(page: str) -> List[str]:
+    """The Python programs that a page of the project prints."""
+    return re.findall(r"^```python\n(.*?)^```$", (PROJECT / page).read_text(), re.DOTALL | re.MULTILINE)
 
 
 class Daemon:

@@ -7,41 +7,19 @@ import re
 import signal
 import subprocess
 import sys
-import tempfile
 import unittest
 
-from support import CLIENT, PATIENCE, PROJECT, Daemon
+from support import CLIENT, PATIENCE, PROJECT, Daemon, examples
 
 import distrilock
-
-
-EXAMPLE = re.compile(r"^```python\n(.*?)^```$", re.DOTALL | re.MULTILINE)
+from distrilock._keywords import options_of
 
 
 class DocumentsTest(unittest.TestCase):
-    def test_every_example_runs(self) -> None:
-        """Each example of the documents is a program, and runs as it is written."""
-        folder = tempfile.TemporaryDirectory()
-        self.addCleanup(folder.cleanup)
-        # Clients of the Unix socket may change the settings.
-        server, count = f"unix:{folder.name}/socket", 0
-        self.addCleanup(Daemon("--tcp", server, "--history-bytes=1MiB").stop)
-        environment = {**os.environ, "PYTHONPATH": str(CLIENT), "DISTRILOCK_SERVER": server}
-        for document in (PROJECT / "docs/clients/python.md", CLIENT / "README.md"):
-            for example in EXAMPLE.findall(document.read_text()):
-                command = [sys.executable, "-W", "error", "-c", example]
-                ended = subprocess.run(
-                    command, env=environment, timeout=PATIENCE, capture_output=True, text=True, check=False
-                )
-                self.assertEqual((ended.returncode, ended.stderr), (0, ""), example)
-                count += 1
-        self.assertEqual(count, 11)
-
     def test_the_program_stops_when_its_lock_is_lost(self) -> None:
         """The example that ends a program with its child processes does so, also where the program
         leads a session, as under systemd."""
-        manual = (PROJECT / "docs/clients/python.md").read_text()
-        example = next(each for each in EXAMPLE.findall(manual) if "killpg" in each)
+        example = next(each for each in examples("docs/clients/python.md") if "killpg" in each)
         program = example.replace('["sleep", "0.1"]', '["sh", "-c", "echo begun; sleep 60 & wait"]')
         self.assertNotEqual(program, example)
         for leads in False, True:
@@ -60,12 +38,11 @@ class DocumentsTest(unittest.TestCase):
 
     def test_every_argument_and_error_is_documented(self) -> None:
         """The manual names each error and each argument of lock() and Client()."""
-        manual = (PROJECT / "docs/clients/python.md").read_text()
-        code = distrilock.Client.__init__.__code__, distrilock.Client.lock.__code__
-        arguments = {name for each in code for name in each.co_varnames[1 : each.co_argcount + each.co_kwonlyargcount]}
+        manual = "".join((PROJECT / "docs/clients" / page).read_text() for page in ("python.md", "libraries.md"))
+        arguments = options_of(distrilock.Client.__init__, distrilock.Client.lock)
         self.assertGreater(len(arguments), 15)
         for name in arguments:
-            self.assertRegex(manual, rf"`{name}\b", name)
+            self.assertRegex(manual, rf"`{name}[`=]|, {name}=\w+`", name)
 
     def test_the_version_is_that_of_the_project(self) -> None:
         """The package has the version in Cargo.toml, in both of its places."""
