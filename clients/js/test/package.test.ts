@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { cpSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
+import { connect } from "../dist/node/index.js";
 import { cwd, output } from "./project.js";
 import { daemon, node, PACKAGE, PROGRAMS, queued } from "./support.js";
 
@@ -19,7 +20,7 @@ test("the package has the daemon's version, and no dependencies", async () => {
   assert.equal(dependencies, undefined);
 });
 
-test("the programs of the manual run, and the types need nothing else", async (t) => {
+test("the programs of the manual run alone and beside a holder, and the types need nothing else", async (t) => {
   // Clients of the Unix socket may change the settings.
   const { unix: server } = await daemon(t);
   const [first, typed, report = "", rigs = "", ...more] = blocks("../../docs/clients/javascript.md");
@@ -40,6 +41,27 @@ test("the programs of the manual run, and the types need nothing else", async (t
   for (const [name, expected] of Object.entries(printed)) {
     const program = node(t, server, [name], cwd);
     assert.match(await program.line(), expected);
+    assert.equal(await program.status, 0);
+  }
+
+  // This daemon has no stamp yet, so only the competitor keeps the report from being sent.
+  const { unix } = await daemon(t);
+  const competitor = await connect(unix);
+  await competitor.configure({ do: "set", name: "rig", members: [{ name: "rig1" }] });
+  await competitor.run("report", async () => {
+    const program = node(t, unix, ["report.mjs"], cwd);
+    await assert.rejects(program.line(), { message: "status 0: " }, "it must end without any output");
+  });
+  for (const [name, lock, options] of [
+    ["nightly.mjs", "nightly", {}],
+    ["slots.mjs", "gpu", { slots: 4, take: 4 }],
+    ["rigs.mjs", "rig", { pool: true }],
+  ] as const) {
+    const held = await competitor.lock(lock, options);
+    const program = node(t, unix, [name], cwd);
+    await queued(competitor, lock, 1);
+    await held.release();
+    assert.match(await program.line(), printed[name]);
     assert.equal(await program.status, 0);
   }
 });

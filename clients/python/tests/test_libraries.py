@@ -109,11 +109,14 @@ def unknown(cell: str, names: Names) -> List[str]:
 
 
 def column(title: str) -> List[str]:
-    """The cells of a column, without those of the rows that are headings."""
-    before_sections = read("docs/clients/libraries.md").split("\n## ")[0]
-    lines = [line for line in before_sections.splitlines() if re.match(r"\| (?!\*\*)", line)]
-    head, *rows = ([cell.strip() for cell in line.split("|")[1:-1]] for line in lines)
-    return [row[head.index(title)] for row in rows]
+    """The cells of a column in all tables, without those of the rows that are headings."""
+    cells = []
+    for table in re.findall(r"(?:^\|.*\n)+", read("docs/clients/libraries.md"), re.MULTILINE):
+        lines = [line for line in table.splitlines() if re.match(r"\| (?!\*\*)", line)]
+        head, *rows = ([cell.strip() for cell in line.split("|")[1:-1]] for line in lines)
+        (place,) = (place for place, titles in enumerate(head) if title in titles.split(", "))
+        cells += [row[place] for row in rows]
+    return cells
 
 
 class LibrariesTest(unittest.TestCase):
