@@ -68,7 +68,7 @@ pub(crate) enum UsageError {
     NoCommand { names: String, locks: String },
     #[error(
         "there is no command to run, and {0} looks like a file descriptor: a network lock cannot be put on one; to hold \
-         a lock until the script ends, use: distrilock lock --until-exit nightly || exit"
+         a lock until the script ends, use: {DISTRILOCK} lock --until-exit nightly || exit"
     )]
     Descriptor(String),
     #[error(

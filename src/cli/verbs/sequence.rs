@@ -38,7 +38,9 @@ fn warn_of_no_record(options: &SequenceOptions, name: &LockName) {
             if options.reset { "--reset " } else { "" },
             shell::word(&format!("name:{path}"))
         ),
-        None if options.reset => format!("nothing was reset; check the name {}", shown(name.as_str())),
+        None if options.reset => {
+            format!("nothing was reset, unless the record was damaged; check the name {}", shown(name.as_str()))
+        }
         None => return,
     };
     message(&escaped(&format!("warning: {warning}")));

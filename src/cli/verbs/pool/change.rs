@@ -6,6 +6,7 @@ use serde_json::json;
 use super::file::FileError;
 use super::file_size::TooLarge;
 use crate::cli::error::{CommandError, VerbError};
+use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::pool::ReplyOptions;
 use crate::cli::status;
 use crate::cli::text::output::{escaped, json_line, message, print};
@@ -20,8 +21,8 @@ pub(super) enum SettingsError {
         "the label {0:?} comes before any member; write the member first, as in: rig1 board=rpi4; a size or hosts are set with --size or --hosts"
     )]
     LabelFirst(String),
-    #[error("the list of hosts is empty; to let all hosts hold the name, use: distrilock pool rm --hosts NAME")]
-    NoHosts,
+    #[error("the list of hosts is empty; to let all hosts hold the name, use: {DISTRILOCK} pool rm --hosts {0}")]
+    NoHosts(String),
     #[error("--wait needs a name or members, not a pattern; nothing was paused")]
     WaitsForPattern,
     #[error("{path}: {error}; nothing was changed")]
@@ -44,7 +45,7 @@ pub(super) enum SettingsError {
 impl VerbError for SettingsError {
     fn status(&self) -> Option<u8> {
         Some(match self {
-            Self::Change(_) | Self::LabelFirst(_) | Self::NoHosts | Self::WaitsForPattern => status::USAGE,
+            Self::Change(_) | Self::LabelFirst(_) | Self::NoHosts(_) | Self::WaitsForPattern => status::USAGE,
             // A daemon would refuse these as `limit`.
             Self::File { error: FileError::TooLarge(TooLarge::Names | TooLarge::Bytes), .. } => status::DENIED,
             Self::File { .. } | Self::Ambiguous { .. } | Self::InUse { .. } => status::REFUSED,

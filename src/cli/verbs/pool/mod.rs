@@ -45,7 +45,7 @@ pub(super) fn main(options: &PoolOptions, servers: &ServerOptions) -> Result<u8,
             let hosts: Vec<String> =
                 lists.iter().flat_map(|list| file_values::words(list)).map(str::to_owned).collect();
             if hosts.is_empty() && !lists.is_empty() {
-                return Err(SettingsError::NoHosts.into());
+                return Err(SettingsError::NoHosts(argument(configured)).into());
             }
             let (name, hosts) = (configured.clone(), (!hosts.is_empty()).then_some(hosts));
             let order = order.map(|order| Change::fixed_order(&name, order == MemberOrder::Fixed));
