@@ -32,7 +32,7 @@ COMMAND_OR_OPTION = re.compile(
     | (?<!the\ )(?<!\ a\ )(?<![\w./])distrilock\ (?!\w+\ (1\ )?$)[a-z{]
     | \{DISTRILOCK\}
     | \b(systemctl|sysctl|chmod|chown|mkdir|sudo|scp|ulimit|openssl|lslocks|modprobe)\b
-    | \{(command|commands)\} | :\ \{line\} | \b(use:|see:|mean|it:|that:|without)\ \{(option)?\}
+    | export\ [A-Z] | \{(command|commands)\} | :\ \{line\} | is:\ \{who\} | \b(use:|see:|mean|it:|that:|with:|without)\ \{(option)?\}
     """,
     re.VERBOSE,
 )
