@@ -3,5 +3,6 @@
 mod clients;
 mod console;
 mod examples;
+mod rust_page;
 mod shell;
 mod vectors;

@@ -10,6 +10,19 @@ const INTERNALS: &str = "docs/internals";
 /// How long the pages for users may be together, as `wc -w` counts.
 const USER_WORDS_MAX: usize = 42_000;
 
+/// Each page with examples in a library's language, how many it has, and the test that runs them.
+const PROGRAMS: [(&str, usize, &str); 9] = [
+    ("README.md", 1, "clients/python/tests/test_examples.py"),
+    ("clients/js/README.md", 1, "clients/js/test/package.test.ts"),
+    ("clients/python/README.md", 1, "clients/python/tests/test_examples.py"),
+    ("docs/clients/go.md", 4, "clients/go/module_test.go"),
+    ("docs/clients/javascript.md", 4, "clients/js/test/package.test.ts"),
+    ("docs/clients/python.md", 10, "clients/python/tests/test_examples.py"),
+    ("docs/clients/rust.md", 1, "tests/docs/rust_page.rs"),
+    ("docs/guides/recipes.md", 1, "labs/recipes/master.cfg"),
+    ("docs/operating/install.md", 1, "clients/python/tests/test_examples.py"),
+];
+
 /// The lines of a page outside its fenced and indented code blocks.
 fn prose(page: &str) -> impl Iterator<Item = &str> {
     let (mut fenced, mut indented, mut after_blank) = (false, false, false);
@@ -146,4 +159,57 @@ fn only_the_index_links_to_the_internals() {
         }
     }
     none(&offences, "links from pages for users to the internals");
+}
+
+/// Counts the blocks that are marked with a library's language. A line of any other block counts
+/// too if it looks like a use of a library.
+fn count_programs(page: &str) -> usize {
+    let languages = ["python", "py", "pycon", "rust", "rs", "go", "golang", "js", "javascript", "ts", "typescript"];
+    let signs = ["import distrilock", "distrilock.lock(", "distrilock_client::", " := ", "await "];
+    let mut count = 0;
+    let mut open_block = None;
+    for line in page.lines() {
+        if let Some(mark) = line.trim_start().strip_prefix("```") {
+            let language = mark.split([',', ' ']).next().unwrap_or(mark);
+            open_block = if open_block.is_some() { None } else { Some(language) };
+            if languages.contains(&language) {
+                count += 1;
+            }
+            continue;
+        }
+        let is_other_code = match open_block {
+            Some(language) => !languages.contains(&language),
+            None => line.starts_with("    "),
+        };
+        if is_other_code && signs.iter().any(|sign| line.contains(sign)) {
+            count += 1;
+        }
+    }
+    count
+}
+
+#[test]
+fn programs_are_found_with_and_without_a_mark() {
+    assert_eq!(count_programs("```go\na := 1\nb := 2\n```\nawait it\n```sh\nls\n```\n"), 1);
+    assert_eq!(count_programs("    a := 1\n\n```\nimport distrilock\n```\n  ```rust,no_run\n  ```\n"), 3);
+}
+
+/// Somebody adds an example in Python, Rust, Go or JavaScript, and nothing runs it.
+#[test]
+fn every_program_is_run_by_a_test() {
+    let mut paths = user_pages();
+    paths.extend(["", "clients/go/", "clients/js/", "clients/python/"].map(|folder| format!("{folder}README.md")));
+    let mut offences = Vec::new();
+    for path in paths {
+        let found = count_programs(&text(&path));
+        let mut tested = 0;
+        if let Some((_, count, test)) = PROGRAMS.iter().find(|(page, ..)| *page == path) {
+            assert!(root().join(test).is_file(), "there is no {test}");
+            tested = *count;
+        }
+        if found != tested {
+            offences.push(format!("{path} has {found} examples, and tests run {tested}"));
+        }
+    }
+    none(&offences, "run each example alone and beside a holder of its lock, and then count it in PROGRAMS");
 }

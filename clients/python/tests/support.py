@@ -36,8 +36,10 @@ def program(name: str) -> str:
 
 
 def examples(page: str) -> List[str]:
-    """The Python programs that a page of the project prints."""
-    return re.findall(r"^```python\n(.*?)^```$", (PROJECT / page).read_text(), re.DOTALL | re.MULTILINE)
+    """The Python programs that a page of the project prints, as blocks or in command lines."""
+    text = (PROJECT / page).read_text()
+    blocks = re.findall(r"^```python\n(.*?)^```$", text, re.DOTALL | re.MULTILINE)
+    return blocks + re.findall(r"python3 -c '(import distrilock.*)'", text)
 
 
 class Daemon:

@@ -17,7 +17,7 @@ from support import CLIENT, PATIENCE, Daemon, eventually, examples
 import distrilock
 from distrilock import Change, Pool, filelock
 
-PAGES = "README.md", "clients/python/README.md", "docs/clients/python.md"
+PAGES = "README.md", "clients/python/README.md", "docs/clients/python.md", "docs/operating/install.md"
 PROGRAMS = {program for page in PAGES for program in examples(page)}
 INDEX = filelock.name_of_path("/tmp/index.lock")
 
@@ -34,6 +34,7 @@ class Case(NamedTuple):
 
 
 CASES = [
+    Case("print(held)", "report", "report: held>$"),
     Case("I hold the lock", "report", "^I hold the lock$"),
     Case("working on part", "nightly", "part 9$"),
     Case("killpg", "nightly", "^$"),
