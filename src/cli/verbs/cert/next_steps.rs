@@ -59,7 +59,10 @@ pub(super) fn for_daemon_by_hand(needs: &DaemonNeeds<'_>) -> String {
         line += " --tls-client-auth optional";
     }
     commands.push(&line);
-    step("Start the daemon with these options, or send it SIGHUP if it has them already", &commands)
+    step(
+        "Start the daemon with these options, and keep any -d that it has. If it has them already, send it SIGHUP",
+        &commands,
+    )
 }
 
 /// Root sets up the whole host, and another user their own account there.

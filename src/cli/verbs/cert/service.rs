@@ -41,6 +41,9 @@ impl Service {
             words: words.map(str::to_owned).collect(),
             listens_with_tls: systemctl(&["is-active", "distrilock-tls.socket"]).is_some(),
         };
+        if service.words.iter().any(|word| is_credential_from_elsewhere(word)) {
+            return Err(CertError::OtherFiles("LoadCredential="));
+        }
         match OPTIONS_FOR_OTHER_FILES.into_iter().find(|option| service.has_option(option)) {
             Some(option) => Err(CertError::OtherFiles(option)),
             None => Ok(Some(service)),
@@ -60,8 +63,28 @@ impl Service {
     }
 }
 
+/// Whether the value of a `LoadCredential=` overrides a certificate in the default folder.
+fn is_credential_from_elsewhere(value: &str) -> bool {
+    match value.split_once(':') {
+        Some(("tls-cert" | "tls-client-ca", file)) => !Path::new(file).starts_with(DEFAULT_FOLDER),
+        _ => false,
+    }
+}
+
 /// What systemctl(1) prints, if it succeeds.
 fn systemctl(arguments: &[&str]) -> Option<String> {
     let output = Command::new("systemctl").args(arguments).output().ok()?;
     if output.status.success() { Some(String::from_utf8_lossy(&output.stdout).into_owned()) } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The shipped drop-in passes the default files, which is as good as none.
+    #[test]
+    fn only_credentials_from_other_folders_count() {
+        assert!(is_credential_from_elsewhere("tls-cert:/etc/ssl/locks.pem"));
+        assert!(!is_credential_from_elsewhere("tls-cert:/etc/distrilock/tls/cert.pem"));
+    }
 }
