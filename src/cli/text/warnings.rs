@@ -150,6 +150,10 @@ fn ignored_server_variable(options: &ServerOptions) -> Option<String> {
     let mut variables = SERVER_GUESSES.iter().map(|guess| format!("DISTRILOCK_{guess}"));
     let variable = variables.find(|name| env::var_os(name).is_some_and(|value| !value.is_empty()))?;
     let wanted = env::var(&variable).ok()?;
+    // Install scripts have such a variable for the file that they download.
+    if wanted.starts_with("http") && wanted.trim_end_matches('/').matches('/').count() > 2 {
+        return None;
+    }
     let used = options.list().ok()?.first()?.to_string();
     let is_local = used.starts_with("unix:") || names_this_host(&used);
     if !is_local || used.ends_with(&wanted) || names_this_host(&wanted) {

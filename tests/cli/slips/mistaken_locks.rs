@@ -60,6 +60,7 @@ fn a_guessed_variable_is_reported() {
         .then(with("unix:second", &format!("{remedy}; distrilock run -n db ./job")).status(1))
         .then(with("unix:second", "distrilock --server $DISTRILOCK_HOST run -n db ./job").status(1))
         .then(with("$DISTRILOCK_SERVER", "distrilock run db ./job").runs_job())
+        .then(with("https://example.com/distrilock.deb", "distrilock run db ./job").runs_job())
         .then(with("localhost", "distrilock run db ./job").runs_job())]);
 }
 
