@@ -147,6 +147,8 @@ impl Files {
     /// # Errors
     /// If the mark cannot be read or written.
     pub(crate) fn skip_fences_up_to(&self, floor: u64) -> Result<(), Fault> {
+        // Daemons reserve more fences than resources see, and would go on reporting the fall.
+        let floor = floor.max(self.mark.witness.recorded());
         // No lock file is involved, so none can be blamed.
         let mark = self.mark.reserve(None, 1, c"")?.mark;
         if mark < floor {

@@ -127,7 +127,8 @@ fn a_restore_under_stopped_daemons_is_noticed() {
     daemon = start();
     eventually("a restart does not hide it", || reports_fall(&daemon));
     daemon.terminate();
-    output(&daemon, &format!("gc {} --fences-above {highest}", directory.display()));
+    // The resources have not seen the last fence.
+    output(&daemon, &format!("gc {} --fences-above {}", directory.display(), highest - 1));
     daemon = start();
     assert!(next_fence(&daemon) > highest && !reports_fall(&daemon));
 

@@ -156,7 +156,7 @@ impl Witness {
     }
 
     /// Returns the fence in the attribute, or 0 if there is none.
-    fn recorded(&self) -> u64 {
+    pub(in crate::daemon::storage) fn recorded(&self) -> u64 {
         let mut bytes = [0; TEXT_BYTES];
         let byte_count = getxattr(&self.dir.lock_directory, ATTRIBUTE, &mut bytes[..]).unwrap_or(0);
         match content(&bytes[..byte_count]) {
