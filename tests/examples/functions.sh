@@ -8,7 +8,7 @@ export CI_PROJECT_PATH=web/shop CI_COMMIT_REF_NAME=main GITHUB_REPOSITORY=web/sh
 free() { echo Mem: 16384 1000 15384; }
 nproc() { echo 8; }
 
-# once_it_prints TEXT ACTION COMMAND...: runs ACTION when COMMAND has printed TEXT, and then ends COMMAND.
+# once_it_prints TEXT ACTION COMMAND...: runs ACTION once COMMAND prints TEXT, then ends COMMAND.
 once_it_prints() {
     local output pid
     mkfifo keyboard
