@@ -26,7 +26,7 @@ def faults(messages: list[Message], unfollowed: list[Message]) -> list[str]:
         for message in unfollowed:
             text = PLACEHOLDER.sub("N", message.text.replace("{DISTRILOCK}", "distrilock"))
             for command in COMMAND.findall(text):
-                # Neither a daemon nor DIR exists, so a command that is understood fails in another way.
+                # Without a daemon or DIR, a command that is understood fails in another way.
                 outcome = shell.run(re.sub(r"\bN\b", "1", command).replace("HOST", "127.0.0.1:1"))
                 if outcome.status in (USAGE_STATUS, None):
                     found.append(f"{message}\n$ {command}\n{outcome.err}")
