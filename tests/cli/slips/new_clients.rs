@@ -99,7 +99,7 @@ fn existing_rules_are_not_widened() {
     .then(row("sed -i s/cert:db/cert:other/ tls/access.toml; by_cert db").says("gives it no rights"))
     .then(row("by_token out").says("gives it no rights"))
     .then(may("token:out x").status(1))
-    .then(row("by_token out 2>&1 | tail -n +2 >>tls/access.toml"))
+    .then(row("by_token out 2>said; tail -n +2 said >>tls/access.toml"))
     .then(may("token:out x"))]);
 }
 
