@@ -7,7 +7,8 @@ export DISTRILOCK_SERVER=unix:$HOME/socket DISTRILOCK_TEST_PATIENCE=5 XDG_RUNTIM
 export TCP HTTP TLS
 PATH=$HOME/bin:$PATH
 mkdir bin locks
-trap 'release; stop_all' EXIT
+in_memory=
+trap 'release; stop_all; rm -rf "$in_memory"' EXIT
 
 # ./job is the user's work. The others keep scenarios away from this host's journal and units.
 printf '#!/bin/sh\necho the job ran "$@"\n' >job
@@ -15,7 +16,7 @@ echo '#!/bin/sh' >bin/journalctl
 echo '#!/bin/sh' >bin/systemctl
 chmod +x job bin/*
 
-eventually() { until "$@"; do sleep 0.03; done; }
+eventually() { until "$@"; do sleep 0.2; done; }
 
 # says TEXT CMD...: succeeds, and prints the command's output, if that has the text.
 says() {
@@ -45,7 +46,7 @@ launch() {
             wait $!
             return
         fi
-        sleep 0.02
+        sleep 0.05
     done
     daemons[$name]=$!
     # These two depend on the machine.
@@ -84,6 +85,7 @@ signal() { kill -s "$1" "${daemons[main]}"; }
 
 stop() {
     [ -n "${daemons[$1]:-}" ] || return 0
+    kill -s CONT "${daemons[$1]}"
     kill "${daemons[$1]}"
     wait "${daemons[$1]}"
     unset "daemons[$1]"
@@ -91,8 +93,66 @@ stop() {
 
 stop_all() { for name in "${!daemons[@]}"; do stop "$name"; done; }
 
-# Does what the shipped unit does for a reload, and nothing else.
-systemctl() { [ "$*" = 'reload distrilock' ] && signal HUP; }
+# These two treat the daemon "main" as the shipped service.
+systemctl() {
+    case $* in
+    'reload distrilock') signal HUP ;;
+    'status distrilock') grep State "/proc/${daemons[main]}/status" ;;
+    'restart distrilock' | 'restart distrilock.socket') service ;;
+    *) return 1 ;;
+    esac
+}
+
+journalctl() { [ "$*" = '-u distrilock' ] && cat main.log; }
+
+# Launches "main" with the sockets of ./*.socket, and with $OPTIONS.
+service() {
+    local options
+    read -ra options <<<"${OPTIONS:-}"
+    launch main "$PYTHON" -S "$ROOT/tests/advice/activate.py" distrilockd -d locks "${options[@]}"
+}
+
+# relay OPTION...: starts relay.py in front of $TCP. Its address is in ./proxy.
+relay() {
+    : >proxy
+    "$PYTHON" -S "$ROOT/tests/advice/relay.py" "$TCP" "$@" >proxy &
+    eventually test -s proxy
+}
+
+# Prepares for `mount_as`, begins with NFS 4.2, and fails if this machine cannot imitate that.
+# Daemons use O_DIRECT without alignment there, which tmpfs allows from Linux 6.6 on.
+imitate_nfs() {
+    in_memory=$(mktemp -dp /dev/shm) || return
+    rmdir locks
+    ln -s "$in_memory" locks
+    cat >bin/mounted <<'END'
+#!/usr/bin/env -S unshare -rm sh -e
+mount --bind module /sys/module
+mount --bind mountstats /proc/$$/mountstats
+mount --bind mountinfo /proc/$$/mountinfo
+exec "$@"
+END
+    chmod +x bin/mounted
+    UNDER=mounted
+    mount_as nfs4 vers=4.2
+    mounted dd if=job of=locks/trial bs=1 oflag=direct && rm locks/trial
+}
+
+# mount_as TYPE OPTIONS: from now on, ./locks looks like such a mount to `daemon` and to
+# `mounted CMD`. If that is NFS, its lease lasts 90 seconds.
+mount_as() {
+    mkdir -p module/nfs/parameters
+    echo N >module/nfs/parameters/recover_lost_locks
+    echo "1 1 0:1 / $in_memory rw - $1 files:/locks rw,$2" >mountinfo
+    printf '%s\n' "device files:/locks mounted on $in_memory with fstype $1" \
+        ' lease_time=90' ' EXCHANGE_ID: 1' ' SETCLIENTID: 1' ' LOCK: 1' >mountstats
+}
+
+# Compiling and a parallel collector cost more than they save in so short a run.
+keytool() { command keytool -J-XX:TieredStopAtLevel=1 -J-XX:+UseSerialGC "$@"; }
+
+# Writes ./ca.jks, with the authority of ./tls.
+key_store() { keytool -importcert -noprompt -file tls/ca.pem -storetype jks -keystore ca.jks -storepass secret; }
 
 holders=()
 
