@@ -1,5 +1,7 @@
 //! This host's names, and what the kernel knows of this process.
 
+use std::io;
+
 use nix::sys::resource::{Resource, getrlimit};
 use nix::unistd::gethostname;
 
@@ -17,6 +19,19 @@ pub(crate) fn own_names() -> Vec<String> {
         |_| Vec::new(),
         |name| names_beside(&name.to_string_lossy(), &std::fs::read_to_string("/etc/hosts").unwrap_or_default()),
     )
+}
+
+/// The UUID that the kernel has drawn for this boot (random(4)).
+///
+/// # Errors
+/// If /proc does not show it, as in a sandbox that puts an empty file in its place.
+pub(crate) fn boot_id() -> io::Result<String> {
+    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+    let id = text.trim();
+    if id.is_empty() {
+        return Err(io::Error::other("the kernel's boot ID is hidden"));
+    }
+    Ok(id.to_owned())
 }
 
 /// How many descriptors this process has open, if /proc says so.

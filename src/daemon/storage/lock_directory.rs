@@ -19,6 +19,7 @@ use super::mount::Mount;
 use super::network::Network;
 use super::roster::state::Roster;
 use super::withheld::Withheld;
+use crate::base::host::boot_id;
 use distrilock_protocol::name::LockName;
 
 /// The name of a lock file is the name of its lock, followed by this suffix.
@@ -158,8 +159,7 @@ impl Files {
         } else {
             // A device and an inode are unique only on one host, so the boot ID is added.
             let FileId { device, inode } = self.directory_id()?;
-            let boot = libsystemd::id128::get_boot().map_err(io::Error::other)?;
-            format!("local {} {device} {inode}", boot.dashed_hex())
+            format!("local {} {device} {inode}", boot_id()?)
         };
         let digest = Sha256::digest(description.as_bytes());
         Ok(data_encoding::HEXLOWER.encode(&digest[..8]))

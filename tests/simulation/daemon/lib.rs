@@ -7,7 +7,6 @@
 
 extern crate libraries as distrilock_client;
 extern crate libraries as distrilock_keeper;
-extern crate libraries as libsystemd;
 extern crate libraries as nix;
 extern crate libraries as rand;
 extern crate libraries as rustix;

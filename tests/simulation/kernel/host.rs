@@ -121,7 +121,7 @@ impl Host {
     }
 
     /// The id of its kernel's boot (random(4)).
-    pub fn boot_id(&self) -> String {
+    fn boot_id(&self) -> String {
         format!("00000000-0000-4000-8000-{:012x}", self.uptime_us)
     }
 

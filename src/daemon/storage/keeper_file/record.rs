@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::host::host_name;
+use crate::base::host::{boot_id, host_name};
 use crate::daemon::storage::daemon_dir::{DaemonDir, SharedFile, modified_at};
 use crate::daemon::storage::ranges::ALL;
 use distrilock_engine::time::{Millis, Moment, UnixTime};
@@ -79,10 +79,7 @@ impl KeeperRecord {
     /// daemon that finds the record judge whether it replaces this one, and whether the power may
     /// have failed since.
     pub(in crate::daemon::storage) fn of_this_process(delay: Millis) -> Self {
-        let boot = match libsystemd::id128::get_boot() {
-            Ok(id) => id.dashed_hex(),
-            Err(_) => String::new(),
-        };
+        let boot = boot_id().unwrap_or_default();
         let pid = Some(std::process::id());
         let version = env!("CARGO_PKG_VERSION").to_owned();
         Self { delay_ms: delay.0, host: host_name(), pid, version, boot, ..Self::default() }

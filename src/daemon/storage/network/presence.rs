@@ -15,7 +15,7 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::{Network, Proof};
-use crate::base::host::host_name;
+use crate::base::host::{boot_id, host_name};
 use crate::base::shortage::{is_shortage, unless_short};
 use crate::daemon::storage::daemon_dir::{
     DaemonDir, PRESENCE_PREFIX, SharedFile, if_exists, is_no_file, is_one_of, modified_at, names_in, refresh,
@@ -114,8 +114,7 @@ impl DaemonInfo {
     /// empty or 0.
     pub(crate) fn of_this_process(directory: &Path, server: &str) -> io::Result<Self> {
         let node = host_name();
-        // libsystemd's `get_boot` drops the errno, by which we recognise a shortage.
-        let boot_id = read_kernel_value("/proc/sys/kernel/random/boot_id")?;
+        let boot_id = default_unless_short(boot_id())?;
         let namespace = default_unless_short(fs::metadata("/proc/self/ns/net").map(|namespace| namespace.ino()))?;
         let device = default_unless_short(fs::metadata(directory).map(|directory| directory.dev()))?;
         let client = match nfs_unique_id()? {

@@ -33,17 +33,6 @@ pub fn random_range<T: SampleUniform>(range: impl SampleRange<T>) -> T {
     kernel::random::with(|generator| generator.random_range(range))
 }
 
-pub use libsystemd::{credentials, unit};
-
-pub mod id128 {
-    use libsystemd::errors::SdError;
-    use libsystemd::id128::Id128;
-
-    pub fn get_boot() -> Result<Id128, SdError> {
-        Id128::parse_str(kernel::host::current().boot_id())
-    }
-}
-
 pub mod host_names {
     pub use distrilock_client::host_names::normalized;
 
