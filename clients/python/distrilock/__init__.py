@@ -48,7 +48,7 @@ from ._settings import Change, Configured
 from ._watch import Watch
 from ._changes import Changes
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 __all__ = [
     "AlreadyHeldError",
