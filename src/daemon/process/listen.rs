@@ -187,7 +187,8 @@ impl Listeners {
                 tracing::debug!("there is no loopback connection to try the kernel's ciphers on: {error}");
             }
             Err(why) => tracing::warn!(
-                "the kernel has no TLS, so that sessions over TLS end when the daemon is restarted: {why}"
+                "the kernel has no TLS; the daemon encrypts by itself, so that sessions over TLS end when the daemon is \
+                 restarted: {why}"
             ),
         }
         Ok(Some(Arc::new(tls)))

@@ -59,10 +59,8 @@ pub(super) fn for_daemon_by_hand(needs: &DaemonNeeds<'_>) -> String {
         line += " --tls-client-auth optional";
     }
     commands.push(&line);
-    step(
-        "Start the daemon with these options, and keep any -d that it has. If it has them already, send it SIGHUP",
-        &commands,
-    )
+    let start = step("Start the daemon in a second shell, and at every boot", &commands);
+    start + "If it already runs with these options, send it SIGHUP instead. If it runs with others, keep its -d.\n"
 }
 
 /// Root sets up the whole host, and another user their own account there.
