@@ -232,9 +232,7 @@ impl Fault {
             Cause::ServerSlow => {
                 "the file server answers too slowly for its lease: check the network and the server's load"
             }
-            Cause::DeadFile => {
-                "a collector was killed there: run distrilock gc DIR on the file server, or mount with vers=4.1 or 4.2"
-            }
+            Cause::DeadFile => "a collector was killed there: mount with vers=4.1 or 4.2",
             Cause::Replaced => {
                 "its inode number keeps changing: move the lock directory to another file system, or find out what \
                  replaces files there"

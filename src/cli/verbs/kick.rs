@@ -375,7 +375,8 @@ enum KickError {
     )]
     Elsewhere { what: String, whom: String, reason: String, nodes: String, servers: String },
     #[error(
-        "several daemons have a session {session}: say which, {each}; or ask only the daemon that has it, with --server"
+        "several daemons have a session {session}: say which, {each}; if that host has several daemons, also \
+         choose one with --server"
     )]
     Several { session: String, each: String },
     #[error(

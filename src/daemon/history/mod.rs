@@ -106,7 +106,7 @@ pub(crate) enum HistoryError {
     TooMany,
     #[error("the history was not read in time: the storage is slow, or the daemon restarts; ask again")]
     Slow,
-    #[error("cannot read .distrilock/history in the lock directory: {0}; run distrilock doctor")]
+    #[error("cannot read .distrilock/history in the lock directory: {0}; the daemon's user must be able to read it")]
     Failed(Arc<io::Error>),
 }
 

@@ -62,7 +62,7 @@ fn announce_remedy(error: &io::Error) -> &'static str {
     }
     if may_be_dropped(error) {
         return "; the file server may have dropped this host's files: its lease ran out, or somebody else uses its name; \
-                run distrilock doctor on this host";
+                run distrilock doctor DIR on this host";
     }
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "; make room there, or raise the quota",
