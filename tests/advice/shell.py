@@ -57,8 +57,10 @@ def new_shell() -> Iterator[Shell]:
             "BASH_ENV": str(Path(__file__).with_name("functions.sh")),
         }
         pipe = subprocess.PIPE
+        # In the background, we inherit an ignored SIGINT, and Ctrl-C would do nothing.
+        command = ["env", "--default-signal", "bash"]
         with subprocess.Popen(
-            ["bash"], stdin=pipe, stdout=pipe, cwd=home, env=environment, encoding="utf-8", start_new_session=True
+            command, stdin=pipe, stdout=pipe, cwd=home, env=environment, encoding="utf-8", start_new_session=True
         ) as bash:
             try:
                 yield Shell(bash, Path(home))
