@@ -48,6 +48,13 @@ def parents() -> dict[int, int]:
     return {pid: int(status[status.index("PPid:") + 1]) for pid, status in statuses.items() if status}
 
 
+def awaits_sigterm(pid: int) -> bool:
+    """Whether a process sleeps, and has a handler for that signal (proc_pid_status(5))."""
+    status = words(Path(f"/proc/{pid}/status"))
+    caught = int(status[status.index("SigCgt:") + 1], 16)
+    return status[status.index("State:") + 1] == "S" and caught & (1 << (signal.SIGTERM - 1)) != 0
+
+
 def has_variable(pid: int, name: str, value: str) -> bool:
     try:
         return f"{name}={value}".encode() in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
@@ -127,6 +134,9 @@ class GitLab(PipedStep):
         self.spawn(shlex.split(self.COMMAND), frame, env=self.env | {"GITLAB_CI": "true"}, process_group=0)
 
     def cancel(self) -> None:
+        # su installs its handler after it has started the shell. Until then, it would die alone.
+        if self.COMMAND.startswith("su "):
+            until(lambda: self.process.poll() is not None or awaits_sigterm(self.process.pid))
         # helpers/process/killer_unix.go. The SIGKILL after ten minutes would find the group empty.
         os.killpg(self.process.pid, signal.SIGTERM)
         self.process.wait(PATIENCE_S)
