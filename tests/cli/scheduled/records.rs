@@ -3,10 +3,10 @@
 use std::fs::{self, File};
 use std::time::{Duration, SystemTime};
 
-use distrilock_testing::{Daemon, V1, eventually, files};
+use distrilock_testing::{Daemon, Running, V1, command, eventually, files};
 use serde_json::json;
 
-use super::support::{multiply, output, run, run_through, stamp};
+use super::support::{copy_of, multiply, output, run, run_through, stamp};
 
 /// The operator is warned before the limit. At the limit, no run starts that could not be recorded,
 /// and the command that the refusal names makes room.
@@ -33,7 +33,18 @@ fn full_records_are_reported_and_can_be_removed() {
 
     let advice = &refusal[refusal.find("gc DIR").unwrap()..refusal.rfind(" 30d").unwrap()];
     let line = advice.replace("PATTERN", "*-1????").replace("DIR", daemon.directory().to_str().unwrap());
-    assert_eq!(output(&daemon, &format!("{line} 0")), "records: 12768 deleted, 0 in use or young\n");
+    let mut collector = Running::start(command(&daemon.tcp(), &Vec::from_iter(line.split(' ').chain(["0"]))));
+    // Each deletion can wait for a busy disk, so each has a deadline of its own.
+    for record in ["sequences/branch-0.seq", "stamps/report-0.run"] {
+        for number in 10_000..16_384 {
+            let file = copy_of(&daemon, record, number);
+            eventually(&format!("{} is deleted", file.display()), || !file.exists());
+        }
+    }
+    let collected = collector.end();
+    assert_eq!((collected.code(), collected.err.as_str()), (0, ""));
+    assert_eq!(collected.out, "records: 12768 deleted, 0 in use or young\n");
+    collector.tree.goes();
     for expected in ["ran\n", ""] {
         assert_eq!(output(&daemon, "run --once-per 1h --join migrate echo ran"), expected);
     }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener};
+use std::path::PathBuf;
 use std::thread;
 
 use distrilock_testing::{Daemon, Ended, V1, command, connect, ended};
@@ -79,9 +80,17 @@ pub(super) fn state_of<'a>(metrics: &'a str, job: &str) -> Option<&'a str> {
 
 /// Copies a record, as in `stamps/report-0.run`, to `report-1` and so on, until there are `count`.
 pub(super) fn multiply(daemon: &Daemon, record: &str, count: usize) {
-    let folder = daemon.directory().join(".distrilock");
-    let bytes = fs::read(folder.join(record)).expect("the first record exists");
+    let bytes = fs::read(copy_of(daemon, record, 0)).expect("the first record exists");
     for number in 1..count {
-        fs::write(folder.join(record.replace("-0.", &format!("-{number}."))), &bytes).expect("it is written");
+        let copy = copy_of(daemon, record, number);
+        // ext4 writes a truncated file to the disk at once (`auto_da_alloc` in ext4(5)).
+        if !copy.exists() {
+            fs::write(copy, &bytes).expect("it is written");
+        }
     }
+}
+
+/// Returns the path of one of the copies that [`multiply`] makes.
+pub(super) fn copy_of(daemon: &Daemon, record: &str, number: usize) -> PathBuf {
+    daemon.directory().join(".distrilock").join(record.replace("-0.", &format!("-{number}.")))
 }
