@@ -138,16 +138,22 @@ impl HealthCheck {
     /// Records how the storage has answered, and then surveys it if that is due. In this order, a
     /// slow survey never counts as silence of the storage.
     fn end(&self, storage: Result<Duration, Arc<str>>) {
-        let rest = Duration::from_millis(self.locks.storage.files.network().map_or(0, |_| SURVEY_EVERY_MS));
-        let (mut state, mut is_due) = (locked(&self.state), false);
+        let files = &self.locks.storage.files;
+        let rest = Duration::from_millis(files.network().map_or(0, |_| SURVEY_EVERY_MS));
+        // Fences must not wait for the next survey: they would cause a checkup each second.
+        let are_fences_due = storage.is_ok() && files.fence_check_due_in_ms() == Some(0);
+        let mut is_due = false;
+        let mut state = locked(&self.state);
         if storage.is_ok() {
             state.survey = Some(self.survey.refresh(Instant::now(), rest, || is_due = true));
         }
         state.started = None;
         self.checkup.finish(Instant::now(), Some(Some(storage)));
         drop(state);
+        if is_due || are_fences_due {
+            files.check_fences();
+        }
         if is_due {
-            self.locks.storage.files.check_fences();
             let survey = Survey::take(&self.locks, self.survey.latest());
             self.survey.finish(Instant::now(), Some(survey));
         }

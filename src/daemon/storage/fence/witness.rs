@@ -3,10 +3,10 @@
 //!
 //! Restored files agree with each other, so the evidence has to be kept outside them:
 //!
-//! | evidence | what it shows |
-//! |---|---|
-//! | in memory, the highest fence of each name that was used lately | a lock file that was set back under this daemon |
-//! | the highest fence of all, in an extended attribute of the lock directory itself | a mark that was set back, even while no daemon ran |
+//! - The highest fence of each name that was used lately is in memory. It shows a lock file that
+//!   was set back under this daemon.
+//! - The highest fence of all is in an extended attribute of the lock directory itself. It shows a
+//!   mark that was set back, even while no daemon ran.
 //!
 //! Requests carry no fence, and a service can write nowhere else. So nothing shows a restore that
 //! replaces the directory itself while no daemon runs.
