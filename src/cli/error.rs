@@ -15,6 +15,9 @@ use distrilock_client::{
     LostError, Obstacle, RequestError, Server, ServerError,
 };
 
+/// How the library's errors refer to the stop time. The command adds a remedy with its own option.
+const STOP_TIME_METHOD: &str = " (`stop_within`)";
+
 /// Why the command ends without having done what it was asked for.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CommandError {
@@ -24,7 +27,7 @@ pub(super) enum CommandError {
     Config(#[from] ConfigError),
     #[error("{}{}", describe_connect(.error), connect_remedy(.error))]
     Connect { error: ConnectError },
-    #[error("{}; server: {server}{}", said(.error), acquire_remedy(.error))]
+    #[error("{}; server: {server}{}", describe_acquire(.error), acquire_remedy(.error))]
     Acquire { server: Server, error: AcquireError },
     /// The daemon has said busy, although nobody is known to work under the lock.
     #[error("{} cannot be acquired now: {}; see: {}", shown(.lock.as_str()), .obstacle.why, who(Some(.lock)))]
@@ -277,15 +280,29 @@ fn status_of_disconnect(ended: &DisconnectedError) -> u8 {
 /// A line for each server that was tried.
 pub(super) fn describe_connect(error: &ConnectError) -> String {
     let ConnectError::Unreachable(attempts) = error else { return error.to_string() };
-    let lines: Vec<_> = attempts.iter().map(|attempt| format!("cannot connect to {attempt}")).collect();
-    with_own_options(&lines.join("\n"))
+    let lines: Vec<_> = attempts.iter().map(describe_attempt).collect();
+    lines.join("\n")
 }
 
-/// The library's errors name the methods of its builder, where users of the command need options.
-fn with_own_options(text: &str) -> String {
-    text.replace("(`ca`)", "(--ca FILE)")
-        .replace("(`cert` and `key`)", "(--cert FILE --key FILE)")
-        .replace(" (`stop_within`)", "")
+/// Two kinds of failure name methods of the library's builder, where users of the command need
+/// options. The others may quote a daemon or a user, and stay as they are.
+fn describe_attempt(attempt: &AttemptError) -> String {
+    let line = format!("cannot connect to {attempt}");
+    match attempt.failure {
+        // The library's API has only a text for the cause.
+        ServerError::Tls { .. } => {
+            line.replace("(`ca`)", "(--ca FILE)").replace("(`cert` and `key`)", "(--cert FILE --key FILE)")
+        }
+        ServerError::NoTime { .. } => line.replace(STOP_TIME_METHOD, ""),
+        _ => line,
+    }
+}
+
+fn describe_acquire(error: &AcquireError) -> String {
+    match error {
+        AcquireError::TooSlow { .. } => error.to_string().replace(STOP_TIME_METHOD, ""),
+        _ => said(error),
+    }
 }
 
 fn connect_remedy(error: &ConnectError) -> &'static str {
@@ -337,7 +354,7 @@ fn who(lock: Option<&LockName>) -> String {
 
 /// What a daemon says, with the names of locks as people write them. Not escaped.
 fn said(error: &impl std::fmt::Display) -> String {
-    with_own_options(&with_paths(&error.to_string()))
+    with_paths(&error.to_string())
 }
 
 /// Whether the lock is lost because its daemon stops in order.
