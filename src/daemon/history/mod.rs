@@ -196,7 +196,7 @@ impl DirectoryHistory {
             SubmitError::NoThread(error) => HistoryError::Failed(Arc::new(error)),
         });
         async move {
-            let answer = timeout(Duration::from_millis(HISTORY_ANSWER_MS_MAX), asked?).await;
+            let answer = timeout(Duration::from_millis(stretched_ms(HISTORY_ANSWER_MS_MAX)), asked?).await;
             answer.ok().and_then(Result::ok).unwrap_or(Err(HistoryError::Slow))
         }
     }

@@ -12,6 +12,7 @@ use super::row::{Details, Row};
 use super::rows::ROWS_MAX;
 use super::spool::{Spool, SpooledRow};
 use crate::base::name_pattern;
+use crate::base::patience::stretched;
 use crate::base::session_label::label_parts;
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::options::HistoryOptions;
@@ -155,7 +156,8 @@ async fn fetch_pages(
 
 async fn ask(client: &Client, query: &HistoryQuery) -> Result<HistoryPage, CommandError> {
     let server = || client.server().clone();
-    match timeout(ANSWER_WITHIN, client.history(query)).await {
+    let limit = stretched(ANSWER_WITHIN);
+    match timeout(limit, client.history(query)).await {
         Ok(Err(RequestError::Refused { word: ErrorWord::UnknownOp, .. })) => {
             Err(DirectoryError::TooOld(server()).into())
         }
@@ -163,7 +165,7 @@ async fn ask(client: &Client, query: &HistoryQuery) -> Result<HistoryPage, Comma
             Err(DirectoryError::NoDetails(server()).into())
         }
         Ok(page) => page.map_err(CommandError::request(client)),
-        Err(_) => Err(CommandError::NoAnswer { server: server(), after: ANSWER_WITHIN, so: "its history is missing" }),
+        Err(_) => Err(CommandError::NoAnswer { server: server(), after: limit, so: "its history is missing" }),
     }
 }
 
@@ -172,6 +174,10 @@ fn row_of(recorded: HistoryEvent, fetched: &Fetched) -> Row {
     let until_ms = ended_at_ms.unwrap_or(fetched.all.now_ms);
     let mut holder = label_parts(&recorded.introduction, recorded.peer.as_ref().unwrap_or(&recorded.session));
     holder.retain(|part| !part.is_empty());
+    let mode = match recorded.slots {
+        Some(total) if recorded.mode == "slots" => format!("slots of {total}"),
+        _ => recorded.mode.to_string(),
+    };
     Row {
         is_hold: granted_at_ms.is_some(),
         from_us: granted_at_ms.map(|at_ms| fetched.here_us(at_ms)),
@@ -182,10 +188,7 @@ fn row_of(recorded: HistoryEvent, fetched: &Fetched) -> Row {
         session: recorded.session.clone(),
         holder: holder.join(", "),
         peer: recorded.peer.clone(),
-        mode: Some(match recorded.slots.filter(|_| recorded.mode == "slots") {
-            Some(of) => format!("slots of {of}"),
-            None => recorded.mode.to_string(),
-        }),
+        mode: Some(mode),
         unit: String::new(),
         host: Some(recorded.node.clone()),
         held_ms: granted_at_ms.map(|granted_at_ms| until_ms.saturating_sub(granted_at_ms)),
