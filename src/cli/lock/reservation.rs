@@ -34,6 +34,10 @@ pub(super) async fn explain_wait(client: &Client, options: &AcquireOptions) -> I
 
 /// Prints why the user does not pass a reservation of the request's locks, if it may be theirs.
 pub(crate) async fn explain(client: &Client, options: &AcquireOptions) {
+    if IS_EXPLAINED.load(Ordering::Relaxed) {
+        return;
+    }
+    // The wait and the check for pauses can both be asking at this point.
     if let Ok(Some(why)) = timeout(stretched(ANSWERED_WITHIN), find_reason(client, options)).await
         && !IS_EXPLAINED.swap(true, Ordering::Relaxed)
     {

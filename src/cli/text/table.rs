@@ -46,7 +46,10 @@ pub(crate) fn aligned_rows<const N: usize>(rows: &[[String; N]], limit: Option<L
 
 /// The text of a row in columns of these widths, with its line end.
 pub(crate) fn aligned_row<const N: usize>(row: &[String; N], widths: &[usize; N], limit: Option<Limit>) -> String {
-    let above = limit.filter(|_| row[0].width() > widths[0]).map(|limit| wrapped(&row[0], limit.columns_max));
+    let above = match limit {
+        Some(limit) if row[0].width() > widths[0] => Some(wrapped(&row[0], limit.columns_max)),
+        _ => None,
+    };
     let mut line = String::new();
     for (column, (cell, width)) in row.iter().zip(widths).enumerate() {
         let cell = if column == 0 && above.is_some() { String::new() } else { cut(cell, *width) };

@@ -1,5 +1,8 @@
 //! `who 'Pixel 7'`: a pool's member can have a name that no lock can have. Only the daemon knows
 //! whether such a word is a member or a mistake, and a mistake has to remain a usage error.
+//!
+//! So the parser stays strict: its error and its hints are needed if the daemon says no or is away.
+//! Only a line that it has refused pays for the second connection.
 
 use std::ffi::OsString;
 

@@ -22,18 +22,20 @@ impl PatternReadings {
     /// Adds a reading. The earlier ones that stay have no more runs than one full directory.
     pub(super) fn keep(&self, patterns: Patterns, reading: Arc<RunsRead>) {
         let mut readings = locked(&self.0);
+        let earlier_readings = std::mem::replace(&mut *readings, vec![(Arc::clone(&patterns), reading)]);
+        let mut displaced = Vec::new();
         let mut runs = 0;
-        let is_displaced = |(kept, earlier): &mut (Patterns, Arc<RunsRead>)| {
-            if *kept == patterns {
-                return true;
+        for (earlier_patterns, earlier) in earlier_readings {
+            if earlier_patterns == patterns {
+                displaced.push(earlier);
+                continue;
             }
             runs += earlier.known.len();
-            runs > STAMPS_MAX
-        };
-        let mut displaced: Vec<_> = readings.extract_if(.., is_displaced).collect();
-        readings.insert(0, (patterns, reading));
-        if readings.len() > RUNS_READINGS_MAX {
-            displaced.extend(readings.pop());
+            if runs <= STAMPS_MAX && readings.len() < RUNS_READINGS_MAX {
+                readings.push((earlier_patterns, earlier));
+            } else {
+                displaced.push(earlier);
+            }
         }
         // Sessions take the mutex too, and must not wait while thousands of runs are freed.
         drop(readings);

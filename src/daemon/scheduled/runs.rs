@@ -193,7 +193,8 @@ impl Runs {
                 thread::park();
             }
             self.all.start();
-            let (started, answer) = (Instant::now(), Some(self.read(RunsOf::All)));
+            let started = Instant::now();
+            let answer = Some(self.read(RunsOf::All));
             self.all.finish(Instant::now(), Some(answer));
             thread::sleep(started.elapsed().min(Duration::from_millis(RUNS_REST_MS_MAX)));
         }
@@ -212,9 +213,11 @@ impl Runs {
     }
 
     fn read(&self, of: RunsOf) -> RunsAnswer {
-        let (files, failed) = (&self.locks.storage.files, |error| RunsUnknownError::Failed(Arc::new(error)));
+        let files = &self.locks.storage.files;
+        let failed = |error| RunsUnknownError::Failed(Arc::new(error));
         let ahead_ms = self.peers.server_clock.rough_ahead_ms(files).map_err(failed)?;
-        let (at, time_ms) = (Instant::now(), ahead_ms.saturating_add_unsigned(now_ms()));
+        let at = Instant::now();
+        let time_ms = ahead_ms.saturating_add_unsigned(now_ms());
         let read_list = |is_wanted: &dyn Fn(&str) -> bool| {
             read_all_runs(files, time_ms, |name| {
                 self.list_progress.fetch_add(1, Ordering::Relaxed);

@@ -146,7 +146,8 @@ fn cells(row: &Row, zone: &TimeZone) -> Cells {
         (None, false) => "still waiting".to_owned(),
         (None, true) => "no end recorded".to_owned(),
     };
-    let (from, to) = (local(row.from_us, zone), local(row.to_us, zone));
+    let from = local(row.from_us, zone);
+    let to = local(row.to_us, zone);
     let lock = match row.recorded.as_ref().filter(|recorded| !recorded.members.is_empty()) {
         Some(recorded) if recorded.members.len() > MEMBERS_MAX => {
             let more = recorded.members.len().max(recorded.take.unwrap_or(0) as usize) - MEMBERS_MAX;

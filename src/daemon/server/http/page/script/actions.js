@@ -2,7 +2,7 @@
 
 const subjectOf = (name, member) => (member == null ? shownName(name) : `${member} of ${shownName(name)}`);
 
-/** A button that opens the dialog for the action that `describe` returns, and that takes at least `right`. */
+/** A button that opens the dialog for the action of `describe`, which needs at least `right`. */
 function actionButton(verb, subject, describe, right = "configure") {
   const button = make("button", "", verb);
   button.type = "button";
