@@ -9,6 +9,8 @@ from shell import Shell, new_shell
 
 STEP = re.compile(r"(?P<status>\d*)(?P<kind>[?+!$]) (?P<line>.+)")
 QUOTE = re.compile("«(.*?)»")
+# Under CI=1, a slow disk is enough for this line.
+WAIT_LINE = re.compile(r"^distrilock: waiting for \S+ for \d+ s.*\n", re.MULTILINE)
 
 
 class StepError(Exception):
@@ -84,7 +86,7 @@ class Play:
             self.advice = output
             self.complaints = []
         if step.kind == "$":
-            if outcome.err and not any(text in outcome.err for text in step.expected):
+            if WAIT_LINE.sub("", outcome.err) and not any(text in outcome.err for text in step.expected):
                 faults.append("stderr is not empty")
             if "./job" in line and "the job ran" not in output:
                 faults.append("the job did not run")

@@ -15,7 +15,8 @@ from pathlib import Path
 from messages import ROOT
 
 PROGRAMS = Path(os.environ.get("DISTRILOCK_PROGRAMS", ROOT / "target/debug")).resolve()
-HANGS_AFTER_S = 120
+# A line may compile a program, or print 100,000 rows, on a busy machine.
+HANGS_AFTER_S = 600
 
 
 @dataclass(frozen=True)
@@ -47,7 +48,8 @@ class Shell:
 
 @contextmanager
 def new_shell() -> Iterator[Shell]:
-    with tempfile.TemporaryDirectory() as home:
+    # A process that was killed in a slow file call may still create a file.
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as home:
         environment = {
             "HOME": home,
             "PYTHON": sys.executable,

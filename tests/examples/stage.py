@@ -122,7 +122,8 @@ class Stage(ExitStack):
             if time.monotonic() > deadline:
                 raise WrongError("it does not end")
             # Asked first: a witness that is at rest has connected by then.
-            is_blocked = contested and is_ready and is_at_rest(shell.pid) and contested in self.locks_with("waiters")
+            resting = resting_processes(shell.pid) if contested and is_ready else None
+            is_blocked = resting and contested in self.locks_with("waiters")
             if select.select([self.witnesses], [], [], 0.05)[0]:
                 # The witness works until its connection is closed.
                 with self.witnesses.accept()[0] as witness, witness.makefile() as report:
@@ -132,7 +133,8 @@ class Stage(ExitStack):
                     elif contested:
                         self.ask(op="acquire", lock=contested, wait_ms=None)
                     is_ready = True
-            elif is_blocked:
+            # A single look can fall between a child's end and its parent's next step.
+            elif is_blocked and resting == resting_processes(shell.pid):
                 self.ask(op="release", lock=contested)
                 contested = None
         if not is_ready:
@@ -153,16 +155,23 @@ def end_group(leader: int) -> None:
         os.killpg(leader, signal.SIGKILL)
 
 
-def is_at_rest(pid: int) -> bool:
-    """Whether the process and its descendants are blocked. A `sleep` will go on by itself."""
+def resting_processes(pid: int) -> set[int] | None:
+    """The process and its descendants, if all are blocked. `sleep` and `peek` end unaided."""
     try:
         status = Path(f"/proc/{pid}/stat").read_text()
+        words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
         children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
     except OSError:
-        return False
-    if "(sleep)" in status or status.rpartition(") ")[2][0] not in "SZ":
-        return False
-    return all(is_at_rest(int(child)) for child in children)
+        return None
+    if "(sleep)" in status or b"peek" in words or status.rpartition(") ")[2][0] not in "SZ":
+        return None
+    resting = {pid}
+    for child in children:
+        descendants = resting_processes(int(child))
+        if descendants is None:
+            return None
+        resting |= descendants
+    return resting
 
 
 def play(folder: Path, setup: str, script: str, contested: str | None = None) -> Outcome:
