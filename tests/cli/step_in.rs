@@ -246,6 +246,8 @@ fn at_a_glance() {
     }
     let log = "\nlog        goes to its standard error, which another program reads\n";
     assert!(said.contains(log), "{said}");
+    let remote = ended(command(&place.daemon.tcp(), &["status"])).out;
+    assert!(remote.contains("\ndirectory  local to the daemon's host\n"), "{remote}");
 
     let silent = Scripted::start(|request| match request["op"].as_str() {
         Some("peek") => json!({"ok": false, "error": "storage", "message": "the file server does not answer"}),

@@ -106,6 +106,12 @@ class Call:
         name = self.params.names[0]
         return LockTimeoutError(f"the lock {name} was not granted within {self.params.wait:g} s: {why} (timeout)", name)
 
+    def _with_request(self, error: BaseException) -> BaseException:
+        """Adds the names and the limit to the daemon's timeout, which mentions neither."""
+        if isinstance(error, LockTimeoutError):
+            error.args = (f"{error}; waited {self.params.wait:g} s for {', '.join(self.params.names)}",)
+        return error
+
     def steps(
         self, client: BaseClient, is_try: bool = False, sent: Optional[Callable[[BaseClient], None]] = None
     ) -> Steps:
@@ -139,7 +145,7 @@ class Call:
             ):
                 # The error itself would refer to the program's frames, and these to it. Locks in
                 # them that nobody keeps would stay held until the next garbage collection.
-                raise copy.copy(error)
+                raise self._with_request(copy.copy(error))
             yield from until(Outcome(), min(time.monotonic() + pause, self.end))
             if not self.left():
                 raise self.timeout(f"{client.server} has granted it to others")

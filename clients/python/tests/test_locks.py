@@ -53,6 +53,8 @@ class ClientTest(unittest.TestCase):
             with self.assertRaises(TimeoutError) as late:
                 distrilock.lock("a", wait=0.05, server=self.server)
             self.assertIsInstance(late.exception, distrilock.BusyError)
+            # On a busy machine, the client may notice the timeout before the daemon answers.
+            self.assertRegex(str(late.exception), r"\(timeout\); waited 0.05 s for a$|a was not granted within 0.05 s")
         self.assertTrue(self.is_free("a"))
         eventually("its connection is closed", lambda: held._client.ended)
 

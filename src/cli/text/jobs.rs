@@ -60,7 +60,12 @@ impl<'a> Job<'a> {
             (Some(_), None) => ", no end known".to_owned(),
             (None, None) => String::new(),
         });
-        text + &self.next()
+        text += &self.next();
+        if self.due_in_ms().is_some_and(|left_ms| left_ms > 0) {
+            // distrilock schedules nothing.
+            text += " if something starts it";
+        }
+        text
     }
 
     fn age_ms(&self) -> u64 {
@@ -82,11 +87,16 @@ impl<'a> Job<'a> {
         })
     }
 
-    /// When the next run is due, to follow what is said of the last one.
-    fn next(&self) -> String {
+    /// `None` if the job has no period.
+    fn due_in_ms(&self) -> Option<u64> {
         let period_ms = self.run.and_then(|run| run.period_ms).or(self.attempt.and_then(|attempt| attempt.period_ms));
         let left_ms = |period_ms: u64| self.run.map_or(0, |run| period_ms.saturating_sub(run.age_ms));
-        match period_ms.map(left_ms) {
+        period_ms.map(left_ms)
+    }
+
+    /// When the next run is due, to follow what is said of the last one.
+    fn next(&self) -> String {
+        match self.due_in_ms() {
             None => String::new(),
             Some(0) => ", the next one is due".to_owned(),
             Some(left_ms) => format!(", next in {}", duration(left_ms)),
@@ -133,37 +143,37 @@ mod tests {
             (
                 json!({"lock": "nightly", "run": run}),
                 false,
-                "the last run began 3 h 0 min ago, next in 21 h 0 min",
+                "the last run began 3 h 0 min ago, next in 21 h 0 min if something starts it",
                 ["ran 3 h 0 min ago, next in 21 h 0 min", "", ""],
             ),
             (
                 attempt(json!({"status": 0, "took_ms": 12_000})),
                 false,
-                "the last run began 3 h 0 min ago on web2 and succeeded after 12 s, next in 21 h 0 min",
+                "the last run began 3 h 0 min ago on web2 and succeeded after 12 s, next in 21 h 0 min if something starts it",
                 ["ran 3 h 0 min ago, next in 21 h 0 min", "web2", "after 12 s"],
             ),
             (
                 attempt(json!({"status": 3, "took_ms": 12_000})),
                 true,
-                "the last run began 3 h 0 min ago on web2 and failed after 12 s with status 3, next in 21 h 0 min",
+                "the last run began 3 h 0 min ago on web2 and failed after 12 s with status 3, next in 21 h 0 min if something starts it",
                 ["ran 3 h 0 min ago and failed, next in 21 h 0 min", "web2", "after 12 s with status 3"],
             ),
             (
                 attempt(json!({"status": 137, "took_ms": 0})),
                 false,
-                "the last run began 3 h 0 min ago on web2 and failed after 0 s with status 137 (SIGKILL), next in 21 h 0 min",
+                "the last run began 3 h 0 min ago on web2 and failed after 0 s with status 137 (SIGKILL), next in 21 h 0 min if something starts it",
                 ["ran 3 h 0 min ago and failed, next in 21 h 0 min", "web2", "after 0 s with status 137 (SIGKILL)"],
             ),
             (
                 attempt(json!({})),
                 false,
-                "the last run began 3 h 0 min ago on web2, no end known, next in 21 h 0 min",
+                "the last run began 3 h 0 min ago on web2, no end known, next in 21 h 0 min if something starts it",
                 ["began 3 h 0 min ago, no end known, next in 21 h 0 min", "web2", ""],
             ),
             (
                 attempt(json!({})),
                 true,
-                "the last run began 3 h 0 min ago on web2 and is running, next in 21 h 0 min",
+                "the last run began 3 h 0 min ago on web2 and is running, next in 21 h 0 min if something starts it",
                 ["began 3 h 0 min ago, next in 21 h 0 min", "web2", ""],
             ),
         ] {

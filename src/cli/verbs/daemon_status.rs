@@ -107,6 +107,7 @@ impl DaemonStatus {
         };
         let directory = match path {
             Some(path) => format!("{} ({})", escaped(path), escaped(directory)),
+            None if directory == "local" => "local to the daemon's host".to_owned(),
             None => escaped(directory),
         };
         let nodes: Vec<String> = self.nodes().into_iter().map(escaped).collect();

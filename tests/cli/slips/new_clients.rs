@@ -67,6 +67,15 @@ fn a_refused_token_learns_the_remedy() {
         .then(typed("cat steps").prints("--tls-client-auth optional"))]);
 }
 
+/// The user has asked for a token, and may wonder about the certificates.
+#[test]
+fn the_first_token_says_why_it_makes_a_certificate() {
+    let token = |host: &str| typed(&format!("distrilock token {host} --daemon localhost --tls-dir tls"));
+    check([token("a")
+        .prints("needs a certificate.\nMade a certificate authority")
+        .then(token("b").never("TLS keeps"))]);
+}
+
 #[test]
 fn first_rules_keep_local_users_in_and_strangers_out() {
     check([row("by_token b")

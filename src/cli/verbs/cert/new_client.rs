@@ -105,6 +105,9 @@ pub(super) fn set_up(
 
     let mut report = String::new();
     if !has_certificate {
+        if matches!(credential, Credential::Token(_)) {
+            report += "TLS keeps the token secret on the network, so the daemon needs a certificate.\n";
+        }
         report += &make_daemon_certificate(directory, &address.host)?;
     }
     report += &rules.write()?;
