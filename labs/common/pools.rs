@@ -47,7 +47,8 @@ const PROMISES: [(&str, &str, usize); 14] = [
 /// The rigs of the jobs while rig2 is paused: two by label, one on two rigs, and two by name.
 const DURING_PAUSE: [&str; 5] = ["rig1", "rig1", "rig1,rig5", "rig3", "rig4"];
 
-const JOBS: usize = 10 + DURING_PAUSE.len();
+/// One job by itself, five on each host, and those during the pause.
+const JOBS: usize = 1 + 10 + DURING_PAUSE.len();
 
 pub(crate) fn follow(server: &Server, report: &Report) {
     let hosts = server.hosts("pools", ["host1", "host2"]);

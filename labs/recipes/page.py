@@ -8,10 +8,11 @@ PAGE = Path(__file__).resolve().parents[2] / "docs/guides/recipes.md"
 
 
 def recipes() -> dict[str, list[str]]:
-    """The blocks of each section that has any, by its heading."""
+    """The blocks of each section that has any, by its heading, but not its `console` ones."""
     found = {}
     for section in PAGE.read_text(encoding="utf-8").split("\n## "):
-        if blocks := re.findall(r"^```\w*\n(.*?)^```$", section, re.MULTILINE | re.DOTALL):
+        fenced = re.findall(r"^```(\w*)\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
+        if blocks := [text for language, text in fenced if language != "console"]:
             found[section.splitlines()[0]] = blocks
     return found
 

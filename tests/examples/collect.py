@@ -12,6 +12,8 @@ SCREENS = ["src/cli/options/short_help.txt", "src/settings.rs"]
 # Other tests play these blocks.
 OTHER_LANGUAGES = {"console", "python", "rust", "go", "js", "ts", "toml"}
 BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```|(?<=\n\n)((?:    [^\n]*\n)+)", re.MULTILINE | re.DOTALL)
+# A command of a `console` block with a program of the reader's, which can be a witness.
+PROMPTED_JOB = re.compile(r"^\w*\$ (.* \./.*)", re.MULTILINE)
 
 # A here-document, a compound command of several lines, or a line with its continuations.
 STATEMENT = re.compile(
@@ -62,6 +64,9 @@ def in_page(source: str, page: str) -> Iterator[Example]:
     for language, fenced, indented in BLOCK.findall(page):
         if language not in OTHER_LANGUAGES:
             yield from in_block(source, fenced or indented)
+        elif language == "console":
+            for command in PROMPTED_JOB.findall(fenced):
+                yield from in_block(source, command)
     for code in re.findall(r"`([^`]+)`", BLOCK.sub("", page)):
         # Other code in a sentence only mentions a verb or an option.
         if " -- " in code or " || " in code:

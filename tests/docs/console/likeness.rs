@@ -1,8 +1,8 @@
 //! Whether a command has printed what a page shows. Hosts, users, the numbers of processes and
-//! sessions, times and the widths of columns may differ.
+//! sessions, times, shares of time and the widths of columns may differ.
 
-/// The hosts and the user of the manual, each of which stands for any one word.
-const NAMES: [&str; 4] = ["web1", "host1", "host2", "root"];
+/// The hosts, the container and the user of the manual, each of which stands for any one word.
+const NAMES: [&str; 5] = ["web1", "host1", "host2", "3f2a9c1b7d4e", "root"];
 
 const UNITS: [&str; 5] = ["ms", "s", "min", "h", "d"];
 
@@ -69,7 +69,7 @@ fn stands_for(shown: &str, printed: &str) -> bool {
         return true;
     }
     // Pids, dates, times of day and a host's limits have four digits or more. Counts have fewer.
-    let varies = shown.matches(char::is_numeric).count() >= 4 || shown.starts_with("s-");
+    let varies = shown.matches(char::is_numeric).count() >= 4 || shown.starts_with("s-") || shown.ends_with('%');
     varies && shown.replace(char::is_numeric, "") == printed.replace(char::is_numeric, "")
 }
 

@@ -3,8 +3,10 @@
 
 mod likeness;
 mod reader;
+mod scene;
 
 use std::fs;
+use std::mem;
 use std::path::{Path, PathBuf};
 use std::thread;
 
@@ -20,18 +22,28 @@ const PLAYED_BY_LABS: [(&str, &str); 1] = [("one-daemon.md", "labs/systemd/one_d
 
 /// A command of a page, and the lines below it.
 struct Step<'a> {
+    /// The `sh` blocks since the last step, each once for every host that its first line names.
+    scripts: Vec<&'a str>,
     command: &'a str,
     output: Vec<&'a str>,
 }
 
 /// A prompt is `$`, or names a host, as in `host1$`. Here, one host plays them all.
 fn steps(page: &str) -> Vec<Step<'_>> {
-    let blocks = page.split("```console\n").skip(1).filter_map(|rest| rest.split("```").next());
     let mut steps = Vec::new();
-    for line in blocks.flat_map(str::lines) {
-        match line.split_once("$ ") {
-            Some((host, command)) if !host.contains(' ') => steps.push(Step { command, output: Vec::new() }),
-            _ => steps.last_mut().expect("a block begins with a command").output.push(line),
+    let mut scripts = Vec::new();
+    for block in page.split("```") {
+        if let Some((hosts, script)) = block.strip_prefix("sh\n# on ").and_then(|rest| rest.split_once('\n')) {
+            scripts.extend(hosts.split(" and ").map(|_| script));
+        }
+        let Some(session) = block.strip_prefix("console\n") else { continue };
+        for line in session.lines() {
+            match line.split_once("$ ") {
+                Some((host, command)) if !host.contains(' ') => {
+                    steps.push(Step { scripts: mem::take(&mut scripts), command, output: Vec::new() });
+                }
+                _ => steps.last_mut().expect("a block begins with a command").output.push(line),
+            }
         }
     }
     steps
@@ -53,8 +65,15 @@ fn pages_in(folder: &Path) -> Vec<PathBuf> {
 /// Returns a description of each step whose output differs from the page's.
 fn play(path: &Path, page: &str) -> Vec<String> {
     let mut reader = Reader::new();
+    let page_name = path.file_name().expect("a page has a name").to_string_lossy();
+    scene::prepare(&mut reader, &page_name);
     let mut differences = Vec::new();
-    for Step { command, output } in steps(page) {
+    for Step { scripts, command, output } in steps(page) {
+        if page_name == scene::WITH_SCRIPTS {
+            for script in scripts {
+                reader.run_script(script);
+            }
+        }
         let shown = output.join("\n");
         if command.starts_with("distrilock history") {
             // The daemon writes its history a moment after the events.

@@ -2,10 +2,13 @@
 //! background has asked for its lock before the next line, and its `sleep` lasts until the reader
 //! waits for it. Here both are conditions, so the machine's speed does not matter.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use distrilock_testing::{DISTRILOCK, Daemon, Keyboard, PROMPT, V1, eventually, unix_ms, write_program};
+use distrilock_testing::{
+    DISTRILOCK, Daemon, Keyboard, PROMPT, Running, V1, command, eventually, unix_ms, write_program,
+};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -23,7 +26,8 @@ pub(super) struct Reader {
     jobs: usize,
     /// Each real path, and the one that the manual has for it.
     paths: [(String, &'static str); 3],
-    _daemon: Daemon,
+    services: Vec<Running>,
+    daemon: Daemon,
     home: TempDir,
 }
 
@@ -46,7 +50,8 @@ impl Reader {
                 (format!("{folder}/socket"), "/run/distrilock/distrilock.sock"),
                 (format!("{folder}/log"), "/var/log/distrilock.log"),
             ],
-            _daemon: daemon,
+            services: Vec::new(),
+            daemon,
             home,
         };
         reader.keyboard.resize(250, 50);
@@ -56,6 +61,26 @@ impl Reader {
         let hour = i64::try_from(unix_ms() / 3_600_000 % 24).expect("it is below 24");
         reader.enter(&format!("export TZ=NOON{:+}", hour - 12));
         reader
+    }
+
+    /// Puts a shell script into the reader's folder, which is first in their `PATH`.
+    pub(super) fn install(&self, name: &str, script: &str) {
+        write_program(&self.home.path().join(name), &format!("#!/bin/sh\n{script}\n"));
+    }
+
+    /// Starts distrilock as a unit would, although nobody hears its notifications.
+    pub(super) fn start_service(&mut self, arguments: &[&str]) {
+        let mut service = command(&self.daemon.tcp(), arguments);
+        service.env("NOTIFY_SOCKET", self.home.path().join("notify"));
+        self.services.push(Running::start(service));
+        eventually("the service holds or waits", || self.settled_sessions() == self.services.len());
+    }
+
+    /// Runs a block whose output the page does not show. It must succeed.
+    pub(super) fn run_script(&mut self, script: &str) {
+        fs::write(self.home.path().join("block"), script).expect("it is ours");
+        let failure = self.enter("sh -e block </dev/null >said 2>&1 || { echo status $?; cat said; }");
+        assert!(failure.is_empty(), "{script}{failure}");
     }
 
     /// Types a command, and returns what appears before the next prompt.
@@ -85,8 +110,11 @@ impl Reader {
     fn settled_sessions(&mut self) -> usize {
         let reply = self.observer.request(json!({"op": "list"}));
         let locks = reply["locks"].as_array().expect("the daemon lists its locks");
-        let lists = locks.iter().flat_map(|lock| [&lock["holders"], &lock["waiters"]]).filter_map(Value::as_array);
-        lists.flatten().filter(|session| session["since_ms"].as_u64() >= Some(TYPING_MS)).count()
+        // A request for several locks counts once it has reached the one for which it must wait.
+        let locks = locks.iter().filter(|lock| lock.get("reserved").is_none());
+        let lists = locks.flat_map(|lock| [&lock["holders"], &lock["waiters"]]).filter_map(Value::as_array);
+        let settled = lists.flatten().filter(|session| session["since_ms"].as_u64() >= Some(TYPING_MS));
+        settled.map(|session| session["session"].as_str()).collect::<BTreeSet<_>>().len()
     }
 }
 
