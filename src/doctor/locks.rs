@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::finding::Finding;
 use crate::daemon::storage::directory::Directory;
+use crate::daemon::storage::mount::Mount;
 use crate::daemon::storage::{Files, OpenFile, daemon_dir, trial_lock};
 use distrilock_client::names;
 use distrilock_engine::{FileOp, Mode, Outcome};
@@ -67,7 +68,7 @@ pub(super) fn examine(directory: &Directory, peer: Option<&str>, findings: &mut 
                 let remedy = "do not use this file system: its locks exclude nobody";
                 Finding::wrong("exclusion", WHY, "a second process was granted the same lock", remedy)
             });
-            findings.push(waking(woken_after));
+            findings.push(waking(woken_after, &directory.mount));
         }
         Err(error) => {
             let remedy = "check the file system and its permissions, then run this again";
@@ -79,16 +80,21 @@ pub(super) fn examine(directory: &Directory, peer: Option<&str>, findings: &mut 
     }
 }
 
-fn waking(woken_after: Option<Duration>) -> Finding {
+fn waking(woken_after: Option<Duration>, mount: &Mount) -> Finding {
     const WHY: &str = "the file system wakes other programs that wait for a lock";
+    let remedy = match mount {
+        // The callback CB_NOTIFY_LOCK came with NFS 4.1 (RFC 8881, section 20.11).
+        Mount::Nfs4(nfs) if nfs.minor == 0 => "mount it with vers=4.2",
+        _ => "run this again when the host and its storage are less busy; daemons do not rely on being woken this way",
+    };
     let Some(after) = woken_after else {
-        return Finding::warning("waking", WHY, "not at all", "mount it with vers=4.2; until then, daemons poll");
+        return Finding::warning("waking", WHY, "not at all", remedy);
     };
     let found = format!("after {} ms", after.as_millis());
     if after < WAKE_SLOW {
         return Finding::ok("waking", WHY, found);
     }
-    Finding::warning("waking", WHY, found, "mount it with vers=4.2, and let the server's callbacks through")
+    Finding::warning("waking", WHY, found, remedy)
 }
 
 /// The helper process.

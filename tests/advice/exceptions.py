@@ -1,4 +1,4 @@
-"""Reads exceptions.txt: the messages that no scenario follows, and why."""
+"""Reads exceptions.txt: the messages that no scenario follows, or only in an imitation."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -8,7 +8,7 @@ from messages import ROOT, Message
 KINDS = {
     "test": "followed by another test",
     "lab": "carried out by a lab",
-    "unfollowed": "not followed",
+    "real": "followed here, and carried out by a lab",
     "none": "no advice",
 }
 
@@ -24,13 +24,14 @@ class Entry:
     def covers(self, message: Message) -> bool:
         return message.is_in(self.file) and self.words in message.text
 
-    def faults(self, open_messages: list[Message]) -> list[str]:
+    def faults(self, candidates: list[Message]) -> list[str]:
         found = []
         # Words that fit several texts would also excuse the next one that somebody adds.
-        texts = {message.text for message in open_messages if self.covers(message)}
+        texts = {message.text for message in candidates if self.covers(message)}
         if len(texts) != 1:
-            found.append(f"it fits {len(texts)} of the messages that no scenario follows, and should fit one")
-        if self.kind in ("test", "lab"):
+            which = "a scenario follows" if self.kind == "real" else "no scenario follows"
+            found.append(f"it fits {len(texts)} of the messages that {which}, and should fit one")
+        if self.kind != "none":
             path, text = self.reason.split(": ", 1)
             if text not in (ROOT / path).read_text(encoding="utf-8"):
                 found.append(f"{path} does not contain {text!r}")

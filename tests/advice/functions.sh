@@ -119,6 +119,12 @@ relay() {
     eventually test -s proxy
 }
 
+# library NAME OPTION...: compiles NAME.c of this folder to ./NAME.so, for $LD_PRELOAD.
+library() { cc -shared -fPIC "${@:2}" -o "$1.so" "$ROOT/tests/advice/$1.c"; }
+
+# failing CALL ERROR OPTION...: makes ./CALL.so. Where that is preloaded, the system call fails.
+failing() { cc -shared -fPIC -DCALL="SYS_$1" -DERROR="$2" "${@:3}" -o "$1.so" "$ROOT/tests/daemon/kernels.c"; }
+
 # Prepares for `mount_as`, begins with NFS 4.2, and fails if this machine cannot imitate that.
 # Daemons use O_DIRECT without alignment there, which tmpfs allows from Linux 6.6 on.
 imitate_nfs() {
@@ -145,7 +151,7 @@ mount_as() {
     echo N >module/nfs/parameters/recover_lost_locks
     echo "1 1 0:1 / $in_memory rw - $1 files:/locks rw,$2" >mountinfo
     printf '%s\n' "device files:/locks mounted on $in_memory with fstype $1" \
-        ' lease_time=90' ' EXCHANGE_ID: 1' ' SETCLIENTID: 1' ' LOCK: 1' >mountstats
+        ' lease_time=90' ' EXCHANGE_ID: 1' ' SETCLIENTID: 1' ' LOCK: 000000' >mountstats
 }
 
 # Compiling and a parallel collector cost more than they save in so short a run.

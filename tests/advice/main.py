@@ -21,11 +21,13 @@ def account(messages: list[Message], plays: list[scenario.Play], entries: list[e
     followed = {message for play in plays for message in play.followed}
     cut_short = {message for play in plays if play.unmet or play.failures for message in play.messages}
     rest = [message for message in messages if message not in followed]
-    faults = [fault for entry in entries for fault in entry.faults(rest)]
+    excuses = [entry for entry in entries if entry.kind != "real"]
+    played = list(followed | cut_short)
+    faults = [fault for entry in entries for fault in entry.faults(rest if entry in excuses else played)]
     counts = Counter({"followed here": len(followed)})
     advice = []
     for message in rest:
-        entry = next((entry for entry in entries if entry.covers(message)), None)
+        entry = next((entry for entry in excuses if entry.covers(message)), None)
         if entry:
             counts[exceptions.KINDS[entry.kind]] += 1
             if entry.kind != "none":

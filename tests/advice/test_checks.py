@@ -50,6 +50,12 @@ class Checks(unittest.TestCase):
         self.assertIn("fits 2", Entry("none", "", "a.rs", "add").faults([RETRY, FENCE])[0])
         self.assertIn("does not contain", Entry("lab", "labs/run: no such step", "a.rs", "add").faults([RETRY])[0])
 
+    def test_a_pointer_to_the_real_thing_replaces_no_scenario(self) -> None:
+        entry = Entry("real", "labs/run: no such step", "a.rs", "--fence")
+        faults = "".join(account([FENCE], [], [entry]))
+        self.assertIn(f"no scenario follows {FENCE}", faults)
+        self.assertIn("does not contain", faults)
+
     def test_unknown_options_and_incomplete_commands_are_reported(self) -> None:
         wrong = [Message("a.rs", 1, "add --rerty"), Message("a.rs", 2, "run distrilock gc on the server")]
         self.assertEqual(len(syntax.faults(wrong, wrong)), 2)

@@ -352,6 +352,10 @@ fn check_writable(directory: &Path) -> Result<(), DirectoryError> {
 /// Builds the error for a directory that cannot be found. If a mount on its path has died, the
 /// remedy is to mount that again, and otherwise to create the directory.
 fn not_found(path: &Path, error: io::Error) -> DirectoryError {
+    // Neither helps if the kernel does not understand its file server. That has its own remedy.
+    if error.raw_os_error() == Some(nix::libc::EREMOTEIO) {
+        return untrusted(path, error.into());
+    }
     let remedy = if has_died(path) {
         "mount it again".into()
     } else {

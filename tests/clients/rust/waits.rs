@@ -51,17 +51,22 @@ async fn a_frozen_daemon_does_not_prolong_a_wait() -> Outcome {
     Ok(())
 }
 
-/// The same limit holds without a runtime.
+/// The same limit holds without a runtime. The error points to the daemon, and once that runs
+/// again, the same client gets the lock.
 #[test]
 fn a_blocking_wait_ends_at_a_frozen_daemon() -> Outcome {
     let daemon = Daemon::start();
     let client = patient().connect_blocking(&[server(&daemon.tcp())])?;
-    let _held = patient().connect_blocking(&[server(&daemon.tcp())])?.lock("a").wait().acquire()?;
+    let held = patient().connect_blocking(&[server(&daemon.tcp())])?.lock("a").wait().acquire()?;
     daemon.signal(Signal::SIGSTOP);
     let waited = client.lock("a").wait_at_most(Duration::from_millis(500)).acquire();
     daemon.signal(Signal::SIGCONT);
     assert!(matches!(waited, Err(AcquireError::Timeout { .. })), "{waited:?}");
+    let message = waited.expect_err("it has timed out").to_string();
+    assert!(message.contains("look at it (systemctl status distrilock)"), "{message}");
     assert_eq!(client.ended(), None);
+    held.release()?;
+    client.lock("a").wait_at_most(Duration::from_secs(600)).acquire()?.release()?;
     Ok(())
 }
 
