@@ -38,7 +38,6 @@ class Rule:
     says: str = ""
     no_work: str = ""
     played_by: str = ""
-    not_played: str = ""
 
 
 RULES = [Rule(**entry) for entry in tomllib.loads((HERE / "rules.toml").read_text())["rule"]]
@@ -55,7 +54,7 @@ def adapt(example: Example) -> tuple[Example, list[Rule]]:
         if not example.source.endswith(rule.source) or not pattern.search(earlier + text if prepares else text):
             continue
         rules.append(rule)
-        if rule.played_by or rule.not_played:
+        if rule.played_by:
             break
         if rule.replace is not None:
             text = pattern.sub(rule.replace, text)
@@ -118,9 +117,6 @@ def check(example: Example) -> str:
                 raise WrongError(f"{path} no longer has {proof}")
             parse(adapted.text)
             return "parsed, and played by a lab or another test"
-        if rule.not_played:
-            parse(adapted.text)
-            return "only parsed"
     # Pages repeat each other, and the same script with the same expectations is run only once.
     expectations = tuple(rule for rule in rules if rule.status or rule.says or rule.no_work)
     return run(adapted.earlier, adapted.text, expectations)
