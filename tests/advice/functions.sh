@@ -49,8 +49,8 @@ launch() {
         sleep 0.05
     done
     daemons[$name]=$!
-    # These two depend on the machine.
-    sed -nE '/kernel|only [0-9]{4,} file descriptors/d; /WARN|ERROR/p' "$name.log" >&2
+    # These two depend on the machine, and the lines after the start on how soon we look.
+    sed -nE '/kernel|only [0-9]{4,} file descriptors/d; /WARN|ERROR/p; /serving the lock/q' "$name.log" >&2
 }
 
 # daemon OPTION...: launches the daemon "main" on ./locks, and sets $TCP, $HTTP and $TLS to its
@@ -164,7 +164,9 @@ holders=()
 
 # holding ARG...: starts `distrilock run ARG... CMD`, and returns once CMD runs.
 holding() {
-    [ -p .held ] || mkfifo .held
+    # An earlier holder may still have the old pipe, and its exit would end the read.
+    rm -f .held
+    mkfifo .held
     distrilock run "$@" sh -c 'echo; exec sleep 600 >&-' >.held &
     holders+=($!)
     read -r _ <.held
