@@ -19,6 +19,10 @@ use crate::base::host::own_names;
 use crate::settings::ClientCertificates;
 use distrilock_client::Server;
 
+/// The folder that a client's host gets, and the file in it that has a token.
+const CLIENT_FOLDER: &str = "distrilock";
+const TOKEN_FILE: &str = "token";
+
 /// How the client proves who it is.
 #[derive(Clone, Copy)]
 pub(super) enum Credential<'a> {
@@ -31,7 +35,7 @@ impl Credential<'_> {
     fn file(self) -> &'static str {
         match self {
             Self::Certificate => "client.key",
-            Self::Token(_) => "token",
+            Self::Token(_) => TOKEN_FILE,
         }
     }
 }
@@ -111,7 +115,7 @@ pub(super) fn set_up(
         report += &make_daemon_certificate(directory, &address.host)?;
     }
     report += &rules.write()?;
-    let folder = clients.join(name).join("distrilock");
+    let folder = clients.join(name).join(CLIENT_FOLDER);
     report += &make_folder(directory, &folder, name, &address.server, credential)?;
 
     let needs = DaemonNeeds { directory, port: &address.port, rules: &rules, client_certificates };
@@ -130,7 +134,7 @@ pub(super) fn set_up(
 
 fn has_token_client(clients: &Path) -> bool {
     let Ok(entries) = fs::read_dir(clients) else { return false };
-    entries.flatten().any(|client| client.path().join("distrilock/token").exists())
+    entries.flatten().any(|client| client.path().join(CLIENT_FOLDER).join(TOKEN_FILE).exists())
 }
 
 fn make_daemon_certificate(directory: &Path, host: &str) -> Result<String, CertError> {
@@ -174,7 +178,7 @@ fn make_folder(
         }
         Credential::Token(token) => {
             files::write_with_mode(&secret, format!("{token}\n"), secret_mode)?;
-            settings += "token_file = \"token\"\n";
+            settings += &format!("token_file = \"{TOKEN_FILE}\"\n");
             format!("Made client.toml and a token for {name}.\n")
         }
     };
