@@ -268,14 +268,12 @@ impl<'a> Queue<'a> {
             return None;
         }
         let cause = if first.reserved.is_some() { CauseWord::Reserved } else { CauseWord::Held };
-        // To people, "reserved" means a pause that some may pass.
-        let held = if first.reserved.is_some() { "taken" } else { "held" };
         let others = match self.lock.holder_count() - 1 {
             0 => String::new(),
             1 => " and another".to_owned(),
             count => format!(" and {count} others"),
         };
-        let why = format!("{held} by {}{others}", first.name.as_ref().unwrap_or(&first.session));
+        let why = format!("{cause} by {}{others}", first.name.as_ref().unwrap_or(&first.session));
         Some(Obstacle::new(cause, why))
     }
 

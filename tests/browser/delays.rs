@@ -48,9 +48,9 @@ fn a_reserved_lock_says_what_it_waits_for() {
     let mut backup = session(&daemon, json!({"name": "backup@db1"}));
     backup.send(&json!({"op": "acquire", "locks": ["shop", "tape"], "wait_ms": null}));
     let browser = open(&daemon);
-    shows(&browser, "window", "taken, waits for tape");
+    shows(&browser, "window", "reserved, waits for tape");
     browser
         .value("[...document.querySelectorAll('#window .row')].find((row) => row.innerText.includes('shop')).click()");
-    shows(&browser, "detail", "taken, waits for tape");
+    shows(&browser, "detail", "reserved, waits for tape");
     is_content(&browser);
 }

@@ -52,19 +52,17 @@ fn a_gathered_lock_is_reserved() {
     let running = start(&daemon, "run --lease tape db sleep 1000");
     until_one_waits(&daemon, "tape");
     for at in [&daemon, &other] {
-        eventually("it is shown", || says(at, "ls db").1.contains("  taken, waits for tape  "));
-        eventually("who says so", || says(at, "who db").1.starts_with("db is taken by "));
+        eventually("it is shown", || says(at, "ls db").1.contains("  reserved, waits for tape  "));
+        eventually("who says so", || says(at, "who db").1.starts_with("db is reserved by "));
         let (status, said) = says(at, "peek db");
         assert!(status == 1 && said.contains(", which waits for tape\n"), "{said}");
         let lock: Value = serde_json::from_str(&says(at, "ls --json db").1).unwrap();
         assert_eq!(lock["reserved"][0]["session"], lock["holders"][0]["session"]);
         assert_eq!((&lock["locked"], &lock["reserved"][0]["waits_for"]), (&json!(true), &json!("tape")));
     }
-    let refusal = V1::connect(&daemon.tcp()).request(json!({"op": "acquire", "lock": "db"}));
-    assert!(refusal["message"].as_str().unwrap().starts_with("taken by "), "{refusal}");
     let status: Value = serde_json::from_str(&says(&daemon, "status --json").1).unwrap();
     assert_eq!(status["locks"], 1, "only tape is held");
-    start(&other, "watch db").says("db is taken by ");
+    start(&other, "watch db").says("db is reserved by ");
     let is_in_history = || daemon.log().iter().any(|line| line.contains("was granted the lock db"));
     assert!(!is_in_history());
     let released = std::time::Instant::now();

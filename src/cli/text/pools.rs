@@ -36,8 +36,7 @@ pub(crate) fn in_use(pool: &PoolUse) -> String {
 /// Why a session waits, unless that only says again who holds the lock, or that it is paused or in
 /// a lock delay.
 pub(crate) fn further_reason(detail: &Detail) -> Option<&str> {
-    // Daemons up to 0.5 say "reserved by" for "taken by".
-    const SAID: [&str; 5] = ["held ", "taken by ", "reserved by ", "paused by ", "in a lock delay"];
-    let is_said = |why: &&str| SAID.iter().any(|it| why.starts_with(it));
+    let is_said =
+        |why: &&str| ["held ", "reserved by ", "paused by ", "in a lock delay"].iter().any(|it| why.starts_with(it));
     detail.why.as_deref().filter(|why| !is_said(why))
 }

@@ -72,10 +72,10 @@ pub(crate) fn and_waiters(count: usize) -> String {
     }
 }
 
-/// `held by` a session, or `taken by` one that still waits for other locks. Not escaped.
+/// `held by` a session, or `reserved by` it and why. Not escaped.
 pub(crate) fn held_by(holder: &Claimant) -> String {
     let held = match &holder.reserved {
-        Some(reservation) => format!("taken by {}, which {}", describe(holder), waits_for(reservation)),
+        Some(reservation) => format!("reserved by {}, which {}", describe(holder), waits_for(reservation)),
         None => format!("held by {}", describe(holder)),
     };
     match holder.seen_ms {

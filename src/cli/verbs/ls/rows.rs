@@ -115,7 +115,7 @@ fn state(holder: &Claimant, used: Option<SlotUse>, lock: &LockView) -> String {
     let mode = sessions::mode_of_holder(holder).or_else(|| pools::part_of(holder).map(|it| escaped(&it)));
     if let Some(reservation) = &holder.reserved {
         let mode = mode.map(|mode| format!(" {mode}")).unwrap_or_default();
-        return format!("taken{mode}, {}", escaped(&sessions::waits_for(reservation)));
+        return format!("reserved{mode}, {}", escaped(&sessions::waits_for(reservation)));
     }
     match (mode, used) {
         (Some(mode), Some(SlotUse { taken, .. })) => format!("{mode}, {taken} used"),

@@ -276,9 +276,9 @@ fn fits(body: &impl serde::Serialize) -> bool {
 }
 
 /// Says who holds a lock, at which daemon, and for how long, as the message of a `busy` refusal. A
-/// lock is only "taken" if its request still waits for other locks.
+/// lock is *reserved* if its request still waits for other locks.
 fn describe_holder(holder: &Claimant) -> String {
-    let held = if holder.reserved.is_some() { "taken" } else { "held" };
+    let held = if holder.reserved.is_some() { "reserved" } else { "held" };
     let daemon = holder.node.as_ref().map(|node| format!(" of the daemon at {node}")).unwrap_or_default();
     let session = &holder.session;
     let held_for_ms = holder.since_ms;

@@ -90,7 +90,7 @@ function aboutHolders(lock) {
     const all = [...ofAll.map(holder), ...memberLines(key), ...ofUnnamed.map(holder)];
     return part(`Members, ${inUse}`, ...lines("holders", all), ...(all.length > LINES_MAX ? [leadsToMembers(lock)] : []));
   }
-  const title = holders.length && holders.every(({ reserved }) => reserved) ? "Taken by"
+  const title = holders.length && holders.every(({ reserved }) => reserved) ? "Reserved by"
     : isPool ? `Pool, ${inUse}` : { shared: "Held, shared with others", slots: `Held, ${tagOf(lock)}` }[holders[0]?.mode] ?? "Held by";
   const listed = holders.reduce((sum, session) => sum + weightOf(session), 0);
   const rest = lock.pool?.in_use > listed ? [make("p", "hint", `Holders that are not listed have ${number(lock.pool.in_use - listed)} more.`)] : beyond(holding, holders.length);

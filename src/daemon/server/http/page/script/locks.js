@@ -90,7 +90,7 @@ const lockOf = (key) => lockWithAliases(key) ?? settings.idle.get(key);
 const listedLocks = () => [...distinctLocks(), ...[...settings.idle.values()].filter(({ key }) => !locks.has(key))];
 
 /** What a request waits for that has only reserved a lock so far. */
-const reservedText = ({ waits_for: name }) => `taken, waits for ${name ? shownName(name) : "another lock"}`;
+const reservedText = ({ waits_for: name }) => `reserved, waits for ${name ? shownName(name) : "another lock"}`;
 
 function holderOf(lock, holders, last) {
   if (holders.length) {
