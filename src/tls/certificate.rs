@@ -3,22 +3,31 @@
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
+use der::asn1::{GeneralizedTime, UtcTime};
+use der::{DateTime, Decode};
 use rustls::pki_types::CertificateDer;
-use x509_cert::der::Decode;
-use x509_cert::time::{self, Time};
 
-use crate::base::pem::{Element, Elements};
+use crate::base::pem::{Element, Elements, SEQUENCE};
 
 /// Returns the `tbsCertificate` or `tbsCertList`, which has the fields (RFC 5280, 4.1 and 5.1).
 pub(super) fn signed_part(der: &[u8]) -> Option<Element<'_>> {
     Elements(der).next()?.elements().next()
 }
 
+/// Reads a time, which has another type from the year 2050 on (RFC 5280, 4.1.2.5).
+pub(super) fn time_in(field: Element<'_>) -> Option<DateTime> {
+    if let Ok(time) = UtcTime::from_der(field.whole) {
+        return Some(time.to_date_time());
+    }
+    let time = GeneralizedTime::from_der(field.whole).ok()?;
+    Some(time.to_date_time())
+}
+
 /// How long a certificate is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
-    begins: Time,
-    ends: Time,
+    begins: DateTime,
+    ends: DateTime,
 }
 
 impl Validity {
@@ -26,8 +35,13 @@ impl Validity {
     #[must_use]
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let fields = signed_part(certificate)?;
-        let validity = fields.elements().find_map(|field| time::Validity::from_der(field.whole).ok())?;
-        Some(Self { begins: validity.not_before, ends: validity.not_after })
+        // No other field is a pair of times.
+        fields.elements().filter(|field| field.tag == SEQUENCE).find_map(|field| {
+            let mut times = field.elements();
+            let begins = time_in(times.next()?)?;
+            let ends = time_in(times.next()?)?;
+            Some(Self { begins, ends })
+        })
     }
 
     /// How much longer the certificate is valid; `None` if it has run out.

@@ -236,6 +236,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::tls::certificate::Validity;
+    use crate::tls::revocation::revoked_by;
     use rcgen::{
         BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
         ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber,
@@ -317,6 +319,39 @@ mod tests {
             remarks.contains("of the authority two ran out at ") && !remarks.contains("authority one"),
             "{remarks}"
         );
+    }
+
+    /// `cert revoke` writes the list again from these entries.
+    #[test]
+    fn a_list_is_read_whole_or_not_at_all() {
+        let own = authority("own", None);
+        let serials_on = |list: &CertificateRevocationListDer<'_>| {
+            let revoked = revoked_by(own.der(), list)?;
+            Some(Vec::from_iter(revoked.into_iter().map(|(serial, _)| serial)))
+        };
+        assert_eq!(serials_on(&list(&own, &[], 0)), Some(Vec::new()));
+        assert_eq!(serials_on(&list(&authority("other", None), &[11], 0)), None);
+        let whole = list(&own, &[11, 200], 0);
+        assert_eq!(serials_on(&whole), Some(vec![vec![11], vec![0, 200]]));
+
+        // The length of the second entry now reaches past the end of the list.
+        let mut damaged = whole.to_vec();
+        let serial_at = damaged.windows(4).position(|bytes| bytes == [2, 2, 0, 200]).unwrap();
+        damaged[serial_at - 1] += 1;
+        assert_eq!(serials_on(&damaged.into()), None);
+    }
+
+    /// X.509 writes these two years with different types.
+    #[test]
+    fn a_certificate_can_end_before_2050_or_after() {
+        for year in [2049, 2050] {
+            let mut params = params("client", 1);
+            params.not_after = rcgen::date_time_ymd(year, 2, 3);
+            let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            let validity = Validity::of(certificate.der()).unwrap();
+            assert_eq!(validity.to_string(), format!("{year}-02-03T00:00:00Z"));
+            assert!(!validity.is_to_come());
+        }
     }
 
     /// Only one of two authorities has a list: clients of the other one get in, and a remark says

@@ -2,14 +2,12 @@
 
 use std::time::SystemTime;
 
+use der::DateTime;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
-use x509_cert::crl::{CertificateList, RevokedCert};
-use x509_cert::der::Decode;
-use x509_cert::time::Time;
 
-use super::certificate::signed_part;
+use super::certificate::{signed_part, time_in};
 use super::name::{common_name, subject_of};
-use crate::base::pem::Element;
+use crate::base::pem::{Element, SEQUENCE};
 
 const INTEGER: u8 = 0x02;
 
@@ -20,9 +18,9 @@ pub(super) struct CrlInfo {
     pub(super) issuer: Vec<u8>,
     /// The authority, for people.
     pub(super) name: String,
-    pub(super) made: Time,
+    pub(super) made: DateTime,
     /// When the next one is due.
-    pub(super) ends: Option<Time>,
+    pub(super) ends: Option<DateTime>,
 }
 
 impl CrlInfo {
@@ -31,8 +29,8 @@ impl CrlInfo {
         // The version may be absent.
         let mut fields = fields.elements().filter(|field| field.tag != INTEGER).skip(1);
         let issuer = fields.next()?;
-        let made = Time::from_der(fields.next()?.whole).ok()?;
-        let ends = fields.next().and_then(|field| Time::from_der(field.whole).ok());
+        let made = time_in(fields.next()?)?;
+        let ends = fields.next().and_then(time_in);
         Some(Self { issuer: issuer.whole.to_vec(), name: shown(issuer), made, ends })
     }
 }
@@ -55,7 +53,7 @@ pub(crate) fn serial_of(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
 }
 
 /// The serial numbers on a revocation list, and since when each is revoked. Returns `None` if the
-/// list is of another authority than the one with this certificate.
+/// list is damaged, or of another authority than the one with this certificate.
 #[must_use]
 pub(crate) fn revoked_by(
     authority: &CertificateDer<'_>,
@@ -63,7 +61,28 @@ pub(crate) fn revoked_by(
 ) -> Option<Vec<(Vec<u8>, SystemTime)>> {
     let (subject, _) = authority_of(authority)?;
     CrlInfo::of(list).filter(|head| head.issuer == subject)?;
-    let revoked = CertificateList::from_der(list).ok()?.tbs_cert_list.revoked_certificates.unwrap_or_default();
-    let entry = |one: &RevokedCert| (one.serial_number.as_bytes().to_vec(), one.revocation_date.to_system_time());
-    Some(revoked.iter().map(entry).collect())
+    let fields = all_elements(signed_part(list)?)?;
+    // The algorithm and the issuer are the first two sequences. An empty list has no third one.
+    let Some(entries) = fields.into_iter().filter(|field| field.tag == SEQUENCE).nth(2) else {
+        return Some(Vec::new());
+    };
+    let mut revoked = Vec::new();
+    for entry in all_elements(entries)? {
+        let mut parts = entry.elements();
+        let serial = parts.next().filter(|part| part.tag == INTEGER)?;
+        let since = time_in(parts.next()?)?;
+        revoked.push((serial.content.to_vec(), since.to_system_time()));
+    }
+    Some(revoked)
+}
+
+/// Returns the elements of a sequence, or `None` if it cannot be read to its end. A list that was
+/// written again from only a part of its entries would let revoked clients back in.
+fn all_elements(sequence: Element<'_>) -> Option<Vec<Element<'_>>> {
+    let mut rest = sequence.elements();
+    let all = rest.by_ref().collect();
+    if !rest.0.is_empty() {
+        return None;
+    }
+    Some(all)
 }

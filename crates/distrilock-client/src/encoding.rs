@@ -57,7 +57,8 @@ pub fn name_of_text(text: &str) -> Result<LockName, NameError> {
         name.push_str(&escape);
     }
     name.push_str(DIGEST_MARK);
-    name.push_str(&format!("{:x}", Sha256::digest(text))[..DIGEST_DIGITS]);
+    let digest: String = Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect();
+    name.push_str(&digest[..DIGEST_DIGITS]);
     LockName::parse(name.as_bytes())
 }
 

@@ -1,5 +1,5 @@
-//! The elements of a structure in DER (X.690), for what certificates have that x509-cert does not
-//! read: it refuses a whole certificate for one name of an old type.
+//! The elements of a structure in DER (X.690). A strict parser of certificates, such as x509-cert,
+//! refuses a whole certificate for one name of an old type.
 
 /// A sequence.
 pub const SEQUENCE: u8 = 0x30;
