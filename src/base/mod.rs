@@ -22,6 +22,7 @@ pub(crate) mod pem;
 pub(crate) mod rest;
 pub(crate) mod session_label;
 pub(crate) mod shortage;
+pub(crate) mod spawn;
 pub(crate) mod sync;
 pub(crate) mod time_namespace;
 pub(crate) mod time_slice;

@@ -4,10 +4,11 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
-use std::{fmt, io, mem, thread};
+use std::{fmt, io, mem};
 
 use tokio::sync::oneshot;
 
+use super::spawn;
 use super::sync::locked;
 
 /// Answers questions of type `Q`, by default closures, with values of type `A`.
@@ -57,7 +58,7 @@ impl<A: Send + 'static, Q: Send + 'static> Worker<A, Q> {
         let (mut queue, mut error) = (locked(&self.queue), SubmitError::Full);
         if queue.jobs.len() >= queue.idle && queue.threads < self.threads_max {
             let jobs = Jobs { worker: Arc::clone(self), is_busy: false };
-            match thread::Builder::new().name(self.name.into()).spawn(move || serve(jobs)) {
+            match spawn::thread(self.name, move || serve(jobs)) {
                 Ok(_) => (queue.threads, queue.idle) = (queue.threads + 1, queue.idle + 1),
                 Err(cause) => error = SubmitError::NoThread(cause),
             }
@@ -161,6 +162,7 @@ impl<A, Q> Iterator for Jobs<A, Q> {
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc;
+    use std::thread;
 
     use super::*;
 

@@ -8,6 +8,7 @@ use tokio::runtime::Handle;
 
 use crate::access::Access;
 use crate::base::budget::Budget;
+use crate::base::spawn;
 use crate::daemon::boards::Boards;
 use crate::daemon::history::DirectoryHistory;
 use crate::daemon::locks::Locks;
@@ -159,7 +160,7 @@ impl Shared {
     pub(crate) fn await_for(&self, session: SessionId, wait: impl Future<Output = ()> + Send + 'static) -> Ticket {
         let ticket = Ticket(self.next_ticket.fetch_add(1, Ordering::Relaxed));
         let locks = Arc::clone(&self.locks);
-        self.timers.spawn(async move {
+        spawn::task_on(&self.timers, async move {
             wait.await;
             if let Some(waker) = locks.mailboxes.post(session, Notice::Ready(ticket)) {
                 waker.wake();

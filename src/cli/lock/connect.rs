@@ -1,5 +1,6 @@
 //! Connecting: which servers to try, and how this process introduces itself.
 
+use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use nix::unistd::Uid;
@@ -29,6 +30,8 @@ pub(crate) fn block_on<T>(work: impl Future<Output = Result<T, CommandError>>) -
     check_descriptors(RUNTIME_DESCRIPTORS)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = std::mem::ManuallyDrop::new(runtime.map_err(CommandError::system("start"))?);
+    // With one type of future, the runtime's loop is not compiled again for each verb.
+    let work: Pin<&mut dyn Future<Output = _>> = pin!(work);
     runtime.block_on(work)
 }
 

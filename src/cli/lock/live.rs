@@ -12,6 +12,7 @@ use super::lists;
 use crate::account::LockView;
 use crate::base::clock::millis;
 use crate::base::rest::Rest;
+use crate::base::spawn;
 use crate::cli::error::CommandError;
 use crate::cli::options::ServerOptions;
 use distrilock_client::ChangesWithDelays;
@@ -37,7 +38,7 @@ pub(crate) struct Update {
 pub(crate) fn follow(servers: &ServerOptions, here: bool) -> mpsc::Receiver<News> {
     let (to, news) = mpsc::channel(1);
     let servers = servers.clone();
-    tokio::spawn(async move {
+    spawn::task(async move {
         while let Err(error) = follow_once(&servers, here, &to).await {
             if to.send(Err(error)).await.is_err() {
                 return;

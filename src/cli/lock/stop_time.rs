@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use super::acquire::AcquiredLock;
 use crate::base::omit::is_omitted;
+use crate::base::spawn;
 use crate::base::sync::locked;
 use crate::cli::error::is_daemon_stop;
 use crate::cli::options::STOP_MARGIN;
@@ -66,7 +67,7 @@ pub(crate) struct MoreTime(JoinHandle<()>);
 impl MoreTime {
     pub(crate) fn ask_for(lock: &AcquiredLock) -> Self {
         let client = lock.client.clone();
-        Self(tokio::spawn(async move {
+        Self(spawn::task(async move {
             // Nearly every job is gone by then, and the daemon hears nothing of this.
             sleep(STILL_STOPPING_AFTER).await;
             while client.still_stopping().await.is_ok() {
@@ -92,7 +93,7 @@ impl StopClock {
     pub(crate) fn start() -> Self {
         let awake = Arc::new(Mutex::new(Awake { last: BootTime::now(), pause: None }));
         let watched = Arc::downgrade(&awake);
-        tokio::spawn(async move {
+        spawn::task(async move {
             while watched.upgrade().map(|awake| locked(&awake).note(BootTime::now())).is_some() {
                 sleep(AWAKE_INTERVAL).await;
             }

@@ -4,12 +4,12 @@
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
-use std::thread;
 use std::time::Duration;
 
 use nix::sys::signal::{SigSet, SigmaskHow};
 
 use crate::base::patience::stretched;
+use crate::base::spawn;
 use crate::base::sync::locked;
 
 /// How long a text may hold up whoever writes it. Usually it is written at once, and so comes
@@ -83,7 +83,7 @@ fn wait(time: Duration) {
 /// to do about them.
 fn start_thread() -> bool {
     let before = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK);
-    let started = thread::Builder::new().name("stderr".into()).spawn(write_all);
+    let started = spawn::thread("stderr", write_all);
     if let Ok(before) = before {
         let _ = before.thread_set_mask();
     }

@@ -4,7 +4,7 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::thread::{self, Thread};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use super::board_file::{OwnBoard, ReadBoards, read_boards};
@@ -14,6 +14,7 @@ use super::{Boards, LastBoard, orphans};
 use crate::account::LockView;
 use crate::base::clock::now_ms;
 use crate::base::rest::Rest;
+use crate::base::spawn;
 use crate::base::sync::locked;
 use crate::daemon::membership::live_daemons;
 use crate::daemon::queue::peer_state::PeerState;
@@ -39,13 +40,12 @@ const REST: Rest =
 /// If the system refuses a thread.
 pub(crate) fn start(boards: &Arc<Boards>, state: &Arc<PeerState>) -> io::Result<()> {
     let (exchange, watched) = (BoardThread::new(Arc::clone(boards), Arc::clone(state)), Arc::clone(boards));
-    let threads = [spawn("boards", move || exchange.run())?, spawn("snapshots", move || take_snapshots(&watched))?];
+    let threads = [
+        spawn::thread("boards", move || exchange.run())?,
+        spawn::thread("snapshots", move || take_snapshots(&watched))?,
+    ];
     boards.watchers.threads.set(threads).expect("the daemon starts only once");
     boards.runs.start()
-}
-
-fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<Thread> {
-    Ok(thread::Builder::new().name(name.into()).spawn(run)?.thread().clone())
 }
 
 /// Shows all locks to those who watch, as long as there are any.

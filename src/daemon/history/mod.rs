@@ -70,7 +70,6 @@ mod writer;
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
@@ -79,6 +78,7 @@ use tokio::time::timeout;
 use crate::access::{Allowed, Demand, Right};
 use crate::base::clock::now_ms;
 use crate::base::patience::stretched_ms;
+use crate::base::spawn;
 use crate::base::sync::locked;
 use crate::base::worker::{Jobs, SubmitError, Worker};
 use crate::daemon::locks::Locks;
@@ -177,7 +177,7 @@ impl DirectoryHistory {
     /// If the system refuses a thread.
     pub(crate) fn start(self: &Arc<Self>) -> io::Result<()> {
         let history = Arc::clone(self);
-        thread::Builder::new().name("history".into()).spawn(move || history.write()).map(drop)
+        spawn::thread("history", move || history.write()).map(drop)
     }
 
     /// Writes what is left, unless the storage is slow: the daemon ends.

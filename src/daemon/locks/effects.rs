@@ -17,6 +17,7 @@ use super::shards::{Shard, ShardIndex};
 use super::storage_threads::{StorageThreads, Task};
 use super::{LockEffect, Locks, Source};
 use crate::base::clock;
+use crate::base::spawn;
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::history::recorder::Admitted;
 use crate::limits::EFFECTS_AT_ONCE;
@@ -197,7 +198,7 @@ impl Locks {
             delay += Millis(rand::random_range(0..delay.0));
         }
         let locks = Arc::clone(self);
-        self.timers.spawn(async move {
+        spawn::task_on(&self.timers, async move {
             tokio::time::sleep(clock::duration(delay)).await;
             locks.submit_to_shard(shard, Input::Elapsed(timer), Source::Daemon);
         });
@@ -221,7 +222,7 @@ impl Locks {
         let locks = Arc::clone(self);
         // The task is counted before it is spawned, so that `effects_done` cannot miss it.
         locks.main_thread_tasks.fetch_add(1, Ordering::SeqCst);
-        self.timers.spawn(async move {
+        spawn::task_on(&self.timers, async move {
             while step(&locks) {
                 tokio::task::yield_now().await;
             }

@@ -8,6 +8,7 @@ use std::time::Instant;
 use super::storage_threads::{StorageThreads, Task};
 use super::{LockInput, Locks, Source};
 use crate::base::clock;
+use crate::base::spawn;
 use crate::daemon::scheduled::records::run_end::Runner;
 use crate::daemon::scheduled::records::run_end::keep_end;
 use crate::daemon::storage::roster;
@@ -117,7 +118,7 @@ impl Locks {
                 locks.submit_to_shard(shard, done, Source::Daemon);
             })
         };
-        std::thread::Builder::new().name(format!("storage-{number}")).spawn(serve)?;
+        spawn::thread(&format!("storage-{number}"), serve)?;
         Ok(())
     }
 

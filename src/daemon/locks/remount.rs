@@ -11,6 +11,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use tokio::sync::oneshot;
 
 use crate::base::shortage::{is_shortage, unless_short};
+use crate::base::spawn;
 use crate::daemon::storage::mount::Mount;
 use crate::daemon::telemetry::Telemetry;
 use crate::limits::MOUNT_UNKNOWN_MS_MAX;
@@ -38,7 +39,7 @@ pub(crate) fn remounted(
 ) -> std::io::Result<oneshot::Receiver<String>> {
     let (sender, receiver) = oneshot::channel();
     let table = unless_short(File::open("/proc/self/mountinfo"))?;
-    std::thread::Builder::new().name("mount-watch".into()).spawn(move || {
+    spawn::thread("mount-watch", move || {
         let Some(table) = table else { return };
         let change = await_remount(&telemetry, &directory, &mount, table);
         // The receiver is gone only if the daemon is ending anyway.

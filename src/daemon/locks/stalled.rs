@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::storage_threads::StalledCall;
 use super::{Locks, Source};
 use crate::base::clock;
+use crate::base::spawn;
 use crate::limits::STORAGE_CHECK_MS;
 use distrilock_engine::Input;
 use distrilock_engine::fault::{Cause, Fault};
@@ -24,7 +25,7 @@ impl Locks {
             return;
         }
         let locks = Arc::clone(self);
-        self.timers.spawn(async move {
+        spawn::task_on(&self.timers, async move {
             loop {
                 tokio::time::sleep(Duration::from_millis(STORAGE_CHECK_MS)).await;
                 if !locks.storage.threads.continue_watch() {

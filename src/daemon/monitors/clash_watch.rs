@@ -8,9 +8,9 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::RecvTimeoutError;
-use std::thread;
 use std::time::Duration;
 
+use crate::base::spawn;
 use crate::base::sync::locked;
 use crate::daemon::locks::Locks;
 use crate::daemon::locks::lease_watch::Announced;
@@ -33,7 +33,7 @@ struct ClashWatch {
 /// often the daemon listens to the server.
 pub(crate) fn start(locks: Arc<Locks>, telemetry: Arc<Telemetry>, own: Announced, round: Duration) -> io::Result<()> {
     let watch = ClashWatch { locks, telemetry, own, interval: round * ROUNDS_BETWEEN_LOOKS };
-    thread::Builder::new().name("clash-watch".into()).spawn(move || watch.run()).map(drop)
+    spawn::thread("clash-watch", move || watch.run()).map(drop)
 }
 
 impl ClashWatch {

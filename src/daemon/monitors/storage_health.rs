@@ -16,6 +16,7 @@ use super::survey::Survey;
 use crate::base::cached::{Cached, Generation};
 use crate::base::host::open_descriptors;
 use crate::base::patience::stretched_ms;
+use crate::base::spawn;
 use crate::base::sync::locked;
 use crate::base::worker::{SubmitError, Worker};
 use crate::daemon::locks::Locks;
@@ -113,7 +114,7 @@ impl HealthCheck {
         let locks = Arc::clone(&self.locks);
         let (done, recorded) = oneshot::channel::<()>();
         // The stop goes on if there is no thread, or if the storage hangs.
-        let _ = std::thread::Builder::new().name("checkup".into()).spawn(move || {
+        let _ = spawn::thread("checkup", move || {
             locks.storage.files.check_fences();
             drop(done);
         });

@@ -56,6 +56,7 @@ use std::time::Duration;
 
 use crate::base::clock::{self, now_ms};
 use crate::base::moved_member::DAEMON;
+use crate::base::spawn;
 use crate::base::sync::locked;
 use crate::base::worker::{SubmitError, Worker};
 use crate::daemon::locks::Locks;
@@ -149,8 +150,8 @@ impl SettingsStore {
                 store.watch_moves();
             }
         };
-        let thread = thread::Builder::new().name("settings".into()).spawn(poll)?;
-        self.thread.set(thread.thread().clone()).expect("the daemon starts only once");
+        let thread = spawn::thread("settings", poll)?;
+        self.thread.set(thread).expect("the daemon starts only once");
         Ok(())
     }
 

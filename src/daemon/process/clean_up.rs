@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::spawn;
 use crate::daemon::locks::Locks;
 use crate::daemon::storage::Files;
 use crate::daemon::storage::keeper_file::{Crashed, kept_locks};
@@ -30,7 +31,7 @@ pub(super) fn start(locks: &Arc<Locks>, crashed: Option<Crashed>) {
             collect(&locks.storage.files);
         }
     };
-    if let Err(error) = std::thread::Builder::new().name("collect".into()).spawn(work) {
+    if let Err(error) = spawn::thread("collect", work) {
         tracing::warn!("cannot delete the lock files that killed daemons left: {error}; the next start tries again");
     }
 }

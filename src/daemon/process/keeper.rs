@@ -24,6 +24,7 @@ use nix::unistd::alarm;
 use crate::base::clock::{self, until_next_second};
 use crate::base::kept::Kept;
 use crate::base::omit::is_omitted;
+use crate::base::spawn;
 use crate::daemon::locks::Locks;
 use crate::daemon::shared::Shared;
 use crate::daemon::storage::keeper_file::Crashed;
@@ -154,7 +155,7 @@ pub(super) fn start_roster_thread(locks: &Arc<Locks>, settings: &Settings) -> io
             }
         });
     };
-    std::thread::Builder::new().name("roster".into()).spawn(work)?;
+    spawn::thread("roster", work)?;
     Ok(())
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio::signal::unix::Signal;
 use tokio::sync::oneshot;
 
+use crate::base::spawn;
 use crate::daemon::shared::Shared;
 use crate::daemon::telemetry::problem::Problem;
 use crate::systemd::ids;
@@ -44,7 +45,7 @@ async fn reload_in_thread(shared: &Arc<Shared>) -> RulesInForce {
         // The receiver is gone only if the daemon is ending.
         let _ = sender.send(reload(&shared_for_thread));
     };
-    match std::thread::Builder::new().name("reload".into()).spawn(work) {
+    match spawn::thread("reload", work) {
         Ok(_thread) => receiver.await.unwrap_or(RulesInForce::Old),
         // The system has no thread to spare, so the main thread does the work.
         Err(_) => reload(shared),

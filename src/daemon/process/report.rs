@@ -14,6 +14,7 @@ use distrilock_engine::Totals;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::base::clock::until_next_second;
+use crate::base::spawn;
 use crate::daemon::health::Diagnosis;
 use crate::daemon::server::SessionThreads;
 use crate::daemon::shared::Shared;
@@ -61,7 +62,7 @@ async fn reach_threads_and_shards(shared: &Arc<Shared>, threads: &SessionThreads
     let mut checks = Vec::new();
     for runtime in threads.runtimes() {
         let shared = Arc::clone(shared);
-        checks.push(runtime.spawn(async move { shared.locks.shards.reach_all() }));
+        checks.push(spawn::task_on(runtime, async move { shared.locks.shards.reach_all() }));
     }
     for check in checks {
         // A check has no result: it only has to end.

@@ -14,6 +14,7 @@ use super::signals::{Signals, StopCause, StopSignal};
 use super::start::Daemon;
 use super::start_error::StartError;
 use super::{STORAGE_WAIT, hand_over};
+use crate::base::spawn;
 use crate::base::sync::locked;
 use crate::daemon::history::Closing;
 use crate::daemon::locks::lease_watch;
@@ -55,7 +56,7 @@ impl Daemon {
             self.shared.locks.storage.kind()
         );
         self.notifier.ready();
-        let reloads = tokio::spawn(reload_on(hang_up, Arc::clone(&self.shared), Arc::clone(&self.notifier)));
+        let reloads = spawn::task(reload_on(hang_up, Arc::clone(&self.shared), Arc::clone(&self.notifier)));
         let cause = tokio::select! {
             cause = signals.stop_cause(&mut self.remounted) => cause,
             never = keeper.watch(&self.shared.telemetry.problems) => match never {},

@@ -12,6 +12,7 @@ use super::bind::SocketFile;
 use super::listen::{Listeners, Registered};
 use super::start_error::StartError;
 use super::{clean_up, hand_over, keeper, report};
+use crate::base::spawn;
 use crate::daemon::locks::{lease_watch, remount};
 use crate::daemon::monitors::{clash_watch, hold_limits};
 use crate::daemon::queue::wake::WakeUpService;
@@ -158,7 +159,7 @@ impl Daemon {
         for endpoint in endpoints {
             let shared = Arc::clone(&self.shared);
             let threads = Arc::clone(&self.threads);
-            self.accept_tasks.push(tokio::spawn(accept(shared, threads, endpoint)));
+            self.accept_tasks.push(spawn::task(accept(shared, threads, endpoint)));
         }
     }
 
@@ -177,17 +178,17 @@ impl Daemon {
     fn start_background_tasks(&mut self) {
         let Self { shared, threads, notifier, wake_ups, background_tasks: tasks, .. } = self;
         if shared.locks.storage.files.network().is_some() {
-            tasks.push(tokio::spawn(lease_watch::check_silence(Arc::clone(&shared.locks))));
+            tasks.push(spawn::task(lease_watch::check_silence(Arc::clone(&shared.locks))));
         } else {
             *wake_ups = Some(WakeUpService::start(Arc::clone(&shared.locks), Arc::clone(&shared.peers)));
         }
-        tasks.push(tokio::spawn(hold_limits::watch(Arc::clone(&shared.locks), Arc::clone(&shared.access))));
-        tasks.push(tokio::spawn(report::ping_watchdog(Arc::clone(shared), Arc::clone(threads), Arc::clone(notifier))));
+        tasks.push(spawn::task(hold_limits::watch(Arc::clone(&shared.locks), Arc::clone(&shared.access))));
+        tasks.push(spawn::task(report::ping_watchdog(Arc::clone(shared), Arc::clone(threads), Arc::clone(notifier))));
         if let Some(tls) = shared.tls.get() {
-            tasks.push(tokio::spawn(report::watch_certificate(Arc::clone(tls))));
+            tasks.push(spawn::task(report::watch_certificate(Arc::clone(tls))));
         }
         notifier.status(&report::status(shared, report::Descriptors::Enough));
-        tasks.push(tokio::spawn(report::report_each_second(Arc::clone(shared), Arc::clone(notifier))));
+        tasks.push(spawn::task(report::report_each_second(Arc::clone(shared), Arc::clone(notifier))));
     }
 
     /// Ends the background tasks, the messages to and from other daemons (*wake-ups*), the search

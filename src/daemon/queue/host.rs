@@ -15,6 +15,7 @@ use super::supersede;
 use super::wake::datagrams;
 use super::wake::message::WakeUp;
 use crate::base::clock::now_ms;
+use crate::base::spawn;
 use crate::daemon::locks::{Locks, Source};
 use distrilock_engine::Input;
 
@@ -68,7 +69,7 @@ impl Host for &Daemon {
     fn is_responsive(&self) -> bool {
         let has_run = self.pulse.borrow().as_ref().is_none_or(JoinHandle::is_finished);
         if has_run {
-            self.pulse.replace(Some(tokio::spawn(async {})));
+            self.pulse.replace(Some(spawn::task(async {})));
         }
         has_run
     }

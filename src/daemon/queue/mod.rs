@@ -62,10 +62,10 @@ use std::io;
 use std::net::UdpSocket;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::base::clock::now_ms;
+use crate::base::spawn;
 use crate::daemon::locks::Locks;
 use crate::limits::QUEUE_PAGES_MAX;
 use exchange::{Exchange, Host};
@@ -109,7 +109,7 @@ pub(crate) fn start(locks: Arc<Locks>, state: Arc<PeerState>, socket: Option<Udp
         let _entered = main_thread.enter();
         run(&Daemon { locks, state, socket, pulse: RefCell::default() }, &blank);
     };
-    thread::Builder::new().name("queue".into()).spawn(serve).map(drop)
+    spawn::thread("queue", serve).map(drop)
 }
 
 fn run(daemon: &Daemon, blank: &QueuePage) {

@@ -18,6 +18,7 @@ use crate::base::cached::Cached;
 use crate::base::clock::now_ms;
 use crate::base::name_pattern;
 use crate::base::patience::stretched;
+use crate::base::spawn;
 use crate::base::worker::{SubmitError, Worker};
 use crate::daemon::locks::Locks;
 use crate::daemon::queue::peer_state::PeerState;
@@ -98,8 +99,8 @@ impl Runs {
             return Err(error);
         }
         let runs = Arc::clone(self);
-        let reader = thread::Builder::new().name("runs".into()).spawn(move || runs.serve_lists())?;
-        self.list_reader.set(reader.thread().clone()).expect("the daemon starts only once");
+        let reader = spawn::thread("runs", move || runs.serve_lists())?;
+        self.list_reader.set(reader).expect("the daemon starts only once");
         Ok(())
     }
 

@@ -25,6 +25,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::base::clock::now_ms;
+use crate::base::spawn;
 use crate::base::sync::locked;
 use crate::base::worker::Worker;
 use crate::daemon::locks::Locks;
@@ -155,7 +156,7 @@ impl Newest {
         }
         if !waiting.is_polled {
             waiting.is_polled = true;
-            self.timers.spawn(Arc::clone(self).poll());
+            spawn::task_on(&self.timers, Arc::clone(self).poll());
         }
     }
 
@@ -251,7 +252,7 @@ impl Newest {
         let job = self.worker.run(move || newest.locks.tell_verdict(session, request, decide(&newest))).ok();
         let locks = Arc::clone(&self.locks);
         let limit = self.timeout;
-        self.timers.spawn(async move {
+        spawn::task_on(&self.timers, async move {
             let has_posted = async {
                 match job {
                     Some(done) => done.await.is_ok(),

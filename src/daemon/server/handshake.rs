@@ -20,6 +20,7 @@ use super::handshake_slots::{DescriptorPool, HandshakeSlot, HandshakeSlots};
 use super::stream::{Accepted, Stream, farewell, is_local};
 use super::tls::{Layer, Socket};
 use crate::access::Identity;
+use crate::base::spawn;
 use crate::daemon::shared::Shared;
 use crate::limits::{HANDSHAKE_SECONDS_MAX, HANDSHAKES_MAX, HTTP_CONNECTIONS_IN_RESERVE_MAX};
 use crate::tls::{Tls, explained, name_of};
@@ -79,7 +80,7 @@ impl Handshakes {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let thread = runtime.handle().clone();
         let serve = move || runtime.block_on(std::future::pending::<()>());
-        std::thread::Builder::new().name("handshakes".into()).spawn(serve)?;
+        spawn::thread("handshakes", serve)?;
         let slots_in_reserve = HandshakeSlots::new(HTTP_CONNECTIONS_IN_RESERVE_MAX);
         Ok(Self { tls, thread, slots: HandshakeSlots::new(HANDSHAKES_MAX), slots_in_reserve })
     }
@@ -91,7 +92,7 @@ impl Handshakes {
             DescriptorPool::Usual => self.slots.enter(),
             DescriptorPool::Reserve => self.slots_in_reserve.enter(),
         };
-        self.thread.spawn(async move {
+        spawn::task_on(&self.thread, async move {
             let NewConnection { socket, peer, is_http, pool: _, shared } = arrival;
             match this.attend(&slot, socket, is_http).await {
                 Ok(accepted) => pass_on(accepted),

@@ -11,6 +11,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use super::connection::{Closing, Connection, Ended};
 use super::hand_over::Frozen;
 use super::write_batch;
+use crate::base::spawn;
 use crate::base::sync::locked;
 use crate::daemon::telemetry::counts::count_alone;
 use crate::daemon::telemetry::{Telemetry, stalls};
@@ -226,7 +227,7 @@ impl SessionThread {
             .build()?;
         let handle = runtime.handle().clone();
         let name = format!("sessions-{number}");
-        std::thread::Builder::new().name(name).spawn(move || {
+        spawn::thread(&name, move || {
             count_alone(number);
             runtime.block_on(std::future::pending::<()>())
         })?;

@@ -30,6 +30,7 @@ use rustix::io::Errno;
 use super::daemon_dir::DaemonDir;
 use super::mount::Mount;
 use crate::base::kept::{Kept, keep};
+use crate::base::spawn;
 
 /// The sticky bit, S_ISVTX in inode(7).
 pub(super) const STICKY: u32 = 0o1000;
@@ -94,7 +95,7 @@ fn lock_for_good(directory: File) -> io::Result<BorrowedFd<'static>> {
     keep(directory.as_raw_fd(), Some(Kept::Directory));
     if must_wait {
         // The daemon's start must not wait, since anybody who can read the directory can lock it.
-        std::thread::Builder::new().name("directory-lock".into()).spawn(move || wait_for_shared_lock(directory))?;
+        spawn::thread("directory-lock", move || wait_for_shared_lock(directory))?;
     }
     Ok(directory.as_fd())
 }

@@ -17,7 +17,6 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::thread;
 use std::time::Duration;
 
 use tracing::field::{Field, Value, Visit};
@@ -26,6 +25,7 @@ use tracing_journald::{Priority, PriorityMappings};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
+use crate::base::spawn;
 use crate::base::sync::locked;
 
 /// The name by which `journalctl -t` finds the daemon.
@@ -47,7 +47,7 @@ const FIELDS_MAX: usize = 32;
 pub(super) fn start(filter: Targets) -> io::Result<(Queue, Flush)> {
     let shared = Arc::new(Channel::default());
     let ours = Arc::clone(&shared);
-    thread::Builder::new().name("journal".into()).spawn(move || send(&ours, &filter, journald))?;
+    spawn::thread("journal", move || send(&ours, &filter, journald))?;
     Ok((Queue(Arc::clone(&shared)), Flush(shared)))
 }
 
@@ -241,6 +241,7 @@ impl Visit for Copied {
 
 #[cfg(test)]
 mod tests {
+    use std::thread;
     use std::time::Instant;
 
     use tracing::level_filters::LevelFilter;

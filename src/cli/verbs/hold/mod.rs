@@ -28,6 +28,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::sleep;
 
 use crate::base::clock::millis;
+use crate::base::spawn;
 use crate::cli::error::CommandError;
 use crate::cli::lock::acquire::{AcquiredLock, LastDaemon, acquire};
 use crate::cli::lock::connect::block_on;
@@ -177,7 +178,7 @@ impl Hold<'_> {
     fn ping_watchdog(&self) {
         let Some(interval) = watchdog_interval() else { return };
         let notifier = Arc::clone(&self.notifier);
-        tokio::spawn(async move {
+        spawn::task(async move {
             loop {
                 notifier.watchdog();
                 sleep(interval).await;

@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::guarded_lock::GuardedLock;
+use crate::base::spawn;
 use crate::cli::options::RunOptions;
 use crate::cli::process::process_list::{ProcessHandle, descendants};
 use distrilock_client::{BackgroundProcess, Client};
@@ -37,7 +38,7 @@ impl BackgroundReports {
             connection = fs::read_link(format!("/proc/self/fd/{}", client.connection().as_raw_fd())).ok();
         }
         let reporter = Reporter { client, connection, guard: ProcessHandle::this(), hides_names: options.no_argv };
-        Self(tokio::spawn(reporter.run()))
+        Self(spawn::task(reporter.run()))
     }
 
     /// Ends the task, and waits until it has let go of the client.

@@ -13,6 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::once::record::DueRun;
+use crate::base::spawn;
 use crate::cli::error::CommandError;
 use crate::cli::lock::acquire::AcquiredLock;
 use crate::cli::lock::environment::LockEnvironment;
@@ -54,7 +55,7 @@ impl GuardedLock {
         let lock = Arc::new(lock);
         let verify_socket = listen().ok().map(|(address, listener)| VerifySocket {
             address,
-            task: tokio::spawn(answer_all(listener, Arc::clone(&lock))),
+            task: spawn::task(answer_all(listener, Arc::clone(&lock))),
         });
         Self { acquired: lock, verify_socket, clock: StopClock::start(), is_restricted, due_run }
     }

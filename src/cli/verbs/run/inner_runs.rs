@@ -9,6 +9,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::base::patience::stretched;
+use crate::base::spawn;
 use crate::cli::lock::cleared_environment::{ANSWER_TIME_MAX, socket_name};
 use crate::cli::lock::environment::LockEnvironment;
 use crate::cli::process::local_socket;
@@ -30,7 +31,7 @@ pub(super) fn answer(environment: &LockEnvironment, waits_for: WaitsFor) {
     let Some(guard) = ProcessHandle::this() else { return };
     let Ok(listener) = local_socket::listen(&socket_name(guard)) else { return };
     let answer = serde_json::to_vec(&environment.for_inner_runs()).expect("texts are JSON");
-    tokio::spawn(answer_all(listener, answer, guard, waits_for));
+    spawn::task(answer_all(listener, answer, guard, waits_for));
 }
 
 async fn answer_all(listener: UnixListener, answer: Vec<u8>, guard: ProcessHandle, waits_for: WaitsFor) {

@@ -8,6 +8,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 
 use super::held_locks::{ProbeRounds, probe_all_held};
+use crate::base::spawn;
 use crate::base::sync::locked;
 use crate::daemon::locks::Locks;
 use crate::daemon::storage::daemon_dir;
@@ -66,7 +67,7 @@ pub(crate) fn prepare(locks: Arc<Locks>) -> std::io::Result<(Prepared, Announced
         Announced { identity: identity.clone(), place: Arc::clone(&presence_path), forgotten: forgotten_receiver };
 
     let (to_thread, from_starter) = sync_channel::<Prover>(1);
-    std::thread::Builder::new().name("storage-watch".into()).spawn(move || {
+    spawn::thread("storage-watch", move || {
         // An error means that `Prepared` was dropped without being started.
         if let Ok(prover) = from_starter.recv() {
             prover.run();

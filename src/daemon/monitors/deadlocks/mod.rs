@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 use crate::access::{Access, Identity};
 use crate::base::clock::now_ms;
 use crate::base::rest::Rest;
+use crate::base::spawn;
 use crate::daemon::locks::jobs::Enclosing;
 use crate::daemon::locks::{Locks, Source};
 use crate::daemon::views::remote::RemoteLocks;
@@ -79,8 +80,8 @@ impl Deadlocks {
         page: impl Fn() -> Option<usize> + Send + 'static,
     ) -> io::Result<()> {
         let own = Arc::clone(self);
-        let detector = thread::Builder::new().name("deadlocks".into()).spawn(move || own.watch(&boards, &page))?;
-        self.detector.set(detector.thread().clone()).expect("the daemon starts only once");
+        let detector = spawn::thread("deadlocks", move || own.watch(&boards, &page))?;
+        self.detector.set(detector).expect("the daemon starts only once");
         Ok(())
     }
 

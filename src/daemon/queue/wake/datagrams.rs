@@ -10,6 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::message::{WakeUp, hear};
+use crate::base::spawn;
 use crate::daemon::locks::Locks;
 use crate::daemon::queue::peer_state::PeerState;
 
@@ -39,5 +40,5 @@ pub(crate) fn listen(locks: Arc<Locks>, state: Arc<PeerState>, socket: Arc<UdpSo
         }
         thread::sleep(PAUSE);
     };
-    thread::Builder::new().name("wake-ups".into()).spawn(run).map(drop)
+    spawn::thread("wake-ups", run).map(drop)
 }

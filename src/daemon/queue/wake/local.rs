@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::message::{self, WakeUp};
 use super::peer_sockets::PeerSockets;
 use super::{WakeUpService, holder};
+use crate::base::spawn;
 use crate::daemon::storage::daemon_dir::proc_path;
 use crate::limits::PEERS_MAX;
 use distrilock_engine::Input;
@@ -33,7 +34,7 @@ impl WakeUpService {
                 Ok((stream, _)) => {
                     self.newcomer.notify_one();
                     let service = Arc::clone(&self);
-                    tokio::spawn(async move {
+                    spawn::task(async move {
                         service.receive(&stream).await;
                         drop(place);
                     });
@@ -57,7 +58,7 @@ impl WakeUpService {
                     Ok(stream) => {
                         let stream = Arc::new(stream);
                         self.state.connections.insert(&socket, Arc::clone(&stream));
-                        tokio::spawn(Arc::clone(&self).follow(socket, stream));
+                        spawn::task(Arc::clone(&self).follow(socket, stream));
                     }
                     Err(error) => {
                         tracing::debug!("{socket}: {error}");

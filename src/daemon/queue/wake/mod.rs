@@ -25,6 +25,7 @@ use tokio::sync::Notify;
 
 use super::peer_state::PeerState;
 use crate::base::shortage;
+use crate::base::spawn;
 use crate::daemon::locks::Locks;
 use distrilock_engine::fault::{Fault, Operation};
 use peer_sockets::PeerSockets;
@@ -61,10 +62,10 @@ impl WakeUpService {
     /// and connects to the others. If that fails, names that others hold are polled.
     pub(crate) fn start(locks: Arc<Locks>, state: Arc<PeerState>) -> Arc<Self> {
         let service = Self::new(locks, state);
-        tokio::spawn(Arc::clone(&service).watch_closes());
+        spawn::task(Arc::clone(&service).watch_closes());
         match service.enter() {
             Ok(listener) => service.begin(listener),
-            Err(fault) if may_pass(&fault) => drop(tokio::spawn(Arc::clone(&service).enter_later(fault))),
+            Err(fault) if may_pass(&fault) => drop(spawn::task(Arc::clone(&service).enter_later(fault))),
             Err(fault) => report(&fault),
         }
         service
@@ -87,8 +88,8 @@ impl WakeUpService {
     }
 
     fn begin(self: &Arc<Self>, listener: UnixListener) {
-        tokio::spawn(Arc::clone(self).listen(listener));
-        tokio::spawn(Arc::clone(self).connect());
+        spawn::task(Arc::clone(self).listen(listener));
+        spawn::task(Arc::clone(self).connect());
     }
 
     /// Tries again until the trouble has passed.

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use super::record::KeeperRecord;
 use crate::base::clock;
 use crate::base::kept::Kept;
+use crate::base::spawn;
 use crate::base::sync::locked;
 use crate::daemon::storage::daemon_dir::{KEEPER_PREFIX, OwnedFile};
 use crate::daemon::storage::lock_directory::Files;
@@ -180,7 +181,7 @@ impl KeeperFile {
     /// wait for the disk or a file server.
     fn spawn(self: &Arc<Self>, work: fn(&Self)) -> io::Result<()> {
         let file = Arc::clone(self);
-        std::thread::Builder::new().name("keeper-file".into()).spawn(move || work(&file))?;
+        spawn::thread("keeper-file", move || work(&file))?;
         Ok(())
     }
 

@@ -17,6 +17,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::restarts::{Delegations, Restarts};
+use crate::base::spawn;
 use crate::daemon::storage::daemon_dir::{self, DaemonDir};
 use crate::daemon::storage::mount::{Mount, Nfs4, STATISTICS, calls};
 use crate::daemon::storage::ofd_lock;
@@ -120,7 +121,7 @@ pub(in crate::daemon::storage) fn start_check(restarts: &Arc<Restarts>) {
         check_until_answered(&shared, shared.longest_lease(), || granted(&shared.directory, &shared.nfs));
         shared.end_delegation_check();
     };
-    if let Err(error) = thread::Builder::new().name("delegations".into()).spawn(check) {
+    if let Err(error) = spawn::thread("delegations", check) {
         assume_granted(restarts, &error);
     }
 }
