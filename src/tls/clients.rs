@@ -334,11 +334,14 @@ mod tests {
         let whole = list(&own, &[11, 200], 0);
         assert_eq!(serials_on(&whole), Some(vec![vec![11], vec![0, 200]]));
 
-        // The length of the second entry now reaches past the end of the list.
-        let mut damaged = whole.to_vec();
-        let serial_at = damaged.windows(4).position(|bytes| bytes == [2, 2, 0, 200]).unwrap();
-        damaged[serial_at - 1] += 1;
-        assert_eq!(serials_on(&damaged.into()), None);
+        for position in 0..whole.len() {
+            for byte in 0..=u8::MAX {
+                let mut damaged = whole.to_vec();
+                damaged[position] = byte;
+                let serials = serials_on(&damaged.into());
+                assert!(serials.is_none_or(|serials| serials.len() == 2), "{byte} at {position} hides an entry");
+            }
+        }
     }
 
     /// X.509 writes these two years with different types.

@@ -1,13 +1,14 @@
 //! Revocation lists: whose they are, until when they count as new, and what is on them.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use der::DateTime;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use webpki::BorrowedCertRevocationList;
 
 use super::certificate::{signed_part, time_in};
 use super::name::{common_name, subject_of};
-use crate::base::pem::{Element, SEQUENCE};
+use crate::base::pem::Element;
 
 const INTEGER: u8 = 0x02;
 
@@ -61,28 +62,14 @@ pub(crate) fn revoked_by(
 ) -> Option<Vec<(Vec<u8>, SystemTime)>> {
     let (subject, _) = authority_of(authority)?;
     CrlInfo::of(list).filter(|head| head.issuer == subject)?;
-    let fields = all_elements(signed_part(list)?)?;
-    // The algorithm and the issuer are the first two sequences. An empty list has no third one.
-    let Some(entries) = fields.into_iter().filter(|field| field.tag == SEQUENCE).nth(2) else {
-        return Some(Vec::new());
-    };
+    // The daemon's verifier reads lists with this parser too. Every entry has to be readable: a
+    // list that was written again from only some of them would let revoked clients back in.
+    let entries = BorrowedCertRevocationList::from_der(list).ok()?;
     let mut revoked = Vec::new();
-    for entry in all_elements(entries)? {
-        let mut parts = entry.elements();
-        let serial = parts.next().filter(|part| part.tag == INTEGER)?;
-        let since = time_in(parts.next()?)?;
-        revoked.push((serial.content.to_vec(), since.to_system_time()));
+    for entry in &entries {
+        let entry = entry.ok()?;
+        let since = SystemTime::UNIX_EPOCH + Duration::from_secs(entry.revocation_date.as_secs());
+        revoked.push((entry.serial_number.to_vec(), since));
     }
     Some(revoked)
-}
-
-/// Returns the elements of a sequence, or `None` if it cannot be read to its end. A list that was
-/// written again from only a part of its entries would let revoked clients back in.
-fn all_elements(sequence: Element<'_>) -> Option<Vec<Element<'_>>> {
-    let mut rest = sequence.elements();
-    let all = rest.by_ref().collect();
-    if !rest.0.is_empty() {
-        return None;
-    }
-    Some(all)
 }

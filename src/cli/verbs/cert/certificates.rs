@@ -172,7 +172,7 @@ pub(super) fn revoke(directory: &Path, name: &str) -> Result<(), CertError> {
         for one in &found.revocation_lists {
             match tls::revoked_by(&own, one) {
                 Some(more) => revoked.extend(more),
-                // That of another authority stays as it is.
+                // A damaged list, or that of another authority, stays as it is.
                 None => others.push_str(&pem_of("X509 CRL", one)),
             }
         }
