@@ -241,8 +241,9 @@ fn any_output(block: &str) -> String {
 
 /// Times may differ, and `...` stands for any lines before and after.
 fn is_as_shown(output: &str, shown: &str) -> bool {
-    // With --verbose, a slow disk is enough for a line about the wait.
-    let lines: Vec<&str> = output.lines().filter(|line| !line.starts_with("distrilock: waiting for ")).collect();
+    // With --verbose, a slow disk is enough for a line about the wait, which then names no holder.
+    let is_slow_disk = |line: &str| line.starts_with("distrilock: waiting for ") && !line.contains("held by");
+    let lines: Vec<&str> = output.lines().filter(|line| !is_slow_disk(line)).collect();
     let output = &lines.join("\n");
     let words = |text: &str| {
         let is_time = |word: &str| {

@@ -9,8 +9,8 @@ from shell import Shell, new_shell
 
 STEP = re.compile(r"(?P<status>\d*)(?P<kind>[?+!$]) (?P<line>.+)")
 QUOTE = re.compile("«(.*?)»")
-# Under CI=1, a slow disk is enough for this line.
-WAIT_LINE = re.compile(r"^distrilock: waiting for \S+ for \d+ s.*\n", re.MULTILINE)
+# Under CI=1, a slow disk is enough for this line. A wait for a holder or a pause has a colon.
+WAIT_LINE = re.compile(r"^distrilock: waiting for \S+ for \d+ s[^:\n]*\n", re.MULTILINE)
 
 
 class StepError(Exception):
