@@ -22,7 +22,7 @@ impl PatternReadings {
     /// Adds a reading. The earlier ones that stay have no more runs than one full directory.
     pub(super) fn keep(&self, patterns: Patterns, reading: Arc<RunsRead>) {
         let mut readings = locked(&self.0);
-        let earlier_readings = std::mem::replace(&mut *readings, vec![(Arc::clone(&patterns), reading)]);
+        let earlier_readings = std::mem::take(&mut *readings);
         let mut displaced = Vec::new();
         let mut runs = 0;
         for (earlier_patterns, earlier) in earlier_readings {
@@ -31,12 +31,13 @@ impl PatternReadings {
                 continue;
             }
             runs += earlier.known.len();
-            if runs <= STAMPS_MAX && readings.len() < RUNS_READINGS_MAX {
+            if runs <= STAMPS_MAX && readings.len() + 1 < RUNS_READINGS_MAX {
                 readings.push((earlier_patterns, earlier));
             } else {
                 displaced.push(earlier);
             }
         }
+        readings.insert(0, (patterns, reading));
         // Sessions take the mutex too, and must not wait while thousands of runs are freed.
         drop(readings);
         drop(displaced);
