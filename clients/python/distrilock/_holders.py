@@ -57,6 +57,8 @@ def coroutine_may_wait(coroutine: object) -> bool:
         coroutine = getattr(coroutine, "cr_await", None)
     if innermost is None:
         return True
+    if _module(innermost) == f"{__package__}._work":
+        return False  # It works in a thread, as with asyncio.to_thread().
     if _module(innermost) in _TASK_WAITS:
         return bool(innermost.f_code.co_name != "sleep")
     return _module(innermost).partition(".")[0] == __package__

@@ -1,9 +1,13 @@
 """The client for asyncio: like `distrilock`, with `await`.
 
-    async with distrilock.aio.lock("nightly", wait=60):
+    async with distrilock.aio.lock("nightly", wait=60) as held:
         await work()
+        await held.to_thread(blocking_work)
 
-If the lock is lost, the block is cancelled, as by asyncio.timeout(), and LostError raised.
+If the lock is lost, the block is cancelled, as by asyncio.timeout(), and LostError raised. That does
+not stop a thread, so run blocking work with `held.to_thread`, which keeps the lock until the work
+has ended. With asyncio.to_thread() or an executor, the next holder would start beside it.
+
 Heartbeats are sent by a thread, so a loop that is blocked for a while keeps its locks."""
 
 from __future__ import annotations
@@ -35,7 +39,7 @@ from typing import (
     cast,
 )
 
-from . import _holders, _keywords, _nesting, _slips, _threads
+from . import _holders, _keywords, _nesting, _slips, _threads, _work
 from ._pages import Pages
 from ._params import AcquireParams, Claim, Name, QueueOptions, Replace, Subset, Wait, wanted_of
 from ._base import BaseClient, BaseHeld
@@ -144,11 +148,40 @@ class Held(BaseHeld):
     _caller: Optional[weakref.ref[asyncio.Task[Any]]] = None
     _cancelling = 0
     _interrupted = False
+    #: The work of `to_thread`, once that has been called.
+    _unfinished: Optional[_work.Unfinished] = None
+
+    async def to_thread(self, function: Callable[..., R], /, *arguments: Any, **keywords: Any) -> R:
+        """Runs blocking work in a thread, as asyncio.to_thread() does, and keeps the locks until it
+        has ended. A cancellation or a timeout takes effect only then. The release, and closing the
+        client, wait for it as well.
+
+        After a loss, others wait only for the stop time. So call `check()` between the steps of the
+        work, or stop it from `on_lost`. If the locks are lost or released before the work begins,
+        this raises LostError instead."""
+
+        def work() -> R:
+            # The work may have been queued for long.
+            self.check()
+            return function(*arguments, **keywords)
+
+        client = cast(Client, self._client)
+        if self._unfinished is None:
+            self._unfinished = set()
+        if client._unfinished is None:
+            client._unfinished = set()
+        return await _work.run(work, self._unfinished, client._unfinished)
 
     async def release(self) -> None:
         """Releases the locks, and waits until the daemon has done so. Raises LostError if they were
         lost before, or if the daemon does not confirm the release. In any case, they are no longer
-        held. Releasing them again does nothing."""
+        held. Releasing them again does nothing. It first waits for the work of `to_thread`."""
+        if self._unfinished:
+            try:
+                await _work.finish(self._unfinished)
+            except asyncio.CancelledError:
+                self._release()
+                raise
         is_first = not self._released
         await _answer(self._connection, self._release(is_awaited=True))
         if is_first:
@@ -295,6 +328,9 @@ class Watch(BaseWatch):
 class Client(BaseClient):
     """A connection to a daemon: one session, which may hold many locks. `connect` makes one."""
 
+    #: The work of `Held.to_thread` under any of its locks, once that has been called.
+    _unfinished: Optional[_work.Unfinished] = None
+
     @_keywords.checked("Client.lock")
     def lock(
         self,
@@ -382,7 +418,13 @@ class Client(BaseClient):
 
     async def close(self) -> None:
         """Releases everything and closes the connection. Locks that are still held count as lost
-        before that."""
+        before that. It first waits for the work of `Held.to_thread`."""
+        if self._unfinished:
+            try:
+                await _work.finish(self._unfinished)
+            except asyncio.CancelledError:
+                self._bye()
+                raise
         await _answer(self._connection, self._bye())
 
     async def __aenter__(self) -> Client:
