@@ -144,6 +144,7 @@ func newDialer(config Config) (*dialer, error) {
 		config.ConnectTimeout = 10 * time.Second
 	}
 	if config.Server == "" {
+		warnIfClosed()
 		if path := localSocket(); path != "" {
 			return &dialer{config, []server{{"unix", path}}}, nil
 		}

@@ -19,13 +19,19 @@ var hostConfig = "/etc/distrilock/client.toml"
 func configFiles() []string { return configFilesOn(runtime.GOOS) }
 
 func configFilesOn(system string) []string {
+	users, hosts := placesOn(system)
+	return append(firstThatExists(users), firstThatExists(hosts)...)
+}
+
+// placesOn returns where the user's file may be, and where the host's.
+func placesOn(system string) (users, hosts []string) {
 	under := func(variable string, folders ...string) []string {
 		if root := os.Getenv(variable); filepath.IsAbs(root) {
 			return []string{filepath.Join(root, filepath.Join(folders...), "distrilock", "client.toml")}
 		}
 		return nil
 	}
-	users, hosts := under("HOME", ".config"), []string{hostConfig}
+	users, hosts = under("HOME", ".config"), []string{hostConfig}
 	if system == "windows" {
 		users = append(append(under("APPDATA"), users...), under("USERPROFILE", ".config")...)
 		hosts = append(under("ProgramData"), hosts...)
@@ -33,7 +39,23 @@ func configFilesOn(system string) []string {
 	if named := under("XDG_CONFIG_HOME"); named != nil {
 		users = named
 	}
-	return append(firstThatExists(users), firstThatExists(hosts)...)
+	return users, hosts
+}
+
+// warnIfClosed warns if this user may not look for the host's file. Call it before you fall back to
+// this host's daemon: the file may name another, whose holders that one does not exclude.
+func warnIfClosed() {
+	_, hosts := placesOn(runtime.GOOS)
+	for _, path := range hosts {
+		_, err := os.Stat(path)
+		if err == nil {
+			return
+		}
+		if errors.Is(err, os.ErrPermission) {
+			warn(fmt.Sprintf("no permission to look for %s, so this program asks this host's own daemon, "+
+				"which may be the wrong one; as root, run: chmod a+x %s", path, filepath.Dir(path)))
+		}
+	}
 }
 
 func firstThatExists(paths []string) []string {

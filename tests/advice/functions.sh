@@ -207,6 +207,20 @@ token_rules() {
     printf '%s\n' 'rule = [{who = ["token:ci"], may = ["lock"]}]' "tokens.ci = ['$hash']" >rules
 }
 
+# Starts the daemon "own" at the default address of a host of its own, on which "${inside[@]}" runs a
+# command without privileges. There, /etc/distrilock is ./etc/distrilock. It is closed, and its
+# client.toml names the daemon "main".
+host_with_closed_etc() {
+    mkdir -p own etc/distrilock
+    echo "server = '$DISTRILOCK_SERVER'" >etc/distrilock/client.toml
+    chmod a-x etc/distrilock
+    echo 'ip link set lo up && mount -t tmpfs none /run && mount --bind etc /etc && exec "$@"' >up
+    launch own unshare -rnm sh up distrilockd -d own -a 127.0.0.1:40800 || return
+    inside=(nsenter --target "${daemons[own]}" --user --net --mount --wd --preserve-credentials
+        setpriv --bounding-set=-all --inh-caps=-all)
+    unset DISTRILOCK_SERVER
+}
+
 # Each runs its arguments as the lines of a program that uses the library.
 py() {
     local status

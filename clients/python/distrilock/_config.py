@@ -13,7 +13,7 @@ import stat
 import sys
 from typing import List, NamedTuple, Optional, Tuple, Union
 
-from . import _toml
+from . import _slips, _toml
 from ._errors import ConnectError, FileDeniedError, FileMissingError, SettingError, printable
 
 OF_HOST = "/etc/distrilock/client.toml"
@@ -61,6 +61,22 @@ def places(platform: str) -> Tuple[List[str], List[str]]:
     if platform == "win32":
         user, host = [*under("APPDATA"), *user, *under("USERPROFILE", ".config")], [*under("PROGRAMDATA"), *host]
     return under("XDG_CONFIG_HOME") or user, host
+
+
+def warn_if_closed() -> None:
+    """Warns if this user may not look for the host's file. Call it before you fall back to this
+    host's daemon: the file may name another, whose holders that one does not exclude."""
+    for path in places(sys.platform)[1]:
+        try:
+            os.stat(path)
+            return
+        except PermissionError:
+            _slips.warn_once(
+                f"no permission to look for {path}, so this program asks this host's own daemon, which may be the "
+                f"wrong one; as root, run: chmod a+x {os.path.dirname(path)}"
+            )
+        except OSError:
+            pass  # `read` has reported any other error than a missing file.
 
 
 def token_of_environment() -> Optional[str]:

@@ -23,7 +23,7 @@ from contextlib import suppress
 from typing import Any, Callable, Dict, List, Mapping, NamedTuple, Optional, Sequence, Tuple, Type, Union
 
 from . import _certificates, _host_names, _job
-from ._config import Address, Config, token_of_environment, token_of_file, unquoted
+from ._config import Address, Config, token_of_environment, token_of_file, unquoted, warn_if_closed
 from ._errors import ConnectError, DeniedError, DistrilockError, SettingError, excerpt, refused, printable
 from ._session import FRAME_BYTES_MAX, PendingAcquire, decode, encode
 from ._timing import Timing, clock
@@ -88,6 +88,7 @@ def servers_of(server: Servers, config: Config) -> List[Server]:
     if server is None:
         server = unquoted(os.environ.get("DISTRILOCK_SERVER", "")) or config.server
     if server is None:
+        warn_if_closed()
         sockets = filter(None, (LOCAL_SOCKET, _own_socket()))
         server = next((f"unix:{path}" for path in sockets if _is_usable(path)), LOCAL_PORT)
         return [parse(server)]

@@ -6,10 +6,13 @@ import inspect
 import sys
 import time
 import warnings
-from typing import Optional, Type
+from typing import Optional, Set, Type
 
 #: An age that is this close to the present time, in seconds, is a point in time: a year.
 TIMESTAMP_WITHIN = 365 * 86_400
+
+#: What `warn_once` has said.
+_said: Set[str] = set()
 
 
 def warn(text: str, kind: Type[Warning] = RuntimeWarning) -> None:
@@ -19,6 +22,18 @@ def warn(text: str, kind: Type[Warning] = RuntimeWarning) -> None:
     while frame.f_back and frame.f_globals.get("__package__") == __package__:
         frame, level = frame.f_back, level + 1
     warnings.warn(text, kind, stacklevel=level)
+
+
+def warn_once(text: str) -> None:
+    """Warns of the host's setup, once in a process. The call goes on even where warnings are errors,
+    since the program has made no mistake."""
+    if text in _said:
+        return
+    _said.add(text)
+    try:
+        warn(text)
+    except RuntimeWarning as warning:
+        warnings.showwarning(warning, RuntimeWarning, __package__, 0)
 
 
 def check_flag(argument: str, value: object) -> None:

@@ -8,6 +8,7 @@ import { userInfo } from "node:os";
 import { dirname, join, posix, resolve, win32 } from "node:path";
 import { parseServers, type Server } from "../address.js";
 import { rememberLast } from "../memo.js";
+import { warn } from "../slips.js";
 import { printable } from "../wire.js";
 import { lineAt, orNothing, readText, within } from "./files.js";
 import { parse, TomlError } from "./toml.js";
@@ -34,6 +35,8 @@ export function placesOf(env: Variables, platform: string = process.platform): {
 }
 
 const placesUnder = rememberLast((XDG_CONFIG_HOME?: string, HOME?: string) => placesOf({ XDG_CONFIG_HOME, HOME }));
+const placesHere = (env: Variables) =>
+  process.platform === "win32" ? placesOf(env) : placesUnder(env.XDG_CONFIG_HOME, env.HOME);
 
 /**
  * Makes a function that reads the first file of a list on each call, and parses it if it has
@@ -53,10 +56,28 @@ const [readOfUser, readOfHost] = [reader(), reader()];
 
 /** The user's file counts where both say something. */
 export function readConfig(env: Variables, ofHost?: string): Config {
-  const places = process.platform === "win32" ? placesOf(env) : placesUnder(env.XDG_CONFIG_HOME, env.HOME);
+  const places = placesHere(env);
   const user = readOfUser(places.user, env);
   const host = readOfHost(ofHost ? [ofHost] : places.host, env);
   return user ? { ...host, ...user, key: user.cert ? user.key : host?.key } : (host ?? {});
+}
+
+/**
+ * Warns if this user may not look for the host's file. Call it before you fall back to this host's
+ * daemon: the file may name another, whose holders that one does not exclude.
+ */
+export function warnIfClosed(env: Variables): void {
+  for (const path of placesHere(env).host) {
+    try {
+      if (statSync(path, { throwIfNoEntry: false })) return;
+    } catch (error) {
+      if ((error as NodeJS.ErrnoException).code !== "EACCES") continue;
+      warn(
+        `no permission to look for ${path}, so this program asks this host's own daemon, ` +
+          `which may be the wrong one; as root, run: chmod a+x ${dirname(path)}`,
+      );
+    }
+  }
 }
 
 function exists(path: string): boolean {
