@@ -2,6 +2,7 @@
 
 use std::io;
 
+use libsystemd::id128::Id128;
 use nix::sys::resource::{Resource, getrlimit};
 use nix::unistd::gethostname;
 
@@ -26,12 +27,12 @@ pub(crate) fn own_names() -> Vec<String> {
 /// # Errors
 /// If /proc does not show it, as in a sandbox that puts an empty file in its place.
 pub(crate) fn boot_id() -> io::Result<String> {
+    // libsystemd's `get_boot` drops the errno, by which callers recognise a shortage.
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
-    let id = text.trim();
-    if id.is_empty() {
-        return Err(io::Error::other("the kernel's boot ID is hidden"));
+    match Id128::parse_str(text.trim()) {
+        Ok(id) => Ok(id.dashed_hex()),
+        Err(_) => Err(io::Error::other("the kernel's boot ID is hidden")),
     }
-    Ok(id.to_owned())
 }
 
 /// How many descriptors this process has open, if /proc says so.

@@ -3,6 +3,8 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
+use libsystemd::credentials::CredentialsLoader;
+
 use super::error::TlsError;
 use crate::settings::{ClientCertificates, Settings};
 
@@ -32,7 +34,9 @@ impl TlsPaths {
     /// # Errors
     /// If clients are to have certificates, and nothing says from whom.
     pub(crate) fn of(settings: &Settings) -> Result<Self, TlsError> {
-        let directory = env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from);
+        // libsystemd ignores a path that is not UTF-8, and with it the authorities of clients.
+        let directory =
+            CredentialsLoader::path_from_env().or_else(|| env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from));
         let credential = directory.map(|directory| directory.join("tls-cert")).filter(|path| is_there(path));
         let (certificate, key, beside) = match (&settings.tls_cert, &settings.tls_key, credential) {
             (Some(certificate), Some(key), _) => (certificate.clone(), key.clone(), None),

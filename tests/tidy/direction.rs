@@ -227,6 +227,20 @@ const DEPENDENCIES_FORBIDDEN: [(&str, &[&str], &str); 2] = [
     ),
 ];
 
+/// The packages that the project's brief names, each with what it does here. The brief fixes them,
+/// so none may be dropped or replaced, whatever that would save in build time or size.
+const DEPENDENCIES_REQUIRED: [(&str, &str); 9] = [
+    ("clap", "parses the command lines"),
+    ("libsystemd", "finds credentials and the journal's stream, and knows unit names and ids"),
+    ("listenfd", "takes the sockets that systemd passes"),
+    ("nix", "makes the system calls that std lacks"),
+    ("sd-notify", "reports readiness, and fills the store of descriptors"),
+    ("tokio", "runs the sessions and the timers"),
+    ("tokio-tungstenite", "speaks WebSocket for the command and the client library"),
+    ("tracing", "records what the daemon logs"),
+    ("tracing-journald", "sends that to the journal, with its fields"),
+];
+
 /// All that the engine may depend on.
 const DEPENDENCIES_OF_ENGINE: [&str; 1] = ["distrilock-protocol"];
 
@@ -385,27 +399,47 @@ fn the_trait_of_peers_stays_small() {
 fn crates_stay_small() {
     let mut offences = Vec::new();
     for (name, forbidden, why) in DEPENDENCIES_FORBIDDEN {
-        let dependencies = dependencies(name);
+        let dependencies = dependencies(&format!("crates/{name}/Cargo.toml"));
         assert!(!dependencies.is_empty(), "{name} depends on something");
         let found = dependencies.iter().filter(|dependency| forbidden.contains(&dependency.as_str()));
         offences.extend(found.map(|dependency| format!("{name} depends on {dependency}: {why}")));
     }
     let may = |dependency: &String| DEPENDENCIES_OF_ENGINE.contains(&dependency.as_str());
-    let found = dependencies("distrilock-engine").into_iter().filter(|dependency| !may(dependency));
+    let found = dependencies("crates/distrilock-engine/Cargo.toml").into_iter().filter(|dependency| !may(dependency));
     offences
         .extend(found.map(|dependency| format!("distrilock-engine depends on {dependency}: it needs std and names")));
     none(&offences, "dependencies");
 }
 
+/// A package that the brief names is gone, or only tests or other packages still use it.
+#[test]
+fn the_product_uses_each_required_package() {
+    let sources = sources();
+    let mut offences = Vec::new();
+    for (package, purpose) in DEPENDENCIES_REQUIRED {
+        let path = format!("{}::", package.replace('-', "_"));
+        let is_dependency_of = |source: &Source| {
+            let folder = source.root.strip_suffix("src").expect("the sources of a crate are in its src");
+            dependencies(&format!("{folder}Cargo.toml")).iter().any(|dependency| dependency == package)
+        };
+        let mut users = sources.iter().filter(|source| source.code().any(|(_, line)| mentions(line, &path)));
+        if !users.any(is_dependency_of) {
+            offences.push(format!("no crate depends on {package} and uses it: it {purpose}"));
+        }
+    }
+    none(&offences, "packages that the project's brief requires");
+}
+
 /// What a crate is built with: its manifest's `[dependencies]`, those of some targets too.
-fn dependencies(name: &str) -> Vec<String> {
-    let manifest = text(&format!("crates/{name}/Cargo.toml"));
+fn dependencies(path: &str) -> Vec<String> {
+    let manifest = text(path);
     let (mut found, mut within) = (Vec::new(), false);
     for line in manifest.lines() {
         if let Some(heading) = line.strip_prefix('[') {
             let heading = heading.trim_end_matches(']');
-            within = heading == "dependencies" || heading.ends_with(".dependencies");
-            assert!(!heading.starts_with("dependencies."), "{name}: dependencies are lines of one table");
+            let is_of_target = heading.starts_with("target.") && heading.ends_with(".dependencies");
+            within = heading == "dependencies" || is_of_target;
+            assert!(!heading.starts_with("dependencies."), "{path}: dependencies are lines of one table");
         } else if within {
             let key = line.split(['=', '.', ' ']).next().filter(|key| !key.is_empty() && !key.starts_with('#'));
             found.extend(key.map(str::to_owned));

@@ -16,7 +16,7 @@ mod stderr;
 use std::io;
 use std::os::unix::net::UnixDatagram;
 
-use nix::sys::stat::fstat;
+use libsystemd::logging::connected_to_journal;
 use tracing::level_filters::LevelFilter;
 use tracing::{Level, Subscriber};
 use tracing_subscriber::filter::Targets;
@@ -30,13 +30,6 @@ pub(crate) const HISTORY_TARGET: &str = "distrilock_history";
 
 /// Where journald reads messages with fields (<https://systemd.io/JOURNAL_NATIVE_PROTOCOL/>).
 const SOCKET: &str = "/run/systemd/journal/socket";
-
-/// Whether `JOURNAL_STREAM` has the device and inode of stderr (systemd.exec(5)). The variable
-/// alone is no proof, since a process inherits it even if its stderr is redirected.
-fn is_stderr_the_journal() -> bool {
-    let Ok(stderr) = fstat(io::stderr()) else { return false };
-    std::env::var("JOURNAL_STREAM") == Ok(format!("{}:{}", stderr.st_dev, stderr.st_ino))
-}
 
 /// Why the log could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -87,7 +80,7 @@ impl Log {
 pub fn start(level: Level) -> Result<Log, LogError> {
     let level = LevelFilter::from_level(level);
     let filter = Targets::new().with_default(level).with_target(HISTORY_TARGET, LevelFilter::INFO);
-    if !is_stderr_the_journal() {
+    if !connected_to_journal() {
         set(tracing_subscriber::registry().with(filter).with(Lines { prefix: false }))?;
         let stderr = std::fs::read_link("/proc/self/fd/2").map(|place| place.to_string_lossy().into_owned());
         return Ok(Log { place: Some(stderr.unwrap_or_else(|_| "stderr".to_owned())), _flush: None });

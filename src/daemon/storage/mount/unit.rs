@@ -9,6 +9,8 @@ use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use libsystemd::unit::escape_path;
+
 use super::entry::{MountEntry, deepest, field_as_text};
 use super::error::{Doubt, MountError};
 use super::file_systems::FileSystem;
@@ -259,23 +261,15 @@ fn is_mounted_on_itself(entry: &MountEntry, enclosing: &MountEntry) -> bool {
 /// inclusion in unit names"). The caller looks for that unit to learn whether a shared file system
 /// should be mounted there.
 fn unit_of(mount_point: &Path) -> String {
-    let mut unit = String::new();
-    for part in mount_point.iter().filter(|part| *part != "/") {
-        if !unit.is_empty() {
-            unit.push('-');
-        }
-        for byte in part.as_bytes() {
-            let is_plain = byte.is_ascii_alphanumeric() || b":_.".contains(byte);
-            let would_hide_file = *byte == b'.' && unit.is_empty();
-            if is_plain && !would_hide_file {
-                unit.push(char::from(*byte));
-            } else {
-                unit += &format!(r"\x{byte:02x}");
-            }
-        }
-    }
-    if unit.is_empty() {
-        unit.push('-');
+    // systemd names the unit after the path without its `.` components.
+    let mount_point: PathBuf = mount_point.components().collect();
+    let path = mount_point.as_os_str().as_bytes();
+    // libsystemd takes only UTF-8, so NUL, which no path has, stands in for bytes beyond ASCII.
+    let ascii: String = path.iter().map(|byte| if byte.is_ascii() { char::from(*byte) } else { '\0' }).collect();
+    let mut unit = escape_path(&ascii);
+    // Each escaped NUL, in order, becomes the escape of the byte that it stands for.
+    for byte in path.iter().filter(|byte| !byte.is_ascii()) {
+        unit = unit.replacen(r"\x00", &format!(r"\x{byte:02x}"), 1);
     }
     unit + ".mount"
 }
@@ -289,6 +283,7 @@ mod tests {
     #[test]
     fn a_missing_mount_is_noticed() {
         assert_eq!(unit_of(Path::new("/")), "-.mount");
+        assert_eq!(unit_of(Path::new("/a/./b")), "a-b.mount");
         assert_eq!(unit_of(Path::new("//.a//b:c_d e/")), r"\x2ea-b:c_d\x20e.mount");
         assert_eq!(unit_of(Path::new("/srv/a-b/.c")), "srv-a\\x2db-.c.mount");
         assert_eq!(unit_of(Path::new(std::ffi::OsStr::from_bytes(b"/\xff.\\x00"))), r"\xff.\x5cx00.mount");
