@@ -8,7 +8,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use distrilock_testing::fences::{requests, take_in_a_row, take_turns};
 use distrilock_testing::queue::{enqueue, granted, serve};
@@ -116,6 +116,35 @@ fn jobs_of_both() {
     assert_eq!(says(today, &old_one.tcp(), &success("exit 3")), (3, String::new()));
     assert_eq!(says(today, &old_one.tcp(), &success("echo ran")), (0, "ran\n".into()));
     assert_eq!(says(&before, &new.tcp(), &success("echo again")), nothing);
+}
+
+/// A daily job that one release has run is not due for the other on the same day.
+#[test]
+#[ignore = "tests/releases/run runs it"]
+fn calendar_jobs_of_both() {
+    let help = Command::new(old("distrilock")).args(["run", "--help"]).output().expect("it runs").stdout;
+    if !String::from_utf8_lossy(&help).contains("day@") {
+        return;
+    }
+    let new = Daemon::start();
+    let old_one = Daemon::setup().program(&old("distrilockd")).directory(new.directory()).tcp("127.0.0.1:0").start();
+    // In this zone it is noon, so the day does not end during the test (tzset(3)).
+    let hour = UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs() / 3600 % 24;
+    let zone = format!("NOON{}", hour.cast_signed() - 12);
+    let prints = |(program, server): &(PathBuf, String), name: &str| {
+        let mut line = Command::new(program);
+        line.args(["run", "--once-per", "day", name, "echo", "ran"]).env("TZ", &zone);
+        line.env("DISTRILOCK_SERVER", server).env("XDG_CONFIG_HOME", "/nonexistent");
+        let run = ended(line);
+        assert_eq!(run.code(), 0, "{}", run.err);
+        run.out
+    };
+    let today = (PathBuf::from(DISTRILOCK), new.tcp());
+    let before = (old("distrilock"), old_one.tcp());
+    for (name, first, second) in [("up", &before, &today), ("down", &today, &before)] {
+        assert_eq!(prints(first, name), "ran\n");
+        assert_eq!(prints(second, name), "");
+    }
 }
 
 /// Each release reads the other's page of the queue: the later waiter knows that it is behind, even

@@ -98,3 +98,13 @@ distrilock resume free --reason none
 distrilock pause free --reason mine --allow me
 distrilock last-run --json free
 distrilock pool ls --json
+export TZ=NOON$(($(date -u +%-H) - 12)); distrilock run --once-per day daily echo ran; distrilock run --once-per day daily echo again
+export TZ=NOON$(($(date -u +%-H) - 12)); for code in 3 0 0; do distrilock run --once-per-success week weekly sh -c "echo ran; exit $code"; done
+distrilock run --once-per day@No/Where free echo ran; echo usage $?
+distrilock run --once-per 1h unstarted no-such-program; distrilock run --once-per 1h unstarted echo ran
+distrilock run -n -w 1h held echo ran
+distrilock lock --until-exit script || exit; distrilock run -n script echo ran; distrilock lock --unlock script; distrilock run -n script echo free
+distrilock lock --until-exit -n -E 9 held || exit; echo ran
+distrilock pause free --reason mine --wait 1
+mkdir -p locks/.distrilock && distrilock gc --records 'job-*' --idle 1d locks >/dev/null
+mkdir -p restored/.distrilock && distrilock gc --fences-above 1000 restored >/dev/null

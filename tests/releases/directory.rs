@@ -1,12 +1,14 @@
-//! What a release leaves in a lock directory: fences, stamps, ends of runs, settings, and the board
-//! of a daemon that was killed.
+//! What a release leaves in a lock directory: fences, stamps, ends of runs, settings, moves, the
+//! turns of a pool's members, and the board of a daemon that was killed.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use distrilock_testing::{Daemon, V1, comes_true};
+use distrilock_testing::{Daemon, V1, comes_true, ended, hold_file};
 use serde_json::{Map, Value, json};
+use tempfile::TempDir;
 
 use crate::recorded::{json, old, releases, write};
 
@@ -86,6 +88,8 @@ fn directories_of_each_release() {
         let record = json(&release, FILE);
         let directory = tempfile::tempdir().expect("a folder");
         restore(directory.path(), &record);
+        // Without a job on the moved member, its pause would end before the settings are compared.
+        let _job = hold_file(&directory.path().join("staging.lck"));
         let daemon = Daemon::setup().directory(directory.path()).tcp("127.0.0.1:0").start();
         let mut session = V1::connect(&daemon.tcp());
         // Only a recorded keeper file delays a name, and only one of the killed daemon.
@@ -115,6 +119,109 @@ fn directories_of_each_release() {
     }
 }
 
+/// The recorded directories that have this part, each with its record.
+fn restored_with(part: &str) -> Vec<(TempDir, Value)> {
+    let mut restored = Vec::new();
+    for release in releases() {
+        let record = json(&release, FILE);
+        if record.get(part).is_some() {
+            let directory = tempfile::tempdir().expect("a folder");
+            restore(directory.path(), &record);
+            restored.push((directory, record));
+        }
+    }
+    assert!(!restored.is_empty(), "no release has {part}");
+    restored
+}
+
+fn take(session: &mut V1, pool: &str, wait_ms: u64) -> Value {
+    session.request(json!({"op": "acquire", "lock": pool, "mode": "pool", "wait_ms": wait_ms}))
+}
+
+/// The member that is next in a release's `last-used` is granted, and not the first by name.
+#[test]
+fn members_keep_their_turns() {
+    for (directory, record) in restored_with("next_member") {
+        let daemon = Daemon::setup().directory(directory.path()).tcp("127.0.0.1:0").start();
+        let grant = take(&mut V1::connect(&daemon.tcp()), "turns", 60_000);
+        assert_eq!(grant["members"][0]["name"], record["next_member"], "{grant}");
+    }
+}
+
+/// A job has two members of a pool. A release has moved one, and only removed the other. Neither
+/// is granted in another pool until the job has ended.
+#[test]
+fn moved_members_wait_for_their_job() {
+    for (directory, _) in restored_with("moves") {
+        let job = hold_file(&directory.path().join("staging.lck"));
+        let rules = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/configure.toml");
+        let daemon = Daemon::setup().directory(directory.path()).flag("--access", rules).tcp("127.0.0.1:0").start();
+        let mut session = V1::connect(&daemon.tcp());
+        session.configure(&json!([{"do": "set", "name": "later", "members": [{"name": "env2"}]}]));
+        for pool in ["perf", "later"] {
+            let refusal = take(&mut session, pool, 0);
+            assert!(refusal.to_string().contains("may still have it from staging"), "{pool}: {refusal}");
+        }
+        drop(job);
+        for pool in ["perf", "later"] {
+            let grant = take(&mut session, pool, 60_000);
+            assert_eq!(grant["ok"], true, "{pool}: {grant}");
+        }
+    }
+}
+
+/// Returns the period of the job `daily`, and how long before the run its stamp lies.
+fn calendar_run(session: &mut V1) -> (u64, u64) {
+    let listed = session.request(json!({"op": "list", "all": true, "jobs": true}));
+    let job = listed["locks"].as_array().expect("a list").iter().find(|lock| lock["lock"] == "daily");
+    let job = job.expect("the job is listed");
+    assert_eq!(job["attempt"]["status"], 0, "{job}");
+    let number = |part: &str, field: &str| job[part][field].as_u64().unwrap_or_else(|| panic!("{field}: {job}"));
+    (number("run", "period_ms"), number("run", "age_ms").abs_diff(number("attempt", "age_ms")))
+}
+
+/// A run with `--once-per day` still counts from the start of its day, and shows its true start.
+#[test]
+fn calendar_runs_keep_their_day() {
+    for (directory, record) in restored_with("calendar") {
+        let daemon = Daemon::setup().directory(directory.path()).tcp("127.0.0.1:0").start();
+        let (period_ms, since_midnight_ms) = calendar_run(&mut V1::connect(&daemon.tcp()));
+        assert_eq!(record["calendar"], json!({"period_ms": period_ms, "since_midnight_ms": since_midnight_ms}));
+    }
+}
+
+/// Lets two of three members have their turns, and returns the third.
+fn record_turns(session: &mut V1) -> &'static str {
+    let members = json!([{"name": "a"}, {"name": "b"}, {"name": "c"}]);
+    session.configure(&json!([{"do": "set", "name": "turns", "members": members}]));
+    for member in ["a", "b"] {
+        assert_eq!(take(session, "turns", 0)["members"][0]["name"], member);
+        session.release("turns");
+    }
+    "c"
+}
+
+/// Takes two members out of a pool while this session has them, and adds one to another pool.
+fn record_moves(session: &mut V1) {
+    let members = json!([{"name": "env1"}, {"name": "env2"}, {"name": "env3"}]);
+    session.configure(&json!([{"do": "set", "name": "staging", "members": members}]));
+    assert_eq!(session.request(json!({"op": "acquire", "lock": "staging", "mode": "pool", "take": 2}))["ok"], true);
+    session.configure(&json!([
+        {"do": "remove", "name": "staging", "members": ["env1", "env2"]},
+        {"do": "set", "name": "perf", "members": [{"name": "env1"}]},
+    ]));
+}
+
+/// Runs the job `daily` with the release's own command, which decides what the record says.
+fn record_calendar_run(session: &mut V1, socket: &str) -> Value {
+    let mut command = Command::new(old("distrilock"));
+    command.args(["run", "--server", socket, "--once-per", "day@UTC", "daily", "true"]);
+    command.env("XDG_CONFIG_HOME", "/nonexistent");
+    assert_eq!(ended(command).code(), 0);
+    let (period_ms, since_midnight_ms) = calendar_run(session);
+    json!({"period_ms": period_ms, "since_midnight_ms": since_midnight_ms})
+}
+
 #[test]
 #[ignore = "tests/releases/record runs it"]
 fn record() {
@@ -133,6 +240,9 @@ fn record() {
     session.acquire("failed");
     session.request(json!({"op": "stamp", "lock": "failed", "age_ms": 0, "period_ms": 3_600_000, "status": 3}));
     let ends = path.join(".distrilock/ends/failed.end").exists();
+    let calendar = record_calendar_run(&mut session, &socket);
+    let next_member = record_turns(&mut session);
+    record_moves(&mut session);
     let changes = json!([
         {"do": "set", "name": "rig", "members": [{"name": "rig1", "labels": {"board": "x86"}}, {"name": "rig2"}]},
         {"do": "policy", "name": "rig", "fixed_order": true, "pause_after": 3},
@@ -140,11 +250,8 @@ fn record() {
         {"do": "set", "name": "backup", "hosts": ["db*"]},
         {"do": "pause", "name": "deploy.*", "reason": "freeze"},
     ]);
-    // Releases before 0.5 refuse some of these, and their settings are then not recorded.
-    let mut settings = Value::Null;
-    if session.request(json!({"op": "configure", "changes": changes}))["ok"] == true {
-        settings = session.request(json!({"op": "settings"}))["names"].clone();
-    }
+    session.configure(&changes);
+    let settings = session.request(json!({"op": "settings"}))["names"].clone();
     let fenced = json!({"op": "acquire", "lock": "fenced", "fence": true});
     session.request(fenced.clone());
     session.release("fenced");
@@ -162,7 +269,10 @@ fn record() {
         (file.display().to_string(), Value::Object(texts))
     };
     let files: Map<String, Value> = files(path, Path::new("")).into_iter().map(read).collect();
-    let record =
-        json!({"fence": fence, "stamps": stamps, "ends": ends, "boards": boards, "settings": settings, "files": files});
+    assert!(files.contains_key(".distrilock/last-used"));
+    let record = json!({
+        "fence": fence, "stamps": stamps, "ends": ends, "boards": boards, "settings": settings,
+        "calendar": calendar, "next_member": next_member, "moves": true, "files": files,
+    });
     write(FILE, &format!("{record:#}\n"));
 }

@@ -12,6 +12,8 @@ use crate::recorded::releases;
 #[path = "39eaa90/program.rs"]
 #[expect(deprecated, reason = "it uses the names of its time")]
 mod of_39eaa90;
+#[path = "6445cd9/program.rs"]
+mod of_6445cd9;
 #[path = "733e07b/program.rs"]
 mod of_733e07b;
 #[path = "ba8b48c/program.rs"]
@@ -25,8 +27,9 @@ mod of_ff3406f;
 
 type Program = fn(&str) -> Result<(), Box<dyn Error>>;
 
-const PROGRAMS: [(&str, Program); 6] = [
+const PROGRAMS: [(&str, Program); 7] = [
     ("39eaa90", of_39eaa90::run),
+    ("6445cd9", of_6445cd9::run),
     ("733e07b", of_733e07b::run),
     ("ba8b48c", of_ba8b48c::run),
     ("c904673", of_c904673::run),

@@ -3,6 +3,8 @@
 
 use nix::libc::flock;
 
+#[path = "6445cd9/ranges.rs"]
+mod of_6445cd9;
 #[path = "ba8b48c/ranges.rs"]
 mod of_ba8b48c;
 #[path = "c904673/ranges.rs"]
@@ -25,6 +27,16 @@ impl Bytes for (i64, i64) {
 
     fn pair(self) -> (i64, i64) {
         self
+    }
+}
+
+impl Bytes for of_6445cd9::ByteRange {
+    fn of_pair((start, length): (i64, i64)) -> Self {
+        Self { start, length }
+    }
+
+    fn pair(self) -> (i64, i64) {
+        (self.start, self.length)
     }
 }
 
@@ -57,8 +69,10 @@ macro_rules! ranges {
 
 #[test]
 fn each_release_locks_the_same_bytes() {
-    assert_eq!(crate::recorded::releases_with("ranges.rs").len(), 3, "each one is compared here");
+    assert_eq!(crate::recorded::releases_with("ranges.rs").len(), 4, "each one is compared here");
     let of_pools = [today::GUARDS.pair(), today::places(&(3..70_000)).pair()];
+    assert_eq!(ranges!(of_6445cd9), ranges!(today));
+    assert_eq!([of_6445cd9::GUARDS.pair(), of_6445cd9::places(&(3..70_000)).pair()], of_pools);
     assert_eq!(ranges!(of_ba8b48c), ranges!(today));
     assert_eq!([of_ba8b48c::GUARDS, of_ba8b48c::places(&(3..70_000))], of_pools);
     assert_eq!(ranges!(of_c904673), ranges!(today));
