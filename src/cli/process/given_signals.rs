@@ -6,12 +6,13 @@
 //! program's .init_array section lists it; a crate whose whole purpose is to collect values there,
 //! `inventory`, calls [`BeforeMain::registry`].
 
-use std::fs;
 use std::sync::OnceLock;
 
 use nix::errno::Errno;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
+
+use super::process_list::read_text;
 
 /// The signals that were ignored when this process started, as bits (`SigIgn` of
 /// proc_pid_status(5)); none if /proc does not show them.
@@ -33,7 +34,7 @@ impl inventory::Collect for BeforeMain {
 inventory::submit! { BeforeMain }
 
 fn read_ignored() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let status = read_text("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     line.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok()).unwrap_or(0)
 }

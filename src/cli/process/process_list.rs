@@ -3,7 +3,8 @@
 //! than here (pid_namespaces(7)). And it may hide other users' processes (`hidepid` of proc(5)).
 
 use std::collections::HashMap;
-use std::fs;
+use std::path::Path;
+use std::{fs, io};
 
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
@@ -13,6 +14,9 @@ use rustix::process::{self, PidfdFlags};
 /// What the process table calls the guard. Somebody who ends all processes called distrilock should
 /// not hit it.
 pub(crate) const GUARD_NAME: &str = "lock-guard";
+
+/// What the process table calls a detached holder of `lock`, for the same reason.
+pub(crate) const HOLDER_NAME: &str = "lock-holder";
 
 /// No process has more ancestors than that.
 const GENERATIONS_MAX: usize = 4096;
@@ -36,6 +40,12 @@ struct ListedProcess {
     forked: bool,
     /// When it started. With its number, that is one process for good.
     started: u64,
+}
+
+/// Reads a file of /proc. Names, arguments and paths in it are bytes, and the kernel cuts a name
+/// even within a letter (proc_pid_comm(5)). What is not UTF-8 is replaced, and the rest stays.
+pub(crate) fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&fs::read(path)?).into_owned())
 }
 
 /// How the numbers in /proc relate to ours.
@@ -72,7 +82,7 @@ impl Numbering {
 /// A process's numbers in the namespace of /proc and in those below (`NSpid` of
 /// proc_pid_status(5)).
 fn namespace_numbers(process: &str) -> Option<Vec<i32>> {
-    let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
+    let status = read_text(format!("/proc/{process}/status")).ok()?;
     let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?;
     numbers.split_whitespace().map(|number| number.parse().ok()).collect()
 }
@@ -108,7 +118,7 @@ pub(crate) fn is_descendant(process: Pid) -> Option<bool> {
 
 /// Whether the process with this number in /proc has this name.
 pub(crate) fn is_called(listed: Pid, name: &str) -> bool {
-    fs::read_to_string(format!("/proc/{listed}/comm")).is_ok_and(|called| called.trim_end() == name)
+    read_text(format!("/proc/{listed}/comm")).is_ok_and(|called| called.trim_end() == name)
 }
 
 /// Whether there is a way up from a process to another one.
@@ -126,7 +136,19 @@ fn descends(mut from: i32, to: i32) -> Option<bool> {
 }
 
 fn entry(listed: i32) -> Option<ListedProcess> {
-    parse(&fs::read_to_string(format!("/proc/{listed}/stat")).ok()?)
+    try_entry(listed).ok().flatten()
+}
+
+/// `None` if /proc does not show the process, since it has ended or is hidden.
+fn try_entry(listed: i32) -> io::Result<Option<ListedProcess>> {
+    let error = match read_text(format!("/proc/{listed}/stat")) {
+        Ok(stat) => return Ok(parse(&stat)),
+        Err(error) => error,
+    };
+    match error.raw_os_error().map(Errno::from_raw) {
+        Some(Errno::ENOENT | Errno::ESRCH | Errno::EACCES | Errno::EPERM) => Ok(None),
+        _ => Err(error),
+    }
 }
 
 /// Parses the fields of proc_pid_stat(5) after the name, which can contain anything but ends at the
@@ -164,11 +186,23 @@ impl ProcessHandle {
         Self::find(Numbering::read()?.us)
     }
 
-    /// All living processes that /proc shows.
+    /// All living processes that /proc shows. There are none if it cannot be read.
     pub(crate) fn all() -> Vec<Self> {
-        let Ok(names) = fs::read_dir("/proc") else { return Vec::new() };
-        let numbers = names.filter_map(|name| name.ok()?.file_name().to_str()?.parse().ok());
-        numbers.filter_map(Self::find).collect()
+        Self::try_all().unwrap_or_default()
+    }
+
+    /// Like [`Self::all`], for those who must not take a failure to read for the end of a process.
+    pub(crate) fn try_all() -> io::Result<Vec<Self>> {
+        let mut all = Vec::new();
+        for name in fs::read_dir("/proc")? {
+            let Ok(listed) = name?.file_name().to_string_lossy().parse() else { continue };
+            if let Some(found) = try_entry(listed)?
+                && found.alive
+            {
+                all.push(Self { listed, found });
+            }
+        }
+        Ok(all)
     }
 
     /// Its ancestors as far as /proc shows them, the parent first.
@@ -201,17 +235,23 @@ impl ProcessHandle {
 
     /// What the process table calls it. The name is empty if it has ended.
     pub(crate) fn name(self) -> String {
-        fs::read_to_string(format!("/proc/{}/comm", self.listed)).unwrap_or_default().trim_end().to_owned()
+        read_text(format!("/proc/{}/comm", self.listed)).unwrap_or_default().trim_end().to_owned()
     }
 
     /// Its command line, with the program. There are no words if it has ended.
     pub(crate) fn arguments(self) -> Vec<String> {
-        let line = fs::read(format!("/proc/{}/cmdline", self.listed)).unwrap_or_default();
-        String::from_utf8_lossy(&line).split_terminator('\0').map(str::to_owned).collect()
+        let line = read_text(self.file("cmdline")).unwrap_or_default();
+        line.split_terminator('\0').map(str::to_owned).collect()
     }
 
+    /// A process that cannot be read counts as alive: it may still be working.
     pub(crate) fn is_alive(self) -> bool {
-        Self::find(self.listed).is_some_and(|now| now.found.started == self.found.started)
+        match try_entry(self.listed) {
+            Ok(Some(now)) => now.alive && now.started == self.found.started,
+            // /proc may have hidden it since, because it has become another user's.
+            Ok(None) => self.pid().is_some_and(|pid| kill(pid, None) != Err(Errno::ESRCH)),
+            Err(_) => true,
+        }
     }
 
     /// Whether its program was started with this variable (proc_pid_environ(5)).
@@ -251,7 +291,7 @@ impl ProcessHandle {
     }
 
     /// Start times count in hundredths of a second. Within one, numbers rise.
-    fn birth(self) -> (u64, i32) {
+    pub(crate) fn birth(self) -> (u64, i32) {
         (self.found.started, self.listed)
     }
 
@@ -291,8 +331,15 @@ impl ProcessHandle {
         if !Self::find(self.listed).is_some_and(|now| now == self && now.found.sleeping) {
             return None;
         }
-        let status = fs::read_to_string(self.file("status")).ok()?;
+        let status = read_text(self.file("status")).ok()?;
         status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?.trim().parse().ok()
+    }
+
+    /// The kernel's function in which it sleeps (proc_pid_wchan(5)). `None` if it runs, or if the
+    /// kernel does not say.
+    pub(crate) fn sleeps_in(self) -> Option<String> {
+        let function = read_text(self.file("wchan")).ok()?;
+        if function.is_empty() || function == "0" { None } else { Some(function) }
     }
 
     /// The path of one of its files in /proc.
@@ -302,8 +349,8 @@ impl ProcessHandle {
 
     /// The variables with which its program was started, each as `NAME=VALUE`.
     pub(crate) fn environment(self) -> Vec<String> {
-        let bytes = fs::read(self.file("environ")).unwrap_or_default();
-        String::from_utf8_lossy(&bytes).split_terminator('\0').map(str::to_owned).collect()
+        let variables = read_text(self.file("environ")).unwrap_or_default();
+        variables.split_terminator('\0').map(str::to_owned).collect()
     }
 
     /// Sends it a signal, unless it has ended.
@@ -382,11 +429,11 @@ impl Descendant {
         // During sigwait(3), /proc does not show the awaited signals as blocked. The process may
         // begin or end such a wait at any moment, so we look before and after.
         let awaits_signals = || {
-            let function = fs::read_to_string(format!("/proc/{}/wchan", self.listed)).unwrap_or_default();
+            let function = read_text(format!("/proc/{}/wchan", self.listed)).unwrap_or_default();
             function.contains("sigtimedwait")
         };
         let has_awaited_signals = awaits_signals();
-        let status = fs::read_to_string(format!("/proc/{}/status", self.listed)).ok()?;
+        let status = read_text(format!("/proc/{}/status", self.listed)).ok()?;
         let has = |set: &str| {
             let digits = status.lines().find_map(|line| line.strip_prefix(set))?;
             Some(u64::from_str_radix(digits.trim(), 16).ok()? & (1 << (signal as u32 - 1)) != 0)
@@ -416,6 +463,23 @@ mod tests {
         assert!(parse(&stat("x", "Z", 2)).unwrap().alive);
         assert!(parse("12 (x").is_none());
         assert!(parse("12 (x) Z 7 12").is_none());
+    }
+
+    /// The kernel cuts this name within a letter. The process is listed, and can be signalled.
+    #[test]
+    fn a_name_need_not_be_utf8() {
+        let folder = tempfile::tempdir().unwrap();
+        let program = folder.path().join("резервная-копия");
+        std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
+        let mut command = std::process::Command::new(program);
+        let mut child = command.args(["-c", "read line"]).stdin(std::process::Stdio::piped()).spawn().unwrap();
+        let pid = Pid::from_raw(child.id().cast_signed());
+        let process = ProcessHandle::of(pid).expect("it lives");
+        assert!(process.is_alive() && ProcessHandle::all().contains(&process));
+        assert!(descendants().iter().any(|process| process.pid == pid));
+        assert_eq!(process.signal(Signal::SIGKILL), Ok(()));
+        child.wait().unwrap();
+        assert!(!process.is_alive());
     }
 
     /// /proc shows the test itself and its child, by the numbers that wait(2) knows.
