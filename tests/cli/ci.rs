@@ -502,6 +502,24 @@ fn a_script_that_has_outlived_its_step_starts_nothing() {
     }
 }
 
+/// A launcher starts a script and returns, while the step's shell lives. That is no cancel.
+#[test]
+fn a_script_whose_launcher_has_returned_runs_while_its_step_does() {
+    let daemon = Daemon::start();
+    let mut jobs = Vec::new();
+    for runner in STEP_MARKS {
+        let directory = TempDir::new().unwrap();
+        let test = "until [ -e launched ]; do sleep 0.02; done; $D run --ci -s x echo ran; echo status $?";
+        fs::write(directory.path().join("test"), test).unwrap();
+        let script = "sh -c 'env --default-signal=INT sh test &'; touch launched; sleep 1001; :";
+        jobs.push((marked_step(&daemon, &directory, runner, script), runner, directory));
+    }
+    for (job, runner, _directory) in &jobs {
+        job.says("status");
+        assert_eq!(job.out(), "ran\nstatus 0\n", "{runner:?}: {}", job.err());
+    }
+}
+
 /// A run that a step starts with `&` keeps working in later steps. Under GitHub it never did.
 #[test]
 fn a_run_in_the_background_outlives_its_step() {

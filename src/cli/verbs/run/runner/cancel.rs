@@ -3,7 +3,8 @@
 //!
 //! Under a runner that we recognise, the end of that shell ends the step at once with status 143,
 //! even if the shell ended before the run began. Except under GitLab and GitHub, that does not
-//! apply to a run that was started with `&` or `setsid`.
+//! apply to a run that was started with `&` or `setsid`. A script whose parent has ended belongs to
+//! a cancelled step only if no shell is left that could have started it.
 
 use std::time::Duration;
 
@@ -92,7 +93,8 @@ impl Cancel {
     /// GitHub signals only the first process of a step. After `exec`, that is this one.
     fn of_github(this: ProcessHandle) -> Option<Self> {
         let ancestors = marked_ancestors(this, GITHUB_MARK)?;
-        if has_outlived_its_step(this, &ancestors) && !is_in_background() {
+        let outermost = ancestors.last().copied().unwrap_or(this);
+        if is_left_behind(outermost) && !is_in_background() && !has_living_shell(outermost, GITHUB_MARK, 0) {
             return Some(Self::Already);
         }
         let shell = *ancestors.last()?;
@@ -106,7 +108,11 @@ impl Cancel {
         if is_in_background() {
             return None;
         }
-        if has_outlived_its_step(this, &ancestors) {
+        let outermost = ancestors.last().copied().unwrap_or(this);
+        if is_left_behind(outermost) {
+            if has_living_shell(outermost, runner.mark, runner.own_processes) {
+                return Some(Self::OnlyBySignal);
+            }
             return Some(Self::Already);
         }
         let shell = *ancestors.iter().rev().nth(runner.own_processes)?;
@@ -132,16 +138,36 @@ impl Cancel {
 
 /// The ancestors that were started with our value of this variable, the parent first. `None` if the
 /// variable is not set.
-fn marked_ancestors(this: ProcessHandle, mark: &str) -> Option<Vec<ProcessHandle>> {
+fn marked_ancestors(process: ProcessHandle, mark: &str) -> Option<Vec<ProcessHandle>> {
     let value = variable(mark)?;
-    Some(this.ancestors().take_while(|ancestor| ancestor.started_with(mark, &value)).collect())
+    Some(process.ancestors().take_while(|ancestor| ancestor.started_with(mark, &value)).collect())
 }
 
-/// Whether the step's shell has ended and left behind the script that started this process.
-fn has_outlived_its_step(this: ProcessHandle, marked_ancestors: &[ProcessHandle]) -> bool {
-    let outermost = marked_ancestors.last().copied().unwrap_or(this);
+/// Whether the process of a step that started this one has ended.
+fn is_left_behind(process: ProcessHandle) -> bool {
     // A server that has forked twice to leave the step is an orphan on purpose.
-    outermost.was_adopted() && !outermost.has_lost_session_leader()
+    process.was_adopted() && !process.has_lost_session_leader()
+}
+
+/// Whether the shell of the step that has started this orphan still runs. It has the runner's
+/// variable, stands below the runner's own processes, and still has its parent. The shell of a
+/// later step does not count, since it is younger than the orphan.
+fn has_living_shell(orphan: ProcessHandle, mark: &str, own_processes: usize) -> bool {
+    let Some(value) = variable(mark) else { return false };
+    for process in ProcessHandle::all() {
+        if !process.is_older_than(orphan) || !process.shares_session_with(orphan) {
+            continue;
+        }
+        if !process.started_with(mark, &value) {
+            continue;
+        }
+        let ancestors = marked_ancestors(process, mark).unwrap_or_default();
+        let outermost = ancestors.last().copied().unwrap_or(process);
+        if ancestors.len() == own_processes && !outermost.was_adopted() {
+            return true;
+        }
+    }
+    false
 }
 
 /// A shell script starts its background commands with SIGINT ignored (POSIX, "Signals and Error
