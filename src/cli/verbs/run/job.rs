@@ -13,7 +13,7 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, pipe2};
 use tokio::net::unix::pipe::Receiver;
 
-use super::children::Ending;
+use super::children::{self, Ending};
 use super::exec_shim;
 use super::plan::RunPlan;
 use super::process_tree;
@@ -22,6 +22,7 @@ use super::witness::{Sweep, Witness};
 use crate::cli::lock::environment::LockEnvironment;
 use crate::cli::process::exec::make_inheritable;
 use crate::cli::process::given_signals::GivenSignals;
+use crate::cli::process::process_list::{Descendant, descendants};
 use crate::cli::process::signals::catch_child_ends;
 
 /// The job that the user's shell knows: the launcher, and the process group that it is in.
@@ -64,6 +65,8 @@ pub(super) struct Job {
     sweep: Sweep,
     /// The signals that have asked CMD to end, whom each has reached, and when it last came.
     asked_to_end: BTreeMap<Signal, (Reached, Instant)>,
+    /// The processes that [`Job::terminate`] has found.
+    known: Vec<Descendant>,
 }
 
 impl Job {
@@ -103,6 +106,7 @@ impl Job {
             witness: None,
             sweep: Sweep::Unwatched,
             asked_to_end: BTreeMap::new(),
+            known: Vec::new(),
         })
     }
 
@@ -207,25 +211,38 @@ impl Job {
 
     /// Kills everything that CMD started.
     pub(super) fn kill(&self) {
-        self.signal(Signal::SIGKILL);
-        process_tree::signal_outside(self.pid, Signal::SIGKILL);
+        self.kill_known();
+        process_tree::signal_each(descendants().iter(), Signal::SIGKILL);
+    }
+
+    /// Kills what can be reached without a search of /proc, which takes seconds on a busy host.
+    pub(super) fn kill_known(&self) {
+        // Once CMD is reaped, its number may be that of another group.
+        if !self.reaped && children::is_living_child(self.pid) {
+            let _ = killpg(self.pid, Signal::SIGKILL);
+        }
+        process_tree::signal_each(self.known.iter(), Signal::SIGKILL);
     }
 
     /// Asks everything that CMD started to end, including stopped processes. Those that are
     /// stopping are spared: many programs take a second signal for "now, without cleaning up".
     pub(super) fn terminate(&mut self, signal: Signal, kill_after: Duration) {
         self.end_witness();
-        match self.stopping(signal, kill_after) {
-            _ if signal == Signal::SIGKILL => self.kill(),
-            Reached::Nobody => {
-                self.signal(signal);
-                process_tree::signal_outside(self.pid, signal);
-            }
+        if signal == Signal::SIGKILL {
+            return self.kill();
+        }
+        let reached = self.stopping(signal, kill_after);
+        if reached == Reached::Nobody {
+            self.signal(signal);
+        }
+        self.known = descendants();
+        match reached {
+            Reached::Nobody => process_tree::signal_outside(&self.known, self.pid, signal),
             Reached::Group => process_tree::signal_unreached(self.pid, signal),
             Reached::All => {}
         }
         self.signal(Signal::SIGCONT);
-        process_tree::signal_outside(self.pid, Signal::SIGCONT);
+        process_tree::signal_outside(&self.known, self.pid, Signal::SIGCONT);
     }
 
     /// CMD has stopped. If it wants the terminal and the user's job has it, CMD gets it and

@@ -16,9 +16,9 @@ use super::children;
 use crate::cli::process::process_list::{Descendant, GUARD_NAME, descendants, descendants_without, has_ended};
 use crate::cli::text::output;
 
-/// Sends a signal to every descendant that is not in this process group.
-pub(super) fn signal_outside(group: Pid, signal: Signal) {
-    signal_each(descendants().iter().filter(|process| !is_in(process, group)), signal);
+/// Sends a signal to those of these descendants that are not in this process group.
+pub(super) fn signal_outside(processes: &[Descendant], group: Pid, signal: Signal) {
+    signal_each(processes.iter().filter(|process| !is_in(process, group)), signal);
 }
 
 /// Sends a signal to the descendants that one to this group has not reached. A `distrilock run` in
@@ -35,7 +35,7 @@ pub(super) fn signal_group(group: Pid, signal: Signal) {
 }
 
 /// A process that we may not signal is reported when it is to be killed.
-fn signal_each<'a>(processes: impl Iterator<Item = &'a Descendant>, signal: Signal) {
+pub(super) fn signal_each<'a>(processes: impl Iterator<Item = &'a Descendant>, signal: Signal) {
     processes.for_each(|process| _ = process.signal(signal));
 }
 
