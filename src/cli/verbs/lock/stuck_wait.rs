@@ -3,6 +3,7 @@
 //!
 //! A `wait` alone may be meant: it returns when the lock is lost. So the script counts as stuck
 //! only after a signal to its process group. We have left that group, and a witness stays in it.
+//! The kernel says whether the script waits for a child, or sleeps for another reason.
 
 use std::ffi::OsString;
 use std::future::pending;
@@ -76,7 +77,7 @@ impl Drop for Watch {
     }
 }
 
-/// Waits until the shell sleeps although it has no children but commands like this one.
+/// Waits until the shell waits for its children, which are all commands like this one.
 async fn until_stuck(shell: ProcessHandle) {
     let mut last_checked = None;
     loop {
@@ -87,10 +88,18 @@ async fn until_stuck(shell: ProcessHandle) {
             continue;
         }
         last_checked = before;
-        if has_only_locks(shell) && before == shell.sleep_number() {
+        if waits_for_children(shell) && has_only_locks(shell) && before == shell.sleep_number() {
             return;
         }
     }
+}
+
+/// Whether a sleeping shell is in its `wait`. bash and ksh call wait(2) for that; dash, zsh and
+/// busybox await SIGCHLD in sigsuspend(2). If the kernel does not say, any sleep counts, since the
+/// script could hang for ever otherwise.
+fn waits_for_children(shell: ProcessHandle) -> bool {
+    let Some(function) = shell.sleeps_in() else { return true };
+    function.starts_with("do_wait") || function.contains("sigsuspend")
 }
 
 /// Whether all children of the shell are holds that have left its process group.
