@@ -20,7 +20,7 @@ fn in_the_background() {
     let server = daemon.tcp();
     let run = ended(script(&server, "$D lock x & wait $!; echo $?"));
     assert!(run.out.contains("\"held\":true") && run.out.ends_with("\n0\n"), "{}", run.out);
-    assert!(run.err.contains("released at once") && run.err.contains("--until-signal"), "{}", run.err);
+    assert!(run.err.contains("released at once") && run.err.contains("lock --fd 9 x || exit"), "{}", run.err);
     let quiet = ended(script(&server, "$D lock -q x & wait $!; echo $?"));
     assert_eq!((quiet.out.contains("\"held\":true"), quiet.err.as_str()), (true, ""));
     // An input that somebody else ends is the usual way.
@@ -182,6 +182,38 @@ fn a_trap_that_waits_for_all_jobs_ends_under_the_lock() {
             eventually("the lock is free", || looks.gets(name));
             looks.release(name);
         }
+    }
+}
+
+/// A program survives a signal to its group, and sleeps without waiting for `lock`. So `lock` stays
+/// its child: it can be ended, and reports a loss.
+#[test]
+fn a_program_that_only_sleeps_keeps_its_lock_process() {
+    for (option, is_lost) in [("--until-closed", false), ("--pid $$", false), ("--until-closed", true)] {
+        let folder = tempfile::tempdir().unwrap();
+        let socket = format!("unix:{}/socket", folder.path().display());
+        let daemon = Daemon::setup().tcp("127.0.0.1:0").tcp(&socket).start();
+        let text = format!(
+            "mkfifo lines cue; $D lock {option} x >lines & exec 8<lines; read -r held <&8
+             trap '' HUP; kill -HUP 0; echo sleeps; read -r word <cue
+             if [ $word = lost ]; then read -r line <&8; echo $line; fi
+             kill $!; wait $!; $D run -w 50 x echo free"
+        );
+        let mut script = Command::new("setsid");
+        script.args(["sh", "-c", &text]).current_dir(&folder).env("D", DISTRILOCK);
+        script.env("DISTRILOCK_SERVER", daemon.tcp());
+        let mut script = Running::start(script);
+        script.says("sleeps");
+        // Nothing shows that `lock` has looked at the script; it does so ten times a second.
+        std::thread::sleep(std::time::Duration::from_millis(500));
+        if is_lost {
+            let kicked = ended(command(&socket, &["kick", "--after", "0", "--reason", "a test", "x"]));
+            assert_eq!(kicked.code(), 0, "{}", kicked.err);
+        }
+        std::fs::write(folder.path().join("cue"), if is_lost { "lost\n" } else { "end\n" }).unwrap();
+        let run = script.end();
+        assert!(run.out.ends_with("free\n"), "{option}: {} {}", run.out, run.err);
+        assert_eq!(run.out.contains("\"event\":\"lost\""), is_lost, "{option}: {}", run.out);
     }
 }
 

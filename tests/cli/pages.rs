@@ -279,6 +279,6 @@ fn flocks_own_examples() {
     // shell> exec 4<>/var/lock/mylockfile; flock -n 4 || exit 1
     let descriptor = ended(command(&server, &["run", "-n", "4"]));
     assert_eq!(descriptor.code(), 64);
-    assert!(descriptor.err.contains("distrilock lock --until-exit nightly || exit"), "{}", descriptor.err);
+    assert!(descriptor.err.contains("distrilock lock --fd 4 -n || exit"), "{}", descriptor.err);
     holder.release("__tmp");
 }

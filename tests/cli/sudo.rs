@@ -161,3 +161,19 @@ fn an_inner_run_knows_the_outer_one() {
         }
     }
 }
+
+/// sudo closes a script's descriptor, and another user could not stop the script that has it.
+#[test]
+#[ignore = "needs root and sudo"]
+fn a_descriptor_does_not_cross_to_another_user() {
+    let as_daemon = "setpriv --reuid=1 --regid=1 --clear-groups";
+    for (line, reason) in [
+        ("sudo $D $S lock --fd 9 x 9</dev/null".to_owned(), "is not open"),
+        (format!("sudo sh -c \"exec 9</dev/null; {as_daemon} $D $S lock --fd 9 x; exit\""), "another user's"),
+    ] {
+        let place = Place::new("!use_pty");
+        let running = place.start(&line);
+        assert_eq!(place.status(&running), "65", "{line}: {}", running.out());
+        running.says(reason);
+    }
+}

@@ -1,97 +1,15 @@
-//! `distrilock lock --until-exit`, the line that replaces `flock 9`, as scripts use it.
+//! `distrilock lock --until-exit`, as scripts use it.
 
 use std::fs;
-use std::process::{Command, Stdio};
 
-use distrilock_testing::{DISTRILOCK, Daemon, Ended, Keyboard, Running, V1, command, ended, eventually};
+use distrilock_testing::{Daemon, Keyboard, V1, eventually, lacks_namespace, not_run, write_program};
 use nix::sys::signal::{Signal, killpg};
 use serde_json::json;
-use tempfile::TempDir;
 
-const GUIDE: &str = include_str!("../../docs/guides/coming-from.md");
-
-/// Every script begins with this. `state` says whether somebody else could get the lock.
-const FUNCTIONS: &str = "
-state() { if distrilock run -n x true; then echo free; else echo held; fi; }
-freed() { distrilock wait -w 50 x && echo freed; }
-until_exists() { until [ -e \"$1\" ]; do sleep 0.02; done; }
-";
-
-/// A daemon, and a folder in which scripts of one shell run.
-struct Place {
-    shell: &'static str,
-    daemon: Daemon,
-    folder: TempDir,
-}
-
-impl Place {
-    fn new(shell: &'static str) -> Self {
-        let folder = tempfile::tempdir().expect("there is room");
-        std::os::unix::fs::symlink(DISTRILOCK, folder.path().join("distrilock")).expect("it is our folder");
-        let socket = format!("unix:{}/socket", folder.path().display());
-        Self { shell, daemon: Daemon::setup().tcp("127.0.0.1:0").tcp(&socket).start(), folder }
-    }
-
-    /// The script leads a session, as under cron. `$SH` is its shell.
-    fn script(&self, text: &str) -> Command {
-        let file = tempfile::Builder::new().tempfile_in(&self.folder).expect("there is room");
-        let (_, path) = file.keep().expect("it is our file");
-        fs::write(&path, format!("{FUNCTIONS}{text}\n")).expect("it is our file");
-        let mut script = Command::new("setsid");
-        script.args(self.shell.split(' ')).arg(path).current_dir(&self.folder).stdin(Stdio::null());
-        let path = std::env::var("PATH").expect("there is a PATH");
-        script.env("PATH", format!("{}:{path}", self.folder.path().display())).env("SH", self.shell);
-        script.env("DISTRILOCK_SERVER", self.daemon.tcp()).env_remove("CI");
-        script
-    }
-
-    fn start(&self, text: &str) -> Running {
-        Running::start(self.script(text))
-    }
-
-    fn run(&self, text: &str) -> Ended {
-        ended(self.script(text))
-    }
-
-    fn competitor(&self) -> V1 {
-        V1::connect(&self.daemon.tcp())
-    }
-
-    fn has_waiters(&self, count: usize) {
-        let mut looks = self.competitor();
-        eventually("it waits", || looks.request(json!({"op": "peek", "lock": "x"}))["waiters"] == count);
-    }
-
-    fn create(&self, file: &str) {
-        fs::write(self.folder.path().join(file), "").expect("it is our folder");
-    }
-}
-
-/// Makes a test of each scenario, for the two shells that every machine has, and one test of all of
-/// them for other shells.
-macro_rules! in_each_shell {
-    ($($scenario:ident),* $(,)?) => {
-        mod sh_and_bash {
-            $(#[test]
-            fn $scenario() {
-                super::$scenario("sh");
-                super::$scenario("bash");
-            })*
-        }
-
-        mod other_shells {
-            $(#[test]
-            #[ignore = "needs busybox, zsh, ksh93 and mksh"]
-            fn $scenario() {
-                for shell in ["busybox sh", "zsh", "ksh93", "mksh"] {
-                    super::$scenario(shell);
-                }
-            })*
-        }
-    };
-}
+use crate::script_place::{FUNCTIONS, IN_CONTAINER, Place, in_each_shell};
 
 in_each_shell!(
+    ["busybox sh", "zsh", "ksh93", "mksh"];
     the_line_waits_for_the_lock,
     a_refusal_has_its_status,
     the_lock_belongs_to_the_shell_that_runs_the_line,
@@ -100,7 +18,8 @@ in_each_shell!(
     what_outlives_the_script_keeps_the_lock,
     subshells_take_turns,
     a_loss_ends_the_script,
-    converted_scripts_exclude_each_other,
+    copies_of_a_script_exclude_each_other,
+    a_scripts_own_arguments_are_not_ours,
 );
 
 /// The script works only once it has the lock. The line prints nothing, and `wait` returns.
@@ -261,7 +180,7 @@ fn a_loss_ends_the_script(shell: &'static str) {
     script.tree.waits_for("sleep 1003");
     let mut competitor = place.competitor();
     assert_eq!(competitor.request(json!({"op": "peek", "lock": "x"}))["holders"][0]["pid"], script.pid().as_raw());
-    let _kick = place.start("distrilock --server unix:$PWD/socket kick --after 50 --reason 'a test' x");
+    let _kick = place.kick();
     assert_eq!(competitor.request(json!({"op": "acquire", "lock": "x", "wait_ms": 40_000}))["ok"], true);
     assert!(script.tree.find("sleep 1002").is_none() && script.tree.find("sleep 1001").is_some(), "{shell}");
     let run = script.end();
@@ -270,61 +189,59 @@ fn a_loss_ends_the_script(shell: &'static str) {
     assert!(run.err.contains("a test") && run.err.contains("ending the script"), "{shell}: {}", run.err);
 }
 
-/// Three scripts that use flock(1) in different ways get the lines that the guide shows. Each then
-/// waits for a competitor, and several copies of it never work at once.
-fn converted_scripts_exclude_each_other(shell: &'static str) {
-    let work = "mkdir works; sleep 0.05; rmdir works; echo worked";
-    let whole = format!("set -e\nexec 9>/var/lock/nightly; flock 9\ntrap 'echo ends' EXIT\n{work}");
-    let part = format!("exec 9>/var/lock/nightly; flock 9\n{work}\nflock -u 9\nuntil_exists all");
-    let subshell = "until\n( flock -n 9 || exit 1; ./backup.sh ) 9>/var/lock/backup\ndo echo busy; sleep 0.05; done";
-    for (original, name) in [(whole.as_str(), "nightly"), (part.as_str(), "nightly"), (subshell, "backup")] {
-        let converted = converted(original);
-        assert!(!converted.contains("flock"), "the guide does not cover this: {converted}");
-        let place = Place::new(shell);
-        distrilock_testing::write_program(&place.folder.path().join("backup.sh"), &format!("#!/bin/sh\n{work}"));
-        let mut competitor = place.competitor();
-        competitor.acquire(name);
-        let mut copies: Vec<Running> = (0..3).map(|_| place.start(&converted)).collect();
-        eventually("all have asked", || {
-            let are_refused = copies.iter().all(|copy| copy.out().contains("busy"));
-            are_refused || competitor.request(json!({"op": "peek", "lock": name}))["waiters"] == 3
-        });
-        assert!(copies.iter().all(|copy| !copy.out().contains("worked")), "{shell}: {converted}");
-        competitor.release(name);
-        copies.iter().for_each(|copy| copy.says("worked"));
-        place.create("all");
-        for copy in &mut copies {
-            let run = copy.end();
-            assert_eq!((run.code(), run.err.as_str()), (0, ""), "{shell}: {converted}");
-        }
+/// Each copy waits for a competitor, and no two work at once, whether they lock the rest of the
+/// script, a part of it, or a subshell.
+fn copies_of_a_script_exclude_each_other(shell: &'static str) {
+    let line = "distrilock lock --until-exit x || exit";
+    for script in [
+        format!("set -e\n{line}\ntrap 'echo ends' EXIT\n./work"),
+        format!("{line}\n./work\ndistrilock lock --unlock x\nuntil_exists all"),
+        "until ( distrilock lock --until-exit -n x || exit 1; ./work ); do echo busy; sleep 0.05; done".to_owned(),
+    ] {
+        Place::new(shell).assert_copies_take_turns(&script, "x");
     }
 }
 
-/// The guide shows lines with flock, and then the same number of lines that replace them.
-fn converted(script: &str) -> String {
-    let start = GUIDE.find("    exec 9>").expect("the guide has the lines with flock");
-    let (before, after) = GUIDE[start..].split_once("\n```sh\n").expect("their replacements follow");
-    let mut script = script.to_owned();
-    for (old, new) in before.lines().zip(after.lines()) {
-        script = script.replace(old.trim(), new);
+/// A script that is called with words like ours is no wrapper of our command.
+fn a_scripts_own_arguments_are_not_ours(shell: &'static str) {
+    let place = Place::new(shell);
+    let accounts = "distrilock lock --until-exit x || exit; state; distrilock lock -u x || exit; state
+                    distrilock lock --until-exit x || exit; state; exit";
+    fs::write(place.folder.path().join("accounts.sh"), format!("{FUNCTIONS}{accounts}")).expect("it is our folder");
+    for arguments in ["lock -u alice", "try --unlock x"] {
+        let run = place.run(&format!("$SH accounts.sh {arguments}; freed"));
+        assert_eq!((run.out.as_str(), run.err.as_str()), ("held\nfree\nheld\nfreed\n", ""), "{shell}: {arguments}");
     }
-    script
 }
 
-/// Whoever names a replacement for `flock 9` prints the whole line.
+/// The kernel cuts the name of this step within a letter. It keeps the lock after the script's
+/// death all the same, and is ended at a loss.
 #[test]
-fn every_place_prints_the_same_line() {
-    let manual = include_str!("../../docs/reference/distrilock.md");
-    let mut texts = vec![GUIDE.to_owned(), manual.to_owned()];
-    for arguments in [&["run", "-n", "9"][..], &["lock", "--help"], &["lock", "-h"], &["help", "scripts"]] {
-        let run = ended(command("", arguments));
-        texts.push(run.out + &run.err);
+fn a_step_whose_name_is_not_utf8_belongs_to_the_script() {
+    let place = Place::new("sh");
+    let mut competitor = place.competitor();
+    let step = "#!/bin/sh\nmkfifo idle; echo works; read line <>idle";
+    write_program(&place.folder.path().join("резервная-копия.sh"), step);
+    let script = place.start("distrilock lock --until-exit x || exit; ./резервная-копия.sh; exit");
+    script.says("works");
+    script.signal(Signal::SIGKILL);
+    assert_eq!(competitor.request(json!({"op": "acquire", "lock": "x", "wait_ms": 300}))["error"], "timeout");
+    let _kick = place.kick();
+    assert_eq!(competitor.request(json!({"op": "acquire", "lock": "x", "wait_ms": 40_000}))["ok"], true);
+    script.tree.goes();
+}
+
+/// A container's entry script cannot be killed, and is told so. It still gets its lock.
+#[test]
+fn process_1_is_warned() {
+    if let Some(why) = lacks_namespace(IN_CONTAINER) {
+        return not_run(&why);
     }
-    for text in texts {
-        let words: Vec<&str> = text.split_whitespace().collect();
-        let is_line = |line: &[&str]| line[..3] == ["distrilock", "lock", "--until-exit"] && line[4] == "||";
-        assert!(words.windows(5).any(is_line) && !text.contains("exec 9<"), "{text}");
-    }
+    let place = Place::new("sh");
+    let run = place.run(&format!("{IN_CONTAINER} sh -c 'distrilock lock --until-exit x || exit; echo works; exit'"));
+    assert!(run.out == "works\n" && run.err.contains("use: exec distrilock run x -- CMD"), "{}", run.err);
+    let run = place.run(&format!("{IN_CONTAINER} sh -c '(distrilock lock --until-exit y || exit; echo works); exit'"));
+    assert_eq!((run.out.as_str(), run.err.as_str()), ("works\n", ""));
 }
 
 /// The daemon dies. With `--on-lost`, the script survives that, and cannot take the lock for held.

@@ -30,7 +30,7 @@ SYNOPSIS = re.compile(r"\[-|\[OPTIONS|(?<![$\w])(?:NAME|DIR|FILE|SERVICE|CMD)\b"
 # What later statements of a block may rely on.
 PREPARES = re.compile(r"\w+=|cat >|chmod |seq |distrilock (?:pool|pause|resume|drain|cert (?:ca|host))\b")
 # The lock outlasts such a statement.
-KEEPS_LOCK = re.compile(r"distrilock (?:lock|try) .*(?:--until-exit|--pid|&)")
+KEEPS_LOCK = re.compile(r"distrilock (?:lock|try) .*(?:--fd|--until-exit|--pid|&)")
 
 
 @dataclass(frozen=True)

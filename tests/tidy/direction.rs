@@ -251,11 +251,16 @@ const FILE_WORDS: [&str; 8] = ["ofd_lock", "fcntl", "F_OFD", "unlink", "remove_f
 const FILE_PLACES: [&str; 3] =
     ["src/daemon/storage", "crates/distrilock-engine/src/steps", "crates/distrilock-keeper/src"];
 
+const MARKER: &str = "cli/verbs/lock/detached/descriptor/marker.rs";
+
 /// What uses such a word elsewhere, by the file's end, and why.
-const FILE_WORDS_ELSEWHERE: [(&str, &str, &str); 16] = [
+const FILE_WORDS_ELSEWHERE: [(&str, &str, &str); 19] = [
     ("cli/verbs/cert/files.rs", "flock", "locks the folder in which it makes the files of clients"),
     ("cli/verbs/fence.rs", "fcntl", "where nix has the type for flock(2), which locks the records of fences"),
     ("cli/verbs/help.rs", "flock", "names a section of the manual"),
+    (MARKER, "fcntl", "marks a script's descriptor, so that the kernel shows who has it"),
+    (MARKER, "F_OFD", "such a marker belongs to the open file description"),
+    (MARKER, "flock", "is the type of the argument of that call"),
     ("cli/process/exec.rs", "fcntl", "leaves a descriptor open for the next program"),
     ("cli/process/exec.rs", "OpenOptions", "opens an inherited descriptor anew, by /proc/self/fd"),
     ("cli/verbs/run/ci/stream.rs", "fcntl", "where nix has the flags of open(2)"),

@@ -1,10 +1,10 @@
 //! Acquiring: from a plan to the request, and what a terminal shows meanwhile.
 //!
-//! After a broken connection, `run`, `elect`, `hold` and `lock --until-exit` end the lock delay
-//! themselves once nothing of their work is left. They try for up to 2 s to reach the same daemon
-//! again. The delay stays if that fails, if the daemon has restarted since they connected, or if
-//! `--min-hold` is not over. Other forms of `lock` cannot tell when their script has stopped, so
-//! they never end a delay.
+//! After a broken connection, `run`, `elect`, `hold`, `lock --fd` and `lock --until-exit` end the
+//! lock delay themselves once nothing of their work is left. They try for up to 2 s to reach the
+//! same daemon again. The delay stays if that fails, if the daemon has restarted since they
+//! connected, or if `--min-hold` is not over. Other forms of `lock` cannot tell when their script
+//! has stopped, so they never end a delay.
 
 use std::time::{Duration, Instant};
 

@@ -137,9 +137,23 @@ impl AcquireOptions {
         words.extend(self.slots.map(|slots| format!("-N {slots}")));
         words.extend(self.sequence.map(|number| format!("--sequence {number}")));
         words.extend(self.leases.iter().map(SlotLease::typed));
-        words.push(self.names.typed());
+        if !self.names.0.is_empty() {
+            words.push(self.names.typed());
+        }
         words.extend(self.pool.typed());
         words.join(" ")
+    }
+
+    /// The same, after the options that limit the wait.
+    pub(crate) fn typed_with_wait(&self) -> String {
+        let mut words = Vec::new();
+        if self.nonblock {
+            words.push("-n".to_owned());
+        }
+        words.extend(self.wait().map(|time| format!("-w {}s", time.as_secs_f64())));
+        words.extend(self.conflict_exit_code.map(|status| format!("-E {status}")));
+        words.push(self.typed());
+        words.join(" ").trim_end().to_owned()
     }
 
     /// The exit status if the lock cannot be acquired.
@@ -190,7 +204,10 @@ pub(super) fn text_of_at_most(text: &str, bytes_max: usize) -> Option<String> {
     (text.len() <= bytes_max && !text.contains(char::is_control)).then(|| text.to_owned())
 }
 
+/// The default of NAME where it may be left out. No command line can contain it.
+pub(super) const NO_NAMES: &str = "\0";
+
 /// Parses `NAME[,NAME...]`.
 pub(super) fn lock_names() -> impl TypedValueParser<Value = Names> {
-    OsStringValueParser::new().try_map(|text| Names::parse(&text))
+    OsStringValueParser::new().try_map(|text| if text == NO_NAMES { Ok(Names::default()) } else { Names::parse(&text) })
 }

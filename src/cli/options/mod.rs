@@ -13,6 +13,7 @@ pub(super) mod hosts;
 mod inspect;
 pub(super) mod invocation;
 pub(super) mod lease;
+mod lock;
 pub(super) mod names;
 pub(super) mod paths;
 pub(super) mod period;
@@ -31,7 +32,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use nix::unistd::Pid;
 
 use super::status;
 use crate::base::human_values;
@@ -43,12 +43,13 @@ pub(super) use admin::{DrainOptions, KickOptions};
 pub(super) use complete::{CompleteOptions, CompletionsOptions, Program};
 pub(super) use hold::HoldOptions;
 pub(super) use inspect::{LsOptions, PeekOptions, PingOptions, SortBy, StatusOptions, WatchOptions};
+pub(super) use lock::LockOptions;
 pub(super) use pool_choice::with_pool_as_name;
 pub(super) use run::{Once, RunOptions, STOP_MARGIN};
 
 use acquire::lock_names;
-use headings::{NO_HEADING, OF_CONNECTION, OF_LOCK};
-use values::{OnLost, ServerList};
+use headings::{NO_HEADING, OF_CONNECTION};
+use values::ServerList;
 
 /// The place of an option that all verbs have: after their own.
 const AFTER_OTHERS: usize = 900;
@@ -176,8 +177,8 @@ pub(super) enum Verb {
         })
     )]
     Elect(Box<RunOptions>),
-    /// Hold a lock until the input ends or a signal arrives, and print what is held as a line of
-    /// JSON
+    /// Lock a part of a script with --fd, or hold a lock until the input ends or a signal arrives,
+    /// and print what is held as a line of JSON
     Lock(LockOptions),
     /// Like lock, but without waiting
     Try(LockOptions),
@@ -250,49 +251,6 @@ pub(super) enum Verb {
         /// The folder
         directory: PathBuf,
     },
-}
-
-/// The options of `lock` and `try`.
-#[derive(Args, Clone, Debug)]
-#[command(group(clap::ArgGroup::new("process").multiple(true)))]
-pub(super) struct LockOptions {
-    #[command(flatten)]
-    pub(super) acquire: AcquireOptions,
-
-    /// Return when the script that runs this has the lock, which then lasts until the script ends.
-    /// In place of flock 9, write: distrilock lock --until-exit NAME || exit
-    #[arg(long, group = "process", conflicts_with_all = ["until_signal", "until_closed"], help_heading = OF_LOCK)]
-    pub(super) until_exit: bool,
-
-    /// Release a lock that this script has taken with --until-exit
-    #[arg(short, long, conflicts_with_all = ["until_exit", "until_signal", "until_closed", "json"], help_heading = OF_LOCK)]
-    pub(super) unlock: bool,
-
-    /// Hold the lock until a signal arrives. The input is not read
-    #[arg(long, help_heading = OF_LOCK)]
-    pub(super) until_signal: bool,
-
-    /// Hold the lock until nobody has the output open any more. The input is not read
-    #[arg(long, help_heading = OF_LOCK)]
-    pub(super) until_closed: bool,
-
-    /// Hold the lock until this process ends. The input is not read
-    #[arg(long, value_name = "PID", group = "process", value_parser = values::pid, help_heading = OF_LOCK)]
-    pub(super) pid: Option<Pid>,
-
-    /// What becomes of that process if the lock is lost: signal:SIG, or warn, which only prints a
-    /// message. Default: warn; with --until-exit, the script is ended
-    #[arg(long, value_name = "WHAT", requires = "process", value_parser = values::on_lost_of_process, help_heading = OF_LOCK)]
-    pub(super) on_lost: Option<OnLost>,
-
-    /// With --until-exit, when the lock is lost: time from SIGTERM to SIGKILL. Default: 5 seconds,
-    /// or less if the lease of the file server is short
-    #[arg(long, value_name = "TIME", requires = "until_exit", value_parser = values::time, help_heading = OF_LOCK)]
-    pub(super) kill_after: Option<Duration>,
-
-    /// Print a line of JSON even if the lock is not acquired
-    #[arg(long, help_heading = NO_HEADING)]
-    pub(super) json: bool,
 }
 
 /// The options of `verify`.

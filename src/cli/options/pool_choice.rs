@@ -8,6 +8,7 @@ use std::ffi::{OsStr, OsString};
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 
+use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 use super::headings::OF_LOCK;
@@ -180,7 +181,8 @@ pub(crate) fn with_pool_as_name(mut arguments: Vec<OsString>, command: impl FnOn
     let mut command = command().ignore_errors(true);
     let mut lacks_name = |words: &[OsString], verbs: &[&str]| {
         let matches = command.try_get_matches_from_mut(words).unwrap_or_default();
-        matches.subcommand().is_some_and(|(verb, options)| verbs.contains(&verb) && !options.contains_id("names"))
+        let Some((verb, options)) = matches.subcommand() else { return false };
+        verbs.contains(&verb) && options.value_source("names") != Some(ValueSource::CommandLine)
     };
     if lacks_name(&arguments[..place], &["run", "elect"]) || lacks_name(&arguments, &["lock", "try", "hold"]) {
         arguments.insert(place, pool);
@@ -202,6 +204,7 @@ mod tests {
             ("run --pool rig make test", "run rig --pool rig make test"),
             ("-q run -w 5 --take 2 --pool=rig -- make", "-q run -w 5 --take 2 rig --pool=rig -- make"),
             ("lock --pool rig", "lock rig --pool rig"),
+            ("lock --fd 9 --pool rig", "lock --fd 9 rig --pool rig"),
             ("hold --unit a.service --pool rig -- web", ""),
             ("try --pool rig web", ""),
             ("run nightly --pool rig make", ""),

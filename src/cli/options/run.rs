@@ -9,6 +9,7 @@ use nix::sys::signal::Signal;
 use super::acquire::AcquireOptions;
 use super::headings::{NO_HEADING, OF_COMMAND, OF_LOCK};
 use super::hosts::HostList;
+use super::names::Names;
 use super::period::Period;
 use super::usage_error::{OPTION_SYNONYMS, UsageError};
 use super::values::{self, OnLost};
@@ -265,7 +266,10 @@ impl RunOptions {
             (None, Some(_), _) => Ok(words.to_vec()),
             (None, None, _) => match &self.acquire.names.0[..] {
                 [name] if name.as_str().bytes().all(|byte| byte.is_ascii_digit()) => {
-                    Err(UsageError::Descriptor(name.to_string()))
+                    let mut without_name = self.acquire.clone();
+                    without_name.names = Names::default();
+                    let arguments = format!("{name} {}", without_name.typed_with_wait());
+                    Err(UsageError::Descriptor { number: name.to_string(), arguments: arguments.trim_end().to_owned() })
                 }
                 _ => Err(UsageError::NoCommand { names: self.acquire.names.typed(), locks: self.acquire.typed() }),
             },

@@ -62,15 +62,15 @@ pub(crate) enum UsageError {
     #[error("a reason has 1 to {KICK_REASON_BYTES_MAX} bytes and no control characters")]
     Reason,
     #[error(
-        "there is no command to run under the lock {names}, as in: distrilock run nightly ./backup.sh; to hold it without \
-         one, use: {DISTRILOCK} lock {locks}"
+        "there is no command to run under the lock {names}, as in: distrilock run nightly ./backup.sh; to hold it until you \
+         press Ctrl-C, use: {DISTRILOCK} lock {locks}; to lock a part of a script, see: distrilock help scripts"
     )]
     NoCommand { names: String, locks: String },
     #[error(
-        "there is no command to run, and {0} looks like a file descriptor: a network lock cannot be put on one; to hold \
-         a lock until the script ends, use: {DISTRILOCK} lock --until-exit nightly || exit"
+        "there is no command to run, and {number} looks like a file descriptor; to put a lock on it, use: {DISTRILOCK} \
+         lock --fd {arguments} || exit"
     )]
-    Descriptor(String),
+    Descriptor { number: String, arguments: String },
     #[error(
         "options go after or before the name {names}, but {} is not one of them{}", .late.escape_debug(),
         .similar.as_ref().map(|option| format!("; you may mean {option}")).unwrap_or_default()

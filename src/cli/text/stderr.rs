@@ -2,11 +2,13 @@
 //! reader that has stopped (Ctrl-S, a pager) or is behind a network that has just failed.
 
 use std::collections::VecDeque;
+use std::fs::File;
 use std::io::{self, Write};
 use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use nix::sys::signal::{SigSet, SigmaskHow};
+use nix::unistd::dup2_stderr;
 
 use crate::base::patience::stretched;
 use crate::base::spawn;
@@ -62,6 +64,14 @@ pub(crate) fn write(text: String) {
     locked(&UNWRITTEN).add(text);
     CHANGED.notify_all();
     wait(WAIT_MAX);
+}
+
+/// Lets go of stderr, so that whoever reads it to its end does not wait for this process. Later
+/// texts go nowhere.
+pub(crate) fn close() {
+    if let Ok(null) = File::options().write(true).open("/dev/null") {
+        let _ = dup2_stderr(null);
+    }
 }
 
 /// Whether the reader is behind.

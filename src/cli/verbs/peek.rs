@@ -168,7 +168,12 @@ fn state(lock: &LockView, unknown: &str, more: impl Fn(&SessionInfo) -> Option<S
         lines.push(format!("{name} is {}{mode}", sessions::held_by(holder)));
         lines.extend(more(holder));
         if let Some(processes) = sessions::background_of(holder) {
-            lines.push(format!("  its command has ended, and the lock is kept by {processes}"));
+            // A holder with `lock --fd` lists its script too, for as long as that runs.
+            if holder.background.iter().any(|process| Some(process.pid) == holder.pid) {
+                lines.push(format!("  the lock is kept by {processes}"));
+            } else {
+                lines.push(format!("  its command has ended, and the lock is kept by {processes}"));
+            }
         }
     }
     lines.extend(lock.holders_total.map(|total| format!("{name} is held by {total} sessions in all")));

@@ -2,7 +2,7 @@
 //! output.
 //!
 //! - `hold_end` and `end_signals` say when a hold is over. `outcome` and `json` report on it.
-//! - `until_exit` is the form that returns, and leaves the lock to the script that has run it.
+//! - `detached` has the forms that return, and leave the lock to a descriptor or a script.
 //! - `stuck_wait` notices a script that waits for our end while we wait for its end. An `heir` then
 //!   keeps the lock.
 //!
@@ -10,13 +10,13 @@
 //! while the work may be stopping: 10 s at most, and less if its input or the process of `--pid`
 //! ends. After a kick, it keeps the lock until its input ends or its time is over.
 
+mod detached;
 mod end_signals;
 mod heir;
 mod hold_end;
 mod json;
 mod outcome;
 mod stuck_wait;
-mod until_exit;
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, IsTerminal, Read};
@@ -32,6 +32,7 @@ use crate::cli::lock::acquire::AcquiredLock;
 use crate::cli::lock::connect::block_on;
 use crate::cli::lock::plan::LockPlan;
 use crate::cli::lock::suspension::StopSignals;
+use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::shown;
 use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::values::OnLost;
@@ -53,7 +54,7 @@ pub(super) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
     let status = match arguments.get(1)?.to_str()? {
         heir::WORD => heir::main(&arguments[2..]),
         stuck_wait::WORD => stuck_wait::witness(&arguments[2..]),
-        until_exit::holder::WORD => until_exit::holder::main(&arguments[2..]),
+        detached::holder::WORD => detached::holder::main(&arguments[2..]),
         _ => return None,
     };
     status.or_else(|| {
@@ -66,11 +67,11 @@ pub(super) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
 /// are those of the whole command.
 pub(super) fn main(options: &LockOptions, servers: &ServerOptions, arguments: &[OsString]) -> Result<u8, CommandError> {
     options.acquire.check()?;
-    if options.until_exit {
-        return until_exit::lock(arguments);
-    }
     if options.unlock {
-        return until_exit::unlock(options, servers);
+        return detached::unlock(options, servers);
+    }
+    if options.fd.is_some() || options.until_exit {
+        return detached::lock(options, arguments);
     }
     // The lock may be held for long, and those who gave us their descriptors may wait for their
     // end.
@@ -100,11 +101,12 @@ fn typed(options: &LockOptions) -> String {
         (options.json, "--json "),
     ];
     let mut text: String = flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| *flag).collect();
+    text.extend(options.fd.map(|number| format!("--fd {number} ")));
     text.extend(options.pid.map(|pid| format!("--pid {pid} ")));
     if let Some(OnLost::Signal(signal)) = options.on_lost {
         text.push_str(&format!("--on-lost signal:{signal} "));
     }
-    text + &options.acquire.typed()
+    (text + &options.acquire.typed()).trim_end().to_owned()
 }
 
 async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
@@ -145,7 +147,11 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
     }
     print(&json::held(&lock, &options.acquire))?;
     if let Some(why) = early_end {
-        output::message(&format!("{why}, so the lock is released at once; to hold it, use --until-signal or --pid $$"));
+        let locks = options.acquire.typed_with_wait();
+        output::message(&escaped(&format!(
+            "{why}, so the lock is released at once; for a command or a whole script, use: {DISTRILOCK} run {locks} -- \
+             CMD; for a part of a script, use: exec 9</dev/null && {DISTRILOCK} lock --fd 9 {locks} || exit"
+        )));
     } else if options.until_closed && !options.until_signal && process.is_none() && is_file_or_null(io::stdout()) {
         output::message(
             "warning: --until-closed needs a pipe as its output, so the lock is held until a signal arrives",

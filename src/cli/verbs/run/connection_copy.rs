@@ -7,13 +7,11 @@
 //! run under it, but has none of the user's other rights. sudo(8) closes it. There is no such copy
 //! with `-o`, or if the daemon has no lock delay.
 
-use std::io::{IoSlice, IoSliceMut};
-use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 
-use nix::sys::socket::{self, ControlMessage, MsgFlags, Shutdown, sendmsg};
-use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+use nix::sys::socket::{self, MsgFlags, Shutdown};
 
+use crate::cli::process::descriptor_passing;
 use crate::cli::process::exec::inheritable_copy;
 use distrilock_client::{Client, Server};
 
@@ -52,23 +50,13 @@ pub(super) fn for_job(client: &Client) -> Option<OwnedFd> {
 /// Sends the launcher's copy through an inherited socket. If that fails, the lock ends with the
 /// guard.
 pub(super) fn send(socket: RawFd, client: &Client) {
-    let descriptors = [client.connection().as_raw_fd()];
     let says_bye = client.lock_delay().is_some() && matches!(client.server(), Server::Tcp(_) | Server::Unix(_));
-    let (flags, word) = (MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL, [u8::from(says_bye)]);
-    let _ = sendmsg::<()>(socket, &[IoSlice::new(&word)], &[ControlMessage::ScmRights(&descriptors)], flags, None);
+    let _ = descriptor_passing::send(socket, client.connection().as_raw_fd(), u8::from(says_bye));
 }
 
 /// Takes the copy out of the socket: a user may have only so many descriptors on their way
 /// (unix(7), ETOOMANYREFS).
 pub(super) fn receive(socket: impl AsFd) -> Option<ConnectionCopy> {
-    let mut room = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut control = RecvAncillaryBuffer::new(&mut room);
-    let mut word = [0];
-    recvmsg(socket, &mut [IoSliceMut::new(&mut word)], &mut control, RecvFlags::DONTWAIT | RecvFlags::CMSG_CLOEXEC)
-        .ok()?;
-    let connection = control.drain().find_map(|message| match message {
-        RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
-        _ => None,
-    })?;
-    Some(ConnectionCopy { connection, says_bye: word == [1] })
+    let (connection, says_bye) = descriptor_passing::receive(socket).ok()?;
+    Some(ConnectionCopy { connection, says_bye: says_bye == 1 })
 }

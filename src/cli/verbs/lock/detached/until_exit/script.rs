@@ -36,6 +36,11 @@ const SETTLE_PAUSE: Duration = Duration::from_millis(2);
 const OPEN_TO_READ: u32 = 0o400;
 const OPEN_TO_WRITE: u32 = 0o200;
 
+/// The options that a wrapper of our command has among its arguments, if we take the lock and if we
+/// release it. A script's own `lock -u alice` makes it no wrapper of a line that takes the lock.
+pub(super) const TAKING: &[&str] = &["--until-exit"];
+pub(super) const UNLOCKING: &[&str] = &["--unlock", "-u"];
+
 /// Why there is nothing to hold a lock for.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NoScriptError {
@@ -66,15 +71,16 @@ pub(super) struct Script {
 }
 
 impl Script {
-    /// The script that has run this command, or the process that `--pid` has `named`.
-    pub(super) fn around(command: ProcessHandle, named: Option<Pid>) -> Result<Self, CommandError> {
+    /// The script that has run this command, or the process that `--pid` has `named`. `options`
+    /// is [`TAKING`] or [`UNLOCKING`].
+    pub(super) fn around(command: ProcessHandle, named: Option<Pid>, options: &[&str]) -> Result<Self, CommandError> {
         if let Some(pid) = named {
             let shell = ProcessHandle::of(pid).ok_or(UsageError::NoProcess(pid))?;
             return Ok(Self { shell, line: command });
         }
         let mut line = command;
         let mut shell = line.parent().ok_or(NoScriptError::Hidden)?;
-        while is_wrapper(shell) && !shell.is_called(GUARD_NAME) {
+        while is_wrapper(shell, options) && !shell.is_called(GUARD_NAME) {
             line = shell;
             shell = line.parent().ok_or(NoScriptError::Hidden)?;
         }
@@ -93,11 +99,11 @@ impl Script {
     }
 }
 
-/// Whether a process has our command line in its own.
-fn is_wrapper(process: ProcessHandle) -> bool {
+/// Whether a process has our verb among its arguments, and after it one of these options.
+pub(super) fn is_wrapper(process: ProcessHandle, options: &[&str]) -> bool {
     let arguments = process.arguments();
     let mut after_verb = arguments.iter().skip_while(|word| *word != "lock" && *word != "try");
-    after_verb.any(|word| ["--until-exit", "--unlock", "-u"].contains(&word.as_str()))
+    after_verb.any(|word| options.contains(&word.as_str()))
 }
 
 /// Whether a process is a subshell whose output its parent collects.

@@ -1,4 +1,4 @@
-//! `lock --until-exit`: the line that replaces `flock 9`. It returns when the script has the lock.
+//! The forms of `lock` that return when the script has the lock: `--fd` and `--until-exit`.
 //!
 //! ```text
 //!  the script's shell
@@ -7,42 +7,53 @@
 //!  this command    ends when the holder says how the request has ended
 //!      |
 //!      v
-//!  holder          acquires; then leaves the session, and stays until the script has ended
+//!  holder          acquires; then leaves the session, and stays until the work has ended
 //! ```
 //!
 //! The holder is no child of the shell, so `wait` does not wait for it.
 //!
-//! - `script` finds the shell that the lock is for, and `work` the processes that it starts.
-//! - `holder` is the process, and `holder_socket` how later commands of the script reach it.
+//! - `holder` is that process up to the grant, and `hold` from then on.
+//! - `holder_socket` is how later commands of the script reach it.
+//! - `work` is what the lock is held for: a `descriptor`, or a script (`until_exit`).
 
+mod descriptor;
 mod error;
+mod hold;
 pub(super) mod holder;
 mod holder_socket;
-mod script;
+mod until_exit;
 mod work;
 
 use std::ffi::OsString;
 use std::io::{self, Read};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use super::outcome::report;
 use crate::cli::error::CommandError;
 use crate::cli::options::{LockOptions, ServerOptions};
+use crate::cli::process::descriptor_passing;
 use crate::cli::process::exec::OWN_PROGRAM;
-use crate::cli::process::process_list::ProcessHandle;
+use crate::cli::process::process_list::HOLDER_NAME;
 use crate::cli::status;
 use error::HolderError;
-use holder_socket::{Answer, HolderAddress, Question};
-use script::{NoScriptError, Script};
-use work::HOLDER_NAME;
 
 /// Starts the holder with these arguments of the command, and returns its verdict. A signal ends
 /// this process as it would end flock(1), and the holder then gives up its wait.
-pub(super) fn lock(arguments: &[OsString]) -> Result<u8, CommandError> {
+pub(super) fn lock(options: &LockOptions, arguments: &[OsString]) -> Result<u8, CommandError> {
+    // This comes first, since a descriptor that we open could get that number.
+    if let Some(number) = options.fd
+        && let Err(error) = descriptor::check_open(number)
+    {
+        return report(options, Err(error.into()));
+    }
     let start = || {
         let (link, holders_end) = UnixStream::pair()?;
+        if let Some(number) = options.fd {
+            descriptor_passing::send(link.as_raw_fd(), number, 0)?;
+        }
         let mut command = Command::new(OWN_PROGRAM);
         command.arg0(HOLDER_NAME).arg(holder::WORD).args(arguments).stdin(OwnedFd::from(holders_end));
         io::Result::Ok((link, command.spawn()?))
@@ -61,19 +72,9 @@ pub(super) fn lock(arguments: &[OsString]) -> Result<u8, CommandError> {
 
 /// `--unlock`. The lock is free when this returns.
 pub(super) fn unlock(options: &LockOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
-    let ask = |shell| {
-        let address = HolderAddress::new(&options.acquire, servers, shell);
-        address.ask(Question::Unlock).map_err(HolderError::NoAnswer)
-    };
-    let this = ProcessHandle::this().ok_or(NoScriptError::Hidden)?;
-    // A shell may become its last command, and then the lock is this very process's.
-    let mut answer = ask(this)?;
-    if answer.is_none() {
-        answer = ask(Script::around(this, options.pid)?.shell)?;
+    match options.fd {
+        Some(number) => descriptor::unlock(number, &options.acquire, servers)?,
+        None => until_exit::unlock(options, servers)?,
     }
-    match answer {
-        Some(Answer::Released) => Ok(status::DONE),
-        Some(Answer::Denied) => Err(HolderError::Denied.into()),
-        Some(Answer::Held { .. }) | None => Err(HolderError::NotHeld(options.acquire.names.typed()).into()),
-    }
+    Ok(status::DONE)
 }

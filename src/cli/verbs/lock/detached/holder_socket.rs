@@ -1,7 +1,7 @@
 //! The socket over which later commands reach the holder of a script's lock. It is named after the
-//! shell, the names and the server, since a command cannot leave a variable in its shell. So
-//! `--unlock` and a repeated line find the holder only if all three are the same. A repeated line
-//! with another mode is refused (status 65). A question is one byte, and the answer is JSON.
+//! names, the server and the work, which is a shell or a descriptor, since a command cannot leave a
+//! variable in its shell. So a repeated line finds the holder only if all three are the same. A
+//! question is one byte, and the answer is JSON.
 
 use std::env;
 use std::io::{self, Read, Write};
@@ -15,10 +15,15 @@ use tokio::io::Interest;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{sleep, timeout};
 
+use super::super::outcome::print;
+use super::error::HolderError;
 use crate::base::patience::stretched;
-use crate::cli::options::{AcquireOptions, ServerOptions};
+use crate::cli::error::CommandError;
+use crate::cli::options::{AcquireOptions, LockOptions, ServerOptions};
 use crate::cli::process::local_socket;
-use crate::cli::process::process_list::ProcessHandle;
+
+/// How the names of all these sockets begin.
+const PREFIX: &str = "distrilock-script/";
 
 /// How long the script's own holder may take: longer than a release does.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
@@ -31,7 +36,7 @@ const QUESTION_TIME_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Question {
-    /// How is the lock held? If the script has ended, the holder releases before it answers.
+    /// How is the lock held? If the work has ended, the holder releases before it answers.
     Status = 1,
     Unlock = 2,
 }
@@ -47,29 +52,77 @@ pub(super) enum Answer {
     Denied,
 }
 
-/// Where the holder of these names for this shell listens.
+/// A lock that an earlier line has taken for the same work.
+pub(super) struct EarlierHold {
+    request: String,
+    line: Value,
+}
+
+impl EarlierHold {
+    pub(super) fn is_for(&self, request: &AcquireOptions) -> bool {
+        self.request == request.typed()
+    }
+
+    /// Lets it stand for the lock that the options ask for, unless it is held in another way. The
+    /// refusal recommends `--unlock` with `unlock_arguments`.
+    pub(super) fn accept(self, options: &LockOptions, unlock_arguments: String) -> Result<(), CommandError> {
+        if !self.is_for(&options.acquire) {
+            return Err(HolderError::HeldOtherwise { held: self.request, unlock_arguments }.into());
+        }
+        if options.json {
+            print(&self.line)?;
+        }
+        Ok(())
+    }
+}
+
+/// Where the holder of some names for some work listens.
 pub(super) struct HolderAddress {
-    /// The beginning of the name, which is the same for all shells.
+    /// The beginning of the name, which is the same for all work.
     of_lock: String,
     name: String,
 }
 
 impl HolderAddress {
-    pub(super) fn new(options: &AcquireOptions, servers: &ServerOptions, shell: ProcessHandle) -> Self {
+    pub(super) fn new(options: &AcquireOptions, servers: &ServerOptions, work: &str) -> Self {
         let mut names: Vec<&str> = options.names.0.iter().map(|name| name.as_str()).collect();
         names.sort_unstable();
         // The same name may be another lock at another server.
         let lock = format!("{names:?} {:?} {:?}", servers.typed(), env::var_os("DISTRILOCK_SERVER"));
         let hash: String = Sha256::digest(lock)[..16].iter().map(|byte| format!("{byte:02x}")).collect();
-        let of_lock = format!("distrilock-script/{hash}/");
-        Self { name: format!("{of_lock}{}", shell.unique_name()), of_lock }
+        let of_lock = format!("{PREFIX}{hash}/");
+        Self { name: format!("{of_lock}{work}"), of_lock }
+    }
+
+    /// The holders for this work, whatever their locks.
+    pub(super) fn all_for(work: &str) -> Vec<Self> {
+        let mut addresses = Vec::new();
+        for name in local_socket::names_with(PREFIX) {
+            if let Some(of_lock) = name.strip_suffix(work) {
+                addresses.push(Self { of_lock: of_lock.to_owned(), name });
+            }
+        }
+        addresses
+    }
+
+    /// Whether a holder listens here, even another user's.
+    pub(super) fn is_in_use(&self) -> bool {
+        local_socket::names_with(&self.name).contains(&self.name)
+    }
+
+    /// The lock of the holder that listens here, if there is one.
+    pub(super) fn earlier_hold(&self) -> Result<Option<EarlierHold>, HolderError> {
+        match self.ask(Question::Status).map_err(HolderError::NoAnswer)? {
+            Some(Answer::Held { request, line }) => Ok(Some(EarlierHold { request, line })),
+            Some(Answer::Released | Answer::Denied) | None => Ok(None),
+        }
     }
 
     pub(super) fn listen(&self) -> io::Result<UnixListener> {
         local_socket::listen(&self.name)
     }
 
-    /// Asks the shell's holder. `None` means that it has none.
+    /// Asks the holder. `None` means that there is none.
     pub(super) fn ask(&self, question: Question) -> io::Result<Option<Answer>> {
         let (mut stream, listener) = match local_socket::connect(&self.name, stretched(ANSWER_TIME_MAX)) {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => return Ok(None),
@@ -90,7 +143,7 @@ impl HolderAddress {
         }
     }
 
-    /// Waits until the holders on this host whose scripts have ended have released the lock. That
+    /// Waits until the holders on this host whose work has ended have released the lock. That
     /// takes them a moment, in which the script's next start must not find the lock busy.
     pub(super) fn let_others_release(&self) {
         for name in local_socket::names_with(&self.of_lock) {

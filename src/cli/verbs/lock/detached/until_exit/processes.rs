@@ -8,29 +8,25 @@
 use nix::sys::signal::Signal;
 
 use super::script::Script;
-use crate::cli::process::process_list::ProcessHandle;
-
-/// What the process table calls the holder. Somebody who ends all processes called distrilock
-/// should not hit it.
-pub(super) const HOLDER_NAME: &str = "lock-holder";
+use crate::cli::process::process_list::{HOLDER_NAME, ProcessHandle};
 
 /// The verbs that can wait for a lock.
 const WAITING_VERBS: [&str; 5] = ["run", "lock", "try", "elect", "wait"];
 
-/// See the module.
-pub(super) struct Work {
+/// The processes of a script.
+pub(super) struct Processes {
     script: Script,
     /// The processes that are certainly the script's, as they were last seen, parents first.
     known: Vec<ProcessHandle>,
 }
 
-impl Work {
+impl Processes {
     pub(super) fn of(script: Script) -> Self {
         Self { script, known: Vec::new() }
     }
 
     /// Whether the shell and all that it has left behind have ended.
-    pub(super) fn has_ended(&mut self) -> bool {
+    pub(super) fn have_ended(&mut self) -> bool {
         if self.script.shell.is_alive() {
             return false;
         }
@@ -40,7 +36,8 @@ impl Work {
     }
 
     fn is_nothing_left(&mut self) -> bool {
-        let all = ProcessHandle::all();
+        // Whatever cannot be read may still be working.
+        let Ok(all) = ProcessHandle::try_all() else { return false };
         self.known = self.known_among(&all);
         self.known.is_empty() && self.orphans_among(&all).is_empty()
     }
@@ -68,7 +65,10 @@ impl Work {
         let is_new_child =
             |process: &ProcessHandle| is_shell_alive && process.is_child_of(shell) && !process.is_older_than(line);
         let roots = all.iter().copied().filter(|process| is_new_child(process) || self.known.contains(process));
-        with_descendants(roots.collect(), all)
+        let mut known = with_descendants(roots.collect(), all);
+        // A process that /proc no longer shows may be hidden, as it is after sudo under `hidepid`.
+        known.extend(self.known.iter().filter(|process| !all.contains(process) && process.is_alive()));
+        known
     }
 
     /// The orphans in the shell's process group that have started since the lock.

@@ -16,8 +16,10 @@ pub(super) enum HolderError {
          --until-exit, with the same names"
     )]
     NotHeld(String),
-    #[error("this shell already holds the lock in another way ({held}); first use: {DISTRILOCK} lock --unlock {names}")]
-    HeldOtherwise { held: String, names: String },
+    #[error(
+        "this shell already holds the lock in another way ({held}); first use: {DISTRILOCK} lock --unlock {unlock_arguments}"
+    )]
+    HeldOtherwise { held: String, unlock_arguments: String },
     #[error("only root and the user who has taken the lock may release it")]
     Denied,
     #[error("the process that holds the script's lock does not answer: {0}; is it stopped?")]

@@ -1,0 +1,47 @@
+//! Why a descriptor cannot carry a lock.
+
+use std::io;
+use std::os::fd::RawFd;
+
+use crate::cli::error::VerbError;
+use crate::cli::options::invocation::DISTRILOCK;
+use crate::cli::status;
+
+/// A refusal of `--fd`.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::cli::verbs::lock::detached) enum DescriptorError {
+    #[error("descriptor {0} is not open in this command, as behind sudo; open it first, as in: exec {0}</dev/null")]
+    NotOpen(RawFd),
+    #[error("descriptor {number} cannot carry a lock: {why}; give the lock a name, and use: exec {number}</dev/null")]
+    Unfit { number: RawFd, why: Unfit },
+    #[error("{who}, so the work could not be stopped if the lock is lost; use: exec {DISTRILOCK} run {locks} -- CMD")]
+    Unstoppable { who: &'static str, locks: String },
+    #[error("descriptor {number} does not hold {names}")]
+    NotHeld { number: RawFd, names: String },
+}
+
+/// What is wrong with the file of a descriptor.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::cli::verbs::lock::detached) enum Unfit {
+    #[error("it is a pipe, a socket, a terminal or a device")]
+    Special,
+    #[error("its file system is not known to be local, and a file server can forget who has a file open")]
+    Remote,
+    #[error("another program has locked its file")]
+    Locked,
+    #[error("/proc does not show who has it open")]
+    NotShown,
+    #[error("its file has no path")]
+    NoPath,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl VerbError for DescriptorError {
+    fn status(&self) -> Option<u8> {
+        Some(match self {
+            Self::NotOpen(_) | Self::Unfit { .. } | Self::Unstoppable { .. } => status::REFUSED,
+            Self::NotHeld { .. } => status::BUSY,
+        })
+    }
+}

@@ -1,0 +1,270 @@
+//! `lock --fd`: a lock that lasts as long as any process has a descriptor open, as under flock(1).
+//!
+//! The holder puts a [`Marker`] on the script's open `file`, opens that file a second time, and
+//! closes its own copy of the descriptor. The kernel then says when the work has ended, and which
+//! processes belong to it (`sharers`). Nothing is inferred from parents, groups or arguments.
+
+mod error;
+mod file;
+mod marker;
+mod sharers;
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use nix::unistd::Pid;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::error::HolderError;
+use super::holder_socket::{HolderAddress, Question};
+use crate::base::rest::Rest;
+use crate::cli::error::CommandError;
+use crate::cli::options::names::Names;
+use crate::cli::options::usage_error::UsageError;
+use crate::cli::options::{AcquireOptions, LockOptions, ServerOptions};
+use crate::cli::process::descriptor_passing;
+use crate::cli::process::process_list::ProcessHandle;
+use crate::cli::text::stderr;
+use distrilock_client::Client;
+use error::{DescriptorError, Unfit};
+use marker::Marker;
+use sharers::Sharers;
+
+/// How often the marker is checked. A blocking request would need a file that is open for writing,
+/// which a directory cannot be.
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How often a waiter checks whether another line has got the lock for the same descriptor.
+const OTHER_LINE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// When the daemon first hears who has the descriptor. Many scripts end sooner, without a search.
+const FIRST_REPORT_AFTER: Duration = Duration::from_millis(200);
+
+/// The pause between two reports. Their searches get a five-hundredth of the time.
+const REPORT_REST: Rest = Rest { factor: 500, shortest: Duration::from_secs(1), longest: Duration::from_secs(30) };
+
+/// How long a report may keep us from checking the marker.
+const REPORT_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// A descriptor for which a lock is asked for, or held.
+pub(super) struct DescriptorWork {
+    number: RawFd,
+    marker: Marker,
+    /// Our copy of the descriptor, until the grant. It would keep the marker for ever.
+    copy: Option<File>,
+    /// The same file, opened again.
+    other: File,
+    /// The outermost process above the command that has the descriptor.
+    pid: Pid,
+    sharers: Sharers,
+    has_stderr: bool,
+    report_at: Instant,
+}
+
+impl DescriptorWork {
+    /// Marks the descriptor, and names the lock after its file if it has no name. Returns `None` if
+    /// the descriptor has the lock already.
+    pub(super) fn find(
+        number: RawFd,
+        copy: OwnedFd,
+        options: &mut LockOptions,
+        servers: &ServerOptions,
+    ) -> Result<Option<Self>, CommandError> {
+        let unfit = |why| DescriptorError::Unfit { number, why };
+        let copy = File::from(copy);
+        let other = file::open_again(&copy).map_err(unfit)?;
+        if options.acquire.names.0.is_empty() {
+            let path = file::path_of(&copy).map_err(unfit)?;
+            options.acquire.names = Names::of_path(&path).map_err(UsageError::from)?;
+            options.acquire.check()?;
+        }
+        if holds_already(number, &copy, Marker::all_on(copy.as_raw_fd()), options, servers)? {
+            return Ok(None);
+        }
+
+        let command = ProcessHandle::this().and_then(ProcessHandle::parent).ok_or(unfit(Unfit::NotShown))?;
+        let marker = Marker::place(&copy).map_err(unfit)?;
+        let sharers = Sharers::above(command, marker);
+        let pid = sharers.known().iter().find_map(|process| process.pid()).unwrap_or_else(Pid::this);
+        let report_at = Instant::now();
+        let work = Self { number, marker, copy: Some(copy), other, pid, sharers, has_stderr: true, report_at };
+        // With `--on-lost`, the user has said that nothing is to be stopped.
+        if options.on_lost.is_none()
+            && let Some(who) = work.unstoppable(command)
+        {
+            return Err(DescriptorError::Unstoppable { who, locks: options.acquire.typed() }.into());
+        }
+        Ok(Some(work))
+    }
+
+    /// Why the script that has run the command could not be stopped, if that is so.
+    fn unstoppable(&self, command: ProcessHandle) -> Option<&'static str> {
+        for process in self.sharers.known() {
+            match process.pid() {
+                // The kernel drops SIGKILL for it from inside its namespace (pid_namespaces(7)).
+                Some(pid) if pid.as_raw() == 1 => return Some("process 1 has the descriptor"),
+                Some(_) => {}
+                None => return Some("a process outside this container has the descriptor"),
+            }
+        }
+        if command.parent().is_some_and(|parent| self.marker.is_open_in(parent).is_ok()) {
+            return None;
+        }
+        Some("the process that has started this command is another user's, or is hidden")
+    }
+
+    pub(super) fn pid(&self) -> Pid {
+        self.pid
+    }
+
+    pub(super) fn address(&self, options: &LockOptions, servers: &ServerOptions) -> HolderAddress {
+        HolderAddress::new(&options.acquire, servers, &self.marker.name())
+    }
+
+    /// Waits until another line has got the lock for this descriptor. Our request would wait for
+    /// ever then, since the command that waits for it has the descriptor too.
+    pub(super) async fn until_held_by_another_line(
+        &self,
+        options: &LockOptions,
+        servers: &ServerOptions,
+    ) -> Result<(), CommandError> {
+        let copy = self.copy.as_ref().expect("the copy is open until the grant");
+        loop {
+            sleep(OTHER_LINE_INTERVAL).await;
+            let mut others = Marker::all_on(copy.as_raw_fd());
+            others.retain(|marker| *marker != self.marker);
+            if holds_already(self.number, copy, others, options, servers)? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Closes our own copies of the descriptor.
+    pub(super) fn begin(&mut self) {
+        self.copy = None;
+        if Marker::all_on(io::stderr().as_raw_fd()).contains(&self.marker) {
+            self.close_stderr();
+        }
+        self.report_at = Instant::now() + FIRST_REPORT_AFTER;
+    }
+
+    pub(super) async fn until_ended(&mut self, client: &Client) {
+        while !self.has_ended() {
+            self.check_stderr();
+            if Instant::now() >= self.report_at {
+                self.report(client).await;
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.marker.is_gone(&self.other)
+    }
+
+    pub(super) fn signal(&mut self, signal: Signal) {
+        self.sharers.signal(signal);
+    }
+
+    /// Keeps stderr, for the message of a loss, only while the work has it too. cron, ssh, CI
+    /// runners and `$( ... )` read it to its end.
+    fn check_stderr(&mut self) {
+        if !self.has_stderr || self.sharers.one_has_our_stderr() {
+            return;
+        }
+        self.sharers.search();
+        if !self.sharers.one_has_our_stderr() {
+            self.close_stderr();
+        }
+    }
+
+    fn close_stderr(&mut self) {
+        stderr::close();
+        self.has_stderr = false;
+    }
+
+    /// Tells the daemon who has the descriptor. It repeats even an unchanged list, which a daemon
+    /// forgets when it restarts.
+    async fn report(&mut self, client: &Client) {
+        let began = Instant::now();
+        self.sharers.search();
+        self.report_at = Instant::now() + REPORT_REST.after(began.elapsed());
+        // A daemon of release 0.5 or earlier refuses this, and the hold notices a session's end.
+        let _ = timeout(REPORT_TIME_MAX, client.show_background(self.sharers.shown())).await;
+    }
+}
+
+impl Drop for DescriptorWork {
+    /// A line that has not got the lock leaves no marker behind.
+    fn drop(&mut self) {
+        if let Some(copy) = &self.copy {
+            let _ = self.marker.remove(copy);
+        }
+    }
+}
+
+/// Checks that this process has inherited a descriptor with this number.
+pub(super) fn check_open(number: RawFd) -> Result<(), DescriptorError> {
+    if fs::symlink_metadata(format!("/proc/self/fd/{number}")).is_ok() {
+        return Ok(());
+    }
+    if fs::metadata("/proc/self/fd").is_err() {
+        return Err(DescriptorError::Unfit { number, why: Unfit::NotShown });
+    }
+    Err(DescriptorError::NotOpen(number))
+}
+
+/// Releases the descriptor's lock of these names, or all its locks if there are no names. As with
+/// flock(1), a descriptor without a lock is no error.
+pub(super) fn unlock(number: RawFd, acquire: &AcquireOptions, servers: &ServerOptions) -> Result<(), CommandError> {
+    check_open(number)?;
+    let copy = File::from(descriptor_passing::copy_of(number).map_err(CommandError::system("copy the descriptor"))?);
+    let mut markers = Marker::all_on(number);
+    if !acquire.names.0.is_empty() && !markers.is_empty() {
+        markers.retain(|marker| HolderAddress::new(acquire, servers, &marker.name()).is_in_use());
+        // The descriptor may hold the lock under another spelling, or at another server.
+        if markers.is_empty() {
+            return Err(DescriptorError::NotHeld { number, names: acquire.names.typed() }.into());
+        }
+    }
+    for marker in markers {
+        release(marker, &copy)?;
+    }
+    Ok(())
+}
+
+/// Removes a marker, and waits until its holder has released the lock.
+fn release(marker: Marker, copy: &File) -> Result<(), CommandError> {
+    marker.remove(copy).map_err(CommandError::system("unlock the descriptor"))?;
+    for address in HolderAddress::all_for(&marker.name()) {
+        address.ask(Question::Status).map_err(HolderError::NoAnswer)?;
+    }
+    Ok(())
+}
+
+/// Whether one of these markers of the descriptor stands for the lock that the options ask for. A
+/// lock that is held in the other mode is released, which is how flock(2) converts one.
+fn holds_already(
+    number: RawFd,
+    copy: &File,
+    markers: Vec<Marker>,
+    options: &LockOptions,
+    servers: &ServerOptions,
+) -> Result<bool, CommandError> {
+    let mut other_mode = options.acquire.clone();
+    other_mode.shared = !other_mode.shared;
+    for marker in markers {
+        let address = HolderAddress::new(&options.acquire, servers, &marker.name());
+        let Some(earlier) = address.earlier_hold()? else { continue };
+        if earlier.is_for(&other_mode) {
+            release(marker, copy)?;
+            continue;
+        }
+        earlier.accept(options, format!("--fd {number}"))?;
+        return Ok(true);
+    }
+    Ok(false)
+}

@@ -1,0 +1,85 @@
+//! [`Sharers`]: the processes that have a script's descriptor open.
+
+use std::fs;
+
+use nix::sys::signal::Signal;
+
+use super::marker::Marker;
+use crate::cli::process::process_list::{HOLDER_NAME, ProcessHandle};
+use distrilock_client::BackgroundProcess;
+use distrilock_protocol::limits::BACKGROUND_PROCESSES_MAX;
+
+/// The processes that had the descriptor at the last search, the oldest first. Those that we may
+/// not inspect are missing: they keep the lock, but get no signal.
+pub(super) struct Sharers {
+    marker: Marker,
+    known: Vec<ProcessHandle>,
+}
+
+impl Sharers {
+    /// The command and those of its ancestors that have passed the descriptor down to it. That
+    /// needs no search.
+    pub(super) fn above(command: ProcessHandle, marker: Marker) -> Self {
+        let mut known = vec![command];
+        known.extend(command.ancestors().filter(|ancestor| has_open(*ancestor, marker)));
+        known.reverse();
+        Self { marker, known }
+    }
+
+    pub(super) fn known(&self) -> &[ProcessHandle] {
+        &self.known
+    }
+
+    /// Reads the descriptors of all processes.
+    pub(super) fn search(&mut self) {
+        let Ok(mut found) = ProcessHandle::try_all() else { return };
+        // The holder of another lock may have it as its stderr. To kill that one would free its
+        // lock while its own work goes on.
+        found.retain(|process| has_open(*process, self.marker) && !process.is_called(HOLDER_NAME));
+        found.sort_by_key(|process| process.birth());
+        self.known = found;
+    }
+
+    /// Sends each a signal. A shell gets it before its commands, so that it does not go on to the
+    /// next one.
+    pub(super) fn signal(&mut self, signal: Signal) {
+        // These come first, since a search can take seconds on a busy host.
+        let mut signalled = Vec::new();
+        for process in &self.known {
+            if has_open(*process, self.marker) {
+                let _ = process.signal(signal);
+                signalled.push(*process);
+            }
+        }
+        self.search();
+        for process in &self.known {
+            if !signalled.contains(process) {
+                let _ = process.signal(signal);
+            }
+        }
+    }
+
+    /// Whether one of the known ones has the same stderr as this process. The links are compared,
+    /// since a look at the files themselves could wait for a file server.
+    pub(super) fn one_has_our_stderr(&self) -> bool {
+        let Ok(ours) = fs::read_link("/proc/self/fd/2") else { return false };
+        self.known.iter().any(|process| fs::read_link(process.file("fd/2")).is_ok_and(|its| its == ours))
+    }
+
+    /// The known ones, as `who` names them.
+    pub(super) fn shown(&self) -> Vec<BackgroundProcess> {
+        let mut shown = Vec::new();
+        for handle in self.known.iter().take(BACKGROUND_PROCESSES_MAX) {
+            let Some(pid) = handle.pid() else { continue };
+            let mut process = BackgroundProcess::default();
+            process.pid = pid.as_raw().cast_unsigned();
+            process.name = handle.name().replace(char::is_control, "?");
+            shown.push(process);
+        }
+        shown
+    }
+}
+
+fn has_open(process: ProcessHandle, marker: Marker) -> bool {
+    marker.is_open_in(process).unwrap_or(false)
+}

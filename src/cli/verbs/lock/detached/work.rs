@@ -1,0 +1,114 @@
+//! [`Work`]: what a detached holder holds its lock for.
+
+use std::os::unix::net::UnixStream;
+
+use nix::sys::signal::Signal;
+use nix::unistd::Pid;
+
+use super::descriptor::DescriptorWork;
+use super::holder_socket::HolderAddress;
+use super::until_exit::ScriptWork;
+use crate::cli::error::CommandError;
+use crate::cli::options::{LockOptions, ServerOptions};
+use crate::cli::process::descriptor_passing;
+use crate::cli::status;
+use distrilock_client::Client;
+
+/// The processes that work under the lock.
+pub(super) enum Work {
+    /// `--fd`: all that have a descriptor open.
+    Descriptor(DescriptorWork),
+    /// `--until-exit`: a shell, and what it has started since.
+    Script(ScriptWork),
+}
+
+impl Work {
+    /// Finds the work that the options mean, and completes their names. Returns `None` if that work
+    /// has the lock already. `link` leads to the command.
+    pub(super) fn find(
+        options: &mut LockOptions,
+        servers: &ServerOptions,
+        link: &UnixStream,
+    ) -> Result<Option<Self>, CommandError> {
+        let Some(number) = options.fd else {
+            return Ok(ScriptWork::find(options, servers)?.map(Self::Script));
+        };
+        let (copy, _) = descriptor_passing::receive(link).map_err(CommandError::system("receive the descriptor"))?;
+        Ok(DescriptorWork::find(number, copy, options, servers)?.map(Self::Descriptor))
+    }
+
+    /// The process that `who` and `ls` show as the holder.
+    pub(super) fn pid(&self) -> Pid {
+        match self {
+            Self::Descriptor(work) => work.pid(),
+            Self::Script(work) => work.pid(),
+        }
+    }
+
+    pub(super) fn address(&self, options: &LockOptions, servers: &ServerOptions) -> HolderAddress {
+        match self {
+            Self::Descriptor(work) => work.address(options, servers),
+            Self::Script(work) => work.address(options, servers),
+        }
+    }
+
+    /// Waits until the request is no longer needed, and returns the command's status for that.
+    pub(super) async fn until_needless(
+        &mut self,
+        options: &LockOptions,
+        servers: &ServerOptions,
+    ) -> Result<u8, CommandError> {
+        match self {
+            Self::Descriptor(work) => {
+                work.until_held_by_another_line(options, servers).await?;
+                Ok(status::DONE)
+            }
+            Self::Script(work) => {
+                work.until_shell_ends().await;
+                Ok(status::BUSY)
+            }
+        }
+    }
+
+    /// The lock is granted, and the script is about to go on.
+    pub(super) fn begin(&mut self, options: &LockOptions) {
+        match self {
+            Self::Descriptor(work) => work.begin(),
+            Self::Script(work) => work.begin(options),
+        }
+    }
+
+    /// Waits until all of it has ended.
+    ///
+    /// # Cancel safety
+    /// Nothing is missed when the future is dropped.
+    pub(super) async fn until_ended(&mut self, client: &Client) {
+        match self {
+            Self::Descriptor(work) => work.until_ended(client).await,
+            Self::Script(work) => work.until_ended().await,
+        }
+    }
+
+    pub(super) fn has_ended(&mut self) -> bool {
+        match self {
+            Self::Descriptor(work) => work.has_ended(),
+            Self::Script(work) => work.has_ended(),
+        }
+    }
+
+    /// Sends a signal to all of it.
+    pub(super) fn signal(&mut self, signal: Signal) {
+        match self {
+            Self::Descriptor(work) => work.signal(signal),
+            Self::Script(work) => work.signal(signal),
+        }
+    }
+
+    /// Sends the signal of `--on-lost`.
+    pub(super) fn notify(&mut self, signal: Signal) {
+        match self {
+            Self::Descriptor(work) => work.signal(signal),
+            Self::Script(work) => work.signal_shell(signal),
+        }
+    }
+}
