@@ -207,8 +207,8 @@ token_rules() {
     printf '%s\n' 'rule = [{who = ["token:ci"], may = ["lock"]}]' "tokens.ci = ['$hash']" >rules
 }
 
-# Starts the daemon "own" at the default address of a host of its own, on which "${inside[@]}" runs a
-# command without privileges. There, /etc/distrilock is ./etc/distrilock. It is closed, and its
+# Starts the daemon "own" at the default address of a host of its own, on which "${inside[@]}" runs
+# a command without privileges. There, /etc/distrilock is ./etc/distrilock. It is closed, and its
 # client.toml names the daemon "main".
 host_with_closed_etc() {
     mkdir -p own etc/distrilock
