@@ -45,6 +45,15 @@ def _remedy(name: str, options: List[str]) -> str:
     return "; pass wait=SECONDS to lock() to limit a wait, or use connect_timeout=SECONDS to limit connecting"
 
 
+def _evaluated_signature(function: Callable[..., object]) -> inspect.Signature:
+    """Its annotations are types and not strings, since signature(eval_str=True) returns a
+    `__signature__` as it is."""
+    signature = inspect.signature(function)
+    hints = {name: eval(text, function.__globals__) for name, text in function.__annotations__.items()}
+    parameters = [each.replace(annotation=hints.get(each.name, each.empty)) for each in signature.parameters.values()]
+    return signature.replace(parameters=parameters, return_annotation=hints["return"])
+
+
 def checked(call: str, *passes_to: Callable[..., object]) -> Callable[[Function], Function]:
     """Makes a function check its keywords; `passes_to` is what gets its `**options`. Unlike a new
     `**unknown`, this keeps the signature, so that type checkers still find the mistake."""
@@ -58,6 +67,8 @@ def checked(call: str, *passes_to: Callable[..., object]) -> Callable[[Function]
                 check(call, keywords, options)
             return function(*arguments, **keywords)
 
+        # getfullargspec() does not follow __wrapped__, but reads this.
+        vars(checking)["__signature__"] = _evaluated_signature(function)
         return cast(Function, checking)
 
     return decorate
