@@ -27,7 +27,7 @@ DEAD_AFTER_MS = 14_000
 #: What adapters can do, and may say that they cannot.
 ABILITIES = (
     "cancel close exit fence fork history job limit many names pool priority queue replace roles run sequence settings "
-    "several shared slots spawn tasks token verify watch cycles detached pipeline changes pieces report select"
+    "several shared slots spawn tasks token verify watch cycles detached pipeline changes pieces report select nest"
 ).split()
 
 #: Every adapter seems to run under a `distrilock run` with this lock and this session.
@@ -121,13 +121,13 @@ class Client:
         self.tell(do, **members)
         return self.answer(*expected)
 
-    def lost(self, within: float = PATIENCE) -> None:
+    def lost(self, within: float = PATIENCE, **members: object) -> None:
         """Waits until the client reports by itself that the lock is lost."""
         try:
             said = self._events.pop(0) if self._events else self._next(min(within, PATIENCE))
         except queue.Empty:
             raise AssertionError(f"the client does not report within {within:.1f} s that the lock is lost") from None
-        assert said == {"event": "lost"}, f"the client says {said}; it was to report that the lock is lost"
+        assert said == {"event": "lost", **members}, f"the client says {said}; it was to report that the lock is lost"
 
     def quiet(self) -> None:
         """Nothing is reported for a moment."""

@@ -38,7 +38,7 @@ func (c *Client) acquire(ctx, parent context.Context, wanted []Wanted, options [
 		err = ctx.Err()
 	}
 	if err == nil {
-		err = c.Err()
+		err = c.err()
 	}
 	if err != nil {
 		return nil, err
@@ -181,7 +181,7 @@ func (k *call) request(t *queueEntry) (*Lock, error) {
 	if a.sameConnection {
 		return k.requestOn(c.main, t)
 	}
-	if !a.isImmediate() && c.Err() == nil {
+	if !a.isImmediate() && c.err() == nil {
 		lock, err := k.requestOnFirst(t)
 		if k.falseDeadlock(err) {
 			lock, err = k.outwaitCycle(t)
@@ -206,7 +206,7 @@ func (k *call) request(t *queueEntry) (*Lock, error) {
 	k.use(c.main)
 	extra, err := c.openExtra(k.ctx)
 	if err != nil {
-		if err != k.ctx.Err() && c.Err() != nil {
+		if err != k.ctx.Err() && c.err() != nil {
 			c.queues.leave(t, err, func(*queueEntry) bool { return true }) // The daemon is gone.
 		}
 		return nil, err
@@ -222,7 +222,7 @@ func (k *call) requestOnExtra(extra *connection, t *queueEntry) (*Lock, error) {
 	for len(a.names) > 1 && a.replace == "" && k.falseDeadlock(err) {
 		lock, err = k.requestOn(extra, t)
 	}
-	if closed := c.Err(); errors.Is(closed, ErrClosed) {
+	if closed := c.err(); errors.Is(closed, ErrClosed) {
 		err = closed // It may have been granted what Close has just released.
 	}
 	if err != nil {

@@ -34,6 +34,7 @@ type claim struct {
 
 	isOfDo     bool // it is held for the work of Do, whose calls have its context
 	isComplete bool // it is released in time at a stop, of which its work knows nothing
+	isCutShort bool // it is released when the program has learnt of the daemon's stop
 
 	acquired, released result
 
@@ -51,8 +52,11 @@ func (c *claim) until() instant {
 // isKeptAtStop reports whether its only loss is that the daemon stops, and waits for its release.
 func (c *claim) isKeptAtStop(now instant) bool {
 	lost, isLost := c.lost.(*LostError)
-	return isLost && lost.Revoked && lost.By == "the daemon" && now < c.until()
+	return isLost && lost.isStop() && now < c.until()
 }
+
+// isStop reports whether the cause of a loss is that the daemon stops in order.
+func (e *LostError) isStop() bool { return e.Revoked && e.By == "the daemon" }
 
 // err returns why the program cannot rely on a claim that it was handed.
 func (c *claim) err() error {
@@ -247,6 +251,10 @@ func (s *session) sendRelease(c *claim) {
 	answered := func(reply *message, _ instant) {
 		if reply == nil {
 			s.loseUnconfirmed(c)
+		}
+		// Another connection may have heard of the stop first, and the release crossed ours.
+		if c.isCutShort && s.revoked != nil && s.revoked.isStop() {
+			s.lose(c, *s.revoked)
 		}
 		if c.isComplete && reply != nil && (reply.ok() || reply.text("message") == stopsMessage) {
 			c.released.settle(nil)

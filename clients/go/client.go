@@ -81,10 +81,24 @@ func (c *Client) Daemon() Daemon { return c.main.daemon }
 
 // Done returns a channel that is closed when the client can acquire no more locks: its connection
 // has ended, or is revoked or closed.
-func (c *Client) Done() <-chan struct{} { return c.main.ended.done() }
+func (c *Client) Done() <-chan struct{} {
+	stop := &c.main.session.stop
+	stop.isListened.Store(true)
+	stop.record()
+	return c.main.ended.done()
+}
 
 // Err returns nil until Done is closed, and then the reason.
-func (c *Client) Err() (err error) {
+func (c *Client) Err() error {
+	err := c.err()
+	if err != nil {
+		c.main.session.stop.record()
+	}
+	return err
+}
+
+// err is Err for the package's own use: the program learns of no stop by it.
+func (c *Client) err() (err error) {
 	c.main.with(func(s *session) { err = s.cannotAcquire() })
 	return err
 }

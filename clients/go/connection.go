@@ -52,13 +52,15 @@ type connection struct {
 	isClosing bool    // the session is over, and the socket is being closed
 }
 
-func newConnection(socket net.Conn, stream io.Writer, lines *lineReader, daemon Daemon, t timing) *connection {
+func newConnection(socket net.Conn, stream io.Writer, lines *lineReader, daemon Daemon, t timing, stopsBefore uint64) *connection {
 	c := &connection{
 		daemon: daemon, socket: socket, wake: make(chan struct{}, 1),
 		stream: stream, session: newSession(daemon.Server, t), clock: newClock(),
 		lines: lines, loan: make(chan struct{}, 1),
 	}
 	c.opened = c.clock()
+	c.session.stop.daemon = daemonKey{daemon.Node, daemon.DirectoryID}
+	c.session.stop.countBefore = stopsBefore
 	// TLS may keep decrypted bytes, and may write while it reads.
 	if stream == socket && hasFastPaths() {
 		c.direct, c.writeNow = directAccess(socket)

@@ -95,9 +95,36 @@ func TestWorkThatAStopHasWaitedForIsComplete(t *testing.T) {
 	witness, several := must(client.Lock(background, "w")), must(client.LockAll(background, []string{"x", "y"}))
 	check(client.Do(background, "z", func(context.Context) error {
 		check(d.process.Process.Signal(syscall.SIGTERM))
-		<-witness.Context().Done()
+		<-witness.gone.done() // The program learns nothing by this.
 		return nil
 	}))
 	check(several.Release())
+	<-witness.Context().Done()
 	is(t, witness.Release(), ErrRevoked)
+}
+
+// The work of an inner lock ends early, since it watches something else of that daemon.
+func TestWorkThatAStopHasCutShortIsNotComplete(t *testing.T) {
+	for name, await := range map[string]func(*Client, *Lock){
+		"a lock's context":     func(_ *Client, outer *Lock) { <-outer.Context().Done() },
+		"a lock's error":       func(_ *Client, outer *Lock) { eventually("it is lost", func() bool { return outer.Err() != nil }) },
+		"the client's channel": func(client *Client, _ *Lock) { <-client.Done() },
+		"the client's error":   func(client *Client, _ *Lock) { eventually("it ends", func() bool { return client.Err() != nil }) },
+	} {
+		await := await
+		t.Run(name, func(t *testing.T) {
+			d := daemonFor(t, slowDeadAfter)
+			client := connected(t, Config{Server: d.tcp, StopWithin: slowStopWithin})
+			other := connected(t, Config{Server: d.unix, StopWithin: slowStopWithin})
+			outer, apart := must(client.Lock(background, "outer")), must(other.Lock(background, "apart"))
+			is(t, client.Do(background, "inner", func(context.Context) error {
+				check(d.process.Process.Signal(syscall.SIGTERM))
+				await(client, outer)
+				return nil
+			}), ErrRevoked)
+			<-apart.gone.done()
+			is(t, apart.Release(), ErrRevoked)
+			is(t, outer.Release(), ErrRevoked)
+		})
+	}
 }

@@ -123,6 +123,7 @@ func (d *dialer) handshake(socket net.Conn, secure *tls.Config, to server) (*con
 	} else if d.config.Token != "" && !d.config.TokenInClear && isTCP && !peer.IP.IsLoopback() {
 		return nil, failf(ErrConfig, "the token would be sent in clear; use tls://, or set Config.TokenInClear")
 	}
+	stopsBefore := stopCount.Load()
 	lines, hello := newLines(stream), d.hello()
 	welcome, err := exchange(stream, lines, hello)
 	if err == nil && welcome.text("error") == "bad_request" && welcome.has("id") {
@@ -153,7 +154,7 @@ func (d *dialer) handshake(socket net.Conn, secure *tls.Config, to server) (*con
 	if err != nil {
 		return nil, err
 	}
-	c := newConnection(socket, stream, lines, daemon, t)
+	c := newConnection(socket, stream, lines, daemon, t, stopsBefore)
 	c.isLimited = member[bool](welcome, "sessions_limited")
 	if t.lockDelay {
 		address := ownAddress(socket, daemon.Server, member[bool](welcome, "both_ends"))

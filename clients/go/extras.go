@@ -98,8 +98,8 @@ func (c *Client) openExtra(ctx context.Context) (*connection, error) {
 	switch {
 	case ctx.Err() != nil:
 		err = ctx.Err()
-	case c.cannotConnect() != nil, err != nil && c.Err() != nil:
-		err = c.Err()
+	case c.cannotConnect() != nil, err != nil && c.err() != nil:
+		err = c.err()
 	case err == nil && extra.daemon.DirectoryID != c.Daemon().DirectoryID:
 		err = failf(ErrConnect, "%v leads to daemons with different lock directories, whose locks do not exclude "+
 			"each other; give them the same directory", c.server)

@@ -68,8 +68,12 @@ func (h *hold) drop(s *session, l *Lock) {
 	if l.detached != nil {
 		return
 	}
-	isComplete := h.claim.isKeptAtStop(s.now) && !l.mayBeTold.Load()
+	hasSeenStop := s.stop.isSeen()
+	isComplete := h.claim.isKeptAtStop(s.now) && !l.mayBeTold.Load() && !hasSeenStop
 	if len(h.locks) == 1 {
+		if h.claim.state == holding {
+			h.claim.isCutShort = hasSeenStop
+		}
 		h.claim.isComplete = h.claim.isComplete || isComplete
 		s.release(h.claim)
 		return

@@ -51,7 +51,16 @@ func (l *Lock) attach(parent context.Context, h *hold) *Lock {
 	return l
 }
 
+// tell is called when the program sees a loss, or begins to watch for one.
+func (l *Lock) tell() {
+	l.mayBeTold.Store(true)
+	l.connection.session.stop.record()
+}
+
 func (l *Lock) cancel(cause error) {
+	if cause != errReleased && l.mayBeTold.Load() {
+		l.connection.session.stop.record()
+	}
 	if l.ctx != nil {
 		l.cancelContext(cause)
 	}
@@ -110,7 +119,7 @@ func (l *Lock) Context() context.Context {
 func (l *Lock) Err() (err error) {
 	l.connection.with(func(*session) { err = l.err() })
 	if err != nil {
-		l.mayBeTold.Store(true)
+		l.tell()
 	}
 	return err
 }
@@ -121,7 +130,7 @@ func (l *Lock) ValidFor() (left time.Duration) {
 		if l.err() == nil {
 			left = minOf(s.deadline, l.claim.until()) - s.now
 		} else {
-			l.mayBeTold.Store(true)
+			l.tell()
 		}
 	})
 	return left
@@ -129,9 +138,9 @@ func (l *Lock) ValidFor() (left time.Duration) {
 
 // Release cancels the lock's context and returns when the lock is free, or when the connection has
 // ended. It returns a [*LostError] if the lock was lost, or if the daemon has not confirmed the
-// release. A stop of the daemon is no error if the work cannot have learnt of it. Release a lost
-// lock too, once its work has stopped: others may be waiting for that. Further calls return the
-// same.
+// release. A stop of the daemon is no error if the program cannot have learnt of it, from any lock
+// or client. Release a lost lock too, once its work has stopped: others may be waiting for that.
+// Further calls return the same.
 func (l *Lock) Release() error {
 	var released *result
 	l.connection.with(func(s *session) {

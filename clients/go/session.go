@@ -34,6 +34,8 @@ type session struct {
 
 	agreed bool // the daemon has said so of the times, and so is one that reports a limit on sessions
 
+	stop stopNotice // also used without the connection's mutex
+
 	revoked *LostError
 	closed  error // set once bye is sent
 	ended   error
@@ -310,6 +312,9 @@ func (s *session) revoke(m *message) {
 	s.revoked = &LostError{
 		Server: s.server, Reason: fmt.Sprintf("revoked by %s: %s", m.text("by"), m.text("reason")),
 		TimeLeft: left, Revoked: true, Replaced: member[bool](m, "replaced"), By: m.text("by"),
+	}
+	if s.revoked.isStop() {
+		s.stop.hear()
 	}
 	for _, c := range s.names {
 		if c.state == releasing {

@@ -20,7 +20,7 @@ type Snapshot struct {
 // own, which outlives the client's first one. It returns the reason when the context or that
 // connection ends, or when show fails.
 func (c *Client) Watch(ctx context.Context, show func(Snapshot) error, scopes ...Scope) error {
-	if err := c.Err(); err != nil {
+	if err := c.err(); err != nil {
 		return err
 	}
 	extra, err := c.openExtra(ctx)

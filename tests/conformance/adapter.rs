@@ -1,7 +1,9 @@
 //! The adapter of the Rust client; clients/conformance/README.md describes its commands.
 
+use std::collections::HashMap;
 use std::future::pending;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
 
@@ -16,7 +18,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 const CAN: &str = "cancel close exit fence job limit many names priority replace roles run sequence several shared \
                    slots spawn token verify watch history pool settings tasks cycles detached pipeline \
-                   changes pieces report select";
+                   changes pieces report select nest";
 
 /// Carries out commands until the input ends.
 #[tokio::main(flavor = "current_thread")]
@@ -50,6 +52,15 @@ struct Program {
     is_reported: bool,
     many: Vec<Held>,
     task: Option<JoinHandle<Result<(), AcquireError>>>,
+    entered: HashMap<u64, Entered>,
+    /// The connections of entered locks. One that is dropped would say `bye` in place of `release`.
+    apart: Vec<Client>,
+}
+
+/// A lock of the command `enter`, with the task that listens for its loss.
+struct Entered {
+    held: Arc<Held>,
+    listener: Option<JoinHandle<()>>,
 }
 
 impl Program {
@@ -82,6 +93,9 @@ impl Program {
                 let connected = builder.connect_and_acquire(&[server], first).await;
                 connected.map_or_else(|_| result("failed"), |acquired| self.keep(acquired))
             }
+            "enter" => self.enter(command).await,
+            "look" => result(if self.entered[&id(command)].held.is_lost() { "lost" } else { "held" }),
+            "leave" => self.leave(command).await,
             "start_tasks" => {
                 let acquire = asked(self.client(), command).independent().wait();
                 self.task = Some(tokio::spawn(async { acquire.acquire().await.map(drop) }));
@@ -123,6 +137,41 @@ impl Program {
             }
             _ => panic!("no command: {command}"),
         }
+    }
+
+    async fn enter(&mut self, command: &Value) -> Value {
+        let client = if command.get("server").is_some() {
+            let (builder, server) = route(command);
+            let Ok(client) = builder.connect(&[server]).await else { return result("failed") };
+            self.apart.push(client.clone());
+            client
+        } else {
+            self.client().clone()
+        };
+        let held = match asked(&client, command).acquire().await {
+            Ok(held) => Arc::new(held),
+            Err(error) => return not_acquired(&error),
+        };
+        let (id, answer) = (id(command), granted(&held));
+        let mut listener = None;
+        if command["watch"] == "listen" {
+            let held = Arc::clone(&held);
+            listener = Some(tokio::spawn(async move {
+                held.lost().await;
+                println!("{}", json!({"event": "lost", "id": id}));
+            }));
+        }
+        self.entered.insert(id, Entered { held, listener });
+        answer
+    }
+
+    async fn leave(&mut self, command: &Value) -> Value {
+        let Entered { held, listener } = self.entered.remove(&id(command)).expect("a scenario enters first");
+        if let Some(listener) = listener {
+            listener.abort();
+            drop(listener.await);
+        }
+        answered(Arc::into_inner(held).expect("its listener has ended").release().await, "released")
     }
 
     fn keep(&mut self, acquired: Result<Held, AcquireError>) -> Value {
@@ -175,6 +224,10 @@ fn route(command: &Value) -> (Builder, Server) {
     }
     let server = command["server"].as_str().unwrap_or_default().parse().expect("a server");
     (builder, server)
+}
+
+fn id(command: &Value) -> u64 {
+    member(command, "id").expect("an id")
 }
 
 fn member<T: DeserializeOwned>(command: &Value, name: &str) -> Option<T> {

@@ -122,7 +122,7 @@ function together(lost: LostError, failure: unknown): LostError {
   return Object.assign(copyOf(lost), { message, cause: failure });
 }
 
-/** Such work has neither the signal nor the lock, so no loss can have made it return early. */
+/** Such work has neither the signal nor the lock, so it learns of no loss from them. */
 function takesNoArguments(work: Work<unknown>): boolean {
   const text = Function.prototype.toString.call(work);
   return /^(async\s*)?(function\s*)?[\w$]*\s*\(\s*\)/.test(text) && !/arguments|\[native code\]/.test(text);
@@ -139,6 +139,7 @@ export async function workUnder<T>(
   const controller = connection.controllerOf(grant);
   const { signal } = controller;
   grant.throwsItsLoss = true;
+  grant.isWatched = () => !takesNoArguments(work);
   const stopListening = onAbort(outer, (reason) => controller.abort(reason));
   let result: T;
   try {

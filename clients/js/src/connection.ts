@@ -1,10 +1,11 @@
 // Drives a session: gives it the link's reports and the time, and carries out what it decides.
 
 import { after, every, type Timer } from "./clock.js";
-import type { Grant, Resolvers } from "./grant.js";
+import { type Grant, isStop, type Resolvers } from "./grant.js";
 import type { Link } from "./link.js";
 import type { Session } from "./session.js";
 import { liveController } from "./signal.js";
+import { StopNotice } from "./stops.js";
 
 /** Timers stand still while the host sleeps, so the clock is read this often. */
 const WAKE_MS = 250;
@@ -28,6 +29,7 @@ export class Connection {
   constructor(
     link: Link,
     readonly session: Session,
+    readonly stopNotice = new StopNotice(),
   ) {
     this.#link = link;
     link.onReady = () => this.step();
@@ -68,6 +70,7 @@ export class Connection {
     session.tick();
     // The program's listeners may call back in, so they run when the session is at rest.
     for (let grant = session.losses.pop(); grant; grant = session.losses.pop()) {
+      if (isStop(grant.lost) && grant.isWatched?.()) this.stopNotice.record(grant.lost);
       for (const controller of grant.controllers) this.#abort(controller, grant);
     }
     if (session.outbox.length > 0) this.#link.send(session.outbox.splice(0));

@@ -76,6 +76,8 @@ export class Grant {
   controllers: readonly AbortController[] = [];
   /** Whether its loss reaches the program as an error, so that its release need not warn of it. */
   throwsItsLoss = false;
+  /** Whether the program has a signal of it. That takes time to find out, so it is a function. */
+  isWatched: (() => boolean) | undefined;
   /** Whether the program releases it without having learnt of any loss. */
   isUnaware = false;
   /** Whether it is held for the work of `run`, whose calls can be told from those of others. */

@@ -9,6 +9,7 @@ import type { Message } from "./message.js";
 import type { AcquireParams } from "./params.js";
 import type { Opened, Route } from "./route.js";
 import { Session } from "./session.js";
+import { StopNotice } from "./stops.js";
 import { SILENCE_MS_DEFAULT, STOP_MS_DEFAULT, Timing, timingRequest } from "./timing.js";
 import { view } from "./views.js";
 import { decode, refused, truncated } from "./wire.js";
@@ -42,7 +43,9 @@ export class Handshake {
       : [];
     const sent = link.clock.now();
     this.hasAsked = params !== undefined;
+    const stopNotice = new StopNotice();
     const { welcome, agreement } = await this.#greet(along);
+    stopNotice.setDaemon(welcome);
     const timing = new Timing(welcome, silenceMaxMs, stopWithinMs);
     if (agreement && timing.stopWithin > timing.stopMax) throw new Error("it has agreed to times that do not fit");
     const session = new Session(this.server, timing, along.length + 1);
@@ -57,7 +60,7 @@ export class Handshake {
       session.announce(welcome.both_ends === true ? address : address?.split(" ")[0]);
       for (const request of this.#introductions(welcome)) session.ask(request, { resolve() {}, reject() {} });
     }
-    const connection = new Connection(link, session);
+    const connection = new Connection(link, session, stopNotice);
     connection.hasJobs = welcome.jobs === true;
     // An earlier daemon does not say whether an identity has a limit.
     const isLimited = welcome.sessions_limited === true || (!agreement && welcome.identity !== undefined);

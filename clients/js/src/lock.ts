@@ -81,10 +81,17 @@ export class Lock implements AsyncDisposable {
     this.fence = grant.locks[0]?.fence;
   }
 
+  /** Call this when the program sees a loss, or begins to watch for one. */
+  #tell(): void {
+    this.#isTold = true;
+    this.#connection.stopNotice.record(this.#grant.lost);
+  }
+
   /** Aborts with a LostError when the lock is lost. A release does not abort it. */
   get signal(): AbortSignal {
     this.#connection.step();
-    this.#isTold = true;
+    this.#tell();
+    this.#grant.isWatched = () => true;
     this.#signal ??= this.#connection.controllerOf(this.#grant).signal;
     return this.#signal;
   }
@@ -92,7 +99,7 @@ export class Lock implements AsyncDisposable {
   /** Why the lock is lost, if it is. A lost lock stays lost. */
   get lost(): LostError | undefined {
     this.#connection.step();
-    if (this.#grant.lost) this.#isTold = true;
+    if (this.#grant.lost) this.#tell();
     return this.#grant.lost;
   }
 
@@ -104,7 +111,7 @@ export class Lock implements AsyncDisposable {
   /** For how long the lock counts as held if nothing more is heard; 0 if it is not held. */
   get validForMs(): number {
     const now = this.#connection.step();
-    if (this.#grant.lost) this.#isTold = true;
+    if (this.#grant.lost) this.#tell();
     if (this.#grant.lost || this.#releasing) return 0;
     return Math.min(this.#connection.session.deadline, this.#grant.until) - now;
   }
@@ -203,15 +210,16 @@ export class Lock implements AsyncDisposable {
 
   /**
    * Releases the lock, and waits until the daemon has done so. Rejects with a LostError if it was
-   * lost before, if the program has learnt that the daemon stops, or if the daemon does not confirm
-   * the release. Either way it is no longer held, and further calls only wait for the first. If
-   * somebody has revoked the lock and this is in time, it only warns; call `check()` first to get
-   * the error.
+   * lost before, if the program has learnt from any lock that the daemon stops, or if the daemon
+   * does not confirm the release. Either way it is no longer held, and further calls only wait for
+   * the first. If somebody has revoked the lock and this is in time, it only warns; call `check()`
+   * first to get the error.
    */
   async release(): Promise<void> {
     if (this.#releasing) return this.#releasing.catch(() => {});
     const lost = this.#isTold && !this.#grant.throwsItsLoss ? this.#grant.lost : undefined;
-    this.#grant.isUnaware = !this.#isTold;
+    const hasSeenStop = this.#connection.stopNotice.isSeen;
+    this.#grant.isUnaware = !this.#isTold && !hasSeenStop;
     this.#releasing = this.#connection.call((session, outcome) => session.release(this.#grant, outcome));
     this.#onReleased?.();
     this.#grant.onRelease?.();
@@ -220,6 +228,9 @@ export class Lock implements AsyncDisposable {
     } finally {
       this.#afterRelease?.();
     }
+    // Another connection may have heard of the stop first, and the release crossed ours.
+    const { stop } = this.#connection.session;
+    if (hasSeenStop && stop) throw stop;
     if (lost) {
       const text = `the work under the lock ${this.names.join(", ")} may have been cut short`;
       warn(`${text}; call check() before the release to throw this: ${lost.message}`);

@@ -94,6 +94,11 @@ export class Session {
     return this.#names.size > 0;
   }
 
+  /** Its revocation, if the cause is that the daemon stops. */
+  get stop(): RevokedError | undefined {
+    return isStop(this.#revoked) ? this.#revoked : undefined;
+  }
+
   /** Whether it is as good as a new one. */
   get isClean(): boolean {
     return !this.hasNames && !this.isBusy && !this.#unusable() && !this.#revoked && !this.#hadTrouble;

@@ -40,11 +40,14 @@ interface Command extends LockOptions {
   changes?: boolean;
   names: string[];
   status: number;
+  id: number;
+  block?: boolean;
+  watch?: "poll" | "listen";
 }
 
 const CAN =
   "cancel close exit fence job limit many names priority queue replace roles run sequence several shared slots " +
-  "spawn tasks token verify watch history pool settings pipeline cycles detached changes pieces report select";
+  "spawn tasks token verify watch history pool settings pipeline cycles detached changes pieces report select nest";
 
 let client: Client;
 let held: Lock;
@@ -57,6 +60,35 @@ const say = (message: object) => console.log(JSON.stringify(message).replace(/"f
 
 const locksOf = ({ events, summaries, changes = [] }: History) =>
   [...events, ...summaries, ...changes].map(({ lock }) => lock);
+
+/** A lock of the command `enter`. Work that takes no arguments does not have its lock. */
+interface Entered {
+  lock: Lock | undefined;
+  leave(): Promise<unknown>;
+}
+
+const entered = new Map<number, Entered>();
+
+async function hold({ lock: name = "", server, mode, slots, wait_ms = 0, block, watch }: Command): Promise<Entered> {
+  const options = { shared: mode === "shared", slots, waitMs: wait_ms ?? Infinity };
+  if (!block) {
+    const lock = await (server ? connectAndLock(name, { ...options, server }) : client.lock(name, options));
+    return { lock, leave: () => lock.release() };
+  }
+  return new Promise((resolve, reject) => {
+    const begin = (lock?: Lock) =>
+      new Promise<void>((end) => {
+        const leave = () => {
+          end();
+          return running;
+        };
+        resolve({ lock, leave });
+      });
+    const work = watch ? (_: AbortSignal, lock: Lock) => begin(lock) : () => begin();
+    const running: Promise<void> = server ? run(name, { ...options, server }, work) : client.run(name, options, work);
+    running.catch(reject);
+  });
+}
 
 const commands = {
   async connect({ server, token, timeout_ms }: Command): Promise<void> {
@@ -102,6 +134,20 @@ const commands = {
     else signal.addEventListener("abort", () => say({ event: "lost" }));
   },
   connect_and_acquire: (command: Command): Promise<void> => commands.acquire(command),
+  async enter(command: Command): Promise<void> {
+    const [each, { id, watch }] = [await hold(command), command];
+    entered.set(id, each);
+    if (watch === "listen") each.lock?.signal.addEventListener("abort", () => say({ event: "lost", id }));
+    say({ result: "held", slots: each.lock?.slots });
+  },
+  async look({ id }: Command): Promise<void> {
+    entered.get(id)?.lock?.check();
+    say({ result: "held" });
+  },
+  async leave({ id }: Command): Promise<void> {
+    await entered.get(id)?.leave();
+    say({ result: "released" });
+  },
   async release() {
     await held.release();
     say({ result: "released" });

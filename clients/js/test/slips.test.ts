@@ -7,10 +7,11 @@ import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { Client } from "../dist/client.js";
 import { open } from "../dist/connect.js";
+import { isHeld } from "../dist/lock.js";
 import { namesIn } from "../dist/node/host-names.js";
-import { connect, lock, RevokedError } from "../dist/node/index.js";
+import { connect, lock, RevokedError, run } from "../dist/node/index.js";
 import { routeOf } from "../dist/node/route.js";
-import { daemon, PACKAGE } from "./support.js";
+import { daemon, eventually, PACKAGE } from "./support.js";
 
 /** The warnings of a call, and its error. */
 async function outcome(t: TestContext, call: () => Promise<unknown>): Promise<string> {
@@ -77,12 +78,27 @@ test("the daemon stops: work that cannot have seen that is a success", async (t)
   const [witness, several, single] = await Promise.all([a.lock("w"), a.lock(["x", "y"]), lock("z", { server })]);
   const result = await a.run("r", async () => {
     child.kill("SIGTERM");
-    await witness.waitLost();
+    await eventually(() => [witness, single].every((each) => !isHeld(each))); // The program learns nothing by this.
     return "complete";
   });
   assert.equal(result, "complete");
   await Promise.all([several.release(), single.release()]);
+  await witness.waitLost();
   await assert.rejects(witness.release(), RevokedError);
+});
+
+test("the daemon stops: work that has seen that on another lock is no success", async (t) => {
+  const { child, server, unix } = await daemon(t);
+  const apart = await lock("apart", { server: unix });
+  const outer = run("outer", { server }, async (signal) => {
+    const inner = run("inner", { server }, async () => {
+      child.kill("SIGTERM");
+      await eventually(() => signal.aborted && !isHeld(apart));
+    });
+    await assert.rejects(inner, RevokedError);
+  });
+  await assert.rejects(outer, (error) => error instanceof RevokedError && error.cause === undefined);
+  await assert.rejects(apart.release(), RevokedError);
 });
 
 test("a holder is replaced: its release warns, unless check() has thrown the loss", async (t) => {

@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from types import FrameType
 from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple
 
-from . import _config, _holders, _keywords, _slips
+from . import _config, _holders, _keywords, _slips, _stops
 from ._names import lock_name
 from ._params import AcquireParams, Claim, HeldLock
 from ._connect import Attempt, Credentials, Opened, Path, Servers, connect, client_info, introductions, servers_of
@@ -227,6 +227,8 @@ class BaseHeld:
     _is_told = False
     #: Whether an exception has shown the program that its work did not finish.
     _has_raised = False
+    #: Whether the program had learnt of the daemon's stop, from any lock, before the release.
+    _has_seen_stop = False
     #: The id of the thread that has entered its `with` block.
     _block_thread: Optional[int] = None
 
@@ -280,7 +282,9 @@ class BaseHeld:
         """Why the locks are lost, according to the daemon or to this host's clock; None while they
         are held. It sends no request. A lost lock stays lost."""
         lost = self._loss()
-        self._is_told |= lost is not None
+        if lost:
+            self._is_told = True
+            _stops.record(lost)
         return lost
 
     def _loss(self) -> Optional[LostError]:
@@ -361,9 +365,12 @@ class BaseHeld:
         if self._released:
             raise LostError(f"the lock {', '.join(self.names)} was released; call lock() again for each `with` block")
 
-    def _warn_if_cut_short(self) -> None:
-        """A revoked lock that is released in time is no error, but its work may have stopped
-        early."""
+    def _report_if_cut_short(self) -> None:
+        """Call this when the daemon has confirmed the release. The work may have stopped early all
+        the same: a stop of the daemon is then an error, and any other revocation a warning."""
+        # Another connection may have heard of the stop first, and the release crossed ours.
+        if self._has_seen_stop and (stop := self._connection.session.stop()):
+            raise stop._refreshed()
         if self._grant.lost and self._is_told and not self._has_raised:
             text = f"the work under the lock {', '.join(self.names)} may have been cut short"
             _slips.warn(f"{text}; call check() before the release to raise this: {self._grant.lost}")
@@ -379,7 +386,9 @@ class BaseHeld:
                 self._is_recycled = True
                 future.add_done_callback(self._client._recycle_or_end if is_awaited else self._client._end)
             self._released = True
-            self._grant.is_unaware = not (self._is_told or self._has_raised)
+            session = self._connection.session
+            self._has_seen_stop = _stops.is_seen(session.daemon, session.opened)
+            self._grant.is_unaware = not (self._is_told or self._has_raised or self._has_seen_stop)
             self._connection.release(self._grant, future, is_awaited)
             # If a signal interrupts this before, the destructor does it again.
             self._release_posted = True

@@ -8,10 +8,11 @@ import threading
 from concurrent.futures import Future
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from types import TracebackType
 from typing import Any, Callable, Dict, List, Optional, Tuple, Type, cast
 
-from . import _keywords, _nesting, _slips, _threads
+from . import _keywords, _nesting, _slips, _stops, _threads
 from ._pages import Pages
 from ._params import AcquireParams, Name, QueueOptions, Replace, Subset, Wait, wanted_of
 from ._base import BaseClient, BaseHeld, is_held_by_thread
@@ -34,7 +35,12 @@ def _await_loss(grant: Grant, on_lost: Callable[[LostError], object]) -> None:
     """Calls `on_lost` if the locks are lost before they are released."""
     grant.reported.wait()
     if grant.lost:
-        on_lost(grant.lost)
+        _notify(on_lost, grant.lost)
+
+
+def _notify(on_lost: Notify, lost: LostError) -> None:
+    _stops.record(lost)
+    on_lost(lost)
 
 
 def takes_precedence(error: Optional[BaseException], lost: LostError) -> bool:
@@ -75,7 +81,7 @@ class Held(ReleasedByBlock, BaseHeld):
         is_first = not self._released
         self._connection.result(self._release(is_awaited=True))
         if is_first:
-            self._warn_if_cut_short()
+            self._report_if_cut_short()
 
     def wait_lost(self, timeout: Optional[float] = None) -> Optional[LostError]:
         """Waits until the locks are lost, and returns the reason; None if they are released, or not
@@ -90,8 +96,9 @@ class Held(ReleasedByBlock, BaseHeld):
         self.check()
         try:
             self._connection.result(self._verify())
-        except LostError:
+        except LostError as lost:
             self._has_raised = True
+            _stops.record(lost)
             raise
 
     def stamp(self, age: Optional[float] = None) -> Optional[float]:
@@ -268,7 +275,7 @@ def _run(call: Call, steps: _nesting.Steps, on_lost: Optional[Notify], poll: Opt
         if on_lost and not _threads.start(_await_loss, "distrilock lost", grant, on_lost):
             if not client._connection.has_no_thread:
                 raise RuntimeError("Python ends and starts no more threads: on_lost could not be called")
-            grant.on_lost = on_lost
+            grant.on_lost = partial(_notify, on_lost)
         held = Held(client, grant, call.params)
         held._is_told = on_lost is not None
         return held

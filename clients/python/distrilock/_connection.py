@@ -28,7 +28,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Callable, Deque, Dict, Optional, Tuple, TypeVar
 
-from . import _descriptors, _threads
+from . import _descriptors, _stops, _threads
 from ._connect import Opened, streams
 from ._futures import Outcome, wait_for
 from ._loan import REPLY_WITHIN, Loan
@@ -76,6 +76,7 @@ class Connection:
 
     def __init__(self, opened: Opened) -> None:
         self.session = Session(str(opened.server), opened.timing, opened.sent)
+        self.session.daemon = _stops.daemon_of(opened.welcome)
         self.process = os.getpid()
         #: Whether it has no thread.
         self.has_no_thread = False

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import builtins
 import copy
-from typing import Any, Dict, List, Mapping, Optional, Type
+from typing import Any, Dict, List, Mapping, Optional, Tuple, Type
 
 from ._timing import clock
 
@@ -182,6 +182,8 @@ class LostError(DistrilockError):
     word = "lost"
     #: Whether a newer request with `replace="all"` takes the lock. Then this is a RevokedError.
     replaced = False
+    #: If the cause is that a daemon stops: that daemon, and when this was heard.
+    _stop: Optional[Tuple[str, float]] = None
 
     def __init__(self, message: str = "", lock: Optional[str] = None, time_left: float = 0.0) -> None:
         super().__init__(message, lock)

@@ -158,6 +158,8 @@ class Session:
 
     def __init__(self, server: str, timing: Timing, now: float) -> None:
         self.server, self.timing = server, timing
+        #: Identifies the daemon, and says since when the session knows it.
+        self.daemon, self.opened = server, now
         #: Lines to be sent.
         self.outbox = bytearray()
         #: When everything is lost if nothing more is heard. It means something only while something
@@ -360,6 +362,10 @@ class Session:
         for grant in self.held:
             grant.reported = Latch()
 
+    def stop(self) -> Optional[LostError]:
+        """The session's revocation, if its cause is that the daemon stops."""
+        return self._revoked if self._revoked and self._revoked._stop else None
+
     def is_usable(self) -> bool:
         """Whether it may acquire locks."""
         return not (self.ended or self._leaving or self._revoked)
@@ -549,7 +555,7 @@ class Session:
         lost = None if isinstance(grant.lost, RevokedError) and kept else grant.lost
         # Nobody has chosen to end the work if the daemon stops. That is a loss, unless the work
         # cannot have been cut short.
-        stopped = grant.lost if isinstance(grant.lost, RevokedError) and grant.lost.by == "the daemon" else None
+        stopped = grant.lost if grant.lost and grant.lost._stop else None
         is_complete = stopped is not None and grant.is_unaware and now < grant.until
         if lost:
             fail(future, lost)
@@ -699,6 +705,8 @@ class Session:
         text = f"{self.server}: the locks of this client are revoked{by}: {reason}; stop the work and release them"
         self._revoked = revoked = RevokedError(f"{text} within {after:.1f} s", time_left=after)
         revoked.replaced, revoked.by = message.get("replaced") is True, who
+        if who == "the daemon":
+            revoked._stop = self.daemon, now
         for grant in self.held:
             grant.lose(revoked)
             self.report(grant)

@@ -39,7 +39,7 @@ from typing import (
     cast,
 )
 
-from . import _holders, _keywords, _nesting, _slips, _threads, _work
+from . import _holders, _keywords, _nesting, _slips, _stops, _threads, _work
 from ._pages import Pages
 from ._params import AcquireParams, Claim, Name, QueueOptions, Replace, Subset, Wait, wanted_of
 from ._base import BaseClient, BaseHeld
@@ -185,7 +185,7 @@ class Held(BaseHeld):
         is_first = not self._released
         await _answer(self._connection, self._release(is_awaited=True))
         if is_first:
-            self._warn_if_cut_short()
+            self._report_if_cut_short()
 
     async def verify(self) -> None:
         """Asks the daemon, which asks the storage, whether all the locks are still real. Raises
@@ -193,8 +193,9 @@ class Held(BaseHeld):
         self.check()
         try:
             await _answer(self._connection, self._verify())
-        except LostError:
+        except LostError as lost:
             self._has_raised = True
+            _stops.record(lost)
             raise
 
     async def stamp(self, age: Optional[float] = None) -> Optional[float]:
@@ -254,6 +255,7 @@ class Held(BaseHeld):
 def _interrupt(held: Optional[Held]) -> None:
     if held and held._task and not held._interrupted:
         held._interrupted = held._is_told = True
+        _stops.record(held._grant.lost)
         held._task.cancel()
 
 
@@ -323,6 +325,45 @@ class Watch(BaseWatch):
 
     async def __aexit__(self, *_: object) -> None:
         self.close()
+
+
+class Opening(Generic[T]):
+    """A lock, a watch or a connection on its way: either `await` it, or use it in `async with`."""
+
+    def __init__(self, begin: Callable[[], Coroutine[Any, Any, T]]) -> None:
+        self._begin = begin
+        self._is_used = False
+        #: What each block has opened. Several tasks may use one object, as with asyncio.Semaphore.
+        self._blocks: List[Tuple[object, T]] = []
+
+    def __del__(self) -> None:
+        if not self._is_used and not sys.is_finalizing():
+            _slips.warn("a call of distrilock.aio was never awaited, and did nothing: use `async with` or `await`")
+
+    def __await__(self) -> Generator[Any, None, T]:
+        self._is_used = True
+        return self._begin().__await__()
+
+    async def __aenter__(self) -> T:
+        self._is_used = True
+        opened = await self._begin()
+        await opened.__aenter__()
+        self._blocks.append((_current_task(), opened))
+        return opened
+
+    async def __aexit__(
+        self, kind: Optional[Type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
+    ) -> None:
+        # A generator's block may end in another task than it began in.
+        task = _current_task()
+        blocks = [block for block in self._blocks if block[0] is task] or self._blocks[:1]
+        if blocks:
+            self._blocks.remove(blocks[-1])
+            await blocks[-1][1].__aexit__(kind, error, trace)
+
+
+def _current_task() -> Optional[asyncio.Task[Any]]:
+    return asyncio.current_task() if asyncio._get_running_loop() else None
 
 
 class Client(BaseClient):
@@ -436,45 +477,6 @@ class Client(BaseClient):
         await self.close()
 
 
-class Opening(Generic[T]):
-    """A lock, a watch or a connection on its way: either `await` it, or use it in `async with`."""
-
-    def __init__(self, begin: Callable[[], Coroutine[Any, Any, T]]) -> None:
-        self._begin = begin
-        self._is_used = False
-        #: What each block has opened. Several tasks may use one object, as with asyncio.Semaphore.
-        self._blocks: List[Tuple[object, T]] = []
-
-    def __del__(self) -> None:
-        if not self._is_used and not sys.is_finalizing():
-            _slips.warn("a call of distrilock.aio was never awaited, and did nothing: use `async with` or `await`")
-
-    def __await__(self) -> Generator[Any, None, T]:
-        self._is_used = True
-        return self._begin().__await__()
-
-    async def __aenter__(self) -> T:
-        self._is_used = True
-        opened = await self._begin()
-        await opened.__aenter__()
-        self._blocks.append((_current_task(), opened))
-        return opened
-
-    async def __aexit__(
-        self, kind: Optional[Type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
-    ) -> None:
-        # A generator's block may end in another task than it began in.
-        task = _current_task()
-        blocks = [block for block in self._blocks if block[0] is task] or self._blocks[:1]
-        if blocks:
-            self._blocks.remove(blocks[-1])
-            await blocks[-1][1].__aexit__(kind, error, trace)
-
-
-def _current_task() -> Optional[asyncio.Task[Any]]:
-    return asyncio.current_task() if asyncio._get_running_loop() else None
-
-
 def _locking(
     over: Union[Client, Dict[str, Any]],
     wanted: List[Claim],
@@ -495,6 +497,8 @@ def _locking(
         held: List[weakref.ref[Held]] = []
 
         def lost(lost: LostError) -> None:
+            if on_lost:
+                _stops.record(lost)
             try:
                 # The error is refreshed, since the loop may have been blocked.
                 if on_lost and asyncio.iscoroutine(result := on_lost(lost._refreshed())):

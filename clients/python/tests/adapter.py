@@ -29,7 +29,7 @@ Message = Dict[str, Any]
 
 CAN = "cancel close exit fence limit many priority queue replace run several shared slots spawn".split()
 CAN += "cycles detached history job names pipeline pool roles sequence settings tasks token verify watch".split()
-CAN += "changes pieces report select".split()
+CAN += "changes nest pieces report select".split()
 
 
 class Cancelled(Exception):
@@ -60,6 +60,16 @@ def wanted(command: Message) -> Message:
     alike = ("slots", "take", "fence", "priority", "replace", "sequence", "resources", "no_wait")
     arguments.update({name: command[name] for name in alike if name in command})
     arguments["shared"] = command.get("mode") == "shared"
+    return arguments
+
+
+def entering(command: Message) -> Message:
+    """The arguments of lock() for the members of an enter."""
+    arguments = {**wanted(command), "on_lost": None}
+    if command.get("watch") == "listen":
+        arguments["on_lost"] = lambda _: say(event="lost", id=command["id"])
+    if "server" in command:
+        arguments["server"] = command["server"]
     return arguments
 
 
@@ -219,6 +229,7 @@ def blocking() -> None:
     held: distrilock.Held
     order: List[int] = []
     threads: List[Future[None]] = []
+    entered: Dict[int, distrilock.Held] = {}
     for command in iter(todo.get, None):
         assert command is not None
         try:
@@ -231,6 +242,16 @@ def blocking() -> None:
             elif command["do"] == "connect_and_acquire":
                 held = distrilock.lock(*names(command), server=command["server"], **options(command), **wanted(command))
                 held_said(held)
+            elif command["do"] == "enter":
+                call = distrilock.lock if "server" in command else client.lock
+                entered[command["id"]] = call(command["lock"], **entering(command))
+                held_said(entered[command["id"]])
+            elif command["do"] == "look":
+                say(result=state(entered[command["id"]]))
+            elif command["do"] == "leave":
+                with entered.pop(command["id"]):
+                    pass
+                say(result="released")
             elif command["do"] == "release":
                 held.release()
                 say(result="released")
@@ -283,6 +304,34 @@ def blocking() -> None:
             error_said(error)
 
 
+class Entered:
+    """A lock of the command `enter`, with asyncio. A block runs in a task of its own, and outlasts
+    its cancellation until the command `leave`."""
+
+    held: aio.Held
+    _block: Optional[asyncio.Task[None]] = None
+
+    async def enter(self, opening: aio.Opening[aio.Held], is_block: bool) -> None:
+        self.held = await opening
+        if is_block:
+            self._may_end = asyncio.Event()
+            self._block = asyncio.create_task(self._run())
+            await asyncio.sleep(0)
+
+    async def _run(self) -> None:
+        async with self.held:
+            with suppress(asyncio.CancelledError):
+                await self._may_end.wait()
+            await self._may_end.wait()
+
+    async def leave(self) -> None:
+        if self._block:
+            self._may_end.set()
+            await self._block
+        else:
+            await self.held.release()
+
+
 async def with_await() -> None:
     """Drives the client for asyncio."""
     loop = asyncio.get_running_loop()
@@ -292,6 +341,7 @@ async def with_await() -> None:
     held: aio.Held
     many: List[aio.Held] = []
     tasks: List[asyncio.Task[None]] = []
+    entered: Dict[int, Entered] = {}
     order: List[int] = []
 
     async def work(command: Message, index: int, arguments: Message) -> None:
@@ -311,6 +361,16 @@ async def with_await() -> None:
             elif command["do"] == "connect_and_acquire":
                 held = await aio.lock(*names(command), server=command["server"], **options(command), **wanted(command))
                 held_said(held)
+            elif command["do"] == "enter":
+                call = aio.lock if "server" in command else client.lock
+                each_lock = entered[command["id"]] = Entered()
+                await each_lock.enter(call(command["lock"], **entering(command)), command.get("block", False))
+                held_said(each_lock.held)
+            elif command["do"] == "look":
+                say(result=state(entered[command["id"]].held))
+            elif command["do"] == "leave":
+                await entered.pop(command["id"]).leave()
+                say(result="released")
             elif command["do"] == "release":
                 await held.release()
                 say(result="released")

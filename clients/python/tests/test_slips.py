@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import json
 import tempfile
 import threading
@@ -147,6 +148,36 @@ class SlipsTest(unittest.TestCase):
             with self.subTest(program):
                 self.setUp()
                 self.assertRegex(self.outcome(program, end=self.daemon.process.terminate), expected)
+
+    def test_work_that_watches_another_lock_is_no_success(self) -> None:
+        """The inner work ends early for the outer lock's loss. The next line must not run."""
+        listening = "stop = threading.Event()\nwith lock(NAME, on_lost=lambda lost: stop.set()):"
+        inner = "end(); assert inner._grant.reported.wait(PATIENCE)"
+        for program in [
+            f"c = Client()\nwith c.lock(NAME) as job:\n with c.lock('t') as inner: {inner}; job.wait_lost(PATIENCE)\n 1 / 0",
+            f"with FileLock(PATH) as job:\n with lock('t') as inner:\n  {inner}\n  while job.is_locked: pass\n 1 / 0",
+            f"{listening}\n with lock('t') as inner: {inner}; stop.wait(PATIENCE)\n 1 / 0",
+        ]:
+            with self.subTest(program):
+                self.setUp()
+                self.assertRegex(self.outcome(program, end=self.daemon.process.terminate), "^RevokedError.*stops")
+
+    def test_calls_show_their_arguments(self) -> None:
+        """Frameworks read them by getfullargspec(), which does not look behind a decorator."""
+        for call, argument in [
+            (distrilock.lock, "wait"),
+            (distrilock.Client, "server"),
+            (distrilock.Client.lock, "wait"),
+            (aio.lock, "wait"),
+            (aio.connect, "server"),
+            (aio.Client, "token"),
+            (aio.Client.lock, "wait"),
+            (filelock.FileLock.acquire, "timeout"),
+        ]:
+            with self.subTest(call):
+                found = inspect.getfullargspec(call)
+                self.assertIn(argument, [*found.args, *found.kwonlyargs])
+                self.assertNotIsInstance(found.annotations[argument], str)
 
     def test_a_callback_that_fails_still_cancels_the_block(self) -> None:
         """`on_lost` raises an error. The task must not go on with its work."""

@@ -265,6 +265,13 @@ pub enum LostError {
     Unproven,
 }
 
+impl LostError {
+    /// Whether the cause is that the daemon stops in order.
+    pub(crate) fn is_stop(&self) -> bool {
+        matches!(self, Self::Revoked { by, .. } if by == "the daemon")
+    }
+}
+
 /// Why a request other than an acquire failed.
 ///
 /// ```

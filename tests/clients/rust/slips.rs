@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use distrilock_client::{Client, Replace, Wanted};
+use distrilock_client::{Client, Replace, RequestError, Wanted};
 use distrilock_testing::{Daemon, command, ended};
 use nix::sys::signal::Signal;
 
@@ -74,9 +74,28 @@ async fn work_that_a_stop_has_waited_for_is_complete() -> Outcome {
     let one = client.lock("one").acquire().await?;
     let several = client.locks(["a", "b"]).acquire().await?;
     daemon.signal(Signal::SIGTERM);
-    told.lost().await;
+    // This waits for the stop without looking at a lock.
+    while client.lock("probe").acquire().await.is_ok() {}
+    client.ping().await?;
     one.release().await?;
     several.release().await?;
+    told.lost().await;
     assert!(told.release().await.is_err());
+    Ok(())
+}
+
+/// The program learns of the daemon's stop from one lock. The work of another may have been cut
+/// short too. The conformance suite has locks on several connections.
+#[tokio::test]
+async fn work_that_a_stop_has_cut_short_is_not_complete() -> Outcome {
+    let daemon = Daemon::setup().flag("--stop-time", "60").start();
+    let client = Client::builder().stop_within(Duration::from_secs(20)).connect(&[server(&daemon.tcp())]).await?;
+    let outer = client.lock("outer").acquire().await?;
+    let inner = client.lock("inner").acquire().await?;
+    daemon.signal(Signal::SIGTERM);
+    outer.lost().await;
+    for held in [inner, outer] {
+        assert!(matches!(held.release().await, Err(RequestError::Lost(_))));
+    }
     Ok(())
 }

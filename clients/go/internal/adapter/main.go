@@ -16,7 +16,9 @@ import (
 
 type command struct {
 	Do, Server, Token, Lock, Mode, Text string
-	Member, Reason                      string
+	Member, Reason, Watch               string
+	ID                                  int
+	Block                               bool
 	Where                               distrilock.Labels
 	Kinds                               []kind
 	ByMember                            bool `json:"by_member"`
@@ -53,10 +55,18 @@ func (c command) selectors() (all []distrilock.Selector) {
 
 type answer map[string]any
 
+// entered is a lock of the command enter.
+type entered struct {
+	lock  *distrilock.Lock
+	leave func() error
+}
+
 type adapter struct {
 	client *distrilock.Client
 	lock   *distrilock.Lock
 	many   []*distrilock.Lock
+
+	entered map[int]entered
 
 	tasks []chan error
 	mutex sync.Mutex
@@ -143,6 +153,52 @@ func (a *adapter) acquire(ctx context.Context, c command) {
 			say(answer{"event": "lost"})
 		}
 	}()
+}
+
+func (a *adapter) enter(ctx context.Context, c command) answer {
+	client := a.client
+	if c.Server != "" {
+		var err error
+		if client, err = (distrilock.Config{Server: c.Server}).Connect(ctx); err != nil {
+			return outcome("", err)
+		}
+	}
+	e, err := hold(ctx, client, c)
+	if err != nil {
+		return outcome("", err)
+	}
+	a.entered[c.ID] = e
+	if c.Watch == "listen" {
+		done := e.lock.Context().Done()
+		go func() {
+			if <-done; errors.Is(e.lock.Err(), distrilock.ErrLost) {
+				say(answer{"event": "lost", "id": c.ID})
+			}
+		}()
+	}
+	return answer{"result": "held", "slots": e.lock.Slots()}
+}
+
+// hold acquires a lock with Lock, or for a block with Do.
+func hold(ctx context.Context, client *distrilock.Client, c command) (entered, error) {
+	if !c.Block {
+		lock, err := client.Lock(ctx, c.Lock, c.options()...)
+		return entered{lock, lock.Release}, err
+	}
+	begun, mayEnd, ended := make(chan *distrilock.Lock), make(chan struct{}), make(chan error)
+	go func() {
+		ended <- client.Do(context.Background(), c.Lock, func(ctx context.Context) error {
+			begun <- distrilock.FromContext(ctx)
+			<-mayEnd
+			return nil
+		}, c.options()...)
+	}()
+	select {
+	case lock := <-begun:
+		return entered{lock, func() error { close(mayEnd); return <-ended }}, nil
+	case err := <-ended:
+		return entered{}, err
+	}
 }
 
 // atOnce makes n calls at the same time, and returns one of their errors.
@@ -285,6 +341,12 @@ func (a *adapter) carryOut(ctx context.Context, c command) {
 		say(outcome("connected", err))
 	case "acquire":
 		a.acquire(ctx, c)
+	case "enter":
+		say(a.enter(ctx, c))
+	case "look":
+		say(outcome("held", a.entered[c.ID].lock.Err()))
+	case "leave":
+		say(outcome("released", a.entered[c.ID].leave()))
 	case "release":
 		say(outcome("released", a.lock.Release()))
 	case "close":
@@ -347,9 +409,9 @@ func main() {
 	say(answer{"can": []string{
 		"cancel", "close", "exit", "fence", "job", "limit", "many", "names", "priority", "queue", "replace", "roles",
 		"run", "sequence", "several", "shared", "slots", "spawn", "tasks", "token", "verify", "watch",
-		"history", "pool", "settings", "cycles", "detached", "changes", "pieces", "report", "select",
+		"history", "pool", "settings", "cycles", "detached", "changes", "pieces", "report", "select", "nest",
 	}})
-	var a adapter
+	a := adapter{entered: map[int]entered{}}
 	var turn sync.Mutex
 	cancelLatest := func() {}
 	// Go runs nothing at exit, so programs close their client.

@@ -190,8 +190,11 @@ impl Held {
 
     /// Call this after reading something from which the program can learn of a loss.
     fn note_loss(&self) {
-        if matches!(*self.standing.borrow(), Standing::Lost(_)) {
+        if let Standing::Lost(lost) = &*self.standing.borrow() {
             self.is_told.store(true, Ordering::Relaxed);
+            if lost.is_stop() {
+                self.handle.stop_notice.record();
+            }
         }
     }
 
@@ -484,8 +487,8 @@ impl Held {
     /// # Errors
     /// [`RequestError::Lost`] if they were lost before. Other errors mean that the daemon has not
     /// confirmed the release, so that others may have had the locks during the work. In any case,
-    /// they are no longer held. A stop of the daemon is no error if nothing has reported it to the
-    /// program, since the work then ran to its end.
+    /// they are no longer held. A stop of the daemon is no error if none of its locks has reported
+    /// it to the program, since the work then ran to its end.
     ///
     /// # Cancel safety
     /// The first poll of the future sends the release. Dropping the future after that only gives up
@@ -495,7 +498,8 @@ impl Held {
     pub async fn release(self) -> Result<(), RequestError> {
         let (to, answer) = oneshot::channel();
         let key = self.grant.key;
-        let is_told = self.is_told.load(Ordering::Relaxed);
+        let has_seen_stop = self.handle.stop_notice.is_seen();
+        let is_told = has_seen_stop || self.is_told.load(Ordering::Relaxed);
         let unseen_stop = self.handle.shared.with(|session, now| match session.kept_at_stop(now, key) {
             Some(stop) if !is_told => {
                 session.release_kept(now, key, to);
@@ -507,6 +511,13 @@ impl Held {
             }
         });
         let answer = answer.await.map_err(|_| DisconnectedError::Dropped)?;
+        // Another connection may have heard of the stop first, and the release crossed ours.
+        if has_seen_stop
+            && answer.is_ok()
+            && let Some(stop) = self.handle.shared.with(|session, _| session.stop())
+        {
+            return Err(stop.into());
+        }
         match (answer, unseen_stop) {
             (Ok(_), _) => Ok(()),
             (Err(RequestError::Lost(LostError::Told { reason, .. })), Some(_)) if reason == STOPS => Ok(()),

@@ -31,6 +31,7 @@ use crate::client::{About, Client};
 use crate::config::{ConfigError, Sources, token_in};
 use crate::driver::drive;
 use crate::driver::shared::{Handle, Pipelined, Shared};
+use crate::driver::stops::StopNotice;
 use crate::error::{AttemptError, ConnectError, DisconnectedError, RequestError, ServerError};
 use crate::link::Link;
 use crate::names;
@@ -490,6 +491,7 @@ impl Builder {
             has_settings: false,
             configuring: std::panic::AssertUnwindSafe::default(),
             pipelined: Mutex::default(),
+            stop_notice: StopNotice::new(),
         };
         let mut driver = Box::pin(drive(Arc::clone(&shared), alarm));
         let hello = shared.with(|session, now| session.hello(now, &self.hello()));
@@ -535,6 +537,7 @@ impl Builder {
         // A daemon without `lock_delay_ms` is too old to say whether it has tokens.
         let is_token_unused = lock_delay_ms.is_some() && !tokens && !is_readable;
         handle.has_settings = settings;
+        handle.stop_notice.set_daemon(&welcome);
         let key = jobs.then(|| pipelined_key.unwrap_or_else(|| self.join_job(&mut handle))).flatten();
         (handle.knows_jobs, handle.is_enclosed) = (jobs, jobs && handle.is_enclosed);
         let about =

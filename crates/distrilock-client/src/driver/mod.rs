@@ -3,6 +3,7 @@
 
 pub(crate) mod plain;
 pub(crate) mod shared;
+pub(crate) mod stops;
 
 use std::future::poll_fn;
 use std::mem;

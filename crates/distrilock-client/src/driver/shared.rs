@@ -10,6 +10,7 @@ use std::time::Duration;
 use nix::sys::socket::{MsgFlags, Shutdown, recv, shutdown};
 use tokio::sync::{Notify, oneshot};
 
+use super::stops::StopNotice;
 use crate::acquire::grant::{GrantGuard, Release};
 use crate::acquire::wanted::Asked;
 use crate::error::{AcquireError, DisconnectedError};
@@ -176,6 +177,7 @@ pub(crate) struct Handle {
     pub(crate) configuring: AssertUnwindSafe<tokio::sync::RwLock<()>>,
     /// The acquire that went out with the hello, until the program asks for it.
     pub(crate) pipelined: Mutex<Option<Pipelined>>,
+    pub(crate) stop_notice: StopNotice,
 }
 
 /// An acquire that went out with the hello.

@@ -564,9 +564,14 @@ impl ClientSession {
             return None;
         }
         match &*held.standing.borrow() {
-            Standing::Lost(lost @ LostError::Revoked { by, .. }) if by == "the daemon" => Some(lost.clone()),
+            Standing::Lost(lost) if lost.is_stop() => Some(lost.clone()),
             _ => None,
         }
+    }
+
+    /// The session's revocation, if its cause is that the daemon stops.
+    pub(crate) fn stop(&self) -> Option<LostError> {
+        self.revoked.as_ref().map(|revoked| revoked.lost.clone()).filter(LostError::is_stop)
     }
 
     /// Releases such a grant. The answer is the daemon's.

@@ -1,0 +1,58 @@
+//! Which stops of daemons the program has learnt of.
+//!
+//! A stop takes all locks of that daemon, on every connection. A program that sees it on one lock
+//! may end the work of any other early, so none of their releases may then pass for a success.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use distrilock_protocol::v1::Welcome;
+
+/// A daemon's host name and the id of its lock directory, which are the same at all its addresses.
+type Daemon = (String, Option<String>);
+
+/// How often a connection has shown a stop to the program.
+static COUNT: AtomicU64 = AtomicU64::new(0);
+
+/// The count at each daemon's latest such stop.
+static LATEST: Mutex<BTreeMap<Daemon, u64>> = Mutex::new(BTreeMap::new());
+
+/// One connection's access to that knowledge.
+#[derive(Debug)]
+pub(crate) struct StopNotice {
+    daemon: Daemon,
+    /// Stops up to this count were those of earlier processes of the daemon.
+    count_before: u64,
+    is_recorded: AtomicBool,
+}
+
+impl StopNotice {
+    /// Call this before the hello is sent.
+    pub(crate) fn new() -> Self {
+        let count_before = COUNT.load(Ordering::SeqCst);
+        Self { daemon: Daemon::default(), count_before, is_recorded: AtomicBool::new(false) }
+    }
+
+    pub(crate) fn set_daemon(&mut self, welcome: &Welcome) {
+        self.daemon = (welcome.node.clone(), welcome.directory_id.clone());
+    }
+
+    /// Records that the program learns of the daemon's stop through this connection.
+    pub(crate) fn record(&self) {
+        let mut latest = LATEST.lock().unwrap_or_else(PoisonError::into_inner);
+        // An old lock that is read again says nothing about the daemon's next process.
+        if !self.is_recorded.swap(true, Ordering::SeqCst) {
+            latest.insert(self.daemon.clone(), COUNT.fetch_add(1, Ordering::SeqCst) + 1);
+        }
+    }
+
+    /// Whether the program has learnt of the daemon's stop, through any connection.
+    pub(crate) fn is_seen(&self) -> bool {
+        if COUNT.load(Ordering::SeqCst) == self.count_before {
+            return false;
+        }
+        let latest = LATEST.lock().unwrap_or_else(PoisonError::into_inner);
+        latest.get(&self.daemon).is_some_and(|count| *count > self.count_before)
+    }
+}
