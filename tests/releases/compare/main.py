@@ -15,11 +15,15 @@ from pathlib import Path
 import differences
 import stage
 import vocabulary
-from differences import Difference
-from programs import Step, generate
+from differences import Correction, Difference
+from programs import Kind, Step, generate
 
 #: A difference counts if it shows this often in a row. Others come from the machine's speed.
 CONFIRMATIONS = 5
+
+#: The same for waiters. Two that become ready at once may start in either order, in both releases.
+#: At worst, a play then shows the same difference by a chance of a quarter.
+CONFIRMATIONS_OF_ORDER = 12
 
 
 def smaller(steps: list[Step]) -> Iterator[list[Step]]:
@@ -32,12 +36,12 @@ def smaller(steps: list[Step]) -> Iterator[list[Step]]:
 
 
 class Comparison:
-    def __init__(self, release: str, old: Path, new: Path) -> None:
+    def __init__(self, release: str, old: Path, new: Path, corrections: list[Correction]) -> None:
         self.release = release
         self.old = old
         self.new = new
         self.verbs = vocabulary.read(old / "distrilock")
-        self.corrections = differences.corrections(release)
+        self.corrections = corrections
         self.mutex = threading.Lock()
         self.kinds: set[object] = set()
         self.programs = 0
@@ -66,7 +70,8 @@ class Comparison:
             self.steps += len(steps)
             if found is None or found.kind() in self.kinds:
                 return
-        is_steady = all(self.shows(steps, found) for _ in range(CONFIRMATIONS - 1))
+        confirmations = CONFIRMATIONS_OF_ORDER if found.step.kind == Kind.UNBLOCK else CONFIRMATIONS
+        is_steady = all(self.shows(steps, found) for _ in range(confirmations - 1))
         with self.mutex:
             if not is_steady:
                 self.unsteady += 1
@@ -89,8 +94,12 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=0, help="that of the first program (0)")
     parser.add_argument("--count", type=int, default=sys.maxsize, help="how many programs at most")
     parser.add_argument("--jobs", type=int, default=2 * (os.cpu_count() or 1), help="how many at a time")
+    parser.add_argument("--breaks", action="store_true", help="also report the breaks that corrected.toml lists")
     options = parser.parse_args()
-    comparison = Comparison(options.release, options.old, options.new)
+    corrections = differences.corrections(options.release)
+    if options.breaks:
+        corrections = [entry for entry in corrections if not entry.is_break]
+    comparison = Comparison(options.release, options.old, options.new, corrections)
     if not stage.can_be_another_host():
         print("NOT RUN: the comparison on other hosts, which needs user namespaces")
     end = time.monotonic() + options.seconds

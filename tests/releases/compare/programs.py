@@ -58,6 +58,8 @@ WEIGHTS = {("run",): 10, ("pause",): 6, ("resume",): 4, ("pool", "set"): 2, ("pe
 BEGINNINGS = (
     ("rig", "web1"),
     ("rig", "web1", "board=arm", "web2"),
+    ("rig", "web1", "web2", "--order", "fixed"),
+    ("rig", "web1", "web2", "--pause-after", "1"),
     ("perf", "web1"),
     ("perf", "--size", "2"),
     ("job", "--hosts", "db1.example.com"),
@@ -71,6 +73,15 @@ PAUSES = (("rig", "web1"), ("rig", "web1"), ("perf", "web1"), ("web1",), ("rig",
 #: The domains that /etc/hosts may give the host db1.
 DOMAINS = ("localdomain", "example.com", "example.org")
 
+#: What a waiter may ask for beside its name, each with its chance. None lets two of them run at once.
+WAITER_OPTIONS = (
+    ((("--pool", "rig"),), 0.2),
+    ((("--pool", "rig"), ("--member", "web1")), 0.5),
+    ((("--lease", "perf"),), 0.15),
+    ((("--priority", "2"),), 0.15),
+    ((("--skip-if-busy",),), 0.1),
+)
+
 
 class Kind(Enum):
     """What a step does. The value is how it is shown."""
@@ -79,6 +90,8 @@ class Kind(Enum):
     FAILING_JOB = "{} -- sh -c 'env; exit 3'"
     JOB = "{} -- env"
     HOLDER = "{} -- sleep 1000 &"
+    WAITER = "{} -- sh -c 'echo {label} >>order' &"
+    UNBLOCK = "# end the holders, resume everything, and wait for the other jobs"
     RESTART = "# end the jobs, and restart the daemon"
     RESET = "# end the jobs, stop the daemon, delete both copies of the settings, and start it"
     EXPORT = "distrilock pool export >pools.toml"
@@ -95,14 +108,24 @@ class Step:
     domain: str | None = None
     #: It runs inside a run of this lock.
     outer: str | None = None
+    #: What a waiter is called in the order of starts.
+    label: str = ""
+
+    def values(self, flag: str) -> list[str]:
+        """The values that it gives this option."""
+        return [option[-1] for option in self.options if option[0] == flag]
 
     def words(self) -> list[str]:
         """The arguments of the command, without the job."""
-        inner = [*self.verb, *("=".join(option) for option in self.options), *self.arguments]
+        options = ["=".join(option) for option in self.options]
+        inner = [*self.verb, *options, *self.arguments]
+        if self.values("--pool"):
+            # A name after --pool is refused.
+            inner = [*self.verb, *self.arguments, *options]
         return ["run", "-w", "0.2", self.outer, "--", "distrilock", *inner] if self.outer else inner
 
     def __str__(self) -> str:
-        line = self.kind.value.format(shlex.join(["distrilock", *self.words()]))
+        line = self.kind.value.format(shlex.join(["distrilock", *self.words()]), label=self.label)
         return f"{line}  # on db1.{self.domain}" if self.domain else line
 
     def simpler(self) -> Iterator[Step]:
@@ -160,13 +183,31 @@ def _step(random: Random, verb: Verb, favourites: set[str]) -> Step:
     return Step(kind, verb.words, options, arguments, outer=outer)
 
 
+def _queue(random: Random) -> list[Step]:
+    """A pause, and jobs of one name that queue up until nothing is in their way any more."""
+    # Earlier steps may keep this host from the pool and from every name but `build`.
+    steps = [Step(Kind.COMMAND, ("pool", "set"), arguments=(*random.choice(BEGINNINGS[:2]), "--hosts", "*"))]
+    name = random.choice(("build", "build", "build", "job", "web1"))
+    paused = random.choices((("rig", "web1"), ("rig",), (name,)), (4, 1, 1))[0]
+    steps.append(Step(Kind.COMMAND, ("pause",), (("--reason", "backup"),), paused))
+    has_sequence = random.random() < 0.2
+    for number, label in enumerate("abc"[: random.randint(2, 3)], 1):
+        options = [option for group, chance in WAITER_OPTIONS if random.random() < chance for option in group]
+        if has_sequence:
+            options.append(("--sequence", str(number)))
+        steps.append(Step(Kind.WAITER, ("run",), tuple(dict.fromkeys(options)), (name,), label=label))
+    return [*steps, Step(Kind.UNBLOCK)]
+
+
 def generate(seed: int, verbs: list[Verb]) -> list[Step]:
     """The program of a seed. It prefers a few verbs and options, so that they meet each other."""
     random = Random(seed)
     flags = sorted({option.flag for verb in verbs for option in verb.options})
     favourites = set(random.sample(flags, 6))
     weights = [WEIGHTS.get(verb.words, 1) * random.choice((1, 1, 5)) for verb in verbs]
-    domain = random.choice(DOMAINS) if random.random() < 0.3 else None
+    domains: list[str | None] = [None]
+    if random.random() < 0.3:
+        domains = [random.choice(DOMAINS), random.choice(DOMAINS)]
     steps = []
     for arguments in random.sample(BEGINNINGS, random.randint(0, 4)):
         steps.append(Step(Kind.COMMAND, ("pool", "set"), arguments=arguments))
@@ -175,7 +216,9 @@ def generate(seed: int, verbs: list[Verb]) -> list[Step]:
     for verb in random.choices(verbs, weights, k=random.randint(3, 8)):
         if verb.words == ("pool", "apply") and random.random() < 0.7:
             steps.insert(random.randint(0, len(steps)), Step(Kind.EXPORT))
-        steps.append(replace(_step(random, verb, favourites), domain=domain))
+        steps.append(replace(_step(random, verb, favourites), domain=random.choice(domains)))
         if random.random() < 0.04:
             steps.append(Step(random.choice((Kind.RESTART, Kind.RESET))))
+    if random.random() < 0.3:
+        steps += _queue(random)
     return steps

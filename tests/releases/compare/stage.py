@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
+from typing import IO, Any
 
 from programs import Kind, Step
 
@@ -20,6 +21,9 @@ PATIENCE = 60
 
 #: The history has the holds of more than a second. Holders get older than that before it is read.
 HISTORY_FROM = 2.5
+
+#: The seconds between two questions whether a job waits.
+POLL = 0.05
 
 JOBS = {
     Kind.COMMAND: [],
@@ -52,8 +56,24 @@ class Outcome:
     #: The variables of distrilock that the job got.
     variables: dict[str, str] = field(default_factory=dict)
     #: The lines of JSON that it has printed.
-    rows: list[object] = field(default_factory=list)
-    settings: list[object] = field(default_factory=list)
+    rows: list[Any] = field(default_factory=list)
+    #: The rows of `pool ls` after a step that changes them.
+    settings: list[Any] = field(default_factory=list)
+    #: The same before a step that changes them or depends on a pool. They are not compared.
+    settings_before: list[Any] = field(default_factory=list)
+    #: The labels of the waiters, in the order in which they started.
+    order: list[str] = field(default_factory=list)
+    #: How each waiter ended, by its label.
+    waiters: dict[str, Outcome] = field(default_factory=dict)
+
+
+@dataclass
+class Waiter:
+    """A run in the background that has no time limit."""
+
+    label: str
+    process: subprocess.Popen[str]
+    errors: IO[str]
 
 
 def _outcome(status: int | str, printed: str, errors: str) -> Outcome:
@@ -90,6 +110,8 @@ class Stage:
         }
         self.daemon: subprocess.Popen[str] | None = None
         self.holders: list[subprocess.Popen[str]] = []
+        self.waiters: list[Waiter] = []
+        (folder / "order").touch()
         (folder / "locks").mkdir()
         (folder / "pools.toml").write_text('rig.members = ["web2"]\nperf.members = ["web1"]\n')
 
@@ -113,9 +135,16 @@ class Stage:
         if not self.daemon.stdout or not self.daemon.stdout.readline():
             raise RuntimeError(f"the daemon does not start: {self.environment['PATH'].partition(':')[0]}")
 
-    def stop(self) -> None:
+    def _end_holders(self) -> None:
         while self.holders:
             _end(self.holders.pop())
+
+    def stop(self) -> None:
+        while self.waiters:
+            waiter = self.waiters.pop()
+            _end(waiter.process)
+            waiter.errors.close()
+        self._end_holders()
         if self.daemon:
             _end(self.daemon)
             self.daemon = None
@@ -141,7 +170,53 @@ class Stage:
             errors.seek(0)
             return status, printed.replace(str(self.folder), "FOLDER"), errors.read()
 
+    def _rows(self, *words: str) -> list[Any]:
+        return _outcome(*self._run(["distrilock", *words, "--json"])).rows
+
+    def _is_queued(self, script: str) -> bool:
+        waiters = [waiter for row in self._rows("ls") for waiter in row.get("waiters", [])]
+        return any(script in waiter.get("command", "") for waiter in waiters)
+
+    def _enqueue(self, step: Step) -> Outcome:
+        """Starts a waiter, and returns when it is in a queue or has ended. Which of the two is not
+        recorded: a job may be seen in the queue just before it starts."""
+        errors = (self.folder / f"errors-{step.label}").open("w+")
+        script = f"echo {step.label} >>order"
+        process = self._start(["distrilock", *step.words(), "--", "sh", "-c", script], errors.fileno())
+        self.waiters.append(Waiter(step.label, process, errors))
+        end = time.monotonic() + PATIENCE
+        while time.monotonic() < end:
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(POLL)
+            if process.returncode is not None or self._is_queued(script):
+                return Outcome()
+        raise RuntimeError(f"this job neither ends nor is listed as a waiter: {step}")
+
+    def _unblock(self) -> Outcome:
+        """Takes every obstacle away, and returns the order in which the waiters have started."""
+        outcome = Outcome(settings_before=self._rows("pool", "ls"))
+        self._end_holders()
+        # A holder that is ended may still have paused its member.
+        for row in self._rows("pool", "ls"):
+            for member in dict.fromkeys(pause.get("member") for pause in row.get("pauses", [])):
+                self._run(["distrilock", "resume", row["name"], *([member] if member else [])])
+        end = time.monotonic() + PATIENCE
+        for waiter in self.waiters:
+            status: int | str
+            try:
+                status = waiter.process.wait(end - time.monotonic())
+            except subprocess.TimeoutExpired:
+                status = "hangs"
+            waiter.errors.seek(0)
+            outcome.waiters[waiter.label] = Outcome(status, waiter.errors.read())
+        outcome.order = (self.folder / "order").read_text().split()
+        return outcome
+
     def play(self, step: Step) -> Outcome:
+        if step.kind == Kind.WAITER:
+            return self._enqueue(step)
+        if step.kind == Kind.UNBLOCK:
+            return self._unblock()
         if step.kind == Kind.EXPORT:
             status, printed, errors = self._run(["distrilock", "pool", "export"])
             (self.folder / "pools.toml").write_text(printed)
@@ -157,9 +232,13 @@ class Stage:
         if step.domain and can_be_another_host():
             (self.folder / "hosts").write_text(f"127.0.0.1 localhost\n127.0.1.1 db1.{step.domain} db1\n")
             command = [*AS_DB1, "hosts", *command]
+        settings_before = []
+        if step.verb in CHANGES_SETTINGS or step.values("--pool"):
+            settings_before = self._rows("pool", "ls")
         outcome = _outcome(*self._run(command, step.kind == Kind.HOLDER))
+        outcome.settings_before = settings_before
         if step.verb in CHANGES_SETTINGS:
-            outcome.settings = _outcome(*self._run(["distrilock", "pool", "ls", "--json"])).rows
+            outcome.settings = self._rows("pool", "ls")
         return outcome
 
 
