@@ -8,7 +8,7 @@ use std::process::Command;
 use serde_json::Value;
 
 /// The folders beside the releases that have programs of the tests.
-const TOOLS: [&str; 3] = ["compare", "libraries", "outcomes"];
+const TOOLS: [&str; 4] = ["calls", "compare", "libraries", "outcomes"];
 
 /// The folders of all releases.
 pub(crate) fn releases() -> Vec<PathBuf> {
