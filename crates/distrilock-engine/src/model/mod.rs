@@ -35,8 +35,9 @@ use crate::steps::local::{Call, Next, Start, Steps};
 use crate::time::{Millis, Moment};
 use crate::*;
 
-/// An open file is known by the number of the process that opened it.
-type FileId = u8;
+/// An open file is known by the number of the process that opened it. The scenarios use the same
+/// type, so that the generic engine is compiled only once.
+type FileId = u32;
 
 const DAEMON: FileId = 0;
 const CONTENDER: FileId = 1;

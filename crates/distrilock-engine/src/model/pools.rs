@@ -237,11 +237,10 @@ impl World {
     /// What the daemon's `storage` does for a pool.
     fn make(&mut self, at: usize, call: Call, file: &mut Option<FileId>) -> CallResult {
         let process = FileId::try_from(at).unwrap();
+        let own_slot = slot_part(2 + u16::try_from(at).unwrap());
         let result = match call {
             Call::LockNumber(0) => match self.kernel.lock_number(process, POOL_NUMBER) {
-                CallResult::Yes if !self.kernel.lock(process, slot_part(2 + u16::from(process)), Mode::Exclusive) => {
-                    CallResult::No
-                }
+                CallResult::Yes if !self.kernel.lock(process, own_slot, Mode::Exclusive) => CallResult::No,
                 result => result,
             },
             Call::LockSlots(0, _) => self.lock_share(at, &self.daemons[at].engine.plan(&name()).unwrap()),
