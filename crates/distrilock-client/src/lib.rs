@@ -87,6 +87,8 @@ pub use time::boottime::BootTime;
 #[doc(hidden)]
 pub use acquire::job;
 #[doc(hidden)]
+pub use config::host_file;
+#[doc(hidden)]
 pub use connect::{host_names, own_socket};
 #[doc(hidden)]
 pub use text::shell;

@@ -2,8 +2,13 @@
 //! other servers that are named can stand in for it.
 
 use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use nix::sys::stat::Mode;
+use nix::unistd::Uid;
 use serde_json::json;
 
 use crate::account::LockView;
@@ -17,7 +22,7 @@ use crate::cli::status;
 use crate::cli::text::output::{duration, escaped, json_line, print};
 use crate::cli::text::sessions;
 use crate::cli::text::table::columns;
-use distrilock_client::{Client, RequestError, SessionInfo, Welcome};
+use distrilock_client::{Client, RequestError, SessionInfo, Welcome, host_file, shell};
 
 /// A name that nobody uses. To say whether it is free, the daemon has to ask the file system.
 const PROBE: &str = "distrilock-status";
@@ -47,6 +52,8 @@ struct DaemonStatus {
     missing: Option<String>,
     others: Vec<Other>,
     health: DaemonHealth,
+    /// What keeps other users from this host's `client.toml`; only root is told.
+    closed_paths: Vec<PathBuf>,
 }
 
 impl DaemonStatus {
@@ -70,7 +77,10 @@ impl DaemonStatus {
             (None, Err((word, _))) if word == "denied" && health.0.is_ok() => Ok(micros_since(began)),
             (None, probe) => probe.map_err(|(_, message)| message),
         };
-        Ok(Self { answered_us, storage, health, locks, missing, others: Other::ask_all(client, servers).await? })
+        let others = Other::ask_all(client, servers).await?;
+        let closed_paths =
+            if Uid::effective().is_root() { closed_to_others(Path::new(host_file::PATH)) } else { Vec::new() };
+        Ok(Self { answered_us, storage, locks, missing, others, health, closed_paths })
     }
 
     /// The sessions that hold something through this daemon, and those that wait there.
@@ -137,6 +147,13 @@ impl DaemonStatus {
         rows.extend(identity.as_ref().map(|identity| ["you are".to_owned(), escaped(identity)]));
         rows.extend(log.as_ref().map(|log| ["log".to_owned(), format!("goes to {}", described(log))]));
         rows.extend(self.health.rows());
+        if !self.closed_paths.is_empty() {
+            let paths: Vec<String> =
+                self.closed_paths.iter().map(|path| shell::word(&path.to_string_lossy()).into_owned()).collect();
+            let found = format!("other users cannot read {}, so their jobs may not reach its daemon", host_file::PATH);
+            rows.push(["settings".to_owned(), found]);
+            rows.push(["  fix".to_owned(), escaped(&format!("chmod a+rX {}", paths.join(" ")))]);
+        }
         for other in &self.others {
             rows.push(["also".to_owned(), other.to_text()]);
             rows.extend(other.health.iter().flat_map(DaemonHealth::rows));
@@ -158,6 +175,9 @@ impl DaemonStatus {
             Err(message) => object["storage_error"] = json!(message),
         }
         self.health.add_to(&mut object);
+        if !self.closed_paths.is_empty() {
+            object["closed_to_others"] = self.closed_paths.iter().map(|path| path.to_string_lossy()).collect();
+        }
         if !self.others.is_empty() {
             object["others"] = self.others.iter().map(Other::to_json).collect();
         }
@@ -168,6 +188,22 @@ impl DaemonStatus {
         }
         json_line(&object)
     }
+}
+
+/// The file, and the directories on the way to it, as far as their modes shut out other users.
+/// Nothing is returned if the file does not exist.
+fn closed_to_others(file: &Path) -> Vec<PathBuf> {
+    // Behind a link, the way to its target has to be open too.
+    let Ok(target) = fs::canonicalize(file) else { return Vec::new() };
+    let mut closed = BTreeSet::new();
+    for path in file.ancestors().skip(1).chain(target.ancestors()) {
+        let Ok(metadata) = fs::metadata(path) else { continue };
+        let needed = if metadata.is_dir() { Mode::S_IXOTH } else { Mode::S_IROTH };
+        if metadata.mode() & needed.bits() == 0 {
+            closed.insert(path.to_owned());
+        }
+    }
+    closed.into_iter().collect()
 }
 
 fn micros_since(began: Instant) -> u64 {

@@ -3,6 +3,7 @@
 
 mod error;
 mod file;
+pub mod host_file;
 #[cfg(test)]
 mod tests;
 
@@ -19,9 +20,6 @@ use distrilock_protocol::v1::Token;
 pub use error::ConfigError;
 use file::Settings;
 
-/// The host's file.
-const OF_HOST: &str = "/etc/distrilock/client.toml";
-
 /// The user's file, in the user's directory of configurations.
 const OF_USER: &str = "distrilock/client.toml";
 
@@ -36,6 +34,9 @@ impl Server {
     /// 127.0.0.1:40800. The files can also name this client's credentials, which
     /// [`Builder::defaults`](crate::Builder::defaults) uses.
     ///
+    /// If it falls back to this host's daemon and may not look into `/etc/distrilock`, it says so
+    /// on standard error, once in each process.
+    ///
     /// # Errors
     /// If the variable or a file has a mistake.
     ///
@@ -46,7 +47,20 @@ impl Server {
     /// # Ok::<(), distrilock_client::ConfigError>(())
     /// ```
     pub fn defaults() -> Result<Vec<Self>, ConfigError> {
-        Ok(Sources::of_this_process().servers()?.unwrap_or_else(|| vec![Self::of_this_host()]))
+        if let Some(servers) = Self::configured()? {
+            return Ok(servers);
+        }
+        host_file::warn_if_hidden();
+        Ok(vec![Self::of_this_host()])
+    }
+
+    /// The servers that the variable or a file names, without the fallback to this host's daemon.
+    ///
+    /// # Errors
+    /// If the variable or a file has a mistake.
+    #[doc(hidden)]
+    pub fn configured() -> Result<Option<Vec<Self>>, ConfigError> {
+        Sources::of_this_process().servers()
     }
 }
 
@@ -58,7 +72,7 @@ pub(crate) struct Sources<'a> {
 
 impl Sources<'_> {
     pub(crate) fn of_this_process() -> Self {
-        Self { environment: &|name| env::var_os(name), of_host: Path::new(OF_HOST) }
+        Self { environment: &|name| env::var_os(name), of_host: Path::new(host_file::PATH) }
     }
 
     /// The servers that are named, if any are.

@@ -1,0 +1,26 @@
+//! The host's `client.toml`, which every user has to be able to read. A user who cannot find it
+//! takes locks from this host's daemon, and those exclude nobody at the daemon that it names.
+
+use std::fs;
+use std::io::{self, ErrorKind, Write};
+use std::sync::Once;
+
+/// Where the file is.
+pub const PATH: &str = "/etc/distrilock/client.toml";
+
+/// Warns, once in each process, if this user may not find out whether the file exists (EACCES).
+pub(super) fn warn_if_hidden() {
+    static WARNING: Once = Once::new();
+    let Err(error) = fs::metadata(PATH) else { return };
+    if error.kind() != ErrorKind::PermissionDenied {
+        return;
+    }
+    WARNING.call_once(|| {
+        let line = format!(
+            "distrilock: warning: no permission to look for {PATH}, so this program asks this host's own daemon, \
+             which may be the wrong one; as root, run: chmod a+x /etc/distrilock\n"
+        );
+        // Nobody may be there to read it.
+        let _ = io::stderr().write_all(line.as_bytes());
+    });
+}
