@@ -5,6 +5,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+
 use super::finding::Finding;
 use crate::base::shortage::is_shortage;
 use crate::daemon::storage::daemon_dir::DaemonDir;
@@ -31,6 +33,7 @@ pub(super) fn examine(directory: &Directory, findings: &mut Vec<Finding>) {
                     Finding::warning("file system", "locks in a local directory exclude no other host", found, remedy)
                 }
             });
+            findings.extend(reboots(path));
             return;
         }
         Mount::Unknown { kind, known } => findings.push(Finding::warning(
@@ -70,6 +73,18 @@ pub(super) fn examine(directory: &Directory, findings: &mut Vec<Finding>) {
         findings.extend(heads(path, mount));
     }
     findings.push(owners(path, mount));
+}
+
+/// Says what a directory in memory does not survive. Only the user knows whether that matters, so
+/// the exit status stays.
+fn reboots(directory: &Path) -> Option<Finding> {
+    const WHY: &str = "after a reboot, the daemon grants locks while jobs on other hosts may still work under them, and \
+                       fences, pools, pauses and the records of runs are gone";
+    if statfs(directory).ok()?.filesystem_type() != TMPFS_MAGIC {
+        return None;
+    }
+    let found = format!("{} is on tmpfs, which does not survive a reboot", directory.display());
+    Some(Finding::note("reboots", WHY, found, "use a directory on a disk, such as /var/lib/distrilock".to_owned()))
 }
 
 /// Which file server people rent here, and what follows (docs/reference/file-systems.md), if its

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use distrilock_testing::{Daemon, V1, VacantPort, command, ended, eventually, files};
 use nix::sys::signal::Signal;
+use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use serde_json::Value;
 
@@ -123,6 +124,19 @@ fn only_a_directory_in_use() {
     let run = doctor("unix:/nonexistent/socket");
     assert_eq!((run.code(), run.out.as_str()), (68, ""), "{}", run.err);
     assert!(run.err.contains("distrilock doctor DIR"), "{}", run.err);
+}
+
+/// A directory in memory gets a note, and the same exit status as one on a disk.
+#[test]
+fn a_directory_on_tmpfs() {
+    let [in_memory, elsewhere] = ["/dev/shm", env!("CARGO_TARGET_TMPDIR")].map(|place| {
+        let directory = tempfile::tempdir_in(place).expect("a folder");
+        let run = ended(command("unix:/nonexistent/socket", &["doctor", directory.path().to_str().expect("a path")]));
+        let is_on_tmpfs = statfs(place).expect("it is mounted").filesystem_type() == TMPFS_MAGIC;
+        assert_eq!(run.out.contains("note     reboots: "), is_on_tmpfs, "{place}: {}{}", run.out, run.err);
+        run.code()
+    });
+    assert_eq!(in_memory, elsewhere);
 }
 
 /// An address that no daemon can have is a mistake on the command line, not a finding.
