@@ -381,3 +381,56 @@ fn who_knows_members_of_any_name() {
         assert!(said.contains("is a member of the pool lab, and is held by"), "{typed}: {said}");
     }
 }
+
+/// Somebody wants to work on a rig by hand. `--wait` does not call it free while a job has the
+/// whole pool, or has the rig from its former pool, however many other members are paused.
+#[test]
+fn a_pause_waits_for_a_job_of_any_pool() {
+    let daemon = daemon();
+    let wait = |what: &str, time: &str| {
+        Running::start(command(&daemon.tcp(), &words(&format!("pause --reason repair {what} --wait"), &[time])))
+    };
+    let spare: Vec<_> = (0..200).map(|number| json!({"name": format!("a{number}")})).collect();
+    let mut changes = vec![json!({"do": "set", "name": "large", "members": spare})];
+    changes.extend(spare.iter().map(|it| json!({"do": "pause", "name": "large", "member": it["name"], "reason": "x"})));
+    changes.push(json!({"do": "set", "name": "whole", "members": [{"name": "w1"}]}));
+    configure(&daemon, &json!(changes));
+    let mut jobs = ["-x whole", "--pool rig --member rig1", "--pool rig --member rig2"]
+        .map(|options| holding(&daemon, &format!("run {options}")));
+    let moves = json!([
+        {"do": "remove", "name": "rig", "members": ["rig1", "rig2", "rig3"]},
+        {"do": "set", "name": "bench", "members": [{"name": "rig1"}, {"name": "rig3"}]},
+        {"do": "set", "name": "large", "members": [{"name": "rig2"}]},
+    ]);
+    configure(&daemon, &moves);
+
+    let targets = ["whole w1", "bench rig1", "bench", "large rig2"];
+    for (what, mut person) in targets.map(|what| (what, wait(what, "0"))) {
+        let ended = person.end();
+        assert!(ended.code() == 1 && ended.err.contains(" is still "), "{what}: {}{}", ended.out, ended.err);
+    }
+    assert_eq!(wait("bench rig3", "1h").end().code(), 0);
+
+    let mut people = targets.map(|what| wait(what, "1h"));
+    people.iter().for_each(|person| person.says(" is still "));
+    for job in &mut jobs {
+        job.signal(nix::sys::signal::Signal::SIGTERM);
+        job.end();
+    }
+    for person in &mut people {
+        assert_eq!(person.end().code(), 0);
+    }
+}
+
+/// The daemon of a job is killed with its keeper. The job may still be on its rig, although the
+/// pool lists only the holder of another one.
+#[test]
+fn a_pause_waits_for_the_job_of_a_killed_daemon() {
+    let daemon = daemon();
+    let mut killed = Daemon::setup().directory(daemon.directory()).flag("--access", RULES).start();
+    let _neighbour = holding(&daemon, "run --pool rig --member rig2");
+    let _job = holding(&killed, "run --on-lost warn --pool rig --member rig1");
+    killed.kill();
+    let ended = run(&daemon, "pause rig rig1 --reason repair --wait 0", &[]);
+    assert!(ended.code() == 1 && ended.err.contains("rig1 of rig is still "), "{}{}", ended.out, ended.err);
+}

@@ -13,7 +13,9 @@ use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::{Names, as_argument, member_named, shown};
 use crate::cli::text::output::{duration, escaped, message};
 use crate::cli::text::{pause, sessions};
-use distrilock_client::{Client, ErrorWord, HistoryQuery, LockName, NameSettings, Obstacle, RequestError, shell};
+use distrilock_client::{
+    Client, DelayWord, ErrorWord, HistoryQuery, LockName, NameSettings, Obstacle, RequestError, shell,
+};
 
 /// How long the daemon may take for a fact that it reads from the lock directory.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
@@ -199,7 +201,9 @@ pub(crate) fn use_of_member(pool: &LockView, member: &str) -> Option<String> {
         return Some("in use".to_owned());
     }
     let has_unknown_holders = pool.is_locked() && pool.holders.is_empty();
-    if pool.unnamed_in_use() > 0 || has_unknown_holders {
+    // The members that a killed daemon's jobs have are not listed, whoever holds the others.
+    let has_crashed = pool.delay.as_ref().is_some_and(|delay| delay.cause == DelayWord::Crash);
+    if pool.unnamed_in_use() > 0 || has_unknown_holders || has_crashed {
         return Some("possibly in use".to_owned());
     }
     None

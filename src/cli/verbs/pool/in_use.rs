@@ -7,9 +7,11 @@ use tokio::time::{Instant, sleep};
 
 use super::target::Target;
 use crate::account::LockView;
+use crate::base::moved_member::former_pool;
 use crate::cli::error::CommandError;
 use crate::cli::lock::account::use_of_member;
 use crate::cli::lock::holders::{ASK_INTERVAL, SHOWN_WITHIN};
+use crate::cli::options::names::shown;
 use crate::cli::status;
 use crate::cli::text::output::{escaped, message};
 use crate::cli::text::sessions;
@@ -26,7 +28,13 @@ pub(super) async fn describe(
         let Ok(name) = LockName::parse(of_name[0].name.as_bytes()) else { continue };
         // A job that began at another daemon just before the pause takes a moment to be shown.
         let is_shown = paused_at.elapsed() >= SHOWN_WITHIN;
-        let lock = LockView::from(client.peek_with_delay(name.as_str(), true).await?);
+        let mut lock = LockView::from(client.peek_with_delay(name.as_str(), true).await?);
+        // A peek has no room for all pauses of a large pool.
+        if lock.settings.more
+            && let Some(own) = client.settings_of(name.as_str()).await?
+        {
+            lock.settings.pauses = own.pauses;
+        }
         for target in of_name {
             let used = match target.member {
                 Some(member) => use_of_member(&lock, member),
@@ -34,6 +42,8 @@ pub(super) async fn describe(
             };
             if let Some(used) = used {
                 lines.push(format!("{target} is still {used}"));
+            } else if let Some(former) = awaited_pool(&lock, target.member) {
+                lines.push(format!("{target} is still possibly in use by a job of {}", shown(former)));
             } else if lock.is_locked() && target.member.is_none() {
                 lines.push(format!("{target} is still in use"));
             } else if lock.is_locked() && !is_shown {
@@ -42,6 +52,13 @@ pub(super) async fn describe(
         }
     }
     Ok(lines)
+}
+
+/// The pool from which a job may still have this member, or without one any member of the pool. The
+/// daemons pause a member that has moved until they find it free there.
+fn awaited_pool<'a>(pool: &'a LockView, member: Option<&str>) -> Option<&'a str> {
+    let pauses = pool.settings.pauses.iter();
+    pauses.filter(|pause| member.is_none() || pause.member.as_deref() == member).find_map(former_pool)
 }
 
 /// Waits until no target is in use, for `time_max` or as long as it takes to be sure.
