@@ -160,6 +160,42 @@ fn pauses_move_with_their_member() {
     take(&daemon, "staging", "env1");
 }
 
+/// A pool is removed as a whole. A later one with the same member starts fresh, whatever its name.
+/// The pause stays if that change moves or keeps the member, or if only the member is removed.
+#[test]
+fn pauses_end_with_their_pool() {
+    let (whole, clear) = (json!({"do": "remove", "name": "ci-1"}), json!({"do": "clear"}));
+    for (first, pool, stays) in [
+        (vec![whole.clone()], "ci-2", false),
+        (vec![whole.clone()], "ci-1", false),
+        (vec![clear.clone(), add("other", "env9")], "ci-2", false),
+        (vec![whole.clone(), add("ci-2", "env1")], "ci-2", true),
+        (vec![clear.clone(), add("ci-2", "env1")], "ci-2", true),
+        (vec![whole, add("ci-1", "env1")], "ci-1", true),
+        (vec![clear, add("ci-1", "env2")], "ci-2", true),
+        (vec![remove("ci-1", "env1")], "ci-2", true),
+    ] {
+        let daemon = setup().start();
+        let pause = json!({"do": "pause", "name": "ci-1", "member": "env1", "reason": "broken"});
+        configure(&daemon, &[add("ci-1", "env1"), pause]);
+        configure(&daemon, &first);
+        configure(&daemon, &[add(pool, "env1")]);
+        let reply = V1::connect(&daemon.tcp()).request(want(pool, "env1"));
+        assert_eq!(reply["ok"], !stays, "{first:?}, then {pool}: {reply}");
+        assert_eq!(reply.to_string().contains("broken"), stays, "{first:?}, then {pool}: {reply}");
+    }
+}
+
+/// The name of a removed pool is still a lock, so its own pause stays.
+#[test]
+fn the_pause_of_a_name_outlasts_its_pool() {
+    let daemon = setup().start();
+    configure(&daemon, &[add("ci", "env1"), json!({"do": "pause", "name": "ci", "reason": "freeze"})]);
+    configure(&daemon, &[json!({"do": "remove", "name": "ci"})]);
+    configure(&daemon, &[add("ci", "env1")]);
+    assert_busy(&daemon, "ci", "env1", "freeze");
+}
+
 /// Two pools that list one name each grant it, and device numbers never count as moved.
 #[test]
 fn namesakes_stay_independent() {

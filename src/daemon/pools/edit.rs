@@ -44,7 +44,12 @@ impl Scope {
 /// The pauses that a change ends or replaces, for those that it cannot find in the settings: ended
 /// ones, and those of a move.
 #[derive(Debug, Default)]
-pub(super) struct EndedByAuthor(BTreeMap<(String, Option<String>), Vec<Ending>>);
+pub(super) struct EndedByAuthor {
+    /// By name and member.
+    pauses: BTreeMap<(String, Option<String>), Vec<Ending>>,
+    /// The names that it removes as a whole, even if it defines them again.
+    undefined: BTreeSet<String>,
+}
 
 /// What one change does to the pauses of a name or a member.
 #[derive(Debug)]
@@ -63,11 +68,20 @@ impl EndedByAuthor {
             Change::Lift { member, reason, .. }
             | Change::Pause { member, reason, .. }
             | Change::Reserve { member, reason, .. } => (member, Some(reason.clone())),
+            Change::Remove { members, .. } if members.is_empty() => {
+                self.undefined.insert(name.to_owned());
+                return;
+            }
             _ => return,
         };
         let ending =
             Ending { reason, is_lift: matches!(change, Change::Lift { .. }), only_of: only_of.map(str::to_owned) };
-        self.0.entry((name.to_owned(), member.clone())).or_default().push(ending);
+        self.pauses.entry((name.to_owned(), member.clone())).or_default().push(ending);
+    }
+
+    /// Whether it removes this name as a whole, and not only some members or its hosts.
+    pub(super) fn undefines(&self, name: &str) -> bool {
+        self.undefined.contains(name)
     }
 
     /// Whether it would have ended or replaced this pause of a name.
@@ -81,7 +95,7 @@ impl EndedByAuthor {
     }
 
     fn endings_of(&self, name: &str, pause: &Pause) -> Vec<&Ending> {
-        let Some(endings) = self.0.get(&(name.to_owned(), pause.member.clone())) else { return Vec::new() };
+        let Some(endings) = self.pauses.get(&(name.to_owned(), pause.member.clone())) else { return Vec::new() };
         let applies = |ending: &&Ending| {
             let may_end = ending.only_of.is_none() || ending.only_of == pause.owner;
             may_end && ending.reason.as_ref().is_none_or(|reason| *reason == pause.reason)
@@ -114,6 +128,7 @@ pub(super) fn apply(
         }
         let Some(name) = change.name().map(str::to_owned) else {
             drafts.values_mut().for_each(Draft::undefine);
+            ended.undefined.extend(drafts.keys().cloned());
             continue;
         };
         let draft = drafts.entry(name.clone()).or_insert_with(|| Draft::new(NameSettings::new(&name)));

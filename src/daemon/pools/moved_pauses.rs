@@ -1,5 +1,6 @@
 //! The pauses and reservations of a member go with it when it moves to another pool. A broken
-//! device is still broken there.
+//! device is still broken there. They end if its whole pool is removed, since a later pool may use
+//! the same names for other things.
 
 use std::collections::BTreeSet;
 
@@ -95,6 +96,26 @@ pub(super) fn carry(old: &Names, new: &mut Names, ended: &mut EndedPauses, by_au
     }
     new.retain(|_, settings| settings.is_defined() || !settings.pauses.is_empty());
     warnings
+}
+
+/// Ends the pauses that the members of removed pools still have after [`carry`]. The pause of the
+/// name itself stays, since that is a lock without any settings too.
+pub(super) fn end_with_pools(old: &Names, new: &mut Names, ended: &mut EndedPauses, by_author: &EndedByAuthor) {
+    let mut removed = BTreeSet::new();
+    for pool in old.values().filter(|pool| pool.is_defined() && by_author.undefines(&pool.name)) {
+        // `pool apply` removes everything, and then defines again what its file has.
+        if !new.get(&pool.name).is_some_and(NameSettings::is_defined) {
+            removed.insert(&pool.name);
+        }
+    }
+    for pool in &removed {
+        let Some(settings) = new.get_mut(*pool) else { continue };
+        settings.pauses.retain(|pause| pause.member.is_none());
+        if settings.pauses.is_empty() {
+            new.remove(*pool);
+        }
+    }
+    ended.0.retain(|(pool, pause)| pause.member.is_none() || !removed.contains(pool));
 }
 
 fn add(settings: &mut NameSettings, pause: Pause) {

@@ -213,6 +213,7 @@ pub(super) fn change(
     let mut new = old.clone();
     let ended_by_author = edit(&mut new.names, base.revision, now_unix_ms)?;
     let warnings = moved_pauses::carry(&old.names, &mut new.names, &mut new.ended, &ended_by_author);
+    moved_pauses::end_with_pools(&old.names, &mut new.names, &mut new.ended, &ended_by_author);
     // A pause that somebody has ended must not come back under a clock that is behind.
     new.ended.0.retain(|(name, pause)| !ended_by_author.ends(name, pause));
     new.moves.apply_findings(findings, now_unix_ms);

@@ -153,7 +153,8 @@ impl Change {
         Self::Set { name: name.into(), size: None, members: Vec::new(), hosts }
     }
 
-    /// Removes the size, the members and the hosts of a name. Its pauses stay.
+    /// Removes the size, the members and the hosts of a name. Its own pauses stay, and those of its
+    /// members end, unless the same request adds them to a pool.
     #[must_use]
     pub fn remove(name: &str) -> Self {
         Self::Remove { name: name.into(), members: Vec::new() }
@@ -165,7 +166,7 @@ impl Change {
         Self::Remove { name: name.into(), members: vec![member.into()] }
     }
 
-    /// Removes the sizes, members and hosts of all names. Pauses stay.
+    /// Removes the sizes, members and hosts of all names, as [`remove`](Self::remove) does.
     #[must_use]
     pub fn clear() -> Self {
         Self::Clear {}
