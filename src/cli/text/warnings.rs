@@ -142,7 +142,7 @@ fn empty_server(servers: &ServerOptions) -> Option<String> {
 }
 
 /// `DISTRILOCK_HOST=db1`, while the daemon of this host would grant the lock. A script may well
-/// have such a variable of its own, so it is a mistake only if it names another daemon.
+/// have such a variable of its own, so it is a mistake only if nothing else names a server.
 fn ignored_server_variable(options: &ServerOptions) -> Option<String> {
     if options.is_named() {
         return None;
@@ -154,9 +154,12 @@ fn ignored_server_variable(options: &ServerOptions) -> Option<String> {
     if wanted.starts_with("http") && wanted.trim_end_matches('/').matches('/').count() > 2 {
         return None;
     }
+    // Whoever has written a client.toml has chosen the daemon.
+    if Server::configured().ok()?.is_some() {
+        return None;
+    }
     let used = options.list().ok()?.first()?.to_string();
-    let is_local = used.starts_with("unix:") || names_this_host(&used);
-    if !is_local || used.ends_with(&wanted) || names_this_host(&wanted) {
+    if used.ends_with(&wanted) || names_this_host(&wanted) {
         return None;
     }
     Some(format!(

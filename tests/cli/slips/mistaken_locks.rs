@@ -44,9 +44,15 @@ fn capitals_make_another_lock() {
 }
 
 /// The lock is held at the daemon that a guessed variable names, and the default daemon grants it.
+/// Beside a client.toml, such a variable is the script's own.
 #[test]
 fn a_guessed_variable_is_reported() {
-    let default = r#"umask 077; mkdir -p .config/distrilock; echo "server = '$DISTRILOCK_SERVER'" >.config/distrilock/client.toml"#;
+    if std::path::Path::new("/run/distrilock/distrilock.sock").exists() {
+        return distrilock_testing::not_run("this host has a daemon of its own, which would be the default");
+    }
+    let default =
+        r#"mkdir -pm 700 distrilock; ln -s ../socket "distrilock/distrilock-$(stat -Lc %i /proc/self/ns/net).sock""#;
+    let file = r#"mkdir -p .config/distrilock; echo "server = '$DISTRILOCK_SERVER'" >.config/distrilock/client.toml"#;
     let second = "mkdir far; distrilockd -d far --tcp unix:second >out 2>log & eventually grep -qs serving log";
     let with =
         |host: &str, line: &str| typed(&format!("export DISTRILOCK_HOST={host}; unset DISTRILOCK_SERVER; {line}"));
@@ -59,9 +65,10 @@ fn a_guessed_variable_is_reported() {
         .runs_job()
         .then(with("unix:second", &format!("{remedy}; distrilock run -n db ./job")).status(1))
         .then(with("unix:second", "distrilock --server $DISTRILOCK_HOST run -n db ./job").status(1))
-        .then(with("$DISTRILOCK_SERVER", "distrilock run db ./job").runs_job())
+        .then(with("unix:$(echo $HOME/distrilock/*.sock)", "distrilock run db ./job").runs_job())
         .then(with("https://example.com/distrilock.deb", "distrilock run db ./job").runs_job())
-        .then(with("localhost", "distrilock run db ./job").runs_job())]);
+        .then(with("localhost", "distrilock run db ./job").runs_job())
+        .then(with("unix:second", "distrilock run db ./job").given(file).runs_job())]);
 }
 
 /// Over TCP, the daemon does not know the user who has reserved something.
