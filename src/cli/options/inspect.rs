@@ -83,7 +83,8 @@ pub(crate) struct LsOptions {
     #[arg(long)]
     pub(crate) wide: bool,
 
-    /// The order of the locks. Default: by name, but a table with over 100 idle jobs has them last
+    /// The order of the locks. Default: by name, but at a terminal, idle jobs come last if there
+    /// are over 100
     #[arg(long, value_enum, value_name = "BY")]
     pub(crate) sort: Option<SortBy>,
 

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::time::{Duration, SystemTime};
 
-use distrilock_testing::{Daemon, Running, V1, command, eventually, files};
+use distrilock_testing::{Daemon, Keyboard, Running, V1, command, eventually, files};
 use serde_json::json;
 
 use super::support::{copy_of, multiply, output, run, run_through, stamp};
@@ -120,8 +120,16 @@ fn holders_come_before_many_idle_jobs() {
     multiply(&daemon, "stamps/report-0.run", 101);
     let mut holder = V1::connect(&daemon.tcp());
     holder.acquire("vacuum");
-    for (line, row) in [("ls", 1), ("ls --sort name", 102), ("ls --json", 101)] {
+    for (line, row) in [("ls", 102), ("ls --sort name", 102), ("ls --json", 101)] {
         assert_eq!(output(&daemon, line).lines().position(|row| row.contains("vacuum")), Some(row), "{line}");
+    }
+    for (line, is_first) in [("ls", true), ("ls --sort name", false), ("ls --json", false)] {
+        let mut keyboard = Keyboard::with_shell(&daemon.tcp());
+        keyboard.press(&format!("$D {line}\n"));
+        keyboard.shows("vacuum", 1);
+        keyboard.shows("report-0", 1);
+        let screen = keyboard.screen();
+        assert_eq!(screen.find("vacuum") < screen.find("report-"), is_first, "{line}: {screen}");
     }
 }
 

@@ -57,8 +57,10 @@ pub(super) fn select(options: &LsOptions, locks: &mut Vec<LockView>) {
     former_names::leave_out(locks);
     locks.retain(|lock| is_chosen(&options.patterns, &lock.lock));
     let age = |lock: &LockView| lock.holders.iter().map(|holder| holder.since_ms).max();
+    // Programs rely on the order of the names.
+    let is_for_a_person = !options.json && io::stdout().is_terminal();
     match options.sort {
-        None if !options.json && locks.iter().filter(|lock| is_idle(lock)).count() > IDLE_JOBS_MANY => {
+        None if is_for_a_person && locks.iter().filter(|lock| is_idle(lock)).count() > IDLE_JOBS_MANY => {
             locks.sort_by_key(is_idle);
         }
         // So they came.
