@@ -183,11 +183,15 @@ fn a_cleared_environment_hides_no_outer_run() {
         ("x", "$C run y echo ran", 0, "ran\n"),
         // These end by themselves, and keep their statuses.
         ("x", "$C run -w 2.5 -E 9 x echo ran", 9, ""),
+        ("x", "$C run y $0 --server $SERVER run -w 2.5 -E 9 x echo ran", 9, ""),
+        ("x", "$C run y $0 --server $SERVER run z $0 --server $SERVER lock -w 2.5 -E 9 x", 9, ""),
+        ("x", "$C run y $0 --server $SERVER run -w 60 -E 9 y echo ran", 65, ""),
+        ("x", "$C run y $0 --server $SERVER run x echo ran", 65, ""),
         ("x", "$C run -n x echo ran", 1, ""),
         ("x", "$C run --skip-if-busy x echo ran", 0, ""),
         ("x", "$C run -n --reenter x echo ran", 0, "ran\n"),
     ] {
-        let script = format!("C=\"env -i $0 --server {server}\"; {inner}; exit $?");
+        let script = format!("SERVER={server}; C=\"env -i $0 --server {server}\"; {inner}; exit $?");
         let mut arguments = vec!["run"];
         arguments.extend(outer.split(' '));
         arguments.extend(["--", "sh", "-c", &script, DISTRILOCK]);

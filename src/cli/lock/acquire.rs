@@ -249,7 +249,7 @@ pub(crate) async fn acquire(
     let held = match acquired.await.ok_or_else(no_answer)?? {
         Ok(held) => held,
         Err(error) => {
-            let mut error = nesting::expired_if_brief(error, plan);
+            let mut error = nesting::expired_if_limited(error, plan);
             if let Some(name) = nesting::own_lock(&error, options) {
                 return Err(CommandError::OwnLock(name));
             }

@@ -7,9 +7,10 @@
 //! that file. Only root and the same user can read it, and it is empty if CMD itself is `env -i`.
 //!
 //! `run`, `elect` and `lock` look for the outer run, but only with `--reenter` or if their wait has
-//! no limit. A wait with a limit ends as a stranger's would. The libraries do not look, and
-//! `verify` needs the variables. An inner run still waits forever if the outer one is of release
-//! 0.5 or earlier, or if /proc hides it (`hidepid`).
+//! no limit. A wait with a limit ends with a stranger's status, even if a run in between has
+//! restored the variables. The libraries do not look, and `verify` needs the variables. An inner
+//! run still waits forever if the outer one is of release 0.5 or earlier, or if /proc hides it
+//! (`hidepid`).
 
 use std::env;
 use std::ffi::OsString;
@@ -18,7 +19,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 
-use super::environment::{HELD, OF_NESTING};
+use super::environment::{HELD, OF_NESTING, OuterRun};
 use crate::base::patience::stretched;
 use crate::cli::process::exec::become_program;
 use crate::cli::process::given_signals::GivenSignals;
@@ -57,7 +58,7 @@ pub(crate) fn restore(arguments: &[OsString]) {
     // Through /proc/self/exe, the process table would call us "exe".
     let (Ok(program), [first, rest @ ..]) = (env::current_exe(), arguments) else { return };
     let mut again = Command::new(program);
-    again.arg0(first).args(rest).envs(variables);
+    again.arg0(first).args(rest).envs([OuterRun::mark_as_restored(&variables)]).envs(variables);
     let _ = become_program(&mut again, GivenSignals::of_this_process());
 }
 

@@ -21,7 +21,10 @@ pub(crate) const DESCRIPTOR: &str = "DISTRILOCK_FD";
 /// The variable that describes the runs around the innermost one.
 const OUTER: &str = "DISTRILOCK_OUTER";
 
-/// How long that variable may become. A program cannot be started with more than 128 KiB in one
+/// The variable that describes the runs which were found behind a cleared environment.
+const RESTORED: &str = "DISTRILOCK_RESTORED";
+
+/// How long each of these two may become. A program cannot be started with more than 128 KiB in one
 /// (execve(2)), and nobody verifies a lock that is that far out.
 const OUTER_BYTES_MAX: usize = 64 * 1024;
 
@@ -78,6 +81,20 @@ impl OuterRun {
         let innermost = Self { names, session: variable(SESSION), witness };
         let innermost = Some(innermost).filter(|_| variable(HELD) == "1");
         innermost.into_iter().chain(variable(OUTER).split(' ').filter_map(Self::from_text)).collect()
+    }
+
+    /// Those that are known without a search behind a cleared environment.
+    pub(super) fn inherited() -> Vec<Self> {
+        let restored = env::var(RESTORED).unwrap_or_default();
+        let mut runs = Self::all();
+        runs.retain(|run| !restored.split(' ').any(|text| text == run.to_text()));
+        runs
+    }
+
+    /// The variable that keeps the runs which these ones describe out of [`Self::inherited`].
+    pub(super) fn mark_as_restored(variables: &[(String, String)]) -> (&'static str, String) {
+        let value_of = |wanted: &str| variables.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
+        (RESTORED, texts(&Self::of(value_of)).unwrap_or_default())
     }
 
     pub(crate) fn holds(&self, name: &str) -> bool {

@@ -39,15 +39,28 @@ use distrilock_client::{AcquireError, Client, LockName, ModeWord, RequestError, 
 use distrilock_protocol::v1::is_held_around;
 
 /// A refusal for an outer run's lock counts as an expired `-w` if that is no longer than a daemon
-/// without jobs lets such a request wait: scripts use a short wait like `-n`.
-pub(crate) fn expired_if_brief(error: AcquireError, plan: &LockPlan<'_>) -> AcquireError {
-    let is_brief = plan.wait.is_some_and(|time| time <= ASK_INTERVAL);
+/// without jobs lets such a request wait: scripts use a short wait like `-n`. Behind a cleared
+/// environment, it does so for any `-w`.
+pub(crate) fn expired_if_limited(error: AcquireError, plan: &LockPlan<'_>) -> AcquireError {
+    let Some(time) = plan.wait else { return error };
     match error {
-        AcquireError::Deadlock { message, lock } if is_brief && is_held_around(&message) => {
-            AcquireError::Timeout { message, lock }
+        AcquireError::Deadlock { message, lock } if is_held_around(&message) => {
+            if time <= ASK_INTERVAL || lock.as_ref().is_some_and(|lock| is_behind_cleared_environment(lock, plan)) {
+                AcquireError::Timeout { message, lock }
+            } else {
+                AcquireError::Deadlock { message, lock }
+            }
         }
         error => error,
     }
+}
+
+/// Whether outer runs hold this lock, and all of them were found behind a cleared environment.
+fn is_behind_cleared_environment(lock: &LockName, plan: &LockPlan<'_>) -> bool {
+    // The variables have the present name of a lock that was refused under its former one.
+    let names = [lock, plan.options.names.present(lock)];
+    let holds = |run: &OuterRun| names.iter().any(|name| run.holds(name.as_str()));
+    OuterRun::all().iter().any(holds) && !OuterRun::inherited().iter().any(holds)
 }
 
 /// The lock of an outer run because of which the daemon has refused a request, if it has.

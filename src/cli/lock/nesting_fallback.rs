@@ -40,7 +40,8 @@ pub(crate) async fn pass_waiters(
 /// Waits until it is certain that a lock of an outer run is in the way of these options, and
 /// returns its name. If none is, this never ends.
 pub(crate) async fn own_lock_in_the_way(client: &Client, plan @ LockPlan { options, .. }: &LockPlan<'_>) -> LockName {
-    let runs = OuterRun::all();
+    // Behind a cleared environment, a wait with a limit ends as a stranger's would.
+    let runs = if plan.wait.is_some() { OuterRun::inherited() } else { OuterRun::all() };
     // Runs of release 0.2 hold former names.
     let held_by_runs = |name: &&LockName| runs.iter().any(|run| run.holds(name.as_str()));
     let names: Vec<(&LockName, &LockName)> =
