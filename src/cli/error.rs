@@ -4,10 +4,10 @@ use std::borrow::Cow;
 use std::io;
 use std::time::Duration;
 
-use super::options::STOP_MARGIN;
 use super::options::invocation::DISTRILOCK;
 use super::options::names::{as_argument, shown, with_paths};
 use super::options::usage_error::UsageError;
+use super::options::{AcquireOptions, Reentry, STOP_MARGIN};
 use super::status;
 use distrilock_client::shell;
 use distrilock_client::{
@@ -32,11 +32,8 @@ pub(super) enum CommandError {
     /// The daemon has said busy, although nobody is known to work under the lock.
     #[error("{} cannot be acquired now: {}; see: {}", shown(.lock.as_str()), .obstacle.why, who(Some(.lock)))]
     Closed { lock: LockName, obstacle: Obstacle, refusal: Box<Self> },
-    #[error(
-        "the distrilock run around this command holds {}, and waits for this command to end: take the lock only once; if \
-         the outer run holds it exclusively, a run that needs nothing else can use its lock with: distrilock run --reenter", shown(.0.as_str())
-    )]
-    OwnLock(LockName),
+    #[error(transparent)]
+    OwnLock(OwnLockError),
     #[error("the daemon did not answer within {} ms, so {so}; look at that daemon (systemctl status distrilock); server: {server}", .after.as_millis())]
     NoAnswer { server: Server, after: Duration, so: &'static str },
     #[error(
@@ -62,6 +59,17 @@ pub(super) enum CommandError {
     Verb(Box<dyn VerbError>),
 }
 
+/// A run around this command holds a lock that this one wants.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the distrilock run around this command holds {}, and waits for this command to end: take the lock only once{remedy}",
+    shown(.lock.as_str())
+)]
+pub(super) struct OwnLockError {
+    lock: LockName,
+    remedy: &'static str,
+}
+
 /// Why a single verb ends early: it keeps such errors to itself.
 pub(super) trait VerbError: std::error::Error + Send + Sync {
     /// The exit status. `None` is that of a lock that cannot be acquired, which is no failure.
@@ -78,6 +86,22 @@ impl CommandError {
     /// Wraps an error of the system, for `map_err`.
     pub(super) fn system<E: Into<io::Error>>(what: &'static str) -> impl FnOnce(E) -> Self {
         move |error| Self::System { what, error: error.into() }
+    }
+
+    /// The refusal of a request with these options for a lock of an outer run.
+    pub(super) fn own_lock(lock: LockName, options: &AcquireOptions) -> Self {
+        let remedy = match options.reentry() {
+            Reentry::Possible => {
+                "; if the outer run holds it exclusively, a run that needs nothing else can use its lock with: \
+                 distrilock run --reenter"
+            }
+            Reentry::Given => {
+                "; a run can reenter it only if one outer run holds it exclusively or in the same way, \
+                               and has all the other names too"
+            }
+            Reentry::Impossible => "",
+        };
+        Self::OwnLock(OwnLockError { lock, remedy })
     }
 
     /// Wraps the failure of a request to this client's server, for `map_err`.

@@ -22,7 +22,8 @@ fn the_same_lock_twice() {
     ] {
         let run = ended(command(&server, &[&["run", "x", DISTRILOCK], inner].concat()));
         assert_eq!((run.code(), run.out.as_str()), (code, ""), "{inner:?}: {}", run.err);
-        assert!(run.err.contains("--reenter") == (code == 65), "{inner:?}: {}", run.err);
+        assert_eq!(run.err.contains("take the lock only once"), code == 65, "{inner:?}: {}", run.err);
+        assert_eq!(run.err.contains("--reenter"), code == 65 && !inner.contains(&"-F"), "{inner:?}: {}", run.err);
     }
     let become_cmd = ended(command(&server, &["run", "-F", "x", DISTRILOCK, "run", "x", "echo", "ran"]));
     assert_eq!(become_cmd.code(), 65, "{}", become_cmd.err);

@@ -235,7 +235,7 @@ pub(crate) async fn acquire(
         tokio::select! {
             biased;
             acquired = request => acquired,
-            name = nesting_fallback::own_lock_in_the_way(&client, plan) => Err(CommandError::OwnLock(name)),
+            name = nesting_fallback::own_lock_in_the_way(&client, plan) => Err(CommandError::own_lock(name, options)),
             never = waiting::show(&client, &names, &options.names, plan.audience, options.verbose) => match never {},
             never = reservation::explain_wait(&client, options) => match never {},
             never = waiting::log_mismatches(&client, options, plan.audience) => match never {},
@@ -251,7 +251,7 @@ pub(crate) async fn acquire(
         Err(error) => {
             let mut error = nesting::expired_if_limited(error, plan);
             if let Some(name) = nesting::own_lock(&error, options) {
-                return Err(CommandError::OwnLock(name));
+                return Err(CommandError::own_lock(name, options));
             }
             // The daemon names the lock only if it is one of several.
             if let AcquireError::Busy { lock, .. } | AcquireError::Timeout { lock, .. } = &mut error

@@ -92,11 +92,17 @@ async fn warn_of_capitals(client: &Client, options: &AcquireOptions, name: &Lock
         && peeked.locked
     {
         message(&escaped(&format!(
-            "warning: {} is held, but {} is another lock, since names are case-sensitive (add -x if they are unrelated)",
+            "warning: {} is held, but {} is another lock, since names are case-sensitive{}",
             shown(&lower),
-            shown(name.as_str())
+            shown(name.as_str()),
+            unless_unrelated(options)
         )));
     }
+}
+
+/// How to avoid a warning about two similar names, if the options allow it.
+fn unless_unrelated(options: &AcquireOptions) -> &'static str {
+    if options.could_be_exclusive() { " (add -x if they are unrelated)" } else { "" }
 }
 
 async fn warn_of_unknown_members(client: &Client, options: &AcquireOptions, pool: &LockName) {
@@ -123,7 +129,8 @@ fn warning(name: &LockName, settings: &LockSettings, options: &AcquireOptions) -
     if settings.pool {
         let effect = match options.shared || lease.map_or(options.slots, |lease| lease.slots).is_some() {
             true => "ignores its size and members",
-            false => "takes all of it (add -x if you mean that)",
+            false if options.could_be_exclusive() => "takes all of it (add -x if you mean that)",
+            false => "takes all of it",
         };
         let (pool, option) = (shown(name.as_str()), option(name.as_str()));
         return Some(format!("{pool} is a pool, and this request {effect}; to take one slot or member, use: {option}"));
@@ -139,7 +146,7 @@ fn warning(name: &LockName, settings: &LockSettings, options: &AcquireOptions) -
             "{name} only names this job, which may get any member; --member chooses one by its name, --where by its labels"
         ));
     }
-    let unless = if options.shared { "" } else { " (add -x if they are unrelated)" };
+    let unless = unless_unrelated(options);
     Some(format!(
         "{name} is a member of the pool {}, and the lock {name} does not keep that pool's jobs out{unless}; to take a \
          member, use: {}",

@@ -94,6 +94,21 @@ pub(crate) struct AcquireOptions {
     /// as a branch
     #[arg(value_name = "NAME[,NAME...]", value_parser = lock_names(), help_heading = NO_HEADING)]
     pub(crate) names: Names,
+
+    /// What the verb and its own options say of `--reenter`.
+    #[arg(skip = Reentry::Possible)]
+    pub(super) reentry_of_verb: Reentry,
+}
+
+/// How a command line stands to `--reenter`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reentry {
+    /// With that option, it would use an outer run's exclusive lock.
+    Possible,
+    /// It has the option.
+    Given,
+    /// It would be refused with that option too.
+    Impossible,
 }
 
 impl AcquireOptions {
@@ -112,6 +127,20 @@ impl AcquireOptions {
     /// Whether `-n` or `-w` is given.
     pub(crate) fn limits_its_wait(&self) -> bool {
         self.nonblock || self.wait.is_some()
+    }
+
+    /// Whether adding `--reenter` to the command line could help.
+    pub(crate) fn reentry(&self) -> Reentry {
+        let takes_a_part = self.slots.is_some() || !self.pool.is_empty() || !self.leases.is_empty();
+        match self.reentry_of_verb {
+            Reentry::Possible if takes_a_part || self.any || self.sequence.is_some() => Reentry::Impossible,
+            reentry => reentry,
+        }
+    }
+
+    /// Whether adding `-x` would be accepted.
+    pub(crate) fn could_be_exclusive(&self) -> bool {
+        !self.shared && !self.name_is_pool()
     }
 
     /// Whether one of the NAMEs is a pool.

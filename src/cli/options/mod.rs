@@ -38,7 +38,7 @@ use crate::base::human_values;
 use distrilock_client::{ConfigError, Server, shell};
 use names::{NamePattern, Names};
 
-pub(super) use acquire::AcquireOptions;
+pub(super) use acquire::{AcquireOptions, Reentry};
 pub(super) use admin::{DrainOptions, KickOptions};
 pub(super) use complete::{CompleteOptions, CompletionsOptions, Program};
 pub(super) use hold::HoldOptions;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Command};
 use nix::sys::signal::Signal;
 
-use super::acquire::AcquireOptions;
+use super::acquire::{AcquireOptions, Reentry};
 use super::headings::{NO_HEADING, OF_COMMAND, OF_LOCK};
 use super::hosts::HostList;
 use super::names::Names;
@@ -159,6 +159,17 @@ impl RunOptions {
         }
         let once = if self.join { Once::PerSuccess } else { Once::PerStart };
         Some((once, self.once_per.as_ref()?))
+    }
+
+    /// What the options that only `run` has say of `--reenter`.
+    pub(super) fn reentry(&self) -> Reentry {
+        if self.reenter {
+            Reentry::Given
+        } else if self.no_fork || self.skip_if_busy || self.min_hold.is_some() || self.once().is_some() {
+            Reentry::Impossible
+        } else {
+            Reentry::Possible
+        }
     }
 
     /// Checks what clap cannot.

@@ -7,7 +7,7 @@ use std::ffi::OsString;
 
 use clap::{Parser, Subcommand};
 
-use super::{CommandLine, CommandLineOf, RunOptions, Verb};
+use super::{CommandLine, CommandLineOf, Reentry, RunOptions, Verb};
 
 #[derive(Debug, Subcommand)]
 enum OnlyRun {
@@ -17,7 +17,14 @@ enum OnlyRun {
 impl CommandLine {
     /// Parses like `try_parse_from`. Help and errors come from the parser that knows all verbs.
     pub(in crate::cli) fn parse_run_first(arguments: &[OsString]) -> Result<Self, clap::Error> {
-        Self::of_run(arguments).map_or_else(|| Self::try_parse_from(arguments), Ok)
+        let mut line = Self::of_run(arguments).map_or_else(|| Self::try_parse_from(arguments), Ok)?;
+        // A refusal knows only the lock options, and its advice has to fit the others too.
+        match &mut line.verb {
+            Verb::Run(options) => options.acquire.reentry_of_verb = options.reentry(),
+            Verb::Elect(options) => options.acquire.reentry_of_verb = Reentry::Impossible,
+            _ => {}
+        }
+        Ok(line)
     }
 
     fn of_run(arguments: &[OsString]) -> Option<Self> {

@@ -87,6 +87,13 @@ async fn forget(client: &Client, names: &Names, name: &LockName) -> Result<(Stri
             let name = escaped(&shell::word(&as_argument(name.as_str())));
             return Ok((format!("the lock is held, perhaps by a run; to see by whom: {DISTRILOCK} who {name}"), true));
         }
+        // As a refused acquire, these two would recommend `--retry`, which this verb lacks.
+        Err(AcquireError::Closing { message, .. }) => {
+            return Err(CommandError::request(client)(RequestError::Refused { word: ErrorWord::Closing, message }));
+        }
+        Err(AcquireError::Disconnected(ended)) => {
+            return Err(CommandError::request(client)(RequestError::Disconnected(ended)));
+        }
         Err(error) => return Err(CommandError::Acquire { server: client.server().clone(), error }),
     };
     if matches!(held.last_run().await, Ok(None)) {

@@ -83,6 +83,45 @@ fn advice_keeps_the_options() {
     ]);
 }
 
+/// A run in a run is told of `--reenter` only if adding that makes it run.
+#[test]
+fn reenter_is_recommended_where_it_works() {
+    let rows = [
+        ("db", "db", true),
+        ("db", "-s db", true),
+        ("db", "-o db", true),
+        ("--pool rig", "--pool rig", false),
+        ("-x rig", "--pool rig", false),
+        ("db", "db --pool rig", false),
+        ("db", "db --lease other", false),
+        ("db", "--any db", false),
+        ("db", "--sequence 1 db", false),
+        ("db", "-F db", false),
+        ("db", "--min-hold 1 db", false),
+        ("-s db", "--reenter db", false),
+    ];
+    check(rows.map(|(outer, inner, works)| {
+        let line = |option: &str| typed(&format!("distrilock run {outer} -- distrilock run {option} {inner} -- ./job"));
+        let refused = line("").given("distrilock pool set rig rig1").status(65).says("take the lock only once");
+        if works { refused.says("--reenter").then(line("--reenter").runs_job()) } else { refused.never("--reenter") }
+    }));
+}
+
+/// No option is recommended that the command line would then refuse.
+#[test]
+fn advice_fits_the_other_options() {
+    let pools = "distrilock pool set rig rig1; distrilock pool set seats --size 2";
+    check([
+        typed("CI=1 distrilock run -s Deploy ./job")
+            .given("holding deploy")
+            .says("case-sensitive")
+            .never("-x")
+            .runs_job(),
+        typed("distrilock run --pool rig --lease seats ./job").given(pools).says("all of it").never("-x").runs_job(),
+        typed("distrilock last-run --forget db").given("distrilock drain").status(68).says("server").never("--retry"),
+    ]);
+}
+
 /// Advice reaches the daemon that the refused line named, and fits that line.
 #[test]
 fn advice_after_a_refusal_works() {
