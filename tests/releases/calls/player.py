@@ -141,8 +141,9 @@ class Player:
 
     async def stop(self) -> list[Enter]:
         self.is_stopped = True
-        self.daemon.stop()
-        await until(lambda: all(link.has_read_stop() for link in self.relay.links))
+        await self.daemon.stop()
+        # A session that was kicked before hears nothing of the stop.
+        await until(lambda: all(link.has_read_revocation() for link in self.relay.links))
         return list(self.held.values())
 
     async def kick(self, id: int) -> list[Enter]:

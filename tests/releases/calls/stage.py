@@ -70,9 +70,15 @@ class Daemon:
     async def connect(self) -> Session:
         return Session(*await asyncio.open_unix_connection(self.socket))
 
-    def stop(self) -> None:
+    async def stop(self) -> None:
+        """Returns when it has begun to stop, which ends a session that holds nothing."""
         assert self.process
+        idle = await self.connect()
+        await idle.ask("ping")
         self.process.terminate()
+        with suppress(ConnectionError):
+            await idle.reader.read()
+        idle.close()
 
     async def ended(self) -> None:
         process = self.process
@@ -100,21 +106,16 @@ class Link:
     revocations: int = 0
     #: How often the library has answered one with `stopping`.
     answers: int = 0
-    has_heard_stop: bool = False
     is_closed: bool = False
 
     def has_read_revocation(self) -> bool:
         return self.is_closed or 0 < self.revocations <= self.answers
-
-    def has_read_stop(self) -> bool:
-        return self.is_closed or (self.has_heard_stop and self.has_read_revocation())
 
     def note(self, message: Message) -> None:
         if message.get("ok") and "version" in message:
             self.session = message["session"]
         elif message.get("event") == "revoke":
             self.revocations += 1
-            self.has_heard_stop |= message.get("by") == "the daemon"
         elif message.get("op") == "stopping":
             self.answers += 1
 
