@@ -9,6 +9,7 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from failures import Failure, Intermittent, Kill
 from weave import Program
 
 # These look at the sources or the manual, or only start programs that are listed here themselves.
@@ -29,40 +30,61 @@ class Check:
     seconds: float = 0.0
     reaches: set[int] = field(default_factory=set)
 
-    def passes(self, variables: dict[str, str], seconds_max: float) -> bool:
+    def run(self, variables: dict[str, str], seconds_max: float) -> Failure | None:
         """Runs it, and ends all that it leaves behind in its process group."""
-        with subprocess.Popen(
-            self.command,
-            cwd=self.directory,
-            env=os.environ | {"DISTRILOCK_FIGHT_GRANTS": "250"} | variables,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-            process_group=0,
-        ) as process:
+        # A pipe would stay open for as long as any process that the test has started.
+        with (
+            tempfile.TemporaryFile("w+", errors="replace") as output,
+            subprocess.Popen(
+                self.command,
+                cwd=self.directory,
+                env=os.environ | {"DISTRILOCK_FIGHT_GRANTS": "250"} | variables,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=subprocess.STDOUT,
+                process_group=0,
+            ) as process,
+        ):
             try:
-                return process.wait(seconds_max) == 0
+                status = process.wait(seconds_max)
+                if status == 0:
+                    return None
+                ending = f"it ended with status {status}"
             except subprocess.TimeoutExpired:
-                return False
+                ending = f"it had not ended after {seconds_max:.0f} s"
             finally:
                 with contextlib.suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)
+            output.seek(0)
+            return Failure(self.name, ending, output.read())
 
-    def measure(self) -> bool:
-        """Runs it without a mutation. Returns whether it passes."""
+    def measure(self) -> Failure | None:
+        """Runs it without a mutation."""
         with tempfile.NamedTemporaryFile("r") as reached:
             # Some tests run daemons as other users.
             os.chmod(reached.name, 0o666)
             began = time.monotonic()
-            has_passed = self.passes({"MUTATION": "none", "MUTATIONS_REACHED": reached.name}, 300)
+            failure = self.run({"MUTATION": "none", "MUTATIONS_REACHED": reached.name}, 300)
             self.seconds = time.monotonic() - began
             self.reaches = {int(line) for line in reached}
+        if failure is None:
+            return None
         # A test with a limit of file sizes cannot write the list of what it reaches.
-        return has_passed or self.passes({"MUTATION": "none"}, 300)
+        return self.run({"MUTATION": "none"}, 300)
 
-    def kills(self, number: int) -> bool:
-        """A test that hangs has noticed, too."""
-        return not self.passes({"MUTATION": str(number)}, 15 + 5 * self.seconds)
+    def try_against(self, number: int) -> Kill | Intermittent | None:
+        """Returns None if it passes with this mutation. A test that hangs has noticed, too."""
+        seconds_max = 15 + 5 * self.seconds
+        failure = self.run({"MUTATION": str(number)}, seconds_max)
+        if failure is None:
+            return None
+        # This run comes between the other two, so that a busy minute cannot fail only those.
+        unprovoked = self.run({"MUTATION": "none"}, seconds_max)
+        if unprovoked is not None:
+            return Intermittent(unprovoked, "fails without the mutation too")
+        if self.run({"MUTATION": str(number)}, seconds_max) is None:
+            return Intermittent(failure, "failed only once in two runs")
+        return Kill(failure)
 
 
 def simulation(tree: Path, target: Path) -> list[Check]:

@@ -3,14 +3,17 @@
 import argparse
 import os
 import re
+import shutil
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import checks
 import mutations
 import weave
 from checks import Check
+from failures import Failure, Intermittent, Kill
 from mutations import Mutation
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -23,6 +26,16 @@ INSTANT_SECONDS = 0.03
 
 # Most tests wait more than they compute.
 TOGETHER = 2 * len(os.sched_getaffinity(0))
+
+
+@dataclass
+class Result:
+    """What the tests have made of one mutation."""
+
+    reaching: int
+    tried: int = 0
+    kill: Kill | None = None
+    intermittent: list[Intermittent] = field(default_factory=list)
 
 
 def parse_options() -> argparse.Namespace:
@@ -40,16 +53,25 @@ def parse_options() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def measured(all_checks: list[Check]) -> list[Check]:
+def described(failure: Failure, directory: Path, prefix: str) -> list[str]:
+    """Saves a failure's output, and returns the lines that lead to it."""
+    return [failure.message(), f"its output is in {failure.save(directory, prefix)}"]
+
+
+def report(title: str, subject: str, details: list[str]) -> None:
+    print(f"{title:<9}{subject}", *details, sep="\n" + " " * 9, flush=True)
+
+
+def measured(all_checks: list[Check], failures: Path) -> list[Check]:
     """Those that pass without a mutation, the cheapest first."""
     with ThreadPoolExecutor(TOGETHER) as pool:
         results = list(pool.map(Check.measure, all_checks))
     passing = []
-    for check, has_passed in zip(all_checks, results, strict=True):
-        if has_passed:
+    for check, failure in zip(all_checks, results, strict=True):
+        if failure is None:
             passing.append(check)
         else:
-            print(f"left out, since it fails in the lab's tree: {check.name}")
+            report("left out", f"{check.name}, since it fails in the lab's tree", described(failure, failures, "none"))
     return sorted(passing, key=lambda check: check.seconds)
 
 
@@ -68,25 +90,42 @@ def likeliest_first(mutation: Mutation, reaching: list[Check]) -> list[Check]:
     return sorted(reaching, key=rank)
 
 
-def play(number: int, mutation: Mutation, cheapest_first: list[Check], seconds_max: float) -> tuple[Check | None, str]:
-    """Returns the test that kills a mutation, or else how many were tried."""
+def play(number: int, mutation: Mutation, cheapest_first: list[Check], seconds_max: float) -> Result:
+    """Tries the tests that reach a mutation, until one kills it."""
     reaching = likeliest_first(mutation, [check for check in cheapest_first if number in check.reaches])
-    tried = 0
+    result = Result(len(reaching))
     seconds = 0.0
     for check in reaching:
         if seconds >= seconds_max:
             break
-        if check.kills(number):
-            return check, ""
-        tried += 1
+        outcome = check.try_against(number)
+        if isinstance(outcome, Kill):
+            result.kill = outcome
+            break
+        if outcome is not None:
+            result.intermittent.append(outcome)
+        result.tried += 1
         seconds += check.seconds
-    return None, f"{tried} of the {len(reaching)} tests that reach it"
+    return result
+
+
+def details_of(number: int, result: Result, failures: Path) -> list[str]:
+    if result.kill is None:
+        lines = [f"{result.tried} of the {result.reaching} tests that reach it; it is MUTATION={number}"]
+    else:
+        lines = [f"by {result.kill.failure.test}", *described(result.kill.failure, failures, str(number))]
+    for it in result.intermittent:
+        lines.append(f"not counted: {it.failure.test} {it.why}")
+        lines += described(it.failure, failures, str(number))
+    return lines
 
 
 def main() -> int:
     options = parse_options()
     target = Path(os.environ["CARGO_TARGET_DIR"])
     tree = target / "tree"
+    failures = target / "failures"
+    shutil.rmtree(failures, ignore_errors=True)
     by_hand = mutations.by_hand(ROOT)
     sample = mutations.sample(ROOT, options.seed, round(options.count * (1 + SPARE_SHARE)))
     compiled, programs = weave.build(ROOT, tree, dict(enumerate(by_hand + sample)))
@@ -100,7 +139,7 @@ def main() -> int:
     if not options.simulation:
         all_checks += checks.tests(tree, programs)
     print(f"measuring {len(all_checks)} tests", flush=True)
-    cheapest_first = measured(all_checks)
+    cheapest_first = measured(all_checks, failures)
 
     reasons = mutations.harmless()
     counts = {"killed": 0, "harmless": 0, "SURVIVED": 0}
@@ -113,13 +152,13 @@ def main() -> int:
             name = compiled[number].name
             if name in reasons:
                 verdict = "harmless"
-                detail = reasons[name]
+                details = [reasons[name]]
             else:
-                killer, tried = results[number].result()
-                verdict = "killed" if killer else "SURVIVED"
-                detail = f"by {killer.name}" if killer else f"{tried}; it is MUTATION={number}"
+                result = results[number].result()
+                verdict = "killed" if result.kill else "SURVIVED"
+                details = details_of(number, result, failures)
             counts[verdict] += 1
-            print(f"{verdict:<9}{name}\n{'':9}{detail}", flush=True)
+            report(verdict, name, details)
     print(f"{len(numbers)} mutations: " + ", ".join(f"{count} {verdict}" for verdict, count in counts.items()))
     return 1 if counts["SURVIVED"] else 0
 
