@@ -453,10 +453,16 @@ fn waiters_outlast_changes_and_other_modes() {
     let mut holder = tries(&one, want(1, "a"), "a1");
     let mut waiters = [waits(&one, want(1, "a")), waits(&other, want(1, "a"))];
     configure(&one, json!({"do": "remove", "members": ["a1"]}));
+    // The other daemon may still be trying the member, and has the file locked as a pool meanwhile.
+    // It answers a peek only after that.
+    assert_eq!(V1::connect(&other).request(json!({"op": "peek", "lock": POOL}))["ok"], true);
     holder.release(POOL);
     let mut reader = tries(&one, json!({"op": "acquire", "lock": POOL, "mode": "shared"}), "granted");
     add_members(&other, &["a2", "a3"]);
-    tries(&other, want(1, "a"), "busy");
+    tries(&one, want(1, "a"), "mismatch");
+    // The other daemon names the reader's mode only if the try arrives while it polls for its waiter.
+    let refusal = got(&V1::connect(&other).request(want(1, "a")));
+    assert!(refusal == "busy" || refusal == "mismatch", "{refusal}");
     reader.release(POOL);
     let mut granted = waiters.each_mut().map(|waiter| got(&waiter.receive()));
     granted.sort();
