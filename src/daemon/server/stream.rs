@@ -286,10 +286,15 @@ impl Stream {
         polled == Ok(1) && socket[0].revents().is_none_or(|events| events.intersects(over))
     }
 
-    /// What a failure of the connection says of its other end. Nothing but the peer can make a Unix
-    /// socket fail; anybody on the way can reset a TCP connection.
+    /// What a failure of the connection says of its other end.
     pub(super) fn failure(&self) -> Disconnect {
-        if matches!(self, Self::Unix(_)) { Disconnect::Closed } else { Disconnect::Broken }
+        // Anybody on the way can reset a TCP connection.
+        if !matches!(self, Self::Unix(_)) {
+            return Disconnect::Broken;
+        }
+        // A write also fails with EPIPE if our own side is shut down, while the client works on.
+        // The keeper of a process that died in the middle of a take-over has done that.
+        if self.hung_up() { Disconnect::Closed } else { Disconnect::ByDaemon }
     }
 
     pub(super) fn as_fd(&self) -> BorrowedFd<'_> {
@@ -336,7 +341,12 @@ pub(super) async fn last_words(stream: &Stream, bytes: &[u8]) -> io::Result<bool
     let mut written = 0;
     while written < bytes.len() {
         poll_fn(|cx| stream.poll_writable(cx)).await?;
-        written += stream.write_some(&bytes[written..])?;
+        match stream.write_some(&bytes[written..]) {
+            Ok(count) => written += count,
+            // Reads of a Unix socket still show truly when the peer closes it.
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe && matches!(stream, Stream::Unix(_)) => break,
+            Err(error) => return Err(error),
+        }
     }
     stream.finish();
     // On the heap: a local array would be part of every connection's task from the start.

@@ -1,7 +1,9 @@
 //! A holder's connection ends.
 
+use std::net::Shutdown;
+
 use distrilock_testing::{Manager, V1, eventually, reset};
-use serde_json::json;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{Holder, LONG, Route, SHORT, is_granted, is_granted_after, kill_with_keeper, patient, waiter};
@@ -47,6 +49,29 @@ fn a_holder_that_has_stopped_frees_its_lock() {
     let mut plain = V1::connect(&daemon.tcp());
     plain.acquire("job");
     frees(&|session| reset(session.into_stream()), plain);
+}
+
+/// The daemon cannot write to a holder's Unix socket, as after the keeper of a process that died in
+/// a take-over has shut it down. The holder has not closed it, and keeps its lock until it does.
+#[test]
+fn a_failed_write_does_not_show_that_a_holder_has_stopped() {
+    let folder = TempDir::new().unwrap();
+    let unix = format!("unix:{}", folder.path().join("socket").display());
+    let _daemon = patient().tcp(&unix).start();
+    let mut holder = Holder::new(&unix, "job", Route::Direct, LONG).session;
+    let mut other = V1::connect(&unix);
+    holder.stream().shutdown(Shutdown::Read).unwrap();
+    holder.send(&json!({"op": "ping"}));
+    let mut peeked = Value::Null;
+    eventually("the session ends", || {
+        peeked = other.request(json!({"op": "peek", "lock": "job"}));
+        peeked["locked"] == false || peeked["delay"].is_object()
+    });
+    assert!(!other.gets("job"), "{peeked}");
+
+    let mut waiter = waiter(&unix, "job");
+    drop(holder);
+    is_granted(&mut waiter);
 }
 
 /// A proxy can also be in front of a Unix socket.
