@@ -20,6 +20,8 @@ WHOLE = {"conformance", "fight"}
 
 # As in tests/simulation/tests.rs.
 SEEDS = range(200)
+HAND_OVERS = [str(seed) for seed in range(78)]
+HAND_OVERS += ["2 --stride 1", "1 --stride 10", "25 --count 4 --stride 60", "0 --stride 40"]
 
 
 @dataclass
@@ -88,7 +90,9 @@ class Check:
 
 
 def simulation(tree: Path, target: Path) -> list[Check]:
-    return [Check(f"simulation {seed}", [str(target / "debug/simulate"), str(seed)], tree) for seed in SEEDS]
+    program = str(target / "debug/simulate")
+    commands = [str(seed) for seed in SEEDS] + [f"{arguments} --hand-over" for arguments in HAND_OVERS]
+    return [Check(f"simulation {command}", [program, *command.split()], tree) for command in commands]
 
 
 def tests(tree: Path, programs: list[Program]) -> list[Check]:

@@ -34,6 +34,29 @@ fn the_first_seeds_pass() {
     }
 }
 
+/// Each story keeps its lock closed as long after restarts as without them. The first story comes
+/// again at the end, so none is left out.
+#[test]
+fn a_hand_over_changes_nothing_that_protects_a_holder() {
+    let (passed, printed) = simulate("0 --count 78 --hand-over", "");
+    assert!(passed && printed.contains("stories with LeaseExpires: 2\n"), "{printed}");
+}
+
+/// On a file server, the daemon is killed with its keeper at each step of a restart. Other faults
+/// come at some steps.
+#[test]
+fn a_fault_during_a_hand_over_frees_no_lock_early() {
+    for (arguments, counted) in [
+        ("2 --stride 1", "KillWithKeeper: 1"),
+        ("1 --stride 10", "KillWithKeeper: 1"),
+        ("25 --count 4 --stride 60", "CrashLoop: 4"),
+        ("0 --stride 40", "LeaseExpires: 1"),
+    ] {
+        let (passed, printed) = simulate(&format!("{arguments} --hand-over"), "");
+        assert!(passed && printed.contains(&format!("stories with {counted}\n")), "{printed}");
+    }
+}
+
 /// Every message and log line comes at the same microsecond, and printing them changes nothing.
 #[test]
 fn a_seed_repeats_exactly() {

@@ -4,13 +4,15 @@ use std::cell::{Cell, RefCell};
 
 use crate::descriptor::Object;
 use crate::process::Pid;
-use crate::thread::{self, SECOND, now_us, sleep};
+use crate::thread::{self, MS, SECOND, now_us, sleep};
 use crate::{Errno, Result, random};
 
 /// Where every host mounts the shared directory.
 pub const MOUNT_POINT: &str = "/locks";
 /// How long the file server keeps the locks of a host that it does not hear from.
 pub const LEASE_US: u64 = 30 * SECOND;
+/// How long a call waits after [`Host::calls_before_pause`], so that a fault can be aimed at it.
+pub const PAUSE_US: u64 = 2 * MS;
 /// The wall clock when the simulation begins.
 pub const START_UNIX_US: u64 = 1_800_000_000 * SECOND;
 
@@ -41,6 +43,8 @@ pub struct Host {
     pub expired_leases: Cell<u64>,
     /// How many locks it has asked for.
     pub lock_calls: Cell<u64>,
+    /// If set, this many more file calls pass. The next one clears it, and waits for [`PAUSE_US`].
+    pub calls_before_pause: Cell<Option<u64>>,
     /// What its service manager keeps open for the next process (sd_notify(3), FDSTORE=1).
     pub descriptor_store: RefCell<Vec<(String, Object)>>,
     /// How many descriptors fit there. The manager closes others without a word.
@@ -98,10 +102,19 @@ impl Host {
     /// Makes a call on the shared directory. Other threads run before it takes effect, and before
     /// its result arrives. An injected failure has this errno, and no effect.
     pub(crate) fn call<T>(&self, failure: Option<Errno>, effect: impl FnOnce() -> Result<T>) -> Result<T> {
+        self.pause_if_due();
         self.travel();
         let result = failure.filter(|_| random::one_in(self.fail_one_in.get())).map_or_else(effect, Err);
         self.travel();
         result
+    }
+
+    fn pause_if_due(&self) {
+        let Some(calls) = self.calls_before_pause.get() else { return };
+        self.calls_before_pause.set(calls.checked_sub(1));
+        if calls == 0 {
+            sleep(PAUSE_US);
+        }
     }
 
     fn travel(&self) {

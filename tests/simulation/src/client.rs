@@ -191,6 +191,18 @@ impl Client {
         }
     }
 
+    /// The reply if it has come, even if the client has given its daemon up meanwhile.
+    pub(crate) fn late_reply(&mut self, id: u64) -> Option<Value> {
+        self.read();
+        self.replies.remove(&id)
+    }
+
+    /// Shows the daemon the end of the stream, as a proxy does that has lost the client.
+    pub(crate) fn shut_down(&self) {
+        trace::event(&self.name, "FAULT", "its proxy closes the daemon's side");
+        socket::shut_down(self.socket).expect("it is open");
+    }
+
     /// Keeps the session alive for this long, or until it is lost.
     pub(crate) fn idle(&mut self, us: u64) {
         self.reply(0, now_us() + us);

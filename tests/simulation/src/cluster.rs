@@ -33,7 +33,10 @@ struct Cluster {
 
 thread_local!(static CLUSTER: RefCell<Cluster> = RefCell::default());
 
-pub(crate) fn start() {
+/// Returns the options for the times of a host's next process.
+pub(crate) type TimeOptions = fn(Node) -> String;
+
+pub(crate) fn start(time_options: TimeOptions) {
     for number in 0..plan().daemons {
         let is_remote = plan().is_nfs;
         let uptime_us = 1000 * SECOND + if is_remote { within(0..1_000_000 * SECOND) } else { 0 };
@@ -49,7 +52,7 @@ pub(crate) fn start() {
         CLUSTER.with_borrow_mut(|cluster| cluster.nodes.push(node));
         let listener = socket::create();
         socket::listen(listener, &node.socket()).expect("the path is new");
-        thread::spawn(thread::pid(), "service manager", move || node.supervise(listener));
+        thread::spawn(thread::pid(), "service manager", move || node.supervise(listener, time_options));
     }
 }
 
@@ -101,12 +104,13 @@ impl Node {
         all.into_iter().filter(|(node, _)| *node == self).map(|(_, until_us)| until_us).max().unwrap_or(0)
     }
 
-    fn supervise(self, listener: descriptor::Fd) {
+    fn supervise(self, listener: descriptor::Fd, time_options: TimeOptions) {
         let threads = within(1..3);
         let linger = pick(&["", "", "--linger=0"]);
         loop {
             // The times may change with a restart, too.
-            let command = format!("distrilockd -d {MOUNT_POINT} --threads={threads} {} {linger}", time_options());
+            let times = time_options(self);
+            let command = format!("distrilockd -d {MOUNT_POINT} --threads={threads} {times} {linger}");
             let pid =
                 process::spawn(self.0, sim_daemon::main, command.split_whitespace().map(OsString::from).collect());
             pid.descriptors().insert(0, descriptor::object(listener).expect("it stays open"));
@@ -140,7 +144,7 @@ pub(crate) fn delay_option_us_max() -> u64 {
 
 /// `--dead-after` and `--lock-delay`. A lock delay is never shorter than a job needs, since that is
 /// the administrator's own risk (docs/concepts/safety.md, "What is not covered").
-fn time_options() -> String {
+pub(crate) fn any_time_options(_: Node) -> String {
     let needed_s = plan().delay_us_max().div_ceil(SECOND);
     let dead_after_s = pick(&[12, 45, needed_s + 1, needed_s + 1]);
     if one_in(4) {

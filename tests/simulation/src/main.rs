@@ -8,6 +8,7 @@ mod cluster;
 mod delays;
 mod excuses;
 mod faults;
+mod hand_over;
 mod job;
 mod lasting;
 mod link;
@@ -25,9 +26,12 @@ mod trace;
 mod witness;
 
 use std::io;
+use std::num::NonZeroUsize;
 use std::process::ExitCode;
 
 use clap::Parser;
+
+use crate::hand_over::Round;
 
 /// Simulates daemons of distrilock, and checks what their clients see.
 #[derive(Parser)]
@@ -49,6 +53,15 @@ struct Options {
     /// For how many simulated seconds jobs and faults begin
     #[arg(long, default_value_t = 10)]
     duration: u64,
+    /// Compare the seed's story with and without a restart before its fault
+    #[arg(long, conflicts_with_all = ["trace", "duration"])]
+    hand_over: bool,
+    /// Also try that fault at every Nth step of the restart
+    #[arg(long, value_name = "N", requires = "hand_over")]
+    stride: Option<NonZeroUsize>,
+    /// Play one round of --hand-over: no-restart, no-fault, after-restarts, or the number of a step
+    #[arg(long, conflicts_with_all = ["count", "hand_over"])]
+    round: Option<Round>,
     /// Print every message, fault and log line
     #[arg(long, conflicts_with = "count")]
     trace: bool,
@@ -60,8 +73,16 @@ fn main() -> io::Result<ExitCode> {
         return seeds::run_many(&options, count);
     }
     let Options { seed, duration, .. } = options;
-    trace::start(options.trace, format!("cargo simulate {seed} --duration {duration} --trace"));
-    scenario::run(seed, duration);
+    if options.hand_over {
+        return Ok(hand_over::compare(seed, options.stride));
+    }
+    if let Some(round) = options.round {
+        trace::start(options.trace, hand_over::command(seed, round, duration));
+        hand_over::play(seed, round, duration);
+    } else {
+        trace::start(options.trace, format!("cargo simulate {seed} --duration {duration} --trace"));
+        scenario::run(seed, duration);
+    }
     trace::print_summary();
     // The simulated threads must not be unwound.
     std::process::exit(0)

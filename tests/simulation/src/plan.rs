@@ -66,9 +66,17 @@ pub(crate) struct Plan {
     pub(crate) times_pauses_of_names: bool,
 }
 
+static PLAN: OnceLock<Plan> = OnceLock::new();
+
 pub(crate) fn plan() -> &'static Plan {
-    static PLAN: OnceLock<Plan> = OnceLock::new();
     PLAN.get_or_init(Plan::choose)
+}
+
+/// Changes what the seed has chosen. Call it before anybody reads the plan.
+pub(crate) fn adjust(change: impl FnOnce(&mut Plan)) {
+    let mut plan = Plan::choose();
+    change(&mut plan);
+    PLAN.set(plan).expect("nobody has read the plan");
 }
 
 /// Whether to use a feature this time: once in `count` times, if the seed has it.

@@ -32,7 +32,7 @@ pub(crate) fn run(seed: u64, duration_s: u64) {
 fn play() -> u8 {
     trace::event("the seed", "chooses", &format!("{:?}", plan()));
     thread::preempt_one_in(plan().preempt_one_in);
-    cluster::start();
+    cluster::start(cluster::any_time_options);
     sleep(SECOND);
     operator::reset();
     operator::add_spares();

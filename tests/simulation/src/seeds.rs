@@ -45,11 +45,24 @@ fn lock(progress: &Mutex<Progress>) -> MutexGuard<'_, Progress> {
     progress.lock().expect("no worker panics")
 }
 
+/// The command line of the process for one seed.
+fn arguments(options: &Options, seed: u64) -> Vec<String> {
+    let mut arguments = vec![seed.to_string()];
+    if options.hand_over {
+        arguments.push("--hand-over".to_owned());
+    } else {
+        arguments.push(format!("--duration={}", options.duration));
+    }
+    if let Some(stride) = options.stride {
+        arguments.push(format!("--stride={stride}"));
+    }
+    arguments
+}
+
 fn work(options: &Options, progress: &Mutex<Progress>) -> io::Result<()> {
     loop {
         let Some(seed) = lock(progress).next_seed(options) else { return Ok(()) };
-        let arguments = [seed.to_string(), format!("--duration={}", options.duration)];
-        let output = Command::new(env::current_exe()?).args(arguments).output()?;
+        let output = Command::new(env::current_exe()?).args(arguments(options, seed)).output()?;
         lock(progress).add(seed, &output)?;
     }
 }
