@@ -460,7 +460,7 @@ fn waiters_outlast_changes_and_other_modes() {
     let mut reader = tries(&one, json!({"op": "acquire", "lock": POOL, "mode": "shared"}), "granted");
     add_members(&other, &["a2", "a3"]);
     tries(&one, want(1, "a"), "mismatch");
-    // The other daemon names the reader's mode only if the try arrives while it polls for its waiter.
+    // The other daemon names the reader's mode only if the try meets a poll for its waiter.
     let refusal = got(&V1::connect(&other).request(want(1, "a")));
     assert!(refusal == "busy" || refusal == "mismatch", "{refusal}");
     reader.release(POOL);

@@ -27,8 +27,8 @@ struct Outcome {
     is_past_last_step: bool,
 }
 
-/// Plays a seed's story without a restart, and after restarts. With a `stride`, the fault also comes
-/// at steps of a restart that are so far apart. Prints the first failure, or what it has counted.
+/// Plays a seed's story without a restart, and after restarts. With a `stride`, the fault also
+/// comes at steps of a restart that are so far apart. Prints the first failure, or its counts.
 pub(crate) fn compare(seed: u64, stride: Option<NonZeroUsize>) -> ExitCode {
     match check_rounds(seed, stride) {
         Ok(steps) => {

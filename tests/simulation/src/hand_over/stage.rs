@@ -93,14 +93,14 @@ fn main() -> u8 {
     0
 }
 
-/// Later processes mostly have shorter times than the one that has admitted the holder. None has a
-/// `--lock-delay`, by which an administrator cuts the protection short on purpose.
+/// Later processes mostly have shorter times than the one that admitted the holder. None has
+/// a `--lock-delay`, by which an administrator cuts the protection short on purpose.
 fn time_options(_: Node) -> String {
     let (story, ..) = script();
     let options = match story.timing {
         // Its lock delay is the daemon's `--stop-time`, so that stays the same.
         None => "",
-        // A kick gives more time than this holder needs, and a short `--dead-after` rightly caps it.
+        // A kick gives more time than the holder needs, which a short `--dead-after` caps.
         Some(_) if story.fault == Event::Kick => "--stop-time=2",
         Some(_) if HAS_HOLDER.get() => "--stop-time=2 --dead-after=4",
         Some(SLOW_TO_STOP) => "--stop-time=20 --storage-silence=8",

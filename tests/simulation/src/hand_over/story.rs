@@ -27,7 +27,7 @@ pub(super) enum Event {
 }
 
 impl Event {
-    /// Whether it matters at which step of a restart it happens. A message only waits in its socket.
+    /// Whether it matters at which step of a restart it happens. A message just waits.
     pub(super) fn hits_daemon(self) -> bool {
         matches!(self, Self::Stop | Self::Kill | Self::KillWithKeeper | Self::CrashLoop | Self::LeaseExpires)
     }
@@ -44,7 +44,7 @@ pub(super) struct Story {
     pub(super) fault: Event,
 }
 
-/// Its lock delay is far longer than the daemons' `--stop-time`, which a forgetful process falls back to.
+/// Its lock delay is far longer than `--stop-time`, which a forgetful process falls back to.
 const SLOW: Timing = Timing { silence_us: 5 * SECOND, stop_us: 5 * SECOND };
 
 /// It needs most of the lease to stop. Only the first process is configured for that.
