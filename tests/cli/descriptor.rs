@@ -1,7 +1,7 @@
 //! `distrilock lock --fd`, in what flock(1) does not have: names, losses and refusals.
 //! `flock_twins` has the rest.
 
-use distrilock_testing::{command, ended, eventually, lacks_namespace, lacks_program, not_run};
+use distrilock_testing::{command, ended, eventually, lacks_namespace, lacks_program, not_run, write_program};
 use nix::sys::signal::{Signal, killpg};
 use serde_json::json;
 
@@ -121,6 +121,7 @@ fn a_refusal_has_its_status_and_its_reason() {
         ("distrilock lock --fd 3 --json y >&2", 65, "\"held\":false"),
         ("distrilock lock --unlock --fd 3", 65, "descriptor 3 is not open"),
         ("echo | distrilock lock --fd 0 y", 65, "it is a pipe"),
+        ("distrilock lock --fd 8 8</dev/null", 65, "give the lock a name"),
         ("distrilock lock --fd 8 y 8</dev/zero", 65, "or a device"),
         ("distrilock lock --fd 8 y 8</proc/version", 65, "not known to be local"),
         ("distrilock run y distrilock lock --fd 9 y", 65, "around this command"),
@@ -173,6 +174,57 @@ fn names_and_lock_options_work_on_a_descriptor() {
         assert_eq!((run.out.as_str(), run.err.as_str()), (expected, ""), "{script}");
         running.tree.goes();
     }
+}
+
+/// After a kick, the script's trap unlocks, one child closes the descriptor, and another has the
+/// name of our holder. The next job starts only when all of them have been killed.
+#[test]
+fn nothing_that_the_work_does_after_a_loss_frees_the_lock() {
+    let place = Place::new("sh");
+    write_program(&place.folder.path().join("lock-holder"), "#!/bin/sh\ntrap '' TERM; echo named; read line <>idle");
+    let script = place.start(
+        "exec 9>file; distrilock lock --fd 9 --kill-after 1 x || exit
+         trap 'distrilock lock --unlock --fd 9; exit' TERM
+         mkfifo idle; ./lock-holder &
+         sh -c 'trap \"exec sleep 1001 9>&-\" TERM; echo closes; read line <>idle' &
+         wait",
+    );
+    script.says("named");
+    script.says("closes");
+    let _kick = place.kick();
+    assert_eq!(place.competitor().request(json!({"op": "acquire", "lock": "x", "wait_ms": 40_000}))["ok"], true);
+    for work in ["/bin/sh ./lock-holder", "sleep 1001", "sh -c"] {
+        assert_eq!(script.tree.find(work), None, "{work}");
+    }
+}
+
+/// As under flock(1), an unlock does nothing to a line that is still waiting.
+#[test]
+fn a_waiting_line_keeps_its_lock_after_an_unlock() {
+    let place = Place::new("sh");
+    let mut competitor = place.competitor();
+    competitor.acquire("x");
+    let mut script = place.start(
+        "exec 9>file; distrilock lock --fd 9 x &
+         until_exists waits; distrilock lock --unlock --fd 9; echo unlocked
+         wait; distrilock run -w 0.2 x echo free || echo held",
+    );
+    place.has_waiters(1);
+    place.create("waits");
+    script.says("unlocked");
+    competitor.release("x");
+    assert_eq!(script.end().out, "unlocked\nheld\n");
+}
+
+/// The shell has redirected its stderr for a while before the loss.
+#[test]
+fn a_loss_is_reported_after_a_redirected_command() {
+    let place = Place::new("sh");
+    let mut script =
+        place.start("exec 9>file; distrilock lock --fd 9 x; { sleep 0.2; } 2>/dev/null; echo works; sleep 1001; :");
+    script.says("works");
+    let _kick = place.kick();
+    assert!(script.end().err.contains("ending the script"), "{}", script.err());
 }
 
 #[test]

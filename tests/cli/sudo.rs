@@ -167,13 +167,16 @@ fn an_inner_run_knows_the_outer_one() {
 #[ignore = "needs root and sudo"]
 fn a_descriptor_does_not_cross_to_another_user() {
     let as_daemon = "setpriv --reuid=1 --regid=1 --clear-groups";
-    for (line, reason) in [
-        ("sudo $D $S lock --fd 9 x 9</dev/null".to_owned(), "is not open"),
-        (format!("sudo sh -c \"exec 9</dev/null; {as_daemon} $D $S lock --fd 9 x; exit\""), "another user's"),
+    let as_root = |script: String| format!("sudo sh -c \"exec 9</dev/null; {script}; exit\"");
+    for (line, status, reason) in [
+        ("sudo $D $S lock --fd 9 x 9</dev/null".to_owned(), "65", "is not open"),
+        (as_root(format!("{as_daemon} $D $S lock --fd 9 x")), "65", "another user's"),
+        (as_root(format!("$D $S lock --fd 9 x; {as_daemon} $D $S lock --fd 9 x")), "77", "another user has put"),
+        (as_root(format!("$D $S lock --fd 9 x; {as_daemon} $D $S lock -u --fd 9")), "77", "another user has put"),
     ] {
         let place = Place::new("!use_pty");
         let running = place.start(&line);
-        assert_eq!(place.status(&running), "65", "{line}: {}", running.out());
+        assert_eq!(place.status(&running), status, "{line}: {}", running.out());
         running.says(reason);
     }
 }

@@ -56,7 +56,8 @@ pub(crate) struct LockOptions {
     pub(crate) pid: Option<Pid>,
 
     /// What becomes of that process if the lock is lost: signal:SIG, or warn, which only prints a
-    /// message. Default: warn; with --fd or --until-exit, the script is ended
+    /// message. Default: warn; with --fd or --until-exit, the script is ended. With --fd, all
+    /// processes that have the descriptor get the signal
     #[arg(long, value_name = "WHAT", requires = "process", value_parser = values::on_lost_of_process, help_heading = OF_LOCK)]
     pub(crate) on_lost: Option<OnLost>,
 

@@ -3,7 +3,8 @@
 //! than here (pid_namespaces(7)). And it may hide other users' processes (`hidepid` of proc(5)).
 
 use std::collections::HashMap;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use nix::errno::Errno;
@@ -18,11 +19,21 @@ pub(crate) const GUARD_NAME: &str = "lock-guard";
 /// What the process table calls a detached holder of `lock`, for the same reason.
 pub(crate) const HOLDER_NAME: &str = "lock-holder";
 
+/// The first argument that makes a process of our program that holder. Users do not type it.
+pub(crate) const HOLDER_WORD: &str = "lock:holder";
+
 /// No process has more ancestors than that.
 const GENERATIONS_MAX: usize = 4096;
 
 /// `PF_FORKNOEXEC` among a process's flags, which ps(1) shows as "forked but didn't exec".
 const FORKED_WITHOUT_EXEC: u64 = 0x40;
+
+/// How a file is open. The permissions of its link in /proc/PID/fd show that (proc_pid_fd(5)).
+#[derive(Clone, Copy)]
+pub(crate) enum Access {
+    Read = 0o400,
+    Write = 0o200,
+}
 
 /// A process as /proc lists it.
 #[derive(Clone, Copy)]
@@ -135,6 +146,17 @@ fn descends(mut from: i32, to: i32) -> Option<bool> {
     None
 }
 
+/// The numbers of all processes in /proc.
+fn listed_numbers() -> io::Result<Vec<i32>> {
+    let mut numbers = Vec::new();
+    for name in fs::read_dir("/proc")? {
+        if let Ok(number) = name?.file_name().to_string_lossy().parse() {
+            numbers.push(number);
+        }
+    }
+    Ok(numbers)
+}
+
 fn entry(listed: i32) -> Option<ListedProcess> {
     try_entry(listed).ok().flatten()
 }
@@ -186,16 +208,15 @@ impl ProcessHandle {
         Self::find(Numbering::read()?.us)
     }
 
-    /// All living processes that /proc shows. There are none if it cannot be read.
+    /// All living processes that /proc shows, and that can be read.
     pub(crate) fn all() -> Vec<Self> {
-        Self::try_all().unwrap_or_default()
+        listed_numbers().unwrap_or_default().into_iter().filter_map(Self::find).collect()
     }
 
     /// Like [`Self::all`], for those who must not take a failure to read for the end of a process.
     pub(crate) fn try_all() -> io::Result<Vec<Self>> {
         let mut all = Vec::new();
-        for name in fs::read_dir("/proc")? {
-            let Ok(listed) = name?.file_name().to_string_lossy().parse() else { continue };
+        for listed in listed_numbers()? {
             if let Some(found) = try_entry(listed)?
                 && found.alive
             {
@@ -342,6 +363,19 @@ impl ProcessHandle {
         if function.is_empty() || function == "0" { None } else { Some(function) }
     }
 
+    /// What /proc calls the files that it has open in this way. Only their links are read, since a
+    /// look at a file itself can wait for a file server.
+    pub(crate) fn files(self, access: Access) -> Vec<PathBuf> {
+        let mut files = Vec::new();
+        for descriptor in fs::read_dir(self.file("fd")).into_iter().flatten().flatten() {
+            let (Ok(link), Ok(target)) = (descriptor.metadata(), fs::read_link(descriptor.path())) else { continue };
+            if link.mode() & access as u32 != 0 {
+                files.push(target);
+            }
+        }
+        files
+    }
+
     /// The path of one of its files in /proc.
     pub(crate) fn file(self, name: &str) -> String {
         format!("/proc/{}/{name}", self.listed)
@@ -375,9 +409,9 @@ pub(crate) fn descendants() -> Vec<Descendant> {
 
 /// The living descendants, except for `others` and what descends from them.
 pub(crate) fn descendants_without(others: &[Descendant]) -> Vec<Descendant> {
-    let (Some(numbering), Ok(names)) = (Numbering::read(), fs::read_dir("/proc")) else { return Vec::new() };
-    let numbers = names.filter_map(|name| name.ok()?.file_name().to_str()?.parse::<i32>().ok());
-    let all: HashMap<i32, ListedProcess> = numbers.filter_map(|listed| Some((listed, entry(listed)?))).collect();
+    let (Some(numbering), Ok(numbers)) = (Numbering::read(), listed_numbers()) else { return Vec::new() };
+    let all: HashMap<i32, ListedProcess> =
+        numbers.into_iter().filter_map(|listed| Some((listed, entry(listed)?))).collect();
     let is_other = |listed: i32, process: &ListedProcess| {
         others.iter().any(|other| (other.listed, other.started) == (listed, process.started))
     };

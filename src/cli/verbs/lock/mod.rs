@@ -38,6 +38,7 @@ use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::values::OnLost;
 use crate::cli::options::{LockOptions, ServerOptions};
 use crate::cli::process::exec::{close_inherited, open_descriptors};
+use crate::cli::process::process_list::HOLDER_WORD;
 use crate::cli::status;
 use crate::cli::text::output::{self, escaped};
 use distrilock_client::{Client, RequestError};
@@ -54,7 +55,7 @@ pub(super) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
     let status = match arguments.get(1)?.to_str()? {
         heir::WORD => heir::main(&arguments[2..]),
         stuck_wait::WORD => stuck_wait::witness(&arguments[2..]),
-        detached::holder::WORD => detached::holder::main(&arguments[2..]),
+        HOLDER_WORD => detached::holder::main(&arguments[2..]),
         _ => return None,
     };
     status.or_else(|| {

@@ -13,7 +13,7 @@ pub(super) enum HolderError {
     Killed,
     #[error(
         "this shell does not hold {0}: a lock belongs to the shell or subshell that has run {DISTRILOCK} lock \
-         --until-exit, with the same names"
+         --until-exit, with the same names; a lock on a descriptor is released with --fd"
     )]
     NotHeld(String),
     #[error(

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::super::json;
 use super::super::outcome::time_to_stop;
-use super::holder_socket::{Answer, Asker, Question};
+use super::holder_socket::{Answer, Asker, EarlierHold, Question};
 use super::work::Work;
 use crate::base::rest::Rest;
 use crate::cli::error::describe_loss;
@@ -49,7 +49,8 @@ impl<'a> Hold<'a> {
             let asker = tokio::select! {
                 biased;
                 lost = self.lock.held.lost() => {
-                    // A script that survives this must not be told that it has the lock.
+                    // A script that survives this must not be told that it has the lock. Nor may
+                    // an unlock in its trap free the lock while the rest of its work is stopping.
                     drop(listener);
                     return self.after_loss(&lost).await;
                 }
@@ -75,7 +76,7 @@ impl<'a> Hold<'a> {
             return asker.answer(&Answer::Denied);
         }
         let acquire = &self.options.acquire;
-        asker.answer(&Answer::Held { request: acquire.typed(), line: json::held(&self.lock, acquire) });
+        asker.answer(&Answer::Held(EarlierHold { request: acquire.typed(), line: json::held(&self.lock, acquire) }));
     }
 
     /// Tells the script. The connection stays open meanwhile, so that nobody else gets the lock

@@ -35,9 +35,6 @@ use crate::cli::text::{output, stderr};
 use distrilock_client::Client;
 use distrilock_client::readiness::watched;
 
-/// The first argument that makes a process of our program the holder. Users do not type it.
-pub(in crate::cli::verbs::lock) const WORD: &str = "lock:holder";
-
 /// Runs the holder, and returns its exit status, or `None` for invalid arguments.
 pub(in crate::cli::verbs::lock) fn main(arguments: &[OsString]) -> Option<u8> {
     let line = CommandLine::parse_run_first(&[&[OsString::from("distrilock")], arguments].concat()).ok()?;

@@ -43,19 +43,20 @@ pub(super) enum Question {
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Answer {
-    /// With the request as it can be typed, and the line of `--json`.
-    Held {
-        request: String,
-        line: Value,
-    },
+    Held(EarlierHold),
     Released,
     Denied,
+    /// No holder says this. The socket is another user's, so its answer would prove nothing.
+    Untrusted,
 }
 
 /// A lock that an earlier line has taken for the same work.
+#[derive(Serialize, Deserialize)]
 pub(super) struct EarlierHold {
-    request: String,
-    line: Value,
+    /// The request as it can be typed.
+    pub(super) request: String,
+    /// The line of `--json`.
+    pub(super) line: Value,
 }
 
 impl EarlierHold {
@@ -105,19 +106,6 @@ impl HolderAddress {
         addresses
     }
 
-    /// Whether a holder listens here, even another user's.
-    pub(super) fn is_in_use(&self) -> bool {
-        local_socket::names_with(&self.name).contains(&self.name)
-    }
-
-    /// The lock of the holder that listens here, if there is one.
-    pub(super) fn earlier_hold(&self) -> Result<Option<EarlierHold>, HolderError> {
-        match self.ask(Question::Status).map_err(HolderError::NoAnswer)? {
-            Some(Answer::Held { request, line }) => Ok(Some(EarlierHold { request, line })),
-            Some(Answer::Released | Answer::Denied) | None => Ok(None),
-        }
-    }
-
     pub(super) fn listen(&self) -> io::Result<UnixListener> {
         local_socket::listen(&self.name)
     }
@@ -130,7 +118,7 @@ impl HolderAddress {
         };
         // A stranger must not make the script believe that it has the lock.
         if !is_trusted(listener.uid()) {
-            return Ok(None);
+            return Ok(Some(Answer::Untrusted));
         }
         let mut answer = Vec::new();
         match stream.write_all(&[question as u8]).and_then(|()| stream.read_to_end(&mut answer)) {

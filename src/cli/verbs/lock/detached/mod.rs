@@ -36,7 +36,7 @@ use crate::cli::error::CommandError;
 use crate::cli::options::{LockOptions, ServerOptions};
 use crate::cli::process::descriptor_passing;
 use crate::cli::process::exec::OWN_PROGRAM;
-use crate::cli::process::process_list::HOLDER_NAME;
+use crate::cli::process::process_list::{HOLDER_NAME, HOLDER_WORD};
 use crate::cli::status;
 use error::HolderError;
 
@@ -55,7 +55,7 @@ pub(super) fn lock(options: &LockOptions, arguments: &[OsString]) -> Result<u8, 
             descriptor_passing::send(link.as_raw_fd(), number, 0)?;
         }
         let mut command = Command::new(OWN_PROGRAM);
-        command.arg0(HOLDER_NAME).arg(holder::WORD).args(arguments).stdin(OwnedFd::from(holders_end));
+        command.arg0(HOLDER_NAME).arg(HOLDER_WORD).args(arguments).stdin(OwnedFd::from(holders_end));
         io::Result::Ok((link, command.spawn()?))
     };
     let (mut link, mut holder) = start().map_err(CommandError::system("start the process that holds the lock"))?;

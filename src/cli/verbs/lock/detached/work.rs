@@ -96,7 +96,7 @@ impl Work {
         }
     }
 
-    /// Sends a signal to all of it.
+    /// Sends all of it a signal that is to stop it.
     pub(super) fn signal(&mut self, signal: Signal) {
         match self {
             Self::Descriptor(work) => work.signal(signal),
@@ -107,7 +107,7 @@ impl Work {
     /// Sends the signal of `--on-lost`.
     pub(super) fn notify(&mut self, signal: Signal) {
         match self {
-            Self::Descriptor(work) => work.signal(signal),
+            Self::Descriptor(work) => work.notify(signal),
             Self::Script(work) => work.signal_shell(signal),
         }
     }

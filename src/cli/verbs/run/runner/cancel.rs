@@ -154,7 +154,9 @@ fn is_left_behind(process: ProcessHandle) -> bool {
 /// later step does not count, since it is younger than the orphan.
 fn has_living_shell(orphan: ProcessHandle, mark: &str, own_processes: usize) -> bool {
     let Some(value) = variable(mark) else { return false };
-    for process in ProcessHandle::all() {
+    // Without the list, nothing shows that the step has been cancelled.
+    let Ok(all) = ProcessHandle::try_all() else { return true };
+    for process in all {
         if !process.is_older_than(orphan) || !process.shares_session_with(orphan) {
             continue;
         }

@@ -16,6 +16,8 @@ pub(in crate::cli::verbs::lock::detached) enum DescriptorError {
     Unfit { number: RawFd, why: Unfit },
     #[error("{who}, so the work could not be stopped if the lock is lost; use: exec {DISTRILOCK} run {locks} -- CMD")]
     Unstoppable { who: &'static str, locks: String },
+    #[error("another user has put this lock on descriptor {0}, and only that user can take it again or release it")]
+    OfOtherUser(RawFd),
     #[error("descriptor {number} does not hold {names}")]
     NotHeld { number: RawFd, names: String },
 }
@@ -31,7 +33,7 @@ pub(in crate::cli::verbs::lock::detached) enum Unfit {
     Locked,
     #[error("/proc does not show who has it open")]
     NotShown,
-    #[error("its file has no path")]
+    #[error("its file has no path that could name the lock")]
     NoPath,
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -41,6 +43,7 @@ impl VerbError for DescriptorError {
     fn status(&self) -> Option<u8> {
         Some(match self {
             Self::NotOpen(_) | Self::Unfit { .. } | Self::Unstoppable { .. } => status::REFUSED,
+            Self::OfOtherUser(_) => status::DENIED,
             Self::NotHeld { .. } => status::BUSY,
         })
     }

@@ -54,6 +54,10 @@ pub(super) fn open_again(file: &File) -> Result<File, Unfit> {
 pub(super) fn path_of(file: &File) -> Result<PathBuf, Unfit> {
     let path = fs::read_link(link_of(file))?;
     let ours = file.metadata()?;
+    // All scripts that forget their NAME would share one lock.
+    if is_null(&ours) {
+        return Err(Unfit::NoPath);
+    }
     if fs::metadata(&path).is_ok_and(|found| found.dev() == ours.dev() && found.ino() == ours.ino()) {
         return Ok(path);
     }

@@ -50,7 +50,7 @@ impl Marker {
         Self::parse_all(&read_text(format!("/proc/self/fdinfo/{descriptor}")).unwrap_or_default())
     }
 
-    /// Takes it off the open file, which ends its lock for all who have the descriptor.
+    /// Takes it off the open file.
     pub(super) fn remove(self, file: &File) -> io::Result<()> {
         fcntl(file, FcntlArg::F_OFD_SETLK(&self.request(F_UNLCK)))?;
         Ok(())

@@ -19,7 +19,7 @@ use nix::unistd::Pid;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::HolderError;
-use super::holder_socket::{HolderAddress, Question};
+use super::holder_socket::{Answer, HolderAddress, Question};
 use crate::base::rest::Rest;
 use crate::cli::error::CommandError;
 use crate::cli::options::names::Names;
@@ -60,6 +60,8 @@ pub(super) struct DescriptorWork {
     /// The outermost process above the command that has the descriptor.
     pid: Pid,
     sharers: Sharers,
+    /// Those that have been told to stop after a loss, in the order of their signals.
+    stopping: Vec<ProcessHandle>,
     has_stderr: bool,
     report_at: Instant,
 }
@@ -89,8 +91,17 @@ impl DescriptorWork {
         let marker = Marker::place(&copy).map_err(unfit)?;
         let sharers = Sharers::above(command, marker);
         let pid = sharers.known().iter().find_map(|process| process.pid()).unwrap_or_else(Pid::this);
-        let report_at = Instant::now();
-        let work = Self { number, marker, copy: Some(copy), other, pid, sharers, has_stderr: true, report_at };
+        let work = Self {
+            number,
+            marker,
+            copy: Some(copy),
+            other,
+            pid,
+            sharers,
+            stopping: Vec::new(),
+            has_stderr: true,
+            report_at: Instant::now(),
+        };
         // With `--on-lost`, the user has said that nothing is to be stopped.
         if options.on_lost.is_none()
             && let Some(who) = work.unstoppable(command)
@@ -162,11 +173,22 @@ impl DescriptorWork {
     }
 
     pub(super) fn has_ended(&self) -> bool {
-        self.marker.is_gone(&self.other)
+        self.marker.is_gone(&self.other) && !self.stopping.iter().any(|process| process.is_alive())
     }
 
+    /// Stops those that have the descriptor. One that closes it while it cleans up is still waited
+    /// for, and killed.
     pub(super) fn signal(&mut self, signal: Signal) {
-        self.sharers.signal(signal);
+        self.stopping.retain(|process| process.is_alive());
+        for process in &self.stopping {
+            let _ = process.signal(signal);
+        }
+        let more = self.sharers.signal(signal, &self.stopping);
+        self.stopping.extend(more);
+    }
+
+    pub(super) fn notify(&mut self, signal: Signal) {
+        self.sharers.signal(signal, &[]);
     }
 
     /// Keeps stderr, for the message of a loss, only while the work has it too. cron, ssh, CI
@@ -222,27 +244,39 @@ pub(super) fn check_open(number: RawFd) -> Result<(), DescriptorError> {
 pub(super) fn unlock(number: RawFd, acquire: &AcquireOptions, servers: &ServerOptions) -> Result<(), CommandError> {
     check_open(number)?;
     let copy = File::from(descriptor_passing::copy_of(number).map_err(CommandError::system("copy the descriptor"))?);
-    let mut markers = Marker::all_on(number);
-    if !acquire.names.0.is_empty() && !markers.is_empty() {
-        markers.retain(|marker| HolderAddress::new(acquire, servers, &marker.name()).is_in_use());
-        // The descriptor may hold the lock under another spelling, or at another server.
-        if markers.is_empty() {
-            return Err(DescriptorError::NotHeld { number, names: acquire.names.typed() }.into());
+    let markers = Marker::all_on(number);
+    if acquire.names.0.is_empty() {
+        for marker in markers {
+            for address in HolderAddress::all_for(&marker.name()) {
+                release(number, &copy, marker, &address)?;
+            }
+        }
+        return Ok(());
+    }
+    for marker in &markers {
+        if release(number, &copy, *marker, &HolderAddress::new(acquire, servers, &marker.name()))? {
+            return Ok(());
         }
     }
-    for marker in markers {
-        release(marker, &copy)?;
+    // The descriptor may hold the lock under another spelling, or at another server.
+    if markers.iter().any(|marker| !HolderAddress::all_for(&marker.name()).is_empty()) {
+        return Err(DescriptorError::NotHeld { number, names: acquire.names.typed() }.into());
     }
     Ok(())
 }
 
-/// Removes a marker, and waits until its holder has released the lock.
-fn release(marker: Marker, copy: &File) -> Result<(), CommandError> {
-    marker.remove(copy).map_err(CommandError::system("unlock the descriptor"))?;
-    for address in HolderAddress::all_for(&marker.name()) {
-        address.ask(Question::Status).map_err(HolderError::NoAnswer)?;
+/// Has a holder release its lock, and returns false if none listens at this address. The marker
+/// stays then: its line is still waiting, or needs it to stop the work after a loss.
+fn release(number: RawFd, copy: &File, marker: Marker, address: &HolderAddress) -> Result<bool, CommandError> {
+    match address.ask(Question::Unlock).map_err(HolderError::NoAnswer)? {
+        Some(Answer::Released) => {
+            // A marker without a holder does no harm, but a loop would pile them up.
+            let _ = marker.remove(copy);
+            Ok(true)
+        }
+        Some(Answer::Denied | Answer::Untrusted) => Err(DescriptorError::OfOtherUser(number).into()),
+        Some(Answer::Held(_)) | None => Ok(false),
     }
-    Ok(())
 }
 
 /// Whether one of these markers of the descriptor stands for the lock that the options ask for. A
@@ -258,9 +292,14 @@ fn holds_already(
     other_mode.shared = !other_mode.shared;
     for marker in markers {
         let address = HolderAddress::new(&options.acquire, servers, &marker.name());
-        let Some(earlier) = address.earlier_hold()? else { continue };
+        let earlier = match address.ask(Question::Status).map_err(HolderError::NoAnswer)? {
+            Some(Answer::Held(earlier)) => earlier,
+            // Our request would wait for a lock that we keep ourselves.
+            Some(Answer::Denied | Answer::Untrusted) => return Err(DescriptorError::OfOtherUser(number).into()),
+            Some(Answer::Released) | None => continue,
+        };
         if earlier.is_for(&other_mode) {
-            release(marker, copy)?;
+            release(number, copy, marker, &address)?;
             continue;
         }
         earlier.accept(options, format!("--fd {number}"))?;

@@ -5,7 +5,7 @@ use std::fs;
 use nix::sys::signal::Signal;
 
 use super::marker::Marker;
-use crate::cli::process::process_list::{HOLDER_NAME, ProcessHandle};
+use crate::cli::process::process_list::{Access, HOLDER_NAME, HOLDER_WORD, ProcessHandle};
 use distrilock_client::BackgroundProcess;
 use distrilock_protocol::limits::BACKGROUND_PROCESSES_MAX;
 
@@ -32,38 +32,40 @@ impl Sharers {
 
     /// Reads the descriptors of all processes.
     pub(super) fn search(&mut self) {
-        let Ok(mut found) = ProcessHandle::try_all() else { return };
+        let mut found = ProcessHandle::all();
         // The holder of another lock may have it as its stderr. To kill that one would free its
         // lock while its own work goes on.
-        found.retain(|process| has_open(*process, self.marker) && !process.is_called(HOLDER_NAME));
+        found.retain(|process| has_open(*process, self.marker) && !is_holder(*process));
         found.sort_by_key(|process| process.birth());
         self.known = found;
     }
 
-    /// Sends each a signal. A shell gets it before its commands, so that it does not go on to the
-    /// next one.
-    pub(super) fn signal(&mut self, signal: Signal) {
+    /// Sends a signal to each that is not `spared`, and returns those. A shell gets it before its
+    /// commands, so that it does not go on to the next one.
+    pub(super) fn signal(&mut self, signal: Signal, spared: &[ProcessHandle]) -> Vec<ProcessHandle> {
         // These come first, since a search can take seconds on a busy host.
         let mut signalled = Vec::new();
         for process in &self.known {
-            if has_open(*process, self.marker) {
+            if !spared.contains(process) && process.is_alive() && has_open(*process, self.marker) {
                 let _ = process.signal(signal);
                 signalled.push(*process);
             }
         }
         self.search();
         for process in &self.known {
-            if !signalled.contains(process) {
+            if !spared.contains(process) && !signalled.contains(process) {
                 let _ = process.signal(signal);
+                signalled.push(*process);
             }
         }
+        signalled
     }
 
-    /// Whether one of the known ones has the same stderr as this process. The links are compared,
-    /// since a look at the files themselves could wait for a file server.
+    /// Whether one of the known ones can write to our stderr. A shell moves that to another number
+    /// while a command is redirected.
     pub(super) fn one_has_our_stderr(&self) -> bool {
         let Ok(ours) = fs::read_link("/proc/self/fd/2") else { return false };
-        self.known.iter().any(|process| fs::read_link(process.file("fd/2")).is_ok_and(|its| its == ours))
+        self.known.iter().any(|process| process.files(Access::Write).contains(&ours))
     }
 
     /// The known ones, as `who` names them.
@@ -82,4 +84,8 @@ impl Sharers {
 
 fn has_open(process: ProcessHandle, marker: Marker) -> bool {
     marker.is_open_in(process).unwrap_or(false)
+}
+
+fn is_holder(process: ProcessHandle) -> bool {
+    process.arguments().starts_with(&[HOLDER_NAME.to_owned(), HOLDER_WORD.to_owned()])
 }

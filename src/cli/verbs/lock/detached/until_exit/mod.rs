@@ -128,7 +128,10 @@ impl ScriptWork {
 
 /// Releases the lock of the script that runs this command.
 pub(super) fn unlock(options: &LockOptions, servers: &ServerOptions) -> Result<(), CommandError> {
-    let ask = |shell| address_of(shell, options, servers).ask(Question::Unlock).map_err(HolderError::NoAnswer);
+    let ask = |shell| match address_of(shell, options, servers).ask(Question::Unlock) {
+        Ok(Some(Answer::Untrusted)) => Ok(None),
+        answer => answer.map_err(HolderError::NoAnswer),
+    };
     let this = ProcessHandle::this().ok_or(NoScriptError::Hidden)?;
     // A shell may become its last command, and then the lock is this very process's.
     let mut answer = ask(this)?;
@@ -145,7 +148,9 @@ pub(super) fn unlock(options: &LockOptions, servers: &ServerOptions) -> Result<(
     match answer {
         Some(Answer::Released) => Ok(()),
         Some(Answer::Denied) => Err(HolderError::Denied.into()),
-        Some(Answer::Held { .. }) | None => Err(HolderError::NotHeld(options.acquire.names.typed()).into()),
+        Some(Answer::Held(_) | Answer::Untrusted) | None => {
+            Err(HolderError::NotHeld(options.acquire.names.typed()).into())
+        }
     }
 }
 
@@ -154,7 +159,8 @@ fn address_of(shell: ProcessHandle, options: &LockOptions, servers: &ServerOptio
 }
 
 fn holds_already(shell: ProcessHandle, options: &LockOptions, servers: &ServerOptions) -> Result<bool, CommandError> {
-    let Some(earlier) = address_of(shell, options, servers).earlier_hold()? else { return Ok(false) };
+    let answer = address_of(shell, options, servers).ask(Question::Status).map_err(HolderError::NoAnswer)?;
+    let Some(Answer::Held(earlier)) = answer else { return Ok(false) };
     earlier.accept(options, options.acquire.names.typed())?;
     Ok(true)
 }

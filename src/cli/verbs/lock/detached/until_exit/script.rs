@@ -14,8 +14,7 @@
 //! until the script ends, or until `--unlock`. yash makes a subshell of a redirected command in a
 //! pipeline, and the lock ends with that unless the line has `--pid $$`.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
@@ -25,16 +24,12 @@ use nix::unistd::Pid;
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::usage_error::UsageError;
-use crate::cli::process::process_list::{GUARD_NAME, ProcessHandle};
+use crate::cli::process::process_list::{Access, GUARD_NAME, ProcessHandle};
 use crate::cli::status;
 
 /// How long a shell gets to finish starting a pipeline: so many pauses of that length.
 const SETTLE_PAUSES_MAX: u32 = 500;
 const SETTLE_PAUSE: Duration = Duration::from_millis(2);
-
-/// The permissions of a link in /proc/PID/fd show how the file is open (proc_pid_fd(5)).
-const OPEN_TO_READ: u32 = 0o400;
-const OPEN_TO_WRITE: u32 = 0o200;
 
 /// The options that a wrapper of our command has among its arguments, if we take the lock and if we
 /// release it. A script's own `lock -u alice` makes it no wrapper of a line that takes the lock.
@@ -120,24 +115,19 @@ fn is_substitution(process: ProcessHandle, parent: ProcessHandle) -> bool {
     }
     // A pipe that the parent can write to as well, such as that of make(1) for its jobs, is no
     // subshell's output.
-    let written_by_parent = pipes(parent, OPEN_TO_WRITE);
+    let written_by_parent = pipes(parent, Access::Write);
     pipes_between(process, parent).iter().any(|pipe| !written_by_parent.contains(pipe))
 }
 
 /// The pipes that lead from one process to the other.
 pub(super) fn pipes_between(writer: ProcessHandle, reader: ProcessHandle) -> Vec<PathBuf> {
-    let read = pipes(reader, OPEN_TO_READ);
-    pipes(writer, OPEN_TO_WRITE).into_iter().filter(|pipe| read.contains(pipe)).collect()
+    let read = pipes(reader, Access::Read);
+    pipes(writer, Access::Write).into_iter().filter(|pipe| read.contains(pipe)).collect()
 }
 
 /// The unnamed pipes that a process has open in this way.
-fn pipes(process: ProcessHandle, how: u32) -> Vec<PathBuf> {
-    let mut pipes = Vec::new();
-    for descriptor in fs::read_dir(process.file("fd")).into_iter().flatten().flatten() {
-        let (Ok(link), Ok(target)) = (descriptor.metadata(), fs::read_link(descriptor.path())) else { continue };
-        if link.mode() & how != 0 && target.to_string_lossy().starts_with("pipe:") {
-            pipes.push(target);
-        }
-    }
-    pipes
+fn pipes(process: ProcessHandle, access: Access) -> Vec<PathBuf> {
+    let mut files = process.files(access);
+    files.retain(|file| file.as_os_str().as_bytes().starts_with(b"pipe:"));
+    files
 }
