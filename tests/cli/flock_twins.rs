@@ -4,7 +4,7 @@
 
 use std::fs;
 
-use distrilock_testing::{lacks_program, not_run};
+use distrilock_testing::{ended, lacks_program, not_run};
 
 use crate::script_place::{FUNCTIONS, Place, in_each_shell};
 
@@ -29,20 +29,23 @@ in_each_shell!(
 );
 
 /// Runs a script with each twin, in a folder of its own. `inner` is a second script for it to call.
-fn assert_twins(shell: &'static str, script: &str, inner: &str, expected: &str) {
+fn assert_twins(place: &Place, script: &str, inner: &str, expected: &str) {
     for [run, lock, fd] in TWINS {
         let written = |text: &str| {
             format!("{TWIN_FUNCTIONS}{text}").replace("@run", run).replace("@lock", lock).replace("@fd", fd)
         };
-        let place = Place::new(shell);
-        let file = place.folder.path().join("inner");
+        let folder = tempfile::tempdir_in(&place.folder).expect("there is room");
+        let file = folder.path().join("inner");
         fs::write(file, format!("{FUNCTIONS}{}\n", written(inner))).expect("it is our folder");
-        let ended = place.run(&written(script));
-        assert_eq!((ended.out.as_str(), ended.err.as_str()), (expected, ""), "{shell}, {lock}: {script}");
+        let mut command = place.script(&written(script));
+        command.current_dir(&folder);
+        let ended = ended(command);
+        assert_eq!((ended.out.as_str(), ended.err.as_str()), (expected, ""), "{}, {lock}: {script}", place.shell);
     }
 }
 
 fn commands_are_locked_as_by_flock(shell: &'static str) {
+    let place = Place::new(shell);
     for (script, expected) in [
         (
             "@run ./ -c \"$busy\" & until_exists began
@@ -58,15 +61,16 @@ fn commands_are_locked_as_by_flock(shell: &'static str) {
         ("@run ./file -c \"($busy) &\"; held; finish; free", "held\nfree\n"),
         ("@run -o ./file -c \"($busy) &\"; free; finish", "free\n"),
     ] {
-        assert_twins(shell, script, "", expected);
+        assert_twins(&place, script, "", expected);
     }
     let locks_itself = "[ \"${FLOCKER}\" != \"$0\" ] && exec env FLOCKER=\"$0\" @run -en \"$0\" $SH \"$0\" \"$@\" || :
                         echo \"alone: $*\"; eval \"$busy\"";
     let twice = "$SH ./inner a b & until_exists began; $SH ./inner c; echo $?; finish";
-    assert_twins(shell, twice, locks_itself, "alone: a b\n1\n");
+    assert_twins(&place, twice, locks_itself, "alone: a b\n1\n");
 }
 
 fn descriptors_are_locked_as_by_flock(shell: &'static str) {
+    let place = Place::new(shell);
     for (script, expected) in [
         ("( @lock -n @fd 9 || exit 1; held ) 9>file; free", "held\nfree\n"),
         ("exec 4<>file; @lock -n @fd 4 || exit; held; exec 4>&-; free", "held\nfree\n"),
@@ -80,11 +84,12 @@ fn descriptors_are_locked_as_by_flock(shell: &'static str) {
         ("for n in 1 2 3 4 5; do ( @lock -n @fd 9 || echo busy; : ) 9>file; done", ""),
         ("@lock @fd 7 2>/dev/null; echo $?", "65\n"),
     ] {
-        assert_twins(shell, script, "", expected);
+        assert_twins(&place, script, "", expected);
     }
 }
 
 fn options_on_a_descriptor_mean_what_they_do_in_flock(shell: &'static str) {
+    let place = Place::new(shell);
     for (script, expected) in [
         (
             "exec 8>file 9>file; @lock @fd 8
@@ -103,11 +108,12 @@ fn options_on_a_descriptor_mean_what_they_do_in_flock(shell: &'static str) {
         // An unlock counts for all who have the descriptor.
         ("( @lock @fd 9; sh -c \"$busy\" & @lock -u @fd 9; free; finish ) 9>file", "free\n"),
     ] {
-        assert_twins(shell, script, "", expected);
+        assert_twins(&place, script, "", expected);
     }
 }
 
 fn the_lock_follows_the_descriptor_as_under_flock(shell: &'static str) {
+    let place = Place::new(shell);
     let take = "exec 9>file; @lock @fd 9 || exit";
     for (script, inner, expected) in [
         // Work in the background, whose script has ended and whose output nobody waits for.
@@ -127,12 +133,12 @@ fn the_lock_follows_the_descriptor_as_under_flock(shell: &'static str) {
         ("$SH inner lock -u alice; free", "held; :", "held\nfree\n"),
         ("for n in 1 2 3; do $SH inner & done; wait", "eval \"$turn\"", ""),
     ] {
-        assert_twins(shell, script, &format!("{take}\n{inner}"), expected);
+        assert_twins(&place, script, &format!("{take}\n{inner}"), expected);
     }
-    assert_twins(shell, "exec 9>file; said=$(timeout 50 @lock @fd 9 2>&1) || exit; held", "", "held\n");
+    assert_twins(&place, "exec 9>file; said=$(timeout 50 @lock @fd 9 2>&1) || exit; held", "", "held\n");
     if shell == "bash" || shell == "zsh" {
         let substitutions = format!("f() {{ {take}; eval \"$turn\"; echo same; }}; diff <(f a) <(f b); echo $?");
-        assert_twins(shell, &substitutions, "", "0\n");
+        assert_twins(&place, &substitutions, "", "0\n");
     }
 }
 
@@ -143,11 +149,12 @@ fn lines_of_a_makefile_are_locked_as_by_flock() {
     if let Some(why) = lacks_program("make") {
         return not_run(&why);
     }
+    let place = Place::new("sh");
     let make = |recipe: &str| {
         format!("unset MAKEFLAGS; export turn; printf 'all: a b\\na b:\\n{recipe}\\n' >Makefile; make -s -j2")
     };
     let apart = make("\\texec 9>file\\n\\t@lock @fd 9\\n\\techo works");
-    assert_twins("sh", &format!("{apart} 2>/dev/null; echo $?"), "", "2\n");
+    assert_twins(&place, &format!("{apart} 2>/dev/null; echo $?"), "", "2\n");
     let together = make("\\t( @lock @fd 9 || exit; eval \"$$turn\"; echo works ) 9>file");
-    assert_twins("sh", &together, "", "works\nworks\n");
+    assert_twins(&place, &together, "", "works\nworks\n");
 }
