@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from programs import Kind, Step
+from programs import POOLS, Kind, Step
 from stage import Outcome
 
 #: The author of the pauses that the daemon makes by itself.
@@ -93,6 +93,23 @@ def paused_member_moves(played: list[Played]) -> bool:
     return False
 
 
+def pauses_end_with_their_pool(played: list[Played]) -> bool:
+    """Each member that has fewer pauses than in the release has lost its whole pool, or has moved."""
+    last = played[-1]
+    removed = {pool for pool, _ in _left(last)}
+    for row in last.new.settings:
+        if row.keys() - {"name", "pauses"}:
+            removed.discard(row["name"])
+    moved = {member for _, member in _gained(last)}
+    for row in last.old.settings:
+        for member in {pause.get("member") for pause in row.get("pauses", [])}:
+            count = len(_pauses(last.new.settings, row["name"], member))
+            has_fewer = count < len(_pauses([row], row["name"], member))
+            if has_fewer and row["name"] not in removed and member not in moved:
+                return False
+    return bool(removed)
+
+
 def warns_only_of_a_lost_pause(played: list[Played]) -> bool:
     """The release has said nothing but that a member's pause does not apply in its new pool."""
     return all("does not apply in" in line for line in played[-1].old.errors.splitlines())
@@ -127,6 +144,12 @@ def busy_member_stays_elsewhere(played: list[Played]) -> bool:
     last = played[-1]
     kept = {member for _, member in _members(last.new.settings_before) & _members(last.new.settings)}
     return any(member in kept and _in_use(played, pool, member) for pool, member in _left(last))
+
+
+def job_has_member_from_another_pool(played: list[Played]) -> bool:
+    """The member that the step names is in use, by a pool that the step does not name."""
+    *named, member = played[-1].step.arguments
+    return any(_in_use(played, pool, member) for pool in POOLS if pool not in named)
 
 
 def _granted(outcome: Outcome) -> list[str]:
@@ -234,9 +257,11 @@ SITUATIONS: dict[str, Callable[[list[Played]], bool]] = {
         listed_host_exists,
         listed_host_is_unknown,
         paused_member_moves,
+        pauses_end_with_their_pool,
         warns_only_of_a_lost_pause,
         busy_member_moves,
         busy_member_stays_elsewhere,
+        job_has_member_from_another_pool,
         member_under_repair_is_spared,
         member_has_rested_longer,
         waiter_for_paused_member_is_overtaken,
