@@ -166,7 +166,7 @@ def _step(random: Random, verb: Verb, favourites: set[str]) -> Step:
     for flag, chance in ("--json", 0.7), ("--pool", 0.3):
         if random.random() < chance:
             flags.add(flag)
-    # Nothing may wait for a holder that never ends. `try` and `pause` wait only if they are told to.
+    # Nothing may wait for a holder that never ends. `try` and `pause` do not wait by default.
     if "--nonblock" not in flags and verb.words not in (("try",), ("pause",)):
         flags.add("--wait")
     options = tuple(_value(random, option) for option in verb.options if option.flag in flags)
