@@ -160,14 +160,14 @@ fn pauses_move_with_their_member() {
     take(&daemon, "staging", "env1");
 }
 
-/// A pool is removed as a whole. A later one with the same member starts fresh, whatever its name.
-/// The pause stays if that change moves or keeps the member, or if only the member is removed.
+/// A pool is removed as a whole. Another one with the same member starts fresh. The pause stays if
+/// the pool itself returns, if that change moves the member, or if only the member is removed.
 #[test]
-fn pauses_end_with_their_pool() {
+fn pauses_of_a_removed_pool_pass_to_no_other() {
     let (whole, clear) = (json!({"do": "remove", "name": "ci-1"}), json!({"do": "clear"}));
     for (first, pool, stays) in [
         (vec![whole.clone()], "ci-2", false),
-        (vec![whole.clone()], "ci-1", false),
+        (vec![whole.clone()], "ci-1", true),
         (vec![clear.clone(), add("other", "env9")], "ci-2", false),
         (vec![whole.clone(), add("ci-2", "env1")], "ci-2", true),
         (vec![clear.clone(), add("ci-2", "env1")], "ci-2", true),
@@ -179,6 +179,8 @@ fn pauses_end_with_their_pool() {
         let pause = json!({"do": "pause", "name": "ci-1", "member": "env1", "reason": "broken"});
         configure(&daemon, &[add("ci-1", "env1"), pause]);
         configure(&daemon, &first);
+        // What the removal has noted outlasts other changes.
+        configure(&daemon, &[json!({"do": "pause", "name": "deploy", "reason": "freeze"})]);
         configure(&daemon, &[add(pool, "env1")]);
         let reply = V1::connect(&daemon.tcp()).request(want(pool, "env1"));
         assert_eq!(reply["ok"], !stays, "{first:?}, then {pool}: {reply}");

@@ -70,8 +70,8 @@ pub(crate) enum PoolVerb {
         #[arg(value_name = "PATTERN", value_parser = NamePattern::parse)]
         configured: Vec<NamePattern>,
     },
-    /// Remove members of a pool, or the size, members and hosts of a name. Holders finish. Pauses
-    /// stay, but those of members end with their whole pool
+    /// Remove members of a pool, or the size, members and hosts of a name. Holders finish, and
+    /// pauses stay
     Rm {
         /// Remove only the list of hosts, so that all may hold the name
         #[arg(long, conflicts_with = "members")]
@@ -90,8 +90,7 @@ pub(crate) enum PoolVerb {
     },
     /// Print the sizes, members and hosts of all names as TOML
     Export,
-    /// Replace the sizes, members and hosts of all names by those of a TOML file. Pauses stay,
-    /// but those of members end with their whole pool
+    /// Replace the sizes, members and hosts of all names by those of a TOML file. Pauses stay
     Apply {
         /// Check the file and show what would change, but change nothing
         #[arg(long, conflicts_with = "json")]

@@ -44,7 +44,7 @@ impl Draft {
         self.pauses.get(&member.map(str::to_owned)).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Pauses stay, even those of members: the same change may bring one back, or move it.
+    /// Pauses stay, even those of members: a broken one is still paused when a file brings it back.
     pub(super) fn undefine(&mut self) {
         let rest = &mut self.rest;
         (rest.size, rest.hosts, rest.fixed_order, rest.pause_after) = (None, Vec::new(), false, None);

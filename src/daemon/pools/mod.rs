@@ -14,7 +14,7 @@
 //! | `edit`, `draft`, `names` | apply a change to the settings |
 //! | `author`, `refused` | who may change what, and why a change is refused |
 //! | `moves`, `departures` | pause a member that has changed its pool until it is found free in the former one |
-//! | `moved_pauses` | moves a member's pauses with it, or ends them with its pool |
+//! | `moved_pauses` | moves a member's pauses with it |
 //! | `ended` | keeps pauses whose time is over for a while |
 //! | `failures` | counts the outcomes of jobs in batches, and pauses failing members |
 //! | `listing` | the settings as the op `settings` shows them |

@@ -1,6 +1,6 @@
 //! The pauses and reservations of a member go with it when it moves to another pool. A broken
-//! device is still broken there. They end if its whole pool is removed, since a later pool may use
-//! the same names for other things.
+//! device is still broken there. Once its whole pool has been removed they move no more, since a
+//! later pool may use the same names for other things. They apply again if that very pool returns.
 
 use std::collections::BTreeSet;
 
@@ -13,11 +13,15 @@ use crate::base::omit::is_omitted;
 use crate::limits::SETTINGS_LOGGED_MAX;
 use distrilock_protocol::v1::{NameSettings, Pause};
 
+/// The paused members whose whole pool has been removed, each after the name of that pool.
+pub(super) type OfRemovedPools = BTreeSet<(String, String)>;
+
 /// One change of the settings, as far as it adds members to pools.
 struct Additions<'a> {
     old: &'a Names,
     new: &'a Names,
     gains: Gains<'a>,
+    of_removed_pools: &'a OfRemovedPools,
 }
 
 impl Additions<'_> {
@@ -28,6 +32,9 @@ impl Additions<'_> {
         let Some(gaining) = self.gains.get(member.as_str()) else { return Vec::new() };
         // A pool that lists it needs the pause itself.
         if is_listed(self.new, pool, member) {
+            return Vec::new();
+        }
+        if self.of_removed_pools.contains(&(pool.to_owned(), member.clone())) {
             return Vec::new();
         }
         let former_hosts = self.old.get(pool).map(|former| former.hosts.as_slice()).unwrap_or_default();
@@ -56,8 +63,14 @@ impl Additions<'_> {
 
 /// Moves the pauses of the members that `new` has in other pools than `old`. Returns warnings of
 /// those that stay behind.
-pub(super) fn carry(old: &Names, new: &mut Names, ended: &mut EndedPauses, by_author: &EndedByAuthor) -> Vec<String> {
-    let additions = Additions { old, new, gains: gains(old, new) };
+pub(super) fn carry(
+    old: &Names,
+    new: &mut Names,
+    ended: &mut EndedPauses,
+    of_removed_pools: &OfRemovedPools,
+    by_author: &EndedByAuthor,
+) -> Vec<String> {
+    let additions = Additions { old, new, gains: gains(old, new), of_removed_pools };
     if additions.gains.is_empty() || is_omitted("moved-pause") {
         return Vec::new();
     }
@@ -98,24 +111,33 @@ pub(super) fn carry(old: &Names, new: &mut Names, ended: &mut EndedPauses, by_au
     warnings
 }
 
-/// Ends the pauses that the members of removed pools still have after [`carry`]. The pause of the
-/// name itself stays, since that is a lock without any settings too.
-pub(super) fn end_with_pools(old: &Names, new: &mut Names, ended: &mut EndedPauses, by_author: &EndedByAuthor) {
-    let mut removed = BTreeSet::new();
-    for pool in old.values().filter(|pool| pool.is_defined() && by_author.undefines(&pool.name)) {
+/// Finds the members that have lost their whole pool, in this change or in an `earlier` one, and
+/// still have a pause there after [`carry`].
+pub(super) fn of_removed_pools(
+    old: &Names,
+    new: &Names,
+    earlier: &OfRemovedPools,
+    by_author: &EndedByAuthor,
+) -> OfRemovedPools {
+    let mut found = OfRemovedPools::new();
+    for pool in new.values() {
         // `pool apply` removes everything, and then defines again what its file has.
-        if !new.get(&pool.name).is_some_and(NameSettings::is_defined) {
-            removed.insert(&pool.name);
+        let was_defined = old.get(&pool.name).is_some_and(NameSettings::is_defined);
+        let is_removed_now = was_defined && by_author.undefines(&pool.name) && !pool.is_defined();
+        if !is_removed_now && earlier.is_empty() {
+            continue;
+        }
+        for member in pool.pauses.iter().filter_map(|pause| pause.member.as_ref()) {
+            let entry = (pool.name.clone(), member.clone());
+            // A member that has left by name is on its way to another pool, with its pauses.
+            let was_listed = is_listed(old, &pool.name, member);
+            let is_still_away = earlier.contains(&entry) && pool.member(member).is_none();
+            if (is_removed_now && was_listed) || is_still_away {
+                found.insert(entry);
+            }
         }
     }
-    for pool in &removed {
-        let Some(settings) = new.get_mut(*pool) else { continue };
-        settings.pauses.retain(|pause| pause.member.is_none());
-        if settings.pauses.is_empty() {
-            new.remove(*pool);
-        }
-    }
-    ended.0.retain(|(pool, pause)| pause.member.is_none() || !removed.contains(pool));
+    found
 }
 
 fn add(settings: &mut NameSettings, pause: Pause) {

@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use super::departures::Departure;
 use super::ended::EndedPauses;
+use super::moved_pauses::OfRemovedPools;
 use super::names::{Names, sort_pauses, to_json};
 use super::settings_file::Content;
 use super::unknown::{Fields, Unknown, surplus};
@@ -30,6 +31,8 @@ const NOTES_START: &[u8] = br#"[{"name":"","#;
 pub(super) struct Notes {
     pub(super) ended: EndedPauses,
     pub(super) departures: Vec<Departure>,
+    #[serde(skip_serializing_if = "OfRemovedPools::is_empty")]
+    pub(super) of_removed_pools: OfRemovedPools,
 }
 
 #[derive(Serialize)]

@@ -9,7 +9,7 @@ use super::departures::Finding;
 use super::edit::{self, EndedByAuthor, Scope};
 use super::ended::EndedPauses;
 use super::member_lists::ListsByPool;
-use super::moved_pauses;
+use super::moved_pauses::{self, OfRemovedPools};
 use super::moves::{Arrival, Moves};
 use super::names::{Names, by_name};
 use super::policies::{self, Policies};
@@ -112,6 +112,7 @@ struct Contents {
     names: Names,
     ended: EndedPauses,
     moves: Moves,
+    of_removed_pools: OfRemovedPools,
 }
 
 impl Contents {
@@ -124,7 +125,7 @@ impl Contents {
         ended.collect(&mut names, now_unix_ms);
         let moves = Moves::take_from(&mut names, notes.departures, revision);
         names.retain(|_, settings| settings.is_defined() || !settings.pauses.is_empty());
-        Self { names, ended, moves }
+        Self { names, ended, moves, of_removed_pools: notes.of_removed_pools }
     }
 
     /// The text to store, with the `unknown` fields of other releases and the `omitted` members. If
@@ -133,7 +134,11 @@ impl Contents {
         let incomplete = || (ErrorWord::Storage, "the change would lose members; please report this bug".to_owned());
         let mut names = self.names.clone();
         self.moves.put_into(&mut names);
-        let mut notes = Notes { ended: self.ended.clone(), departures: self.moves.departures.clone() };
+        let mut notes = Notes {
+            ended: self.ended.clone(),
+            departures: self.moves.departures.clone(),
+            of_removed_pools: self.of_removed_pools.clone(),
+        };
         notes.ended.trim();
         let mut text = whole_text(&mut names, &notes, unknown, omitted).ok_or_else(incomplete)?;
         if text.len() > SETTINGS_BYTES_MAX {
@@ -212,8 +217,10 @@ pub(super) fn change(
     let old = Contents::new(base.names, base.notes, base.revision, now_unix_ms);
     let mut new = old.clone();
     let ended_by_author = edit(&mut new.names, base.revision, now_unix_ms)?;
-    let warnings = moved_pauses::carry(&old.names, &mut new.names, &mut new.ended, &ended_by_author);
-    moved_pauses::end_with_pools(&old.names, &mut new.names, &mut new.ended, &ended_by_author);
+    let warnings =
+        moved_pauses::carry(&old.names, &mut new.names, &mut new.ended, &old.of_removed_pools, &ended_by_author);
+    new.of_removed_pools =
+        moved_pauses::of_removed_pools(&old.names, &new.names, &old.of_removed_pools, &ended_by_author);
     // A pause that somebody has ended must not come back under a clock that is behind.
     new.ended.0.retain(|(name, pause)| !ended_by_author.ends(name, pause));
     new.moves.apply_findings(findings, now_unix_ms);

@@ -152,19 +152,6 @@ fn members_in_two_pools() {
     ]);
 }
 
-/// Whoever removes a whole pool is told which pauses end with it.
-#[test]
-fn pauses_of_a_removed_pool() {
-    check(["distrilock pool rm rig", "echo 'seats.size = 1' | distrilock pool apply -"].map(|line| {
-        typed(line)
-            .given(RIG)
-            .given("distrilock pause rig rig2 --reason broken")
-            .prints("rig2 of rig is no longer paused")
-            .then(typed("distrilock pool set perf rig2"))
-            .then(typed("distrilock run -n --pool perf ./job").runs_job())
-    }));
-}
-
 /// Words that `pool set` takes for something else than was meant.
 #[test]
 fn arguments_of_pool_set() {

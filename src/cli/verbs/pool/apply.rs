@@ -1,6 +1,6 @@
 //! `distrilock pool apply`: replaces the settings by those of a file, and says what changes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
@@ -113,16 +113,13 @@ fn differences(present: &[NameSettings], wanted: &[NameSettings], additions: &Ad
     if lines.is_empty() {
         lines.push("nothing to change".to_owned());
     }
-    let kept: BTreeSet<_> = wanted.iter().filter(|it| it.is_defined()).map(|it| &it.name).collect();
     for settings in present {
-        let is_removed = settings.is_defined() && !kept.contains(&settings.name);
         for pause in &settings.pauses {
             lines.push(match &pause.member {
-                Some(member) => match additions.destination(settings, member) {
-                    Some(pool) => format!("{member} of {} stays {pause}", shown(&pool.name)),
-                    None if is_removed => format!("{member} of {} is no longer {pause}", shown(&settings.name)),
-                    None => format!("{member} of {} stays {pause}", shown(&settings.name)),
-                },
+                Some(member) => {
+                    let pool = additions.destination(settings, member).unwrap_or(settings);
+                    format!("{member} of {} stays {pause}", shown(&pool.name))
+                }
                 None => format!("{} stays {pause}", shown(&settings.name)),
             });
         }

@@ -61,8 +61,9 @@ pub(super) async fn change_one(
     let done = client.configure([change.clone()].into_iter().chain(policy)).await.map_err(failure_of_pools(client))?;
     let status = report(&done, reply, String::new())?;
     if !reply.json {
-        let now = client.settings_of(&name).await.map_err(failure(client))?;
-        print(&outcome(&old, &now.unwrap_or_else(|| NameSettings::new(&name))))?;
+        let now = client.settings_of(&name).await.map_err(failure(client))?.filter(NameSettings::is_defined);
+        let now = now.map_or_else(|| "no size, members or hosts".to_owned(), |now| table::summary(&now));
+        print(&format!("{}\n", escaped(&format!("{}: {now}", shown(&name)))))?;
     }
     if lacks_members {
         let advice = suggestion(&before, &name).unwrap_or_default();
@@ -72,23 +73,6 @@ pub(super) async fn change_one(
     }
     additions.warn(client, Stage::Done).await;
     Ok(status)
-}
-
-/// What a name has after a change, and the pauses that have ended with its pool. Escaped.
-fn outcome(old: &NameSettings, now: &NameSettings) -> String {
-    let name = shown(&old.name);
-    if now.is_defined() {
-        return escaped(&format!("{name}: {}", table::summary(now))) + "\n";
-    }
-    let mut lines = vec![format!("{name}: no size, members or hosts")];
-    for pause in &old.pauses {
-        if let Some(member) = &pause.member
-            && now.pauses_of(Some(member)).is_empty()
-        {
-            lines.push(format!("{member} of {name} is no longer {pause}"));
-        }
-    }
-    lines.iter().map(|line| escaped(line) + "\n").collect()
 }
 
 /// The members and hosts that a name will have.

@@ -153,8 +153,7 @@ impl Change {
         Self::Set { name: name.into(), size: None, members: Vec::new(), hosts }
     }
 
-    /// Removes the size, the members and the hosts of a name. Its own pauses stay, and those of its
-    /// members end, unless the same request adds them to a pool.
+    /// Removes the size, the members and the hosts of a name. Its pauses stay.
     #[must_use]
     pub fn remove(name: &str) -> Self {
         Self::Remove { name: name.into(), members: Vec::new() }
@@ -166,7 +165,7 @@ impl Change {
         Self::Remove { name: name.into(), members: vec![member.into()] }
     }
 
-    /// Removes the sizes, members and hosts of all names, as [`remove`](Self::remove) does.
+    /// Removes the sizes, members and hosts of all names. Pauses stay.
     #[must_use]
     pub fn clear() -> Self {
         Self::Clear {}
