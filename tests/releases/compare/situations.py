@@ -93,21 +93,18 @@ def paused_member_moves(played: list[Played]) -> bool:
     return False
 
 
-def pauses_end_with_their_pool(played: list[Played]) -> bool:
-    """Each member that has fewer pauses than in the release has lost its whole pool, or has moved."""
+def namesake_of_a_removed_pools_member_arrives(played: list[Played]) -> bool:
+    """A pool gains a member whose name has a pause in a pool that an earlier step has removed whole."""
     last = played[-1]
-    removed = {pool for pool, _ in _left(last)}
-    for row in last.new.settings:
-        if row.keys() - {"name", "pauses"}:
-            removed.discard(row["name"])
-    moved = {member for _, member in _gained(last)}
-    for row in last.old.settings:
-        for member in {pause.get("member") for pause in row.get("pauses", [])}:
-            count = len(_pauses(last.new.settings, row["name"], member))
-            has_fewer = count < len(_pauses([row], row["name"], member))
-            if has_fewer and row["name"] not in removed and member not in moved:
-                return False
-    return bool(removed)
+    gained = {member for _, member in _gained(last)}
+    for each in played[:-1]:
+        if not _removes_whole_pool(each.step) and each.step.verb != ("pool", "apply"):
+            continue
+        for pool, member in _left(each):
+            is_removed = not _row(each.new.settings, pool).keys() - {"name", "pauses"}
+            if is_removed and member in gained and _pauses(last.new.settings_before, pool, member):
+                return True
+    return False
 
 
 def warns_only_of_a_lost_pause(played: list[Played]) -> bool:
@@ -257,7 +254,7 @@ SITUATIONS: dict[str, Callable[[list[Played]], bool]] = {
         listed_host_exists,
         listed_host_is_unknown,
         paused_member_moves,
-        pauses_end_with_their_pool,
+        namesake_of_a_removed_pools_member_arrives,
         warns_only_of_a_lost_pause,
         busy_member_moves,
         busy_member_stays_elsewhere,

@@ -116,6 +116,10 @@ fn differences(present: &[NameSettings], wanted: &[NameSettings], additions: &Ad
     for settings in present {
         for pause in &settings.pauses {
             lines.push(match &pause.member {
+                // The pauses of a pool that has been removed stay with it.
+                Some(member) if !settings.is_defined() => {
+                    format!("{member} of {} stays {pause}", shown(&settings.name))
+                }
                 Some(member) => {
                     let pool = additions.destination(settings, member).unwrap_or(settings);
                     format!("{member} of {} stays {pause}", shown(&pool.name))
