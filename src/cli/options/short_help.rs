@@ -38,6 +38,8 @@ mod tests {
     fn examples(screens: &str) -> Vec<Vec<OsString>> {
         let blocks = screens.split("\n\n").filter_map(|block| block.strip_prefix("Examples:\n"));
         let words = |line: &str| {
+            // The example of `lock --fd` first has the shell open a descriptor.
+            let line = line.split_once(" && ").map_or(line, |(_, command)| command);
             let script = format!("DISTRILOCK_FENCE=7; printf '%s\\n' {}", line.split(" > ").next().unwrap());
             let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
             assert!(output.status.success(), "{line}");
