@@ -85,8 +85,8 @@ pub(super) async fn obtain(
         has_warned: Cell::new(false),
     };
     let has_own_limit = asked.waits() && (options.join || asked.wait.is_some());
-    // The time that a run may wait in a queue is too long to wait for a connection.
-    let connecting = LockPlan { nonblock: !has_own_limit, pipelines: false, ..asked.clone() };
+    // It connects as any other run does. The schedule's limit is only for the wait in the queue.
+    let connecting = LockPlan { pipelines: false, ..asked.clone() };
     let acquired = connecting.obtain_by(async |client, limit| {
         if has_own_limit {
             return run.acquire(client, &asked, &limit).await;
