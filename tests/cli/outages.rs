@@ -1,6 +1,8 @@
 //! Daemons that go away and come back: `--retry`, and `elect`.
 
-use distrilock_testing::{Daemon, Keyboard, Running, V1, command, ended, eventually};
+use std::time::{Duration, Instant};
+
+use distrilock_testing::{Daemon, Keyboard, Proxy, Running, V1, command, ended, eventually, in_real_time};
 use nix::sys::signal::Signal;
 
 /// A daemon at the same address and on the same directory as one that has ended.
@@ -27,6 +29,44 @@ fn a_wait_survives() {
     drop(second);
     let lost = ended(command(&server, &["run", "--retry", "0.5", "x", "echo", "ran"]));
     assert_eq!((lost.code(), lost.out.as_str()), (68, ""), "{}", lost.err);
+}
+
+/// Connecting takes longer than the 2 s of a try, as when a name server is down.
+#[test]
+fn a_scheduled_run_has_as_long_to_connect_as_any_other() {
+    let daemon = Daemon::start();
+    let proxy = Proxy::start(&daemon.tcp());
+    proxy.stall(true);
+    let runs = ["run --once-per day a echo ran", "run --once-per-success day --retry 1m b echo ran"].map(|line| {
+        let words: Vec<&str> = line.split(' ').collect();
+        Running::start(in_real_time(command(&proxy.address(), &words)))
+    });
+    let began = Instant::now();
+    eventually("a try would have given up", || began.elapsed() > Duration::from_secs(3));
+    proxy.stall(false);
+    for mut running in runs {
+        let run = running.end();
+        assert_eq!((run.code(), run.out.as_str(), run.err.as_str()), (0, "ran\n", ""));
+    }
+}
+
+/// README's cron line fires on two hosts while the daemon is down. The job runs once when it is
+/// back.
+#[test]
+fn the_cron_line_of_the_readme_outlasts_a_reboot() {
+    let readme = include_str!("../../README.md");
+    let line = readme.lines().find_map(|line| line.strip_prefix("    0 3 * * *  root  distrilock "));
+    let (options, _job) = line.and_then(|line| line.split_once(" -- ")).expect("a line for cron");
+    let words: Vec<&str> = options.split(' ').chain(["echo", "ran"]).collect();
+    let mut first = Daemon::setup().tcp("127.0.0.1:0").start();
+    let server = first.tcp();
+    first.terminate();
+    let hosts = [Running::start(command(&server, &words)), Running::start(command(&server, &words))];
+    eventually("both have found no daemon", || hosts.iter().all(|host| host.err().contains("trying again")));
+    let _second = again(&first, &server);
+    let [one, other] = hosts.map(|mut host| host.end());
+    assert_eq!((one.code(), other.code()), (0, 0), "{}{}", one.err, other.err);
+    assert_eq!(one.out + &other.out, "ran\n");
 }
 
 /// The daemon in whose queue a run waits is killed, and the next server has another lock directory,
