@@ -13,7 +13,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           # The tests build earlier releases from their commits.
           fetch-depth: 0
@@ -36,7 +36,7 @@ jobs:
           - package systemd turns benchmarks
           - release kubernetes install arm64 rebuild
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           # The tests build earlier releases from their commits.
           fetch-depth: 0

@@ -1,13 +1,21 @@
 name: Set up a runner
 description: What the tests and labs cannot install by themselves
 
+inputs:
+  rust:
+    description: The version of Rust, as rustup names it
+    default: stable
+
 runs:
   using: composite
   steps:
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
     - shell: bash
+      env:
+        RUST: ${{ inputs.rust }}
       run: |
-        rustup default stable
+        rustup toolchain install "$RUST" --no-self-update --profile minimal --component clippy,rustfmt
+        rustup default "$RUST"
         # Ubuntu 24.04 allows ordinary users no user namespaces.
         sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
         # The labs make Debian's file trees, and check their signatures.
