@@ -91,7 +91,7 @@ fn run(line: &str, state: &Path) -> String {
 #[test]
 fn the_first_lock() {
     let lines = commands("README.md");
-    let [start, lock, tests, package, _, _] = &lines[..] else { panic!("the README has other commands: {lines:?}") };
+    let [start, lock, package, _, _, tests] = &lines[..] else { panic!("the README has other commands: {lines:?}") };
     assert_eq!(tests, "tests/run", "the command that runs the tests");
     let ci = fs::read_to_string(Path::new(ROOT).join(".ci/run")).expect("there is a CI");
     assert!(ci.lines().any(|line| line == tests), "CI does not run the README's test command");
