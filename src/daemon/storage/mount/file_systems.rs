@@ -497,12 +497,13 @@ mod tests {
 
     fn row(what: &str, known: &FileSystem) -> String {
         let verdict = match known.verdict {
-            Verdict::Local | Verdict::Nfs4 | Verdict::Ceph => "served",
-            Verdict::Unproven => "served with a warning",
-            _ => "refused",
+            Verdict::Local | Verdict::Nfs4 | Verdict::Ceph => "served".to_owned(),
+            Verdict::Unproven => format!("served with a warning: {}", known.why),
+            // The refusal itself gives the reason.
+            _ => "refused".to_owned(),
         };
         let mount_it = if matches!(known.verdict, Verdict::RefusedOption | Verdict::OldNfs) { "mount it " } else { "" };
-        format!("| {what} | {verdict} | {} | {mount_it}{} |\n", known.why, known.remedy).replace("|  |", "| |")
+        format!("| {what} | {verdict} | {mount_it}{} |\n", known.remedy).replace("|  |", "| |")
     }
 
     /// The manual has this table.
