@@ -17,6 +17,7 @@
 //! - `systemd` takes passed sockets, notifies systemd, logs to the journal, and keeps what one
 //!   process leaves to the next.
 //! - `account` is the view of a lock, and says why a request would not be granted.
+//! - `due` decides whether a run of a scheduled job is due.
 //! - `settings` is the daemon's command line, `limits` has the limits, and `base` what all may use.
 //!
 //! Some things are deliberately absent. There are no lock leases, since a lock lasts as long as its
@@ -38,6 +39,7 @@ mod base;
 mod cli;
 mod daemon;
 mod doctor;
+mod due;
 mod limits;
 mod settings;
 mod systemd;

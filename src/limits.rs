@@ -82,6 +82,13 @@ pub(crate) const STAMPS_MAX: usize = 16_384;
 /// months are left then.
 pub(crate) const RECORDS_WARNING_FROM: usize = STAMPS_MAX / 4 * 3;
 
+/// How many of the periods or keys that a job has served are remembered: those of a quarter's
+/// nights, or of as many releases.
+pub(crate) const KEYS_KEPT: usize = 100;
+
+/// The size of the file that has them for a name: room for [`KEYS_KEPT`] of the longest keys.
+pub(crate) const KEY_FILE_BYTES_MAX: usize = 32 * 1024;
+
 /// From this many stamps on, their number is kept in a file. Fewer are as quickly counted.
 pub(crate) const STAMPS_TALLIED: usize = 256;
 

@@ -5,7 +5,7 @@ use std::ops::{Deref, DerefMut};
 
 use distrilock_protocol::pool::{Labels, PoolUse};
 use distrilock_protocol::v1::{
-    Attempt, BackgroundProcess, LastRun, LockDelay, LockSettings, ModeWord, NameSettings, Obstacle, Pause,
+    Attempt, BackgroundProcess, JobSchedule, LastRun, LockDelay, LockSettings, ModeWord, NameSettings, Obstacle, Pause,
     RecordedSequence, SessionInfo,
 };
 
@@ -38,6 +38,8 @@ pub(crate) struct LockView {
     pub(crate) run: Option<LastRun>,
     /// How the latest run went.
     pub(crate) attempt: Option<Attempt>,
+    /// The key of that run, and when its job is late.
+    pub(crate) schedule: Option<Box<JobSchedule>>,
     /// The highest sequence number that was granted, if that was asked for.
     pub(crate) sequence: Option<Box<RecordedSequence>>,
     /// Why the daemon refuses this client every request for the lock, whoever holds it.

@@ -54,6 +54,7 @@ impl From<WithDelay<Listed>> for LockView {
             settings,
             run: listed.run,
             attempt: listed.attempt,
+            schedule: wire.schedule,
             sequence: None,
             refusal: wire.obstacle.clone().filter(|obstacle| is_refusal(&obstacle.cause)),
             obstacle: wire.obstacle,
@@ -117,6 +118,7 @@ impl LockView {
         let mut wire =
             WithDelay::new(listed, self.delay).with_reserved(reserved).with_alias_of(self.alias_of).with_pause(pause);
         (wire.pool, wire.details, wire.obstacle) = (self.pool, details, self.obstacle);
+        wire.schedule = self.schedule;
         wire.settings = (!self.settings.is_empty()).then(|| self.settings.into());
         wire
     }

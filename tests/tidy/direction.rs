@@ -6,7 +6,7 @@ use crate::sources::{Source, mentions, none, sources, text};
 /// The modules of `src` and `src/daemon` from the bottom. One may use those below, and on the
 /// lowest rung also its neighbours.
 const RUNGS: [&[&str]; 18] = [
-    &["account", "base", "limits", "settings"],
+    &["account", "base", "due", "limits", "settings"],
     &["stop_time", "systemd"],
     &["storage"],
     &[FORMATS, "server_clock"],

@@ -66,7 +66,7 @@ pub use distrilock_protocol::v1::{
     Attempt, Changes, Drained, ErrorWord, Introduction, Kicked, LastRun, Listed, ModeWord, Peeked, Replace,
     SessionInfo, Token, Welcome,
 };
-pub use distrilock_protocol::v1::{BackgroundProcess, CauseWord, Detail, LockSettings, Obstacle};
+pub use distrilock_protocol::v1::{BackgroundProcess, CauseWord, Detail, JobSchedule, LockSettings, Obstacle};
 pub use distrilock_protocol::v1::{Change, ChangeError, Configured, NameSettings, Pause, PoolMember, Unconfirmed};
 pub use distrilock_protocol::v1::{ChangesWithDelays, DelayWord, LockDelay, RecordedSequence, Reservation, WithDelay};
 pub use distrilock_protocol::v1::{

@@ -130,3 +130,9 @@ pub const BACKGROUND_PROCESSES_MAX: usize = 8;
 
 /// The name of such a process. Linux keeps 15 bytes of it (proc_pid_comm(5)).
 pub const BACKGROUND_NAME_BYTES_MAX: usize = 64;
+
+/// The key for which a job runs once: room for a commit's hash, or a scheduler's name for a run.
+pub const ONCE_KEY_BYTES_MAX: usize = 128;
+
+/// A job's period, and the time after which it is late, in milliseconds: a hundred years.
+pub const ONCE_TIME_MS_MAX: u64 = 36_500 * 86_400_000;

@@ -9,6 +9,7 @@ use super::storage_threads::{StorageThreads, Task};
 use super::{LockInput, Locks, Source};
 use crate::base::clock;
 use crate::base::spawn;
+use crate::daemon::scheduled::records::once::LockedStep;
 use crate::daemon::scheduled::records::run_end::Runner;
 use crate::daemon::scheduled::records::run_end::keep_end;
 use crate::daemon::storage::roster;
@@ -18,6 +19,7 @@ use distrilock_engine::fault::Fault;
 use distrilock_engine::pool::{PLACES, Plan};
 use distrilock_engine::{FileOp, Input, Mode, Outcome, Run, SessionId, Taken};
 use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1::OnceStep;
 use distrilock_protocol::want::RunState;
 
 /// Slots that an operation has locked, but for which it could not get the requested fence.
@@ -142,10 +144,13 @@ impl Locks {
         // would add to that.
         let started_at = if self.storage.may_wait(op) { Some(Instant::now()) } else { None };
         let Performed { file, outcome, leaves_file, .. } = self.call_files(&name, op, file);
-        if let FileOp::Stamp(_, session, Some(run)) = op
+        if let FileOp::Stamp(_, session, run) = op
             && let Outcome::Stamped(Ok(_)) = outcome
         {
-            self.record_run_end(&name, session, &run);
+            match run {
+                Some(run) => self.record_run_end(&name, session, &run),
+                None => self.take_once_step(&name, session),
+            }
         }
         if let Some(started_at) = started_at {
             self.storage.threads.completed(&name);
@@ -246,6 +251,28 @@ impl Locks {
         if let Err(fault) = keep_end(&self.storage.files, name, run, runner) {
             self.telemetry.log.fault(name, &fault);
         }
+    }
+
+    /// Takes the step of the op `once` for which a session has asked for the stamp, if that is why.
+    /// Its lock has just been proved, and stays until the operation is done (I4).
+    fn take_once_step(self: &Arc<Self>, name: &LockName, session: SessionId) {
+        let Some(mailbox) = self.mailboxes.find(session) else { return };
+        let Some(call) = mailbox.once_call(name) else { return };
+        if let OnceStep::End { status, .. } = call.request.step {
+            self.telemetry.history.backlog.add_status(name, session, status);
+        }
+        let introduction = mailbox.introduction().unwrap_or_default();
+        let runner = Runner { session, host: introduction.host.as_deref(), pid: introduction.pid };
+        let log = |fault: &Fault| self.telemetry.log.fault(name, fault);
+        let step = LockedStep { call: &call, files: &self.storage.files, runner, log: &log };
+        let mut result = step.take();
+        for _ in 0..SHEDS_PER_CALL_MAX {
+            if !result.as_ref().is_err_and(|fault| self.shed_for(fault.errno())) {
+                break;
+            }
+            result = step.take();
+        }
+        call.result.get_or_init(|| result.inspect_err(log));
     }
 
     /// Makes the file calls of an operation. If they fail for lack of descriptors, space or a file

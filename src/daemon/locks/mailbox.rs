@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Poll, Waker};
 
 use distrilock_engine::time::{Millis, Moment};
@@ -14,6 +14,7 @@ use super::stop_keys::StopKeys;
 use crate::access::Identity;
 use crate::base::clock;
 use crate::base::sync::locked;
+use crate::daemon::scheduled::records::once::OnceCall;
 use crate::daemon::stop_time::{ClientTiming, Delay, Revocation};
 use crate::daemon::telemetry::description::{Aliases, Description};
 use crate::limits::{MAKE_ROOM_EVERY_MS, UNUSED_AFTER_MS, UNUSED_AT_ONCE};
@@ -114,12 +115,14 @@ pub(crate) struct Mailbox {
     inbox: Mutex<Inbox>,
 }
 
-/// What a session has said about its locks, only for listings.
+/// What a session has said about its locks.
 #[derive(Debug, Default)]
 struct Annotations {
     aliases: Option<Arc<Aliases>>,
     /// What the session has sent in `background`. It is not handed over: the client repeats it.
     background: Vec<BackgroundProcess>,
+    /// Its steps of the op `once`. Each lives as long as its request is unanswered.
+    once_calls: Vec<Weak<OnceCall>>,
 }
 
 #[derive(Debug, Default)]
@@ -289,6 +292,21 @@ impl Mailbox {
     /// so that listings and the history can show who holds a lock.
     pub(crate) fn set_introduction(&self, introduction: Box<Introduction>) {
         self.inbox().introduction = Some(introduction.into());
+    }
+
+    /// Leaves a step of the op `once` for the thread that will read its name's stamp.
+    pub(crate) fn add_once_call(&self, call: &Arc<OnceCall>) {
+        let mut inbox = self.inbox();
+        let calls = &mut inbox.annotations.get_or_insert_default().once_calls;
+        calls.retain(|call| call.strong_count() > 0);
+        calls.push(Arc::downgrade(call));
+    }
+
+    /// Returns the session's unanswered step of the op `once` under this name.
+    pub(super) fn once_call(&self, name: &LockName) -> Option<Arc<OnceCall>> {
+        let inbox = self.inbox();
+        let calls = &inbox.annotations.as_ref()?.once_calls;
+        calls.iter().filter_map(Weak::upgrade).find(|call| call.request.lock == *name && call.result.get().is_none())
     }
 
     /// Records which processes keep the session's locks after its command has ended, for listings.

@@ -48,8 +48,8 @@ impl Survey {
 
     /// Says how many names have records, if one kind of them is near its limit.
     pub(crate) fn too_many_records(&self) -> Option<String> {
-        let [ends, stamps, sequences] = self.records.map(|count| count.files);
-        let runs = stamps.max(ends);
+        let [ends, keys, stamps, sequences] = self.records.map(|count| count.files);
+        let runs = stamps.max(ends).max(keys);
         if runs.max(sequences) < RECORDS_WARNING_FROM {
             return None;
         }

@@ -6,6 +6,8 @@
 //! | `records/stamp_text` | **format that other releases read**: `stamps/NAME.run` |
 //! | `records/run_end` | **format that other releases read**: `ends/NAME.end`, how the latest run went |
 //! | `records/by_job` | **format**, within the end file: when each job last ran |
+//! | `records/keys` | **format that other releases read**: `keys/NAME.key`, the periods and keys served |
+//! | `records/once` | the steps of the op `once` on those files; `crate::due` decides |
 //! | `record_kinds` | lists these files and that of the sequence number |
 //! | `runs` | reads the records on threads, for clients that do not hold the lock |
 //! | `runs_read` | what `runs` has read |

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use super::records::run_end::{KnownRun, LatestRun};
 use crate::base::clock::millis;
+use crate::due::FOREVER_MS;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Attempt, LastRun};
 
@@ -48,7 +49,8 @@ impl RunsRead {
     pub(crate) fn shown(&self, known: &KnownRun) -> (Option<LastRun>, Option<Attempt>) {
         let more_ms = self.age_ms();
         let now = |age_ms: u64| age_ms.saturating_add(more_ms);
-        let said = |period_ms: u64| Some(period_ms).filter(|period_ms| *period_ms > 0);
+        // A job that runs once for a key has no period.
+        let said = |period_ms: u64| Some(period_ms).filter(|period_ms| (1..FOREVER_MS).contains(period_ms));
         let last = known.last.map(|(age_ms, period_ms)| LastRun { age_ms: now(age_ms), period_ms: said(period_ms) });
         let attempt = known.latest.as_ref().map(|LatestRun { age_ms, period_ms, host, end }| Attempt {
             age_ms: now(*age_ms),

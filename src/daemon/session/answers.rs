@@ -186,6 +186,7 @@ impl Session {
             Question::Stamp { id, lock, names, runs } => {
                 self.reply(id.as_ref(), stamps::reply(shared, &lock, &names, &runs), out);
             }
+            Question::Once { id, call, runs } => self.reply(id.as_ref(), stamps::look(shared, &call, &runs), out),
             Question::List { id, mut page } => match listing::reply(caller, shared, &mut page) {
                 Ok(Some(listing)) => self.reply(id.as_ref(), Ok(listing), out),
                 Ok(None) => return Some(Question::List { id, page }),

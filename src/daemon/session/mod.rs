@@ -26,6 +26,7 @@ mod hand_over;
 mod held;
 mod job;
 mod notices;
+mod once;
 mod pending;
 mod questions;
 mod refused;

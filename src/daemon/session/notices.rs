@@ -198,6 +198,7 @@ impl Session {
                 }
                 answer => self.reply_v1(id.as_ref(), name, answer, out),
             },
+            ReplyTo::Once(id, call) => self.reply_to_once(id.as_ref(), &call, answer, out),
             ReplyTo::ReleaseAll(release) => {
                 // Each unanswered release has a reference, so only the last one gets the value.
                 if let Some(release) = Arc::into_inner(release) {

@@ -9,6 +9,7 @@ use std::time::Instant;
 use super::acquire::machine::{Acquire, Waiting};
 use super::held::Held;
 use crate::daemon::locks::gathering::{Gathering, Gatherings};
+use crate::daemon::scheduled::records::once::OnceCall;
 use crate::limits::FEW_REQUESTS_MAX;
 use distrilock_engine::{Asked, RequestId, SessionId};
 use distrilock_protocol::Form;
@@ -52,6 +53,8 @@ pub(super) enum ReplyTo {
     V0(Form, u8),
     /// A client of version 1, with the id that it gave the request.
     V1(Option<Id>),
+    /// The same for a step of the op `once`, which gets its result from the call.
+    Once(Option<Id>, Arc<OnceCall>),
     /// The session asks for its own sake.
     Nobody,
     /// A release of these locks. The part that is answered last sends the reply.
@@ -201,7 +204,7 @@ impl Pending {
     /// of a lock, or a second request for its stamp (the record of its job's last run).
     fn keys(&self) -> impl Iterator<Item = Key<'_>> {
         let id = match &self.to {
-            ReplyTo::V1(Some(id)) => Some(Key::Id(id)),
+            ReplyTo::V1(Some(id)) | ReplyTo::Once(Some(id), _) => Some(Key::Id(id)),
             _ => None,
         };
         let stamp = match self.kind {

@@ -14,7 +14,7 @@ use crate::limits::CHECKED_AT_ONCE;
 use distrilock_engine::Want;
 use distrilock_protocol::limits::KICK_AFTER_MS;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{Done, ErrorWord, Id, Op, Reply, Token};
+use distrilock_protocol::v1::{Done, ErrorWord, Id, OnceStep, Op, Reply, Token};
 
 /// Whether an access token looks like the value of `$DISTRILOCK_FENCE`: numbers separated by
 /// commas. Clients of release 0.3 can send that by mistake, so it is ignored rather than denied. No
@@ -27,6 +27,9 @@ fn is_fence(token: &Token) -> bool {
 /// `restrict`. A client sends that before it shares its connection with programs that it does not
 /// trust, which must not use its rights for anything new.
 pub(super) fn is_about_held(op: &Op) -> bool {
+    if let Op::Once(request) = op {
+        return !matches!(request.step, OnceStep::Look { .. });
+    }
     matches!(
         op,
         Op::Release(_)

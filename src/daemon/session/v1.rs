@@ -80,6 +80,7 @@ impl Session {
             }
             Op::Stamp { lock, run } => self.stamp(id, &lock, run, out),
             Op::StampOfJob { lock, names, run } => self.stamp(id, &lock, Some(stamps::run_of_job(&names, run)), out),
+            Op::Once(request) => self.once(id, *request, out),
             Op::Report { lock, status } => self.report(id, &lock, status, out),
             Op::Background(processes) => self.background(id.as_ref(), processes, out),
             Op::PeekStamp { lock, names } => self.peek_stamp(id, lock, names, out),
@@ -157,14 +158,21 @@ impl Session {
     }
 
     /// Asks the engine to read or write the *stamp* of a lock, the record of its job's last run.
-    /// The stamps of a lock are read and written one by one, so a session may have only one such
-    /// request for it at a time.
     fn stamp(&mut self, id: Option<Id>, lock: &LockName, run: Option<Run>, out: &mut Vec<u8>) {
-        if self.requests.asks_for_stamp(lock) {
-            let message = format!("a request of this session already asks for the stamp of the lock {lock}");
-            return self.refuse(id.as_ref(), ErrorWord::BadRequest, &message, out);
+        if !self.refuses_second_stamp(id.as_ref(), lock, out) {
+            self.ask(lock, RequestKind::Stamp, ReplyTo::V1(id), out, |asked| Input::Stamp { asked, run });
         }
-        self.ask(lock, RequestKind::Stamp, ReplyTo::V1(id), out, |asked| Input::Stamp { asked, run });
+    }
+
+    /// The stamps of a lock are read and written one by one, so a session may have only one such
+    /// request for it at a time. Refuses a further one, and returns whether it did.
+    pub(super) fn refuses_second_stamp(&mut self, id: Option<&Id>, lock: &LockName, out: &mut Vec<u8>) -> bool {
+        let is_second = self.requests.asks_for_stamp(lock);
+        if is_second {
+            let message = format!("a request of this session already asks for the stamp of the lock {lock}");
+            self.refuse(id, ErrorWord::BadRequest, &message, out);
+        }
+        is_second
     }
 
     /// Handles `report`: records the exit status of the job that ran under a held lock, for the

@@ -46,6 +46,8 @@ mod access;
 mod account;
 #[path = "../../../src/base/mod.rs"]
 mod base;
+#[path = "../../../src/due/mod.rs"]
+mod due;
 #[path = "../../../src/limits.rs"]
 mod limits;
 #[path = "../../../src/settings.rs"]

@@ -487,6 +487,7 @@ impl Builder {
             shared: Arc::clone(&shared),
             checks_waits,
             knows_jobs: false,
+            knows_once: false,
             is_enclosed: false,
             has_settings: false,
             configuring: std::panic::AssertUnwindSafe::default(),
@@ -517,7 +518,7 @@ impl Builder {
             RequestError::Disconnected(why) => ended(why),
             other => ServerError::Stranger { what: other.to_string() },
         })?;
-        let HelloReply { welcome, lock_delay_ms, tokens, jobs, host_names, both_ends, settings, .. } =
+        let HelloReply { welcome, lock_delay_ms, tokens, jobs, host_names, both_ends, once, settings, .. } =
             serde_json::from_slice(&text)
                 .map_err(|error| ServerError::Stranger { what: format!("its reply to hello: {error}") })?;
         if welcome.version != VERSION {
@@ -537,6 +538,7 @@ impl Builder {
         // A daemon without `lock_delay_ms` is too old to say whether it has tokens.
         let is_token_unused = lock_delay_ms.is_some() && !tokens && !is_readable;
         handle.has_settings = settings;
+        handle.knows_once = once;
         handle.stop_notice.set_daemon(&welcome);
         let key = jobs.then(|| pipelined_key.unwrap_or_else(|| self.join_job(&mut handle))).flatten();
         (handle.knows_jobs, handle.is_enclosed) = (jobs, jobs && handle.is_enclosed);

@@ -169,6 +169,8 @@ pub(crate) struct Handle {
     pub(crate) checks_waits: bool,
     /// Whether the daemon knows the op `job`.
     pub(crate) knows_jobs: bool,
+    /// Whether it knows the op `once`.
+    pub(crate) knows_once: bool,
     /// Whether it was told of runs around this program.
     pub(crate) is_enclosed: bool,
     /// Whether any name had settings when the session began.

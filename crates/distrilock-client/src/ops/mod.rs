@@ -8,6 +8,7 @@ pub(crate) mod job_runs;
 pub(crate) mod kick;
 mod list;
 mod name_settings;
+mod once_step;
 pub(crate) mod run_record;
 mod sequence;
 pub(crate) mod watch;

@@ -47,6 +47,7 @@ pub use op::job::{
     Encloses, JOB_WAITS_FOR_ITSELF, Job, JobKey, JobReply, OfJob, held_around, is_about_job, is_held_around,
 };
 pub use op::look::{Attempt, Changes, ChangesWithDelays, LastRun, Listed, Listing, Peeked, RunsListed, SessionInfo};
+pub use op::once::{CalendarUnit, JobSchedule, OnceReply, OnceRequest, OnceRun, OnceStep};
 pub use op::pool_member::PoolMember;
 pub use op::queue::{RecordedSequence, Replace, Replacing};
 pub use op::reserved::Reservation;
@@ -57,7 +58,7 @@ pub use op::stamp::PeekedStamp;
 pub use op::timing::{KeyedTimingReply, Timing, TimingReply};
 pub use op::{Cancelled, Op, OpKind, Pong, Request, RequestObject, Stamped};
 pub use reply::{Done, Event, Head, Refusal, Rejected, Reply};
-pub use word::{CauseWord, DelayWord, ErrorWord, ModeWord};
+pub use word::{CauseWord, DelayWord, ErrorWord, ModeWord, SkipWord};
 
 /// What can still be read of a request that is refused.
 #[derive(Deserialize)]

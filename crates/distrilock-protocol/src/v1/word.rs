@@ -113,6 +113,19 @@ words! {
 }
 
 words! {
+    /// Why a run of a scheduled job is not due.
+    #[non_exhaustive]
+    SkipWord {
+        /// A run that counts has served its period or key.
+        Served = "served",
+        /// Another run is under way.
+        Running = "running",
+        /// Another run has ended while this one waited.
+        Ended = "ended",
+    }
+}
+
+words! {
     /// Why a request would not be granted now. Of several causes, the first in this list is named.
     #[non_exhaustive]
     CauseWord {

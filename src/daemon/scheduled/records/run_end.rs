@@ -15,17 +15,20 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 use super::by_job::ByJob;
+use super::keys::{KEYS, KeyFile, KeylessRun};
 use super::stamp_text::{self, STAMPS};
 use crate::daemon::storage::daemon_dir;
 use crate::daemon::storage::daemon_dir::framed_text::{json_of, json_text};
 use crate::daemon::storage::daemon_dir::name_file::{NameFile, NameFileKind};
 use crate::daemon::storage::daemon_dir::retention::Relevance;
 use crate::daemon::storage::lock_directory::Files;
+use crate::due::FOREVER_MS;
 use distrilock_engine::fault::{Cause, Fault, Operation};
 use distrilock_engine::time::{Millis, UnixTime};
 use distrilock_engine::{Run, RunState, SessionId};
 use distrilock_protocol::limits::HELLO_HOST_BYTES_MAX;
 use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1::{JobSchedule, OnceRun};
 use distrilock_protocol::want::{JobKey, may_have_begun};
 
 /// How every such file begins. A version follows.
@@ -42,17 +45,17 @@ pub(crate) const ENDS: NameFileKind = NameFileKind {
     bytes_max: 512,
     relevance: |bytes| match content(bytes) {
         Content::Nothing => Relevance::Nothing,
-        // The periods of the other jobs are not recorded, and may be longer.
+        // Earlier releases do not record the periods of the other jobs, which may be longer.
         Content::Run(run) if run.jobs.are_several() => {
-            Relevance::OpenEnded { began: UnixTime(run.began_ms.unsigned_abs()), period: Millis(run.period_ms) }
+            Relevance::OpenEnded { began: UnixTime(run.began_ms.unsigned_abs()), period: Millis(run.kept_ms()) }
         }
-        Content::Run(run) => stamp_text::relevance_of_run(run.began_ms, run.period_ms),
+        Content::Run(run) => stamp_text::relevance_of_run(run.began_ms, run.kept_ms()),
         Content::Foreign => Relevance::Unknown,
     },
 };
 
 /// The files of a name's runs. The stamp is deleted last, because it is a valid record by itself.
-pub(crate) const RUN: [&NameFileKind; 2] = [&ENDS, &STAMPS];
+pub(crate) const RUN: [&NameFileKind; 3] = [&ENDS, &KEYS, &STAMPS];
 
 /// What is in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,6 +91,12 @@ struct Written {
     by: Option<(SessionId, Option<u32>)>,
     #[serde(default, skip_serializing_if = "ByJob::is_empty")]
     jobs: ByJob,
+    /// The longest period of the runs before this one, if that is longer than its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    longest_ms: Option<u64>,
+    /// How much earlier than `began_ms` the run really began (see [`keep_latest_shown`]).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    earlier_ms: Option<u64>,
 }
 
 /// The holder that reports a run.
@@ -101,15 +110,19 @@ pub(crate) struct Runner<'a> {
     pub pid: Option<u32>,
 }
 
-/// The stamp and the end file of a name as they were read, for questions about one job.
+/// The files of a name as they were read, for questions about one job.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RunFiles {
     /// When they were read, on the file system's clock.
-    now_ms: i64,
+    pub(super) now_ms: i64,
     /// The time in the stamp, on the same clock. It is 0 if there is none.
     stamp_ms: i64,
+    /// The period in the stamp.
+    period_ms: u64,
     /// The content of the end file.
     latest: Written,
+    /// The content of the key file. A reading of many names leaves out its lists.
+    pub(super) keys: KeyFile,
 }
 
 /// What the files of a name say of one job.
@@ -145,6 +158,57 @@ impl RunFiles {
             _ => None,
         };
         JobRun { age_ms, ended, latest: Some((run, self.age_ms(run.began_ms))) }
+    }
+
+    /// Returns the same files as they are this many milliseconds after their reading.
+    pub(crate) fn aged_by(&self, more_ms: u64) -> Self {
+        Self { now_ms: self.now_ms.saturating_add_unsigned(more_ms), ..self.clone() }
+    }
+
+    /// Returns what the stamp says of a job's last run that counts.
+    pub(super) fn last_run(&self, job: JobKey) -> Option<KeylessRun> {
+        let stamp_ms = self.latest.jobs.began_ms(self.stamp_ms, job)?;
+        if stamp_ms != self.stamp_ms {
+            // Another job has written its own period since.
+            return Some(KeylessRun { stamp_ms, period_ms: 0, is_of_calendar: false });
+        }
+        // Only a calendar run shows a true start that is later than its stamp, within its period.
+        let run = &self.latest;
+        let is_in_period = run.began_ms > stamp_ms && run.began_ms.abs_diff(stamp_ms) < self.period_ms;
+        let is_of_calendar = !run.counts && run.job == Some(job) && is_in_period;
+        Some(KeylessRun { stamp_ms, period_ms: self.period_ms, is_of_calendar })
+    }
+
+    /// Returns how the latest run under the name has ended.
+    pub(super) fn latest_end(&self) -> Option<RunEnd> {
+        self.latest.end
+    }
+
+    /// Returns the key of the latest run under the name, unless that had none.
+    pub(super) fn latest_key(&self) -> Option<&str> {
+        let said = &self.keys.latest;
+        let is_same_run = self.has_latest() && said.began_ms == self.latest.true_began_ms();
+        // Anyone who can write the file may have put anything into it.
+        said.key.as_deref().filter(|key| is_same_run && OnceRun::is_key(key))
+    }
+
+    /// Returns whether the end file has a run, and the stamp no later one.
+    fn has_latest(&self) -> bool {
+        let run = &self.latest;
+        // A run that counts has written the stamp itself. Any other must be later than the stamp.
+        let is_latest = if run.counts { run.began_ms == self.stamp_ms } else { run.began_ms > self.stamp_ms };
+        is_latest && run.began_ms > 0
+    }
+
+    /// Returns what the name's job has said of itself, if anything.
+    fn schedule(&self) -> Option<JobSchedule> {
+        let said = &self.keys.latest;
+        let period_ms = if self.has_latest() { self.latest.period_ms } else { self.period_ms };
+        let mut schedule = JobSchedule::default();
+        schedule.key = self.latest_key().map(str::to_owned);
+        schedule.late_after_ms = said.late_after_ms;
+        schedule.never_late = said.late_after_ms.is_none() && (said.never_late || period_ms >= FOREVER_MS);
+        if schedule == JobSchedule::default() { None } else { Some(schedule) }
     }
 
     /// Returns the distance between a time on the file system's clock and the reading of the files.
@@ -198,7 +262,9 @@ pub(crate) struct KnownRun {
     pub last: Option<(u64, u64)>,
     /// The latest run, whether it counts or not, if it has reported its state.
     pub latest: Option<LatestRun>,
-    /// The content of the files from which both were derived.
+    /// The key of the latest run, and when its job is late.
+    pub schedule: Option<JobSchedule>,
+    /// The content of the files from which these were derived.
     pub files: RunFiles,
 }
 
@@ -213,6 +279,7 @@ impl KnownRun {
             self.last = Some((now_ms.abs_diff(began_ms), period_ms));
             self.files.now_ms = now_ms;
             self.files.stamp_ms = began_ms;
+            self.files.period_ms = period_ms;
         }
     }
 
@@ -222,13 +289,11 @@ impl KnownRun {
         let Content::Run(run) = content(bytes) else {
             return;
         };
-        let stamp_ms = self.files.stamp_ms;
-        // A run that counts has written the stamp itself. Any other must be later than the stamp.
-        let is_latest = if run.counts { run.began_ms == stamp_ms } else { run.began_ms > stamp_ms };
-        let is_remembered = run.began_ms > 0;
-        self.latest = if is_latest && is_remembered { Some(run.clone().shown(now_ms)) } else { None };
         self.files.now_ms = now_ms;
         self.files.latest = run;
+        if self.files.has_latest() {
+            self.latest = Some(self.files.latest.clone().shown(now_ms));
+        }
     }
 
     /// Returns whether either file records a run that can be shown.
@@ -276,6 +341,15 @@ fn content(bytes: &[u8]) -> Content {
 }
 
 impl Written {
+    /// Returns the longest period for which a job of this name may need the record.
+    fn kept_ms(&self) -> u64 {
+        self.period_ms.max(self.longest_ms.unwrap_or(0))
+    }
+
+    fn true_began_ms(&self) -> i64 {
+        self.began_ms.saturating_sub_unsigned(self.earlier_ms.unwrap_or(0))
+    }
+
     /// If this report is the end of the unfinished run `begun`, returns that run with the end
     /// added. The recorded beginning is kept because it is more exact than the one in this report:
     /// the daemon may have hung meanwhile.
@@ -293,7 +367,7 @@ impl Written {
     fn shown(self, now_ms: i64) -> LatestRun {
         let is_valid_host = |host: &String| host.len() <= HELLO_HOST_BYTES_MAX && !host.chars().any(char::is_control);
         LatestRun {
-            age_ms: now_ms.abs_diff(self.began_ms),
+            age_ms: now_ms.abs_diff(self.true_began_ms()),
             period_ms: self.period_ms,
             host: self.host.filter(is_valid_host),
             end: self.end,
@@ -302,8 +376,8 @@ impl Written {
 }
 
 /// Records in a name's end file what a run has reported: its state, and which job it belongs to. If
-/// the report asks the name to forget its runs, the end file is cleared. The caller holds the
-/// name's lock, and has already written the stamp.
+/// the report asks the name to forget its runs, the end file and the key file are cleared. The
+/// caller holds the name's lock, and has already written the stamp.
 ///
 /// # Errors
 /// If the file cannot be written. The stamp stays in force.
@@ -312,7 +386,8 @@ pub(crate) fn keep_end(files: &Files, name: &LockName, run: &Run, runner: Runner
     let has_state = run.state.is_some();
     let counts_for_a_job = run.counts && run.job.is_some();
     let result = if !has_state && run.is_forgotten() {
-        update(&file, IfMissing::Skip, |_| Written { counts: true, ..Written::default() })
+        let keys = update_keys(files, name, IfMissing::Skip, KeyFile::default());
+        update(&file, IfMissing::Skip, |_| Written { counts: true, ..Written::default() }).and(keys)
     } else if has_state || counts_for_a_job {
         match describe_run(files, name, run, runner) {
             Ok(reported) => update(&file, IfMissing::Create, |recorded| merge(recorded, reported, run)),
@@ -372,8 +447,88 @@ fn describe_run(files: &Files, name: &LockName, run: &Run, runner: Runner<'_>) -
         ended_ms,
         job: run.job,
         by: Some((runner.session, runner.pid)),
-        jobs: ByJob::default(),
+        ..Written::default()
     })
+}
+
+/// What a step of the op `once` says of its run. Times are on the file system's clock.
+pub(super) struct Report {
+    pub(super) job: JobKey,
+    pub(super) began_ms: i64,
+    pub(super) period_ms: u64,
+    /// The time that the step has written to the stamp, if it has.
+    pub(super) stamp_ms: Option<i64>,
+    pub(super) end: Option<RunEnd>,
+    pub(super) now_ms: i64,
+}
+
+/// Records such a report in the end file. The caller holds the name's lock.
+pub(super) fn keep_report(files: &Files, name: &LockName, report: &Report, runner: Runner<'_>) -> Result<(), Cause> {
+    let reported = Written {
+        began_ms: report.began_ms,
+        period_ms: report.period_ms,
+        counts: report.stamp_ms == Some(report.began_ms),
+        host: runner.host.map(str::to_owned),
+        end: report.end,
+        ended_ms: report.end.and(Some(report.now_ms)),
+        job: Some(report.job),
+        by: Some((runner.session, runner.pid)),
+        ..Written::default()
+    };
+    update(&NameFile::of(files, &ENDS, name), IfMissing::Create, |recorded| {
+        let mut jobs = recorded.jobs.clone();
+        let latest = match report.stamp_ms {
+            Some(stamp_ms) => {
+                jobs.add(stamp_ms, report.job);
+                reported
+            }
+            None => reported.as_end_of(&recorded).unwrap_or(reported),
+        };
+        Written { jobs, ..latest }
+    })
+}
+
+/// Records that `job` has moved its stamp on without a run, after `record` was read. Every release
+/// shows a run only if it is later than the stamp, so a failure would be hidden unless the latest
+/// run moves along.
+pub(super) fn keep_latest_shown(
+    files: &Files,
+    name: &LockName,
+    record: &RunFiles,
+    job: JobKey,
+    stamp_ms: i64,
+) -> Result<(), Cause> {
+    update(&NameFile::of(files, &ENDS, name), IfMissing::Create, |mut run| {
+        run.jobs.add(stamp_ms, job);
+        if record.has_latest() {
+            run.counts = false;
+            if run.began_ms <= stamp_ms {
+                run.earlier_ms = Some(run.true_began_ms().abs_diff(stamp_ms + 1));
+                run.began_ms = stamp_ms + 1;
+            }
+        }
+        run
+    })
+}
+
+/// Replaces the content of a name's key file. It refuses to overwrite somebody else's text. The
+/// caller holds the name's lock.
+pub(super) fn update_keys(files: &Files, name: &LockName, if_missing: IfMissing, keys: KeyFile) -> Result<(), Cause> {
+    let file = NameFile::of(files, &KEYS, name);
+    let Some(opened) = open_to_write(&file, if_missing)? else { return Ok(()) };
+    let bytes = KEYS.read(&opened).map_err(|error| Cause::io(Operation::ReadStamp, &error))?;
+    if KeyFile::parse(&bytes).is_none() {
+        return Err(Cause::ForeignStamp);
+    }
+    file.write(&opened, &keys.into_text())
+}
+
+/// Puts together the contents of a name's files, read at `now_ms` on the file system's clock.
+pub(super) fn read_files(now_ms: i64, stamp: &[u8], end: &[u8], keys: KeyFile) -> RunFiles {
+    let mut known = KnownRun::default();
+    known.add_stamp(stamp, now_ms);
+    known.add_end(end, now_ms);
+    RunFiles { now_ms, keys, ..known.files }
 }
 
 /// Reads from a name's end file when each job last ran. If the file is missing or cannot be read,
@@ -431,7 +586,15 @@ pub(crate) fn read_all_runs(
         runs.entry(name).or_default().add_end(bytes, now_ms);
     })?;
     runs.retain(|_, known| known.has_run());
-    Ok((runs, unread_stamps + unread_ends))
+    let unread_keys = KEYS.read_each(&files.dir, &is_wanted, |name, bytes| {
+        if let Some(known) = runs.get_mut(&name) {
+            known.files.keys.latest = KeyFile::parse(bytes).unwrap_or_default().latest;
+        }
+    })?;
+    for known in runs.values_mut() {
+        known.schedule = known.files.schedule();
+    }
+    Ok((runs, unread_stamps + unread_ends + unread_keys))
 }
 
 /// Reads the remembered runs of one name, without its lock and so for display only. `now_ms` is the
@@ -443,6 +606,8 @@ pub(crate) fn read_run(files: &Files, name: &LockName, now_ms: i64) -> io::Resul
     let mut known = KnownRun::default();
     known.add_stamp(&read_or_empty(files, &STAMPS, name)?, now_ms);
     known.add_end(&read_or_empty(files, &ENDS, name)?, now_ms);
+    known.files.keys = KeyFile::parse(&read_or_empty(files, &KEYS, name)?).unwrap_or_default();
+    known.schedule = known.files.schedule();
     if known.has_run() { Ok(Some(known)) } else { Ok(None) }
 }
 
@@ -456,35 +621,42 @@ fn read_or_empty(files: &Files, kind: &'static NameFileKind, name: &LockName) ->
     }
 }
 
-/// What [`update`] does if a name has no end file.
+/// What a write does if a name has no such file.
 #[derive(Clone, Copy, Debug)]
-enum IfMissing {
+pub(super) enum IfMissing {
     Create,
     Skip,
+}
+
+fn open_to_write(file: &NameFile<'_>, if_missing: IfMissing) -> Result<Option<daemon_dir::SharedFile>, Cause> {
+    match if_missing {
+        IfMissing::Create => file.open_or_create(&RUN).map(Some),
+        IfMissing::Skip => file.open().map_err(|error| Cause::io(Operation::WriteStamp, &error)),
+    }
 }
 
 /// Reads an end file, applies `change` to its content, and writes it back. It refuses to overwrite
 /// somebody else's text. The caller holds the name's lock.
 fn update(file: &NameFile<'_>, if_missing: IfMissing, change: impl FnOnce(Written) -> Written) -> Result<(), Cause> {
-    let opened = match if_missing {
-        IfMissing::Create => file.open_or_create(&RUN)?,
-        IfMissing::Skip => match file.open() {
-            Ok(Some(opened)) => opened,
-            Ok(None) => return Ok(()),
-            Err(error) => return Err(Cause::io(Operation::WriteStamp, &error)),
-        },
-    };
+    let Some(opened) = open_to_write(file, if_missing)? else { return Ok(()) };
     let bytes = ENDS.read(&opened).map_err(|error| Cause::io(Operation::ReadStamp, &error))?;
     let recorded = match content(&bytes) {
         Content::Foreign => return Err(Cause::ForeignStamp),
         Content::Run(run) => run,
         Content::Nothing => Written::default(),
     };
+    let kept_ms = recorded.kept_ms();
     let mut run = change(recorded);
+    // No cleaning may take the record from a job with a longer period, unless it was forgotten.
+    run.longest_ms = if run.began_ms > 0 && kept_ms > run.period_ms { Some(kept_ms) } else { None };
     // Earlier releases take a longer file for somebody else's, so drop jobs until the text fits.
     let mut text = json_text(HEAD, &run);
     while text.len() > ENDS.bytes_max && run.jobs.shorten() {
         text = json_text(HEAD, &run);
+    }
+    // Only absurd numbers beside the longest name of a host leave no room for these.
+    if text.len() > ENDS.bytes_max {
+        text = json_text(HEAD, &Written { longest_ms: None, earlier_ms: None, ..run });
     }
     file.write(&opened, &text)
 }
@@ -735,7 +907,7 @@ mod tests {
             let end = end.map(|(took_ms, status)| RunEnd { took_ms, status });
             let (by, mut jobs) = (Some((SessionId(u64::MAX), Some(u32::MAX))), ByJob::default());
             jobs.note(began_ms);
-            let run = Written { began_ms, period_ms, counts, host, end, ended_ms: Some(began_ms), job: Some(JobKey(u32::MAX)), by, jobs };
+            let run = Written { began_ms, period_ms, counts, host, end, ended_ms: Some(began_ms), job: Some(JobKey(u32::MAX)), by, jobs, ..Written::default() };
             let mut bytes = json_text(HEAD, &run);
             proptest::prop_assert!(bytes.len() <= ENDS.bytes_max);
             bytes.resize(ENDS.bytes_max, b'}');
@@ -748,7 +920,7 @@ mod tests {
     #[test]
     fn a_run_that_an_older_daemon_left_open() {
         let latest = Written { began_ms: 1, host: Some("db1".into()), ..Written::default() };
-        let files = RunFiles { now_ms: 3_600_000, stamp_ms: 0, latest };
+        let files = RunFiles { now_ms: 3_600_000, stamp_ms: 0, latest, ..RunFiles::default() };
         let holder = Runner { session: SessionId(1), host: Some("db1"), pid: None };
         let job = files.of_job(JobKey(1), true);
         assert!(job.is_run_by(holder, 3_599_000) && !job.is_run_by(holder, 60_000));

@@ -30,7 +30,7 @@ use distrilock_protocol::want::JobKey;
 pub(crate) fn read_or_write_stamp(files: &Files, name: &LockName, run: Option<Run>) -> CallResult {
     let stamp = NameFile::of(files, &STAMPS, name);
     let result = match run {
-        Some(run) if run.counts => write_stamp(files, name, &stamp, run),
+        Some(run) if run.counts => write_stamp(files, name, run),
         // Only this job's success will count. It has to learn now if that could not be recorded.
         Some(Run { state: Some(RunState::Begun), job: Some(job), .. }) => {
             reserve_stamp(&stamp).and_then(|()| read_age_ms(files, name, &stamp, Some(job)))
@@ -46,7 +46,7 @@ pub(crate) fn read_or_write_stamp(files: &Files, name: &LockName, run: Option<Ru
 
 /// Creates a stamp that records no run, unless there is one. It takes a place among the limited
 /// number of stamps, and a block of the disk, so that a later write does not fail for lack of room.
-fn reserve_stamp(stamp: &NameFile<'_>) -> Result<(), Cause> {
+pub(super) fn reserve_stamp(stamp: &NameFile<'_>) -> Result<(), Cause> {
     let file = stamp.open_or_create(&RUN)?;
     let bytes = STAMPS.read(&file).map_err(|error| Cause::io(Operation::ReadStamp, &error))?;
     if bytes.is_empty() {
@@ -86,9 +86,8 @@ fn read_age_ms(
     Ok(Some(now_ms.abs_diff(began_ms)))
 }
 
-/// Writes the beginning of `run` to a name's stamp, and returns the run's age. It refuses to
-/// overwrite a file that is not a stamp.
-fn write_stamp(files: &Files, name: &LockName, stamp: &NameFile<'_>, run: Run) -> Result<Option<u64>, Cause> {
+/// Writes the beginning of `run` to a name's stamp, and returns the run's age.
+fn write_stamp(files: &Files, name: &LockName, run: Run) -> Result<Option<u64>, Cause> {
     let failed = |error: io::Error| Cause::io(Operation::WriteStamp, &error);
     // The clock is read first, so that the time that it takes to make room does not move the run.
     let began_ms = if run.is_forgotten() {
@@ -98,6 +97,20 @@ fn write_stamp(files: &Files, name: &LockName, stamp: &NameFile<'_>, run: Run) -
         let now_ms = files.time_ms().map_err(failed)?;
         now_ms.saturating_sub(run.age_ms.into())
     };
+    write_stamp_at(files, name, began_ms, run.period_ms, run.job)?;
+    Ok(Some(run.age_ms.into()))
+}
+
+/// Writes a time to a name's stamp. It refuses to overwrite a file that is not a stamp.
+pub(super) fn write_stamp_at(
+    files: &Files,
+    name: &LockName,
+    began_ms: i64,
+    period_ms: u64,
+    job: Option<JobKey>,
+) -> Result<(), Cause> {
+    let failed = |error: io::Error| Cause::io(Operation::WriteStamp, &error);
+    let stamp = NameFile::of(files, &STAMPS, name);
     let file = stamp.open_or_create(&RUN)?;
     let previous_bytes = STAMPS.read(&file).map_err(failed)?;
     let previous_ms = match content(&previous_bytes) {
@@ -105,12 +118,11 @@ fn write_stamp(files: &Files, name: &LockName, stamp: &NameFile<'_>, run: Run) -
         Content::Run { began_ms, .. } => began_ms,
         Content::Nothing => 0,
     };
-    if run.job.is_some() {
+    if job.is_some() {
         // This comes first, because the stamp may be the only record of the previous run.
         preserve_run_of_unknown_job(files, name, previous_ms);
     }
-    stamp.write(&file, text(began_ms, run.period_ms).as_bytes())?;
-    Ok(Some(run.age_ms.into()))
+    stamp.write(&file, text(began_ms, period_ms).as_bytes())
 }
 
 #[cfg(test)]

@@ -148,7 +148,7 @@ pub(super) fn pack(requests: &PendingRequests, consents: BTreeMap<LockName, Cons
             },
             ReplyTo::V0(form, command) => HandedReplyTo::V0(form, command),
             // No batch has this number, which marks the request as abandoned.
-            ReplyTo::Nobody | ReplyTo::ReleaseAll(_) => HandedReplyTo::Part(pending.number),
+            ReplyTo::Nobody | ReplyTo::ReleaseAll(_) | ReplyTo::Once(..) => HandedReplyTo::Part(pending.number),
         };
         let waits = pending.kind == RequestKind::Wait;
         packed.requests.push(HandedRequest {

@@ -253,6 +253,7 @@ impl PartialListing {
         }
         let mut lock = known_of(&shared.locks, name, view.as_ref(), remote, elsewhere.queue(name));
         Conditions::now(&shared.locks).explain(&mut lock, name);
-        Some(LockView { run, attempt, ..lock })
+        let schedule = runs.and_then(|runs| runs.known.get(name)?.schedule.clone()).map(Box::new);
+        Some(LockView { run, attempt, schedule, ..lock })
     }
 }

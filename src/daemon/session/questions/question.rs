@@ -7,6 +7,7 @@ use crate::daemon::history::HistoryAnswer;
 use crate::daemon::locks::CountFrom;
 use crate::daemon::monitors::storage_health::Health;
 use crate::daemon::pools::Outcome;
+use crate::daemon::scheduled::records::once::OnceCall;
 use crate::daemon::scheduled::runs::RunsQuestion;
 use distrilock_engine::View;
 use distrilock_protocol::name::LockName;
@@ -24,6 +25,8 @@ pub(in crate::daemon::session) enum Question {
     List { id: Option<Id>, page: PartialListing },
     /// When the job that takes the locks `names` last ran, as recorded under `lock`.
     Stamp { id: Option<Id>, lock: LockName, names: Vec<LockName>, runs: RunsQuestion },
+    /// The step `look` of the op `once`.
+    Once { id: Option<Id>, call: Arc<OnceCall>, runs: RunsQuestion },
     /// Who held what. Another thread builds the answer.
     History { id: Option<Id>, answer: Slot<HistoryAnswer> },
     /// How many locks are still held, for a client that drains the daemon. Counting all names
@@ -50,7 +53,7 @@ impl Question {
     pub(in crate::daemon::session) fn runs(&self) -> Option<&RunsQuestion> {
         match self {
             Self::List { page, .. } => page.runs(),
-            Self::Stamp { runs, .. } => Some(runs),
+            Self::Stamp { runs, .. } | Self::Once { runs, .. } => Some(runs),
             Self::Peek { .. }
             | Self::History { .. }
             | Self::Drained { .. }

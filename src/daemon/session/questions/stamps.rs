@@ -1,9 +1,11 @@
-//! The op `stamp` with `locks`: when a job last ran, and whether it is running.
+//! `stamp` with `locks`, and the step `look` of `once`: when a job last ran, and whether it is
+//! running.
 
 use crate::access::Right;
 use crate::base::clock;
 use crate::daemon::scheduled::records::by_job::job_key;
-use crate::daemon::scheduled::records::run_end::Runner;
+use crate::daemon::scheduled::records::once::OnceCall;
+use crate::daemon::scheduled::records::run_end::{JobRun, RunFiles, Runner};
 use crate::daemon::scheduled::runs::{RunsOf, RunsQuestion};
 use crate::daemon::session::caller::Caller;
 use crate::daemon::session::refused::Refused;
@@ -13,7 +15,7 @@ use crate::daemon::views::remote::RemoteLocks;
 use crate::limits::BOARD_LAG_MS;
 use distrilock_engine::Run;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{ErrorWord, ModeWord, PeekedStamp, SessionInfo};
+use distrilock_protocol::v1::{ErrorWord, ModeWord, OnceReply, PeekedStamp, SessionInfo};
 
 /// Labels a run with the key of its job, which is identified by the set of locks that it takes.
 /// Several jobs can share a lock, and the key keeps their runs apart in the lock's *stamp*, its
@@ -49,17 +51,43 @@ pub(in crate::daemon::session) fn reply(
     runs: &RunsQuestion,
 ) -> Result<PeekedStamp, Refused> {
     let runs = runs.answer().map_err(|error| Refused::new(ErrorWord::Storage, error.to_string()))?;
-    let elsewhere = shared.boards.elsewhere();
     let is_only_lock = names.iter().all(|name| name == lock);
-    let holders = working_holders(shared, lock, &elsewhere);
     let job = match runs.known.get(lock) {
         Some(known) => known.files.of_job(job_key(names), is_only_lock),
         None => Default::default(),
     };
 
+    // The recorded ages are as of the reading, which has an age of its own.
+    let reading_age_ms = runs.age_ms();
+    Ok(PeekedStamp {
+        lock: lock.to_string(),
+        age_ms: job.age_ms.map(|age_ms| age_ms.saturating_add(reading_age_ms)),
+        running: is_running(shared, lock, &job),
+        ended_ms: job.ended.map(|(age_ms, _)| age_ms.saturating_add(reading_age_ms)),
+        status: job.ended.map(|(_, status)| status),
+    })
+}
+
+/// Tells a run that waits for its lock whether it is still due.
+pub(in crate::daemon::session) fn look(
+    shared: &Shared,
+    call: &OnceCall,
+    runs: &RunsQuestion,
+) -> Result<OnceReply, Refused> {
+    let runs = runs.answer().map_err(|error| Refused::new(ErrorWord::Storage, error.to_string()))?;
+    let lock = &call.request.lock;
+    let record = match runs.known.get(lock) {
+        Some(known) => known.files.aged_by(runs.age_ms()),
+        None => RunFiles::default(),
+    };
+    let job = record.of_job(call.job, call.is_alone);
+    Ok(call.judge(&record, is_running(shared, lock, &job)))
+}
+
+/// Returns whether the session that started a job's latest run still holds the lock.
+fn is_running(shared: &Shared, lock: &LockName, job: &JobRun<'_>) -> bool {
     let has_just_ended = job.ended.is_some_and(|(age_ms, _)| age_ms < BOARD_LAG_MS);
-    let mut running = false;
-    for holder in &holders {
+    for holder in &working_holders(shared, lock, &shared.boards.elsewhere()) {
         // Right after a run's end, another daemon's board still shows a hold that is over.
         let is_at_another_daemon = holder.node.is_some();
         if is_at_another_daemon && has_just_ended {
@@ -68,20 +96,10 @@ pub(in crate::daemon::session) fn reply(
         let Ok(session) = holder.session.parse() else { continue };
         let runner = Runner { session, host: holder.host.as_deref(), pid: holder.pid };
         if job.is_run_by(runner, holder.since_ms) {
-            running = true;
-            break;
+            return true;
         }
     }
-
-    // The recorded ages are as of the reading, which has an age of its own.
-    let reading_age_ms = runs.age_ms();
-    Ok(PeekedStamp {
-        lock: lock.to_string(),
-        age_ms: job.age_ms.map(|age_ms| age_ms.saturating_add(reading_age_ms)),
-        running,
-        ended_ms: job.ended.map(|(age_ms, _)| age_ms.saturating_add(reading_age_ms)),
-        status: job.ended.map(|(_, status)| status),
-    })
+    false
 }
 
 /// Returns the sessions, at any daemon, that hold a lock exclusively and work under it. The caller

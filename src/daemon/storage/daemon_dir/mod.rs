@@ -26,6 +26,7 @@
 //! - [`STAMPS`]`/NAME.run`: when a run began that asked to be remembered (`stamp`). The first
 //!   daemon that writes a stamp creates the directory.
 //! - [`ENDS`]`/NAME.end`: how the latest run went, in the same way (`run_end`).
+//! - [`KEYS`]`/NAME.key`: the periods and keys that its jobs have served, likewise (`keys`).
 //! - [`HISTORY`]`/START-UUID`: who held and who waited, each file locked while its one process
 //!   appends to it (`history`). A daemon creates one when a hold or a wait has lasted a second.
 //! - [`SEQUENCES`]`/NAME.seq`: the highest sequence number with which a name was granted, and
@@ -109,6 +110,9 @@ pub(crate) const STAMPS: &str = "stamps";
 
 /// The directory of the files that record how runs ended.
 pub(crate) const ENDS: &str = "ends";
+
+/// The directory of the files that record which periods and keys were served.
+pub(crate) const KEYS: &str = "keys";
 
 /// The directory of the history.
 pub(crate) const HISTORY: &str = "history";

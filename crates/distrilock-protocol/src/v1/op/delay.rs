@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::account::{LockSettings, Obstacle};
 use super::detail::Detail;
+use super::once::JobSchedule;
 use super::reserved::Reservation;
 use super::settings::Pause;
 use crate::pool::PoolUse;
@@ -82,6 +83,9 @@ pub struct WithDelay<T> {
     /// A lock without settings that is simply held has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<Box<Obstacle>>,
+    /// The key of its job's latest run and when that job is late, in a list with runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<Box<JobSchedule>>,
 }
 
 impl<T> WithDelay<T> {
@@ -97,13 +101,25 @@ impl<T> WithDelay<T> {
             details: Vec::new(),
             settings: None,
             obstacle: None,
+            schedule: None,
         }
     }
 
     /// Converts `inner`, and keeps the other fields.
     pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> WithDelay<U> {
-        let Self { inner, delay, reserved, alias_of, pause, pool, details, settings, obstacle } = self;
-        WithDelay { inner: convert(inner), delay, reserved, alias_of, pause, pool, details, settings, obstacle }
+        let Self { inner, delay, reserved, alias_of, pause, pool, details, settings, obstacle, schedule } = self;
+        WithDelay {
+            inner: convert(inner),
+            delay,
+            reserved,
+            alias_of,
+            pause,
+            pool,
+            details,
+            settings,
+            obstacle,
+            schedule,
+        }
     }
 
     /// The same with these reservations.

@@ -89,6 +89,9 @@ pub struct HelloReply {
     /// Whether the `address` of a `timing` may name both ends of a TCP connection.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub both_ends: bool,
+    /// Whether the daemon knows `once`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub once: bool,
     /// Whether any name has settings.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub settings: bool,
@@ -107,6 +110,7 @@ impl HelloReply {
             jobs: true,
             host_names: true,
             both_ends: true,
+            once: true,
             settings: false,
             sessions_limited: false,
             tokens,

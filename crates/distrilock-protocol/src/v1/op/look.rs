@@ -293,7 +293,8 @@ impl WithDelay<Listed> {
         let settings = self.settings.iter().flat_map(serde_json::to_vec).map(|text| text.len());
         let texts = self.obstacle.iter().map(|it| &it.why).chain(self.pause.iter().map(|it| &it.reason));
         let account: usize = settings.chain(texts.map(|text| text.len() + 40)).sum();
-        self.inner.bytes() + account + members.chain(self.details.iter().map(Detail::bytes)).sum::<usize>()
+        let schedule: usize = self.schedule.iter().flat_map(serde_json::to_vec).map(|text| text.len()).sum();
+        self.inner.bytes() + account + schedule + members.chain(self.details.iter().map(Detail::bytes)).sum::<usize>()
     }
 }
 

@@ -18,6 +18,7 @@ pub mod hello;
 pub mod history;
 pub mod job;
 pub mod look;
+pub mod once;
 pub mod pool_member;
 pub mod queue;
 pub mod reserved;
@@ -38,6 +39,7 @@ use self::hello::{Introduction, Token};
 use self::history::HistoryQuery;
 use self::job::{Job, JobKey};
 use self::look::RunsListed;
+use self::once::{OnceRequest, OnceRun};
 use self::queue::Replacing;
 use self::settings::{Configure, SettingsQuery};
 use self::timing::Timing;
@@ -133,6 +135,8 @@ pub enum Op {
         /// All names of the job.
         names: Vec<LockName>,
     },
+    /// Ask whether a run of a scheduled job is due, or record it.
+    Once(Box<OnceRequest>),
     /// Say how the job under a lock has ended, before releasing the lock.
     Report {
         /// Which lock.
@@ -284,6 +288,7 @@ ops! {
     "stopped" Limited Stopped,
     "report" Unlimited Report,
     "background" Unlimited Background,
+    "once" Limited Once,
 }
 
 /// The body of the reply to `cancel`.
@@ -434,6 +439,14 @@ pub struct RequestObject<'a> {
     pub if_agreed: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub processes: Option<Vec<BackgroundProcess>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub step: Option<Text<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub run: Option<Box<OnceRun>>,
+    #[serde(default, deserialize_with = "whole", skip_serializing_if = "Option::is_none")]
+    pub waited_ms: Option<u64>,
+    #[serde(default, deserialize_with = "whole", skip_serializing_if = "Option::is_none")]
+    pub previous_ms: Option<u64>,
 }
 
 fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Wait>, D::Error> {
@@ -516,6 +529,7 @@ impl<'a> RequestObject<'a> {
             "verify" => Op::Verify(self.lock()?),
             "stamp" if self.locks.is_some() => self.stamp_of_job()?,
             "stamp" => Op::Stamp { lock: self.lock()?, run: self.run()? },
+            "once" => self.once()?,
             "report" => {
                 let status = self.status.take().flatten().ok_or_else(|| missing("status"))?;
                 Op::Report { lock: self.lock()?, status: within("status", status, u8::MAX)? }
@@ -663,6 +677,7 @@ impl<'a> From<&'a Op> for RequestObject<'a> {
             Op::Stamp { lock, run: Some(run) } => Self::of_run(lock, run),
             Op::StampOfJob { lock, names, run } => Self::of_job(lock, names, run.as_ref()),
             Op::PeekStamp { lock, names } => Self { all: Some(true), ..Self::of_job(lock, names, None) },
+            Op::Once(request) => Self::of_once(request),
             Op::Report { lock, status } => {
                 Self { status: Some(Some((*status).into())), ..Self::of_lock("report", lock) }
             }

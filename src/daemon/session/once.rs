@@ -1,0 +1,52 @@
+//! The op `once`. A `look` is answered from a reading without the lock. Any other step travels as a
+//! request for the stamp, so the engine proves the lock first, and keeps it during the file calls.
+
+use std::sync::Arc;
+
+use super::Session;
+use super::pending::{ReplyTo, RequestKind};
+use super::questions::question::Question;
+use super::questions::stamps;
+use crate::daemon::scheduled::records::once::OnceCall;
+use distrilock_engine::{Answer, Input};
+use distrilock_protocol::v1::{ErrorWord, Id, OnceRequest, OnceStep, Reply};
+
+impl Session {
+    /// Handles `once`.
+    pub(super) fn once(&mut self, id: Option<Id>, request: OnceRequest, out: &mut Vec<u8>) {
+        let call = match OnceCall::new(request) {
+            Ok(call) => Arc::new(call),
+            Err(error) => return self.refuse(id.as_ref(), ErrorWord::BadRequest, &error.to_string(), out),
+        };
+        let lock = call.request.lock.clone();
+        if let OnceStep::Look { .. } = call.request.step {
+            return match stamps::start(self.caller(), &self.shared, &lock) {
+                Ok(runs) => self.answer_from_boards(Question::Once { id, call, runs }, out),
+                Err(refused) => self.send_refused(id.as_ref(), refused, out),
+            };
+        }
+        // The engine would take a session that has only reserved the lock for a holder.
+        if self.may_be_reserved(&lock) {
+            return self.reply_v1(id.as_ref(), &lock, Answer::NotHeld { by_another: false }, out);
+        }
+        if self.refuses_second_stamp(id.as_ref(), &lock, out) {
+            return;
+        }
+        self.mailbox.add_once_call(&call);
+        self.ask(&lock, RequestKind::Stamp, ReplyTo::Once(id, call), out, |asked| Input::Stamp { asked, run: None });
+    }
+
+    /// Replies to a step that needs the lock, once the engine has answered.
+    pub(super) fn reply_to_once(&mut self, id: Option<&Id>, call: &OnceCall, answer: Answer, out: &mut Vec<u8>) {
+        let lock = &call.request.lock;
+        match (answer, call.result.get()) {
+            (Answer::Stamped(_), Some(Ok(reply))) => self.codec.send_v1(&Reply::yes(id, reply), out),
+            (Answer::Stamped(_), Some(Err(fault))) => self.reply_v1(id, lock, Answer::Storage(fault.clone()), out),
+            // The engine has answered with an operation that an earlier request had started.
+            (Answer::Stamped(_), None) => {
+                self.refuse(id, ErrorWord::Storage, "the record was not read; ask again", out)
+            }
+            (answer, _) => self.reply_v1(id, lock, answer, out),
+        }
+    }
+}

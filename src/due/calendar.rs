@@ -1,0 +1,109 @@
+//! [`CalendarPeriod`]: the hour, day, week or month in which a run begins, and its key.
+
+use jiff::tz::{Offset, TimeZone};
+use jiff::{SignedDuration, Span, Timestamp};
+
+use crate::base::moment;
+use distrilock_protocol::v1::{CalendarUnit, OnceRun};
+
+/// No month is longer, whatever the clocks do.
+const LENGTH_MS_MAX: u64 = 32 * 86_400_000;
+
+/// Why a run has no place in the calendar.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CalendarError {
+    #[error("the daemon's host knows no such time zone; write it as in Europe/Paris or UTC, or install tzdata there")]
+    Zone,
+    #[error("the time of the run, its offset or the bounds of its period are out of range")]
+    Range,
+}
+
+impl From<jiff::Error> for CalendarError {
+    fn from(_: jiff::Error) -> Self {
+        Self::Range
+    }
+}
+
+/// One part of the calendar, as a run's host sees it.
+#[derive(Clone, Debug)]
+pub(crate) struct CalendarPeriod {
+    pub(crate) unit: CalendarUnit,
+    /// Its name, on which hosts in all zones agree. Keys are stored, so they must never change.
+    pub(crate) key: String,
+    /// A day has 23 or 25 hours when the clocks change.
+    pub(crate) length_ms: u64,
+    /// How much of it had passed when the run began.
+    pub(crate) elapsed_ms: u64,
+    /// How far the host's time was ahead of UTC then.
+    pub(super) offset_ms: i64,
+}
+
+impl CalendarPeriod {
+    pub(super) fn of(unit: CalendarUnit, run: &OnceRun) -> Result<Self, CalendarError> {
+        let at_ms = run.at_ms.and_then(|at_ms| i64::try_from(at_ms).ok()).ok_or(CalendarError::Range)?;
+        let at = Timestamp::from_millisecond(at_ms)?;
+        let zone = zone_of(run, at)?;
+        let (start, end) = match run.start_ms.zip(run.end_ms) {
+            Some((start_ms, end_ms)) => (Timestamp::from_millisecond(start_ms)?, Timestamp::from_millisecond(end_ms)?),
+            None => bounds(unit, &zone, at)?,
+        };
+        let length_ms = u64::try_from(end.as_millisecond() - start.as_millisecond()).unwrap_or(0);
+        if !(1..=LENGTH_MS_MAX).contains(&length_ms) {
+            return Err(CalendarError::Range);
+        }
+        let elapsed_ms = u64::try_from(at_ms - start.as_millisecond()).unwrap_or(0).min(length_ms);
+        let today = zone.to_datetime(at).date();
+        let key = match unit {
+            // In UTC, an hour that the clocks show twice has two keys.
+            CalendarUnit::Hour => TimeZone::UTC.to_datetime(start).strftime("%Y-%m-%dT%HZ").to_string(),
+            CalendarUnit::Day => today.to_string(),
+            CalendarUnit::Week => today.strftime("%G-W%V").to_string(),
+            CalendarUnit::Month => today.strftime("%Y-%m").to_string(),
+        };
+        let offset_ms = i64::from(zone.to_offset(at).seconds()) * 1000;
+        Ok(Self { unit, key, length_ms, elapsed_ms, offset_ms })
+    }
+}
+
+/// Returns a run's zone. Its own offset decides the date, even if this host's zone data differ.
+fn zone_of(run: &OnceRun, at: Timestamp) -> Result<TimeZone, CalendarError> {
+    // The name comes from a client, and must not lead out of the zone database.
+    let is_name = |name: &&str| {
+        !name.starts_with('/') && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/_+-:".contains(&byte))
+    };
+    let named = run.zone.as_deref().filter(is_name).and_then(moment::zone);
+    let Some(offset_s) = run.offset_s else {
+        return named.ok_or(CalendarError::Zone);
+    };
+    let offset = Offset::from_seconds(offset_s)?;
+    Ok(named.filter(|zone| zone.to_offset(at) == offset).unwrap_or(TimeZone::fixed(offset)))
+}
+
+/// Returns the start and the end of the hour, day, week or month that contains `now`.
+pub(crate) fn bounds(
+    unit: CalendarUnit,
+    zone: &TimeZone,
+    now: Timestamp,
+) -> Result<(Timestamp, Timestamp), jiff::Error> {
+    let local = zone.to_datetime(now);
+    let today = local.date();
+    let (first_day, length) = match unit {
+        // An hour that the clocks show twice is two hours, each with its own run.
+        CalendarUnit::Hour => {
+            let elapsed = local.duration_since(today.at(local.hour(), 0, 0, 0));
+            let start = now.checked_sub(elapsed)?;
+            return Ok((start, start.checked_add(SignedDuration::from_hours(1))?));
+        }
+        CalendarUnit::Day => (today, Span::new().days(1)),
+        CalendarUnit::Week => {
+            let since_monday = Span::new().days(today.weekday().to_monday_zero_offset());
+            (today.checked_sub(since_monday)?, Span::new().weeks(1))
+        }
+        CalendarUnit::Month => (today.first_of_month(), Span::new().months(1)),
+    };
+    // Some zones change their clocks at midnight. This yields the first moment of the day even if
+    // 00:00 is skipped, or comes twice.
+    let start = zone.to_timestamp(first_day.into())?;
+    let end = zone.to_timestamp(first_day.checked_add(length)?.into())?;
+    Ok((start, end))
+}

@@ -1,0 +1,277 @@
+//! Decides whether a run of a scheduled job is due (docs/internals/decisions/0057). It reads no
+//! record and no clock. The daemon decides with it for every client, and the command does where its
+//! daemon is too old for that.
+//!
+//! A run has a *key*: the part of the calendar in which it begins (`calendar`), or one that the
+//! user states. It is due unless a run has served that key. Of a run without a key, such as one of
+//! an earlier release, only the [`Stamp`] is known. The stamp of a calendar run has the start of
+//! its period, and a later run compares that with the start of its own.
+
+pub(crate) mod calendar;
+
+use calendar::{CalendarError, CalendarPeriod};
+use distrilock_protocol::v1::{CalendarUnit, OnceRun, SkipWord};
+
+const MINUTE_MS: u64 = 60_000;
+const HOUR_MS: u64 = 60 * MINUTE_MS;
+const DAY_MS: u64 = 24 * HOUR_MS;
+
+/// The period in the record of a run with the user's key: a thousand years. Releases that know no
+/// keys therefore neither report the job as late nor delete its record.
+pub(crate) const FOREVER_MS: u64 = 365_000 * DAY_MS;
+
+/// By how much two hosts may differ about the start of one period.
+pub(crate) const CLOCK_SKEW_MS_MAX: u64 = 5 * MINUTE_MS;
+
+/// Ages rest on an estimate of the file system's clock.
+pub(crate) const CLOCK_ERROR_MS: u64 = 1000;
+
+/// A stamp does not say its zone. One beyond this offset is taken for a western zone a day earlier,
+/// which is right from Hawaii to New Zealand.
+const EASTMOST_OFFSET_MS: i64 = 27 * 30 * 60_000;
+
+/// What a run serves.
+#[derive(Clone, Debug)]
+pub(crate) enum Serves {
+    /// This many milliseconds from its start.
+    Time(u64),
+    Calendar(CalendarPeriod),
+    Key(String),
+}
+
+/// A run of which only the time is known.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stamp {
+    /// How old it was when the present run began.
+    pub(crate) age_ms: u64,
+    /// Its job's period, or 0 if that is unknown.
+    pub(crate) period_ms: u64,
+    /// Whether it is known to have the start of a calendar period.
+    pub(crate) is_of_calendar: bool,
+}
+
+/// What the record says of a job's other runs.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct OtherRuns {
+    /// Whether one that counts has served the present run's period or key.
+    pub(crate) have_served: bool,
+    pub(crate) is_running: bool,
+    /// How many milliseconds ago the latest one ended, and its exit status.
+    pub(crate) ended: Option<(u64, u8)>,
+}
+
+/// A run that has had to wait for its locks.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Waiter {
+    /// Whether it waits for the result of a run that is under way.
+    pub(crate) joins: bool,
+    pub(crate) waited_ms: u64,
+    /// Whether it has once found no run that had ended, so that any end comes from later on.
+    pub(crate) saw_no_end: bool,
+}
+
+impl Serves {
+    pub(crate) fn of(run: &OnceRun) -> Result<Self, CalendarError> {
+        if let Some(unit) = run.per {
+            return CalendarPeriod::of(unit, run).map(Self::Calendar);
+        }
+        Ok(match &run.key {
+            Some(key) => Self::Key(key.clone()),
+            None => Self::Time(run.every_ms.unwrap_or(0)),
+        })
+    }
+
+    pub(crate) fn key(&self) -> Option<&str> {
+        match self {
+            Self::Time(_) => None,
+            Self::Calendar(period) => Some(&period.key),
+            Self::Key(key) => Some(key),
+        }
+    }
+
+    /// The period that the run's record has.
+    pub(crate) fn period_ms(&self) -> u64 {
+        match self {
+            Self::Time(length_ms) => *length_ms,
+            Self::Calendar(period) => period.length_ms,
+            Self::Key(_) => FOREVER_MS,
+        }
+    }
+
+    /// How much earlier than its start the run is stamped. Daemons show the true start only if it
+    /// is later than the stamp, even at midnight.
+    pub(crate) fn backdating_ms(&self) -> u64 {
+        match self {
+            Self::Calendar(period) => period.elapsed_ms + CLOCK_ERROR_MS,
+            Self::Time(_) | Self::Key(_) => 0,
+        }
+    }
+
+    /// How long a run that is due waits for its locks, unless the user says. The least outlasts a
+    /// lock delay. The most keeps a schedule that fires every few minutes from piling up runs.
+    pub(crate) fn wait_ms(&self) -> u64 {
+        self.period_ms().clamp(MINUTE_MS, HOUR_MS)
+    }
+
+    /// Whether the run with this stamp has served the present one's period.
+    pub(crate) fn is_served_by(&self, stamp: Stamp) -> bool {
+        match self {
+            // Hosts start a job at slightly different times, and when summer time begins, a daily
+            // job starts after 23 hours. So a tenth less than the period is enough.
+            Self::Time(length_ms) => stamp.age_ms < length_ms - length_ms / 10,
+            Self::Calendar(period) => {
+                let earlier_ms = stamp.age_ms.saturating_sub(period.elapsed_ms);
+                let is_comparable = stamp.is_of_calendar && !self.differs_from(stamp.period_ms);
+                earlier_ms < CLOCK_SKEW_MS_MAX || (is_comparable && begins_earlier_in_the_east(period, earlier_ms))
+            }
+            Self::Key(_) => false,
+        }
+    }
+
+    /// Returns what to tell a run that is skipped because of this stamp, if that has another
+    /// period. Two jobs may share the name, and one of them then never runs.
+    pub(crate) fn warning(&self, stamp: Stamp) -> Option<String> {
+        if stamp.period_ms == 0 || !self.differs_from(stamp.period_ms) {
+            return None;
+        }
+        let (its, own) = (period_text(stamp.period_ms), period_text(self.period_ms()));
+        Some(format!(
+            "this job, which runs once per {own}, is skipped because the last run under its name was one per {its}; \
+             if these are two jobs, give each a name of its own"
+        ))
+    }
+
+    /// Whether another period is more than this one's own variation away, as that of months.
+    fn differs_from(&self, period_ms: u64) -> bool {
+        let own_ms = self.period_ms();
+        own_ms.abs_diff(period_ms) > own_ms.max(period_ms) / 8
+    }
+}
+
+/// Whether there is a zone in which this same period has begun so much earlier.
+fn begins_earlier_in_the_east(period: &CalendarPeriod, earlier_ms: u64) -> bool {
+    // The previous day of the host's own zone may have had only 23 hours.
+    let may_be_previous_day = earlier_ms >= 23 * HOUR_MS - CLOCK_SKEW_MS_MAX;
+    if period.unit == CalendarUnit::Hour || may_be_previous_day {
+        return false;
+    }
+    period.offset_ms.saturating_add_unsigned(earlier_ms) <= EASTMOST_OFFSET_MS
+}
+
+/// Writes a period as the user would, in its largest whole unit.
+fn period_text(period_ms: u64) -> String {
+    if period_ms >= FOREVER_MS {
+        return "key".to_owned();
+    }
+    for (unit_ms, unit) in [(DAY_MS, "d"), (HOUR_MS, "h"), (MINUTE_MS, "m"), (1000, "s")] {
+        if period_ms.is_multiple_of(unit_ms) {
+            return format!("{}{unit}", period_ms / unit_ms);
+        }
+    }
+    format!("{period_ms}ms")
+}
+
+impl Waiter {
+    /// Why the run need not wait any longer, if it need not.
+    pub(crate) fn reason_to_skip(self, others: OtherRuns) -> Option<SkipWord> {
+        // A run that joins waits for one that has begun, even if that counts already.
+        if others.have_served && (!self.joins || others.ended.is_some()) {
+            return Some(SkipWord::Served);
+        }
+        // However long it took, a run does not repeat the one that it has waited for.
+        if let Some((ended_ms, status)) = others.ended
+            && (self.saw_no_end || ended_ms.saturating_add(CLOCK_ERROR_MS) < self.waited_ms)
+            && (!self.joins || status == 0)
+        {
+            return Some(SkipWord::Ended);
+        }
+        if others.is_running && !self.joins { Some(SkipWord::Running) } else { None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+    use jiff::tz::TimeZone;
+
+    use super::*;
+
+    fn stamp(age_ms: u64) -> Stamp {
+        Stamp { age_ms, period_ms: 0, is_of_calendar: false }
+    }
+
+    fn calendar_run(unit: CalendarUnit, zone: &TimeZone, at_s: i64) -> Serves {
+        let at = Timestamp::from_second(at_s).unwrap();
+        let (start, end) = calendar::bounds(unit, zone, at).unwrap();
+        let run = OnceRun {
+            per: Some(unit),
+            at_ms: Some(at_s.cast_unsigned() * 1000),
+            offset_s: Some(zone.to_offset(at).seconds()),
+            start_ms: Some(start.as_millisecond()),
+            end_ms: Some(end.as_millisecond()),
+            ..OnceRun::default()
+        };
+        Serves::of(&run).unwrap()
+    }
+
+    /// A daily job is due again after 23 hours, when summer time begins, and a few seconds early;
+    /// but not when another host starts it late.
+    #[test]
+    fn a_length_is_over_a_tenth_early() {
+        let due = |length_ms, age_ms| !Serves::Time(length_ms).is_served_by(stamp(age_ms));
+        assert!(due(DAY_MS, 23 * HOUR_MS) && due(DAY_MS, 23 * HOUR_MS - MINUTE_MS));
+        assert!(!due(DAY_MS, 12 * HOUR_MS) && !due(HOUR_MS, 5 * MINUTE_MS));
+        assert!(due(HOUR_MS, HOUR_MS - 5000) && due(0, 0));
+    }
+
+    /// Three hosts whose clocks differ by 40 s start a job every half hour of 2027. Each part of
+    /// the calendar gets one run by its stamps and has one key, also in zones that change their
+    /// clocks at midnight.
+    #[test]
+    fn each_part_of_the_calendar_has_one_run() {
+        use CalendarUnit::{Day, Hour, Month, Week};
+        for zone in ["CET-1CEST,M3.5.0,M10.5.0/3", "CST5CDT,M3.2.0/0,M11.1.0/1", "NPT-5:45"] {
+            let zone = TimeZone::posix(zone).unwrap();
+            let new_year_s = zone.to_timestamp("2027-01-01T00:00".parse().unwrap()).unwrap().as_second();
+            for (unit, expected) in [(Hour, 365 * 24), (Day, 365), (Week, 53), (Month, 12)] {
+                let mut recorded = (0, 0);
+                let mut runs = 0;
+                let mut keys = std::collections::BTreeSet::new();
+                for shown_s in (new_year_s..new_year_s + 365 * 86_400).step_by(1800) {
+                    let serves = calendar_run(unit, &zone, shown_s);
+                    keys.insert(serves.key().unwrap().to_owned());
+                    for true_s in [shown_s - 20, shown_s, shown_s + 20] {
+                        let true_ms = true_s.cast_unsigned() * 1000;
+                        let (began_ms, period_ms) = recorded;
+                        let last = Stamp { age_ms: true_ms.abs_diff(began_ms), period_ms, is_of_calendar: true };
+                        if !serves.is_served_by(last) {
+                            recorded = (true_ms - serves.backdating_ms(), serves.period_ms());
+                            runs += 1;
+                        }
+                    }
+                }
+                assert_eq!((runs, keys.len()), (expected, expected), "{unit:?} in {zone:?}");
+            }
+        }
+    }
+
+    /// A host of an earlier release has stamped the start of its day. Hosts in all zones from
+    /// Hawaii to New Zealand take that for their own same date, and never for the next one.
+    #[test]
+    fn a_stamp_of_another_zone_serves_its_own_date() {
+        const NEW_YEAR_S: i64 = 1_798_761_600;
+        for (its_hours, own_hours) in (-10..=13).flat_map(|its| (-10..=13).map(move |own| (its, own))) {
+            let stamped_s = NEW_YEAR_S - i64::from(its_hours) * 3600;
+            let zone = TimeZone::fixed(jiff::tz::offset(own_hours));
+            for day in [0, 1] {
+                let at_s = NEW_YEAR_S + (day * 24 + 23 - i64::from(own_hours)) * 3600;
+                let age_ms = at_s.abs_diff(stamped_s) * 1000;
+                let last = Stamp { age_ms, period_ms: DAY_MS, is_of_calendar: true };
+                let is_served = calendar_run(CalendarUnit::Day, &zone, at_s).is_served_by(last);
+                // A start 23 hours ago may also be that of the host's own previous day.
+                let is_known = its_hours - own_hours < 23;
+                assert_eq!(is_served, day == 0 && is_known, "{its_hours} and {own_hours} on day {day}");
+            }
+        }
+    }
+}
