@@ -141,6 +141,16 @@ impl LockView {
         pause.stops(self.settings.allowed_as.as_deref())
     }
 
+    /// Whether whoever has asked can use what a pause reserves: it allows them, and so do all other
+    /// pauses of the same member and of the whole lock.
+    pub(crate) fn is_reserved_for_asker(&self, pause: &Pause) -> bool {
+        if self.is_stopped_by(pause) {
+            return false;
+        }
+        let mut others = self.settings.pauses.iter().filter(|it| it.member.is_none() || it.member == pause.member);
+        !others.any(|other| self.is_stopped_by(other))
+    }
+
     /// Who holds a member of this pool, or the whole pool.
     pub(crate) fn holder_of(&self, member: &str) -> Option<&Claimant> {
         let has = |share: &PoolShare| share.members.iter().any(|name| name == member);

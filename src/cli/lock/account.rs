@@ -185,7 +185,7 @@ impl Membership {
         let Self { member, pool } = self;
         let pauses = pool.settings.pauses.iter().filter(|pause| pause.member.as_ref().is_none_or(|it| it == member));
         let held = use_of_member(pool, member);
-        let describe = |it| if pool.is_stopped_by(it) { pause::describe(it) } else { pause::describe_to_allowed(it) };
+        let describe = |it| pause::describe_to_asker(pool, it);
         let states: Vec<String> = held.into_iter().chain(pauses.map(describe)).collect();
         let state = if states.is_empty() { "not in use".to_owned() } else { states.join(", and ") };
         format!("{member} is a member of the pool {}, and is {state}", shown(&pool.lock))

@@ -4,6 +4,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 use super::output::duration;
+use crate::account::LockView;
 use crate::base::wall_clock::unix_ms;
 use distrilock_client::Pause;
 
@@ -13,8 +14,11 @@ pub(crate) fn describe(pause: &Pause) -> String {
     format!("{pause} ({pattern}{} ago{})", age(pause), until(pause))
 }
 
-/// A reservation, for somebody who may pass it.
-pub(crate) fn describe_to_allowed(pause: &Pause) -> String {
+/// One of a lock's pauses, for whoever has asked about the lock.
+pub(crate) fn describe_to_asker(lock: &LockView, pause: &Pause) -> String {
+    if !lock.is_reserved_for_asker(pause) {
+        return describe(pause);
+    }
     let Pause { by, reason, allow, .. } = pause;
     format!("reserved for you ({}) by {by}: {reason} ({} ago{})", allow.join(", "), age(pause), until(pause))
 }

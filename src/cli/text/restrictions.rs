@@ -14,8 +14,7 @@ const PAUSES_SHOWN_MAX: usize = 128;
 /// Each restriction, as the end of a sentence that begins with the lock's name.
 pub(crate) fn each(lock: &LockView) -> Vec<String> {
     let pauses = lock.settings.pauses.iter().take(PAUSES_SHOWN_MAX).map(|paused| {
-        let state =
-            if lock.is_stopped_by(paused) { pause::describe(paused) } else { pause::describe_to_allowed(paused) };
+        let state = pause::describe_to_asker(lock, paused);
         paused
             .member
             .as_ref()

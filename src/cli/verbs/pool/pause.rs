@@ -32,13 +32,16 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions)
         true => send_pauses(client, &targets, options, &all).await?,
         false => (send_reservations(client, &targets, options).await?, true),
     };
-    let allowed: Vec<_> = options.allow.iter().map(|who| if who == Change::ME { "you" } else { who }).collect();
-    let state =
-        if allowed.is_empty() { "paused".to_owned() } else { format!("reserved for {}", allowed.join(" and ")) };
+    let mut paused = Vec::new();
+    if !options.allow.is_empty() {
+        paused = client.pauses().await.unwrap_or_default();
+    }
+    let whole_name = pauses_of_whole_name(targets[0], &paused);
     let until = options.until.map_or_else(|| "it is resumed".to_owned(), pause::moment);
     let mut lines = Vec::new();
     for target in &targets {
-        lines.push(format!("{target} is {state} until {until}"));
+        let kept_out = kept_out(*target, reason, &paused, &whole_name);
+        lines.push(describe(*target, options, &until, &kept_out));
         lines.extend(target.pauses(&all).iter().map(|old| match stacks && old.reason != *reason {
             true => format!("it also stays {}", pause::describe(old)),
             false => format!("before, it was {}", pause::describe(old)),
@@ -63,7 +66,7 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions)
     }
     if !options.allow.is_empty() {
         options.allow.iter().for_each(|who| warn_of_identity(who));
-        warn_of_other_pauses(&targets, reason, &client.pauses().await.unwrap_or_default());
+        warn_of_other_pauses(&targets, reason, &paused, &whole_name);
     }
     match options.wait {
         // A daemon that has not confirmed the pause could start another job after the wait.
@@ -117,16 +120,63 @@ fn warn_of_identity(who: &str) {
     }
 }
 
+/// Somebody whom the new reservation allows, but another pause stops.
+struct KeptOut<'a> {
+    who: &'a str,
+    /// Whether that is the person who has made the reservation.
+    is_author: bool,
+    by: &'a Pause,
+}
+
+/// The pauses that apply to all of a target's name: its own, and those of patterns.
+fn pauses_of_whole_name<'a>(target: Target<'_>, paused: &'a [NameSettings]) -> Vec<&'a Pause> {
+    let covering = paused.iter().filter(|it| name_pattern::matches(&it.name, target.name));
+    covering.flat_map(|it| it.pauses_of(None)).collect()
+}
+
+/// Returns who cannot use the reservation of `target` that has this reason.
+fn kept_out<'a>(
+    target: Target<'_>,
+    reason: &str,
+    paused: &'a [NameSettings],
+    whole_name: &[&'a Pause],
+) -> Vec<KeptOut<'a>> {
+    let pauses = target.pauses(paused);
+    let Some(reservation) = pauses.iter().find(|pause| pause.reason == reason) else { return Vec::new() };
+    let mut kept_out = Vec::new();
+    for who in &reservation.allow {
+        let mut others = pauses.iter().chain(whole_name.iter().copied());
+        if let Some(by) = others.find(|pause| pause.stops(Some(who))) {
+            kept_out.push(KeptOut { who, is_author: reservation.owner.as_ref() == Some(who), by });
+        }
+    }
+    kept_out
+}
+
+/// Says what has become of a target. It is not called reserved for somebody who is kept out.
+fn describe(target: Target<'_>, options: &PauseOptions, until: &str, kept_out: &[KeptOut<'_>]) -> String {
+    if options.allow.is_empty() {
+        return format!("{target} is paused until {until}");
+    }
+    if !kept_out.is_empty() {
+        let names: Vec<_> = kept_out.iter().map(|it| if it.is_author { "you" } else { it.who }).collect();
+        return format!(
+            "{target} has a reservation until {until}, but another pause keeps {} out",
+            names.join(" and ")
+        );
+    }
+    let allowed: Vec<_> = options.allow.iter().map(|who| if who == Change::ME { "you" } else { who }).collect();
+    format!("{target} is reserved for {} until {until}", allowed.join(" and "))
+}
+
 /// Warns if another pause keeps out somebody whom the new reservation allows.
-fn warn_of_other_pauses(targets: &[Target<'_>], reason: &str, paused: &[NameSettings]) {
-    let covering = paused.iter().filter(|it| name_pattern::matches(&it.name, targets[0].name));
-    let of_name: Vec<_> = covering.flat_map(|it| it.pauses_of(None)).collect();
+fn warn_of_other_pauses(targets: &[Target<'_>], reason: &str, paused: &[NameSettings], whole_name: &[&Pause]) {
     for target in targets {
-        let pauses = target.pauses(paused);
-        for who in pauses.iter().filter(|it| it.reason == reason).flat_map(|it| &it.allow) {
-            if let Some(other) = pauses.iter().chain(of_name.iter().copied()).find(|it| !it.allow.contains(who)) {
-                return warn(&format!("{who} cannot use {target} while it is also {other}"));
-            }
+        if let Some(KeptOut { who, by, .. }) = kept_out(*target, reason, paused, whole_name).first() {
+            let command = target.command("resume", Some(reason));
+            return warn(&format!(
+                "{who} cannot use {target} while it is also {by}; a job has to pass every pause; to undo yours: {command}"
+            ));
         }
     }
 }
