@@ -4,11 +4,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
-use nix::fcntl::OFlag;
-
 use super::lock_directory::Files;
 use super::lock_file::OpenFile;
-use super::network::executor::NetworkExecutor;
 use super::ranges::{HELD, places};
 use super::roster;
 use distrilock_engine::Mode;
@@ -36,14 +33,14 @@ impl Files {
     /// # Errors
     /// If that cannot be found out at the moment.
     pub(crate) fn members_in_use(&self, pool: &LockName, members: &BTreeSet<String>) -> io::Result<BTreeSet<String>> {
-        let mut found = self.query_members(pool, members);
+        let mut found = self.query_locks(pool, |file| file.locked_members(members));
         for _ in 0..GATE_RETRIES_MAX {
             let must_retry = found == Err(CallResult::No);
             if !must_retry {
                 break;
             }
             std::thread::sleep(GATE_PAUSE);
-            found = self.query_members(pool, members);
+            found = self.query_locks(pool, |file| file.locked_members(members));
         }
         let locked = match found {
             Ok(Some(locked)) => locked,
@@ -61,28 +58,6 @@ impl Files {
             return Ok(members.clone());
         }
         Ok(locked)
-    }
-
-    /// Opens a pool's lock file, and returns those of `members` that are locked in it, or `None` if
-    /// there is no file. `Err(No)` means that the file cannot be queried just now.
-    ///
-    /// The file is opened anew because the kernel does not report the locks of the open file that
-    /// asks, and this daemon's own locks have to count too.
-    fn query_members(
-        &self,
-        pool: &LockName,
-        members: &BTreeSet<String>,
-    ) -> Result<Option<BTreeSet<String>>, CallResult> {
-        if let Some(network) = self.network() {
-            // The executor keeps the file from being deleted while it is open.
-            let executor = NetworkExecutor::new(self, network, pool, None);
-            return executor.read_locks(|file| file.locked_members(members));
-        }
-        match OpenFile::open(self.c_path(pool), OFlag::O_RDONLY, 0) {
-            Ok(file) => file.locked_members(members).map(Some),
-            Err(CallResult::Gone) => Ok(None),
-            Err(failure) => Err(failure),
-        }
     }
 }
 

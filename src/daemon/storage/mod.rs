@@ -21,7 +21,7 @@
 //! | letting the members of pools take turns across daemons | `last_used` |
 //! | passing locked files to the daemon's next process | `hand_over` |
 //! | deleting unused lock files, and protecting used ones from systemd-tmpfiles | `collect`, `cleaners` |
-//! | answering questions of the pools, the health checks and the doctor | `members_in_use`, `probes`, [`trial_lock`] |
+//! | answering questions of the pools, the health checks and the doctor | `lock_query`, `members_in_use`, `probes`, [`trial_lock`] |
 //!
 //! [`network`] also has the times on which exclusion over a network rests, and tracks the lease and
 //! the server's restarts.
@@ -43,6 +43,7 @@ mod last_used;
 mod local;
 pub(crate) mod lock_directory;
 mod lock_file;
+mod lock_query;
 mod members_in_use;
 pub(crate) mod mount;
 pub(crate) mod network;
