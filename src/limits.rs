@@ -189,7 +189,14 @@ pub(crate) const DAEMONS_WAIT_MS_MAX: u64 = 3000;
 pub(crate) const METRIC_NAMES_MAX: usize = 4096;
 
 /// Scheduled jobs that have metrics by name. Clients choose these names, some a new one each day.
-pub(crate) const METRIC_JOBS_MAX: usize = 500;
+/// Beyond this, only a job that needs attention has its state; [`STAMPS_MAX`] limits those.
+pub(crate) const METRIC_JOBS_MAX: usize = 4096;
+
+/// Jobs whose failure to be recorded is remembered. One is enough to show the problem.
+pub(crate) const UNWRITTEN_RECORDS_MAX: usize = 64;
+
+/// For how long such a failure is a problem at most, in milliseconds: until a daily check has come.
+pub(crate) const UNWRITTEN_RECORD_SHOWN_MS: u64 = 25 * 60 * 60 * 1000;
 
 /// Requests of a session that wait for the boards of others. Further ones are answered with what is
 /// known.

@@ -42,6 +42,8 @@ impl Diagnosis {
             Problem::FencesFell => files.fences_fell_from().map(|fence| format!("they had reached {fence} or more")),
             Problem::StorageFull => when(checkup.survey.is_full),
             Problem::Records => checkup.survey.too_many_records(),
+            Problem::RecordsUnwritable => shared.telemetry.unwritten_records.latest(),
+            Problem::JobsOmitted => recorded.details(problem),
             Problem::SessionsFull => when(locks.mailboxes.count() >= shared.settings.sessions),
             Problem::HostClash | Problem::NoKeeper | Problem::AccessRules | Problem::TlsReload | Problem::TlsOff => {
                 recorded.details(problem)

@@ -152,6 +152,9 @@ impl Locks {
                 None => self.take_once_step(&name, session),
             }
         }
+        if let Outcome::Stamped(Err(fault)) = &outcome {
+            self.telemetry.unwritten_records.failed(&name, fault);
+        }
         if let Some(started_at) = started_at {
             self.storage.threads.completed(&name);
             self.telemetry.counts.called(started_at.elapsed());
@@ -238,7 +241,7 @@ impl Locks {
     /// Records the state of a scheduled run, and who runs it, so that listings and the history can
     /// show where the job ran and how it ended. Its *stamp*, the record of when the name's job last
     /// ran, has been written already. That alone keeps the job from running twice, so a failure
-    /// here is only logged.
+    /// here is only reported.
     fn record_run_end(&self, name: &LockName, session: SessionId, run: &Run) {
         if let Some(RunState::Ended { status, .. }) = run.state {
             self.telemetry.history.backlog.add_status(name, session, status);
@@ -250,6 +253,9 @@ impl Locks {
         };
         if let Err(fault) = keep_end(&self.storage.files, name, run, runner) {
             self.telemetry.log.fault(name, &fault);
+            self.telemetry.unwritten_records.failed(name, &fault);
+        } else if run.counts || run.state.is_some() {
+            self.telemetry.unwritten_records.clear(name);
         }
     }
 
@@ -263,7 +269,14 @@ impl Locks {
         }
         let introduction = mailbox.introduction().unwrap_or_default();
         let runner = Runner { session, host: introduction.host.as_deref(), pid: introduction.pid };
-        let log = |fault: &Fault| self.telemetry.log.fault(name, fault);
+        if matches!(call.request.step, OnceStep::Begin) {
+            // If the earlier failure has not been repaired, this run meets it again.
+            self.telemetry.unwritten_records.clear(name);
+        }
+        let log = |fault: &Fault| {
+            self.telemetry.log.fault(name, fault);
+            self.telemetry.unwritten_records.failed(name, fault);
+        };
         let step = LockedStep { call: &call, files: &self.storage.files, runner, log: &log };
         let mut result = step.take();
         for _ in 0..SHEDS_PER_CALL_MAX {

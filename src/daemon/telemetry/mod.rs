@@ -7,6 +7,7 @@ pub(crate) mod log;
 pub(crate) mod problem;
 pub(crate) mod stalls;
 pub(crate) mod throttle;
+mod unwritten_records;
 
 use std::sync::OnceLock;
 
@@ -16,6 +17,7 @@ use counts::Counts;
 use log::ThrottledLog;
 use problem::RecordedProblems;
 use stalls::Stalls;
+use unwritten_records::UnwrittenRecords;
 
 /// The daemon's log, metrics and history.
 #[derive(Debug)]
@@ -30,6 +32,8 @@ pub(crate) struct Telemetry {
     pub(crate) history: History,
     /// What has gone wrong with the daemon, and still is.
     pub(crate) problems: RecordedProblems,
+    /// The jobs whose runs could not be recorded.
+    pub(crate) unwritten_records: UnwrittenRecords,
     /// Where the log goes, if not to the journal.
     pub(crate) log_place: OnceLock<String>,
 }
@@ -45,6 +49,7 @@ impl Telemetry {
             stalls: Stalls::new(threads),
             history: History::new(settings.audit),
             problems: RecordedProblems::default(),
+            unwritten_records: UnwrittenRecords::default(),
             log_place: OnceLock::new(),
         }
     }

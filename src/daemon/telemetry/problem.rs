@@ -110,6 +110,12 @@ problems! {
     Records "records" Degraded
         "the records of --once-per or --sequence are near their limit, at which new names are refused"
         RECORDS_FULL_REMEDY,
+    RecordsUnwritable "records_unwritable" Degraded
+        "the run of a scheduled job could not be recorded"
+        "make that file writable, or move it away; this ends with the job's next run through this daemon, or after a day",
+    JobsOmitted "jobs_omitted" Degraded
+        "there are too many scheduled jobs for each to have all its metrics"
+        "forget each job that you have retired: distrilock last-run --forget NAME",
     SessionsFull "sessions_full" Degraded
         "the daemon has as many sessions as it may, and turns new connections away"
         "find the client that opens so many (/api/v1/sessions), or raise --sessions",
