@@ -1,6 +1,8 @@
 //! The alert rules and the dashboard, as Prometheus itself judges them: it scrapes a daemon, and
 //! promtool checks the rules, the expressions of the dashboard, and when alerts fire.
 
+mod jobs;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read, Write};

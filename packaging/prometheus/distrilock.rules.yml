@@ -112,8 +112,8 @@ groups:
             {{ with $labels.member }}{{ . }} of {{ end }}{{ $labels.lock }} has been paused for
             {{ $value | humanizeDuration }}, and the pause has no end
 
-      # Every daemon reports every scheduled job. docs/operating/monitoring.md says how to leave out
-      # jobs that rest on weekends, and names that are used only once.
+      # Every daemon reports every scheduled job. One that rests for longer than its period says so
+      # with --late-after.
       - alert: DistrilockJobLate
         expr: max by (job, lock) (distrilock_job_state{state="late"})
         for: 10m

@@ -4,7 +4,10 @@
 //! The daemon's listings and refusals, and the command's verbs, all go through it. It only
 //! explains: the engine decides, and `tests/cli/account.rs` checks that the two agree. What other
 //! daemons hold is as old as their boards (docs/internals/decisions/0044).
+//!
+//! `job` does the same for the state of a scheduled job.
 
+mod job;
 mod members;
 mod obstacle;
 #[cfg(test)]
@@ -12,5 +15,6 @@ mod tests;
 mod view;
 mod wire;
 
+pub(crate) use job::{JobHealth, JobStatus, LockUse};
 pub(crate) use obstacle::{LockRequest, disagreement, paused_members};
 pub(crate) use view::{Claimant, LockView, PoolShare, Reserved};

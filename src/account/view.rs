@@ -167,8 +167,11 @@ impl LockView {
         !(self.settings.pauses.is_empty() && self.settings.hosts.is_empty())
     }
 
-    /// Drops runs without a period. They are not of `--once-per`: `hold` keeps a mark there.
+    /// Drops runs without a period or a schedule. They are not of a job: `hold` keeps a mark there.
     pub(crate) fn keep_only_job_runs(&mut self) {
+        if self.schedule.is_some() {
+            return;
+        }
         self.run.take_if(|run| run.period_ms.is_none());
         self.attempt.take_if(|attempt| attempt.period_ms.is_none());
     }

@@ -8,6 +8,9 @@ use crate::page::{counts, is_content, names, open, session, shows, text};
 
 const HOUR_MS: u64 = 3_600_000;
 
+/// How many jobs need attention, as every view shows it.
+const BADGE: &str = "document.querySelector('[data-view=jobs] b').textContent";
+
 /// No job has run: the list has a first one to copy. Then there are some, and those that failed or
 /// are late come before those that are due next.
 #[test]
@@ -37,6 +40,7 @@ fn jobs_by_urgency() {
     assert_eq!(runner.request(run)["ok"], true);
     runner.release("broken");
     counts(&browser, "6 jobs");
+    assert_eq!(browser.value(BADGE), "3");
     assert_eq!(names(&browser), ["broken", "missing", "late", "due", "hourly", "nightly"]);
     for part in ["Failed", "after 12 min with status 3", "web2", "Succeeded"] {
         shows(&browser, "window", part);
@@ -56,7 +60,8 @@ fn jobs_by_urgency() {
     is_content(&browser);
 }
 
-/// A daily job has been running for 28 hours. The page says that it hangs, as the metrics do.
+/// A daily job has been running for 28 hours. The page counts it at once, and says that it hangs,
+/// as the metrics do.
 #[test]
 fn a_job_that_hangs() {
     let daemon = Daemon::start();
@@ -66,6 +71,7 @@ fn a_job_that_hangs() {
         json!({"op": "stamp", "lock": "nightly", "age_ms": 28 * HOUR_MS, "period_ms": 24 * HOUR_MS, "status": null});
     assert_eq!(runner.request(run)["ok"], true);
     let browser = open(&daemon);
+    eventually("the first view counts it", || browser.value(BADGE) == "1");
     browser.value("document.querySelector('[data-view=jobs]').click()");
     shows(&browser, "window", "Hangs");
     is_content(&browser);

@@ -12,16 +12,14 @@
 //! | `runs` | reads the records on threads, for clients that do not hold the lock |
 //! | `runs_read` | what `runs` has read |
 //! | `pattern_readings` | keeps what it has read for patterns, for the next pages of their lists |
-//! | `job_state` | whether a job is late, has failed or hangs |
 //!
 //! **Callers.** The executors in `storage` read and write a stamp while the name is locked, and
 //! `locks` then writes the end file. `boards` owns the reader in `runs`; sessions and
-//! `server::http` show its results.
+//! `server::http` show its results, and `account::job` says whether a job is late.
 //!
 //! **What it may touch.** It writes only its records, and only for a holder of the name. `records`
 //! stands as low as `storage`, so it must not use `locks`.
 
-pub(crate) mod job_state;
 mod pattern_readings;
 pub(crate) mod record_kinds;
 pub(crate) mod records;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use hyper::StatusCode;
 use serde::Serialize;
 
-use super::jobs::JobStates;
+use super::jobs::{JobStates, JudgedJob};
 use super::query::Query;
 use super::response::{Refusal, Response, json};
 use super::site::Site;
@@ -206,7 +206,7 @@ pub(super) async fn jobs(site: &Site, who: &Identity, query: &Query<'_>) -> Resu
     let runs =
         site.shared.boards.runs.recent().await.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
     // This waits for the disk, which must not hold up the pages of locks.
-    let states = JobStates::new(&site.shared, &site.rereads, &runs).await;
+    let states = JobStates::new(&site.shared, &site.rechecks, &runs).await;
     let _turn = site.pages.acquire().await.expect("it is never closed");
     let (mut page, mut slice) =
         (Jobs { jobs: Vec::new(), more: false, incomplete: runs.incomplete() }, TimeSlice::begin());
@@ -217,9 +217,8 @@ pub(super) async fn jobs(site: &Site, who: &Identity, query: &Query<'_>) -> Resu
                 page.more = true;
                 break;
             }
-            let (run, attempt) = states.runs_of(lock, known);
-            let state = states.of(lock, run, attempt.as_ref()).state.word();
-            page.jobs.push(JobEntry { lock: lock.clone(), state, run, attempt });
+            let JudgedJob { run, attempt, status } = states.of(lock, known);
+            page.jobs.push(JobEntry { lock: lock.clone(), state: status.state.word(), run, attempt });
         }
         breathe(&mut slice).await;
     }

@@ -8,90 +8,131 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
+use crate::account::{JobStatus, LockUse};
 use crate::base::patience::stretched;
 use crate::base::time_slice::TimeSlice;
-use crate::daemon::scheduled::job_state::{JobStatus, LockUse};
+use crate::base::worker::Worker;
 use crate::daemon::scheduled::records::run_end::KnownRun;
 use crate::daemon::scheduled::runs::{RunsOf, RunsQuestion};
 use crate::daemon::scheduled::runs_read::RunsRead;
 use crate::daemon::server::write_batch::breathe;
 use crate::daemon::shared::Shared;
 use crate::daemon::views::remote::RemoteLocks;
-use crate::limits::{BOARD_AFTER_MS, BOARD_FRESH_MS, BOARD_LAG_MS, BOARD_WAIT_MS_MAX};
+use crate::limits::{BOARD_FRESH_MS, BOARD_WAIT_MS_MAX};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Attempt, LastRun};
 
-/// How many records are read again for one request.
-const REREAD_MAX: usize = 64;
+/// How many jobs are checked again for one request. The state of further ones is unknown.
+const RECHECKS_MAX: usize = 256;
 
-/// The latest readings of single names. Requests take turns at them and share them, so that all of
-/// HTTP has one question at a time for the thread that also serves waiting runs.
-#[derive(Debug, Default)]
-pub(super) struct Rereads(Mutex<BTreeMap<LockName, Arc<RunsRead>>>);
+/// How long the thread that queries lock files waits for the next query.
+const THREAD_KEEP_ALIVE: Duration = Duration::from_secs(1);
+
+/// A second look at a job whose run has no end and no known holder: first at its lock file, and
+/// then at its record.
+#[derive(Clone, Debug)]
+struct Recheck {
+    lock_use: LockUse,
+    reading: Arc<RunsRead>,
+}
+
+/// The latest [`Recheck`]s. Requests take turns at them and share them, so that all of HTTP has one
+/// question at a time for the thread that also serves waiting runs.
+#[derive(Debug)]
+pub(super) struct Rechecks {
+    recent: Mutex<BTreeMap<LockName, Recheck>>,
+    lock_files: Arc<Worker<Option<bool>>>,
+}
+
+impl Default for Rechecks {
+    fn default() -> Self {
+        Self { recent: Mutex::default(), lock_files: Worker::new("jobs", 1, 1, Some(THREAD_KEEP_ALIVE)) }
+    }
+}
+
+impl Rechecks {
+    /// Checks a job whose run had no end `before`. Returns `None` if its record cannot be read.
+    async fn check(&self, shared: &Shared, lock: &LockName, before: &Attempt) -> Option<Recheck> {
+        let lock_use = match self.is_held(shared, lock).await {
+            Some(true) => LockUse::Held,
+            Some(false) => LockUse::Free,
+            None => LockUse::Unknown,
+        };
+        // A run whose lock is free may have ended since, and must not be reported as cut off.
+        let question = RunsQuestion::about(RunsOf::Name(lock.clone()));
+        shared.boards.runs.answer(question.clone(), ready(())).await;
+        let reading = question.answer().ok()?;
+        let (_, after) = reading.shown(reading.known.get(lock)?);
+        Some(Recheck { lock_use: lock_use.between(before, after.as_ref()), reading })
+    }
+
+    async fn is_held(&self, shared: &Shared, lock: &LockName) -> Option<bool> {
+        let locks = Arc::clone(&shared.locks);
+        let lock = lock.clone();
+        let answer = self.lock_files.run(move || locks.storage.files.is_name_held(&lock)).ok()?;
+        answer.await.ok()?
+    }
+}
+
+/// A job's last run that counts and its latest attempt, with the state that follows from them.
+pub(super) struct JudgedJob {
+    pub(super) run: Option<LastRun>,
+    pub(super) attempt: Option<Attempt>,
+    pub(super) status: JobStatus,
+}
 
 /// What the jobs of one reading are judged by.
 pub(super) struct JobStates<'a> {
     shared: &'a Shared,
     runs: &'a RunsRead,
     elsewhere: Arc<RemoteLocks>,
-    /// Newer readings of single names.
-    reread: BTreeMap<LockName, Arc<RunsRead>>,
+    rechecked: BTreeMap<LockName, Recheck>,
 }
 
 impl<'a> JobStates<'a> {
     /// Finds out what has become of the runs that have no end.
-    pub(super) async fn new(shared: &'a Shared, rereads: &Rereads, runs: &'a RunsRead) -> Self {
+    pub(super) async fn new(shared: &'a Shared, rechecks: &Rechecks, runs: &'a RunsRead) -> Self {
         let mut unended = Vec::new();
         for (lock, known) in &runs.known {
-            if let Some(latest) = &known.latest
-                && latest.end.is_none()
+            if known.latest.as_ref().is_some_and(|latest| latest.end.is_none())
+                && let (_, Some(attempt)) = runs.shown(known)
             {
-                unended.push((latest.age_ms, lock));
+                unended.push((lock, attempt));
             }
         }
         if !unended.is_empty() {
             shared.boards.read_soon().await;
         }
-        let mut states = Self { shared, runs, elsewhere: shared.boards.last_read(), reread: BTreeMap::new() };
+        let mut states = Self { shared, runs, elsewhere: shared.boards.last_read(), rechecked: BTreeMap::new() };
 
-        // The records are older than what we know of the locks. A run whose lock is free may have
-        // ended since, and must not be reported as cut off. That is likeliest for the youngest.
-        unended.sort_unstable();
-        let is_unheld = |lock: &&LockName| states.lock_use(lock) != LockUse::Held;
-        let ended: Vec<_> = unended.into_iter().map(|(_, lock)| lock).filter(is_unheld).take(REREAD_MAX).collect();
-        let rereading = async {
-            let mut recent = rereads.0.lock().await;
-            recent.retain(|_, reading| reading.at > runs.at && reading.age_ms() < BOARD_FRESH_MS);
-            for lock in ended {
+        unended.retain(|(lock, _)| !states.has_known_holder(lock));
+        // The youngest are the likeliest to be running, or to have ended since the reading.
+        unended.sort_by_key(|(_, attempt)| attempt.age_ms);
+        unended.truncate(RECHECKS_MAX);
+        let rechecking = async {
+            let mut recent = rechecks.recent.lock().await;
+            recent.retain(|_, it| it.reading.at > runs.at && it.reading.age_ms() < BOARD_FRESH_MS);
+            for (lock, attempt) in unended {
                 if !recent.contains_key(lock) {
-                    let question = RunsQuestion::about(RunsOf::Name(lock.clone()));
-                    shared.boards.runs.answer(question.clone(), ready(())).await;
-                    let Ok(reading) = question.answer() else { continue };
-                    recent.insert(lock.clone(), reading);
+                    let Some(recheck) = rechecks.check(shared, lock, &attempt).await else { continue };
+                    recent.insert(lock.clone(), recheck);
                 }
-                states.reread.insert(lock.clone(), Arc::clone(&recent[lock]));
+                states.rechecked.insert(lock.clone(), recent[lock].clone());
             }
         };
-        // On a slow file server, the older records have to do.
-        let _ = timeout(stretched(Duration::from_millis(BOARD_WAIT_MS_MAX)), rereading).await;
+        // On a slow file server, the state of the remaining jobs is unknown.
+        let _ = timeout(stretched(Duration::from_millis(BOARD_WAIT_MS_MAX)), rechecking).await;
         states
     }
 
-    /// Returns a job's last run that counts and its latest attempt, from the newest reading.
-    pub(super) fn runs_of(&self, lock: &LockName, known: &KnownRun) -> (Option<LastRun>, Option<Attempt>) {
-        if let Some(reading) = self.reread.get(lock)
+    /// Judges a job by the newest reading of its record.
+    pub(super) fn of(&self, lock: &LockName, known: &KnownRun) -> JudgedJob {
+        if let Some(Recheck { lock_use, reading }) = self.rechecked.get(lock)
             && let Some(newer) = reading.known.get(lock)
         {
-            return reading.shown(newer);
+            return judge(reading, newer, || *lock_use);
         }
-        self.runs.shown(known)
-    }
-
-    /// Judges a job by what [`Self::runs_of`] has returned.
-    pub(super) fn of(&self, lock: &LockName, run: Option<LastRun>, attempt: Option<&Attempt>) -> JobStatus {
-        // Such a run may not be on its daemon's board yet.
-        let is_young = attempt.is_some_and(|attempt| attempt.age_ms < BOARD_AFTER_MS + BOARD_LAG_MS);
-        JobStatus::of(run, attempt, || if is_young { LockUse::Held } else { self.lock_use(lock) })
+        judge(self.runs, known, || if self.has_known_holder(lock) { LockUse::Held } else { LockUse::Unknown })
     }
 
     /// All jobs, those that need attention first. Among these, the most recent come first, so that
@@ -101,24 +142,27 @@ impl<'a> JobStates<'a> {
         let mut jobs = Vec::new();
         for (lock, known) in &self.runs.known {
             if known.is_of_job() {
-                let (run, attempt) = self.runs_of(lock, known);
-                jobs.push((lock, self.of(lock, run, attempt.as_ref())));
+                jobs.push((lock, self.of(lock, known).status));
             }
             breathe(&mut slice).await;
         }
-        jobs.sort_by_cached_key(|(_, job)| (!job.state.needs_attention(), job.age_ms / job.period_ms.max(1)));
+        jobs.sort_by_cached_key(|(_, job)| {
+            let overdue_times = job.age_ms / job.late_after_ms.unwrap_or(u64::MAX).max(1);
+            (!job.state.needs_attention(), overdue_times)
+        });
         jobs
     }
 
-    fn lock_use(&self, lock: &LockName) -> LockUse {
+    /// Whether this daemon has the lock, or another one shows that it does.
+    fn has_known_holder(&self, lock: &LockName) -> bool {
         let is_held_here = self.shared.locks.shards.view(lock).is_some_and(|view| !view.holders.is_empty());
         let is_held_elsewhere = self.elsewhere.lock(lock).is_some_and(|remote| remote.is_locked());
-        if is_held_here || (is_held_elsewhere && !self.elsewhere.is_outdated()) {
-            LockUse::Held
-        } else if self.elsewhere.unlisted > 0 || self.elsewhere.incomplete().is_some() {
-            LockUse::Unknown
-        } else {
-            LockUse::Free
-        }
+        is_held_here || (is_held_elsewhere && !self.elsewhere.is_outdated())
     }
+}
+
+fn judge(reading: &RunsRead, known: &KnownRun, lock_use: impl FnOnce() -> LockUse) -> JudgedJob {
+    let (run, attempt) = reading.shown(known);
+    let status = JobStatus::of(run, attempt.as_ref(), known.schedule.as_ref(), lock_use);
+    JudgedJob { run, attempt, status }
 }

@@ -18,12 +18,12 @@ use super::format::{Format, with_both_spellings};
 use super::jobs::JobStates;
 use super::response::{Response, of_type};
 use super::site::Site;
+use crate::account::JobHealth;
 use crate::base::clock::now_ms;
 use crate::base::host::descriptors_max;
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::health::Diagnosis;
 use crate::daemon::monitors::storage_health::Health;
-use crate::daemon::scheduled::job_state::JobHealth;
 use crate::daemon::server::handshake_slots::DescriptorPool;
 use crate::daemon::server::tls::is_by_kernel;
 use crate::daemon::server::write_batch::breathe;
@@ -253,7 +253,7 @@ async fn jobs(site: &Site, health: &Health) -> Vec<Family> {
         return vec![readable(0.0)];
     }
     let Ok(runs) = shared.boards.runs.for_scrape().await else { return vec![readable(0.0)] };
-    let jobs = JobStates::new(shared, &site.rereads, &runs).await.by_urgency().await;
+    let jobs = JobStates::new(shared, &site.rechecks, &runs).await.by_urgency().await;
     let are_all_known = runs.unread == 0 && jobs.iter().all(|(_, job)| job.state != JobHealth::Unknown);
 
     let mut totals = Vec::new();
@@ -263,10 +263,21 @@ async fn jobs(site: &Site, health: &Health) -> Vec<Family> {
     }
     let mut states = Vec::new();
     let mut ages = Vec::new();
-    for (lock, job) in jobs.iter().take(METRIC_JOBS_MAX) {
-        states.push((vec![("lock", lock.to_string()), ("state", job.state.word().to_owned())], 1.0));
-        ages.push((vec![("lock", lock.to_string())], Duration::from_millis(job.age_ms).as_secs_f64()));
+    for (place, (lock, job)) in jobs.iter().enumerate() {
+        let is_within_limit = place < METRIC_JOBS_MAX;
+        // The alerts rest on this series, so the limit must not cut it from a job in trouble.
+        if is_within_limit || job.state.needs_attention() {
+            states.push((vec![("lock", lock.to_string()), ("state", job.state.word().to_owned())], 1.0));
+        }
+        if is_within_limit {
+            ages.push((vec![("lock", lock.to_string())], Duration::from_millis(job.age_ms).as_secs_f64()));
+        }
     }
+    let mut omitted = None;
+    if jobs.len() > METRIC_JOBS_MAX {
+        omitted = Some(format!("there are {}, and room for {METRIC_JOBS_MAX}", jobs.len()));
+    }
+    shared.telemetry.problems.set(Problem::JobsOmitted, omitted);
     vec![
         readable(f64::from(are_all_known)),
         Family::gauges("jobs", "Scheduled jobs, by their state; the same at all daemons", totals),

@@ -6,7 +6,7 @@ use hyper::StatusCode;
 use tokio::sync::Semaphore;
 
 use super::admission::Admission;
-use super::jobs::Rereads;
+use super::jobs::Rechecks;
 use super::response::Refusal;
 use super::upgrade;
 use crate::base::clock::now_ms;
@@ -25,7 +25,7 @@ pub(in crate::daemon::server) struct Site {
     pub(in crate::daemon::server) slots_in_reserve: Arc<HandshakeSlots>,
     /// Each thread makes one page of locks at a time, and serves others before the next one.
     pub(super) pages: Semaphore,
-    pub(super) rereads: Rereads,
+    pub(super) rechecks: Rechecks,
     /// When the daemon started.
     pub(super) began_ms: u64,
 }
@@ -96,7 +96,7 @@ impl Site {
             slots: HandshakeSlots::new(HTTP_CONNECTIONS_MAX),
             slots_in_reserve: HandshakeSlots::new(HTTP_CONNECTIONS_IN_RESERVE_MAX),
             pages: Semaphore::new(shared.telemetry.stalls.threads().len()),
-            rereads: Rereads::default(),
+            rechecks: Rechecks::default(),
             began_ms: now_ms(),
             shared,
         }

@@ -20,37 +20,39 @@ function datedJob({ lock, state: judged, run, attempt }) {
   const moment = Date.now();
   const { age_ms: age, host, status, took_ms: took } = attempt ?? run;
   const period = run?.period_ms ?? attempt?.period_ms ?? 0;
-  const before = jobs.byKey?.get(lock);
-  // What is read of a run may be some seconds older than what is known of its lock.
-  const isOpen = attempt != null && status == null;
-  const isFree = isOpen && !locks.has(lock);
   return {
-    key: lock, name: shownName(lock), judged, host, status, took, period, isOpen, isFree, isCut: isFree && before?.isFree === true, began: moment - age,
+    key: lock, name: shownName(lock), judged, host, status, took, period, isOpen: attempt != null && status == null, began: moment - age,
     // Without a run that counts, the next one is due at once.
     due: run ? moment - run.age_ms + period : moment - age,
     text: [lock, shownName(lock), host].filter(Boolean).join("\n").toLowerCase(),
   };
 }
 
+/** Whether `distrilock last-run --check` prints the job. */
+const needsAttention = ({ judged }) => judged !== "ok" && judged !== "running";
+
 /** How the latest run went, as `distrilock last-run` says it: in which order, with which weight, and in words. */
-function lastRun({ key, judged, status, took, isOpen, isCut }) {
+function lastRun({ judged, status, took, isOpen }) {
   const after = took == null ? "" : `after ${duration(took)}`;
   if (status) return { order: 0, weight: "bad", text: "Failed", more: `${after} with status ${status}` };
   if (status === 0) return { order: 3, weight: "good", text: "Succeeded", more: after };
   if (judged === "hung") return { order: 0, weight: "bad", text: "Hangs", more: "" };
-  if (isOpen && locks.has(key)) return { order: 2, weight: "", text: "Is running", more: "" };
-  return { order: 1, weight: isCut ? "warn" : "", text: isOpen ? "No end known" : "Not recorded", more: "" };
+  if (judged === "failed") return { order: 0, weight: "bad", text: "Cut off", more: "" };
+  if (judged === "running") return { order: 2, weight: "", text: "Is running", more: "" };
+  return { order: 1, weight: isOpen ? "warn" : "", text: isOpen ? "No end known" : "Not recorded", more: "" };
 }
 
-/** When the next run is due. A job is late when the metrics say so, or if a failed run has not been repeated within its period. */
+/** When the next run is due. Only the daemon says that a job is late. One with a key has no period. */
 function nextRun({ judged, began, due, period }) {
-  if (now() < due) return { weight: "", text: `in ${duration(due - now())}` };
-  const late = now() - began - period;
-  if (judged === "ok" || judged === "running" || late <= 0) return { weight: "", text: "due" };
-  return { weight: late > period * 1.1 ? "bad" : "warn", text: `${duration(late)} late` };
+  if (judged === "late") {
+    const late = now() - began - period;
+    return { weight: late > period * 1.1 ? "bad" : "warn", text: period && late > 0 ? `${duration(late)} late` : "late" };
+  }
+  if (!period) return { weight: "", text: "with a new key" };
+  return { weight: "", text: now() < due ? `in ${duration(due - now())}` : "due" };
 }
 
-/** Failed jobs come first, then those that are late or were cut off, and then those that are due next. */
+/** Failed jobs come first, then those that are late or unknown, and then those that are due next. */
 function urgency(job) {
   const [run, next] = [lastRun(job).weight, nextRun(job).weight];
   return run === "bad" ? 0 : next === "bad" ? 1 : [run, next].includes("warn") ? 2 : 3;
@@ -74,7 +76,9 @@ function aboutJob(job) {
       ["Began", clock(job.began)], ["Went", [run.text, run.more].filter(Boolean).join(" "), run.weight], ["Host", job.host],
       ["Lock", locks.has(job.key) ? leadsTo("held now", "locks", job.key) : null],
     ])),
-    ...part("Next run", facts([["Due", clock(job.due)], ["That is", nextRun(job).text, nextRun(job).weight], ["Period", duration(job.period)]])),
+    ...part("Next run", facts([
+      ["Due", job.period ? clock(job.due) : null], ["That is", nextRun(job).text, nextRun(job).weight], ["Period", job.period ? duration(job.period) : null],
+    ])),
     make("p", "hint", "To make the next run due at once:"),
     command("last-run", ...server(), ...named(job.key, "--forget")),
   ];

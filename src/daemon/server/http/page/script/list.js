@@ -45,7 +45,7 @@ function arrange() {
   at("doubt").hidden = !doubt || !items.length;
   put(at("doubt"), doubt ? `Incomplete: ${doubt}` : "");
   document.querySelector("[data-view=members]").hidden = !settings.pools.length && state.view !== "members";
-  badge("jobs", jobs.list.filter(({ status }) => status).length, "failed");
+  badge("jobs", jobs.list.filter(needsAttention).length, "late, failed, hung or unknown");
   badge("daemons", daemons.list.filter((daemon) => stateOf(daemon)[1] === "bad").length, "in trouble");
   at("count").toggleAttribute("data-unlisted", unlisted > 0 || Boolean(doubt));
   put(at("count"), found.length < items.length ? `${number(found.length)} of ${total}` : total);

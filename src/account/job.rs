@@ -1,0 +1,122 @@
+//! [`JobHealth`]: whether a scheduled job needs attention. `distrilock last-run`, the metrics,
+//! `/api/v1/jobs` and the page all show this one judgement (docs/internals/decisions/0058).
+
+use distrilock_protocol::v1::{Attempt, JobSchedule, LastRun};
+
+/// Two readings of a run's age can differ by this much, since they estimate a file server's clock.
+const CLOCK_ERROR_MS: u64 = 1000;
+
+/// The state of a scheduled job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum JobHealth {
+    Ok,
+    Running,
+    /// The next run is overdue.
+    Late,
+    /// The latest run has ended with a status other than 0, or was cut off.
+    Failed,
+    /// The latest run still goes on, although the next one is overdue.
+    Hung,
+    /// The latest run has no end, and it is not known whether it goes on or was cut off.
+    Unknown,
+}
+
+/// What is known of a job's lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LockUse {
+    Held,
+    /// Only the lock's file can show this: other daemons list their holders late, or not at all.
+    Free,
+    Unknown,
+}
+
+impl LockUse {
+    /// Returns what a query of the lock says about the run that was read `after` it. A free lock
+    /// proves that a run was cut off only if that run had begun `before` the query. If another one
+    /// has begun since, it has the lock.
+    pub(crate) fn between(self, before: &Attempt, after: Option<&Attempt>) -> Self {
+        match after {
+            Some(after) if after.age_ms.saturating_add(CLOCK_ERROR_MS) < before.age_ms => Self::Held,
+            _ => self,
+        }
+    }
+}
+
+impl JobHealth {
+    pub(crate) const ALL: [Self; 6] = [Self::Ok, Self::Running, Self::Late, Self::Failed, Self::Hung, Self::Unknown];
+
+    /// Its name in the metrics and in JSON.
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Running => "running",
+            Self::Late => "late",
+            Self::Failed => "failed",
+            Self::Hung => "hung",
+            Self::Unknown => "unknown",
+        }
+    }
+
+    pub(crate) fn needs_attention(self) -> bool {
+        !matches!(self, Self::Ok | Self::Running)
+    }
+}
+
+/// A job's state, and the times that it follows from.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct JobStatus {
+    pub(crate) state: JobHealth,
+    /// How long ago the latest run began, whether it counts or not.
+    pub(crate) age_ms: u64,
+    /// The age beyond which the next run is overdue. `None` if it never is.
+    pub(crate) late_after_ms: Option<u64>,
+}
+
+impl JobStatus {
+    /// Judges a job by its last `run` that counts, its latest `attempt`, and what its `schedule`
+    /// says about being late. `lock_use` is called only for an attempt without an end: if the lock
+    /// is free, that one was cut off.
+    pub(crate) fn of(
+        run: Option<LastRun>,
+        attempt: Option<&Attempt>,
+        schedule: Option<&JobSchedule>,
+        lock_use: impl FnOnce() -> LockUse,
+    ) -> Self {
+        // Under a calendar period, only the attempt has the true start.
+        let age_ms = attempt.map(|it| it.age_ms).or(run.map(|it| it.age_ms)).unwrap_or(0);
+        let period_ms = attempt.and_then(|it| it.period_ms).or(run.and_then(|it| it.period_ms));
+        let late_after_ms = match schedule {
+            Some(JobSchedule { never_late: true, .. }) => None,
+            Some(JobSchedule { late_after_ms: Some(stated_ms), .. }) => Some(*stated_ms),
+            // An eighth more covers a day of 24 hours after one of 23, and March after February.
+            _ => period_ms.map(|period_ms| period_ms.saturating_add(period_ms / 8)),
+        };
+        let is_overdue = late_after_ms.is_some_and(|late_after_ms| age_ms > late_after_ms);
+        let state = match attempt {
+            Some(Attempt { status: None, .. }) => match lock_use() {
+                LockUse::Free => JobHealth::Failed,
+                // Whether it hangs or was cut off, an alert has to name the job.
+                LockUse::Held | LockUse::Unknown if is_overdue => JobHealth::Hung,
+                LockUse::Held => JobHealth::Running,
+                LockUse::Unknown => JobHealth::Unknown,
+            },
+            Some(Attempt { status: Some(1..), .. }) => JobHealth::Failed,
+            _ if is_overdue => JobHealth::Late,
+            _ => JobHealth::Ok,
+        };
+        Self { state, age_ms, late_after_ms }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A run ends and the next one begins, while the lock is queried in the gap between them.
+    #[test]
+    fn a_free_lock_says_nothing_about_a_later_run() {
+        let began = |age_ms| Attempt { age_ms, ..Attempt::default() };
+        assert_eq!(LockUse::Free.between(&began(60_000), Some(&began(20))), LockUse::Held);
+        assert_eq!(LockUse::Free.between(&began(60_000), Some(&began(59_990))), LockUse::Free);
+    }
+}
