@@ -199,8 +199,8 @@ pub(super) enum Verb {
     Watch(WatchOptions),
     /// Wait until a lock is free, without taking it
     Wait(WaitOptions),
-    /// Say when the last run with --once-per or --once-per-success began, and when the next one is
-    /// due; status 1 while others hold the lock
+    /// List the scheduled jobs with their states, or check that none is late, failed or hung. With
+    /// NAME, say how its last run went; status 1 while others hold the lock
     LastRun(LastRunOptions),
     /// Show the highest --sequence with which a lock has been granted, or reset it
     Sequence(SequenceOptions),
@@ -280,17 +280,26 @@ pub(super) struct WaitOptions {
 /// The options of `last-run`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct LastRunOptions {
-    /// Forget that run, so that the next one is due at once
-    #[arg(long)]
+    /// Print only the jobs that need attention; status 2 if one is late, failed or hung, 3 if that
+    /// cannot be told, 1 if the room for records runs out
+    #[arg(long, conflicts_with_all = ["forget", "no_run_exit_code"])]
+    pub(super) check: bool,
+
+    /// Print a JSON object for each job
+    #[arg(long, conflicts_with = "forget")]
+    pub(super) json: bool,
+
+    /// Forget the last run of NAME, so that the next one is due at once
+    #[arg(long, requires = "names")]
     pub(super) forget: bool,
 
-    /// Exit status if no run is recorded. Default: 0
-    #[arg(long, value_name = "STATUS", value_parser = values::status, conflicts_with = "forget")]
+    /// Exit status if no run of NAME is recorded. Default: 0
+    #[arg(long, value_name = "STATUS", value_parser = values::status, conflicts_with = "forget", requires = "names")]
     pub(super) no_run_exit_code: Option<u8>,
 
-    /// The name of the lock
+    /// The name of the job. Default: all jobs
     #[arg(value_name = "NAME", value_parser = lock_names())]
-    pub(super) names: Names,
+    pub(super) names: Option<Names>,
 }
 
 /// The options of `sequence`.

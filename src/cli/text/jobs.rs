@@ -17,6 +17,9 @@ pub(crate) struct Job<'a> {
     run: Option<LastRun>,
     /// How the latest one went, if it has told that.
     attempt: Option<&'a Attempt>,
+    /// The key of the latest run, if the user has chosen it. That of a calendar period adds nothing
+    /// to the run's age.
+    key: Option<&'a str>,
     /// Whether anybody holds the lock.
     is_held: bool,
 }
@@ -32,7 +35,14 @@ impl<'a> Job<'a> {
     /// `None` if no run is remembered.
     pub(crate) fn of(lock: &'a LockView, is_held: bool) -> Option<Self> {
         let known = lock.run.is_some() || lock.attempt.is_some();
-        known.then_some(Self { run: lock.run, attempt: lock.attempt.as_ref(), is_held })
+        if !known {
+            return None;
+        }
+        let mut job = Self { run: lock.run, attempt: lock.attempt.as_ref(), key: None, is_held };
+        if job.due_in_ms().is_none() {
+            job.key = lock.schedule.as_ref().and_then(|schedule| schedule.key.as_deref());
+        }
+        Some(job)
     }
 
     /// In a few words, for a table.
@@ -44,12 +54,16 @@ impl<'a> Job<'a> {
             Some(Attempt { status: Some(1..), .. }) => format!("ran {ago} ago{FAILED}"),
             _ => format!("ran {ago} ago"),
         };
-        Row { state: state + &self.next(), host: self.host().to_owned(), note: self.end().unwrap_or_default() }
+        let notes: Vec<String> = self.key.map(|key| format!("for {key}")).into_iter().chain(self.end()).collect();
+        Row { state: state + &self.next(), host: self.host().to_owned(), note: notes.join(", ") }
     }
 
     /// In a sentence. Not escaped.
     pub(crate) fn sentence(&self) -> String {
         let mut text = format!("the last run began {} ago", duration(self.age_ms()));
+        if let Some(key) = self.key {
+            text.push_str(&format!(" for {key}"));
+        }
         if !self.host().is_empty() {
             text.push_str(&format!(" on {}", self.host()));
         }

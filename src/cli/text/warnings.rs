@@ -68,7 +68,9 @@ pub(crate) fn warn(line: &CommandLine, arguments: &[OsString]) {
         Verb::Lock(options) | Verb::Try(options) => acquire = Some(&options.acquire),
         Verb::Peek(options) | Verb::Who(options) => doubts.push(options.names.doubtful_path().map(relative_path)),
         Verb::Wait(options) => doubts.push(options.names.doubtful_path().map(relative_path)),
-        Verb::LastRun(options) => doubts.push(options.names.doubtful_path().map(relative_path)),
+        Verb::LastRun(options) => {
+            doubts.push(options.names.as_ref().and_then(Names::doubtful_path).map(relative_path));
+        }
         Verb::Pool(_) | Verb::Pause(_) | Verb::Resume(_) | Verb::Kick(_) | Verb::Drain(_) => {
             doubts.push(empty_server(&line.servers));
             mistakes.push(ignored_server_variable(&line.servers));

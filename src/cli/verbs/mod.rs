@@ -86,7 +86,7 @@ pub(super) fn main(line: CommandLine, arguments: &[OsString]) -> ExitCode {
         Verb::Kick(options) => ask(servers, async |client| kick::main(client, &options, servers).await),
         Verb::Drain(options) => ask(servers, async |client| drain::main(client, &options, servers).await),
         Verb::Wait(options) => wait::main(&options, servers),
-        Verb::LastRun(options) => ask(servers, async |client| last_run::main(client, &options).await),
+        Verb::LastRun(options) => last_run::main(&options, servers),
         Verb::Sequence(options) => ask(servers, async |client| sequence::main(client, &options).await),
         Verb::Ping(options) => ask(servers, async |client| ping::main(client, &options).await),
         Verb::Fence(options) => fence::main(&options),

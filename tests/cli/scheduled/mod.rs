@@ -3,6 +3,7 @@
 mod alerts;
 mod background;
 mod backup;
+mod check;
 mod records;
 mod support;
 mod turns;

@@ -127,8 +127,17 @@ impl Client {
     ///
     /// See [`RunRecord`](crate::RunRecord) for an example.
     pub async fn look_with_runs(&self, name: &str) -> Result<Option<Listed>, RequestError> {
+        Ok(self.look_at_job(name).await?.map(|lock| lock.inner))
+    }
+
+    /// For the command: the same with the job's schedule. Not part of the library's interface.
+    ///
+    /// # Errors
+    /// As for [`last_run`](Self::last_run).
+    #[doc(hidden)]
+    pub async fn look_at_job(&self, name: &str) -> Result<Option<WithDelay<Listed>>, RequestError> {
         let name = LockName::parse(name.as_bytes())?;
-        Ok(self.list_one(&name).await?.locks.into_iter().next().map(|lock| lock.inner))
+        Ok(self.list_one(&name).await?.locks.into_iter().next())
     }
 
     /// What [`list_everywhere`](Self::list_everywhere) says about one lock: unlike
@@ -280,7 +289,7 @@ impl Client {
         if patterns.len() <= LIST_PATTERNS_MAX && patterns.iter().all(|it| it.len() <= LIST_PATTERN_BYTES_MAX) {
             let runs_of = || Some(patterns.iter().map(|pattern| Text::from(*pattern)).collect());
             let request = || RequestObject { all: Some(true), runs_of: runs_of(), ..RequestObject::new("list") };
-            match self.list_pages(request).await {
+            match self.list_pages(request, missing).await {
                 // The daemon is of 0.5 or earlier, or the whole list has whatever can be known.
                 Err(RequestError::Refused { word: ErrorWord::BadRequest | ErrorWord::Storage, .. }) => {}
                 listed => return listed,
@@ -289,12 +298,32 @@ impl Client {
         self.list_with_delays(true).await
     }
 
-    pub(crate) async fn list_all_of(&self, all: Option<bool>, runs: Option<bool>) -> Result<Locks, RequestError> {
-        self.list_pages(|| RequestObject { all, runs, ..RequestObject::new("list") }).await
+    /// For the command: lists the scheduled jobs with their runs. An older daemon lists all its
+    /// locks as well. Not part of the library's interface.
+    ///
+    /// # Errors
+    /// As for [`list_everywhere`](Self::list_everywhere). Locks that other daemons do not show hide
+    /// no job, and so are no error.
+    #[doc(hidden)]
+    pub async fn list_jobs(&self) -> Result<Vec<WithDelay<Listed>>, RequestError> {
+        let request = || RequestObject { all: Some(true), jobs: Some(true), ..RequestObject::new("list") };
+        match self.list_pages(request, |page| page.incomplete.clone()).await {
+            Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => self.list_with_delays(true).await,
+            listed => listed,
+        }
     }
 
-    /// Collects all pages of a list, given the request for its `first` one.
-    async fn list_pages<'a>(&self, first: impl Fn() -> RequestObject<'a>) -> Result<Locks, RequestError> {
+    pub(crate) async fn list_all_of(&self, all: Option<bool>, runs: Option<bool>) -> Result<Locks, RequestError> {
+        self.list_pages(|| RequestObject { all, runs, ..RequestObject::new("list") }, missing).await
+    }
+
+    /// Collects all pages of a list, given the request for its `first` one. `missing` says why a
+    /// page may lack something.
+    async fn list_pages<'a>(
+        &self,
+        first: impl Fn() -> RequestObject<'a>,
+        missing: fn(&Listing) -> Option<String>,
+    ) -> Result<Locks, RequestError> {
         let mut locks: Locks = Vec::new();
         let (mut bytes, mut why) = (0, None);
         loop {

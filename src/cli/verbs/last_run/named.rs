@@ -1,13 +1,11 @@
-//! `distrilock last-run`: when the last run with `--once-per` began, how it went, and a way to make
-//! the next one due at once. Only the latter takes the lock, for a moment: a run that began just
-//! then would find it held, and be skipped.
+//! `distrilock last-run NAME`: when a job's last run began, how it went, and a way to make the next
+//! one due at once. Only the latter takes the lock, for a moment: a run that began just then would
+//! find it held, and be skipped.
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
-
+use super::survey::patiently;
 use crate::account::LockView;
-use crate::base::patience::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::lock::account::{Account, point_to_pools, skipped_runs};
 use crate::cli::lock::acquire::UnderAllNames;
@@ -20,21 +18,16 @@ use crate::cli::text::delay;
 use crate::cli::text::jobs::Job;
 use crate::cli::text::output::{escaped, message, print};
 use crate::cli::text::restrictions;
-use distrilock_client::{AcquireError, Client, ErrorWord, Listed, LockName, RequestError, Wanted, shell};
-
-/// How long the daemon may take to read what is recorded.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+use distrilock_client::{AcquireError, Client, ErrorWord, LockName, RequestError, Wanted, shell};
 
 /// Reports on each name, or forgets its last run. The status says whether all of them were free,
 /// and then whether a run is recorded for each.
-pub(super) async fn main(client: &Client, options: &LastRunOptions) -> Result<u8, CommandError> {
+pub(super) async fn main(client: &Client, options: &LastRunOptions, names: &Names) -> Result<u8, CommandError> {
     let mut status = status::DONE;
-    for name in &options.names.0 {
+    for name in &names.0 {
         let (said, is_held, reasons) = match options.forget {
-            true => forget(client, &options.names, name)
-                .await
-                .map(|(said, is_held)| (Some(said), is_held, String::new()))?,
-            false => tell(client, &options.names, name).await?,
+            true => forget(client, names, name).await.map(|(said, is_held)| (Some(said), is_held, String::new()))?,
+            false => tell(client, names, name).await?,
         };
         if is_held {
             status = status::BUSY;
@@ -52,8 +45,9 @@ async fn tell(client: &Client, names: &Names, name: &LockName) -> Result<(Option
     // It also says whether this client may look at the name at all.
     let peeked = holders::peek(client, names, name).await.map_err(CommandError::request(client))?;
     let Account { lock, .. } = Account::of(client, peeked).await;
-    let listed = look(client, name).await.map_err(CommandError::record(client))?.unwrap_or_default();
-    let lock = LockView { run: listed.run, attempt: listed.attempt, ..lock };
+    let listed = patiently(async || client.look_at_job(name.as_str()).await).await;
+    let listed = listed.map_err(CommandError::record(client))?.map(LockView::from).unwrap_or_default();
+    let lock = LockView { run: listed.run, attempt: listed.attempt, schedule: listed.schedule, ..lock };
     let said = Job::of(&lock, lock.is_worked_under()).map(|job| escaped(&job.sentence()));
     if said.is_none() {
         point_to_pools(client, name).await;
@@ -62,19 +56,6 @@ async fn tell(client: &Client, names: &Names, name: &LockName) -> Result<(Option
     reasons.extend(lock.delay.as_ref().map(|it| format!("is in a {}", delay::describe(it))));
     reasons.extend(skipped_runs(client, &lock).await.map(|skipped| format!("was {skipped}")));
     Ok((said, lock.is_locked(), reasons.iter().map(|reason| format!("; it {}", escaped(reason))).collect()))
-}
-
-/// Asks again while the lock directory is slow.
-async fn look(client: &Client, name: &LockName) -> Result<Option<Listed>, RequestError> {
-    let end = Instant::now() + stretched(ANSWERED_WITHIN);
-    loop {
-        match client.look_with_runs(name.as_str()).await {
-            Err(RequestError::Refused { word: ErrorWord::Storage, .. }) if Instant::now() < end => {
-                sleep(Duration::from_millis(100)).await;
-            }
-            answer => return answer,
-        }
-    }
 }
 
 /// Makes the next run due at once, unless others hold the name.

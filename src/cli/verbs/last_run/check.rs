@@ -1,0 +1,123 @@
+//! `distrilock last-run --check`: prints only what needs attention, so that cron mails only then,
+//! and exits with the statuses that Nagios, Icinga and their like expect of a plugin.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::survey::{Survey, SurveyedJob};
+use crate::account::JobHealth;
+use crate::base::clock::millis;
+use crate::base::patience::stretched;
+use crate::cli::error::CommandError;
+use crate::cli::lock::connect::ask;
+use crate::cli::lock::health::DaemonHealth;
+use crate::cli::lock::lists;
+use crate::cli::options::names::shown;
+use crate::cli::options::{LastRunOptions, ServerOptions};
+use crate::cli::text::jobs::Job;
+use crate::cli::text::output::{duration, escaped, message, print};
+use crate::cli::text::restrictions;
+use distrilock_client::Client;
+
+/// A check that hangs would never mail, so it gives up after this long.
+const CHECKED_WITHIN: Duration = Duration::from_secs(50);
+
+/// How bad a finding is, the least first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Severity {
+    Warning,
+    Unknown,
+    Critical,
+}
+
+impl Severity {
+    fn status(self) -> u8 {
+        match self {
+            Self::Warning => 1,
+            Self::Critical => 2,
+            Self::Unknown => 3,
+        }
+    }
+}
+
+/// Something that needs attention.
+struct Finding {
+    severity: Severity,
+    /// Escaped.
+    text: String,
+    /// The line for `--json`, if it is about a job.
+    json: Option<String>,
+}
+
+impl Finding {
+    fn new(severity: Severity, text: &str) -> Self {
+        Self { severity, text: escaped(text), json: None }
+    }
+}
+
+/// Prints the findings, the worst first, and returns the status of the worst one.
+pub(super) fn main(options: &LastRunOptions, servers: &ServerOptions) -> u8 {
+    let examined =
+        ask(servers, async |client| match timeout(stretched(CHECKED_WITHIN), examine(client, options)).await {
+            Ok(findings) => findings,
+            Err(_) => Ok(vec![unchecked(&format!("no answer within {}", duration(millis(stretched(CHECKED_WITHIN)))))]),
+        });
+    let mut findings = examined.unwrap_or_else(|error| vec![unchecked(&error.to_string())]);
+    // A monitor shows only the first line.
+    findings.sort_by_key(|finding| Reverse(finding.severity));
+    let mut text = String::new();
+    for finding in &findings {
+        match &finding.json {
+            Some(line) if options.json => text += line,
+            None if options.json => message(&finding.text),
+            _ => text += &format!("{}\n", finding.text),
+        }
+    }
+    // The status still tells, if nobody reads this.
+    let _ = print(&text);
+    findings.first().map_or(0, |finding| finding.severity.status())
+}
+
+fn unchecked(why: &str) -> Finding {
+    Finding::new(Severity::Unknown, &format!("cannot check the scheduled jobs: {}", why.replace('\n', "; ")))
+}
+
+async fn examine(client: &Client, options: &LastRunOptions) -> Result<Vec<Finding>, CommandError> {
+    let mut findings = Vec::new();
+    match Survey::take(client, options.names.as_ref()).await {
+        Ok(Survey { jobs, incomplete }) => {
+            findings.extend(jobs.iter().filter(|job| job.state.needs_attention()).map(about_job));
+            if let Some(why) = incomplete {
+                findings.push(Finding { severity: Severity::Unknown, text: lists::incomplete(&why), json: None });
+            } else if jobs.is_empty() {
+                // This may be the wrong daemon, or its access rules may hide all jobs.
+                findings.push(unchecked(&format!("none has run that you may see; server: {}", client.server())));
+            }
+        }
+        Err(error) => findings.push(unchecked(&error.to_string())),
+    }
+    for problem in DaemonHealth::ask(client).await.problems() {
+        let severity = match problem.problem.as_str() {
+            "records_unwritable" | "storage_full" => Severity::Critical,
+            "records" => Severity::Warning,
+            _ => continue,
+        };
+        findings.push(Finding::new(severity, &format!("{}; {}", problem.message, problem.remedy)));
+    }
+    Ok(findings)
+}
+
+fn about_job(job: &SurveyedJob) -> Finding {
+    let severity = if job.state == JobHealth::Unknown { Severity::Unknown } else { Severity::Critical };
+    let last_run = match Job::of(&job.lock, job.is_held()) {
+        Some(described) => described.sentence(),
+        None => "no run is known".to_owned(),
+    };
+    let mut text = format!("{}: {}: {last_run}", shown(&job.lock.lock), job.state.word());
+    for restriction in restrictions::each(&job.lock) {
+        text += &format!("; it {restriction}");
+    }
+    Finding { json: Some(job.to_json()), ..Finding::new(severity, &text) }
+}

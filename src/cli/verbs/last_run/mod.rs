@@ -1,0 +1,22 @@
+//! `distrilock last-run`: how scheduled jobs are doing. `survey` reads and judges them, `list` and
+//! `check` print that for people and for monitors, and `named` tells of single names or forgets
+//! their runs.
+
+mod check;
+mod list;
+mod named;
+mod survey;
+
+use crate::cli::error::CommandError;
+use crate::cli::lock::connect::ask;
+use crate::cli::options::{LastRunOptions, ServerOptions};
+
+pub(super) fn main(options: &LastRunOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
+    if options.check {
+        return Ok(check::main(options, servers));
+    }
+    ask(servers, async |client| match &options.names {
+        Some(names) if !options.json => named::main(client, options, names).await,
+        _ => list::main(client, options).await,
+    })
+}

@@ -1,0 +1,140 @@
+//! [`Survey`]: scheduled jobs with their states. It takes no lock, and works with daemons that know
+//! no states.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use crate::account::{JobHealth, JobStatus, LockUse, LockView};
+use crate::base::patience::stretched;
+use crate::cli::error::CommandError;
+use crate::cli::lock::lists;
+use crate::cli::options::names::Names;
+use crate::cli::text::output::json_line;
+use crate::cli::text::sessions;
+use distrilock_client::{Client, ErrorWord, LockName, RequestError};
+
+/// How long the daemon may take to read what is recorded.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+
+/// All jobs or the named ones, in the order of their names.
+pub(super) struct Survey {
+    pub(super) jobs: Vec<SurveyedJob>,
+    /// Why jobs may be missing.
+    pub(super) incomplete: Option<String>,
+}
+
+/// A job's lock with its runs, and the state that follows from them.
+pub(super) struct SurveyedJob {
+    pub(super) lock: LockView,
+    pub(super) state: JobHealth,
+    lock_use: LockUse,
+}
+
+impl Survey {
+    /// Reads and judges the jobs. One of the `names` that has no record is in an unknown state.
+    pub(super) async fn take(client: &Client, names: Option<&Names>) -> Result<Self, CommandError> {
+        let (mut locks, mut incomplete) = read(client, names).await?;
+        let mut queried = BTreeMap::new();
+        for lock in &locks {
+            if let Some(attempt) = &lock.attempt
+                && attempt.status.is_none()
+            {
+                queried.insert(lock.lock.clone(), (query(client, &lock.lock).await, attempt.clone()));
+            }
+        }
+        // A run whose lock is free may have ended since, and must not be reported as cut off.
+        if queried.values().any(|(lock_use, _)| *lock_use == LockUse::Free) {
+            (locks, incomplete) = read(client, names).await?;
+        }
+        let mut jobs = Vec::new();
+        for lock in locks {
+            let lock_use = match queried.get(&lock.lock) {
+                Some((lock_use, before)) => lock_use.between(before, lock.attempt.as_ref()),
+                // If its run has no end, that run has only just begun.
+                None => LockUse::Held,
+            };
+            jobs.push(SurveyedJob::judge(lock, lock_use));
+        }
+        Ok(Self { jobs, incomplete })
+    }
+}
+
+impl SurveyedJob {
+    fn judge(mut lock: LockView, lock_use: LockUse) -> Self {
+        let mut state = JobHealth::Unknown;
+        if has_run(&lock) {
+            state = JobStatus::of(lock.run, lock.attempt.as_ref(), lock.schedule.as_deref(), || lock_use).state;
+        }
+        // Its holder may be at a daemon that does not show it yet.
+        if state == JobHealth::Running && !lock.is_locked() {
+            lock.contender = true;
+        }
+        Self { lock, state, lock_use }
+    }
+
+    pub(super) fn has_run(&self) -> bool {
+        has_run(&self.lock)
+    }
+
+    /// Whether its latest run, if that has no end, is known to go on.
+    pub(super) fn is_held(&self) -> bool {
+        self.lock_use == LockUse::Held
+    }
+
+    /// The line of `ls --json`, with the state.
+    pub(super) fn to_json(&self) -> String {
+        let mut object = sessions::lock_to_json(&self.lock);
+        object["state"] = json!(self.state.word());
+        json_line(&object)
+    }
+}
+
+fn has_run(lock: &LockView) -> bool {
+    lock.run.is_some() || lock.attempt.is_some()
+}
+
+/// Returns the jobs' locks with their runs, and why some may be missing.
+async fn read(client: &Client, names: Option<&Names>) -> Result<(Vec<LockView>, Option<String>), CommandError> {
+    let mut wanted: Vec<&str> = names.iter().flat_map(|names| &names.0).map(LockName::as_str).collect();
+    wanted.sort_unstable();
+    let listed = match names {
+        Some(_) => client.list_named(&wanted).await,
+        None => patiently(async || client.list_jobs().await).await,
+    };
+    let (mut locks, incomplete) = lists::known(listed).map_err(CommandError::record(client))?;
+    locks.iter_mut().for_each(LockView::keep_only_job_runs);
+    if names.is_none() {
+        locks.retain(has_run);
+    }
+    for name in wanted {
+        if let Err(place) = locks.binary_search_by(|lock| lock.lock.as_str().cmp(name)) {
+            locks.insert(place, LockView::free(name.to_owned()));
+        }
+    }
+    Ok((locks, incomplete))
+}
+
+/// Asks whether a lock is held. For a peek the daemon queries the lock's file, unlike for a list.
+async fn query(client: &Client, name: &str) -> LockUse {
+    match client.peek(name).await {
+        Ok(peeked) if peeked.locked => LockUse::Held,
+        Ok(_) => LockUse::Free,
+        Err(_) => LockUse::Unknown,
+    }
+}
+
+/// Asks again while the lock directory is slow.
+pub(super) async fn patiently<T>(ask: impl AsyncFn() -> Result<T, RequestError>) -> Result<T, RequestError> {
+    let end = Instant::now() + stretched(ANSWERED_WITHIN);
+    loop {
+        match ask().await {
+            Err(RequestError::Refused { word: ErrorWord::Storage, .. }) if Instant::now() < end => {
+                sleep(Duration::from_millis(100)).await;
+            }
+            answer => return answer,
+        }
+    }
+}
