@@ -3,6 +3,7 @@
 mod account;
 mod advice;
 mod ci;
+mod ci_steps;
 mod completions;
 mod delays;
 mod descriptor;
