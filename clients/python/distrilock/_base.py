@@ -10,7 +10,7 @@ import warnings
 import weakref
 from concurrent.futures import Future
 from types import FrameType
-from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple
+from typing import Any, Callable, Dict, Iterator, List, Optional, Sequence, Tuple
 
 from . import _config, _holders, _keywords, _slips, _stops
 from ._names import lock_name
@@ -26,11 +26,16 @@ from ._session import Grant, PendingAcquire, Reply
 from ._timing import Timing, clock
 
 
-class _ThreadLocal(threading.local):
-    """Identifies a thread. Thread ids would not do, since they are reused."""
+class _Holds(Dict[int, "weakref.ref[BaseHeld]"]):
+    """One thread's holds of one name, by `id()`. Each of them keeps this alive."""
 
+
+class _ThreadLocal(threading.local):
     def __init__(self) -> None:
+        #: Identifies the thread. Thread ids would not do, since they are reused.
         self.token = object()
+        #: The locks that it has acquired. Only it adds any, so this needs no mutex.
+        self.by_name: weakref.WeakValueDictionary[str, _Holds] = weakref.WeakValueDictionary()
 
 
 _thread_local = _ThreadLocal()
@@ -53,6 +58,16 @@ def held_locks() -> List[BaseHeld]:
     """The locks that this process holds."""
     # Iterating over the dictionary itself fails if another thread adds to it meanwhile.
     return [held for each in _registry.valuerefs() if (held := each()) and held._valid_for() > 0]
+
+
+def held_by_thread(names: List[str]) -> List[BaseHeld]:
+    """The locks with any of these names that the current thread has acquired, and that are held.
+    Its cost does not depend on how many other locks there are."""
+    found: Dict[int, weakref.ref[BaseHeld]] = {}
+    for name in names:
+        if holds := _thread_local.by_name.get(name):
+            found.update(holds.copy())
+    return [held for each in found.values() if (held := each()) and held._valid_for() > 0]
 
 
 class BaseClient:
@@ -231,6 +246,7 @@ class BaseHeld:
     _has_seen_stop = False
     #: The id of the thread that has entered its `with` block.
     _block_thread: Optional[int] = None
+    _holds: Sequence[_Holds] = ()
 
     def __init__(self, client: BaseClient, grant: Grant, params: AcquireParams) -> None:
         # This reference keeps the client and its connection alive.
@@ -244,6 +260,9 @@ class BaseHeld:
         self.locks: List[HeldLock] = grant.locks
         #: The thread that has acquired it. From here on, other threads see this object.
         self._thread = thread_token()
+        self._holds = [_thread_local.by_name.setdefault(lock.name, _Holds()) for lock in self.locks]
+        for holds in self._holds:
+            holds[id(self)] = weakref.ref(self)
         _registry[id(self)] = self
 
     @property
@@ -393,6 +412,8 @@ class BaseHeld:
             # If a signal interrupts this before, the destructor does it again.
             self._release_posted = True
             _registry.pop(id(self), None)
+            for holds in self._holds:
+                holds.pop(id(self), None)
         return future
 
     def _verify(self) -> Future[None]:

@@ -138,7 +138,7 @@ class Call:
             may_repeat = ticket.had_other_names and ticket.params.waits and not self.params.queueing.replace
             if cycle_end == math.inf:
                 # Later grants cannot be the caller's, since it waits.
-                cycle_end, suspects = time.monotonic() + CYCLE_MAX, client._connection.session.held[:]
+                cycle_end, suspects = time.monotonic() + CYCLE_MAX, list(client._connection.session.held.copy())
             lasting = suspects if time.monotonic() >= cycle_end else []
             if not (may_repeat and isinstance(error, DeadlockError)) or (
                 yield from self._is_waited_for(client, lasting)

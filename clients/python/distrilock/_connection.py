@@ -346,7 +346,7 @@ class Connection:
                 self._finish(why)
             else:
                 self.has_no_thread = True
-                for grant in self.session.held:
+                for grant in list(self.session.held):
                     grant.reported.set()  # for the threads that wait for a loss
             self._is_parked = True
 

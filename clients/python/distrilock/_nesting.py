@@ -19,7 +19,7 @@ from typing import Any, Callable, Iterator, List, Mapping, Optional, Tuple
 
 from ._params import AcquireParams, Claim, Wanted
 from . import _job
-from ._base import BaseClient, BaseHeld, held_locks, is_held_by_thread
+from ._base import BaseClient, BaseHeld, held_by_thread, held_locks
 from ._errors import DeadlockError
 from ._job import OuterRun
 from ._pools import Pool, needs_one_of
@@ -52,7 +52,7 @@ def names_held(client: BaseClient, holds: Callable[[BaseHeld], bool]) -> List[st
 
 def is_nested(params: AcquireParams) -> bool:
     """Whether an enclosing `with` block or `distrilock run` may hold a conflicting lock."""
-    around = [held for held in held_locks() if held._block and is_held_by_thread(held) and _is_on_stack(held._block)]
+    around = [held for held in held_by_thread(params.names) if held._block and _is_on_stack(held._block)]
     return any(_excludes(each, around) for each in params.wanted) or bool(_job.runs_holding(params.names))
 
 
@@ -115,17 +115,19 @@ def _check_self_deadlock(client: BaseClient, ticket: PendingAcquire, is_task: bo
     if ticket.future.done():
         return None
     is_last = sys.is_finalizing()  # All other threads have stopped for good.
-    wanted = _own_conflict(
-        client, ticket, lambda held: is_last or is_held_by_thread(held) and _is_on_stack(held._block)
-    )
+    names = ticket.params.names
+    if is_last:
+        wanted = _own_conflict(client, ticket, held_locks())
+    else:
+        wanted = _own_conflict(client, ticket, [held for held in held_by_thread(names) if _is_on_stack(held._block)])
     if wanted is None:
-        wanted = None if is_task else _own_conflict(client, ticket, is_held_by_thread)
+        wanted = None if is_task else _own_conflict(client, ticket, held_by_thread(names))
         if wanted is None or _may_be_interrupted():
             return None
         if _other_threads():
             return wanted
         gc.collect()  # A lock that only garbage refers to is released by this.
-        wanted = _own_conflict(client, ticket, is_held_by_thread)
+        wanted = _own_conflict(client, ticket, held_by_thread(names))
         if wanted is None:
             return None
     who = "this program ends and" if is_last else "this thread"
@@ -133,9 +135,9 @@ def _check_self_deadlock(client: BaseClient, ticket: PendingAcquire, is_task: bo
     raise DeadlockError(f"{text}; acquire it only once, or limit the wait (wait=)", wanted.name)
 
 
-def _own_conflict(client: BaseClient, ticket: PendingAcquire, counts: Callable[[BaseHeld], bool]) -> Optional[Claim]:
-    """The first requested lock that conflicts with a held lock for which `counts` is true."""
-    own = [held for held in held_locks() if held._client is not client and held.is_at(client) and counts(held)]
+def _own_conflict(client: BaseClient, ticket: PendingAcquire, locks: List[BaseHeld]) -> Optional[Claim]:
+    """The first requested lock that conflicts with one of these."""
+    own = [held for held in locks if held._client is not client and held.is_at(client)]
     return next((wanted for wanted in ticket.params.wanted if _excludes(wanted, own)), None)
 
 

@@ -178,7 +178,8 @@ class Session:
         self._is_closed = False
         #: For how long what is being received may have lain unread, since the program was paused.
         self.unread_for = 0.0
-        self.held: List[Grant] = []
+        #: A set in the order of the grants, so that a release need not search.
+        self.held: Dict[Grant, None] = {}
         #: No held lock ends for the storage's silence before this, so until then nothing has to
         #: look at each of them. After a release it may be earlier than necessary.
         self._due = math.inf
@@ -230,7 +231,7 @@ class Session:
 
     def sweep(self, now: float) -> None:
         """Checks the deadline of each held lock. Call it after a deadline has changed."""
-        for grant in self.held:
+        for grant in list(self.held):
             if now >= grant.until:
                 grant.lose(self.storage_timeout_error(now, grant))
             if grant.lost:
@@ -287,7 +288,7 @@ class Session:
     def _confirm(self, now: float, valid_until: Optional[float]) -> None:
         """A heartbeat's answer says until when the storage keeps what is held. That can only be
         later than what was known."""
-        for grant in self.held:
+        for grant in list(self.held):
             if valid_until is not None:
                 known = -math.inf if grant.proven_until == math.inf else grant.proven_until
                 grant.proven_until = max(known, valid_until)
@@ -307,7 +308,7 @@ class Session:
             return
         self.ended = ended = DisconnectedError(f"{self.server}: {why}; connect again")
         self._owes_bye = self._has_lock_delay and bool(self._names) and not self._leaving
-        for grant in self.held:
+        for grant in list(self.held):
             grant.lose(LostError(f"{self.server}: all locks of the connection are lost: {why}", time_left=time_left))
             self.report(grant)
         pending, self._pending = self._pending, {}
@@ -346,7 +347,7 @@ class Session:
         """Ends the session in a fork, where nobody waits for anything: the threads that did are the
         parent's."""
         self.ended = DisconnectedError(f"{self.server}: the connection is the parent process's; connect again")
-        for grant in self.held:
+        for grant in list(self.held):
             grant.on_lost = None
             grant.lost = self.fork_error()
         self._pending, self._tickets, self._watched = {}, [], None
@@ -359,7 +360,7 @@ class Session:
         if self._watched:
             self._watched.is_over, self._watched = True, None
         self._names = {name: False for grant in self.held for name in grant.names}
-        for grant in self.held:
+        for grant in list(self.held):
             grant.reported = Latch()
 
     def stop(self) -> Optional[LostError]:
@@ -454,7 +455,7 @@ class Session:
         self._extend_deadline(sent)
         self._next_ping = sent + self.timing.heartbeat
         self._names.update(dict.fromkeys(grant.names, False))
-        self.held.append(grant)
+        self.held[grant] = None
 
     def _refusal(self, names: List[str]) -> Optional[DistrilockError]:
         """Why an acquire is not even sent."""
@@ -498,7 +499,7 @@ class Session:
         # What is wrong with the grant ends the session.
         ticket.grant = grant = Grant(ticket.params.read(reply), ticket.on_lost)
         # From here on it counts as held, even before it is delivered.
-        self.held.append(grant)
+        self.held[grant] = None
         if ticket.abandoned:
             self._tickets.remove(ticket)
             self.release(now, grant)
@@ -592,7 +593,7 @@ class Session:
                     fail(future, grant.lost or why)
 
             self._send(now, release_request(names), replied, ended)
-        self.held.remove(grant)
+        del self.held[grant]
 
     def _released(self, name: str, now: float, *_: object) -> None:
         self._free(now, [name])
@@ -632,7 +633,7 @@ class Session:
         if self.ended or self._leaving:
             return settle(future, None)
         self._leaving = True
-        for grant in self.held:
+        for grant in list(self.held):
             grant.lose(LostError(f"{self.server}: all locks of the connection are lost: this client was closed"))
             self.report(grant)
 
@@ -707,7 +708,7 @@ class Session:
         revoked.replaced, revoked.by = message.get("replaced") is True, who
         if who == "the daemon":
             revoked._stop = self.daemon, now
-        for grant in self.held:
+        for grant in list(self.held):
             grant.lose(revoked)
             self.report(grant)
         if self._has_lock_delay and not self._leaving:
