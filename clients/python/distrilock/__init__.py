@@ -7,13 +7,16 @@
             held.check()  # raises LostError if the lock is lost
             work_on(part)
 
+`locked` is the same as a decorator. `once` runs a function once for a period among all hosts, and
+`lead` runs one on one host at a time.
+
 `Client` has several locks on one connection, `distrilock.aio` has the same for asyncio, and
 `distrilock.filelock` has a FileLock like that of the package filelock."""
 
 from __future__ import annotations
 
 from ._params import HeldLock, Wanted
-from ._client import Client, Held, lock
+from ._client import Client, Held, current, lock
 from ._errors import (
     AlreadyHeldError,
     BadNameError,
@@ -41,6 +44,7 @@ from ._errors import (
     WaitCancelledError,
     WrongHostError,
 )
+from ._functions import Once, lead, locked, once
 from ._names import name_of_text, shown_name
 from ._pools import Member, Pool
 from ._selector import Selector
@@ -75,6 +79,7 @@ __all__ = [
     "Member",
     "MismatchError",
     "NotHeldError",
+    "Once",
     "Pool",
     "RefusedError",
     "ReplacedError",
@@ -87,7 +92,11 @@ __all__ = [
     "Wanted",
     "Watch",
     "WrongHostError",
+    "current",
+    "lead",
     "lock",
+    "locked",
     "name_of_text",
+    "once",
     "shown_name",
 ]

@@ -23,7 +23,7 @@ from ._pages import Pages
 from ._pools import Member
 from ._reuse import Reuse
 from ._session import Grant, PendingAcquire, Reply
-from ._timing import Timing, clock
+from ._timing import Seconds, Timing, clock, seconds
 
 
 class _Holds(Dict[int, "weakref.ref[BaseHeld]"]):
@@ -93,9 +93,9 @@ class BaseClient:
         ca: Optional[Path] = None,
         cert: Optional[Path] = None,
         key: Optional[Path] = None,
-        connect_timeout: float = 10.0,
-        silence_max: float = 20.0,
-        stop_within: Optional[float] = None,
+        connect_timeout: Seconds = 10.0,
+        silence_max: Seconds = 20.0,
+        stop_within: Optional[Seconds] = None,
     ) -> None:
         """Connects to the first server that answers.
 
@@ -112,6 +112,9 @@ class BaseClient:
         stop_within: how many seconds the program needs to stop its work after that. Default: up to
             10, as fits the daemon.
         """
+        connect_timeout = seconds(connect_timeout)
+        silence_max = seconds(silence_max)
+        stop_within = seconds(stop_within)
         timing = Timing(silence_max=silence_max, heartbeat=silence_max / 4)
         _slips.check_flag("token_in_clear", token_in_clear)
         if stop_within is not None:
@@ -234,6 +237,8 @@ class BaseClient:
 class BaseHeld:
     """What held locks with and without `await` have in common."""
 
+    #: Under `once`, the period or the key that the run serves, such as "2027-01-01".
+    period: Optional[str] = None
     #: Whether to warn if it is garbage-collected while held.
     _warns = True
     #: Whether a release has already arranged to recycle the connection.
@@ -421,19 +426,21 @@ class BaseHeld:
         self._connection.post(lambda now: self._connection.session.verify(now, self._grant, future))
         return future
 
-    def _stamps(self, age: Optional[float]) -> List[Future[Reply]]:
+    def _stamps(self, age: Optional[Seconds]) -> List[Future[Reply]]:
         self.check()
+        age = seconds(age)
         _slips.check_age(age)
         age_ms = None if age is None else min(int(age * 1000), 2**32 - 1)
         return [self._client._ask("stamp", lock=name, age_ms=age_ms) for name in self._params.own_names]
 
-    def _records(self, status: Optional[int], age: float, period: Optional[float]) -> List[Future[Reply]]:
+    def _records(self, status: Optional[int], age: Seconds, period: Optional[Seconds]) -> List[Future[Reply]]:
         self.check()
+        age = seconds(age)
         _slips.check_age(age)
         # The status is there even when it is null: the run has not ended.
         record: Dict[str, object] = {"op": "stamp", "age_ms": min(int(age * 1000), 2**32 - 2), "status": status}
         if period is not None:
-            record["period_ms"] = int(period * 1000)
+            record["period_ms"] = int(seconds(period) * 1000)
         return [self._client._request({**record, "lock": name}) for name in self._params.own_names]
 
     def _reports(self, status: int) -> Iterator[Future[Reply]]:

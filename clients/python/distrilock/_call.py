@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from typing import Any, Callable, Generator, List, Optional
 
 from . import _job, _nesting
-from ._params import AcquireParams
+from ._params import AcquireParams, Wait
 from ._base import BaseClient, BaseHeld
 from ._errors import BusyError, ConnectError, DeadlockError, DisconnectedError, LockTimeoutError
 from ._futures import Outcome
@@ -71,6 +71,12 @@ class Call:
         self.end = time.monotonic() + params.wait
         self.client: Optional[BaseClient] = None
         self._ticket: Optional[PendingAcquire] = None
+
+    def wait_anew(self, wait: Wait) -> None:
+        """After a refusal: the next steps ask for the same, with this limit."""
+        self.params = AcquireParams(self.params.wanted, wait, self.params.fence, self.params.queueing)
+        self.is_unlimited = self.params.is_unlimited
+        self.end = time.monotonic() + self.params.wait
 
     def left(self) -> float:
         """How many seconds are left of the limit."""

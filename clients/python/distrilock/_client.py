@@ -6,11 +6,12 @@ import math
 import sys
 import threading
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from datetime import datetime
-from functools import partial
+from functools import partial, wraps
 from types import TracebackType
-from typing import Any, Callable, Dict, List, Optional, Tuple, Type, cast
+from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple, Type, TypeVar, cast
 
 from . import _keywords, _nesting, _slips, _stops, _threads
 from ._pages import Pages
@@ -24,11 +25,15 @@ from ._history import HistoryPages
 from ._session import Grant, Notify
 from ._settings import Change, Configured, SettingsPages, configure_requests, configured
 from ._shortcut import Shortcut
-from ._timing import DAY
+from ._timing import DAY, Seconds, seconds
 from ._watch import Watch
 
 #: Is called every so many seconds during a wait, and may end it with an exception.
 Poll = Tuple[float, Callable[[], None]]
+
+Function = TypeVar("Function", bound=Callable[..., Any])
+
+_current: ContextVar[Held] = ContextVar("distrilock.current")
 
 
 def _await_loss(grant: Grant, on_lost: Callable[[LostError], object]) -> None:
@@ -74,6 +79,19 @@ class ReleasedByBlock:
 class Held(ReleasedByBlock, BaseHeld):
     """One or more locks that were acquired together. The end of its `with` block releases them."""
 
+    #: Acquires the same locks, if they came from `distrilock.lock`.
+    _again: Optional[Callable[[], Held]] = None
+
+    def __call__(self, function: Function) -> Function:
+        """Makes `@distrilock.lock(...)` a decorator like `@distrilock.locked(...)`. Prefer that
+        one: by now `lock` has waited for the locks once, so this releases them, and warns."""
+        self.release()
+        if self._again is None:
+            raise TypeError("a client's lock is no decorator; the decorator is distrilock.locked")
+        result = decorated(function, self._again)
+        _slips.warn("as a decorator, lock() also takes the lock where the function is defined: use locked() instead")
+        return result
+
     def release(self) -> None:
         """Releases the locks, and waits until the daemon has done so. Raises LostError if they were
         lost before, or if the daemon does not confirm the release. In any case, they are no longer
@@ -83,11 +101,11 @@ class Held(ReleasedByBlock, BaseHeld):
         if is_first:
             self._report_if_cut_short()
 
-    def wait_lost(self, timeout: Optional[float] = None) -> Optional[LostError]:
+    def wait_lost(self, timeout: Optional[Seconds] = None) -> Optional[LostError]:
         """Waits until the locks are lost, and returns the reason; None if they are released, or not
         lost after `timeout` seconds."""
         if not self.lost:
-            self._grant.reported.wait(timeout)
+            self._grant.reported.wait(seconds(timeout))
         return self.lost
 
     def verify(self) -> None:
@@ -101,12 +119,12 @@ class Held(ReleasedByBlock, BaseHeld):
             _stops.record(lost)
             raise
 
-    def stamp(self, age: Optional[float] = None) -> Optional[float]:
+    def stamp(self, age: Optional[Seconds] = None) -> Optional[float]:
         """How many seconds ago the names were stamped, by whichever host; None if they never were.
         With an `age`, stamps them: 0 means now. A stamp stays when the lock is released."""
         return self._min_age([self._connection.result(future) for future in self._stamps(age)])
 
-    def record(self, status: Optional[int] = None, age: float = 0, period: Optional[float] = None) -> None:
+    def record(self, status: Optional[int] = None, age: Seconds = 0, period: Optional[Seconds] = None) -> None:
         """Stamps the names with a run that began `age` seconds ago, and shows others how it goes: that
         it has begun, and later that it has ended, with its exit status. `period` is the time between
         runs, in seconds. A daemon up to release 0.3 refuses this with BadRequestError."""
@@ -175,7 +193,7 @@ class Client(BaseClient):
         queueing = QueueOptions(priority, replace, sequence, resources, no_wait)
         params = AcquireParams(wanted_of(names, shared, slots, take), wait, fence, queueing)
         call = Call(params, is_held_by_thread)
-        return _run(call, call.steps(self), on_lost)
+        return run_steps(call, call.steps(self), on_lost)
 
     def peek(self, name: str, everywhere: bool = False) -> Dict[str, Any]:
         """Who holds a lock, as in the protocol's reply to `peek`; `everywhere` also looks at what
@@ -214,7 +232,7 @@ class Client(BaseClient):
         self,
         name: Optional[str] = None,
         *,
-        age: Optional[float] = None,
+        age: Optional[Seconds] = None,
         since: Optional[datetime] = None,
         until: Optional[datetime] = None,
         summary: bool = False,
@@ -256,7 +274,37 @@ class Client(BaseClient):
         self.close()
 
 
-def _run(call: Call, steps: _nesting.Steps, on_lost: Optional[Notify], poll: Optional[Poll] = None) -> Held:
+def current() -> Held:
+    """The locks of the innermost function that runs under `locked`, `once` or `lead`."""
+    try:
+        return _current.get()
+    except LookupError:
+        raise LookupError("current() was called outside of locked(), once() and lead()") from None
+
+
+@contextmanager
+def as_current(held: Held) -> Iterator[None]:
+    """Makes `current` return these locks."""
+    token = _current.set(held)
+    try:
+        yield
+    finally:
+        _current.reset(token)
+
+
+def decorated(function: Function, acquire: Callable[[], Held]) -> Function:
+    """The same function, under locks that each call acquires."""
+    _slips.check_blocking(function)
+
+    @wraps(function)
+    def holding(*arguments: Any, **keywords: Any) -> Any:
+        with acquire() as held, as_current(held):
+            return _slips.finished(function(*arguments, **keywords))
+
+    return cast(Function, holding)
+
+
+def run_steps(call: Call, steps: _nesting.Steps, on_lost: Optional[Notify], poll: Optional[Poll] = None) -> Held:
     """Runs the steps of a call in this thread."""
     _slips.check_on_lost(on_lost, can_await=False)
     try:
@@ -297,7 +345,7 @@ def lock_dedicated(
     call = Call(params, is_held_by_thread, is_cancellable=poll is not None)
     shortcut = Shortcut(call, options, connect)
     try:
-        return _run(call, shortcut.steps(), on_lost, poll)
+        return run_steps(call, shortcut.steps(), on_lost, poll)
     finally:
         shortcut.close()
 
@@ -326,4 +374,7 @@ def lock(
     """
     queueing = QueueOptions(priority, replace, sequence, resources, no_wait)
     params = AcquireParams(wanted_of(names, shared, slots, take), wait, fence, queueing)
-    return lock_dedicated(params, {"server": server, **options}, on_lost)
+    acquire = partial(lock_dedicated, params, {"server": server, **options}, on_lost)
+    held = acquire()
+    held._again = acquire
+    return held

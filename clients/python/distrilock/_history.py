@@ -9,6 +9,7 @@ from ._errors import DistrilockError, IncompleteHistoryError, printable
 from ._names import lock_name
 from ._pages import LIST_MAX, unix_ms
 from ._slips import check_age
+from ._timing import Seconds, seconds
 
 #: The highest whole number that all readers of JSON keep exact.
 AGE_MS_MAX = 2**53 - 1
@@ -21,13 +22,14 @@ class HistoryPages:
         self,
         server: object,
         name: Optional[str],
-        age: Optional[float],
+        age: Optional[Seconds],
         since: Optional[datetime],
         until: Optional[datetime],
         summary: bool,
         by_member: bool,
         changes: bool,
     ) -> None:
+        age = seconds(age)
         if age is not None and (since is not None or not age >= 0):
             raise ValueError("give either age=, a number of seconds, or since=")
         if summary and changes:

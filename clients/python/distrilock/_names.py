@@ -24,9 +24,9 @@ _DIGESTED = re.compile(r"_t-(.+)_-([0-9a-f]{8})[0-9a-f]{24}")
 def lock_name(name: str) -> str:
     """Returns the name. Raises BadNameError if it is not valid."""
     if not isinstance(name, str) or not _NAME.fullmatch(name):
-        raise BadNameError(
-            f"{printable(repr(name)[:80])} is not a lock name: use 1 to 251 of the characters A-Z a-z 0-9 . _ -"
-        )
+        rule = f"{printable(repr(name)[:80])} is not a lock name: use 1 to 251 of the characters A-Z a-z 0-9 . _ -"
+        is_text = isinstance(name, str) and name != ""
+        raise BadNameError(f"{rule}; for any other text, use name_of_text(TEXT)" if is_text else rule)
     return name
 
 

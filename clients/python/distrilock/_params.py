@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+from datetime import timedelta
 from typing import Any, Collection, Dict, List, Literal, Mapping, NamedTuple, Optional, Sequence, Set, Tuple, Union
 
 from . import _slips
@@ -11,6 +12,7 @@ from ._errors import BadRequestError, DeadlockError, DistrilockError, printable,
 from ._job import is_job_deadlock
 from ._names import lock_name
 from ._pools import Member, Pool, checked, share
+from ._timing import seconds
 
 NAMES_MAX = 64
 PRIORITY_MAX = 100
@@ -19,8 +21,8 @@ SEQUENCE_MAX = 2**53 - 1
 #: How daemons up to 0.3 refuse a request for a pool.
 _WITHOUT_POOLS = r'"mode" is "pool"|unknown field `where`|did not match any variant'
 
-#: None or True: without limit. False or 0: one try. A number: at most so many seconds.
-Wait = Union[None, bool, float]
+#: None or True: without limit. False or 0: one try. Otherwise the limit, in seconds if a number.
+Wait = Union[None, bool, float, timedelta]
 
 #: Which older requests a request replaces: those that wait, or the holder as well.
 Replace = Optional[Literal["waiting", "all"]]
@@ -89,7 +91,7 @@ def unsigned(value: object, what: str) -> int:
     return value
 
 
-def _wait_ms(wait: Wait) -> Optional[int]:
+def _wait_ms(wait: Optional[float]) -> Optional[int]:
     """Milliseconds, rounded up, so that a fraction of one still is a wait."""
     if wait is None or wait is True or wait == math.inf:
         return None
@@ -168,11 +170,12 @@ class AcquireParams:
             self._check_names(wanted)
         #: The names that are not resources.
         self.own_names = self.names
-        wait_ms = _wait_ms(wait)
+        limit = seconds(wait)
+        wait_ms = _wait_ms(limit)
         #: Whether it waits, and whether it does so without limit.
         self.waits, self.is_unlimited = wait_ms != 0, wait_ms is None
         #: For how many seconds.
-        self.wait = math.inf if wait is None or wait_ms is None else float(wait)
+        self.wait = math.inf if limit is None or wait_ms is None else float(limit)
         self.request: Dict[str, Any] = {"op": "acquire", "lock": self.names[0]} if self.is_plain else self._request()
         if self.waits:
             self.request["wait_ms"] = wait_ms

@@ -6,7 +6,9 @@ import inspect
 import sys
 import time
 import warnings
-from typing import Optional, Set, Type
+from typing import Optional, Set, Type, TypeVar
+
+R = TypeVar("R")
 
 #: An age that is this close to the present time, in seconds, is a point in time: a year.
 TIMESTAMP_WITHIN = 365 * 86_400
@@ -56,6 +58,38 @@ def check_on_lost(on_lost: object, can_await: bool) -> None:
         warn("on_lost= is an async function, which would never run: give a plain one, or use distrilock.aio")
     elif not _takes_one_argument(on_lost):
         warn("on_lost= must be a function that takes the error, as in on_lost=lambda lost: stop.set()")
+
+
+def check_blocking(function: object) -> None:
+    """Refuses a function whose call would only prepare its work."""
+    if not callable(function):
+        raise TypeError(f"the work must be a function, not {type(function).__name__}")
+    if inspect.iscoroutinefunction(function):
+        raise TypeError("an async function would run only after the release; it needs the module distrilock.aio")
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise TypeError("a generator would run only after the release; it needs a lock inside it")
+
+
+def finished(result: R) -> R:
+    """Returns the result of blocking work, unless it shows that the work has not been done."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError("a coroutine would run only after the release; it needs the module distrilock.aio")
+    return result
+
+
+class Unused:
+    """Warns if it is dropped before `forget` is called."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+
+    def forget(self) -> None:
+        self._text = ""
+
+    def __del__(self) -> None:
+        if self._text and not sys.is_finalizing():
+            warn(self._text)
 
 
 def _takes_one_argument(function: object) -> bool:

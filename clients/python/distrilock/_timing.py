@@ -8,8 +8,9 @@ from __future__ import annotations
 import math
 import sys
 import time
+from datetime import timedelta
 from functools import partial
-from typing import Callable, Dict, NamedTuple, Optional
+from typing import Callable, Dict, NamedTuple, Optional, TypeVar, Union
 
 #: By how much the rates of two hosts' clocks may differ: one part in this many.
 CLOCK_RATE = 1000
@@ -30,6 +31,16 @@ HEARTBEATS = 4
 
 #: The longest time that a daemon accepts in `timing`.
 DAY = 86_400.0
+
+#: A length of time, as a program gives it.
+Seconds = Union[float, timedelta]
+
+T = TypeVar("T")
+
+
+def seconds(length: Union[T, timedelta]) -> Union[T, float]:
+    """Converts a timedelta, and leaves anything else to its caller's checks."""
+    return length.total_seconds() if isinstance(length, timedelta) else length
 
 
 def _clock_of(platform: str) -> Callable[[], float]:

@@ -14,6 +14,7 @@ from typing import Iterator, Optional, Tuple, Union
 from ._connection import Connection
 from ._errors import DisconnectedError
 from ._changes import Changes, ChangeBuffer
+from ._timing import Seconds, seconds
 
 
 class BaseWatch:
@@ -29,11 +30,11 @@ class BaseWatch:
         self._connection.post(lambda now: session.watch(now, everywhere, watched, future))
         return future
 
-    def _steps(self, timeout: Optional[float]) -> Iterator[Union[Changes, Tuple[Future[None], Optional[float]]]]:
+    def _steps(self, timeout: Optional[Seconds]) -> Iterator[Union[Changes, Tuple[Future[None], Optional[float]]]]:
         """What to wait for and for how long, until there are changes."""
         if self._connection.is_forked():
             raise DisconnectedError("the watch is the parent process's; connect again")
-        watched, until = self._watched, math.inf if timeout is None else time.monotonic() + timeout
+        watched, until = self._watched, math.inf if timeout is None else time.monotonic() + seconds(timeout)
         while True:
             waiter: Future[None] = Future()
             watched.waiters.add(waiter)
@@ -63,7 +64,7 @@ class BaseWatch:
 class Watch(BaseWatch):
     """What changes among the locks, for `for`. The end of its `with` block closes it."""
 
-    def next(self, timeout: Optional[float] = None) -> Optional[Changes]:
+    def next(self, timeout: Optional[Seconds] = None) -> Optional[Changes]:
         """Waits until something has changed since the last call, and returns all of it. The first
         time, these are all locks. Returns None after `timeout` seconds, or if the watch is closed.
         Raises DisconnectedError if the connection has broken."""

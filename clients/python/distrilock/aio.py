@@ -13,17 +13,19 @@ Heartbeats are sent by a thread, so a loop that is blocked for a while keeps its
 from __future__ import annotations
 
 import asyncio
+import inspect
 import sys
 import weakref
 from concurrent.futures import Future
 from contextlib import closing, suppress
 from contextvars import ContextVar
-from functools import cached_property, partial
+from functools import cached_property, partial, wraps
 from datetime import datetime
 from types import TracebackType
 from typing import (
     Any,
     AsyncContextManager,
+    Awaitable,
     Callable,
     Coroutine,
     Dict,
@@ -47,21 +49,25 @@ from ._call import Call
 from ._client import takes_precedence
 from ._connect import Attempt, Servers
 from ._connection import Connection
+from ._election import Election
 from ._errors import LimitError, LostError, UnknownOpError
 from ._futures import Outcome
 from ._history import HistoryPages
 from ._loan import REPLY_WITHIN, Loan
+from ._once import LateAfter, Period, Schedule, ScheduledRun, Skipped
 from ._session import Grant
 from ._settings import Change, Configured, SettingsPages, configure_requests, configured
 from ._shortcut import Shortcut
+from ._timing import Seconds
 from ._watch import BaseWatch
 from ._changes import Changes
 
-__all__ = ["Client", "Held", "Watch", "connect", "lock"]
+__all__ = ["Client", "Held", "Once", "Watch", "connect", "current", "lead", "lock", "locked", "once"]
 
 OnLost = Optional[Callable[[LostError], object]]
 T = TypeVar("T", bound=AsyncContextManager[Any])
 R = TypeVar("R")
+Function = TypeVar("Function", bound=Callable[..., Awaitable[Any]])
 
 #: How many turns of the loop a reply gets before the loop is asked to watch for it, which costs as
 #: much as these turns.
@@ -72,6 +78,24 @@ _callbacks: Set[asyncio.Task[Any]] = set()
 
 #: The locks in whose `async with` blocks this task runs, or was created.
 _enclosing: ContextVar[Tuple[Grant, ...]] = ContextVar("distrilock", default=())
+
+_current: ContextVar[Held] = ContextVar("distrilock.current")
+
+
+def _running_loop() -> Optional[asyncio.AbstractEventLoop]:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
+def _require_loop() -> asyncio.AbstractEventLoop:
+    loop = _running_loop()
+    if loop is None:
+        raise RuntimeError(
+            "no running event loop: distrilock.aio works only with asyncio; under trio, the blocking API works in a thread"
+        )
+    return loop
 
 
 async def _answer(connection: Connection, future: Future[R]) -> R:
@@ -85,7 +109,7 @@ async def _answer(connection: Connection, future: Future[R]) -> R:
 def _can_wait(connection: Connection) -> bool:
     """Whether a loop runs this coroutine, and a thread the connection. When a loop is closed with
     blocks that have not ended, they end without it."""
-    return asyncio._get_running_loop() is not None and not connection.is_unattended()
+    return _running_loop() is not None and not connection.is_unattended()
 
 
 async def _wait(connection: Optional[Connection], future: Future[Any], within: Optional[float]) -> None:
@@ -198,11 +222,11 @@ class Held(BaseHeld):
             _stops.record(lost)
             raise
 
-    async def stamp(self, age: Optional[float] = None) -> Optional[float]:
+    async def stamp(self, age: Optional[Seconds] = None) -> Optional[float]:
         """How many seconds ago the names were stamped: see distrilock.Held.stamp."""
         return self._min_age([await _answer(self._connection, future) for future in self._stamps(age)])
 
-    async def record(self, status: Optional[int] = None, age: float = 0, period: Optional[float] = None) -> None:
+    async def record(self, status: Optional[int] = None, age: Seconds = 0, period: Optional[Seconds] = None) -> None:
         """Shows others how a run goes: see distrilock.Held.record."""
         for future in self._records(status, age, period):
             await _answer(self._connection, future)
@@ -303,7 +327,7 @@ def _call_in_loop(loop: asyncio.AbstractEventLoop, callback: Callable[[Any], Non
 class Watch(BaseWatch):
     """What changes among the locks, for `async for`. A cancelled wait misses nothing."""
 
-    async def next(self, timeout: Optional[float] = None) -> Optional[Changes]:
+    async def next(self, timeout: Optional[Seconds] = None) -> Optional[Changes]:
         """What has changed since the last call: see distrilock.Watch.next."""
         for step in self._steps(timeout):
             if isinstance(step, Changes):
@@ -340,6 +364,25 @@ class Opening(Generic[T]):
         if not self._is_used and not sys.is_finalizing():
             _slips.warn("a call of distrilock.aio was never awaited, and did nothing: use `async with` or `await`")
 
+    def __call__(self, function: Function) -> Function:
+        """Decorates an async function, so that each call holds the locks. Inside the function,
+        `current()` returns them."""
+        self._is_used = True
+        _check_async(function)
+
+        @wraps(function)
+        async def holding(*arguments: Any, **keywords: Any) -> Any:
+            async with self._anew() as opened:
+                if not isinstance(opened, Held):
+                    raise TypeError("only a lock is a decorator")
+                return await _as_current(opened, lambda _: function(*arguments, **keywords))
+
+        return cast(Function, holding)
+
+    def _anew(self) -> Opening[T]:
+        """The same for another task, which then need not search the blocks of all others."""
+        return Opening(self._begin)
+
     def __await__(self) -> Generator[Any, None, T]:
         self._is_used = True
         return self._begin().__await__()
@@ -363,7 +406,7 @@ class Opening(Generic[T]):
 
 
 def _current_task() -> Optional[asyncio.Task[Any]]:
-    return asyncio.current_task() if asyncio._get_running_loop() else None
+    return asyncio.current_task() if _running_loop() else None
 
 
 class Client(BaseClient):
@@ -430,7 +473,7 @@ class Client(BaseClient):
         self,
         name: Optional[str] = None,
         *,
-        age: Optional[float] = None,
+        age: Optional[Seconds] = None,
         since: Optional[datetime] = None,
         until: Optional[datetime] = None,
         summary: bool = False,
@@ -484,15 +527,17 @@ def _locking(
     fence: bool,
     queueing: QueueOptions,
     on_lost: OnLost,
+    steps_of: Callable[[Call, BaseClient], _nesting.Steps] = Call.steps,
 ) -> Opening[Held]:
-    """Acquires locks over a client, or over a connection of their own with these options."""
+    """Acquires locks over a client by these steps, or over a connection of their own with these
+    options."""
     _slips.check_on_lost(on_lost, can_await=True)
     # wait_for() and gather() acquire in another task, on behalf of this one.
     task = _current_task()
     caller = weakref.ref(task) if task else None
 
     async def acquire() -> Held:
-        loop = asyncio.get_running_loop()
+        loop = _require_loop()
         # Not the Held itself: one that nobody keeps is released.
         held: List[weakref.ref[Held]] = []
 
@@ -515,7 +560,7 @@ def _locking(
             is_task=True,
         )
         if isinstance(over, Client):
-            acquired = await _run(call, call.steps(over))
+            acquired = await _run(call, steps_of(call, over))
         else:
             with closing(Shortcut(call, over, partial(_connecting, over), loop)) as shortcut:
                 acquired = await _run(call, shortcut.steps())
@@ -559,6 +604,7 @@ def connect(server: Servers = None, **options: Any) -> Opening[Client]:
     """Connects to a daemon. The options are those of distrilock.Client."""
 
     async def opened() -> Client:
+        _require_loop()
         attempt = Attempt()
         connecting = _connecting({"server": server, **options}, attempt)
         try:
@@ -589,10 +635,169 @@ def lock(
     **options: Any,
 ) -> Opening[Held]:
     """Acquires locks over a connection of their own, so that the tasks of a program exclude each
-    other as well.
+    other as well. The result is for `async with` or `await`, or decorates an async function.
 
     The other options are those of distrilock.Client.
     """
     wanted = wanted_of(names, shared, slots, take)
     queueing = QueueOptions(priority, replace, sequence, resources, no_wait)
     return _locking({"server": server, **options}, wanted, wait, fence, queueing, on_lost)
+
+
+#: The name of the decorator in the blocking API.
+locked = lock
+
+
+def current() -> Held:
+    """The locks of the innermost function that runs under `locked`, `once` or `lead`."""
+    try:
+        return _current.get()
+    except LookupError:
+        raise LookupError("current() was called outside of locked(), once() and lead()") from None
+
+
+async def _as_current(held: Held, work: Callable[[Held], Awaitable[R]]) -> R:
+    token = _current.set(held)
+    try:
+        return await work(held)
+    finally:
+        with suppress(ValueError):  # A coroutine that is destroyed ends in another context.
+            _current.reset(token)
+
+
+def _check_async(function: object) -> None:
+    if not inspect.iscoroutinefunction(function):
+        raise TypeError("distrilock.aio decorates only async functions; the module distrilock decorates plain ones")
+
+
+class Once:
+    """A scheduled job, which `once` describes. Decorate an async function with it, or call `run`."""
+
+    def __init__(self, schedule: Schedule, on_lost: OnLost, options: Dict[str, Any]) -> None:
+        self._schedule, self._on_lost, self._options = schedule, on_lost, options
+        self._unused = _slips.Unused("once() has run nothing: it is a decorator, or needs .run(work)")
+
+    def __call__(self, function: Callable[..., Awaitable[R]]) -> Callable[..., Coroutine[Any, Any, Optional[R]]]:
+        """Decorates an async function. A call that is not due returns None."""
+        self._unused.forget()
+        _check_async(function)
+
+        @wraps(function)
+        async def when_due(*arguments: Any, **keywords: Any) -> Optional[R]:
+            with suppress(Skipped):
+                return await self._run(lambda _: function(*arguments, **keywords))
+            return None
+
+        return when_due
+
+    async def run(self, work: Callable[[Held], Awaitable[object]]) -> bool:
+        """Awaits `work(held)` if the job is due, and returns whether it was."""
+        self._unused.forget()
+        try:
+            await self._run(work)
+        except Skipped:
+            return False
+        return True
+
+    async def _run(self, work: Callable[[Held], Awaitable[R]]) -> R:
+        run, wanted = ScheduledRun(self._schedule), self._schedule.wanted
+        async with connect(**self._options) as client:
+            locking = _locking(client, list(wanted), 0, False, QueueOptions(), self._on_lost, run.begin)
+            async with locking as held:
+                held.period = run.period
+                try:
+                    held.check()
+                    result = await _as_current(held, work)
+                except BaseException as error:
+                    await _complete(client, run.end(held, error))
+                    raise
+                await _complete(client, run.end(held, None))
+        return result
+
+
+async def _complete(client: Client, steps: _nesting.Steps) -> None:
+    for future, within in steps:
+        await _wait(client._connection, future, within)
+
+
+@_keywords.checked("aio.once", Client.__init__)
+def once(
+    *names: str,
+    per: Optional[Period] = None,
+    for_key: Optional[str] = None,
+    zone: Optional[str] = None,
+    success: bool = False,
+    join: bool = False,
+    late_after: LateAfter = None,
+    wait: Wait = None,
+    on_lost: OnLost = None,
+    server: Servers = None,
+    **options: Any,
+) -> Once:
+    """Runs an async function once for a period or a key among all hosts: see distrilock.once. A
+    loss cancels it."""
+    schedule = Schedule(names, per, for_key, zone, success, join, late_after, wait)
+    return Once(schedule, on_lost, {"server": server, **options})
+
+
+@_keywords.checked("aio.lead", Client.__init__)
+def lead(
+    lock_name: Name,
+    work: Callable[[Held], Awaitable[R]],
+    /,
+    *,
+    slots: Optional[int] = None,
+    fence: bool = False,
+    priority: int = 0,
+    on_lost: OnLost = None,
+    server: Servers = None,
+    **options: Any,
+) -> Coroutine[Any, Any, R]:
+    """Waits for a lock, and awaits `work(held)`: see distrilock.lead. A loss cancels the work, and
+    it starts again only after it has ended. Cancel this call to stop leading."""
+    wanted = wanted_of([lock_name], False, slots, None)
+    election = Election(AcquireParams(wanted, None, fence, QueueOptions(priority)).names[0])
+    held: Optional[Held] = None
+
+    async def serve() -> R:
+        nonlocal held
+        async with _locking(
+            {"server": server, **options}, wanted, None, fence, QueueOptions(priority), on_lost
+        ) as held:
+            # The election reports a loss, so the release need not warn of it.
+            held._has_raised = True
+            held.check()
+            result = await _as_current(held, work)
+            held.check()
+        return result
+
+    async def leading() -> R:
+        nonlocal held
+        _require_loop()
+        while True:
+            held = None
+            try:
+                return await _in_own_task(serve())
+            except Exception as error:
+                pause = election.pause_after(held, error)
+                if pause is None:
+                    raise
+            await asyncio.sleep(pause)
+
+    return leading()
+
+
+async def _in_own_task(coroutine: Coroutine[Any, Any, R]) -> R:
+    """Awaits a coroutine to its end, and passes cancellations on to it. A cancellation is raised
+    whatever the coroutine makes of it, so a loss at the same moment cannot hide it."""
+    task = asyncio.ensure_future(coroutine)
+    cancelled: Optional[asyncio.CancelledError] = None
+    while not task.done():
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError as error:
+            cancelled = error
+            task.cancel()
+    if cancelled:
+        raise cancelled from (None if task.cancelled() else task.exception())
+    return task.result()

@@ -26,6 +26,9 @@ PATH`: see `name_of_path`. The other differences from filelock 4 are:
   applies to all threads that have not set their own.
 - A singleton keeps the first `on_lost` that it is given. Like `mode`, `fallback_to_soft` and
   `preserve_lock_file`, it may differ between calls; other arguments may not.
+- After a fork, the child holds nothing, as with filelock. But an inherited instance or singleton
+  stays usable there, whereas filelock raises RuntimeError or makes a new singleton. So a child that
+  acquires a lock which its parent holds waits for the parent, even inside the same `with` block.
 - An acquire that has to connect takes one or two milliseconds.
 - There is no `SoftFileLock`, `ReadWriteLock`, `AsyncFileLock` or `lock_descriptor`."""
 
@@ -44,7 +47,7 @@ import sys
 import threading
 import time
 from types import TracebackType
-from typing import Any, Callable, Dict, Optional, SupportsFloat, Tuple, Type, TypeVar, Union
+from typing import TYPE_CHECKING, Any, Callable, Dict, Optional, SupportsFloat, Tuple, Type, TypeVar, Union
 from weakref import WeakValueDictionary
 
 from . import _keywords
@@ -152,7 +155,7 @@ class _Singletons(type):
         super().__init__(*arguments)
         cls._instances = WeakValueDictionary()
 
-    def __call__(cls, lock_file: Path, *args: Any, is_singleton: bool = False, **options: Any) -> Any:
+    def _construct(cls, lock_file: Path, *args: Any, is_singleton: bool = False, **options: Any) -> Any:
         if not is_singleton:
             return super().__call__(lock_file, *args, **options)
         key = os.path.realpath(lock_file)
@@ -171,6 +174,10 @@ class _Singletons(type):
                 raise ValueError(f"{text}: {', '.join(texts)}")
             lock._on_lost = lock._on_lost or options.get("on_lost")
             return lock
+
+    # A type checker that saw this would take each lock for `Any`, and not check its arguments.
+    if not TYPE_CHECKING:
+        __call__ = _construct
 
 
 def _reset_mutex() -> None:

@@ -1,0 +1,230 @@
+"""One run of a scheduled job, for threads and tasks alike: the steps of the op `once`.
+
+The daemon decides whether a run is due. This module has no calendar.
+
+    try ──granted─────────────────────> check ──due──> begin ──> the work ──> end
+     └─busy─> look ──due──> wait, and look ─┘ └──> skipped
+               └──not due──> skipped <──┘
+
+A busy lock is no reason to skip: its holder may be another job, or may fail to record its run."""
+
+from __future__ import annotations
+
+import math
+import os
+import re
+import time
+from contextlib import suppress
+from datetime import timedelta
+from typing import Any, Dict, Generator, List, Literal, Optional, Sequence, Union
+
+from . import _slips
+from ._base import BaseClient, BaseHeld
+from ._call import Call, until
+from ._errors import BusyError, DistrilockError, RefusedError, UnknownOpError, printable
+from ._nesting import Step, Steps
+from ._params import AcquireParams, Wait, Wanted
+from ._session import Reply
+from ._timing import Seconds, clock, seconds
+
+#: A part of the calendar, or a length of time.
+Period = Union[Literal["hour", "day", "week", "month"], float, timedelta]
+
+#: For how long after its start a job is late, or that it never is.
+LateAfter = Union[None, Literal["never"], float, timedelta]
+
+#: The first pause before a run that waits looks at the record, and the longest, in seconds.
+PAUSE_MIN, PAUSE_MAX = 0.1, 30.0
+
+#: How many seconds a run waits for its locks if neither the program nor the daemon says.
+WAIT_DEFAULT = 60.0
+
+_UNITS = ("hour", "day", "week", "month")
+_ZONE_NAME = re.compile(r"[A-Za-z]{1,16}(/[\w+-]{1,24}){1,2}", re.ASCII)
+
+
+class Skipped(Exception):
+    """The run is not due. This never reaches the program."""
+
+
+def _length_ms(argument: str, length: Seconds) -> int:
+    number = seconds(length)
+    if isinstance(number, bool) or not isinstance(number, (int, float)) or not 0 < number < math.inf:
+        raise ValueError(f"{argument}={length!r} is neither a number of seconds above 0 nor a timedelta")
+    return math.ceil(number * 1000)
+
+
+def _local_zone(offset: int) -> Optional[str]:
+    """The name of this process's time zone, if it has one."""
+    name = os.environ.get("TZ")
+    if name is None:
+        try:
+            name = os.readlink("/etc/localtime").rpartition("zoneinfo/")[2]
+        except OSError:
+            return None
+    name = name.lstrip(":")
+    if not _ZONE_NAME.fullmatch(name):
+        return None
+    # The C library takes a zone that it cannot find for UTC (tzset(3)).
+    folder = os.environ.get("TZDIR") or "/usr/share/zoneinfo"
+    if offset == 0 and not os.path.exists(os.path.join(folder, name)):
+        _slips.warn_once(f"this host has no time zone {name}, so the job's period is that of UTC")
+    return name
+
+
+class Schedule:
+    """The valid arguments of `once`."""
+
+    def __init__(
+        self,
+        names: Sequence[str],
+        per: Optional[Period],
+        for_key: Optional[str],
+        zone: Optional[str],
+        success: bool,
+        join: bool,
+        late_after: LateAfter,
+        wait: Wait,
+    ) -> None:
+        self.wanted = [Wanted(name) for name in names]
+        self.names = AcquireParams(self.wanted, wait).names
+        #: How long to wait for the locks; None if the daemon says.
+        self.wait: Wait = True if wait is None and join else wait
+        self._members: Dict[str, Any] = {"names": self.names}
+        if (per is None) == (for_key is None):
+            raise TypeError("once() needs either per= or for_key=")
+        if for_key is not None:
+            if not isinstance(for_key, str):
+                raise TypeError(f"for_key= must be a string, not {type(for_key).__name__}")
+            self._members["key"] = for_key
+        elif isinstance(per, str):
+            if per not in _UNITS:
+                raise ValueError(f"per={per!r} is none of {', '.join(_UNITS)}, and no number of seconds")
+            self._members["per"] = per
+        elif per is not None:
+            self._members["every_ms"] = _length_ms("per", per)
+        if zone is not None:
+            if "per" not in self._members:
+                raise ValueError(f"zone= applies only to {', '.join(_UNITS)}")
+            self._members["zone"] = zone
+        for flag, is_set in ("success", success), ("join", join):
+            _slips.check_flag(flag, is_set)
+            if is_set:
+                self._members[flag] = True
+        self.counts_only_success = bool(success or join)
+        if late_after == "never":
+            self._members["never_late"] = True
+        elif late_after is not None:
+            self._members["late_after_ms"] = _length_ms("late_after", late_after)
+
+    def describe_now(self) -> Dict[str, Any]:
+        """The member `run` for a run that begins now."""
+        run = dict(self._members)
+        if "per" in run:
+            now = time.time()
+            run["at_ms"] = int(now * 1000)
+            if "zone" not in run:
+                run["offset_s"] = time.localtime(now).tm_gmtoff
+                if zone := _local_zone(run["offset_s"]):
+                    run["zone"] = zone
+        return run
+
+
+class ScheduledRun:
+    """See the module. Make it before connecting: the run serves the period in which it began."""
+
+    _client: BaseClient
+    _work_began: float
+
+    def __init__(self, schedule: Schedule) -> None:
+        self._schedule, self._run, self._began = schedule, schedule.describe_now(), clock()
+        self._asked = self._began
+        self._default_wait = WAIT_DEFAULT
+        #: What the run serves, once it has begun; None for a length of time.
+        self.period: Optional[str] = None
+
+    def begin(self, call: Call, client: BaseClient) -> Steps:
+        """Acquires the locks with a call that tries once, and records the run's start. Raises
+        Skipped if it is not due."""
+        if client.welcome.get("once") is not True:
+            raise UnknownOpError(f"{client.server}: the daemon is too old for once(); upgrade it (unknown_op)")
+        self._client, self._asked = client, clock()
+        try:
+            yield from call.steps(client)
+        except BusyError as busy:
+            yield from self._look()
+            wait = self._schedule.wait
+            # The runs of a paused job would pile up, and one of them start when the pause ends.
+            if wait is None and busy.paused:
+                raise
+            call.wait_anew(self._default_wait if wait is None else wait)
+            if not call.params.waits:
+                raise
+            yield from self._wait(call)
+        self._skip_unless_due((yield from self._ask("check", waited_ms=_ms_since(self._asked))))
+        replies = yield from self._ask("begin")
+        self.period = replies[0].get("key")
+        self._work_began = clock()
+
+    def end(self, held: BaseHeld, error: Optional[BaseException]) -> Steps:
+        """Records how the work has ended. Unless that was with an error of its own, this raises a
+        loss, or that a success which has to count was not recorded."""
+        has_returned = error is None or isinstance(error, SystemExit) and error.code in (None, 0)
+        # Work that returns after a loss may have been cut short, so it must not count as a success.
+        is_success = has_returned and held.lost is None
+        try:
+            yield from self._ask("end", status=0 if is_success else 1, took_ms=max(_ms_since(self._work_began), 1))
+        except DistrilockError:
+            if is_success and self._schedule.counts_only_success:
+                raise
+        if has_returned and not is_success:
+            held.check()
+
+    def _wait(self, call: Call) -> Steps:
+        """Waits for the locks with one request, which keeps its place in the queue."""
+        pause = PAUSE_MIN
+        next_look = time.monotonic() + pause
+        try:
+            for future, within in call.steps(self._client):
+                end = math.inf if within is None else time.monotonic() + within
+                while not future.done() and time.monotonic() < end:
+                    yield from until(future, min(end, next_look))
+                    if not future.done() and time.monotonic() >= next_look:
+                        yield from self._look()
+                        pause = min(2 * pause, PAUSE_MAX)
+                        next_look = time.monotonic() + pause
+        except BusyError:
+            yield from self._look()
+            raise
+
+    def _look(self) -> Steps:
+        """Asks without the locks, which can only end the wait. After a refusal, that goes on."""
+        with suppress(RefusedError):
+            replies = yield from self._ask("look", waited_ms=_ms_since(self._asked))
+            if isinstance(wait_ms := replies[0].get("wait_ms"), int):
+                self._default_wait = wait_ms / 1000
+            self._skip_unless_due(replies)
+
+    def _skip_unless_due(self, replies: List[Reply]) -> None:
+        if not all(isinstance(reply.get("due"), bool) for reply in replies):
+            raise DistrilockError(f"{self._client.server}: the daemon does not say whether the job is due")
+        # A run is recorded under each name of its job, so a record under only some is another's.
+        if any(reply["due"] for reply in replies):
+            return
+        if warning := next((reply["warning"] for reply in replies if reply.get("warning")), None):
+            _slips.warn(printable(str(warning)))
+        raise Skipped
+
+    def _ask(self, step: str, **members: int) -> Generator[Step, None, List[Reply]]:
+        """Takes one step for each name."""
+        replies = []
+        for name in self._schedule.names:
+            age_ms = _ms_since(self._began)
+            reply = self._client._ask("once", lock=name, step=step, age_ms=age_ms, run=self._run, **members)
+            yield from until(reply, math.inf)
+            replies.append(reply.result())
+        return replies
+
+
+def _ms_since(moment: float) -> int:
+    return int((clock() - moment) * 1000)
