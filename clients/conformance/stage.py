@@ -27,7 +27,8 @@ DEAD_AFTER_MS = 14_000
 #: What adapters can do, and may say that they cannot.
 ABILITIES = (
     "cancel close exit fence fork history job limit many names pool priority queue replace roles run sequence settings "
-    "several shared slots spawn tasks token verify watch cycles detached pipeline changes pieces report select nest"
+    "several shared slots spawn tasks token verify watch cycles detached pipeline changes pieces report select nest "
+    "once lead"
 ).split()
 
 #: Every adapter seems to run under a `distrilock run` with this lock and this session.

@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import queue
 import signal
 import subprocess
 import sys
@@ -29,11 +30,15 @@ Message = Dict[str, Any]
 
 CAN = "cancel close exit fence limit many priority queue replace run several shared slots spawn".split()
 CAN += "cycles detached history job names pipeline pool roles sequence settings tasks token verify watch".split()
-CAN += "changes nest pieces report select".split()
+CAN += "changes lead nest once pieces report select".split()
 
 
 class Cancelled(Exception):
     """Interrupts a wait, as a signal's handler may."""
+
+
+class WorkError(Exception):
+    """The failure of a function that the library runs."""
 
 
 def say(**message: object) -> None:
@@ -201,6 +206,58 @@ def shows(changes: distrilock.Changes, command: Message) -> bool:
     return any(each["lock"] == command["lock"] for each in changes.locks)
 
 
+def call_of(library: Any, command: Message, work: Callable[[Any], Any]) -> Any:
+    """Makes the call for a command `once` or `lead`."""
+    if command["do"] == "lead":
+        return library.lead(command["lock"], work, server=command["server"], **options(command))
+    arguments = {name: command[name] for name in ("server", "per", "zone", "success", "join") if name in command}
+    for argument, member in ("per", "every_ms"), ("wait", "wait_ms"):
+        if member in command:
+            arguments[argument] = command[member] / 1000
+    return library.once(*command["locks"], for_key=command.get("key"), **arguments, **options(command)).run(work)
+
+
+def run_function(command: Message, finishes: queue.Queue[Message]) -> None:
+    """Carries out a command `once` or `lead` with the blocking client."""
+
+    def work(held: distrilock.Held) -> None:
+        say(result="working", key=held.period)
+        while finishes.empty():
+            if held.wait_lost(0.02):
+                say(event="lost")
+                if not command.get("lingers"):
+                    return
+                break
+        if finishes.get().get("fails"):
+            raise WorkError
+
+    try:
+        say(result="skipped" if call_of(distrilock, command, work) is False else "done")
+    except WorkError:
+        say(result="work_failed")
+    except distrilock.DistrilockError as error:
+        error_said(error)
+
+
+async def await_function(command: Message, finishes: asyncio.Queue[Message]) -> None:
+    """The same with asyncio."""
+
+    async def work(held: aio.Held) -> None:
+        say(result="working", key=held.period)
+        try:
+            finish = await finishes.get()
+        except asyncio.CancelledError:
+            say(event="lost")
+            finish = await finishes.get() if command.get("lingers") else {}
+        if finish.get("fails"):
+            raise WorkError
+
+    try:
+        say(result="skipped" if await call_of(aio, command, work) is False else "done")
+    except WorkError:
+        say(result="work_failed")
+
+
 def commands(on_cancel: Callable[[], None], take: Callable[[Optional[Message]], None]) -> None:
     """Reads commands. A cancel arrives while another command is carried out."""
     for line in sys.stdin:
@@ -213,7 +270,6 @@ def commands(on_cancel: Callable[[], None], take: Callable[[Optional[Message]], 
 
 def blocking() -> None:
     """Drives the blocking client in the main thread, which a signal interrupts."""
-    import queue
 
     def cancelled(*_: object) -> None:
         raise Cancelled
@@ -230,6 +286,7 @@ def blocking() -> None:
     order: List[int] = []
     threads: List[Future[None]] = []
     entered: Dict[int, distrilock.Held] = {}
+    finishes: queue.Queue[Message] = queue.Queue()
     for command in iter(todo.get, None):
         assert command is not None
         try:
@@ -296,6 +353,10 @@ def blocking() -> None:
             elif command["do"] == "report":
                 held.report(command["status"])
                 say(result="reported")
+            elif command["do"] in ("once", "lead"):
+                threading.Thread(target=run_function, args=(command, finishes), daemon=True).start()
+            elif command["do"] == "finish":
+                finishes.put(command)
             elif command["do"] == "fork":
                 fork(held)
         except Cancelled:
@@ -342,6 +403,7 @@ async def with_await() -> None:
     many: List[aio.Held] = []
     tasks: List[asyncio.Task[None]] = []
     entered: Dict[int, Entered] = {}
+    finishes: asyncio.Queue[Message] = asyncio.Queue()
     order: List[int] = []
 
     async def work(command: Message, index: int, arguments: Message) -> None:
@@ -412,6 +474,8 @@ async def with_await() -> None:
             elif command["do"] == "report":
                 await held.report(command["status"])
                 say(result="reported")
+            elif command["do"] in ("once", "lead"):
+                await await_function(command, finishes)
             elif command["do"] == "watch":
                 async for changes in await client.watch():
                     if shows(changes, command):
@@ -435,6 +499,8 @@ async def with_await() -> None:
         if command["do"] == "cancel":
             assert task
             task.cancel()
+        elif command["do"] == "finish":
+            finishes.put_nowait(command)
         else:
             task = asyncio.create_task(carry_out(command))
 

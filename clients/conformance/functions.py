@@ -1,0 +1,267 @@
+"""Scenarios in which the library runs a function: once for a period, or while it leads."""
+
+from __future__ import annotations
+
+import time
+from typing import Callable, Dict, List
+
+from scripted import Daemon, Message
+from stage import Stage
+
+REVOKE = {"event": "revoke", "after_ms": 60_000, "reason": "maintenance", "by": "root@db1"}
+
+#: A leader connects again after a second. One that did not wait for its work has done so by now.
+RECONNECTED_WITHIN = 1.5
+
+DATE = "2027-01-01"
+SKIP = {"due": False, "why": "served", "message": f"the job has run for {DATE}"}
+
+
+class Script:
+    """Agrees to every request, unless `answers` has its op or its step."""
+
+    def __init__(self, stage: Stage, **answers: Callable[[Message], None]) -> None:
+        self._stage = stage
+        self.answers: Dict[str, Callable[[Message], None]] = answers
+        self.requests: List[Message] = []
+
+    def __call__(self, request: Message) -> None:
+        self.requests.append(request)
+        self.answers.get(request.get("step", request["op"]), self.agree)(request)
+
+    def agree(self, request: Message, **members: object) -> None:
+        reply: Message = {"lock": request["lock"]} if "lock" in request else {}
+        if request["op"] == "acquire" and "locks" in request:
+            reply["locks"] = [each if isinstance(each, dict) else {"lock": each} for each in request["locks"]]
+        if request["op"] == "once":
+            reply["key"] = DATE
+        if request.get("step") in ("look", "check"):
+            reply.update(due=True, wait_ms=3_600_000)
+        self._stage.peer.yes(request, **{**reply, **members})
+
+    def refuse(self, step: str, word: str) -> None:
+        self.answers[step] = lambda request: self._stage.peer.no(request, word)
+
+    def said(self) -> List[str]:
+        """The steps and ops so far, without the goodbye."""
+        return [each.get("step", each["op"]) for each in self.requests if each["op"] != "bye"]
+
+    def of(self, step: str) -> List[Message]:
+        return [each for each in self.requests if each.get("step", each["op"]) == step]
+
+
+def _schedule(stage: Stage, knows_once: bool = True, **members: object) -> Script:
+    """Lets the client call for a run of the job `a`."""
+    stage.client.needs("once")
+    daemon = stage.listen(once=True) if knows_once else stage.listen()
+    stage.client.tell("once", server=daemon.server, **{"locks": ["a"], **members})
+    stage.peer = daemon.accept()
+    return Script(stage)
+
+
+def a_run_that_is_due_is_recorded(stage: Stage) -> None:
+    """A job has two names, and only one of them has another job's record. So it is due, and each
+    step is taken for each name, with the same description of the run."""
+    script = _schedule(stage, locks=["a", "b"], per="day", zone="Europe/Paris")
+    script.answers["check"] = lambda request: script.agree(request, **(SKIP if request["lock"] == "a" else {}))
+    with stage.answering(script):
+        assert stage.client.answer("working")["key"] == DATE, "the function does not get the daemon's key"
+        assert script.said() == ["acquire", "check", "check", "begin", "begin"], script.said()
+        stage.client.do("finish", "done")
+    assert script.said()[5:] == ["end", "end", "release"], script.said()
+    assert [(each["lock"], each["status"]) for each in script.of("end")] == [("a", 0), ("b", 0)], script.of("end")
+    run = script.of("check")[0]["run"]
+    assert all(each["run"] == run for each in script.requests if "run" in each), script.requests
+    assert run == {"names": ["a", "b"], "per": "day", "zone": "Europe/Paris", "at_ms": run["at_ms"]}, run
+    assert abs(run["at_ms"] / 1000 - time.time()) < 3600, f"at_ms is not the time: {run}"
+
+
+def a_run_that_is_not_due_is_skipped(stage: Stage) -> None:
+    """The key has been served. The function is not called, and nothing is recorded."""
+    script = _schedule(stage, key="v42")
+    script.answers["check"] = lambda request: script.agree(request, **SKIP)
+    with stage.answering(script):
+        stage.client.answer("skipped")
+    assert set(script.said()) <= {"acquire", "check", "release"}, script.said()
+    assert script.of("check")[0]["run"]["key"] == "v42", script.requests
+
+
+def a_run_that_fails_is_recorded_as_failed(stage: Stage) -> None:
+    """The function fails. The record says so, and the program gets the function's error."""
+    script = _schedule(stage, every_ms=60_000)
+    with stage.answering(script):
+        stage.client.answer("working")
+        stage.client.do("finish", "work_failed", fails=True)
+    (end,) = script.of("end")
+    assert (end["status"], end["run"]["every_ms"]) == (1, 60_000), end
+
+
+def a_run_that_cannot_be_recorded_does_not_begin(stage: Stage) -> None:
+    """Otherwise every host would run the job."""
+    script = _schedule(stage, key="v42")
+    script.refuse("begin", "storage")
+    with stage.answering(script):
+        assert stage.client.answer("refused")["error"] == "storage"
+
+
+def a_run_whose_success_is_not_recorded_has_failed(stage: Stage) -> None:
+    """Only successes count, so the job will run again."""
+    script = _schedule(stage, key="v42", success=True)
+    script.refuse("end", "storage")
+    with stage.answering(script):
+        stage.client.answer("working")
+        assert stage.client.do("finish", "refused")["error"] == "storage"
+    assert script.of("end")[0]["run"]["success"] is True, script.requests
+
+
+def _lose_a_run(stage: Stage, lingers: bool) -> None:
+    script = _schedule(stage, key="v42", success=True, lingers=lingers)
+    with stage.answering(script):
+        stage.client.answer("working")
+        stage.peer.say(REVOKE)
+        stage.client.lost()
+        if lingers:
+            stage.client.quiet()
+            assert script.said()[-1] == "begin", f"the function has not ended: {script.said()}"
+            stage.client.tell("finish")
+        stage.client.answer("lost")
+    assert [each["status"] for each in script.of("end")] == [1], script.requests
+
+
+def a_run_that_a_loss_stops_has_failed(stage: Stage) -> None:
+    """The lock is revoked, and the function ends at once."""
+    _lose_a_run(stage, lingers=False)
+
+
+def a_run_that_returns_after_a_loss_has_failed(stage: Stage) -> None:
+    """The function returns without an error, but it may have left work undone."""
+    _lose_a_run(stage, lingers=True)
+
+
+def a_run_waits_until_another_host_has_run(stage: Stage) -> None:
+    """The lock is busy and the job is due. The call waits for as long as the daemon suggests, and
+    is skipped when a later look finds a record."""
+    script = _schedule(stage, key="v42")
+    script.answers["acquire"] = lambda request: None if "wait_ms" in request else stage.peer.no(request, "busy")
+    script.answers["look"] = lambda request: script.agree(request, **(SKIP if len(script.of("look")) > 2 else {}))
+    with stage.answering(script):
+        stage.client.answer("skipped")
+    _, wait = script.of("acquire")
+    assert 3_500_000 < wait["wait_ms"] < 3_601_000, wait
+    assert not script.of("begin"), script.said()
+
+
+def a_run_joins_and_takes_over(stage: Stage) -> None:
+    """The call waits without limit. The other host fails, so the job is still due under the lock."""
+    script = _schedule(stage, key="v42", join=True)
+    script.answers["acquire"] = lambda it: script.agree(it) if "wait_ms" in it else stage.peer.no(it, "busy")
+    with stage.answering(script):
+        stage.client.answer("working")
+        stage.client.do("finish", "done")
+    assert script.of("acquire")[1]["wait_ms"] is None, script.requests
+    assert script.of("check")[0]["run"]["join"] is True, script.requests
+
+
+def a_run_that_stays_busy_is_not_skipped(stage: Stage) -> None:
+    """Another job keeps the lock for the whole wait. This one was due and has not run."""
+    script = _schedule(stage, key="v42", wait_ms=60_000)
+    script.answers["acquire"] = lambda request: stage.peer.no(request, "timeout" if "wait_ms" in request else "busy")
+    with stage.answering(script):
+        assert stage.client.answer("refused")["error"] == "timeout"
+    assert script.of("acquire")[1]["wait_ms"] < 61_000, script.requests
+
+
+def a_run_at_an_older_daemon_is_refused(stage: Stage) -> None:
+    """The call fails before it takes a lock."""
+    script = _schedule(stage, knows_once=False, key="v42")
+    with stage.answering(script):
+        assert stage.client.answer("refused")["error"] == "unknown_op"
+    assert not script.said(), script.said()
+
+
+def _stand(stage: Stage, **members: object) -> Daemon:
+    """Lets the client call for the leadership of the lock `a`."""
+    stage.client.needs("lead")
+    daemon = stage.listen()
+    stage.client.tell("lead", server=daemon.server, lock="a", **members)
+    return daemon
+
+
+def _elect(stage: Stage, daemon: Daemon) -> None:
+    stage.peer = daemon.accept()
+    request = stage.peer.expect("acquire")
+    assert request.get("wait_ms", 0) is None, f"a leader waits without limit: {request}"
+    stage.client.quiet()
+    stage.peer.yes(request, lock="a")
+    stage.client.answer("working")
+
+
+def _resign(stage: Stage, outcome: str, **members: object) -> None:
+    script = Script(stage)
+    with stage.answering(script):
+        stage.client.do("finish", outcome, **members)
+    assert script.said() == ["release"], script.said()
+
+
+def a_leader_is_elected_again(stage: Stage) -> None:
+    """The daemon dies, and the first attempt to connect again fails. The function is stopped, and
+    called again with the next grant. When it ends by itself, so does the call."""
+    daemon = _stand(stage)
+    _elect(stage, daemon)
+    stage.peer.close()
+    stage.client.lost()
+    daemon.accept().close()
+    _elect(stage, daemon)
+    _resign(stage, "done")
+
+
+def a_leader_never_works_beside_itself(stage: Stage) -> None:
+    """The function is slow to stop. Until it has, the lock is neither released nor asked for."""
+    daemon = _stand(stage, lingers=True)
+    _elect(stage, daemon)
+    script = Script(stage)
+    with stage.answering(script):
+        stage.peer.say(REVOKE)
+        stage.client.lost()
+        assert not stage.client.has_said_more(RECONNECTED_WITHIN), "the function has not ended"
+        assert not script.requests and not daemon.is_called(), "the client goes on before its function has ended"
+        stage.client.tell("finish")
+        following = daemon.accept()
+    stage.peer = following
+    stage.peer.yes(stage.peer.expect("acquire"), lock="a")
+    stage.client.answer("working")
+    _resign(stage, "done")
+
+
+def a_leader_passes_on_the_error_of_its_function(stage: Stage) -> None:
+    """The function fails while the lock is held. That ends the call."""
+    _elect(stage, _stand(stage))
+    _resign(stage, "work_failed", fails=True)
+
+
+def a_leader_that_is_denied_gives_up(stage: Stage) -> None:
+    """No further attempt would help, so the program gets the error."""
+    stage.peer = _stand(stage).accept()
+    script = Script(stage)
+    script.refuse("acquire", "denied")
+    with stage.answering(script):
+        assert stage.client.answer("refused")["error"] == "denied"
+
+
+SCENARIOS = [
+    a_leader_is_elected_again,
+    a_leader_never_works_beside_itself,
+    a_leader_passes_on_the_error_of_its_function,
+    a_leader_that_is_denied_gives_up,
+    a_run_that_is_due_is_recorded,
+    a_run_that_is_not_due_is_skipped,
+    a_run_that_fails_is_recorded_as_failed,
+    a_run_that_cannot_be_recorded_does_not_begin,
+    a_run_whose_success_is_not_recorded_has_failed,
+    a_run_that_a_loss_stops_has_failed,
+    a_run_that_returns_after_a_loss_has_failed,
+    a_run_waits_until_another_host_has_run,
+    a_run_joins_and_takes_over,
+    a_run_that_stays_busy_is_not_skipped,
+    a_run_at_an_older_daemon_is_refused,
+]
