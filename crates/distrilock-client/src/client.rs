@@ -130,6 +130,14 @@ impl Client {
         self.handle.knows_jobs && !crate::acquire::outer_run::lacks_key()
     }
 
+    /// The silence that `--silence-max` or `client.toml` names, whether or not the daemon allows
+    /// it. Not part of the library's interface.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn silence_to_outlast(&self) -> Option<Duration> {
+        self.shared().with(|session, _| session.outlasts())
+    }
+
     fn shared(&self) -> &Arc<Shared> {
         &self.handle.shared
     }

@@ -92,6 +92,8 @@ pub use config::host_file;
 pub use connect::{host_names, own_socket};
 #[doc(hidden)]
 pub use text::shell;
+#[doc(hidden)]
+pub use time::silence;
 #[cfg(feature = "tls")]
 #[doc(hidden)]
 pub use tls::{certificate, der, pem};

@@ -23,7 +23,7 @@ pub enum ConfigError {
         error: io::Error,
     },
     /// A `client.toml` has a mistake.
-    #[error("{}, line {line}: {what}; it may have server, ca, cert, key and token_file (docs/reference/client-toml.md)", .path.display())]
+    #[error("{}, line {line}: {what}; it may have server, ca, cert, key, token_file and silence_max (docs/reference/client-toml.md)", .path.display())]
     Wrong {
         /// The file.
         path: PathBuf,

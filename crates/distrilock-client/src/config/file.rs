@@ -1,12 +1,14 @@
 //! The text of one `client.toml`, as settings. It knows neither files nor variables.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use toml::de::{DeTable, DeValue, Error};
 
 use crate::connect::address::{ParseServerError, Server};
 use crate::error::shown;
 use crate::text::unquoted;
+use crate::time::silence;
 
 /// What a source of settings says.
 #[derive(Debug, Default)]
@@ -17,6 +19,8 @@ pub(crate) struct Settings {
     /// This client's certificate, and its key.
     pub(crate) own: Option<(PathBuf, PathBuf)>,
     pub(super) token_file: Option<PathBuf>,
+    /// The silence of the network that a holder is to outlast.
+    pub(crate) silence_max: Option<Duration>,
 }
 
 impl Settings {
@@ -27,6 +31,7 @@ impl Settings {
             ca: self.ca.or(other.ca),
             own: self.own.or(other.own),
             token_file: self.token_file.or(other.token_file),
+            silence_max: self.silence_max.or(other.silence_max),
         }
     }
 
@@ -52,6 +57,7 @@ impl Settings {
                 "cert" => cert = path()?,
                 "key" => key = path()?,
                 "token_file" => settings.token_file = path()?,
+                "silence_max" => settings.silence_max = silence_of(value).map_err(wrong)?,
                 _ => return Err(wrong(format!("{} is not known", shown(name)))),
             }
         }
@@ -87,6 +93,20 @@ fn path_of<'a>(name: &str, value: &'a DeValue<'_>) -> Result<Option<&'a str>, St
         return Err(format!("{name} has a control character; write it on one line, and backslashes in single quotes"));
     }
     Ok(Some(path).filter(|path| !path.is_empty()))
+}
+
+/// The time that `silence_max` names, unless it is empty.
+fn silence_of(value: &DeValue<'_>) -> Result<Option<Duration>, String> {
+    if value.as_str() == Some("") {
+        return Ok(None);
+    }
+    match value.as_str().and_then(silence::parse) {
+        Some(silence) => Ok(Some(silence)),
+        None => {
+            Err("silence_max needs whole seconds or minutes from 1s to 10m, in quotes, such as \"90s\" or \"2m\""
+                .into())
+        }
+    }
 }
 
 /// The parser's message, with the remedy that fits the line.

@@ -93,6 +93,7 @@ impl Sources<'_> {
             ca: self.path("DISTRILOCK_CA"),
             own: file::with_key(self.path("DISTRILOCK_CERT"), self.path("DISTRILOCK_KEY")),
             token_file: self.path("DISTRILOCK_TOKEN_FILE"),
+            silence_max: None,
         };
         Ok(of_variables.or(of_user.unwrap_or_default()).or(self.read(self.of_host)?))
     }

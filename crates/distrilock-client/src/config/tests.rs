@@ -37,6 +37,7 @@ fn found(sources: &Sources<'_>) -> Result<Value, ConfigError> {
     let token = sources.token(&settings)?.map(|token| token.secret().to_owned());
     let (cert, key) = settings.own.unzip();
     let mut found = json!({"servers": servers, "ca": settings.ca, "cert": cert, "key": key, "token": token});
+    found["silence_max"] = json!(settings.silence_max.map(|time| time.as_secs()));
     found.as_object_mut().unwrap().retain(|_, value| !value.is_null());
     Ok(found)
 }

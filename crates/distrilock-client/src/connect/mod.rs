@@ -96,6 +96,8 @@ pub struct Builder {
     connect_within: Duration,
     connect_within_in_all: Option<Duration>,
     timing: Timing,
+    /// Whether the program has chosen the silence, so that `client.toml` does not.
+    has_own_silence: bool,
     token: Option<Token>,
     token_in_clear: bool,
     asks_for_lock_delay: bool,
@@ -115,6 +117,7 @@ impl Default for Builder {
             connect_within: CONNECT_WITHIN,
             connect_within_in_all: None,
             timing,
+            has_own_silence: false,
             token: None,
             token_in_clear: false,
             asks_for_lock_delay: true,
@@ -213,7 +216,8 @@ impl Builder {
 
     /// Adds the token, the certificate and the trusted authorities that the environment or
     /// `client.toml` names, unless this builder already has them. They belong to the servers of
-    /// [`Server::defaults`].
+    /// [`Server::defaults`]. It also applies the file's `silence_max`, unless
+    /// [`silence_max`](Self::silence_max) is given.
     ///
     /// # Errors
     /// If a file that is named cannot be used.
@@ -229,6 +233,11 @@ impl Builder {
         let settings = sources.settings()?;
         if self.token.is_none() {
             self.token = sources.token(&settings)?;
+        }
+        if !self.has_own_silence
+            && let Some(silence) = settings.silence_max
+        {
+            self.timing = self.timing.outlasting(silence);
         }
         #[cfg(feature = "tls")]
         {
@@ -341,8 +350,22 @@ impl Builder {
     /// connection is closed. It is shortened if necessary, so that this time and
     /// [`stop_within`](Self::stop_within) together end before the daemon gives the client up
     /// (`dead_after_ms`). See [`heartbeat`](Self::heartbeat) for an example.
+    ///
+    /// TCP backs off while the network is silent, so allow about twice the outage that you expect.
+    /// `silence_max` in `client.toml` names the outage itself.
     pub fn silence_max(mut self, time: Duration) -> Self {
         self.timing.silence_max = time.max(SILENCE_MIN);
+        self.timing.outlasts = None;
+        self.has_own_silence = true;
+        self
+    }
+
+    /// Outlasts any shorter silence of the network, as with `silence_max` in `client.toml`. Not
+    /// part of the library's interface: it is the command's `--silence-max`.
+    #[doc(hidden)]
+    pub fn outlasting(mut self, silence: Duration) -> Self {
+        self.timing = self.timing.outlasting(silence);
+        self.has_own_silence = true;
         self
     }
 
@@ -518,13 +541,13 @@ impl Builder {
             RequestError::Disconnected(why) => ended(why),
             other => ServerError::Stranger { what: other.to_string() },
         })?;
-        let HelloReply { welcome, lock_delay_ms, tokens, jobs, host_names, both_ends, once, settings, .. } =
-            serde_json::from_slice(&text)
-                .map_err(|error| ServerError::Stranger { what: format!("its reply to hello: {error}") })?;
+        let reply: HelloReply = serde_json::from_slice(&text)
+            .map_err(|error| ServerError::Stranger { what: format!("its reply to hello: {error}") })?;
+        let daemon = DaemonTimes::from(&reply);
+        let HelloReply { welcome, lock_delay_ms, tokens, jobs, host_names, both_ends, once, settings, .. } = reply;
         if welcome.version != VERSION {
             return Err(ServerError::Version { version: welcome.version });
         }
-        let daemon = DaemonTimes::from(&welcome);
         let (dead_after, stop_within) = (daemon.dead_after, self.timing.stop_within());
         let timing = self.timing.fit(daemon).ok_or(ServerError::NoTime { dead_after, stop_within })?;
         let lock_delay = lock_delay_ms.filter(|ms| *ms > 0).map(Duration::from_millis);

@@ -285,6 +285,11 @@ impl ClientSession {
         self.timing.stop_within()
     }
 
+    /// The silence of the network that the user has named.
+    pub(crate) fn outlasts(&self) -> Option<Duration> {
+        self.timing.outlasts
+    }
+
     /// Why nothing new can be requested; None if something can.
     fn unusable(&self) -> Option<DisconnectedError> {
         self.ended.clone().or_else(|| self.leaving.then_some(DisconnectedError::Bye))

@@ -197,7 +197,7 @@ impl ClientSession {
 
     /// Fits the times to the daemon's. If they do not fit, connecting fails.
     fn welcomed(&mut self, sent: BootTime, hello: &HelloReply) {
-        self.timing = self.timing.fit((&hello.welcome).into()).unwrap_or(self.timing);
+        self.timing = self.timing.fit(hello.into()).unwrap_or(self.timing);
         self.next_ping = self.next_ping.min(sent + self.timing.heartbeat);
         if hello.lock_delay_ms.unwrap_or_default() == 0 {
             self.lock_delay = LockDelay::Off;

@@ -23,7 +23,7 @@ fn name(text: &str) -> LockName {
 pub(super) fn session() -> ClientSession {
     let ms = Duration::from_millis;
     let (silence_max, stop) = (ms(20_000), StopTime::Exactly(ms(10_000)));
-    let timing = Timing { silence_max, stop, heartbeat: ms(5000), slower: ms(0), too_slow: None };
+    let timing = Timing { silence_max, outlasts: None, stop, heartbeat: ms(5000), slower: ms(0), too_slow: None };
     ClientSession::new(timing, at(0))
 }
 
@@ -356,8 +356,12 @@ fn hold_on_a_lease(lease_ms: u64, stop: StopTime, latency_ms: u64, late: &[u64])
     let ms = Duration::from_millis;
     let (silence_ms, stop_ms) = (lease_ms * 2 / 3, (lease_ms / 6).min(10_000));
     let probe_ms = silence_ms / 6;
-    let times =
-        DaemonTimes { dead_after: ms(45_000), stop: Some(ms(stop_ms)), valid_min: Some(ms(silence_ms - 2 * probe_ms)) };
+    let times = DaemonTimes {
+        dead_after: ms(45_000),
+        lock_delay: ms(45_000),
+        stop: Some(ms(stop_ms)),
+        valid_min: Some(ms(silence_ms - 2 * probe_ms)),
+    };
     let timing = (Timing { stop, ..Timing::default() }).fit(times).expect("45 s are enough");
     let mut play = Play { session: ClientSession::new(timing, at(0)) };
     let asked = Asked::of(&[Wanted::new("a")], false).unwrap();

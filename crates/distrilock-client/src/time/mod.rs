@@ -2,5 +2,6 @@
 
 pub(crate) mod alarm;
 pub(crate) mod boottime;
+pub mod silence;
 pub(crate) mod timers;
 pub(crate) mod timing;

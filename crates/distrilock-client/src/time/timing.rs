@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use super::silence::{DEADLINE_DEFAULT, HEARTBEAT, deadline_to_outlast};
 use distrilock_protocol::limits::KICK_AFTER_MS_MAX;
-use distrilock_protocol::v1::{self, Op, Welcome};
+use distrilock_protocol::v1::{self, HelloReply, Op};
 
 /// By how much the rates of two hosts' clocks may differ: one part in this many.
 const CLOCK_RATE: u32 = 1000;
@@ -40,16 +41,19 @@ pub(crate) enum StopTime {
 pub(crate) struct DaemonTimes {
     /// After how long it gives a silent client up.
     pub(crate) dead_after: Duration,
+    /// For how long at most it keeps locks closed after a connection has broken.
+    pub(crate) lock_delay: Duration,
     /// How long it assumes that a program takes to stop, where a file server may give locks away.
     pub(crate) stop: Option<Duration>,
     /// For how long an answered request makes locks certain there, at least.
     pub(crate) valid_min: Option<Duration>,
 }
 
-impl From<&Welcome> for DaemonTimes {
-    fn from(welcome: &Welcome) -> Self {
+impl From<&HelloReply> for DaemonTimes {
+    fn from(HelloReply { welcome, lock_delay_ms, .. }: &HelloReply) -> Self {
         Self {
             dead_after: Duration::from_millis(welcome.dead_after_ms),
+            lock_delay: Duration::from_millis(lock_delay_ms.unwrap_or_default()),
             stop: welcome.stop_ms.map(Duration::from_millis),
             valid_min: welcome.valid_ms_min.map(Duration::from_millis),
         }
@@ -69,6 +73,8 @@ pub(crate) struct Timing {
     /// The longest silence the client tolerates, counted from when the last answered request was
     /// sent. Then it gives its locks up.
     pub(crate) silence_max: Duration,
+    /// The silence of the network that the user has named, if `silence_max` is derived from one.
+    pub(crate) outlasts: Option<Duration>,
     /// How long the program needs to stop its work after that.
     pub(crate) stop: StopTime,
     /// How often a heartbeat is sent, at least.
@@ -84,9 +90,10 @@ impl Default for Timing {
     fn default() -> Self {
         let second = Duration::from_secs(1);
         Self {
-            silence_max: 20 * second,
+            silence_max: DEADLINE_DEFAULT,
+            outlasts: None,
             stop: StopTime::Between(Duration::ZERO, 10 * second),
-            heartbeat: 5 * second,
+            heartbeat: HEARTBEAT,
             slower: Duration::ZERO,
             too_slow: None,
         }
@@ -94,6 +101,11 @@ impl Default for Timing {
 }
 
 impl Timing {
+    /// These times, with a deadline that outlasts any shorter silence of the network.
+    pub(crate) fn outlasting(self, silence: Duration) -> Self {
+        Self { silence_max: deadline_to_outlast(silence), outlasts: Some(silence), ..self }
+    }
+
     /// How long the program may take to stop. Before the daemon's times are known, this is the
     /// longest time that it may turn out to be.
     pub(crate) fn stop_within(&self) -> Duration {
@@ -117,13 +129,18 @@ impl Timing {
         let too_slow = stop_within_max
             .filter(|most| stop_within > *most)
             .map(|stop_within_max| TooSlow { stop_within, stop_within_max });
-        let usable = daemon.dead_after.saturating_mul(CLOCK_RATE - 1) / (CLOCK_RATE + 1);
+        let usable = |time: Duration| time.saturating_mul(CLOCK_RATE - 1) / (CLOCK_RATE + 1);
         let reserved = stop_within.saturating_add(Duration::from_millis(1));
-        let silence_max = usable.checked_sub(reserved)?.min(self.silence_max);
+        let mut silence_max = usable(daemon.dead_after).checked_sub(reserved)?.min(self.silence_max);
+        if self.outlasts.is_some() {
+            // After a reset that this client does not see, only the lock delay keeps others out.
+            let covered = usable(daemon.lock_delay).saturating_sub(reserved);
+            silence_max = silence_max.min(covered.max(DEADLINE_DEFAULT));
+        }
         let heartbeat = self.heartbeat.min(silence_max / HEARTBEATS);
         let slower = daemon.stop.map_or(Duration::ZERO, |stop| stop_within.saturating_sub(stop));
         let stop = StopTime::Exactly(stop_within);
-        (silence_max >= SILENCE_MIN).then_some(Self { silence_max, stop, heartbeat, slower, too_slow })
+        (silence_max >= SILENCE_MIN).then_some(Self { silence_max, stop, heartbeat, slower, too_slow, ..self })
     }
 
     /// The request that tells a daemon these times, rounded up, and the client's own address.
@@ -153,7 +170,7 @@ mod tests {
     use super::*;
 
     fn daemon(dead_after: Duration, stop: Option<Duration>) -> DaemonTimes {
-        DaemonTimes { dead_after, stop, valid_min: None }
+        DaemonTimes { dead_after, lock_delay: dead_after, stop, valid_min: None }
     }
 
     /// What a daemon derives from a lease (docs/internals/mechanisms.md, "Timing"): the longest
@@ -163,6 +180,7 @@ mod tests {
         let stop = (lease / 6).min(Duration::from_secs(10));
         let times = DaemonTimes {
             dead_after: Duration::from_secs(45),
+            lock_delay: Duration::from_secs(45),
             stop: Some(stop),
             valid_min: Some(silence - silence / 6 * 2),
         };
@@ -191,6 +209,19 @@ mod tests {
                 assert!(here < dead_after * 999, "{fit:?} {dead_after:?}");
                 assert!(fit.heartbeat * 3 < fit.silence_max && fit.silence_max <= timing.silence_max);
             }
+        }
+    }
+
+    /// A job that is to outlast two minutes still stops before the daemon or its lock delay frees
+    /// the lock. A lock delay that is too short even for the default takes no more than that away.
+    #[test]
+    fn a_long_silence_never_outlasts_the_lock() {
+        let seconds = Duration::from_secs;
+        let timing = Timing::default().outlasting(seconds(120));
+        for (dead_after, lock_delay, deadline) in [(300, 300, 262), (45, 45, 34), (300, 60, 49), (300, 0, 20)] {
+            let times = DaemonTimes { lock_delay: seconds(lock_delay), ..daemon(seconds(dead_after), None) };
+            let fitted = timing.fit(times).unwrap();
+            assert_eq!((fitted.silence_max.as_secs(), fitted.heartbeat), (deadline, HEARTBEAT), "{times:?}");
         }
     }
 
@@ -253,7 +284,7 @@ mod tests {
             let (stop, valid_min) = lease.map(|(stop, valid_min)| (ms(stop), ms(valid_min))).unzip();
             for stop_ms in 0..50_000 {
                 let own = Timing { stop: StopTime::Between(Duration::ZERO, ms(stop_ms)), ..Timing::default() };
-                let fitted = own.fit(DaemonTimes { dead_after: ms(45_000), stop, valid_min });
+                let fitted = own.fit(DaemonTimes { valid_min, ..daemon(ms(45_000), stop) });
                 let is_unchanged = fitted.is_some_and(|it| {
                     (it.silence_max, it.stop_within(), it.too_slow) == (own.silence_max, own.stop_within(), None)
                 });
