@@ -41,7 +41,8 @@ type Config struct {
 	// seconds, or less if the file server's lease is short.
 	StopWithin time.Duration
 	// SilenceMax is the longest silence of the daemon that the client tolerates; by default 20
-	// seconds. It is shortened to fit the daemon's --dead-after.
+	// seconds. It is shortened to fit the daemon's --dead-after. Without it, silence_max in
+	// client.toml applies, if that is set.
 	SilenceMax time.Duration
 }
 
@@ -130,12 +131,16 @@ func newDialer(config Config) (*dialer, error) {
 		source = "$DISTRILOCK_SERVER" // Files report their own mistakes.
 	}
 	config.fill(configOfVariables())
+	var outlasts time.Duration
 	for _, path := range configFiles() {
 		ofFile, err := readConfig(path)
 		if err != nil {
 			return nil, err
 		}
-		config.fill(ofFile)
+		config.fill(ofFile.Config)
+		if config.SilenceMax == 0 && outlasts == 0 {
+			outlasts = ofFile.outlasts
+		}
 	}
 	if err := config.readToken(); err != nil {
 		return nil, err
@@ -146,7 +151,7 @@ func newDialer(config Config) (*dialer, error) {
 	if config.Server == "" {
 		warnIfClosed()
 		if path := localSocket(); path != "" {
-			return &dialer{config, []server{{"unix", path}}}, nil
+			return &dialer{config, []server{{"unix", path}}, outlasts}, nil
 		}
 		config.Server = "tcp://127.0.0.1"
 	}
@@ -154,5 +159,5 @@ func newDialer(config Config) (*dialer, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", source, err)
 	}
-	return &dialer{config, servers}, nil
+	return &dialer{config, servers, outlasts}, nil
 }

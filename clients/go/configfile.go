@@ -6,9 +6,12 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
+	"regexp"
 	"runtime"
+	"strconv"
 	"strings"
 	"syscall"
+	"time"
 	"unicode"
 )
 
@@ -72,7 +75,13 @@ func isAbsent(err error) bool {
 	return errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) || errors.Is(err, os.ErrPermission)
 }
 
-func readConfig(path string) (config Config, err error) {
+// fileConfig is what one client.toml says.
+type fileConfig struct {
+	Config
+	outlasts time.Duration // silence_max
+}
+
+func readConfig(path string) (config fileConfig, err error) {
 	switch found, err := os.Stat(path); {
 	case isAbsent(err):
 		return config, nil
@@ -90,14 +99,18 @@ func readConfig(path string) (config Config, err error) {
 }
 
 // set takes a setting. Paths are relative to the file's folder, wherever the program is started.
-func (config *Config) set(s setting, folder string) (err error) {
+func (config *fileConfig) set(s setting, folder string) (err error) {
+	if s.name == "silence_max" {
+		config.outlasts, err = silenceOf(s)
+		return err
+	}
 	text := strings.Join(s.texts, ",")
 	field := map[string]*string{
 		"server": &config.Server, "ca": &config.CA, "cert": &config.Cert, "key": &config.Key, "token_file": &config.TokenFile,
 	}[s.name]
 	switch {
 	case field == nil:
-		return fmt.Errorf("%.40s is not known; the file may have server, ca, cert, key and token_file", printable(s.name))
+		return fmt.Errorf("%.40s is not known; the file may have server, ca, cert, key, token_file and silence_max", printable(s.name))
 	case s.name == "server":
 		_, err = parseServers(text)
 	case s.isList:
@@ -113,6 +126,27 @@ func (config *Config) set(s setting, folder string) (err error) {
 	}
 	*field = text
 	return err
+}
+
+var silenceForm = regexp.MustCompile(`^ *0*([0-9]{1,3}) *(|s|sec|m|min) *$`)
+
+// silenceOf returns the time that silence_max names, or 0 if it is empty.
+func silenceOf(s setting) (time.Duration, error) {
+	text := strings.Join(s.texts, ",")
+	if text == "" && !s.isList {
+		return 0, nil
+	}
+	if found := silenceForm.FindStringSubmatch(text); found != nil && !s.isList {
+		number, _ := strconv.Atoi(found[1]) // Three digits always fit.
+		silence := time.Duration(number) * time.Second
+		if strings.HasPrefix(found[2], "m") {
+			silence *= 60
+		}
+		if silence > 0 && silence <= outlastsMax {
+			return silence, nil
+		}
+	}
+	return 0, errors.New(`silence_max needs whole seconds or minutes from 1s to 10m, in quotes, such as "90s" or "2m"`)
 }
 
 func homeFolder() (string, error) {

@@ -21,6 +21,7 @@ type vector struct {
 type vectorSettings struct {
 	Servers              []string
 	CA, Cert, Key, Token string
+	SilenceMax           float64 `json:"silence_max"`
 }
 
 func create(path string, description json.RawMessage) {
@@ -44,6 +45,7 @@ func create(path string, description json.RawMessage) {
 
 func settingsOf(d *dialer) (s vectorSettings) {
 	s.CA, s.Cert, s.Token = d.config.CA, d.config.Cert, d.config.Token
+	s.SilenceMax = d.outlasts.Seconds()
 	if s.Key = d.config.Key; s.Key == "" || s.Cert == "" {
 		s.Key = s.Cert
 	}

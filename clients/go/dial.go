@@ -20,8 +20,9 @@ const protocolVersion = 1
 
 // dialer opens connections with settings that are complete.
 type dialer struct {
-	config  Config
-	servers []server
+	config   Config
+	servers  []server
+	outlasts time.Duration // the silence that client.toml names, or 0 if that does not apply
 }
 
 func (d *dialer) dial(ctx context.Context, to server) (*connection, error) {
@@ -153,6 +154,13 @@ func (d *dialer) handshake(socket net.Conn, secure *tls.Config, to server) (*con
 	t, err := fitTiming(d.config, welcome)
 	if err != nil {
 		return nil, err
+	}
+	if d.outlasts > 0 {
+		t = t.outlasting(d.outlasts, welcome)
+		if tcp, ok := socket.(*net.TCPConn); ok {
+			// The keep-alive probes of package net would end the connection after 150 s.
+			_ = tcp.SetKeepAlivePeriod(t.silenceMax)
+		}
 	}
 	c := newConnection(socket, stream, lines, daemon, t, stopsBefore)
 	c.isLimited = member[bool](welcome, "sessions_limited")

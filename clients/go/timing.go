@@ -13,6 +13,8 @@ const (
 	heartbeats = 4
 	// The longest time that a daemon accepts in the request timing.
 	announcedMax = 24 * time.Hour
+	// The longest silence_max in client.toml. TCP gives up by itself not much later.
+	outlastsMax = 10 * time.Minute
 )
 
 // timing says how long a client relies on its locks without hearing from the daemon. The
@@ -64,4 +66,19 @@ func fitTiming(config Config, welcome *message) (timing, error) {
 	t.silenceMax = minOf(t.silenceMax, left)
 	t.heartbeat = minOf(t.heartbeat, t.silenceMax/heartbeats)
 	return t, nil
+}
+
+// outlasting shortens or extends fitted times, so that they outlast any shorter silence of the
+// network as far as the daemon allows (docs/internals/decisions/0055).
+func (t timing) outlasting(silence time.Duration, welcome *message) timing {
+	left := func(member string) time.Duration {
+		return welcome.duration(member)/(clockRate+1)*(clockRate-1) - t.stopWithin - time.Millisecond
+	}
+	// A heartbeat, the silence, TCP's last pause, and a margin.
+	wanted := defaultTiming.heartbeat + silence + minOf(silence, 2*time.Minute)*9/8 + 2*time.Second
+	// After a reset that this client does not see, only the lock delay keeps others out.
+	covered := maxOf(left("lock_delay_ms"), defaultTiming.silenceMax)
+	t.silenceMax = minOf(wanted, minOf(covered, left("dead_after_ms")))
+	t.heartbeat = minOf(t.heartbeat, t.silenceMax/heartbeats)
+	return t
 }

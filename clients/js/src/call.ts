@@ -26,7 +26,7 @@ const keysOfParts = rememberLast((...parts: unknown[]) => ({
   connection: JSON.stringify(parts),
 }));
 
-function keysOf({ servers, certificates, identity, options }: Route) {
+function keysOf({ servers, certificates, identity, options, outlastsMs }: Route) {
   const { name, note, token, tokenInClear, connectTimeoutMs, silenceMaxMs, stopWithinMs } = options;
   return keysOfParts(
     servers,
@@ -39,6 +39,7 @@ function keysOf({ servers, certificates, identity, options }: Route) {
     name,
     note,
     identity,
+    outlastsMs,
   );
 }
 

@@ -10,7 +10,7 @@ import type { AcquireParams } from "./params.js";
 import type { Opened, Route } from "./route.js";
 import { Session } from "./session.js";
 import { StopNotice } from "./stops.js";
-import { SILENCE_MS_DEFAULT, STOP_MS_DEFAULT, Timing, timingRequest } from "./timing.js";
+import { deadlineToOutlast, SILENCE_MS_DEFAULT, STOP_MS_DEFAULT, Timing, timingRequest } from "./timing.js";
 import { view } from "./views.js";
 import { decode, refused, truncated } from "./wire.js";
 
@@ -30,7 +30,9 @@ export class Handshake {
   /** `first` makes the acquire to send along, once the link is open. */
   async run(first?: () => AcquireParams): Promise<Opened> {
     const { route, link } = this;
-    const { token, tokenInClear, silenceMaxMs, stopWithinMs } = route.options;
+    const { token, tokenInClear, stopWithinMs } = route.options;
+    const { outlastsMs } = route;
+    const silenceMaxMs = outlastsMs === undefined ? route.options.silenceMaxMs : deadlineToOutlast(outlastsMs);
     const opened = await this.next();
     const { isPrivate = false, address } = opened.kind === "opened" ? opened : {};
     if (token && !tokenInClear && !isPrivate) {
@@ -46,7 +48,7 @@ export class Handshake {
     const stopNotice = new StopNotice();
     const { welcome, agreement } = await this.#greet(along);
     stopNotice.setDaemon(welcome);
-    const timing = new Timing(welcome, silenceMaxMs, stopWithinMs);
+    const timing = new Timing(welcome, silenceMaxMs, stopWithinMs, outlastsMs);
     if (agreement && timing.stopWithin > timing.stopMax) throw new Error("it has agreed to times that do not fit");
     const session = new Session(this.server, timing, along.length + 1);
     const asked = params && agreement && newAcquire(params);

@@ -24,7 +24,10 @@ export interface ConnectOptions {
    * How long each server has to answer. Default: 10,000, or less in a call with a short `waitMs`.
    */
   connectTimeoutMs?: number | undefined;
-  /** After this much silence of the daemon, the locks count as lost. Default: 20,000. */
+  /**
+   * After this much silence of the daemon, the locks count as lost. Default: 20,000, or what
+   * `silence_max` in client.toml needs.
+   */
   silenceMaxMs?: number | undefined;
   /** How long the program needs to stop its work. Default: up to 10,000, as fits the daemon. */
   stopWithinMs?: number | undefined;
@@ -36,6 +39,8 @@ export interface ConnectOptions {
 export interface Route {
   servers: Server[];
   options: ConnectOptions;
+  /** The silence of the network that client.toml names, unless the program has its own time. */
+  outlastsMs?: number | undefined;
   /** The default name, and the fields of hello that describe the process. */
   process?: () => { name: string; fields: Message };
   /** The names of this host, its own first. */

@@ -16,6 +16,17 @@ const CERTAIN_MS_MIN = 2000;
 export const STOP_MS_DEFAULT = 10_000;
 export const SILENCE_MS_DEFAULT = 20_000;
 
+/** The longest time between heartbeats of a client that is to outlast a silence. */
+const HEARTBEAT_MS = 5000;
+
+/**
+ * The deadline that outlasts any shorter silence of the network: a heartbeat, the silence, TCP's
+ * last pause, and a margin (docs/internals/decisions/0055).
+ */
+export function deadlineToOutlast(silenceMs: number): number {
+  return HEARTBEAT_MS + silenceMs + (Math.min(silenceMs, 120_000) * 9) / 8 + 2000;
+}
+
 export function timingRequest(silenceMs: number, stopMs: number, address: string | undefined): Message {
   return { op: "timing", silence_ms: Math.ceil(silenceMs), stop_ms: Math.ceil(stopMs), address };
 }
@@ -34,7 +45,8 @@ export class Timing {
   /** How much longer the program takes to stop than the daemon assumes. */
   readonly #extraStopTime: number;
 
-  constructor(welcome: Message, silenceMax = SILENCE_MS_DEFAULT, stopWithin?: number) {
+  /** `outlasts` is the silence in client.toml, if `silenceMax` is derived from that. */
+  constructor(welcome: Message, silenceMax = SILENCE_MS_DEFAULT, stopWithin?: number, outlasts?: number) {
     const optional = (name: string) => (welcome[name] === undefined ? Infinity : unsigned(welcome[name], name));
     const deadAfter = unsigned(welcome.dead_after_ms, "dead_after_ms");
     const [stop, validMin] = [optional("stop_ms"), optional("valid_ms_min")];
@@ -42,9 +54,16 @@ export class Timing {
     this.stopMax = stop + validMin - Math.min(CERTAIN_MS_MIN, validMin / 2);
     this.#extraStopTime = Math.max(this.stopWithin - stop, 0);
     this.certainMin = validMin - this.#extraStopTime;
-    this.silenceMax = Math.min((deadAfter * (CLOCK_RATE - 1)) / (CLOCK_RATE + 1) - this.stopWithin - 1, silenceMax);
+    const leftOf = (time: number) => (time * (CLOCK_RATE - 1)) / (CLOCK_RATE + 1) - this.stopWithin - 1;
+    this.silenceMax = Math.min(leftOf(deadAfter), silenceMax);
     this.hasLockDelay = typeof welcome.lock_delay_ms === "number" && welcome.lock_delay_ms > 0;
     this.heartbeat = this.silenceMax / HEARTBEATS;
+    if (outlasts !== undefined) {
+      // After a reset that this client does not see, only the lock delay keeps others out.
+      const covered = this.hasLockDelay ? leftOf(Number(welcome.lock_delay_ms)) : 0;
+      this.silenceMax = Math.min(this.silenceMax, Math.max(covered, SILENCE_MS_DEFAULT));
+      this.heartbeat = Math.min(this.heartbeat, HEARTBEAT_MS);
+    }
     if (this.silenceMax < SILENCE_MS_MIN) {
       throw new Error(
         `the daemon gives up a silent client after ${deadAfter} ms, and this one needs ${this.stopWithin} ms to stop ` +

@@ -39,7 +39,9 @@ function check(root: string, { files, env: more, settings, error, or_error }: Ve
     for (const part of error ?? []) assert(thrown.message.includes(part), `${part} is not in: ${thrown.message}`);
     return;
   }
-  const all = Object.entries({ ...found, servers: found.servers?.map(({ text }) => text) });
+  const { servers, outlastsMs, ...rest } = found;
+  const silence_max = outlastsMs && outlastsMs / 1000;
+  const all = Object.entries({ ...rest, servers: servers?.map(({ text }) => text), silence_max });
   assert.deepEqual(Object.fromEntries(all.filter(([, value]) => value !== undefined)), settings);
 }
 
@@ -88,4 +90,21 @@ test("the CommonJS build has the parser too", async (t) => {
   const text = 'require("distrilock").connect().then(({ server }) => console.log(server))';
   const options = { cwd: PACKAGE, env: { ...process.env, XDG_CONFIG_HOME } };
   assert.equal(await start(t, process.execPath, ["--input-type=commonjs", "-e", text], options).line(), server);
+});
+
+test("the file's silence extends the deadline as far as the daemon allows, unless the program has its own", async (t) => {
+  const XDG_CONFIG_HOME = scratch();
+  create(XDG_CONFIG_HOME, { "distrilock/client.toml": 'silence_max = "2m"' });
+  const options = { cwd: PACKAGE, env: { ...process.env, XDG_CONFIG_HOME } };
+  for (const [flag, own, deadlineMs] of [
+    ["--lock-delay=5m", undefined, 262_000],
+    ["--lock-delay=2m", undefined, 110_000],
+    ["--lock-delay=5m", 100_000, 100_000],
+  ] as const) {
+    const { server } = await daemon(t, "--dead-after=5m", flag);
+    const text = `require("distrilock").lock("a", { server: "${server}", silenceMaxMs: ${own} })
+      .then((held) => console.log(held.validForMs))`;
+    const validMs = Number(await start(t, process.execPath, ["--input-type=commonjs", "-e", text], options).line());
+    assert(validMs <= deadlineMs && validMs > deadlineMs - 60_000, `${validMs} with ${flag}`);
+  }
 });

@@ -23,7 +23,7 @@ from ._pages import Pages
 from ._pools import Member
 from ._reuse import Reuse
 from ._session import Grant, PendingAcquire, Reply
-from ._timing import Seconds, Timing, clock, seconds
+from ._timing import SILENCE_DEFAULT, Seconds, Timing, clock, seconds
 
 
 class _Holds(Dict[int, "weakref.ref[BaseHeld]"]):
@@ -94,7 +94,7 @@ class BaseClient:
         cert: Optional[Path] = None,
         key: Optional[Path] = None,
         connect_timeout: Seconds = 10.0,
-        silence_max: Seconds = 20.0,
+        silence_max: Seconds = SILENCE_DEFAULT,
         stop_within: Optional[Seconds] = None,
     ) -> None:
         """Connects to the first server that answers.
@@ -108,7 +108,7 @@ class BaseClient:
             certificate of this client.
         connect_timeout: how many seconds each server has to answer.
         silence_max: how many seconds of the daemon's silence are tolerated. Then the locks are
-            given up.
+            given up. Without it, `silence_max` in client.toml applies, if that is set.
         stop_within: how many seconds the program needs to stop its work after that. Default: up to
             10, as fits the daemon.
         """
@@ -123,6 +123,8 @@ class BaseClient:
             timing = timing._replace(stop_min=stop_within, stop_max=stop_within)
         began = time.time()
         config = _config.read()
+        if silence_max is SILENCE_DEFAULT and config.silence_max:
+            timing = Timing.outlasting(config.silence_max)._replace(stop_min=timing.stop_min, stop_max=timing.stop_max)
         credentials = Credentials(token, token_file, token_in_clear, ca, cert, key, config)
         attempt, self._attempt = self._attempt or Attempt(), None
         info = client_info(name, note)

@@ -11,7 +11,7 @@ import os
 import re
 import stat
 import sys
-from typing import List, NamedTuple, Optional, Tuple, Union
+from typing import Any, List, NamedTuple, Optional, Tuple, Union
 
 from . import _slips, _toml
 from ._errors import ConnectError, FileDeniedError, FileMissingError, SettingError, printable
@@ -22,6 +22,9 @@ OF_USER = "distrilock/client.toml"
 #: A longer file is neither a client.toml nor a token.
 BYTES_MAX = 64 * 1024
 
+#: The longest `silence_max`, in seconds. TCP gives up by itself not much later.
+SILENCE_MAX = 600
+
 
 class Config(NamedTuple):
     """The settings from the files."""
@@ -31,6 +34,8 @@ class Config(NamedTuple):
     cert: Optional[str] = None
     key: Optional[str] = None
     token_file: Optional[str] = None
+    #: The silence of the network that a holder is to outlast, in seconds.
+    silence_max: Optional[int] = None
 
 
 class Address(str):
@@ -46,7 +51,12 @@ def read() -> Config:
     # A key without its certificate is of no use.
     pair = user if user.cert else host
     return Config(
-        user.server or host.server, user.ca or host.ca, pair.cert, pair.key, user.token_file or host.token_file
+        user.server or host.server,
+        user.ca or host.ca,
+        pair.cert,
+        pair.key,
+        user.token_file or host.token_file,
+        user.silence_max or host.silence_max,
     )
 
 
@@ -124,13 +134,15 @@ def _of_file(path: str) -> Optional[Config]:
     except (FileNotFoundError, NotADirectoryError):
         return None
     except ValueError as error:
-        members = 'it may have server, ca, cert, key and token_file, as in server = "tcp://db1:40800"'
+        members = 'it may have server, ca, cert, key, token_file and silence_max, as in server = "tcp://db1:40800"'
         raise ConnectError(f"{path}: {error}; {members} (docs/reference/client-toml.md)") from error
     except OSError as error:
         raise ConnectError(f"cannot read {path}: {error.strerror or error}; make it readable") from error
 
 
-def _setting(path: str, name: str, value: object) -> Optional[str]:
+def _setting(path: str, name: str, value: object) -> Any:
+    if name == "silence_max":
+        return _silence(value)
     if name == "server" and isinstance(value, list) and all(isinstance(each, str) for each in value):
         value = ",".join(map(unquoted, value))
     if name not in Config._fields or not isinstance(value, str):
@@ -145,6 +157,17 @@ def _setting(path: str, name: str, value: object) -> Optional[str]:
         raise ValueError(f"{name} has a control character; write Windows paths in single quotes")
     # Paths are relative to the file's folder, wherever the program is started.
     return os.path.join(os.path.dirname(path), os.path.expanduser(value)) if value else None
+
+
+def _silence(value: object) -> Optional[int]:
+    if value == "":
+        return None
+    found = re.fullmatch(r" *0*([0-9]{1,3}) *(|s|sec|m|min) *", value) if isinstance(value, str) else None
+    if found:
+        seconds = int(found[1]) * (60 if found[2].startswith("m") else 1)
+        if 1 <= seconds <= SILENCE_MAX:
+            return seconds
+    raise ValueError('silence_max needs whole seconds or minutes from 1s to 10m, in quotes, such as "90s" or "2m"')
 
 
 def read_text(path: Union[str, "os.PathLike[str]"], bytes_max: int) -> str:

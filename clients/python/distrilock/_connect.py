@@ -534,7 +534,9 @@ def _fitted(welcome: Mapping[str, Any], timing: Timing) -> Timing:
     if any(type(time) is not int and time is not None for time in times) or times[0] is None:
         raise ConnectError("its reply to hello has times that are no whole numbers")
     dead_after, stop, valid_min = (None if time is None else time / 1000 for time in times)
-    fitted = timing.fit(dead_after or 0.0, stop, valid_min)
+    lock_delay_ms = welcome.get("lock_delay_ms")
+    lock_delay = lock_delay_ms / 1000 if type(lock_delay_ms) is int else 0.0
+    fitted = timing.fit(dead_after or 0.0, stop, valid_min, lock_delay)
     if fitted is None:
         raise ConnectError(
             f"the daemon gives up a silent client after {dead_after} s, and this one needs {timing.stop_within} s to "

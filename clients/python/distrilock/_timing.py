@@ -43,6 +43,14 @@ def seconds(length: Union[T, timedelta]) -> Union[T, float]:
     return length.total_seconds() if isinstance(length, timedelta) else length
 
 
+class _Default(float):
+    """A default that can be told from the same number as an argument."""
+
+
+#: The longest silence that is tolerated if neither the program nor client.toml names one.
+SILENCE_DEFAULT: float = _Default(20.0)
+
+
 def _clock_of(platform: str) -> Callable[[], float]:
     """Seconds on a clock that goes on while the host sleeps, and that nobody sets."""
     # On macOS, time.monotonic() is mach_absolute_time(), which stops during sleep, and
@@ -72,13 +80,23 @@ class Timing(NamedTuple):
     extra_stop_time: float = 0.0
     #: If that leaves too little time to hold locks at all: the longest time to stop that fits.
     stop_allowed: Optional[float] = None
+    #: The silence of the network that client.toml names, if `silence_max` is derived from it.
+    outlasts: Optional[float] = None
+
+    @staticmethod
+    def outlasting(silence: float) -> Timing:
+        """Times that outlast any shorter silence of the network: a heartbeat, the silence, TCP's
+        last pause, and a margin (docs/internals/decisions/0055)."""
+        return Timing(silence_max=5.0 + silence + min(silence, 120.0) * 9 / 8 + 2.0, heartbeat=5.0, outlasts=silence)
 
     @property
     def stop_within(self) -> float:
         """How long the program may take to stop."""
         return self.stop_max
 
-    def fit(self, dead_after: float, stop: Optional[float], valid_min: Optional[float]) -> Optional[Timing]:
+    def fit(
+        self, dead_after: float, stop: Optional[float], valid_min: Optional[float], lock_delay: float = 0.0
+    ) -> Optional[Timing]:
         """Fits the times to those that the daemon reports. None if there is no time left to notice
         anything."""
         stop_within, stop_allowed = self.stop_max, None
@@ -90,6 +108,10 @@ class Timing(NamedTuple):
         # (silence_max + stop_within)(1 + rho) < dead_after (1 - rho)
         usable = dead_after * (CLOCK_RATE - 1) / (CLOCK_RATE + 1)
         silence_max = min(usable - stop_within - 0.001, self.silence_max)
+        if self.outlasts is not None:
+            # After a reset that this client does not see, only the lock delay keeps others out.
+            covered = lock_delay * (CLOCK_RATE - 1) / (CLOCK_RATE + 1) - stop_within - 0.001
+            silence_max = min(silence_max, max(covered, SILENCE_DEFAULT))
         if silence_max < SILENCE_MIN:
             return None
         return Timing(
@@ -99,6 +121,7 @@ class Timing(NamedTuple):
             heartbeat=min(self.heartbeat, silence_max / HEARTBEATS),
             extra_stop_time=max(stop_within - stop, 0.0) if stop is not None else 0.0,
             stop_allowed=stop_allowed,
+            outlasts=self.outlasts,
         )
 
     def announced(self) -> Dict[str, int]:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Dict
 from unittest import mock
 
-from support import CONFORMANCE
+from support import CONFORMANCE, Daemon
 
 import distrilock
 from distrilock import _config, _connect
@@ -35,11 +35,29 @@ def settings() -> Dict[str, Any]:
     config = _config.read()
     said = _connect.Credentials(None, None, False, None, None, None, config)
     found: Dict[str, Any] = {"ca": said._ca, "cert": said._cert, "key": said._key or said._cert, "token": said._token}
+    found["silence_max"] = config.silence_max
     if config.server or os.environ.get("DISTRILOCK_SERVER", "").strip(" \"'"):
         found["servers"] = [str(each) for each in _connect.servers_of(None, config)]
         if not found["servers"]:
             distrilock.Client()
     return {name: value for name, value in found.items() if value is not None}
+
+
+class SilenceTest(unittest.TestCase):
+    def test_the_file_extends_the_deadline_as_far_as_the_daemon_allows(self) -> None:
+        """It never outlasts `--dead-after` or the lock delay, and an argument comes first, even if
+        that equals the default."""
+        cases = [(["--dead-after=5m"], 262), ([], 34), (["--dead-after=5m", "--lock-delay=1m"], 49)]
+        with tempfile.TemporaryDirectory() as root, mock.patch.dict(os.environ, {"XDG_CONFIG_HOME": root}):
+            create(Path(root, "distrilock/client.toml"), 'silence_max = "2m"')
+            for flags, deadline in cases:
+                daemon = Daemon(*flags)
+                self.addCleanup(daemon.stop)
+                with distrilock.Client(daemon.server) as client:
+                    timing = client._connection.session.timing
+                    self.assertEqual((int(timing.silence_max), timing.heartbeat), (deadline, 5))
+                with distrilock.Client(daemon.server, silence_max=20.0) as client:
+                    self.assertEqual(client._connection.session.timing.silence_max, 20)
 
 
 class VectorsTest(unittest.TestCase):

@@ -186,7 +186,7 @@ class ConnectTest(unittest.TestCase):
                 host.write_text('server = "db3"\nca = "/ca.pem"\ncert = "host.pem"\nkey = "host.key"')
                 self.assertEqual(servers_of(None), ["tcp://db1:40800", "tcp://db2:1"])
                 mine = f"{folder}/distrilock/mine.pem"
-                self.assertEqual(_config.read()[1:], ("/ca.pem", mine, None, None))
+                self.assertEqual(_config.read()[1:], ("/ca.pem", mine, None, None, None))
                 with mock.patch("os.stat", side_effect=PermissionError):  # the HOME of another user
                     self.assertEqual(_config.read(), _config.Config())
                 with mock.patch.dict(os.environ, {"DISTRILOCK_SERVER": "db9"}):
@@ -196,7 +196,7 @@ class ConnectTest(unittest.TestCase):
                     with self.assertRaises(distrilock.ConnectError) as error:
                         distrilock.lock("a")
                     self.assertIn(f"{user}: ", str(error.exception))
-                    self.assertIn("server, ca, cert, key and token_file", str(error.exception))
+                    self.assertIn("server, ca, cert, key, token_file and silence_max", str(error.exception))
 
     def test_files_without_tomllib(self) -> None:
         """Older versions of Python read the same, and name the line of a mistake."""

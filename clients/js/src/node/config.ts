@@ -15,7 +15,10 @@ import { parse, TomlError } from "./toml.js";
 
 const PATHS = ["ca", "cert", "key", "token_file"] as const;
 
-export type Config = { servers?: Server[] } & { [name in (typeof PATHS)[number]]?: string };
+/** The longest `silence_max`. TCP gives up by itself not much later. */
+const OUTLASTS_MS_MAX = 600_000;
+
+export type Config = { servers?: Server[]; outlastsMs?: number } & { [name in (typeof PATHS)[number]]?: string };
 
 export type Variables = Record<string, string | undefined>;
 
@@ -118,14 +121,23 @@ function settingsOf(pasted: string, folder: string, env: Variables): Config {
         const texts = Array.isArray(value) ? value : [value];
         if (!texts.every((each) => typeof each === "string")) throw new Error("server must be addresses in quotes");
         config.servers = parseServers(texts);
+      } else if (name === "silence_max") {
+        if (value !== "") config.outlastsMs = silenceOf(value);
       } else if (!setting)
-        throw new Error(`${printable(name)} is not known; the file may have server, ${PATHS.join(", ")}`);
+        throw new Error(`${printable(name)} is not known; the file may have server, ${PATHS.join(", ")}, silence_max`);
       else if (typeof value !== "string") throw new Error(`${name} must be the path of one file`);
       else if (/\p{Cc}/u.test(value)) throw new Error(`${name} has a control character; write it in single quotes`);
       else if (value) config[setting] = pathOf(value, folder, env);
     });
   }
   return config;
+}
+
+function silenceOf(value: unknown): number {
+  const found = typeof value === "string" ? /^ *0*([0-9]{1,3}) *(|s|sec|m|min) *$/.exec(value) : null;
+  const ms = found ? Number(found[1]) * (found[2]?.startsWith("m") ? 60_000 : 1000) : 0;
+  if (ms > 0 && ms <= OUTLASTS_MS_MAX) return ms;
+  throw new Error('silence_max needs whole seconds or minutes from 1s to 10m, in quotes, such as "90s" or "2m"');
 }
 
 /** The parser does not say where a key stands. */

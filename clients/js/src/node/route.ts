@@ -60,11 +60,12 @@ export function settingsOf(options: ConnectOptions, env: Variables, config: Conf
   // A key belongs to its certificate.
   const cert = env.DISTRILOCK_CERT;
   const own = [options, { cert, key: cert && env.DISTRILOCK_KEY }, config].find(({ cert }) => cert);
-  return { servers, ca, cert: own?.cert, key: own?.key || own?.cert, token: tokenOf(options, env, config) };
+  const outlastsMs = options.silenceMaxMs === undefined ? config.outlastsMs : undefined;
+  return { servers, ca, cert: own?.cert, key: own?.key || own?.cert, token: tokenOf(options, env, config), outlastsMs };
 }
 
 export function routeOf(options: ConnectOptions, env: Variables = process.env): Route {
-  const { servers, ca, cert, key, token } = settingsOf(options, env, readConfig(env));
+  const { servers, ca, cert, key, token, outlastsMs } = settingsOf(options, env, readConfig(env));
   if (!servers) warnIfClosed(env);
   const runs = outerRuns(env);
   const hasTls = servers?.some(({ transport }) => transport === "tls");
@@ -73,6 +74,7 @@ export function routeOf(options: ConnectOptions, env: Variables = process.env): 
     servers: servers ?? ofThisHost(env),
     triesNext: (code) => servers !== undefined || UNUSABLE.includes(code ?? ""),
     options: Object.assign({}, options, { token }),
+    outlastsMs,
     process: describeProcess,
     hostNames,
     certificates: ca || cert ? JSON.stringify([ca, cert, key]) : "",
