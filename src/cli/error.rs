@@ -390,6 +390,9 @@ pub(super) fn is_daemon_stop(lost: &LostError) -> bool {
 pub(super) fn describe_loss(lost: &LostError) -> String {
     match lost {
         LostError::Told { lock, reason } => format!("the lock {} is lost: {reason}", shown(lock.as_str())),
+        LostError::Disconnected(DisconnectedError::Silent { .. }) => {
+            format!("{lost} (to outlast a longer silence, use --silence-max TIME)")
+        }
         lost => lost.to_string(),
     }
 }

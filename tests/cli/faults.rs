@@ -190,7 +190,7 @@ fn the_daemon_hangs() {
     let run = running.end();
     running.tree.assert_gone();
     assert_eq!(run.code(), 74, "{}", run.err);
-    assert!(run.err.contains("answered nothing"), "{}", run.err);
+    assert!(run.err.contains("answered nothing") && run.err.contains("--silence-max"), "{}", run.err);
     daemon.signal(Signal::SIGCONT);
     eventually("the lock is free", || V1::connect(&server).gets("x"));
 }

@@ -39,6 +39,7 @@ mod script_place;
 mod scripts;
 mod short_help;
 mod signals;
+mod silence;
 mod slips;
 mod step_in;
 mod stopping;

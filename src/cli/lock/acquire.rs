@@ -15,7 +15,7 @@ use super::connect::connect;
 use super::plan::LockPlan;
 use super::suspension::JobState;
 use super::time_limit::TimeLimit;
-use super::{holders, misuse, nesting, nesting_fallback, refusal, reservation, stop_monitor, waiting};
+use super::{holders, misuse, nesting, nesting_fallback, refusal, reservation, silence, stop_monitor, waiting};
 use crate::base::patience::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::options::AcquireOptions;
@@ -161,6 +161,7 @@ impl LockPlan<'_> {
             let client = connect(pipelining(self, limit), &self.introduction, self.servers, limit).await?;
             last.connected = Some(Instant::now());
             last.compare_directory(&client);
+            silence::warn_if_shortened(&client);
             let names = &self.options.names;
             names.all_former().for_each(|former| client.alias(former, names.present(former)));
             let copy = needs_monitor.then(|| client.connection().try_clone_to_owned().ok()).flatten();

@@ -13,6 +13,7 @@ use crate::cli::error::CommandError;
 use crate::cli::options::ServerOptions;
 use crate::cli::options::values::ServerList;
 use crate::cli::process::exec::check_descriptors;
+use distrilock_client::silence::DEADLINE_DEFAULT;
 use distrilock_client::{
     Builder, Client, ConnectError, Introduction, Server, ServerError, introduction_of_this_process,
 };
@@ -51,8 +52,9 @@ fn with_credentials(mut builder: Builder, options: &ServerOptions) -> Result<Bui
 }
 
 /// A client that holds nothing has no work to stop, and so fits a daemon with any `--dead-after`.
+/// Nor has it a job for which it should wait out the silence that client.toml names.
 pub(crate) fn only_asking() -> Builder {
-    Client::builder().stop_within(Duration::ZERO)
+    Client::builder().stop_within(Duration::ZERO).silence_max(DEADLINE_DEFAULT)
 }
 
 /// Connects, for a verb that only asks and holds nothing.

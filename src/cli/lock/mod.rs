@@ -7,7 +7,8 @@
 //! - `account` gathers what is known of a name. `refusal` explains a busy lock with it, and
 //!   `misuse` warns of a pool or a member that is taken as a plain lock.
 //!   `reservation` says why somebody does not pass their own reservation.
-//! - `stop_time` is how long ending the work takes, which the client has to know.
+//! - `stop_time` is how long ending the work takes, which the client has to know. `silence`
+//!   warns if the daemon does not allow `--silence-max`.
 //! - `environment` and `guard_socket` are what a command that runs under a lock finds: variables,
 //!   and whom to ask. `nesting` deals with a lock under which this process already runs,
 //!   and `cleared_environment` finds such a lock without the variables.
@@ -37,6 +38,7 @@ pub(super) mod plan;
 pub(super) mod pool_environment;
 pub(super) mod refusal;
 pub(super) mod reservation;
+mod silence;
 pub(super) mod stop_monitor;
 pub(super) mod stop_time;
 pub(super) mod suspension;

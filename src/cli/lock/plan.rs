@@ -57,9 +57,12 @@ impl<'a> LockPlan<'a> {
     pub(crate) fn new(
         options: &'a AcquireOptions,
         servers: &'a ServerOptions,
-        builder: Builder,
+        mut builder: Builder,
         command: Option<&str>,
     ) -> Self {
+        if let Some(silence) = options.silence_max {
+            builder = builder.outlasting(silence);
+        }
         Self {
             options,
             nonblock: options.nonblock,

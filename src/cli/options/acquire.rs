@@ -89,6 +89,12 @@ pub(crate) struct AcquireOptions {
     #[arg(short, long, help_heading = NO_HEADING)]
     pub(crate) verbose: bool,
 
+    /// Keep the lock, or the place in the queue, if the network is silent for up to this time, from
+    /// 1s to 10m. The daemon's --dead-after has to be about twice as long. Default: what
+    /// client.toml says; otherwise a silence of 7 to 12 seconds is outlasted
+    #[arg(long, value_name = "TIME", value_parser = values::silence, help_heading = NO_HEADING)]
+    pub(crate) silence_max: Option<Duration>,
+
     /// The names of the locks, separated by commas; all are taken or none. A name with a slash in
     /// it is a path, as in flock(1), and is turned into a lock name; name:TEXT is any text, such
     /// as a branch

@@ -41,7 +41,7 @@ pub(crate) struct RunOptions {
     /// lasts as long as any process keeps it open. Nothing ends CMD if the lock is lost
     #[arg(short = 'F', long, conflicts_with_all = [
         "close", "on_lost", "kill_after", "term_signal", "max_hold", "min_hold", "once_per", "once_per_success", "run_anyway",
-        "lost_exit_code", "replace", "signal_once",
+        "lost_exit_code", "replace", "signal_once", "silence_max",
     ], help_heading = OF_COMMAND)]
     pub(crate) no_fork: bool,
 

@@ -55,6 +55,8 @@ pub(crate) enum ValueError {
     OnLost,
     #[error("expected signal:SIG, as in signal:TERM, or warn")]
     OnLostOfProcess,
+    #[error("expected a time from 1s to 10m, as in 90s or 2m")]
+    Silence,
 }
 
 /// Parses a time: seconds, or numbers with units.
@@ -65,6 +67,11 @@ pub(crate) fn time(text: &str) -> Result<Duration, HumanValueError> {
 /// Parses a time that must not be longer than this.
 pub(crate) fn time_of_at_most(text: &str, max: Duration) -> Result<Duration, HumanValueError> {
     human_values::time(text, max)
+}
+
+/// Parses a silence of the network that a job is to outlast.
+pub(crate) fn silence(text: &str) -> Result<Duration, ValueError> {
+    time(text).ok().filter(|time| distrilock_client::silence::RANGE.contains(time)).ok_or(ValueError::Silence)
 }
 
 /// Parses an exit status.

@@ -26,6 +26,7 @@ use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::status;
 use crate::cli::text::output;
 use distrilock_client::job::HoldsUntil;
+use distrilock_client::silence::DEADLINE_DEFAULT;
 use distrilock_client::{AcquireError, Client, Standing};
 
 /// How long the daemon may take to answer requests that are left over from the wait.
@@ -39,8 +40,9 @@ pub(super) fn main(plan @ RunPlan { options, words, .. }: &RunPlan<'_>) -> ExitC
     let not_run = block_on(async {
         plan.jitter().await;
         // CMD has no deadline that the daemon could wait for, and says no bye: behind a proxy, each
-        // of its ends would delay the lock.
-        let locks = plan.locks(Client::builder().without_lock_delay().enclosing(HoldsUntil::ConnectionIsClosed));
+        // of its ends would delay the lock. For the same reason, client.toml's silence is not for it.
+        let builder = Client::builder().without_lock_delay().silence_max(DEADLINE_DEFAULT);
+        let locks = plan.locks(builder.enclosing(HoldsUntil::ConnectionIsClosed));
         let wait = async || locks.obtain().await;
         let lock = StopSignals::block().map_err(CommandError::system("wait for signals"))?.around(wait).await?;
         settle(&lock).await?;
