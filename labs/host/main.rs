@@ -222,6 +222,20 @@ impl Host {
     fn cut_off(&self) {
         run(Command::new("ip").args(["-n", &self.name, "link", "set", "eth0", "down"]));
     }
+
+    /// Loses all packets for this time, as a VPN that stalls does. Both ends send them to a
+    /// hardware address that nobody has, so TCP gets no error and backs off.
+    fn lose_packets_for(&self, time: Duration) {
+        let Self { name, cable, address } = self;
+        let there = format!("{}2", address.strip_suffix('1').expect("it is the first of its network"));
+        let ip = |line: &str| run(Command::new("ip").args(line.split(' ')));
+        let nobody = "lladdr 02:00:00:00:00:01 nud permanent";
+        ip(&format!("neigh replace {there} dev {cable} {nobody}"));
+        ip(&format!("-n {name} neigh replace {address} dev eth0 {nobody}"));
+        std::thread::sleep(time);
+        ip(&format!("neigh del {there} dev {cable}"));
+        ip(&format!("-n {name} neigh del {address} dev eth0"));
+    }
 }
 
 impl Drop for Host {
@@ -379,4 +393,77 @@ fn dead_peers() {
     });
     assert!(cut.elapsed() < 5 * DEAD_AFTER, "freed only after {:?}", cut.elapsed());
     drop(far);
+}
+
+/// A job on another host, and a waiter beside the daemon. Both write to one file while they work.
+struct Contest {
+    job: Running,
+    waiter: Running,
+    daemon: Daemon,
+    folder: TempDir,
+}
+
+impl Contest {
+    fn start(host: &Host, dead_after: &str, options: &[&str]) -> Self {
+        let network = Daemon::setup().tcp("127.0.0.1:0").tcp(&format!("{}:0", host.address));
+        let daemon = network.flag("--open", "--no-board").flag("--dead-after", dead_after).start();
+        let folder = TempDir::new().expect("a folder");
+        let start = |server: &str, options: &[&str], script: &str| {
+            let mut run = command(server, &[&["run"], options, &["backup", "-c", script]].concat());
+            run.current_dir(folder.path());
+            Running::start(run)
+        };
+        // Only SIGKILL ends it before its time.
+        let work = "trap '' TERM; echo began; until [ -e enough ]; do echo job >>witness; sleep 0.5; done";
+        let far = daemon.addresses("tcp")[1].clone();
+        let job = host.run(|| start(&far, options, work));
+        job.says("began");
+        let waiter = start(&daemon.tcp(), &[], "echo waiter >>witness; sleep 2; echo waiter >>witness");
+        let contest = Self { job, waiter, daemon, folder };
+        eventually("the waiter waits", || contest.peek()["waiters"] == 1);
+        contest
+    }
+
+    fn peek(&self) -> serde_json::Value {
+        V1::connect(&self.daemon.tcp()).request(json!({"op": "peek", "lock": "backup"}))
+    }
+
+    /// Who has worked, in order.
+    fn turns(&self) -> Vec<String> {
+        let witness = fs::read_to_string(self.folder.path().join("witness")).expect("the job has written");
+        let mut turns: Vec<String> = witness.lines().map(str::to_owned).collect();
+        turns.dedup();
+        turns
+    }
+}
+
+/// The network is silent for a minute. A job with `--silence-max 2m` goes on, and its waiter waits.
+/// A job without it is ended, before its waiter starts. The name sorts first, so that the other
+/// tests run during the two minutes that this one waits.
+#[test]
+fn a_cut_of_a_minute_ends_only_the_job_without_silence_max() {
+    let host = Host::new(7);
+    let mut patient = Contest::start(&host, "5m", &["--silence-max", "2m"]);
+    let mut plain = Contest::start(&host, "45", &[]);
+    host.lose_packets_for(Duration::from_secs(60));
+
+    let lost = plain.job.end();
+    assert!(lost.code() == 74 && lost.err.contains("--silence-max"), "{lost:?}");
+    assert_eq!(plain.waiter.end().code(), 0);
+    assert_eq!(plain.turns(), ["job", "waiter"]);
+
+    assert_eq!(patient.peek()["waiters"], 1);
+    patient.job.tree.waits_for("sleep 0.5");
+    File::create(patient.folder.path().join("enough")).expect("it is ours");
+    // The daemon confirms the lock with TCP's next retransmission, some 50 s from now.
+    let returned = Instant::now();
+    while patient.turns() == ["job"] {
+        assert!(returned.elapsed() < Duration::from_secs(150), "the lock never passes on: {}", patient.job.err());
+        std::thread::sleep(Duration::from_millis(500));
+    }
+    println!("the lock passed on {:?} after the network had returned", returned.elapsed());
+    let done = patient.job.end();
+    assert_eq!((done.code(), done.err.as_str()), (0, ""));
+    assert_eq!(patient.waiter.end().code(), 0);
+    assert_eq!(patient.turns(), ["job", "waiter"]);
 }
