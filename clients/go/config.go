@@ -137,9 +137,9 @@ func newDialer(config Config) (*dialer, error) {
 		if err != nil {
 			return nil, err
 		}
-		config.fill(ofFile.Config)
+		config.fill(ofFile)
 		if config.SilenceMax == 0 && outlasts == 0 {
-			outlasts = ofFile.outlasts
+			outlasts = ofFile.SilenceMax
 		}
 	}
 	if err := config.readToken(); err != nil {

@@ -75,13 +75,9 @@ func isAbsent(err error) bool {
 	return errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) || errors.Is(err, os.ErrPermission)
 }
 
-// fileConfig is what one client.toml says.
-type fileConfig struct {
-	Config
-	outlasts time.Duration // silence_max
-}
-
-func readConfig(path string) (config fileConfig, err error) {
+// readConfig returns what one client.toml says. Its SilenceMax is a silence of the network to
+// outlast, from which the deadline is yet to be derived.
+func readConfig(path string) (config Config, err error) {
 	switch found, err := os.Stat(path); {
 	case isAbsent(err):
 		return config, nil
@@ -99,9 +95,9 @@ func readConfig(path string) (config fileConfig, err error) {
 }
 
 // set takes a setting. Paths are relative to the file's folder, wherever the program is started.
-func (config *fileConfig) set(s setting, folder string) (err error) {
+func (config *Config) set(s setting, folder string) (err error) {
 	if s.name == "silence_max" {
-		config.outlasts, err = silenceOf(s)
+		config.SilenceMax, err = silenceOf(s)
 		return err
 	}
 	text := strings.Join(s.texts, ",")

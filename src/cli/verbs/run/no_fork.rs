@@ -40,7 +40,7 @@ pub(super) fn main(plan @ RunPlan { options, words, .. }: &RunPlan<'_>) -> ExitC
     let not_run = block_on(async {
         plan.jitter().await;
         // CMD has no deadline that the daemon could wait for, and says no bye: behind a proxy, each
-        // of its ends would delay the lock. For the same reason, client.toml's silence is not for it.
+        // of its ends would delay the lock. Nor does the silence in client.toml apply to it.
         let builder = Client::builder().without_lock_delay().silence_max(DEADLINE_DEFAULT);
         let locks = plan.locks(builder.enclosing(HoldsUntil::ConnectionIsClosed));
         let wait = async || locks.obtain().await;
