@@ -10,10 +10,10 @@ use toml::Spanned;
 
 use super::globs::Globs;
 use super::lint;
-use super::pattern::{Glob, Who, WhoError};
+use super::pattern::{Glob, Who};
 use super::quota::{Limits, ReservationLimits};
 use super::rule_set::RuleSet;
-use super::rules::{Rule, Rules, RulesId};
+use super::rules::{Right, Rule, Rules, RulesId};
 use super::subjects::{Mentioned, Subjects};
 use super::tables::{FileLimit, FileRule, is_every_name};
 use super::token::TokenHash;
@@ -34,6 +34,16 @@ pub struct RulesError {
 
 /// What to do about too many rules.
 pub(super) const FEWER_RULES: &str = "a rule can be for several identities and names, and a name can have wildcards";
+
+/// A group of this name also has everybody whom a private Unix socket admits, as a daemon without
+/// rules trusts them. It is a group so that daemons up to 0.6 can read the file.
+pub(crate) const PRIVATE_SOCKET_GROUP: &str = "@private-socket";
+
+/// How many of a rule's identities a refusal names.
+const NAMED_IN_REFUSAL_MAX: usize = 3;
+
+/// A generated file may name thousands of missing tokens.
+const MISSING_TOKENS_MAX: usize = 10;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -111,6 +121,8 @@ struct Reader<'a> {
     tokens: &'a BTreeMap<String, Vec<Spanned<String>>>,
     groups: &'a BTreeMap<String, Vec<Spanned<String>>>,
     subjects: Mentioned<'a>,
+    /// The lines that name a token which the file does not have.
+    missing_tokens: Vec<usize>,
 }
 
 impl<'a> Reader<'a> {
@@ -121,15 +133,18 @@ impl<'a> Reader<'a> {
     /// The number of somebody who is no group of the file. Names of users and groups are looked up
     /// once, however often the file has them.
     fn one(&mut self, text: &'a Spanned<String>) -> Result<u32, RulesError> {
+        // Such an entry matches nobody. Refusing the file would leave a deleted token in force.
+        if let Some(name) = text.get_ref().strip_prefix("token:")
+            && !self.tokens.contains_key(name)
+            && self.missing_tokens.len() < MISSING_TOKENS_MAX
+        {
+            self.missing_tokens.push(self.lines.of_place(text.span().start));
+        }
         // Groups of the file have no groups as members.
         if let Some(known) = self.subjects.known(text.get_ref()).filter(|_| !text.get_ref().starts_with("group:")) {
             return Ok(known);
         }
-        let who = match Who::parse(text.get_ref()) {
-            Ok(Who::Token(name)) if !self.tokens.contains_key(&*name) => Err(WhoError::NoToken),
-            parsed => parsed,
-        };
-        let who = who.map_err(|error| self.wrong(text.span(), error.to_string()))?;
+        let who = Who::parse(text.get_ref()).map_err(|error| self.wrong(text.span(), error.to_string()))?;
         Ok(self.subjects.add(text.get_ref(), Some(who), Vec::new()))
     }
 
@@ -142,17 +157,26 @@ impl<'a> Reader<'a> {
         let members = groups.get(group);
         let members = members.ok_or_else(|| self.wrong(text.span(), format!("[groups] has no group {group:?}")))?;
         let members = members.iter().map(|member| self.one(member)).collect::<Result<_, _>>()?;
-        Ok(self.subjects.add(text.get_ref(), None, members))
+        let who = if group == PRIVATE_SOCKET_GROUP { Some(Who::PrivateSocket) } else { None };
+        Ok(self.subjects.add(text.get_ref(), who, members))
     }
 
     fn rule(&self, rule: &Spanned<FileRule>) -> Result<Rule, RulesError> {
-        let FileRule { may, modes, slots_max, priority_max, .. } = rule.get_ref();
+        let FileRule { who, may, modes, slots_max, priority_max, .. } = rule.get_ref();
         let priority_max = priority_max.as_ref().map(|number| {
             let priority = i8::try_from(*number.get_ref()).ok().filter(|it| (0..=PRIORITY_MAX).contains(it));
             priority.ok_or_else(|| self.wrong(number.span(), format!("priority_max can be 0 to {PRIORITY_MAX}")))
         });
         let (line, priority_max) = (self.lines.of_place(rule.span().start), priority_max.transpose()?);
-        Ok(Rule { line, may: may.clone(), modes: modes.clone(), slots_max: *slots_max, priority_max })
+        let mut administrators = Vec::new();
+        if may.iter().any(|right| !matches!(right, Right::Look | Right::Lock)) {
+            // What stands in place of a token's name may be the secret itself.
+            let can_be_shown =
+                |text: &&String| text.strip_prefix("token:").is_none_or(|name| self.tokens.contains_key(name));
+            administrators
+                .extend(who.iter().map(Spanned::get_ref).filter(can_be_shown).take(NAMED_IN_REFUSAL_MAX).cloned());
+        }
+        Ok(Rule { line, administrators, may: may.clone(), modes: modes.clone(), slots_max: *slots_max, priority_max })
     }
 
     fn tokens(&self) -> Result<Vec<(Box<str>, TokenHash)>, RulesError> {
@@ -214,7 +238,7 @@ impl Rules {
             return Err(wrong(rule.span(), what));
         }
         let File { contact, tokens, groups, rules: of_file, limits: limits_of_file } = &file;
-        let mut reader = Reader { lines, tokens, groups, subjects: Mentioned::default() };
+        let mut reader = Reader { lines, tokens, groups, subjects: Mentioned::default(), missing_tokens: Vec::new() };
         let tokens = reader.tokens()?;
         let (mut rules, mut names, mut everywhere) = (Vec::new(), MentionedNames::default(), Vec::new());
         for (number, rule) in (0..).zip(of_file) {
@@ -265,8 +289,17 @@ impl Rules {
             RuleSet::new(&of_name, count)
         };
         let warnings = lint::warnings(of_file, limits_of_file).into_iter();
+        let mut warnings: Vec<_> =
+            warnings.map(|(at, what)| format!("line {}: {what}", reader.lines.of_place(at))).collect();
+        let mut missing_tokens = reader.missing_tokens;
+        missing_tokens.sort_unstable();
+        missing_tokens.dedup();
+        for line in &missing_tokens {
+            warnings.push(format!("line {line}: [tokens] has no token of this name, so the entry grants nothing"));
+        }
         Ok(Self {
-            warnings: warnings.map(|(at, what)| format!("line {}: {what}", reader.lines.of_place(at))).collect(),
+            warnings,
+            missing_tokens,
             contact: contact.clone(),
             tokens,
             subjects: Subjects::new(reader.subjects.mentions, count),

@@ -115,6 +115,11 @@ impl Identity {
         Arc::new(Self::of(Origin::Unix(peer)))
     }
 
+    /// Root, on a Unix socket that other users can connect to as well.
+    pub(super) fn of_root() -> Self {
+        Self::of(Origin::Unix(UnixPeer { uid: 0, gid: 0, through_private_socket: false }))
+    }
+
     /// The client of a reverse proxy, if the proxy is at the other end.
     #[must_use]
     pub(crate) fn behind_proxy(self: &Arc<Self>) -> Arc<Self> {

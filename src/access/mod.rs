@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-pub(crate) use file::RulesError;
+pub(crate) use file::{PRIVATE_SOCKET_GROUP, RulesError};
 pub(crate) use identity::{Identity, Origin};
 use nix::unistd::Uid;
 use quota::Quota;
@@ -34,6 +34,7 @@ pub(crate) use quota::{ReservationLimits, Share};
 pub(crate) use rules::{Demand, Picked, RIGHTS, Right, Rules};
 pub use token::TokenHash;
 
+use crate::base::host::host_name;
 use crate::base::sync::locked;
 use crate::limits::ACCESS_BYTES_MAX;
 use crate::settings::Settings;
@@ -146,6 +147,12 @@ impl Access {
         self.rules().map(|rules| rules.warnings(&self.path)).unwrap_or_default()
     }
 
+    /// Where the rules in force name a token that they do not have, if they do.
+    pub(crate) fn missing_tokens(&self) -> Option<String> {
+        let lines: Vec<String> = self.rules()?.missing_tokens.iter().map(|line| format!("line {line}")).collect();
+        if lines.is_empty() { None } else { Some(format!("{}, {}", self.path.display(), lines.join(", "))) }
+    }
+
     /// Which rules are in force. Whoever has asked before under the same number need not ask again.
     #[must_use]
     pub(crate) fn generation(&self) -> u32 {
@@ -235,11 +242,30 @@ impl Access {
                 "{who} may not {what}: the priority can be {most} at most (priority_max in the access rules); lower it, or ask {contact}"
             ));
         }
-        let right = match demand.right {
-            Right::Look | Right::Lock => String::new(),
-            right => format!(" for the right \"{right}\""),
+        let remedy = match demand.right {
+            Right::Look | Right::Lock => format!("ask {contact}"),
+            right => format!("{}ask {contact} for the right \"{right}\"", self.who_may(&allowed, demand)),
         };
-        Err(format!("{who} may not {what}: no access rule allows it; ask {contact}{right}"))
+        Err(format!("{who} may not {what}: no access rule allows it; {remedy}"))
+    }
+
+    /// The part of a refusal that says who may do what was refused, if anybody may.
+    fn who_may(&self, refused: &Allowed, demand: Demand<'_>) -> String {
+        let rules = &refused.rules;
+        if let Some(socket) = &self.socket
+            && rules.allows(&rules.picked(&Identity::of_root()), demand).is_some()
+        {
+            let server = format!("unix:{}", socket.display());
+            return format!("run it as root on {}, with --server {}; or ", host_name(), shell::word(&server));
+        }
+        // Only those who may see the lock's holders learn the names of others.
+        if !refused.allows(Demand { right: Right::Look, want: None, ..demand }) {
+            return String::new();
+        }
+        match rules.administrators_for(demand.right, demand.lock) {
+            Some(administrators) => format!("it is allowed to {administrators}; "),
+            None => String::new(),
+        }
     }
 
     /// The rights that somebody has for at least one name. This is for display, and grants nothing.

@@ -13,6 +13,8 @@ pub(super) enum Who {
     Anyone,
     /// Every session from this host.
     Local,
+    /// Every session on a Unix socket that admits only root, its owner and its group.
+    PrivateSocket,
     /// A user of a Unix socket.
     User(u32),
     /// The members of a group, and users whose own group it is, on a Unix socket. The members were
@@ -35,8 +37,6 @@ pub(super) enum WhoError {
     NoGroup(String),
     #[error("cannot look up {0:?} now: {1}")]
     Unknown(String, io::Error),
-    #[error("[tokens] has no token of this name")]
-    NoToken,
 }
 
 impl Who {

@@ -88,6 +88,8 @@ pub(super) enum ModeName {
 pub(super) struct Rule {
     /// Where it begins in the file, from 1.
     pub(super) line: usize,
+    /// The first of those whom it is for, if it allows more than to lock. A refusal names them.
+    pub(super) administrators: Vec<String>,
     pub(super) may: Vec<Right>,
     /// `None`: all modes.
     pub(super) modes: Option<Vec<ModeName>>,
@@ -105,6 +107,8 @@ pub(crate) struct Rules {
     pub(super) contact: Option<String>,
     /// What is valid in the file, but cannot be meant.
     pub(super) warnings: Vec<String>,
+    /// The lines that name a token which the file does not have.
+    pub(super) missing_tokens: Vec<usize>,
     pub(super) tokens: Vec<(Box<str>, TokenHash)>,
     pub(super) rules: Vec<Rule>,
     pub(super) limits: Vec<Limits>,
@@ -213,8 +217,20 @@ impl Rules {
     }
 
     /// Whether an identity has a right for at least one name.
-    pub(super) fn gives_anywhere(&self, picked: &Picked, right: Right) -> bool {
+    pub(crate) fn gives_anywhere(&self, picked: &Picked, right: Right) -> bool {
         (0..).zip(&self.rules).any(|(number, rule)| rule_set::has(&picked.rules, number) && rule.gives(right))
+    }
+
+    /// Some of those who have a right beyond `lock`: the first of the first rule that gives it.
+    pub(super) fn administrators_for(&self, right: Right, lock: Option<&LockName>) -> Option<String> {
+        let all: Vec<u32> = (0..).zip(&self.rules).map(|(number, _)| number).collect();
+        let mut rules = rule_set::none_of(all.len());
+        RuleSet::new(&all, all.len()).add_to(&mut rules);
+        let everybody = Picked { of: self.id, rules, limits: None };
+        let is_it = |rule: &Rule| rule.gives(right) && !rule.administrators.is_empty();
+        let line = self.first(&everybody, lock, is_it)?;
+        let rule = self.rules.iter().find(|rule| rule.line == line && is_it(rule))?;
+        Some(rule.administrators.join(", "))
     }
 
     /// Whether an identity may acquire a lock in every way; `None`: every lock.
@@ -356,13 +372,22 @@ locks = 5
         assert_eq!(rules.picked(&stranger).limits().unwrap().locks, Some(5));
     }
 
+    /// A rule names a token that is not listed, or has the secret in place of a name.
+    #[test]
+    fn a_missing_token_grants_nothing_and_is_not_echoed() {
+        let rules = Rules::parse("[[rule]]\nwho = [\n\"local\", \"token:secret\"]\nmay = [\"kick\"]\n").unwrap();
+        let warnings = rules.warnings.join("; ");
+        assert!(warnings.starts_with("line 3: [tokens]") && !warnings.contains("secret"), "{warnings}");
+        assert!(rules.lines_for(&Identity::parse("token:secret").unwrap()).is_empty());
+        assert_eq!(rules.administrators_for(Right::Kick, None).as_deref(), Some("local"));
+    }
+
     /// A mistake is named with its line and with what would be right.
     #[test]
     fn mistakes_have_a_line() {
         for (text, parts) in [
             ("[[rule]]\nwho = [\"joe\"]\nmay = [\"lock\"]\n", ["line 2", "unix:"]),
             ("[[rule]]\nwho = [\"group:x\"]\nmay = [\"lock\"]\n", ["line 2", "\"x\""]),
-            ("[[rule]]\nwho = [\n\"anyone\", \"token:x\"]\nmay = [\"lock\"]\n", ["line 3", "[tokens]"]),
             ("[[rule]]\nwho = [\"anyone\"]\nmay = [\"fly\"]\n", ["line 3: `rule.may`", "`look`"]),
             ("[[rule]]\nwho = [\"anyone\"]\nnames = [\"/a/b\"]\nmay = []\n", ["line 3", "wildcards"]),
             ("[[rule]]\nwho = [\"anyone\"]\nmay = []\ncolour = 1\n", ["line 4", "colour"]),
@@ -377,7 +402,6 @@ locks = 5
             ("[tokens]\na = secret\n", ["line 2", "quoted"]),
             ("[tokens]\na = [\"secret]\n", ["line 2", "expected"]),
             ("[[rule]]\nwho = [\"secret\"]\nmay = []\n", ["line 2", "token:NAME"]),
-            ("[[rule]]\nwho = [\"token:secret\"]\nmay = []\n", ["line 2", "[tokens]"]),
             ("[[rule]]\nwho = [\"unix:no such user\"]\nmay = []\n", ["line 2", "no user"]),
             ("[[limit]]\nwho = [\"anyone\"]\nlocks = -1\n", ["line 3: `limit.locks`", "expected"]),
         ] {

@@ -13,6 +13,7 @@ pub(super) struct Subjects {
     subjects: Vec<Subject>,
     anyone: Vec<u32>,
     local: Vec<u32>,
+    private_socket: Vec<u32>,
     users: HashMap<u32, Vec<u32>>,
     /// By the group of a process.
     groups: HashMap<u32, Vec<u32>>,
@@ -60,6 +61,7 @@ impl Subjects {
                 None => {}
                 Some(Who::Anyone) => all.anyone.push(number),
                 Some(Who::Local) => all.local.push(number),
+                Some(Who::PrivateSocket) => all.private_socket.push(number),
                 Some(Who::User(uid)) => all.users.entry(uid).or_default().push(number),
                 Some(Who::Group { gid, members }) => {
                     all.groups.entry(gid).or_default().push(number);
@@ -83,6 +85,9 @@ impl Subjects {
         match &who.origin {
             Origin::Unix(peer) => {
                 all.extend(&self.local);
+                if peer.through_private_socket {
+                    all.extend(&self.private_socket);
+                }
                 all.extend(self.users.get(&peer.uid).unwrap_or(&none));
                 all.extend(self.groups.get(&peer.gid).unwrap_or(&none));
             }
