@@ -444,6 +444,13 @@ pub(crate) const SURVEY_EVERY_MS: u64 = 30_000;
 /// into one message.
 pub(crate) const PROBLEM_DETAILS_CHARS_MAX: usize = 600;
 
+/// Of how many clients a daemon announces the end of the certificate, and of how many authorities.
+/// Each is a series of the metrics.
+pub(crate) const CERTIFICATES_MAX: usize = 500;
+
+/// A client's chain of certificates is not remembered if it is longer. Four of RSA 4096 fit.
+pub(crate) const CERTIFICATE_CHAIN_BYTES_MAX: usize = 8 * 1024;
+
 /// Jobs on one page of `/api/v1/jobs`.
 pub(crate) const JOBS_PER_PAGE_MAX: usize = 1024;
 

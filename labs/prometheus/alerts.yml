@@ -187,6 +187,20 @@ tests:
             exp_annotations: {summary: the daemon on db3 grants no locks (crash_delay)}
       - {eval_time: 10m, alertname: DistrilockDegraded}
       - {eval_time: 12m, alertname: DistrilockGrantsNothing}
+  - name: a certificate has 30 days and five minutes left
+    interval: 1m
+    input_series:
+      - {series: 'distrilock_certificate_expiry_timestamp_seconds{instance="db1",role="client",name="web1"}', values: "2592300x15"}
+      - {series: 'distrilock_certificate_expiry_timestamp_seconds{instance="db1",role="daemon",name="db1"}', values: "9000000x15"}
+      - {series: 'distrilock_problem{instance="db1",problem="certificate_expiry",impact="degraded"}', values: "0x4 1x10"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: DistrilockCertificateExpires}
+      - {eval_time: 12m, alertname: DistrilockDegraded}
+      - eval_time: 6m
+        alertname: DistrilockCertificateExpires
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: db1, role: client, name: web1}
+            exp_annotations: {summary: "the certificate of the client web1 needs renewal, says the daemon on db1"}
   - name: a keeper is killed
     interval: 1m
     input_series:

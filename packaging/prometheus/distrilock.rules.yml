@@ -26,11 +26,17 @@ groups:
           summary: the daemon on {{ $labels.instance }} grants no locks ({{ $labels.problem }})
 
       - alert: DistrilockDegraded
-        expr: distrilock_problem{impact="degraded",problem!~"host_clash|sessions_full"} == 1
+        expr: distrilock_problem{impact="degraded",problem!~"host_clash|sessions_full|certificate_expiry"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: the daemon on {{ $labels.instance }} has lost a safeguard ({{ $labels.problem }})
+
+      - alert: DistrilockCertificateExpires
+        expr: distrilock_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: the certificate of the {{ $labels.role }} {{ $labels.name }} needs renewal, says the daemon on {{ $labels.instance }}
 
       - alert: DistrilockMarginLow
         expr: distrilock_storage_margin_seconds < distrilock_storage_lease_seconds / 3

@@ -10,11 +10,16 @@ use crate::daemon::shared::Shared;
 use crate::daemon::storage::roster;
 use crate::daemon::telemetry::problem::Problem;
 use crate::limits::PROBLEM_DETAILS_CHARS_MAX;
+use crate::tls::RenewalNotice;
 use distrilock_protocol::v1::{HealthReport, Impact, ProblemReport};
 
 /// The problems, the worst first, each with its details, which may be empty.
 #[derive(Debug)]
-pub(crate) struct Diagnosis(Vec<(Problem, String)>);
+pub(crate) struct Diagnosis {
+    problems: Vec<(Problem, String)>,
+    /// It has the remedy of [`Problem::CertificateExpiry`], which depends on the daemon's files.
+    renewal: Option<RenewalNotice>,
+}
 
 impl Diagnosis {
     /// Examines a daemon, given a `checkup` of its lock directory. This never waits for the
@@ -23,6 +28,7 @@ impl Diagnosis {
         let (locks, recorded) = (&shared.locks, &shared.telemetry.problems);
         let (settings, files) = (locks.name_settings.current(), &locks.storage.files);
         let when = |applies: bool| applies.then(String::new);
+        let renewal = shared.tls.get().and_then(|tls| tls.renewal_notice());
         let details = |problem| match problem {
             Problem::Descriptors => when(lacks_descriptors),
             Problem::Storage => checkup.storage.as_ref().err().map(ToString::to_string),
@@ -38,6 +44,8 @@ impl Diagnosis {
             Problem::SettingsLost => when(shared.settings_store.has_lost_pools()),
             Problem::SettingsCopy => when(shared.settings_store.has_bad_copy()),
             Problem::Certificate => shared.tls.get().and_then(|tls| tls.invalidity()),
+            Problem::CertificateExpiry => renewal.as_ref().map(|notice| notice.details.clone()),
+            Problem::MissingToken => shared.access.missing_tokens(),
             Problem::Fences => files.fence_fault().map(|fault| format!("{fault}: {}", fault.remedy())),
             Problem::FencesFell => files.fences_fell_from().map(|fence| format!("they had reached {fence} or more")),
             Problem::StorageFull => when(checkup.survey.is_full),
@@ -49,11 +57,12 @@ impl Diagnosis {
                 recorded.details(problem)
             }
         };
-        Self(Problem::ALL.iter().filter_map(|&problem| Some((problem, details(problem)?))).collect())
+        let problems = Problem::ALL.iter().filter_map(|&problem| Some((problem, details(problem)?))).collect();
+        Self { problems, renewal }
     }
 
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
-        self.0.iter().map(|(problem, _)| *problem)
+        self.problems.iter().map(|(problem, _)| *problem)
     }
 
     /// The report for a client. Details name hosts, users and rules, so a client that may not look
@@ -66,8 +75,12 @@ impl Diagnosis {
                 let one_line = details.chars().map(|c| if c.is_control() { ' ' } else { c });
                 message.extend(one_line.take(PROBLEM_DETAILS_CHARS_MAX));
             }
-            ProblemReport::new(problem.word(), problem.impact(), message, problem.remedy())
+            let remedy = match &self.renewal {
+                Some(notice) if may_look && *problem == Problem::CertificateExpiry => notice.remedy.as_str(),
+                _ => problem.remedy(),
+            };
+            ProblemReport::new(problem.word(), problem.impact(), message, remedy)
         };
-        HealthReport::new(!self.problems().any(Problem::ends_readiness), self.0.iter().map(report).collect())
+        HealthReport::new(!self.problems().any(Problem::ends_readiness), self.problems.iter().map(report).collect())
     }
 }

@@ -73,6 +73,12 @@ pub(crate) fn default_directory_of(daemon: &str) -> Option<PathBuf> {
     locks::is_used_by(&directory, daemon).is_ok_and(|used| used).then_some(directory.path)
 }
 
+/// The lock directory of a daemon that this user starts without naming one.
+#[must_use]
+pub(crate) fn default_directory() -> Option<PathBuf> {
+    default_path()
+}
+
 /// What a daemon on this lock directory would give its clients as `directory_id`.
 #[must_use]
 pub(crate) fn id_of(path: &Path) -> Option<String> {
@@ -138,17 +144,23 @@ fn shows_network(sockets: &str) -> bool {
 fn certificate(settings: &Settings) -> Option<Finding> {
     const CHECK: &str = "certificate";
     const WHY: &str = "clients refuse a daemon whose certificate has run out";
-    let remedy = "replace it, then run systemctl reload distrilock (docs/operating/tls.md)";
+    let remedy = "replace it, then run systemctl reload distrilock, or send SIGHUP (docs/operating/tls.md)";
     Some(match tls::examine(settings)? {
         Err(error) => {
             Finding::wrong(CHECK, WHY, error.to_string(), "a daemon does not serve TLS with it (docs/operating/tls.md)")
         }
-        Ok(validity) => match validity.left() {
+        Ok(tls::Examined { validity, authority }) => match validity.left() {
             None => Finding::wrong(CHECK, WHY, format!("ran out at {validity}"), remedy),
             Some(left) if left < tls::WARN_BEFORE => {
                 Finding::warning(CHECK, WHY, format!("runs out at {validity}"), remedy)
             }
-            Some(_) => Finding::ok(CHECK, WHY, format!("valid until {validity}")),
+            Some(_) => match validity.within(authority) {
+                end if end.left().is_none_or(|left| left < tls::WARN_BEFORE) => {
+                    let remedy = "renew the authority, as docs/operating/tls.md describes";
+                    Finding::warning(CHECK, WHY, format!("its authority ends at {end}"), remedy)
+                }
+                end => Finding::ok(CHECK, WHY, format!("valid until {end}")),
+            },
         },
     })
 }

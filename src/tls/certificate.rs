@@ -50,6 +50,27 @@ impl Validity {
         self.ends.to_system_time().duration_since(SystemTime::now()).ok()
     }
 
+    /// The last moment at which the certificate is valid.
+    #[must_use]
+    pub fn end(&self) -> SystemTime {
+        self.ends.to_system_time()
+    }
+
+    /// The same moment, as the time since 1970.
+    #[must_use]
+    pub fn end_since_1970(&self) -> Duration {
+        self.ends.unix_duration()
+    }
+
+    /// This one, or that of the certificate's authority if that ends earlier.
+    #[must_use]
+    pub fn within(self, authority: Option<Self>) -> Self {
+        match authority {
+            Some(authority) if authority.end() < self.end() => authority,
+            _ => self,
+        }
+    }
+
     /// Whether the certificate is not valid yet, by the clock of this host.
     #[must_use]
     pub fn is_to_come(&self) -> bool {

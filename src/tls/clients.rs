@@ -29,6 +29,8 @@ const SETS_MAX: usize = 16;
 #[derive(Clone, Debug)]
 pub(super) struct Clients {
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
+    /// The certificates of the authorities.
+    pub(super) authorities: Vec<CertificateDer<'static>>,
     /// The newest revocation list of each authority.
     lists: Vec<CrlInfo>,
     /// Authorities without one, although others have one.
@@ -42,7 +44,13 @@ impl Clients {
     pub(super) fn read(paths: &TlsPaths, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
         let Some((path, demand)) = &paths.clients else {
             let verifier = WebPkiClientVerifier::no_client_auth();
-            return Ok(Self { verifier, lists: Vec::new(), without_list: Vec::new(), unsupported: Vec::new() });
+            return Ok(Self {
+                verifier,
+                authorities: Vec::new(),
+                lists: Vec::new(),
+                without_list: Vec::new(),
+                unsupported: Vec::new(),
+            });
         };
         let found = contents(path, "certificate", |contents| !contents.certificates.is_empty())?;
         let mut lists = found.revocation_lists;
@@ -93,7 +101,7 @@ impl Clients {
         });
         let unsupported = unsupported.collect();
         let verifier = Arc::new(Verifier { first, more, trusted: certificates.to_vec() });
-        Ok(Self { verifier, lists: heads, without_list, unsupported })
+        Ok(Self { verifier, authorities: certificates.to_vec(), lists: heads, without_list, unsupported })
     }
 
     /// Who gets in although an authority may have revoked the certificate: each a whole sentence.
@@ -103,7 +111,7 @@ impl Clients {
             let ends = list.ends.filter(|ends| ends.to_system_time() < now)?;
             Some(format!(
                 "the revocation list of the authority {} ran out at {ends}: what it revokes stays revoked, but get the \
-                 next one, then run systemctl reload distrilock",
+                 next one, then run systemctl reload distrilock, or send SIGHUP",
                 list.name
             ))
         });

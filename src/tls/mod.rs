@@ -3,48 +3,60 @@
 //!
 //! Certificates are read at start and whenever the daemon is told to reload. One that cannot be
 //! used never replaces one that can.
+//!
+//! `expiry` announces the ends of certificates, and `seen_clients` remembers those of clients.
 
 mod certificate;
 mod clients;
 mod error;
+mod expiry;
 mod file;
 mod name;
 mod paths;
 mod revocation;
+mod seen_clients;
 
 use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
 
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{CipherSuite, RootCertStore, ServerConfig};
 
-use crate::base::pem;
+use crate::base::host::host_name;
 use crate::base::sync::locked;
+use crate::base::{pem, spawn};
+use crate::daemon::storage::daemon_dir::DaemonDir;
 use crate::settings::{ClientCertificates, Settings};
 use crate::systemd::ids;
 pub(crate) use certificate::Validity;
 use clients::Clients;
 pub(crate) use error::TlsError;
+pub(crate) use expiry::{Expiry, RenewalNotice, WARN_BEFORE};
+use expiry::{Role, folder_of_authority, is_announced, is_forgotten};
 use file::{contents, text_of};
-pub(crate) use name::hosts_of;
-pub(crate) use name::name_of;
+use name::names_as_issuer;
+pub(crate) use name::{hosts_of, name_of, public_key_of};
 pub(crate) use paths::{DEFAULT_FOLDER, TlsPaths};
 pub(crate) use revocation::{revoked_by, serial_of};
+use seen_clients::SeenClients;
 
-/// How long before its end a certificate is worth a warning: those that are renewed by themselves
-/// are new by then.
-pub(crate) const WARN_BEFORE: Duration = Duration::from_secs(14 * 24 * 3600);
+/// How often a daemon reads which certificates the other daemons of its directory have seen.
+const SYNC_EVERY: Duration = Duration::from_secs(600);
 
 /// What TLS connections are made with.
 #[derive(Debug)]
 pub(crate) struct Tls {
     loaded: Mutex<Loaded>,
+    seen: SeenClients,
+    /// The thread that writes `seen` to the lock directory.
+    recorder: OnceLock<Thread>,
 }
 
 #[derive(Clone, Debug)]
@@ -52,7 +64,15 @@ struct Loaded {
     paths: TlsPaths,
     streams: Arc<ServerConfig>,
     websockets: Arc<ServerConfig>,
+    /// The daemon's certificate.
+    own: CertificateDer<'static>,
     validity: Validity,
+    /// That of its authority, if the daemon has the authority's certificate.
+    own_authority: Option<Validity>,
+    /// The ends of all authorities that the daemon knows.
+    authorities: Vec<Expiry>,
+    /// Where `distrilock cert` keeps the authority, if it does.
+    folder: Option<PathBuf>,
     clients: Clients,
 }
 
@@ -63,7 +83,8 @@ impl Tls {
     /// # Errors
     /// If it is not there or cannot be used.
     pub(crate) fn load(settings: &Settings) -> Result<Self, TlsError> {
-        Ok(Self { loaded: Mutex::new(Loaded::read(&TlsPaths::of(settings)?)?) })
+        let loaded = Mutex::new(Loaded::read(&TlsPaths::of(settings)?)?);
+        Ok(Self { loaded, seen: SeenClients::default(), recorder: OnceLock::new() })
     }
 
     /// Reads everything anew, for the connections to come: also authorities of clients that were
@@ -78,8 +99,88 @@ impl Tls {
         if loaded.validity.left().is_none() {
             return Err(TlsError::RunOut { path: paths.certificate, validity: loaded.validity });
         }
+        let verifier = Arc::clone(&loaded.clients.verifier);
         *locked(&self.loaded) = loaded;
+        self.seen.check_again(&*verifier);
+        self.wake_recorder();
         Ok(())
+    }
+
+    /// Reads which certificates clients have connected with, and keeps that file up to date from
+    /// now on. A failure is only logged, since the file merely serves warnings.
+    pub(crate) fn remember_clients(self: &Arc<Self>, dir: DaemonDir) {
+        let mut has_failed = self.sync_clients(&dir, false);
+        if !self.seen.expiries(is_announced).is_empty() {
+            self.log_renewal_notice();
+        }
+        let tls = Arc::clone(self);
+        let record = move || {
+            loop {
+                thread::park_timeout(SYNC_EVERY);
+                let began = Instant::now();
+                has_failed = tls.sync_clients(&dir, has_failed);
+                // Clients that keep changing certificates get a tenth of this thread's time.
+                thread::sleep(began.elapsed() * 9);
+            }
+        };
+        match spawn::thread("certificates", record) {
+            Ok(recorder) => self.recorder.set(recorder).expect("the daemon starts only once"),
+            Err(error) => tracing::warn!("the certificates of clients will be forgotten at a restart: {error}"),
+        }
+    }
+
+    /// Returns whether it has failed. It logs that, unless the previous attempt has failed too.
+    fn sync_clients(&self, dir: &DaemonDir, has_failed: bool) -> bool {
+        let verifier = Arc::clone(&locked(&self.loaded).clients.verifier);
+        let Err(error) = self.seen.sync(dir, &*verifier) else { return false };
+        if !has_failed {
+            tracing::warn!("cannot keep the certificates of clients in {}: {error}", dir.path.display());
+        }
+        true
+    }
+
+    fn wake_recorder(&self) {
+        if let Some(recorder) = self.recorder.get() {
+            recorder.unpark();
+        }
+    }
+
+    /// Notes the chain of certificates with which the client `name` has been admitted.
+    pub(crate) fn note_client(&self, name: &str, chain: &[CertificateDer<'static>]) {
+        // A program of this host may show the daemon's certificate, which is announced anyway.
+        if chain.first() == Some(&locked(&self.loaded).own) {
+            return;
+        }
+        if self.seen.note(name, chain) {
+            self.wake_recorder();
+        }
+    }
+
+    /// The ends of the daemon's certificate, of the authorities' and of the clients'.
+    pub(crate) fn expiries(&self) -> Vec<Expiry> {
+        self.expiries_where(|validity| !is_forgotten(validity))
+    }
+
+    /// Which certificates expire soon, or have done so lately.
+    pub(crate) fn renewal_notice(&self) -> Option<RenewalNotice> {
+        let announced = self.expiries_where(is_announced);
+        RenewalNotice::of(announced, locked(&self.loaded).folder.as_deref())
+    }
+
+    fn expiries_where(&self, is_wanted: fn(Validity) -> bool) -> Vec<Expiry> {
+        let mut all = self.seen.expiries(is_wanted);
+        let loaded = locked(&self.loaded);
+        all.extend(loaded.authorities.iter().filter(|expiry| is_wanted(expiry.validity)).cloned());
+        if is_wanted(loaded.validity) {
+            all.push(Expiry { role: Role::Daemon, name: host_name(), validity: loaded.validity });
+        }
+        all
+    }
+
+    fn log_renewal_notice(&self) {
+        if let Some(RenewalNotice { details, remedy }) = self.renewal_notice() {
+            tracing::warn!(MESSAGE_ID = ids::CERTIFICATE_UNFIT, "certificates need renewal: {details}; {remedy}");
+        }
     }
 
     /// What a connection that speaks lines is made with.
@@ -112,7 +213,8 @@ impl Tls {
     /// Logs until when the certificate is valid, as a warning if that is soon. With `only_warn`, it
     /// logs nothing otherwise.
     pub(crate) fn log_validity(&self, only_warn: bool) {
-        let Loaded { paths, validity, clients, .. } = locked(&self.loaded).clone();
+        let Loaded { paths, validity, own_authority, clients, .. } = locked(&self.loaded).clone();
+        self.log_renewal_notice();
         for remark in clients.remarks(only_warn) {
             tracing::warn!("{remark}");
         }
@@ -125,16 +227,25 @@ impl Tls {
             None => tracing::error!(
                 MESSAGE_ID = ids::CERTIFICATE_UNFIT,
                 "the certificate {path} ran out at {validity}, and clients refuse it: replace it, then run systemctl \
-                 reload distrilock"
+                 reload distrilock, or send SIGHUP"
             ),
             Some(left) if left < WARN_BEFORE => tracing::warn!(
                 MESSAGE_ID = ids::CERTIFICATE_UNFIT,
-                "the certificate {path} runs out at {validity}: replace it, then run systemctl reload distrilock"
+                "the certificate {path} runs out at {validity}: replace it, then run systemctl reload distrilock, or \
+                 send SIGHUP"
             ),
-            Some(_) if !only_warn => tracing::info!("the certificate {path} is valid until {validity}"),
+            Some(_) if !only_warn => {
+                tracing::info!("the certificate {path} is valid until {}", validity.within(own_authority))
+            }
             Some(_) => {}
         }
     }
+}
+
+/// How long the daemon's certificate is valid, and its authority's if that is at hand.
+pub(crate) struct Examined {
+    pub(crate) validity: Validity,
+    pub(crate) authority: Option<Validity>,
 }
 
 /// Examines the certificate that the settings mean, for people. Returns `None` if there is none,
@@ -142,12 +253,14 @@ impl Tls {
 ///
 /// # Errors
 /// Why a daemon cannot use it.
-pub(crate) fn examine(settings: &Settings) -> Option<Result<Validity, TlsError>> {
+pub(crate) fn examine(settings: &Settings) -> Option<Result<Examined, TlsError>> {
     let examined = TlsPaths::of(settings).and_then(|paths| match Loaded::read(&paths) {
         Err(TlsError::Read { error, .. }) if error.kind() == io::ErrorKind::PermissionDenied => {
-            validity_of(&certificates(&paths.certificate)?, &paths.certificate)
+            let chain = certificates(&paths.certificate)?;
+            let authority = validity_of_authority(&chain, &authorities_beside(&paths));
+            Ok(Examined { validity: validity_of(&chain, &paths.certificate)?, authority })
         }
-        loaded => loaded.map(|loaded| loaded.validity),
+        loaded => loaded.map(|loaded| Examined { validity: loaded.validity, authority: loaded.own_authority }),
     });
     match examined {
         Err(TlsError::NoCertificate { .. }) if settings.tls_cert.is_none() => None,
@@ -166,11 +279,40 @@ pub(crate) fn explained(error: &rustls::Error) -> String {
 /// certificate.
 #[must_use]
 pub(crate) fn is_signed_by(certificate: &CertificateDer<'_>, authority: CertificateDer<'_>) -> bool {
+    is_signed_at(certificate, authority, UnixTime::now())
+}
+
+/// The same for a certificate that may have expired.
+#[must_use]
+pub(crate) fn was_signed_by(certificate: &CertificateDer<'_>, authority: CertificateDer<'_>) -> bool {
+    let Some(validity) = Validity::of(certificate) else { return false };
+    is_signed_at(certificate, authority, UnixTime::since_unix_epoch(validity.end_since_1970()))
+}
+
+fn is_signed_at(certificate: &CertificateDer<'_>, authority: CertificateDer<'_>, moment: UnixTime) -> bool {
     let mut authorities = RootCertStore::empty();
     let verifier = authorities.add(authority.into_owned()).ok().and_then(|()| {
         WebPkiClientVerifier::builder_with_provider(authorities.into(), Arc::new(provider())).build().ok()
     });
-    verifier.is_some_and(|verifier| verifier.verify_client_cert(certificate, &[], UnixTime::now()).is_ok())
+    verifier.is_some_and(|verifier| verifier.verify_client_cert(certificate, &[], moment).is_ok())
+}
+
+/// How long the authority of a chain is valid, if it is among `authorities`. Of several
+/// certificates of that authority, the latest counts.
+pub(crate) fn validity_of_authority(
+    chain: &[CertificateDer<'_>],
+    authorities: &[CertificateDer<'_>],
+) -> Option<Validity> {
+    let last = chain.last()?;
+    let issuers = authorities.iter().filter(|authority| names_as_issuer(last, authority));
+    issuers.filter_map(Validity::of).max_by_key(Validity::end)
+}
+
+/// The authority that `distrilock cert` keeps beside the daemon's files. A daemon that asks for no
+/// certificates does not need it, so an unusable file counts as none.
+fn authorities_beside(paths: &TlsPaths) -> Vec<CertificateDer<'static>> {
+    let Some(folder) = folder_of_authority(paths) else { return Vec::new() };
+    certificates(&folder.join("ca.pem")).unwrap_or_default()
 }
 
 impl Loaded {
@@ -184,6 +326,11 @@ impl Loaded {
         let validity = validity_of(&chain, &paths.certificate)?;
         let provider = Arc::new(provider());
         let clients = Clients::read(paths, &provider)?;
+        let own = chain[0].clone();
+        let known = if paths.clients.is_some() { clients.authorities.clone() } else { authorities_beside(paths) };
+        let own_authority = validity_of_authority(&chain, &known);
+        let authorities = Expiry::of_authorities(chain[1..].iter().chain(&known));
+        let folder = folder_of_authority(paths);
         let unfit = |error| {
             let (certificate, key) = (paths.certificate.clone(), paths.key.clone());
             TlsError::Unfit { certificate, key, why: pem::about_key(&der, &error) }
@@ -206,7 +353,7 @@ impl Loaded {
         streams.alpn_protocols = vec![b"distrilock".to_vec()];
         websockets.alpn_protocols = vec![b"http/1.1".to_vec()];
         let (paths, streams, websockets) = (paths.clone(), streams.into(), websockets.into());
-        Ok(Self { paths, streams, websockets, validity, clients })
+        Ok(Self { paths, streams, websockets, own, validity, own_authority, authorities, folder, clients })
     }
 }
 

@@ -69,12 +69,23 @@ pub(super) fn subject_of<'a>(certificate: &'a CertificateDer<'_>) -> Option<Elem
     fields.elements().filter(|field| field.tag != VERSION).nth(4).filter(|field| field.tag == SEQUENCE)
 }
 
-/// Whether a certificate names itself as its authority: the third field is its issuer. Nobody else
-/// can revoke such a certificate.
-pub(super) fn is_self_issued(certificate: &CertificateDer<'_>) -> bool {
+/// The public key in a certificate: the sixth field, as a `SubjectPublicKeyInfo` in DER.
+pub(crate) fn public_key_of<'a>(certificate: &'a CertificateDer<'_>) -> Option<&'a [u8]> {
+    let fields = signed_part(certificate)?;
+    Some(fields.elements().filter(|field| field.tag != VERSION).nth(5)?.whole)
+}
+
+/// Whether a certificate names the owner of the other one as its authority: the third field is its
+/// issuer. This checks no signature.
+pub(super) fn names_as_issuer(certificate: &CertificateDer<'_>, authority: &CertificateDer<'_>) -> bool {
     let issuer =
         signed_part(certificate).and_then(|fields| fields.elements().filter(|field| field.tag != VERSION).nth(2));
-    issuer.is_some_and(|issuer| subject_of(certificate).is_some_and(|subject| subject.whole == issuer.whole))
+    issuer.is_some_and(|issuer| subject_of(authority).is_some_and(|subject| subject.whole == issuer.whole))
+}
+
+/// Whether a certificate names itself as its authority. Nobody else can revoke such a certificate.
+pub(super) fn is_self_issued(certificate: &CertificateDer<'_>) -> bool {
+    names_as_issuer(certificate, certificate)
 }
 
 fn alternative_names(fields: Element<'_>) -> Option<Vec<Element<'_>>> {

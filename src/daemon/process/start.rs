@@ -121,6 +121,9 @@ impl Daemon {
         notifier.while_starting(|| shared.settings_store.read());
         // A directory without settings has no pools, and the engine has to know that as well.
         shared.locks.set_pools(&shared.locks.name_settings.current());
+        if let Some(tls) = shared.tls.get() {
+            notifier.while_starting(|| tls.remember_clients(shared.locks.storage.files.dir.clone()));
+        }
         if let Ok(id) = shared.locks.storage.files.shared_id() {
             shared.locks.storage.shared_id.set(id).expect("the daemon starts only once");
         }

@@ -113,7 +113,8 @@ impl Handshakes {
         is_http: bool,
     ) -> Result<Accepted, HandshakeError> {
         let config = if is_http { self.tls.for_websockets() } else { self.tls.for_streams() };
-        let handshake = timeout(Duration::from_secs(HANDSHAKE_SECONDS_MAX), shake_hands(socket, config, is_http));
+        let handshake =
+            timeout(Duration::from_secs(HANDSHAKE_SECONDS_MAX), shake_hands(&self.tls, socket, config, is_http));
         tokio::select! {
             biased;
             () = slot.lost() => Err(HandshakeError::GaveWay),
@@ -123,6 +124,7 @@ impl Handshakes {
 }
 
 async fn shake_hands(
+    tls: &Tls,
     socket: std::net::TcpStream,
     config: Arc<ServerConfig>,
     is_http: bool,
@@ -157,7 +159,11 @@ async fn shake_hands(
         }
         read_record(&socket, &mut record).await?;
     }
-    let name = connection.peer_certificates().and_then(<[_]>::first).and_then(name_of);
+    let chain = connection.peer_certificates().unwrap_or_default();
+    let name = chain.first().and_then(name_of);
+    if let Some(name) = &name {
+        tls.note_client(&name.text, chain);
+    }
     let (name, is_host) = name.map_or((None, false), |name| (Some(name.text), name.is_of_host));
     let identity = Identity::of_tls_peer(is_local(&socket), name, is_host);
     let layer = Layer::new(identity, connection, &socket)?;

@@ -89,6 +89,9 @@ problems! {
     AccessRules "access_rules" Degraded
         "the access rules could not be reloaded, so their changes are not in force"
         "correct the file, then reload the daemon (systemctl reload distrilock, or SIGHUP)",
+    MissingToken "missing_token" Degraded
+        "the access rules name a token that they do not have"
+        "remove it from that line, or restore the token, and reload the daemon",
     TlsReload "tls_reload" Degraded
         "the TLS files could not be reloaded, so new certificates and revocations are not in force"
         "correct them, then reload the daemon (systemctl reload distrilock, or SIGHUP)",
@@ -98,6 +101,9 @@ problems! {
     Certificate "certificate" Degraded
         "clients refuse the daemon's certificate"
         "check this host's clock, or replace the certificate and reload the daemon (systemctl reload distrilock, or SIGHUP)",
+    CertificateExpiry "certificate_expiry" Degraded
+        "certificates need renewal"
+        "ask the administrator of the daemon, whose status names them",
     Fences "fences" Degraded
         "requests for a fence are refused"
         "after the repair, the next fence of a new lock clears this",

@@ -154,6 +154,7 @@ pub(super) async fn page(site: &Site, format: Format, pool: DescriptorPool) -> R
     families.extend(requests(&site.shared));
     families.extend(storage(&site.shared, &health));
     families.extend(troubles(&site.shared));
+    families.push(certificates(&site.shared));
     families.extend(daemon(site, &health));
     families.push(problems(&Diagnosis::of(&site.shared, &health, pool == DescriptorPool::Reserve)));
     let mut registry = Registry::with_prefix("distrilock");
@@ -350,6 +351,16 @@ fn problems(diagnosis: &Diagnosis) -> Family {
         "1 while the daemon has this problem, 0 if not",
         Problem::ALL.iter().map(sample).collect(),
     )
+}
+
+/// When the certificates of the daemon, of the authorities and of clients expire.
+fn certificates(shared: &Shared) -> Family {
+    let mut samples = Vec::new();
+    for expiry in shared.tls.get().map(|tls| tls.expiries()).unwrap_or_default() {
+        let labels = vec![("role", expiry.role.word().to_owned()), ("name", expiry.name)];
+        samples.push((labels, expiry.validity.end_since_1970().as_secs_f64()));
+    }
+    Family::gauges("certificate_expiry_timestamp_seconds", "When a certificate expires", samples)
 }
 
 /// What went wrong.

@@ -31,6 +31,7 @@
 //!   appends to it (`history`). A daemon creates one when a hold or a wait has lasted a second.
 //! - [`SEQUENCES`]`/NAME.seq`: the highest sequence number with which a name was granted, and
 //!   [`ARRIVALS`]: when the last granted requests that replace others came (`sequence`).
+//! - [`CERTIFICATES`]: the certificate with which each client last connected (`tls`).
 //! - `FOLDER`[`TALLY_SUFFIX`]: how many files one of those directories has, if many (`tally`).
 //! - [`CLOCK_PREFIX`]`UUID`: exists for a moment, to read the file server's clock
 //!   ([`DaemonDir::time`]).
@@ -125,6 +126,9 @@ pub(super) const TALLY_SUFFIX: &str = ".count";
 
 /// The table of granted requests that replace others.
 pub(crate) const ARRIVALS: &str = "arrivals";
+
+/// The certificates with which clients have connected.
+pub(crate) const CERTIFICATES: &str = "certificates";
 
 /// The prefix of presence files.
 pub(crate) const PRESENCE_PREFIX: &str = "node-";

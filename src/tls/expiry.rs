@@ -1,0 +1,137 @@
+//! When the certificates that a daemon depends on expire, and the notice that asks for their
+//! renewal (docs/internals/decisions/0056).
+
+use std::collections::BTreeMap;
+use std::path::{self, Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use rustls::pki_types::CertificateDer;
+
+use super::certificate::Validity;
+use super::paths::{DEFAULT_FOLDER, TlsPaths};
+use super::revocation::authority_of;
+use crate::base::host::host_name;
+use crate::limits::CERTIFICATES_MAX;
+use distrilock_client::shell;
+
+/// How long before its end a certificate is announced.
+pub(crate) const WARN_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// How long it stays announced afterwards. If nobody has missed it by then, it is no longer used.
+const WARN_AFTER: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// How many certificates a notice names, so that it fits into the details of a problem.
+const NAMED_MAX: usize = 8;
+
+/// Whose certificate it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Daemon,
+    Authority,
+    Client,
+}
+
+impl Role {
+    /// Its name in the metrics.
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Daemon => "daemon",
+            Self::Authority => "authority",
+            Self::Client => "client",
+        }
+    }
+}
+
+/// The end of one certificate.
+#[derive(Clone, Debug)]
+pub(crate) struct Expiry {
+    pub(crate) role: Role,
+    pub(crate) name: String,
+    pub(crate) validity: Validity,
+}
+
+impl Expiry {
+    /// The ends of these authorities, the earliest first. An authority may be listed both before
+    /// and after its renewal, so its latest certificate counts.
+    pub(super) fn of_authorities<'a>(certificates: impl IntoIterator<Item = &'a CertificateDer<'static>>) -> Vec<Self> {
+        let mut by_name: BTreeMap<String, Validity> = BTreeMap::new();
+        for certificate in certificates {
+            if let Some((_, name)) = authority_of(certificate)
+                && let Some(validity) = Validity::of(certificate)
+                && !is_forgotten(validity)
+                && by_name.get(&name).is_none_or(|known| known.end() < validity.end())
+            {
+                by_name.insert(name, validity);
+            }
+        }
+        let mut all: Vec<Self> =
+            by_name.into_iter().map(|(name, validity)| Self { role: Role::Authority, name, validity }).collect();
+        all.sort_by_key(|expiry| expiry.validity.end());
+        all.truncate(CERTIFICATES_MAX);
+        all
+    }
+
+    fn in_words(&self) -> String {
+        let tense = if self.validity.left().is_some() { "expires" } else { "expired" };
+        let Self { name, validity, .. } = self;
+        match self.role {
+            Role::Daemon => format!("the daemon's {tense} at {validity}"),
+            Role::Authority => format!("the authority's ({name}) {tense} at {validity}"),
+            Role::Client => format!("that of {name} {tense} at {validity}"),
+        }
+    }
+}
+
+/// Whether a certificate expires soon, or has done so lately.
+pub(super) fn is_announced(validity: Validity) -> bool {
+    validity.end() < SystemTime::now() + WARN_BEFORE && !is_forgotten(validity)
+}
+
+/// Whether a certificate expired so long ago that it no longer matters.
+pub(super) fn is_forgotten(validity: Validity) -> bool {
+    validity.end() + WARN_AFTER < SystemTime::now()
+}
+
+/// Which certificates need renewal, and how to renew them.
+#[derive(Clone, Debug)]
+pub(crate) struct RenewalNotice {
+    pub(crate) details: String,
+    pub(crate) remedy: String,
+}
+
+impl RenewalNotice {
+    /// The notice of these certificates, if there are any. `folder` is that of
+    /// [`folder_of_authority`].
+    pub(super) fn of(mut announced: Vec<Expiry>, folder: Option<&Path>) -> Option<Self> {
+        if announced.is_empty() {
+            return None;
+        }
+        announced.sort_by_key(|expiry| expiry.validity.end());
+        let mut parts: Vec<String> = announced.iter().take(NAMED_MAX).map(Expiry::in_words).collect();
+        if announced.len() > NAMED_MAX {
+            parts.push(format!("and {} more", announced.len() - NAMED_MAX));
+        }
+        let remedy = match folder {
+            Some(folder) => {
+                let folder = folder.to_string_lossy();
+                let folder = shell::word(&folder);
+                let host = host_name();
+                format!(
+                    "on {host}, run distrilock cert renew {folder}; for a host that has left, run distrilock cert \
+                     retire {folder} NAME"
+                )
+            }
+            None => "get new ones from their authority, install them, and reload the daemon".to_owned(),
+        };
+        Some(Self { details: parts.join(", "), remedy })
+    }
+}
+
+/// The folder in which `distrilock cert` keeps the authority of the daemon's files, if it does.
+pub(super) fn folder_of_authority(paths: &TlsPaths) -> Option<PathBuf> {
+    let file = paths.clients.as_ref().map_or(&paths.certificate, |(authorities, _)| authorities);
+    // systemd's credentials are copies, which the shipped drop-in takes from the default folder.
+    let is_credential = file.ends_with("tls-client-ca") || file.ends_with("tls-cert");
+    let folder = if is_credential { DEFAULT_FOLDER.into() } else { path::absolute(file).ok()?.parent()?.to_owned() };
+    if folder.join("ca.key").exists() { Some(folder) } else { None }
+}
