@@ -96,4 +96,4 @@ pub use text::shell;
 pub use time::silence;
 #[cfg(feature = "tls")]
 #[doc(hidden)]
-pub use tls::{certificate, der, pem};
+pub use tls::{certificate, der, handshake, pem};

@@ -308,6 +308,15 @@ impl Builder {
         self
     }
 
+    /// Calls `observer` after each TLS handshake. Not part of the library's interface: the command
+    /// warns of certificates that expire.
+    #[cfg(feature = "tls")]
+    #[doc(hidden)]
+    pub fn observing_handshakes(mut self, observer: crate::tls::handshake::Observer) -> Self {
+        self.tls.observer = Some(observer);
+        self
+    }
+
     /// How long each server has to answer, from the first packet to the reply to the hello: 10 s by
     /// default. See [`Builder`] for an example.
     pub fn connect_within(mut self, time: Duration) -> Self {

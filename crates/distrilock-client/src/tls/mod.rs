@@ -5,6 +5,8 @@ mod binary;
 pub mod certificate;
 #[doc(hidden)]
 pub mod der;
+#[doc(hidden)]
+pub mod handshake;
 mod own_authority;
 #[doc(hidden)]
 pub mod pem;
@@ -27,6 +29,7 @@ use tokio_rustls::client::TlsStream;
 use crate::connect::address::host_and_port_of;
 
 use crate::error::{DisconnectedError, ServerError, shown};
+use handshake::{Certificates, Observer};
 use own_authority::Verifier;
 use pem::PemError;
 
@@ -37,6 +40,7 @@ pub(crate) struct TlsFiles {
     pub(crate) authorities: Option<PathBuf>,
     /// This client's certificate, and its key.
     pub(crate) own: Option<(PathBuf, PathBuf)>,
+    pub(crate) observer: Option<Observer>,
 }
 
 impl TlsFiles {
@@ -54,10 +58,21 @@ impl TlsFiles {
         let name = name.split('%').next().unwrap_or(name).to_owned();
         let name = ServerName::try_from(name).map_err(|error| failed(error.to_string()))?;
         let stream = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
-        stream.map(Box::new).map_err(|error| match explain(&error) {
+        let stream = stream.map_err(|error| match explain(&error) {
             Some(what) => failed(what),
             None => ServerError::Io(error),
-        })
+        })?;
+        self.show_to_observer(stream.get_ref().1.peer_certificates().unwrap_or_default());
+        Ok(Box::new(stream))
+    }
+
+    fn show_to_observer(&self, server: &[CertificateDer<'static>]) {
+        let Some(Observer(observe)) = &self.observer else { return };
+        // The handshake has just read these files, and has reported what is wrong with them.
+        let read = |path: Option<&PathBuf>| path.and_then(|path| certificates(path).ok()).unwrap_or_default();
+        let own = read(self.own.as_ref().map(|(certificate, _)| certificate));
+        let trusted = read(self.authorities.as_ref());
+        observe(&Certificates { own: &own, server, trusted: &trusted });
     }
 
     fn config(&self, protocol: &str) -> Result<ClientConfig, ServerError> {

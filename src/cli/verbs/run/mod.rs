@@ -31,6 +31,7 @@
 //! - `once` is `--once-per`: whether CMD is due, and the record of its run. `skip` is
 //!   `--skip-if-busy`. Both say so if a job that was not skipped could not run (`blocked`).
 //!   `other_host` leaves a trace of a run that is not for this host.
+//! - `certificate_warning` makes a scheduled run say that a certificate is about to expire.
 //! - `inner_runs` describes the run to those under it that have lost their environment.
 //! - `job_status` tells the daemon how CMD has ended, and `background` what it has left behind.
 //! - `ci` is `--ci`: two more processes above the launcher, with `runner` and `step_link`.
@@ -40,6 +41,7 @@
 
 mod background;
 mod blocked;
+mod certificate_warning;
 mod children;
 mod ci;
 mod connection_copy;

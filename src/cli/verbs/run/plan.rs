@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
+use super::certificate_warning;
 use super::runner::note::build_note;
 use crate::cli::lock::plan::LockPlan;
 use crate::cli::options::usage_error::UsageError;
@@ -51,6 +52,7 @@ impl<'a> RunPlan<'a> {
     pub(super) fn locks(&self, builder: Builder) -> LockPlan<'a> {
         let command = self.words.join(OsStr::new(" "));
         let shown = (!self.options.no_argv).then(|| command.to_string_lossy());
+        let builder = certificate_warning::add_to(builder, self.options);
         let mut plan = LockPlan::new(&self.options.acquire, self.servers, builder, shown.as_deref());
         if self.options.ci && self.options.acquire.note.is_none() {
             plan.introduction.note = build_note();

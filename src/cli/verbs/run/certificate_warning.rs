@@ -1,0 +1,71 @@
+//! A scheduled run warns of a certificate that is about to expire. Cron mails the line, which is
+//! the only notice that reaches a site without monitoring.
+
+use std::sync::{Arc, Once};
+use std::time::Duration;
+
+use rustls::pki_types::CertificateDer;
+
+use crate::cli::options::RunOptions;
+use crate::cli::options::period::{CalendarUnit, Period};
+use crate::cli::text::output::message;
+use crate::tls::{self, Validity};
+use distrilock_client::Builder;
+use distrilock_client::handshake::{Certificates, Observer};
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// A daily job may have a period of somewhat less than a day. More frequent jobs would flood the
+/// mailbox.
+const DAILY_FROM: Duration = Duration::from_secs(20 * 3600);
+
+/// Makes the connections of a daily or rarer job warn, once in this process.
+pub(super) fn add_to(builder: Builder, options: &RunOptions) -> Builder {
+    static WARNED: Once = Once::new();
+    let Some(notice) = options.once().and_then(|(_, period)| notice_for(period)) else { return builder };
+    builder.observing_handshakes(Observer(Arc::new(move |certificates: &Certificates<'_>| {
+        if let Some(warning) = warning(certificates, notice) {
+            WARNED.call_once(|| message(&warning));
+        }
+    })))
+}
+
+/// How long before an end a job with this period warns: a week, or up to a month if it may not run
+/// in that week.
+fn notice_for(period: &Period) -> Option<Duration> {
+    let length = match period {
+        Period::Time(time) => *time,
+        Period::Calendar(CalendarUnit::Hour, _) => return None,
+        Period::Calendar(CalendarUnit::Day, _) => DAY,
+        Period::Calendar(CalendarUnit::Week, _) => 7 * DAY,
+        Period::Calendar(CalendarUnit::Month, _) => 31 * DAY,
+    };
+    if length < DAILY_FROM { None } else { Some(length.clamp(7 * DAY, 31 * DAY)) }
+}
+
+fn warning(certificates: &Certificates<'_>, notice: Duration) -> Option<String> {
+    let first = |chain: &[CertificateDer<'_>]| chain.first().and_then(Validity::of);
+    let all = [
+        ("this host's certificate", first(certificates.own)),
+        ("the daemon's certificate", first(certificates.server)),
+        ("this host's copy of the authority", tls::validity_of_authority(certificates.server, certificates.trusted)),
+    ];
+    let mut ends = Vec::new();
+    for (what, validity) in all {
+        let Some(validity) = validity else { continue };
+        match validity.left() {
+            None => ends.push(format!("{what} expired at {validity}")),
+            Some(left) if left <= notice => ends.push(format!("{what} expires at {validity}")),
+            Some(_) => {}
+        }
+    }
+    if ends.is_empty() {
+        return None;
+    }
+    let ends = ends.join(", ");
+    Some(format!(
+        "warning: {ends}; on the daemon's host, run distrilock cert renew DIR (DIR has ca.key, usually {}), or ask your \
+         authority",
+        tls::DEFAULT_FOLDER
+    ))
+}
