@@ -148,7 +148,8 @@ impl Lab<'_> {
         let as_user = |line: &str| must(self.hosts[0], &format!("runuser -l anna -c '{line}'"));
         let output = as_user("distrilock token host2 --daemon host1 --tls-dir tls");
         let commands: Vec<&str> = output.lines().filter_map(|line| line.strip_prefix("    ")).collect();
-        let [serve, copy] = commands[..] else { panic!("other steps: {output}") };
+        let [prepare, serve, copy] = commands[..] else { panic!("other steps: {output}") };
+        as_user(prepare);
         must(self.hosts[0], &format!("systemd-run --unit=anna -p Type=notify -p User=anna {serve}"));
         as_user(copy);
         let output = as_user("ssh host2 distrilock run x -- stat -c %a .config/distrilock/token");

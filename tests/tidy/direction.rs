@@ -254,8 +254,9 @@ const FILE_PLACES: [&str; 3] =
 const MARKER: &str = "cli/verbs/lock/detached/descriptor/marker.rs";
 
 /// What uses such a word elsewhere, by the file's end, and why.
-const FILE_WORDS_ELSEWHERE: [(&str, &str, &str); 19] = [
+const FILE_WORDS_ELSEWHERE: [(&str, &str, &str); 20] = [
     ("cli/verbs/cert/files.rs", "flock", "locks the folder in which it makes the files of clients"),
+    ("cli/verbs/cert/files.rs", "remove_file", "removes a credential that a client no longer has"),
     ("cli/verbs/fence.rs", "fcntl", "where nix has the type for flock(2), which locks the records of fences"),
     ("cli/verbs/help.rs", "flock", "names a section of the manual"),
     (MARKER, "fcntl", "marks a script's descriptor, so that the kernel shows who has it"),

@@ -35,6 +35,7 @@ use clap::{Args, Parser, Subcommand};
 
 use super::status;
 use crate::base::human_values;
+use crate::tls::DEFAULT_FOLDER;
 use distrilock_client::{ConfigError, Server, shell};
 use names::{NamePattern, Names};
 
@@ -456,6 +457,28 @@ pub(super) enum CertVerb {
         /// The client
         name: String,
     },
+    /// Show who is admitted by a certificate or a token, until when, and who is revoked
+    List {
+        /// The authority's folder
+        #[arg(value_name = "DIR", default_value = DEFAULT_FOLDER)]
+        directory: PathBuf,
+    },
+    /// Renew the authority and all its certificates that are not revoked, and print the next
+    /// steps. The keys stay, so old and new files work together, and jobs continue
+    Renew {
+        /// The authority's folder
+        #[arg(value_name = "DIR", default_value = DEFAULT_FOLDER)]
+        directory: PathBuf,
+    },
+    /// Shut a host out: revoke its certificates and its token, whichever it has
+    Retire {
+        /// The authority's folder
+        #[arg(value_name = "DIR")]
+        directory: PathBuf,
+
+        /// The host
+        name: String,
+    },
 }
 
 /// What to do with access rules.
@@ -494,9 +517,15 @@ pub(super) enum AccessVerb {
 
 /// The options of `token`.
 #[derive(Args, Debug)]
+#[command(subcommand_negates_reqs = true, args_conflicts_with_subcommands = true)]
 pub(super) struct TokenOptions {
-    /// What the access rules call it, as in ci; it has the characters of lock names
-    pub(super) name: String,
+    #[command(subcommand)]
+    pub(super) verb: Option<TokenVerb>,
+
+    /// What the access rules call it, as in ci; it has the characters of lock names. To call it
+    /// revoke, put -- before that
+    #[arg(required = true)]
+    pub(super) name: Option<String>,
 
     /// Make all that the host NAME needs to use the daemon on this host, which it reaches as HOST,
     /// and print the next steps in place of the token. This includes the access rule and, if it is
@@ -508,6 +537,25 @@ pub(super) struct TokenOptions {
     /// /etc/distrilock/tls, with the rules in /etc/distrilock/access.toml
     #[arg(long, value_name = "DIR", requires = "daemon")]
     pub(super) tls_dir: Option<PathBuf>,
+}
+
+/// What to do with a token, other than making it.
+#[derive(Debug, Subcommand)]
+pub(super) enum TokenVerb {
+    /// Take a token away, by removing its hashes from the access rules
+    Revoke {
+        /// What the access rules call it
+        name: String,
+
+        /// The folder with access.toml, as it was given when the token was made. Default:
+        /// /etc/distrilock/tls, with the rules in /etc/distrilock/access.toml
+        #[arg(long, value_name = "DIR")]
+        tls_dir: Option<PathBuf>,
+
+        /// The rules, if they are in another file
+        #[arg(long, value_name = "FILE", conflicts_with = "tls_dir")]
+        access: Option<PathBuf>,
+    },
 }
 
 /// The options of `help`.

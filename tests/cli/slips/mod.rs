@@ -8,6 +8,7 @@ mod daemon;
 mod empty_variables;
 mod harness;
 mod hints;
+mod later_years;
 mod mistaken_locks;
 mod new_clients;
 mod options;

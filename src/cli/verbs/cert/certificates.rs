@@ -6,7 +6,8 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
+    PublicKeyData, RevokedCertParams, SanType, SerialNumber, SignatureAlgorithm,
 };
 
 use data_encoding::BASE64;
@@ -15,11 +16,11 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 
 use super::error::CertError;
-use super::files::{Readers, create_public_directory, read, shown, write, write_public};
+use super::files::{Readers, create_public_directory, read, typed, update_public, update_secret, write, write_public};
 use crate::base::host::host_name;
 use crate::base::pem::{self, Contents};
 use crate::cli::text::output::{escaped, message};
-use crate::tls;
+use crate::tls::{self, Validity};
 use distrilock_client::shell;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -33,6 +34,34 @@ const SIGNED_DAYS: u32 = 825;
 /// Clocks of hosts differ: certificates are valid from this long ago.
 const BEFORE: Duration = Duration::from_secs(3600);
 
+/// How the name of an authority of ours begins.
+const AUTHORITY_PREFIX: &str = "distrilock authority ";
+
+/// The length of a public key on the curve P-256, uncompressed (SEC 1, section 2.3.3).
+const P256_KEY_BYTES: usize = 65;
+
+/// The public key in a certificate that this command has made. A renewal needs no more of the key.
+struct PublicKey<'a>(&'a [u8]);
+
+impl<'a> PublicKey<'a> {
+    /// Returns `None` for any other kind of key than ours.
+    fn of(certificate: &'a CertificateDer<'_>) -> Option<Self> {
+        let info = tls::public_key_of(certificate)?;
+        let key = Self(&info[info.len().checked_sub(P256_KEY_BYTES)?..]);
+        if key.subject_public_key_info() == info { Some(key) } else { None }
+    }
+}
+
+impl PublicKeyData for PublicKey<'_> {
+    fn der_bytes(&self) -> &[u8] {
+        self.0
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        &PKCS_ECDSA_P256_SHA256
+    }
+}
+
 pub(super) fn make_authority(directory: &Path) -> Result<(), CertError> {
     let (certificate, key_file) = (directory.join("ca.pem"), directory.join("ca.key"));
     if let Some(old) = [&certificate, &key_file].into_iter().find(|path| path.exists()) {
@@ -42,27 +71,48 @@ pub(super) fn make_authority(directory: &Path) -> Result<(), CertError> {
     let key = KeyPair::generate()?;
     // Each authority has a name of its own: clients look for the one that has signed by its name.
     let number: String = key.public_key_raw().iter().rev().take(4).map(|byte| format!("{byte:02x}")).collect();
-    let mut params = valid_for(AUTHORITY_DAYS, &format!("distrilock authority {} {number}", host_name()));
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let signed = params.self_signed(&key)?;
+    let signed = params_of_authority(&format!("{AUTHORITY_PREFIX}{} {number}", host_name())).self_signed(&key)?;
     write(&key_file, &key.serialize_pem(), Readers::Nobody)?;
     write_public(&certificate, signed.pem())
 }
 
+fn params_of_authority(name: &str) -> CertificateParams {
+    let mut params = valid_for(AUTHORITY_DAYS, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
+}
+
+/// Gives the authority a new certificate with the same name and key, so that either of the two
+/// vouches for all that it has signed and will sign. Returns until when it is valid.
+pub(super) fn renew_authority(directory: &Path) -> Result<Validity, CertError> {
+    let path = directory.join("ca.pem");
+    let not_ours = || CertError::Authority(path.clone());
+    let (old, issuer) = authority(directory)?;
+    let name = tls::name_of(&old).ok_or_else(not_ours)?.text;
+    let has_key = tls::public_key_of(&old) == Some(&issuer.key().subject_public_key_info()[..]);
+    if !name.starts_with(AUTHORITY_PREFIX) || !has_key {
+        return Err(not_ours());
+    }
+    let signed = params_of_authority(&name).self_signed(issuer.key())?;
+    // The file may have other authorities as well, and comments.
+    let text = String::from_utf8_lossy(&read(&path)?).replace("\r\n", "\n");
+    let old_block = pem_of("CERTIFICATE", &old);
+    let (before, after) = text.split_once(old_block.trim_end()).ok_or_else(not_ours)?;
+    update_public(&path, format!("{before}{}{after}", signed.pem().trim_end()))?;
+    Validity::of(signed.der()).ok_or_else(not_ours)
+}
+
 /// Makes the daemon's certificate. Returns until when it is valid.
-pub(super) fn sign_host(directory: &Path, names: &[String]) -> Result<String, CertError> {
-    check_host_names(names)?;
-    let mut params = valid_for(SIGNED_DAYS, &names[0]);
-    params.subject_alt_names = CertificateParams::new(names)
-        .map_err(|_| CertError::Name(format!("{} are no names of a host", escaped(&names.join(", ")))))?
-        .subject_alt_names;
-    // Programs on that host may show it as well.
-    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    let (certificate, key) = (directory.join("cert.pem"), directory.join("key.pem"));
+pub(super) fn sign_host(directory: &Path, names: &[String]) -> Result<Validity, CertError> {
+    let params = params_of_host(names)?;
+    let (certificate, key_file) = (directory.join("cert.pem"), directory.join("key.pem"));
     let hosts = || read_certificate(&certificate).map(|found| tls::hosts_of(&found)).unwrap_or_default();
     let mut dropped = hosts();
-    let until = sign(directory, params, &certificate, &key, Readers::Daemon)?;
+    let key = KeyPair::generate()?;
+    let (signed, until) = sign(directory, params, &key)?;
+    write(&key_file, &key.serialize_pem(), Readers::Daemon)?;
+    write_public(&certificate, signed)?;
     let kept = hosts();
     dropped.retain(|host| !kept.contains(host));
     if !dropped.is_empty() {
@@ -72,6 +122,30 @@ pub(super) fn sign_host(directory: &Path, names: &[String]) -> Result<String, Ce
         ));
     }
     Ok(until)
+}
+
+/// Gives the daemon a new certificate for the key and the names of its `old` one. Returns until
+/// when it is valid, or `None` if this command has not made the old one.
+pub(super) fn renew_host(directory: &Path, old: &CertificateDer<'_>) -> Result<Option<Validity>, CertError> {
+    let Some(key) = PublicKey::of(old) else { return Ok(None) };
+    let names = tls::hosts_of(old);
+    if names.is_empty() {
+        return Ok(None);
+    }
+    let (signed, until) = sign(directory, params_of_host(&names)?, &key)?;
+    update_public(&directory.join("cert.pem"), signed)?;
+    Ok(Some(until))
+}
+
+fn params_of_host(names: &[String]) -> Result<CertificateParams, CertError> {
+    check_host_names(names)?;
+    let mut params = valid_for(SIGNED_DAYS, &names[0]);
+    params.subject_alt_names = CertificateParams::new(names)
+        .map_err(|_| CertError::Name(format!("{} are no names of a host", escaped(&names.join(", ")))))?
+        .subject_alt_names;
+    // Programs on that host may show it as well.
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    Ok(params)
 }
 
 /// Checks that a client that trusts the authority accepts the daemon's certificate for `host`.
@@ -139,18 +213,49 @@ pub(super) fn files_of_client(directory: &Path, name: &str) -> Result<(PathBuf, 
 }
 
 /// Makes a client's certificate. Returns until when it is valid.
-pub(super) fn sign_client(directory: &Path, name: &str) -> Result<String, CertError> {
-    let (certificate, key) = files_of_client(directory, name)?;
+pub(super) fn sign_client(directory: &Path, name: &str) -> Result<Validity, CertError> {
+    let (certificate, key_file) = files_of_client(directory, name)?;
+    let key = KeyPair::generate()?;
+    let (signed, until) = sign(directory, params_of_client(name)?, &key)?;
+    keep_replaced(&certificate)?;
+    update_secret(&key_file, key.serialize_pem(), 0o600)?;
+    update_public(&certificate, signed)?;
+    Ok(until)
+}
+
+/// Gives a client a new certificate for the key of its `old` one. Returns until when it is valid,
+/// or `None` if this command has not made the old one.
+pub(super) fn renew_client(
+    directory: &Path,
+    name: &str,
+    old: &CertificateDer<'_>,
+) -> Result<Option<Validity>, CertError> {
+    let Ok((certificate, _)) = files_of_client(directory, name) else { return Ok(None) };
+    let Some(key) = PublicKey::of(old) else { return Ok(None) };
+    // The new one would be somebody else's in the access rules.
+    if !tls::name_of(old).is_some_and(|owner| owner.text.eq_ignore_ascii_case(name)) {
+        return Ok(None);
+    }
+    let (signed, until) = sign(directory, params_of_client(name)?, &key)?;
+    keep_replaced(&certificate)?;
+    update_public(&certificate, signed)?;
+    Ok(Some(until))
+}
+
+fn params_of_client(name: &str) -> Result<CertificateParams, CertError> {
     let mut params = valid_for(SIGNED_DAYS, name);
     let text = || name.try_into();
     params.subject_alt_names =
         vec![if name.contains('@') { SanType::Rfc822Name(text()?) } else { SanType::DnsName(text()?) }];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    if let Ok(previous) = read_certificate(&certificate) {
-        let all = replaced_certificates(&certificate)?.into_iter().chain([previous]);
-        write_public(&replaced_file(&certificate), all.map(|it| pem_of("CERTIFICATE", &it)).collect::<String>())?;
-    }
-    sign(directory, params, &certificate, &key, Readers::Nobody)
+    Ok(params)
+}
+
+/// Adds a certificate that is about to be replaced to its [`replaced_file`].
+fn keep_replaced(certificate: &Path) -> Result<(), CertError> {
+    let Ok(previous) = read_certificate(certificate) else { return Ok(()) };
+    let all = replaced_certificates(certificate)?.into_iter().chain([previous]);
+    update_public(&replaced_file(certificate), all.map(|it| pem_of("CERTIFICATE", &it)).collect::<String>())
 }
 
 /// Adds a client's certificates, also those from before a renewal, to
@@ -194,13 +299,7 @@ pub(super) fn revoke(directory: &Path, name: &str) -> Result<(), CertError> {
         revoked_certs: revoked.into_iter().map(revoked_since).collect(),
         key_identifier_method: KeyIdMethod::Sha256,
     };
-    write_public(&list, params.signed_by(&issuer)?.pem()? + &others)?;
-    message(&format!(
-        "added {} to {}; systemctl reload distrilock puts it in force, and sessions that are connected continue",
-        shown(&certificate),
-        shown(&list)
-    ));
-    Ok(())
+    update_public(&list, params.signed_by(&issuer)?.pem()? + &others)
 }
 
 fn pem_of(label: &str, der: &[u8]) -> String {
@@ -220,29 +319,53 @@ fn valid_for(days: u32, name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
+    // rcgen would derive it from the key, which a renewal keeps. Its first byte makes the number
+    // positive, and its length fixed.
+    let mut serial: [u8; 16] = rand::random();
+    serial[0] = (serial[0] & 0x3f) | 0x40;
+    params.serial_number = Some(SerialNumber::from_slice(&serial));
     params.not_before = (now - BEFORE).into();
     params.not_after = (now + days * DAY).into();
     params.use_authority_key_identifier_extension = true;
     params
 }
 
-/// Signs a certificate for a new key, and replaces both files. Returns until when it is valid.
+/// Signs a certificate for a key. Returns it as PEM, and until when it is valid: never for longer
+/// than the authority, without which most TLS libraries refuse it.
 fn sign(
     directory: &Path,
     mut params: CertificateParams,
-    certificate: &Path,
-    key_file: &Path,
-    readers: Readers,
-) -> Result<String, CertError> {
+    key: &impl PublicKeyData,
+) -> Result<(String, Validity), CertError> {
+    let not_ours = || CertError::Authority(directory.join("ca.pem"));
     let (own, issuer) = authority(directory)?;
+    let end = check_authority(directory, &own)?;
+    let is_shortened = end.end() < SystemTime::from(params.not_after);
+    if is_shortened {
+        params.not_after = end.end().into();
+    }
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    let key = KeyPair::generate()?;
-    let signed = params.signed_by(&key, &issuer)?;
-    let validity = tls::Validity::of(signed.der()).filter(|_| tls::is_signed_by(signed.der(), own));
-    let validity = validity.ok_or_else(|| CertError::Authority(directory.join("ca.pem")))?;
-    write(key_file, &key.serialize_pem(), readers)?;
-    write_public(certificate, signed.pem())?;
-    Ok(validity.to_string())
+    let signed = params.signed_by(key, &issuer)?;
+    if !tls::is_signed_by(signed.der(), own) {
+        return Err(not_ours());
+    }
+    if is_shortened {
+        let directory = typed(directory);
+        message(&format!(
+            "warning: the authority expires at {end}, and so does this certificate; to renew both: distrilock cert renew \
+             {directory}"
+        ));
+    }
+    Ok((signed.pem(), Validity::of(signed.der()).ok_or_else(not_ours)?))
+}
+
+/// Returns until when the authority with this certificate is valid, or fails if it has expired.
+pub(super) fn check_authority(directory: &Path, own: &CertificateDer<'_>) -> Result<Validity, CertError> {
+    let validity = Validity::of(own).ok_or_else(|| CertError::Authority(directory.join("ca.pem")))?;
+    match validity.left() {
+        Some(_) => Ok(validity),
+        None => Err(CertError::AuthorityExpired { directory: typed(directory), end: validity.to_string() }),
+    }
 }
 
 /// The authority in a directory: its own certificate, and what signs others.
@@ -254,7 +377,7 @@ fn authority(directory: &Path) -> Result<(CertificateDer<'static>, Issuer<'stati
     Ok((own, Issuer::new(valid_for(AUTHORITY_DAYS, &name), KeyPair::try_from(&key)?)))
 }
 
-fn read_certificate(path: &Path) -> Result<CertificateDer<'static>, CertError> {
+pub(super) fn read_certificate(path: &Path) -> Result<CertificateDer<'static>, CertError> {
     let found = pem::certificates(&read(path)?).map_err(|error| CertError::Pem { path: path.into(), error })?;
     Ok(found.into_iter().next().expect("there is no empty list"))
 }

@@ -51,6 +51,19 @@ pub(super) enum CertError {
     Anyone { path: PathBuf, line: usize },
     #[error("cannot add to {}: write its tables with the headings [tokens] and [[rule]], or {BY_HAND}", .0.display())]
     Layout(PathBuf),
+    #[error("the authority expired at {end}; renew it first: distrilock cert renew {directory}")]
+    AuthorityExpired { directory: String, end: String },
+    #[error("{name} has a token, and no certificate; this revokes either: distrilock cert retire {directory} {name}")]
+    OnlyToken { directory: String, name: String },
+    #[error(
+        "{} has no certificate of {name:?}, and {} no such token; to see the names: distrilock cert list {directory}",
+        folder.display(), rules.display()
+    )]
+    NoHost { name: String, folder: PathBuf, rules: PathBuf, directory: String },
+    #[error("{} is of another authority, and only that can revoke it; nothing was changed", .0.display())]
+    Foreign(PathBuf),
+    #[error("{} has no token {name:?}", rules.display())]
+    NoToken { name: String, rules: PathBuf },
     #[error(transparent)]
     Rules(#[from] AccessError),
 }

@@ -1,20 +1,34 @@
 //! Writes credentials, so that nobody else can read a secret at any moment.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
-use std::path::Path;
+use std::path::{self, Path, PathBuf};
 
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::Uid;
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{FlockOperation, XattrFlags, flock, getxattr, listxattr, removexattr, setxattr};
+use rustix::io::Errno;
 
 use super::error::CertError;
 use crate::cli::text::output::escaped;
-use distrilock_client::names;
+use distrilock_client::{names, shell};
 
 /// The group that the daemon's key belongs to.
 pub(super) const GROUP: &str = "distrilock";
+
+/// The folder, below the authority's, with a folder for each host that `--daemon` has set up.
+pub(super) const CLIENTS: &str = "clients";
+
+/// The file with a token, in a client's folder.
+pub(super) const TOKEN_FILE: &str = "token";
+
+/// The longest extended attribute, and the longest list of their names (xattr(7)).
+const XATTR_BYTES_MAX: usize = 64 * 1024;
+
+/// The kernel computes these attributes from a file's contents, so they must not be copied.
+const XATTRS_OF_CONTENTS: [&[u8]; 2] = [b"security.evm", b"security.ima"];
 
 /// Who may read a file besides its owner.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,6 +59,31 @@ pub(super) fn lock_private_directory(path: &Path) -> Result<File, CertError> {
     Ok(directory)
 }
 
+/// Keeps runs of `--daemon` out until the result is dropped, if the directory has had any.
+pub(super) fn lock_clients(directory: &Path) -> Result<Option<File>, CertError> {
+    let clients = directory.join(CLIENTS);
+    if clients.exists() { lock_private_directory(&clients).map(Some) } else { Ok(None) }
+}
+
+/// The folder that the host `name` gets.
+pub(super) fn folder_of_client(directory: &Path, name: &str) -> PathBuf {
+    directory.join(CLIENTS).join(name).join("distrilock")
+}
+
+/// Removes a file, or a folder with its contents, if it exists.
+pub(super) fn remove(path: &Path) -> Result<(), CertError> {
+    let removed = match fs::symlink_metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        _ => fs::remove_file(path),
+    };
+    removed.map_err(CertError::file("remove", path))
+}
+
+pub(super) fn absolute(path: &Path) -> Result<PathBuf, CertError> {
+    path::absolute(path).map_err(CertError::file("find", path))
+}
+
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, CertError> {
     fs::read(path).map_err(CertError::file("read", path))
 }
@@ -63,22 +102,88 @@ pub(super) fn write(path: &Path, text: &str, readers: Readers) -> Result<(), Cer
     })
 }
 
+/// Writes a new file for everybody to read, whatever was there before.
 pub(super) fn write_public(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), CertError> {
-    write_with_mode(path, contents, 0o644)
+    write_with_mode(path, contents.as_ref(), 0o644)
 }
 
-pub(super) fn write_with_mode(path: &Path, contents: impl AsRef<[u8]>, mode: u32) -> Result<(), CertError> {
-    replace(path, contents.as_ref(), |new| fs::set_permissions(new, Permissions::from_mode(mode)))
+fn write_with_mode(path: &Path, contents: &[u8], mode: u32) -> Result<(), CertError> {
+    replace(path, contents, |new| fs::set_permissions(new, Permissions::from_mode(mode)))
 }
 
-/// Changes a file's text, and keeps its owner, its mode and the symbolic links to it.
-pub(super) fn rewrite(path: &Path, text: &str) -> Result<(), CertError> {
+/// [Rewrites](rewrite) a file, or creates it for everybody to read.
+pub(super) fn update_public(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), CertError> {
+    if can_be_rewritten(path) { rewrite(path, contents) } else { write_public(path, contents) }
+}
+
+/// [Rewrites](rewrite) a secret, or creates it with this mode. Other users never get to read it,
+/// even if they could read the old one.
+pub(super) fn update_secret(path: &Path, contents: impl AsRef<[u8]>, mode: u32) -> Result<(), CertError> {
+    if can_be_rewritten(path) {
+        rewrite_within(path, contents.as_ref(), 0o770)
+    } else {
+        write_with_mode(path, contents.as_ref(), mode)
+    }
+}
+
+/// Whether a file exists, and this user can give a new one the same owner.
+fn can_be_rewritten(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|file| Uid::effective().is_root() || file.uid() == Uid::effective().as_raw())
+}
+
+/// Changes a file's contents. It keeps the symbolic links to it, its owner, its mode, and its
+/// extended attributes, which include its ACL and its SELinux label.
+pub(super) fn rewrite(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), CertError> {
+    rewrite_within(path, contents.as_ref(), 0o7777)
+}
+
+fn rewrite_within(path: &Path, contents: &[u8], mode_mask: u32) -> Result<(), CertError> {
     let path = path.canonicalize().map_err(CertError::file("find", path))?;
-    replace(&path, text.as_bytes(), |new| {
+    // An ACL sets the mode as well. The file is filled afterwards, when that mode is final.
+    replace(&path, &[], |new| {
+        let mut file = File::create(new)?;
         let old = fs::metadata(&path)?;
         chown(new, Some(old.uid()), Some(old.gid()))?;
-        fs::set_permissions(new, old.permissions())
+        copy_attributes(&path, new)?;
+        fs::set_permissions(new, Permissions::from_mode(old.mode() & mode_mask))?;
+        file.write_all(contents)
     })
+}
+
+/// Gives `new` exactly the extended attributes of `old`.
+fn copy_attributes(old: &Path, new: &Path) -> io::Result<()> {
+    let wanted = attributes(old)?;
+    let present = attributes(new)?;
+    // The directory's default ACL would open the new file to users who could not read the old one.
+    for name in present.keys().filter(|name| name.starts_with(b"system.") && !wanted.contains_key(*name)) {
+        removexattr(new, name.as_slice())?;
+    }
+    // In reverse order, user.* is set before an ACL can take the right to do that away.
+    for (name, value) in wanted.iter().rev() {
+        if present.get(name) != Some(value) {
+            setxattr(new, name.as_slice(), value, XattrFlags::empty())?;
+        }
+    }
+    Ok(())
+}
+
+fn attributes(path: &Path) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+    let mut names = vec![0_u8; XATTR_BYTES_MAX];
+    let length = match listxattr(path, names.as_mut_slice()) {
+        Err(Errno::NOTSUP) => 0,
+        listed => listed?,
+    };
+    let mut all = BTreeMap::new();
+    for name in names[..length].split(|byte| *byte == 0) {
+        if name.is_empty() || XATTRS_OF_CONTENTS.contains(&name) {
+            continue;
+        }
+        let mut value = vec![0_u8; XATTR_BYTES_MAX];
+        let length = getxattr(path, name, value.as_mut_slice())?;
+        value.truncate(length);
+        all.insert(name.to_vec(), value);
+    }
+    Ok(all)
 }
 
 /// Replaces a file at once: a daemon that reads it finds the old one or the new one.
@@ -92,4 +197,9 @@ fn replace(path: &Path, contents: &[u8], prepare: impl FnOnce(&Path) -> io::Resu
 
 pub(super) fn shown(path: &Path) -> String {
     escaped(&path.display().to_string())
+}
+
+/// A path as it can be typed into a shell.
+pub(super) fn typed(path: &Path) -> String {
+    escaped(&shell::word(&path.to_string_lossy()))
 }

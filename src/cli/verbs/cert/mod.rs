@@ -1,6 +1,8 @@
 //! `distrilock cert` and `distrilock token`: credentials for daemons and clients.
 //!
 //! - `new_client` is `--daemon` of both verbs: all that another host needs.
+//! - `list`, `renewal` and `retirement` are the verbs for later years, and `inventory` is what they
+//!   find in the authority's folder.
 //! - `next_steps` is what it tells the user to do, and `service` what it knows of the daemon.
 //! - `rules_file` adds clients to the access rules.
 //! - `certificates` is the authority, and what it signs.
@@ -9,8 +11,12 @@
 mod certificates;
 mod error;
 mod files;
+mod inventory;
+mod list;
 mod new_client;
 mod next_steps;
+mod renewal;
+mod retirement;
 mod rules_file;
 mod service;
 
@@ -21,7 +27,7 @@ use data_encoding::HEXLOWER;
 
 use crate::access::DEFAULT_FILE;
 use crate::cli::error::CommandError;
-use crate::cli::options::{CertOptions, CertVerb, TokenOptions};
+use crate::cli::options::{CertOptions, CertVerb, TokenOptions, TokenVerb};
 use crate::cli::status;
 use crate::cli::text::output::{message, print};
 use crate::tls::DEFAULT_FOLDER;
@@ -47,8 +53,8 @@ pub(super) fn main(options: &CertOptions) -> Result<u8, CommandError> {
         CertVerb::Host { directory, names } => {
             let until = certificates::sign_host(directory, names)?;
             message(&format!(
-                "made {}, valid until {until}; if the daemon serves TLS already: systemctl reload distrilock, otherwise: \
-                 systemctl restart distrilock.socket",
+                "made {}, valid until {until}; if the daemon serves TLS already: systemctl reload distrilock (or \
+                 SIGHUP), otherwise: systemctl restart distrilock.socket",
                 shown(&directory.join("cert.pem"))
             ));
         }
@@ -65,13 +71,35 @@ pub(super) fn main(options: &CertOptions) -> Result<u8, CommandError> {
                 shown(&directory.join("ca.pem"))
             ));
         }
-        CertVerb::Revoke { directory, name } => certificates::revoke(directory, name)?,
+        CertVerb::Revoke { directory, name } => {
+            let (certificate, _) = certificates::files_of_client(directory, name)?;
+            if !certificate.exists() && retirement::has_token(directory, name) {
+                return Err(CertError::OnlyToken { directory: files::typed(directory), name: name.clone() }.into());
+            }
+            certificates::revoke(directory, name)?;
+            message(&format!(
+                "added {} to {}; systemctl reload distrilock (or SIGHUP) puts it in force, and sessions that are \
+                 connected continue",
+                shown(&certificate),
+                shown(&directory.join("crl.pem"))
+            ));
+        }
+        CertVerb::List { directory } => print(&list::table(&files::absolute(directory)?)?)?,
+        CertVerb::Renew { directory } => print(&renewal::renew(&files::absolute(directory)?)?)?,
+        CertVerb::Retire { directory, name } => print(&retirement::retire(&files::absolute(directory)?, name)?)?,
     }
     Ok(status::DONE)
 }
 
 pub(super) fn main_of_token(options: &TokenOptions) -> Result<u8, CommandError> {
-    let name = LockName::parse(options.name.as_bytes()).map_err(|error| CertError::Name(error.to_string()))?;
+    if let Some(TokenVerb::Revoke { name, tls_dir, access }) = &options.verb {
+        files::keep_private();
+        let directory = files::absolute(tls_dir.as_deref().unwrap_or(Path::new(DEFAULT_FOLDER)))?;
+        print(&retirement::revoke_token(&directory, access.as_deref(), name)?)?;
+        return Ok(status::DONE);
+    }
+    let name = options.name.as_deref().expect("clap requires a name without a verb");
+    let name = LockName::parse(name.as_bytes()).map_err(|error| CertError::Name(error.to_string()))?;
     let token = HEXLOWER.encode(&rand::random::<[u8; TOKEN_BYTES]>());
     if let Some(daemon) = &options.daemon {
         files::keep_private();

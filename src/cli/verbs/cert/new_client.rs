@@ -3,25 +3,21 @@
 //! Every check comes before the first file is written. The daemon is never restarted or relaxed
 //! from here: the user does that, with the commands that are printed.
 
-use std::fs;
-use std::path::{self, Path};
+use std::path::Path;
 
 use nix::unistd::Uid;
 use rustls::pki_types::ServerName;
 
 use super::certificates;
 use super::error::CertError;
-use super::files::{self, shown};
+use super::files::{self, CLIENTS, TOKEN_FILE, shown};
+use super::inventory;
 use super::next_steps::{self, DaemonNeeds};
 use super::rules_file::RulesFile;
 use super::service::Service;
 use crate::base::host::own_names;
 use crate::settings::ClientCertificates;
 use distrilock_client::Server;
-
-/// The folder that a client's host gets, and the file in it that has a token.
-const CLIENT_FOLDER: &str = "distrilock";
-const TOKEN_FILE: &str = "token";
 
 /// How the client proves who it is.
 #[derive(Clone, Copy)]
@@ -73,27 +69,30 @@ pub(super) fn set_up(
     if ServerName::try_from(name).is_err() {
         return Err(CertError::Name(format!("{name:?} is no host: with --daemon, NAME is the client's host name")));
     }
-    let directory = &path::absolute(directory).map_err(CertError::file("find", directory))?;
+    let directory = &files::absolute(directory)?;
     let (certificate, _) = certificates::files_of_client(directory, name)?;
-    let clients = directory.join("clients");
+    let clients = directory.join(CLIENTS);
     files::create_public_directory(directory)?;
     // Runs for several hosts at once would otherwise make two authorities, or lose a token.
     let _lock = files::lock_private_directory(&clients)?;
 
     let service = Service::using(directory)?;
     let mut rules = RulesFile::read(directory)?;
+    if directory.join("ca.key").exists() {
+        certificates::check_authority(directory, &certificates::read_certificate(&directory.join("ca.pem"))?)?;
+    }
     let has_certificate = directory.join("cert.pem").exists();
     if has_certificate {
         certificates::check_host(directory, &address.host)?;
     }
     let mut client_certificates = match &service {
         Some(service) => service.client_certificates(),
-        None if has_token_client(&clients) => ClientCertificates::Optional,
+        None if has_token_client(directory) => ClientCertificates::Optional,
         None => ClientCertificates::Required,
     };
     match credential {
         // A known client keeps its rights, even if the administrator has taken them all away.
-        Credential::Certificate if certificate.exists() => rules.warn_if_without_rule(&format!("cert:{name}"))?,
+        Credential::Certificate if certificate.exists() => rules.check_may_lock(&format!("cert:{name}"))?,
         Credential::Certificate => rules.add_certificate(name)?,
         Credential::Token(token) => {
             if !rules.exists() && service.as_ref().is_some_and(|service| service.has_option("--open")) {
@@ -115,7 +114,7 @@ pub(super) fn set_up(
         report += &make_daemon_certificate(directory, &address.host)?;
     }
     report += &rules.write()?;
-    let folder = clients.join(name).join(CLIENT_FOLDER);
+    let folder = files::folder_of_client(directory, name);
     report += &make_folder(directory, &folder, name, &address.server, credential)?;
 
     let needs = DaemonNeeds { directory, port: &address.port, rules: &rules, client_certificates };
@@ -132,9 +131,8 @@ pub(super) fn set_up(
     Ok(report)
 }
 
-fn has_token_client(clients: &Path) -> bool {
-    let Ok(entries) = fs::read_dir(clients) else { return false };
-    entries.flatten().any(|client| client.path().join(CLIENT_FOLDER).join(TOKEN_FILE).exists())
+fn has_token_client(directory: &Path) -> bool {
+    inventory::hosts_with_token(directory).is_ok_and(|hosts| !hosts.is_empty())
 }
 
 fn make_daemon_certificate(directory: &Path, host: &str) -> Result<String, CertError> {
@@ -156,13 +154,16 @@ fn make_folder(
     server: &Server,
     credential: Credential<'_>,
 ) -> Result<String, CertError> {
-    // It may have the secret of the other kind.
-    if folder.exists() {
-        fs::remove_dir_all(folder).map_err(CertError::file("replace", folder))?;
+    let of_other_kind: &[&str] = match credential {
+        Credential::Certificate => &[TOKEN_FILE],
+        Credential::Token(_) => &["client.pem", "client.key"],
+    };
+    for path in of_other_kind.iter().map(|file| folder.join(file)) {
+        files::remove(&path)?;
     }
     // Every user has to see client.toml, or their jobs would ask a local daemon instead.
     files::create_public_directory(folder)?;
-    files::write_public(&folder.join("ca.pem"), files::read(&directory.join("ca.pem"))?)?;
+    files::update_public(&folder.join("ca.pem"), files::read(&directory.join("ca.pem"))?)?;
     // Root's copy gets the group root, so chgrp alone shares it. A user's group may be everybody's.
     let secret_mode = if Uid::effective().is_root() { 0o640 } else { 0o600 };
     let secret = folder.join(credential.file());
@@ -171,17 +172,17 @@ fn make_folder(
         Credential::Certificate => {
             let until = certificates::sign_client(directory, name)?;
             let (certificate, key) = certificates::files_of_client(directory, name)?;
-            files::write_public(&folder.join("client.pem"), files::read(&certificate)?)?;
-            files::write_with_mode(&secret, files::read(&key)?, secret_mode)?;
+            files::update_public(&folder.join("client.pem"), files::read(&certificate)?)?;
+            files::update_secret(&secret, files::read(&key)?, secret_mode)?;
             settings += "cert = \"client.pem\"\nkey = \"client.key\"\n";
             format!("Made client.toml and a certificate for {name}, valid until {until}.\n")
         }
         Credential::Token(token) => {
-            files::write_with_mode(&secret, format!("{token}\n"), secret_mode)?;
+            files::update_secret(&secret, format!("{token}\n"), secret_mode)?;
             settings += &format!("token_file = \"{TOKEN_FILE}\"\n");
             format!("Made client.toml and a token for {name}.\n")
         }
     };
-    files::write_public(&folder.join("client.toml"), settings)?;
+    files::update_public(&folder.join("client.toml"), settings)?;
     Ok(report)
 }

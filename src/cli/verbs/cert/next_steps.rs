@@ -1,15 +1,17 @@
 //! What the user has to do for a new client: sentences, each with its commands indented below it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::unistd::Uid;
 
+use super::files::typed;
 use super::rules_file::RulesFile;
 use super::service::{DEFAULTS_FILE, Service};
-use crate::cli::text::output::escaped;
+use crate::doctor;
 use crate::settings::{CLIENT_AUTH_VARIABLE, ClientCertificates};
 use crate::tls::DEFAULT_FOLDER;
-use distrilock_client::shell;
+
+const RESTART: &str = "systemctl restart distrilock.socket";
 
 /// How the daemon has to run to serve all clients.
 pub(super) struct DaemonNeeds<'a> {
@@ -20,7 +22,6 @@ pub(super) struct DaemonNeeds<'a> {
 }
 
 pub(super) fn for_service(service: &Service, needs: &DaemonNeeds<'_>) -> String {
-    const RESTART: &str = "systemctl restart distrilock.socket";
     if needs.client_certificates != service.client_certificates() {
         if service.has_option("--tls-client-auth") {
             return step("Change the daemon's --tls-client-auth to optional, and restart it", &[RESTART]);
@@ -32,17 +33,52 @@ pub(super) fn for_service(service: &Service, needs: &DaemonNeeds<'_>) -> String 
     if !service.listens_with_tls {
         return step("Open the daemon's TLS ports", &[RESTART]);
     }
+    reload_of_service()
+}
+
+fn reload_of_service() -> String {
     // A restart could end sessions over TLS. A plain reload fails if no client has started it yet.
     step("Let the daemon read its files again", &["systemctl try-reload-or-restart distrilock"])
+}
+
+/// How the daemon that uses `directory` learns of changed files.
+pub(super) fn for_reload(directory: &Path) -> String {
+    match Service::using(directory) {
+        Ok(Some(service)) if service.has_option("LoadCredential") => step(
+            "systemd passes the daemon's files only at a start. Check that it passes crl.pem, if there is one, and restart",
+            &[RESTART],
+        ),
+        Ok(Some(_)) => reload_of_service(),
+        Ok(None) | Err(_) => step(
+            "Let the daemon read its files again. Send it SIGHUP, or if it has a unit",
+            &["systemctl reload distrilock"],
+        ),
+    }
+}
+
+/// The command that copies renewed files to a host. Copying over the old ones keeps their owners
+/// and modes there. The ping shows the daemon the new certificate.
+pub(super) fn copy_of_renewed(host: &str, files: &[PathBuf]) -> String {
+    let files: Vec<String> = files.iter().map(|file| typed(file)).collect();
+    let files = files.join(" ");
+    let host = typed(Path::new(host));
+    let (login, folder) = if Uid::effective().is_root() {
+        (format!("root@{host}"), "/etc/distrilock/")
+    } else {
+        (host, ".config/distrilock/")
+    };
+    format!("scp {files} {login}:{folder} && ssh {login} distrilock ping")
 }
 
 pub(super) fn for_daemon_by_hand(needs: &DaemonNeeds<'_>) -> String {
     // With --tls alone, the daemon would no longer listen where this host's programs look for it.
     let mut line = format!("distrilockd --tls :{} --tcp 127.0.0.1:40800 --ws 127.0.0.1:40801", needs.port);
-    let mut commands = Vec::new();
+    // At boot, there is no $HOME from which the daemon could derive its lock directory.
+    let locks = typed(&doctor::default_directory().unwrap_or_else(|| needs.directory.join("locks")));
+    let mut prepare = format!("mkdir -p {locks}");
     let is_default_folder = needs.directory == Path::new(DEFAULT_FOLDER);
     if is_default_folder && Uid::effective().is_root() {
-        commands.push("mkdir -p /run/distrilock");
+        prepare += " /run/distrilock";
         line += " --tcp unix:/run/distrilock/distrilock.sock";
     } else {
         line += &format!(" --tcp unix:{}", typed(&needs.directory.join("distrilock.sock")));
@@ -58,8 +94,8 @@ pub(super) fn for_daemon_by_hand(needs: &DaemonNeeds<'_>) -> String {
     if needs.client_certificates == ClientCertificates::Optional {
         line += " --tls-client-auth optional";
     }
-    commands.push(&line);
-    let start = step("Start the daemon in a second shell, and at every boot", &commands);
+    line += &format!(" -d {locks}");
+    let start = step("Start the daemon in a second shell, and at every boot", &[&prepare, &line]);
     start + "If it already runs with these options, send it SIGHUP instead. If it runs with others, keep its -d.\n"
 }
 
@@ -76,10 +112,6 @@ pub(super) fn for_client(folder: &Path, host: &str, secret: &str) -> String {
     steps
 }
 
-fn step(sentence: &str, commands: &[&str]) -> String {
+pub(super) fn step(sentence: &str, commands: &[&str]) -> String {
     format!("{sentence}:\n    {}\n", commands.join("\n    "))
-}
-
-fn typed(path: &Path) -> String {
-    escaped(&shell::word(&path.to_string_lossy()))
 }

@@ -1,5 +1,5 @@
-//! [`RulesFile`]: adds a client to the access rules. It only inserts text, so comments and the
-//! rights of everybody else stay as they are.
+//! [`RulesFile`]: adds a client to the access rules, or takes its token away. It edits the text, so
+//! comments and the rights of everybody else stay as they are.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,11 +10,12 @@ use toml::Spanned;
 
 use super::error::CertError;
 use super::files::{self, GROUP, Readers, shown};
-use crate::access::{self, DEFAULT_FILE, Identity, Rules, TokenHash};
-use crate::cli::text::output::message;
+use crate::access::{self, DEFAULT_FILE, Demand, Identity, PRIVATE_SOCKET_GROUP, RIGHTS, Right, Rules, TokenHash};
+use crate::cli::text::output::{escaped, message};
 use crate::tls::DEFAULT_FOLDER;
 use distrilock_client::names;
 use distrilock_client::text::decoded;
+use distrilock_protocol::want::Want;
 
 /// The daemon's rules, with the changes that are not written yet.
 pub(super) struct RulesFile {
@@ -24,6 +25,8 @@ pub(super) struct RulesFile {
     text: String,
     /// A line about each change.
     changes: String,
+    /// A line about a client that may take only some locks.
+    remark: String,
 }
 
 /// Where the file has each token's list of hashes.
@@ -38,7 +41,12 @@ impl RulesFile {
     pub(super) fn read(directory: &Path) -> Result<Self, CertError> {
         let is_default = directory == Path::new(DEFAULT_FOLDER);
         let path = if is_default { PathBuf::from(DEFAULT_FILE) } else { directory.join("access.toml") };
-        let mut file = Self { path, old: None, text: String::new(), changes: String::new() };
+        Self::at(path)
+    }
+
+    /// Reads the rules in this file, which need not exist.
+    pub(super) fn at(path: PathBuf) -> Result<Self, CertError> {
+        let mut file = Self { path, old: None, text: String::new(), changes: String::new(), remark: String::new() };
         if file.path.try_exists().map_err(CertError::file("read", &file.path))? {
             file.old = Some(access::read(&file.path)?);
             file.text = decoded(files::read(&file.path)?).map_err(CertError::file("read", &file.path))?;
@@ -62,27 +70,69 @@ impl RulesFile {
         }
     }
 
-    /// Adds a rule, unless one covers this certificate already, or the daemon needs none.
+    /// Adds a rule, unless the daemon needs none, or the administrator has provided for this
+    /// certificate: by a rule that lets it lock, or by one that singles it out.
     pub(super) fn add_certificate(&mut self, name: &str) -> Result<(), CertError> {
+        let Some(rules) = &self.old else { return Ok(()) };
         let who = format!("cert:{name}");
-        if let Some(rules) = &self.old
-            && rules.lines_for(&identity(&who)?) == rules.lines_for(&Identity::default())
-        {
+        let own = identity(&who)?;
+        let lines = rules.lines_for(&own);
+        // Only cert:* matches a name that no certificate can have.
+        let any_certificate = Identity { certificate: Some("".into()), ..Identity::default() };
+        let is_singled_out = lines != rules.lines_for(&any_certificate);
+        let has_rule = lines != rules.lines_for(&Identity::default());
+        let may_lock = rules.gives_anywhere(&rules.picked(&own), Right::Lock);
+        if !has_rule || (!may_lock && !is_singled_out) {
             self.add_rule(&who);
-            self.checked()?;
+        }
+        self.check_may_lock(&who)
+    }
+
+    /// Warns if a client may take no lock, and remarks on it if it may take only some.
+    pub(super) fn check_may_lock(&mut self, who: &str) -> Result<(), CertError> {
+        if self.old.is_none() {
+            return Ok(());
+        }
+        let rules = self.checked()?;
+        let picked = rules.picked(&identity(who)?);
+        let file = shown(&self.path);
+        if !rules.gives_anywhere(&picked, Right::Lock) {
+            let rule = rule_for(who);
+            message(&format!(
+                "warning: {who} may take no lock, since {file} gives it no rights for that; to let it take any lock, \
+                 add:\n{rule}"
+            ));
+        } else if rules.allows(&picked, Demand { right: Right::Lock, lock: None, want: Some(Want::PLAIN) }).is_none() {
+            self.remark = format!("The rules in {file} let {who} take only some locks, or only in some modes.\n");
         }
         Ok(())
     }
 
-    pub(super) fn warn_if_without_rule(&self, who: &str) -> Result<(), CertError> {
-        if self.old.is_some() && self.checked()?.lines_for(&identity(who)?).is_empty() {
-            message(&format!(
-                "warning: {who} was made before, and {} gives it no rights; to let it take any lock, add:\n{}",
-                shown(&self.path),
-                rule_for(who)
-            ));
-        }
-        Ok(())
+    /// The names under `[tokens]`, each with its number of hashes. A revoked token has none.
+    pub(super) fn tokens(&self) -> Result<BTreeMap<String, usize>, CertError> {
+        Ok(self.token_lists()?.into_iter().map(|(name, list)| (name, list.get_ref().len())).collect())
+    }
+
+    fn token_lists(&self) -> Result<BTreeMap<String, Spanned<Vec<String>>>, CertError> {
+        let lists: TokenLists = toml::from_str(&self.text).map_err(|_| CertError::Layout(self.path.clone()))?;
+        Ok(lists.tokens)
+    }
+
+    /// The rights that a client has for at least one name.
+    pub(super) fn rights(&self, who: &str) -> Result<Vec<&'static str>, CertError> {
+        let Some(rules) = &self.old else { return Ok(vec!["look", "lock"]) };
+        let picked = rules.picked(&identity(who)?);
+        Ok(RIGHTS.iter().filter(|(_, right)| rules.gives_anywhere(&picked, *right)).map(|(word, _)| *word).collect())
+    }
+
+    /// Empties a token's list of hashes, and returns whether the file has that name. The name
+    /// stays, since daemons up to 0.6 refuse a file whose rules name a missing token.
+    pub(super) fn revoke_token(&mut self, name: &str) -> Result<bool, CertError> {
+        let Some(list) = self.token_lists()?.remove(name) else { return Ok(false) };
+        self.text.replace_range(list.span(), "[]");
+        self.checked()?;
+        self.changes += &format!("Revoked token:{} in {}.\n", escaped(name), shown(&self.path));
+        Ok(true)
     }
 
     /// A known name keeps its rules, and its earlier tokens, which its host still uses.
@@ -93,22 +143,28 @@ impl RulesFile {
             self.changes += &format!("Made {file}, which admits this host's users and clients with a certificate.\n");
         }
         let who = format!("token:{name}");
-        let lists: TokenLists = toml::from_str(&self.text).map_err(|_| CertError::Layout(self.path.clone()))?;
-        if let Some(list) = lists.tokens.get(name) {
+        if let Some(list) = self.token_lists()?.get(name) {
             self.text.insert_str(list.span().start + "[".len(), &format!("\"{}\", ", TokenHash::of(token)));
-            self.changes += &format!(
-                "Added a new first hash for {who} to {file}. Its earlier tokens work until you delete the other hashes.\n"
-            );
-            self.warn_if_without_rule(&who)?;
+            self.changes += &format!("Added a new first hash for {who} to {file}.");
+            if !list.get_ref().is_empty() {
+                self.changes += " Its earlier tokens work until you delete the other hashes.";
+            }
+            self.changes.push('\n');
         } else {
             let line = token_line(name, token) + "\n";
             match end_of_tokens_heading(&self.text) {
                 Some(at) => self.text.insert_str(at, &line),
                 None => self.text += &format!("\n[tokens]\n{line}"),
             }
-            self.add_rule(&who);
+            // Rules may be left from a token of this name that was deleted.
+            if self.checked()?.lines_for(&identity(&who)?) == self.checked()?.lines_for(&Identity::default()) {
+                self.add_rule(&who);
+            } else {
+                self.changes += &format!("Added {who} to {file}, which has rules for it already.\n");
+            }
         }
-        self.checked().map(drop)
+        self.checked()?;
+        self.check_may_lock(&who)
     }
 
     fn add_rule(&mut self, who: &str) {
@@ -129,7 +185,7 @@ impl RulesFile {
             Some(_) => files::rewrite(&self.path, &self.text)?,
             None => files::write(&self.path, &self.text, Readers::Daemon)?,
         }
-        Ok(self.changes.clone())
+        Ok(format!("{}{}", self.changes, self.remark))
     }
 }
 
@@ -156,9 +212,13 @@ fn first_rules() -> std::io::Result<String> {
 
 [tokens]
 
+[groups]
+# This group also has everybody whom a Unix socket admits that is closed to other users.
+"{PRIVATE_SOCKET_GROUP}" = [{administrators}]
+
 # Administrators, through the Unix socket.
 [[rule]]
-who = [{administrators}]
+who = ["group:{PRIVATE_SOCKET_GROUP}"]
 may = ["lock", "kick", "admin", "configure"]
 
 # The programs of this host, and clients with a certificate.

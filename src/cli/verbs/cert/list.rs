@@ -1,0 +1,64 @@
+//! `cert list`: who is admitted, according to the files. A daemon follows them from its next
+//! reload on.
+
+use std::fs;
+use std::path::Path;
+
+use super::error::CertError;
+use super::inventory::{Inventory, Issued, Standing};
+use super::rules_file::RulesFile;
+use crate::cli::text::output::escaped;
+use crate::cli::text::table;
+use crate::tls::{self, Validity, WARN_BEFORE};
+
+/// A row for each authority, for the daemon, and for each certificate and token of a client.
+pub(super) fn table(directory: &Path) -> Result<String, CertError> {
+    let rules = RulesFile::read(directory)?;
+    if !rules.exists() {
+        // An empty table would hide a mistyped folder.
+        fs::metadata(directory).map_err(CertError::file("read", directory))?;
+    }
+    let inventory = Inventory::read(directory)?;
+    let row = |who: &str, state: &str, until: &str, may: &str| [who, state, until, may].map(escaped);
+    let mut rows = vec![row("WHO", "STATE", "UNTIL", "MAY")];
+    for validity in inventory.authorities.iter().filter_map(Validity::of) {
+        rows.push(row("authority", state_by_date(validity), &validity.to_string(), "-"));
+    }
+    if let Some(Issued { validity, .. }) = inventory.daemon {
+        rows.push(row("daemon", state_by_date(validity), &validity.to_string(), "-"));
+    }
+    let rights = |who: &str| -> Result<String, CertError> {
+        let rights = rules.rights(who)?;
+        Ok(if rights.is_empty() { "nothing".to_owned() } else { rights.join(",") })
+    };
+    for client in &inventory.clients {
+        let Some(owner) = tls::name_of(&client.certificate) else { continue };
+        let who = format!("cert:{}", owner.text);
+        let until = client.validity.to_string();
+        rows.push(match client.standing {
+            Standing::Revoked => row(&who, "revoked", "-", "nothing"),
+            Standing::Unknown => row(&who, "unknown authority", &until, "-"),
+            Standing::Ours | Standing::OfOtherAuthority => {
+                row(&who, state_by_date(client.validity), &until, &rights(&who)?)
+            }
+        });
+    }
+    for (name, hashes) in rules.tokens()? {
+        let who = format!("token:{name}");
+        if hashes == 0 {
+            rows.push(row(&who, "revoked", "-", "nothing"));
+        } else {
+            rows.push(row(&who, "valid", "no end", &rights(&who)?));
+        }
+    }
+    Ok(table::columns(&rows, None))
+}
+
+fn state_by_date(validity: Validity) -> &'static str {
+    match validity.left() {
+        _ if validity.is_to_come() => "not valid yet",
+        None => "expired",
+        Some(left) if left < WARN_BEFORE => "expires soon",
+        Some(_) => "valid",
+    }
+}

@@ -1,0 +1,17 @@
+// Preloaded into the command, to make old certificates: its wall clock is $DAYS_AGO days behind.
+#define _GNU_SOURCE
+#include <stdlib.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    const char *days = getenv("DAYS_AGO");
+    if (syscall(SYS_clock_gettime, clock, time) != 0) {
+        return -1;
+    }
+    if (clock == CLOCK_REALTIME && days != NULL) {
+        time->tv_sec -= atol(days) * 24 * 3600;
+    }
+    return 0;
+}
