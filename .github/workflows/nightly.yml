@@ -31,7 +31,7 @@ jobs:
         # What `labs/run rest` has, in parts that a runner finishes in time.
         labs:
           - mutations
-          - fight releases clients omissions models fuzz tls readme
+          - fight releases clients omissions models fuzz tls years readme
           - nfs three-hosts ceph
           - package systemd turns benchmarks
           - release kubernetes install arm64 rebuild
