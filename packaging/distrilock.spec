@@ -17,6 +17,8 @@ Group:          System Environment/Daemons
 # rpmbuild adds the libraries. The units need this systemd, and run sleep(1).
 Requires:       systemd >= 252
 Requires:       coreutils
+# Scheduled jobs follow the calendar of a time zone.
+Requires:       tzdata
 Requires(post): systemd
 Requires(preun): systemd
 Requires(preun): findutils

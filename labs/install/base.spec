@@ -7,7 +7,7 @@ Summary:   What RHEL 9 has installed
 License:   MIT
 BuildArch: noarch
 Provides:  system-release, system-release(releasever) = 9
-Provides:  /bin/sh, coreutils, findutils, systemd = 252, rtld(GNU_HASH)
+Provides:  /bin/sh, coreutils, findutils, systemd = 252, tzdata, rtld(GNU_HASH)
 Provides:  ld-linux-x86-64.so.2()(64bit), ld-linux-x86-64.so.2(GLIBC_2.3)(64bit)
 Provides:  ld-linux-aarch64.so.1()(64bit), ld-linux-aarch64.so.1(GLIBC_2.17)(64bit)
 Provides:  libc.so.6()(64bit), libgcc_s.so.1()(64bit), libm.so.6()(64bit)
