@@ -32,13 +32,16 @@ const OUTER_BYTES_MAX: usize = 64 * 1024;
 /// fence in it.
 const TOKEN: &str = "DISTRILOCK_TOKEN";
 
+/// The variable that has the period or key that a scheduled run serves.
+pub(crate) const PERIOD: &str = "DISTRILOCK_PERIOD";
+
 const SLOT: &str = "DISTRILOCK_SLOT";
 const FENCE: &str = "DISTRILOCK_FENCE";
 const SESSION: &str = "DISTRILOCK_SESSION";
 
 /// All variables that describe a lock. Those of an outer `distrilock run` do not reach CMD.
 /// [`job::VARIABLE`] does, unless this run adds to it.
-const ALL: [&str; 8] = [LOCK, SLOT, FENCE, SESSION, HELD, guard_socket::VARIABLE, DESCRIPTOR, OUTER];
+const ALL: [&str; 9] = [LOCK, SLOT, FENCE, PERIOD, SESSION, HELD, guard_socket::VARIABLE, DESCRIPTOR, OUTER];
 
 /// The variables by which an inner run knows the runs around it.
 pub(super) const OF_NESTING: [&str; 7] =

@@ -140,7 +140,7 @@ impl ServerOptions {
 }
 
 /// The options of `run` that mean nothing in `elect`, or are refused there.
-const NOT_IN_ELECT: [&str; 20] = [
+const NOT_IN_ELECT: [&str; 23] = [
     "ci",
     "replace",
     "sequence",
@@ -157,6 +157,9 @@ const NOT_IN_ELECT: [&str; 20] = [
     "run_anyway",
     "once_per",
     "once_per_success",
+    "once_for",
+    "once_for_success",
+    "late_after",
     "reenter",
     "no_stdin",
     "lost_exit_code",

@@ -1,4 +1,4 @@
-//! [`Period`]: the value of `--once-per` and `--once-per-success`.
+//! The values of the options of scheduled jobs: [`Period`] and [`LateAfter`].
 
 use std::time::Duration;
 
@@ -7,24 +7,26 @@ use jiff::tz::TimeZone;
 use super::values;
 use crate::base::human_values::HumanValueError;
 use crate::base::moment;
+use distrilock_protocol::limits::ONCE_KEY_BYTES_MAX;
+use distrilock_protocol::v1::{CalendarUnit, OnceRun};
 
 /// How often a scheduled job runs.
 #[derive(Clone, Debug)]
 pub(crate) enum Period {
     /// A time that counts from the start of the last run.
     Time(Duration),
-    /// Each hour, day, week or month of the calendar in this zone.
-    Calendar(CalendarUnit, TimeZone),
+    /// Each hour, day, week or month of the calendar in this zone, or in the host's.
+    Calendar(CalendarUnit, Option<TimeZone>),
+    /// Once for this key.
+    Key(String),
 }
 
-/// A part of the calendar.
+/// When a job counts as late.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum CalendarUnit {
-    Hour,
-    Day,
-    /// It begins on Monday, as in ISO 8601 and systemd.time(7).
-    Week,
-    Month,
+pub(crate) enum LateAfter {
+    /// This long after the start of its latest run.
+    Time(Duration),
+    Never,
 }
 
 /// Why a text is not a period.
@@ -34,6 +36,10 @@ pub(crate) enum PeriodError {
     Time(#[from] HumanValueError),
     #[error("this host knows no time zone {0:?}; write it as in Europe/Paris or UTC, or install the package tzdata")]
     Zone(String),
+    #[error("expected a key of 1 to {ONCE_KEY_BYTES_MAX} bytes without control characters; is a variable empty?")]
+    Key,
+    #[error("expected never, or a time above 0, as in 26h")]
+    LateAfter,
 }
 
 impl Period {
@@ -49,9 +55,26 @@ impl Period {
             _ => return Ok(Self::Time(values::time(text)?)),
         };
         let zone = match words.next() {
-            Some(name) => moment::zone(name.trim()).ok_or_else(|| PeriodError::Zone(name.to_owned()))?,
-            None => TimeZone::system(),
+            Some(name) => Some(moment::zone(name.trim()).ok_or_else(|| PeriodError::Zone(name.to_owned()))?),
+            None => None,
         };
         Ok(Self::Calendar(unit, zone))
+    }
+
+    /// Parses the value of `--once-for`.
+    pub(crate) fn parse_key(text: &str) -> Result<Self, PeriodError> {
+        if OnceRun::is_key(text) { Ok(Self::Key(text.to_owned())) } else { Err(PeriodError::Key) }
+    }
+}
+
+impl LateAfter {
+    pub(crate) fn parse(text: &str) -> Result<Self, PeriodError> {
+        if text.trim().eq_ignore_ascii_case("never") {
+            return Ok(Self::Never);
+        }
+        match values::time(text) {
+            Ok(time) if time.as_millis() > 0 => Ok(Self::Time(time)),
+            _ => Err(PeriodError::LateAfter),
+        }
     }
 }

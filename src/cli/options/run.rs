@@ -10,7 +10,7 @@ use super::acquire::{AcquireOptions, Reentry};
 use super::headings::{NO_HEADING, OF_COMMAND, OF_LOCK};
 use super::hosts::HostList;
 use super::names::Names;
-use super::period::Period;
+use super::period::{LateAfter, Period};
 use super::usage_error::{OPTION_SYNONYMS, UsageError};
 use super::values::{self, OnLost};
 use crate::base::near_miss;
@@ -40,8 +40,8 @@ pub(crate) struct RunOptions {
     /// Become CMD, without a process that supervises it: CMD inherits the connection, and the lock
     /// lasts as long as any process keeps it open. Nothing ends CMD if the lock is lost
     #[arg(short = 'F', long, conflicts_with_all = [
-        "close", "on_lost", "kill_after", "term_signal", "max_hold", "min_hold", "once_per", "once_per_success", "run_anyway",
-        "lost_exit_code", "replace", "signal_once", "silence_max",
+        "close", "on_lost", "kill_after", "term_signal", "max_hold", "min_hold", "once_per", "once_per_success",
+        "once_for", "once_for_success", "run_anyway", "lost_exit_code", "replace", "signal_once", "silence_max",
     ], help_heading = OF_COMMAND)]
     pub(crate) no_fork: bool,
 
@@ -88,12 +88,13 @@ pub(crate) struct RunOptions {
 
     /// Do nothing and exit with status 0 if a NAME is taken, but wait for the resources of --lease
     #[arg(long, conflicts_with_all = [
-        "nonblock", "once_per", "once_per_success", "replace", "any", "reenter", "run_anyway", "no_fork",
+        "nonblock", "once_per", "once_per_success", "once_for", "once_for_success", "replace", "any", "reenter",
+        "run_anyway", "no_fork",
     ], help_heading = OF_LOCK)]
     pub(crate) skip_if_busy: bool,
 
     /// Run CMD without the lock if it cannot be acquired
-    #[arg(long, conflicts_with_all = ["once_per", "once_per_success", "ok_if_busy"], help_heading = OF_COMMAND)]
+    #[arg(long, conflicts_with_all = ["once_per", "once_per_success", "once_for", "once_for_success", "ok_if_busy"], help_heading = OF_COMMAND)]
     pub(crate) run_anyway: bool,
 
     /// Run a scheduled job on only one host. TIME is hour, day, week or month, in this host's time
@@ -107,13 +108,28 @@ pub(crate) struct RunOptions {
     #[arg(long, value_name = "TIME", value_parser = Period::parse, conflicts_with_all = ["once_per", "shared", "min_hold", "slots", "any"], help_heading = OF_COMMAND)]
     once_per_success: Option<Period>,
 
-    /// With --once-per: if another run has begun, wait for its result. If it succeeds, do nothing
-    /// and exit with status 0; if it fails, run CMD. Only runs that ended with status 0 count
+    /// Like --once-per, but once for KEY, such as a scheduler's date or a migration's version. CMD
+    /// finds it in $DISTRILOCK_PERIOD
+    #[arg(long, value_name = "KEY", value_parser = Period::parse_key, conflicts_with_all = ["once_per", "once_per_success", "shared", "min_hold", "slots", "any"], help_heading = OF_COMMAND)]
+    once_for: Option<Period>,
+
+    /// Like --once-for, but only runs that ended with status 0 count
+    #[arg(long, value_name = "KEY", value_parser = Period::parse_key, conflicts_with_all = ["once_per", "once_per_success", "once_for", "shared", "min_hold", "slots", "any"], help_heading = OF_COMMAND)]
+    once_for_success: Option<Period>,
+
+    /// Report a scheduled job as late this long after the start of its latest run, or never.
+    /// Default: its period and an eighth more, or never with --once-for
+    #[arg(long, value_name = "TIME", value_parser = LateAfter::parse, help_heading = OF_COMMAND)]
+    pub(crate) late_after: Option<LateAfter>,
+
+    /// With --once-per or --once-for: if another run has begun, wait for its result. If it
+    /// succeeds, do nothing and exit with status 0; if it fails, run CMD. Only runs that ended with
+    /// status 0 count
     #[arg(long, conflicts_with = "nonblock", help_heading = OF_COMMAND)]
     pub(crate) join: bool,
 
     /// If a distrilock run around this one holds NAME already, run CMD under that lock
-    #[arg(long, conflicts_with_all = ["no_fork", "min_hold", "once_per", "once_per_success", "any", "leases", "sequence"], help_heading = OF_LOCK)]
+    #[arg(long, conflicts_with_all = ["no_fork", "min_hold", "once_per", "once_per_success", "once_for", "once_for_success", "any", "leases", "sequence"], help_heading = OF_LOCK)]
     pub(crate) reenter: bool,
 
     /// Do nothing and exit with status 0 unless the name of this host is in this list; * and ? are
@@ -152,13 +168,13 @@ pub(crate) enum Once {
 }
 
 impl RunOptions {
-    /// What `--once-per` or `--once-per-success` says.
+    /// What `--once-per`, `--once-for` or one of their variants says.
     pub(crate) fn once(&self) -> Option<(Once, &Period)> {
-        if let Some(period) = &self.once_per_success {
+        if let Some(period) = self.once_per_success.as_ref().or(self.once_for_success.as_ref()) {
             return Some((Once::PerSuccess, period));
         }
         let once = if self.join { Once::PerSuccess } else { Once::PerStart };
-        Some((once, self.once_per.as_ref()?))
+        Some((once, self.once_per.as_ref().or(self.once_for.as_ref())?))
     }
 
     /// What the options that only `run` has say of `--reenter`.
@@ -176,6 +192,9 @@ impl RunOptions {
     pub(crate) fn check(&self) -> Result<(), UsageError> {
         let own_name = "give the job a name of its own, as in: distrilock run nightly --pool rig CMD";
         match self.once() {
+            Some((_, Period::Key(_))) if self.acquire.name_is_pool() => {
+                Err(UsageError::NotForPool("--once-for", own_name))
+            }
             Some(_) if self.acquire.name_is_pool() => Err(UsageError::NotForPool("--once-per", own_name)),
             _ if self.skip_if_busy && self.acquire.name_is_pool() => {
                 Err(UsageError::NotForPool("--skip-if-busy", own_name))
@@ -183,6 +202,7 @@ impl RunOptions {
             _ if self.reenter && !self.acquire.pool.is_empty() => Err(UsageError::ReentersPool),
             Some(_) if !self.join && self.acquire.replace.is_some() => Err(UsageError::ReplaceWaits),
             None if self.join => Err(UsageError::JoinsNothing),
+            None if self.late_after.is_some() => Err(UsageError::LateWithoutSchedule),
             _ => self.acquire.check(),
         }
     }
@@ -202,6 +222,8 @@ impl RunOptions {
             ("--run-anyway", self.run_anyway),
             ("--once-per", self.once_per.is_some()),
             ("--once-per-success", self.once_per_success.is_some()),
+            ("--once-for", self.once_for.is_some()),
+            ("--once-for-success", self.once_for_success.is_some()),
             ("--join", self.join),
             ("--skip-if-busy", self.skip_if_busy),
             ("--reenter", self.reenter),
@@ -262,6 +284,9 @@ impl RunOptions {
                 let late = late.to_owned();
                 Err(match has_dashes_before(words) {
                     true => UsageError::OptionAsCommand(late),
+                    false if late == "--force" && self.once().is_some() => {
+                        UsageError::Forced(self.acquire.names.typed())
+                    }
                     false => UsageError::UnknownOption {
                         names: self.acquire.names.typed(),
                         similar: similar_option(&late),

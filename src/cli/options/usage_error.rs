@@ -105,6 +105,10 @@ pub(crate) enum UsageError {
     NoBenchTime,
     #[error("--join says what to do with the result of another run, and needs --once-per TIME")]
     JoinsNothing,
+    #[error("--late-after says when a scheduled job is late, and needs --once-per TIME")]
+    LateWithoutSchedule,
+    #[error("there is no --force; to make a scheduled job due at once, first run: {DISTRILOCK} last-run --forget {0}")]
+    Forced(String),
     #[error("--replace has to wait for the lock, so it does not fit try, -n, -w 0, or --once-per without --join")]
     ReplaceWaits,
     #[error("--replace does not fit hold: units that restart would replace each other for ever")]

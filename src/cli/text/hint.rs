@@ -10,7 +10,7 @@ use super::output::escaped;
 use super::programs::is_program;
 use super::warnings::number_after_nonblock;
 use crate::base::near_miss::{correct_tips, is_typo};
-use crate::cli::options::usage_error::OPTION_SYNONYMS;
+use crate::cli::options::usage_error::{OPTION_SYNONYMS, UsageError};
 use crate::cli::options::{CommandLine, Verb, with_pool_as_name};
 use distrilock_client::shell;
 
@@ -143,6 +143,13 @@ fn for_unknown_argument(words: &[&str], at: usize) -> Option<String> {
     if verb.as_deref() == Some("lock") && words[at] == "--force" {
         let verb_at = words.iter().position(|word| *word == "lock")?;
         return Some(how_to_release(&words[..verb_at], &words[verb_at + 1..]));
+    }
+    if words[at] == "--force"
+        && let Ok(line) = parse(&[&words[..at], &words[at + 1..]].concat())
+        && let Verb::Run(run) = line.verb
+        && run.once().is_some()
+    {
+        return Some(UsageError::Forced(run.acquire.names.typed()).to_string());
     }
     let Some(verb) = verb else {
         // The verb comes after its options, or there is none, as with flock(1).

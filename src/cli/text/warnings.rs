@@ -37,8 +37,17 @@ const CI_VARIABLES: [&str; 4] = ["CI", "JENKINS_URL", "TF_BUILD", "TEAMCITY_VERS
 const SERVER_GUESSES: [&str; 7] = ["HOST", "ADDR", "ADDRESS", "URL", "ENDPOINT", "SERVERS", "SOCKET"];
 
 /// Options of `run` that other programs are unlikely to have.
-const DISTINCTIVE_OPTIONS: [&str; 6] =
-    ["--once-per", "--once-per-success", "--skip-if-busy", "--ok-if-busy", "--max-hold", "--min-hold"];
+const DISTINCTIVE_OPTIONS: [&str; 9] = [
+    "--once-per",
+    "--once-per-success",
+    "--once-for",
+    "--once-for-success",
+    "--late-after",
+    "--skip-if-busy",
+    "--ok-if-busy",
+    "--max-hold",
+    "--min-hold",
+];
 
 /// Usual names of jobs that happen to be programs as well.
 const JOB_NAMES: [&str; 6] = ["test", "sync", "install", "cron", "backup", "deploy"];
@@ -294,7 +303,7 @@ impl<'a> RunLine<'a> {
     /// `--once-per 24`.
     fn bare_period(&self) -> Option<String> {
         let words: Vec<&str> = self.own.iter().flat_map(|word| word.splitn(2, '=')).collect();
-        let pair = words.windows(2).find(|pair| pair[0].starts_with("--once-per"))?;
+        let pair = words.windows(2).find(|pair| pair[0].starts_with("--once-per") || pair[0] == "--late-after")?;
         let number = pair[1].parse::<u8>().ok().filter(|number| (1..=BARE_PERIOD_MAX).contains(number))?;
         Some(format!("{} {number} counts in seconds; add a unit, as in {number}s, {number}h or {number}d", pair[0]))
     }

@@ -12,7 +12,7 @@ use crate::cli::text::output::print;
 const MANUAL: &str = include_str!("../../../docs/reference/distrilock.md");
 
 /// The topics, with the headings of their sections.
-const TOPICS: [(&str, &str); 15] = [
+const TOPICS: [(&str, &str); 16] = [
     ("servers", "Where the daemon is"),
     ("names", "Names"),
     ("combining", "How options combine"),
@@ -20,6 +20,7 @@ const TOPICS: [(&str, &str); 15] = [
     ("time-limits", "Time limits"),
     ("pools", "Taking from a pool"),
     ("once-per", "Once per day"),
+    ("once-for", "Once for a key"),
     ("loss", "When the lock is lost"),
     ("background", "Processes in the background"),
     ("scripts", "In place of flock 9"),

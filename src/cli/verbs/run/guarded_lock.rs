@@ -16,7 +16,7 @@ use super::once::record::DueRun;
 use crate::base::spawn;
 use crate::cli::error::CommandError;
 use crate::cli::lock::acquire::AcquiredLock;
-use crate::cli::lock::environment::LockEnvironment;
+use crate::cli::lock::environment::{LockEnvironment, PERIOD};
 use crate::cli::lock::guard_socket::{self, GuardAddress, Verdict};
 use crate::cli::lock::stop_time::StopClock;
 use crate::cli::process::process_list::is_descendant;
@@ -89,7 +89,10 @@ impl GuardedLock {
 
     /// What CMD learns about the lock.
     pub(super) fn environment(&self) -> LockEnvironment {
-        let environment = LockEnvironment::held(&self.acquired.client, &self.acquired.held);
+        let mut environment = LockEnvironment::held(&self.acquired.client, &self.acquired.held);
+        if let Some(key) = self.due_run.as_ref().and_then(DueRun::key) {
+            environment = environment.with(PERIOD, key.to_owned());
+        }
         match &self.verify_socket {
             Some(socket) => environment.with(guard_socket::VARIABLE, socket.address.variable()),
             None => environment,

@@ -1,5 +1,5 @@
-//! `--once-per` and `--once-per-success`: whether CMD is due, and the record of its run, which the
-//! daemon keeps in the lock directory (docs/internals/decisions/0023 and 0036).
+//! `--once-per`, `--once-for` and their variants: whether CMD is due, and the record of its run,
+//! which the daemon keeps in the lock directory (docs/internals/decisions/0023, 0036 and 0057).
 //!
 //! A job is skipped only if it has run or is running. A busy lock says neither, so the run waits
 //! for it, and meanwhile looks at the record. That CMD is due is decided only under the lock, so
@@ -12,9 +12,11 @@
 //! A run is recorded under each NAME, and not under its resources. `db-shop,tape`, `db-crm,tape`
 //! and `tape` are three jobs, and none is skipped because of another.
 //!
-//! `schedule` says when a run is due, `record` writes its start and its end, and `program` foresees
-//! whether CMD can start.
+//! `schedule` describes the run to the daemon, `record` writes its start and its end, `program`
+//! foresees whether CMD can start, and `local_zone` finds this host's zone. The rules are those of
+//! `crate::due`.
 
+mod local_zone;
 mod program;
 pub(super) mod record;
 mod schedule;
@@ -35,15 +37,16 @@ use crate::cli::lock::holders::{self, SHOWN_WITHIN};
 use crate::cli::lock::plan::LockPlan;
 use crate::cli::lock::reservation;
 use crate::cli::lock::time_limit::TimeLimit;
-use crate::cli::options::names::Names;
 use crate::cli::options::period::Period;
 use crate::cli::options::{Once, RunOptions};
 use crate::cli::status;
 use crate::cli::text::output::{duration, escaped, message};
 use crate::cli::text::{pause, sessions};
-use distrilock_client::{AcquireError, BootTime, Client, ErrorWord, JobRuns, JobState, RequestError};
-use record::{CLOCK_ERROR, DueRun, NOT_RUN, RECORD_TIME_MAX, bounded, since};
-use schedule::Schedule;
+use crate::due::{CLOCK_ERROR_MS, OtherRuns, Serves, Stamp, Waiter};
+use distrilock_client::{AcquireError, BootTime, Client, ErrorWord, JobState, RequestError};
+use distrilock_protocol::v1::{OnceReply, OnceStep, SkipWord};
+use record::{DueRun, NOT_RUN, RECORD_TIME_MAX, bounded};
+use schedule::{Schedule, since};
 
 /// The first pause before a run that waits looks at the record, and the longest.
 const PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(30)];
@@ -55,6 +58,8 @@ enum NotDueError {
     Ran { names: String, ago: String },
     #[error("doing nothing: the job {names} has run in this calendar period, which ends in {left}")]
     RanInPeriod { names: String, left: String },
+    #[error("doing nothing: the job {names} has run for {key}")]
+    RanForKey { names: String, key: String },
     #[error("doing nothing: another run under {0} is under way")]
     Runs(String),
     #[error("doing nothing: another run under {0} has ended while this one waited")]
@@ -67,33 +72,66 @@ impl VerbError for NotDueError {
     }
 }
 
+/// A daemon that knows no keys cannot say whether one has been served.
+#[derive(Debug, thiserror::Error)]
+#[error("the daemon is older than this command, and cannot run a job once for a key: upgrade distrilockd; server: {0}")]
+struct NoKeysError(String);
+
+impl VerbError for NoKeysError {
+    fn status(&self) -> Option<u8> {
+        Some(status::PROTOCOL)
+    }
+}
+
+/// What the record says of the job, under all its names.
+#[derive(Default)]
+struct Finding {
+    others: OtherRuns,
+    /// The age of its last run that counts.
+    last_run: Option<Duration>,
+    /// What the user has to be told if that run is the reason to skip.
+    warning: Option<String>,
+}
+
+impl Finding {
+    /// A run is recorded under each name of its job, so one under only some is another job's.
+    fn of(replies: &[OnceReply]) -> Self {
+        let others = OtherRuns {
+            have_served: replies.iter().all(|reply| reply.served),
+            is_running: replies.iter().all(|reply| reply.running),
+            ended: replies.iter().filter_map(|reply| reply.ended_ms.zip(reply.status)).min(),
+        };
+        let ages_ms: Option<Vec<u64>> = replies.iter().map(|reply| reply.age_ms).collect();
+        let last_run = ages_ms.and_then(|ages_ms| ages_ms.into_iter().max()).map(Duration::from_millis);
+        Self { others, last_run, warning: replies.iter().find_map(|reply| reply.warning.clone()) }
+    }
+}
+
 /// Acquires the locks if CMD is due. The caller records its start.
 pub(super) async fn obtain(
     asked: LockPlan<'_>,
     plan: &RunPlan<'_>,
-    (once, period): (Once, &Period),
+    once: (Once, &Period),
 ) -> Result<(AcquiredLock, DueRun), CommandError> {
     let &RunPlan { options, began, .. } = plan;
-    let schedule = Schedule::new(once, period, plan.began_by_calendar)
+    let schedule = Schedule::new(options, once, (began, plan.began_by_calendar))
         .map_err(|error| CommandError::System { what: "read the calendar", error: std::io::Error::other(error) })?;
-    let run = Run {
-        options,
-        schedule,
-        began,
-        asked: BootTime::now(),
-        saw_no_end: Cell::new(false),
-        has_warned: Cell::new(false),
-    };
+    let run =
+        Run { options, schedule, asked: BootTime::now(), saw_no_end: Cell::new(false), has_warned: Cell::new(false) };
     let has_own_limit = asked.waits() && (options.join || asked.wait.is_some());
     // It connects as any other run does. The schedule's limit is only for the wait in the queue.
     let connecting = LockPlan { pipelines: false, ..asked.clone() };
     let acquired = connecting.obtain_by(async |client, limit| {
+        if matches!(run.schedule.serves, Serves::Key(_)) && !client.knows_once() {
+            return Err(NoKeysError(client.server().to_string()).into());
+        }
         if has_own_limit {
             return run.acquire(client, &asked, &limit).await;
         }
         // Even -n waits for as long as an answer may take: `last-run --forget` has the lock for a
         // moment, and a run that has it has to be recorded first.
-        let wait = if asked.waits() { Some(schedule.wait_max()) } else { limit.left() };
+        let wait =
+            if asked.waits() { Some(Duration::from_millis(run.schedule.serves.wait_ms())) } else { limit.left() };
         run.acquire(client, &LockPlan { nonblock: false, wait, ..asked.clone() }, &TimeLimit::at_most(wait)).await
     });
     let lock = acquired.await?;
@@ -110,7 +148,6 @@ pub(super) async fn obtain(
 struct Run<'a> {
     options: &'a RunOptions,
     schedule: Schedule,
-    began: BootTime,
     /// When it began to wait, after `--jitter`.
     asked: BootTime,
     /// Whether a look has found no run that had ended, so that any end comes from later on.
@@ -188,34 +225,46 @@ impl Run<'_> {
 
     /// Why the job is not due, as far as that can be seen without its locks.
     async fn look(&self, client: &Client) -> Result<Option<NotDueError>, RequestError> {
-        let waited = since(self.asked);
-        let JobState { last_run, is_running, ended, .. } = runs(client, &self.options.acquire.names).peek().await?;
+        let waited_ms = millis(since(self.asked));
+        let finding = match self.schedule.step(client, OnceStep::Look { waited_ms }).await? {
+            Some(replies) => Finding::of(&replies),
+            None => self.look_at_stamps(client).await?,
+        };
+        Ok(self.reason_to_skip(client, &finding, waited_ms).await)
+    }
+
+    /// Judges what was found after a wait of this length.
+    async fn reason_to_skip(&self, client: &Client, finding: &Finding, waited_ms: u64) -> Option<NotDueError> {
+        let others = finding.others;
+        self.saw_no_end.set(self.saw_no_end.get() || others.ended.is_none());
+        let waiter = Waiter { joins: self.options.join, waited_ms, saw_no_end: self.saw_no_end.get() };
+        let names = self.options.acquire.names.shown();
+        let not_due = match waiter.reason_to_skip(others) {
+            Some(SkipWord::Served) => return Some(self.served(finding)),
+            Some(SkipWord::Ended) => return Some(NotDueError::Ended(names)),
+            Some(_) => Some(NotDueError::Runs(names)),
+            None => None,
+        };
+        if others.is_running && others.ended.is_some() {
+            self.warn_of_detached(client).await;
+        }
+        not_due
+    }
+
+    /// Finds out what it can at a daemon that does not know the op `once`.
+    async fn look_at_stamps(&self, client: &Client) -> Result<Finding, RequestError> {
+        let JobState { last_run, is_running, ended, .. } = self.schedule.runs(client).peek().await?;
+        let mut finding = self.by_stamp(last_run);
         // A run that could not start its command has left the job to this one, even if it still has
         // the lock for a moment.
-        if matches!(ended, Some((_, status::NOT_RUN)))
-            && self.ran(last_run).is_none()
-            && self.latest_never_started(client).await?
-        {
-            return Ok(None);
+        let has_left_the_job = matches!(ended, Some((_, status::NOT_RUN)))
+            && !finding.others.have_served
+            && self.latest_never_started(client).await?;
+        if !has_left_the_job {
+            finding.others.is_running = is_running;
+            finding.others.ended = ended.map(|(ago, status)| (millis(ago), status));
         }
-        self.saw_no_end.set(self.saw_no_end.get() || ended.is_none());
-        let joins = self.options.join;
-        // However long it took, a run does not repeat the one that it has waited for.
-        let is_awaited = |(ago, status): (Duration, u8)| {
-            (self.saw_no_end.get() || ago + CLOCK_ERROR < waited) && (!joins || status == status::DONE)
-        };
-        Ok(match self.ran(last_run) {
-            // With --join, a run that has begun is waited for, even if it counts already.
-            Some(ran) if !joins || ended.is_some() => Some(ran),
-            _ if ended.is_some_and(is_awaited) => Some(NotDueError::Ended(self.options.acquire.names.shown())),
-            _ if is_running => {
-                if ended.is_some() {
-                    self.warn_of_detached(client).await;
-                }
-                if joins { None } else { Some(NotDueError::Runs(self.options.acquire.names.shown())) }
-            }
-            _ => None,
-        })
+        Ok(finding)
     }
 
     /// Whether the latest run could not start its command. The status alone may be CMD's own.
@@ -252,36 +301,61 @@ impl Run<'_> {
         )));
     }
 
-    /// Whether a run that began so long ago is too close to this one.
-    fn ran(&self, last_run: Option<Duration>) -> Option<NotDueError> {
-        let age = last_run?;
-        if self.schedule.is_due(age.saturating_sub(since(self.began))) {
-            return None;
+    /// What follows from the age of the job's stamp alone.
+    fn by_stamp(&self, last_run: Option<Duration>) -> Finding {
+        let mut finding = Finding { last_run, ..Finding::default() };
+        if let Some(age) = last_run {
+            let age_ms = millis(age.saturating_sub(self.schedule.age()));
+            let stamp = Stamp { age_ms, period_ms: 0, is_of_calendar: false };
+            finding.others.have_served = self.schedule.serves.is_served_by(stamp);
         }
+        finding
+    }
+
+    /// Says why a job that has been served is skipped, and gives the record's warning.
+    fn served(&self, finding: &Finding) -> NotDueError {
         let names = self.options.acquire.names.shown();
-        Some(match self.schedule.calendar_elapsed {
-            Some(elapsed) => {
-                let left = self.schedule.length.saturating_sub(elapsed + since(self.began));
-                NotDueError::RanInPeriod { names, left: duration(millis(left)) }
+        if let Some(warning) = &finding.warning {
+            message(&escaped(&format!("warning: {names}: {warning}")));
+        }
+        match &self.schedule.serves {
+            Serves::Time(_) => NotDueError::Ran { names, ago: duration(millis(finding.last_run.unwrap_or_default())) },
+            Serves::Calendar(period) => {
+                let left_ms = period.length_ms.saturating_sub(period.elapsed_ms + millis(self.schedule.age()));
+                NotDueError::RanInPeriod { names, left: duration(left_ms) }
             }
-            None => NotDueError::Ran { names, ago: duration(millis(age)) },
-        })
+            Serves::Key(key) => NotDueError::RanForKey { names, key: key.clone() },
+        }
     }
 
     /// Decides, under the locks, whether CMD is due.
     async fn decide(&self, client: &Client) -> Result<DueRun, CommandError> {
-        let names = &self.options.acquire.names;
-        let last_run = bounded(client, NOT_RUN, runs(client, names).last()).await?;
-        if let Some(ran) = self.ran(last_run) {
-            return Err(ran.into());
+        if self.options.late_after.is_some() && !client.knows_once() {
+            message(
+                "warning: the daemon is older than this command, and cannot record when the job is late: upgrade distrilockd",
+            );
         }
-        let previous = last_run.map(|age| age.saturating_sub(since(self.began)));
-        if (self.saw_no_end.get() || since(self.asked) > CLOCK_ERROR)
-            && let Some(ended @ NotDueError::Ended(_)) = bounded(client, NOT_RUN, self.look_patiently(client)).await?
-        {
-            return Err(ended.into());
+        let waited_ms = millis(since(self.asked));
+        let checked = bounded(client, NOT_RUN, self.schedule.step(client, OnceStep::Check { waited_ms })).await?;
+        let finding = match &checked {
+            Some(replies) => Finding::of(replies),
+            None => self.by_stamp(bounded(client, NOT_RUN, self.schedule.runs(client).last()).await?),
+        };
+        if finding.others.have_served {
+            return Err(self.served(&finding).into());
         }
-        Ok(DueRun::new(names.0.to_vec(), self.schedule, self.began, previous))
+        let previous = finding.last_run.map(|age| age.saturating_sub(self.schedule.age()));
+        let not_due = if checked.is_some() {
+            self.reason_to_skip(client, &finding, waited_ms).await
+        } else if self.saw_no_end.get() || waited_ms > CLOCK_ERROR_MS {
+            bounded(client, NOT_RUN, self.look_patiently(client)).await?
+        } else {
+            None
+        };
+        match not_due {
+            Some(ended @ NotDueError::Ended(_)) => Err(ended.into()),
+            _ => Ok(DueRun::new(self.schedule.clone(), previous)),
+        }
     }
 
     /// Looks again while the lock directory is slow, but not for so long that the job is lost.
@@ -309,9 +383,4 @@ fn is_in_the_way(error: &CommandError) -> bool {
             error,
             CommandError::OwnLock(_) | CommandError::Acquire { error: AcquireError::Deadlock { .. }, .. }
         )
-}
-
-/// The NAMEs are the job. Its resources have no record.
-fn runs(client: &Client, names: &Names) -> JobRuns {
-    JobRuns::new(client, names.0.iter().cloned())
 }

@@ -11,13 +11,16 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::program::may_start;
-use super::schedule::Schedule;
+use super::schedule::{Schedule, since};
+use crate::base::clock::millis;
 use crate::base::patience::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::options::Once;
 use crate::cli::status;
 use crate::cli::text::output::{escaped, message};
-use distrilock_client::{BootTime, Client, ErrorWord, JobRuns, LockName, RequestError, RunRecord};
+use crate::due::Serves;
+use distrilock_client::{BootTime, Client, ErrorWord, RequestError, RunRecord};
+use distrilock_protocol::v1::OnceStep;
 
 /// How long a daemon may take to read a record or to write one.
 pub(super) const RECORD_TIME_MAX: Duration = Duration::from_secs(10);
@@ -25,28 +28,26 @@ pub(super) const RECORD_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long it may take to record what only people look at.
 const SHOW_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// Ages rest on an estimate of the file system's clock.
-pub(super) const CLOCK_ERROR: Duration = Duration::from_secs(1);
-
 /// What follows if the daemon does not say whether CMD is due.
 pub(super) const NOT_RUN: &str = "the command is not run";
 
-/// See the module.
+/// A run that is due, and records itself.
 pub(in crate::cli::verbs::run) struct DueRun {
-    /// The NAMEs, which are the job. Its resources have no record.
-    names: Vec<LockName>,
     schedule: Schedule,
-    /// When `distrilock run` began.
-    began: BootTime,
-    /// How old the previous run was at that moment.
+    /// How old the previous run was when this one began.
     previous: Option<Duration>,
     /// Whether the record already keeps other hosts from running the job.
     is_counted: bool,
 }
 
 impl DueRun {
-    pub(super) fn new(names: Vec<LockName>, schedule: Schedule, began: BootTime, previous: Option<Duration>) -> Self {
-        Self { names, schedule, began, previous, is_counted: false }
+    pub(super) fn new(schedule: Schedule, previous: Option<Duration>) -> Self {
+        Self { schedule, previous, is_counted: false }
+    }
+
+    /// The period or key that the run serves.
+    pub(in crate::cli::verbs::run) fn key(&self) -> Option<&str> {
+        self.schedule.serves.key()
     }
 
     /// Records that CMD is about to start, unless its `program` is known not to.
@@ -62,14 +63,14 @@ impl DueRun {
             return Ok(());
         }
         if self.schedule.once == Once::PerStart {
-            self.count(client, NOT_RUN, RunRecord::begun).await?;
+            self.count(client, NOT_RUN, OnceStep::Begin, RunRecord::begun).await?;
             self.is_counted = true;
             return Ok(());
         }
         // This also makes the daemon keep room for the success. A slow daemon does not cost the job
         // its run.
-        let begun = RunRecord::begun(since(self.began)).every(self.schedule.length).not_counted();
-        match timeout(stretched(RECORD_TIME_MAX), self.runs(client).record(begun)).await {
+        let begun = self.record(client, OnceStep::Begin, RunRecord::begun(self.schedule.age()).not_counted());
+        match timeout(stretched(RECORD_TIME_MAX), begun).await {
             Ok(Err(error @ RequestError::Refused { word: ErrorWord::Storage, .. })) => {
                 Err(CommandError::record(client)(error))
             }
@@ -95,64 +96,80 @@ impl DueRun {
         cmd_began: BootTime,
         status: u8,
     ) -> Result<(), CommandError> {
+        const CONSEQUENCE: &str = "the run may not be recorded";
         // A duration of zero marks a command that has not started.
         let took = since(cmd_began).max(Duration::from_millis(1));
+        let end = OnceStep::End { status, took_ms: millis(took) };
         let ended = |age| RunRecord::ended(age, status).took(took);
         if self.counts_at_end(status) {
-            return self.count(client, "the run may not be recorded", ended).await;
+            if self.schedule.once == Once::PerSuccess {
+                return self.count(client, CONSEQUENCE, end, ended).await;
+            }
+            // CMD has started although that was not foreseen.
+            self.count(client, CONSEQUENCE, OnceStep::Begin, RunRecord::begun).await?;
         }
         // A run that counts already is not counted again: a daemon that hangs now would take a
         // later moment for its start, and skip the next run.
-        self.show(client, ended(since(self.began))).await;
+        self.show(client, end, ended(self.schedule.age())).await;
         Ok(())
     }
 
     /// Records that CMD has not started, so that the job stays due.
     pub(in crate::cli::verbs::run) async fn record_not_started(&self, client: &Client) {
-        if self.is_counted {
-            let previous = self.previous.map(|age| age + since(self.began));
-            let runs = self.runs(client);
-            let taken_back = runs.take_back(previous, self.schedule.length);
-            if let Err(error) = bounded(client, "the run may stay recorded", taken_back).await {
-                let consequence = "other hosts may skip the job, although the command has not started";
-                message(&escaped(&format!("{error}; {consequence}")));
-            }
+        if self.is_counted
+            && let Err(error) = bounded(client, "the run may stay recorded", self.take_back(client)).await
+        {
+            let consequence = "other hosts may skip the job, although the command has not started";
+            message(&escaped(&format!("{error}; {consequence}")));
         }
-        self.show(client, RunRecord::ended(since(self.began), status::NOT_RUN).took(Duration::ZERO)).await;
+        let ended = RunRecord::ended(self.schedule.age(), status::NOT_RUN).took(Duration::ZERO);
+        self.show(client, OnceStep::End { status: status::NOT_RUN, took_ms: 0 }, ended).await;
     }
 
-    /// Makes this run the job's last one. `record` builds its record from an age.
+    async fn take_back(&self, client: &Client) -> Result<(), RequestError> {
+        let previous = self.previous.map(|age| age + self.schedule.age());
+        match self.schedule.step(client, OnceStep::Undo { previous_ms: previous.map(millis) }).await? {
+            Some(_) => Ok(()),
+            None => self.schedule.runs(client).take_back(previous, self.schedule.length()).await,
+        }
+    }
+
+    /// Makes this run the job's last one. `record` builds its record for an earlier release from an
+    /// age.
     async fn count(
         &self,
         client: &Client,
         consequence: &'static str,
+        step: OnceStep,
         record: impl Fn(Duration) -> RunRecord,
     ) -> Result<(), CommandError> {
-        let mut age = since(self.began);
-        if let Some(elapsed) = self.schedule.calendar_elapsed {
-            // Daemons show the true start only if it is later than this one, even at midnight.
-            age += elapsed + CLOCK_ERROR;
+        let Schedule { serves, .. } = &self.schedule;
+        if bounded(client, consequence, self.schedule.step(client, step)).await?.is_some() {
+            return Ok(());
         }
-        bounded(client, consequence, self.runs(client).record(record(age).every(self.schedule.length))).await?;
-        if self.schedule.calendar_elapsed.is_some() {
-            self.show(client, record(since(self.began))).await;
+        let runs = self.schedule.runs(client);
+        let stamp = record(self.schedule.age() + Duration::from_millis(serves.backdating_ms()));
+        bounded(client, consequence, runs.record(stamp.every(self.schedule.length()))).await?;
+        if let Serves::Calendar(_) = serves {
+            // Only people look at the true start.
+            let shown = record(self.schedule.age()).every(self.schedule.length()).not_counted();
+            let _ = timeout(stretched(SHOW_TIME_MAX), runs.record(shown)).await;
         }
         Ok(())
     }
 
     /// Writes a record that people see, and that no later run depends on, so errors are dropped.
-    async fn show(&self, client: &Client, record: RunRecord) {
-        let record = record.every(self.schedule.length).not_counted();
-        let _ = timeout(stretched(SHOW_TIME_MAX), self.runs(client).record(record)).await;
+    async fn show(&self, client: &Client, step: OnceStep, record: RunRecord) {
+        let _ = timeout(stretched(SHOW_TIME_MAX), self.record(client, step, record.not_counted())).await;
     }
 
-    fn runs(&self, client: &Client) -> JobRuns {
-        JobRuns::new(client, self.names.iter().cloned())
+    /// Takes a step, or at an earlier release writes the record that stands for it.
+    async fn record(&self, client: &Client, step: OnceStep, record: RunRecord) -> Result<(), RequestError> {
+        match self.schedule.step(client, step).await? {
+            Some(_) => Ok(()),
+            None => self.schedule.runs(client).record(record.every(self.schedule.length())).await,
+        }
     }
-}
-
-pub(super) fn since(moment: BootTime) -> Duration {
-    BootTime::now().saturating_since(moment)
 }
 
 /// Awaits a request about a record. `so` tells the user what follows if no answer comes in time.

@@ -1,0 +1,58 @@
+//! This host's time zone, as date(1) finds it (tzset(3)). jiff knows most of its forms, and would
+//! take the others for UTC without a word.
+
+use std::{env, fs};
+
+use jiff::tz::TimeZone;
+
+use crate::base::moment;
+
+const LOCALTIME: &str = "/etc/localtime";
+
+/// When summer time begins and ends in a zone such as `CET-1CEST`, which does not say. The C
+/// library has the same default.
+const DEFAULT_RULE: &str = "M3.2.0,M11.1.0";
+
+/// The host has a zone that cannot be resolved.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "this host knows no time zone {0:?}, so the job's calendar is that of UTC; check the zone's name, or install the \
+     package tzdata"
+)]
+pub(super) struct UnknownZoneError(String);
+
+pub(super) fn local_zone() -> Result<TimeZone, UnknownZoneError> {
+    if let Ok(zone) = TimeZone::try_system() {
+        return Ok(zone);
+    }
+    let name = match env::var_os("TZ") {
+        Some(name) => name.to_string_lossy().into_owned(),
+        None => LOCALTIME.to_owned(),
+    };
+    let mut name = name.trim_start_matches(':').to_owned();
+    // A host that has chosen no zone is at UTC.
+    if name.is_empty() || (name == LOCALTIME && fs::symlink_metadata(LOCALTIME).is_err()) {
+        return Ok(TimeZone::UTC);
+    }
+    if name.starts_with('/')
+        && let Ok(target) = fs::read_link(&name)
+    {
+        name = target.to_string_lossy().into_owned();
+    }
+    resolve(&name).ok_or(UnknownZoneError(name))
+}
+
+fn resolve(name: &str) -> Option<TimeZone> {
+    let mut bare = name.rsplit("zoneinfo/").next().unwrap_or(name);
+    // The first two hold the same zones, the second with leap seconds. UTC needs no data at all.
+    for folder in ["posix/", "right/"] {
+        bare = bare.strip_prefix(folder).unwrap_or(bare);
+    }
+    if ["UTC", "GMT", "UCT", "Universal", "Zulu"].contains(&bare.strip_prefix("Etc/").unwrap_or(bare)) {
+        return Some(TimeZone::UTC);
+    }
+    if !bare.starts_with(|first: char| first.is_ascii_alphabetic() || first == '<') {
+        return None;
+    }
+    moment::zone(bare).or_else(|| TimeZone::posix(&format!("{bare},{DEFAULT_RULE}")).ok())
+}
