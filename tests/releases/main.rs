@@ -18,3 +18,4 @@ mod queue;
 mod ranges;
 mod recorded;
 mod rules;
+mod year_beside;

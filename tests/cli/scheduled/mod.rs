@@ -4,6 +4,7 @@ mod alerts;
 mod background;
 mod backup;
 mod check;
+mod keys;
 mod records;
 mod support;
 mod turns;

@@ -1,18 +1,12 @@
 //! A year of a nightly job on three hosts, with the real programs and a faked clock.
-//!
-//! A preloaded library moves the wall clock of each run. Daemons measure ages on the file system's
-//! clock, which cannot be faked, so the test lets time pass for them by making the records older.
+//! tests/releases/year_beside.rs has one with several zones, releases and languages.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Instant;
-
-use distrilock_testing::{Daemon, Dice, Ended, command, ended, unix_ms};
+use distrilock_testing::story::Story;
+use distrilock_testing::{Daemon, Dice, Ended, command, ended};
 use jiff::civil::{Date, date};
 use jiff::tz::TimeZone;
-use serde_json::json;
 
-use super::support::{listed, metrics_beside, stamp, state_of};
+use super::support::{metrics_beside, state_of};
 
 /// Central European time. In 2027, the clocks change on 28 March and 31 October.
 const ZONE: &str = "CET-1CEST,M3.5.0,M10.5.0/3";
@@ -20,73 +14,24 @@ const ZONE: &str = "CET-1CEST,M3.5.0,M10.5.0/3";
 /// How far each host's clock is ahead, in seconds.
 const AHEAD_S: [i64; 3] = [8, 0, -8];
 
-/// Moves only the wall clock. Under libfaketime, the command never hears its daemon.
-const FAKE_CLOCK: &str = r#"
-#include <stdlib.h>
-#include <sys/syscall.h>
-#include <time.h>
-#include <unistd.h>
-
-int clock_gettime(clockid_t clock, struct timespec *time) {
-    int result = syscall(SYS_clock_gettime, clock, time);
-    if (result == 0 && clock == CLOCK_REALTIME) {
-        time->tv_sec += atol(getenv("CLOCK_OFFSET_S"));
-    }
-    return result;
-}
-"#;
-
-fn build_fake_clock(folder: &Path) -> PathBuf {
-    std::fs::write(folder.join("clock.c"), FAKE_CLOCK).expect("it is written");
-    let mut compiler = Command::new("cc");
-    compiler.args(["-shared", "-fPIC", "-o", "clock.so", "clock.c"]).current_dir(folder);
-    let compiler = ended(compiler);
-    assert_eq!(compiler.code(), 0, "{}", compiler.err);
-    folder.join("clock.so")
-}
-
 struct Site {
     daemons: Vec<Daemon>,
-    fake_clock: PathBuf,
-    /// The true time of the story, in seconds since 1970, and when it was set.
-    time_s: i64,
-    set_at: Instant,
+    story: Story,
 }
 
 impl Site {
-    fn now_s(&self) -> i64 {
-        self.time_s + self.set_at.elapsed().as_secs().cast_signed()
-    }
-
     /// Lets time pass until a host's clock shows this hour.
     fn advance(&mut self, host: usize, day: Date, hour: i8) {
         let zone = TimeZone::posix(ZONE).expect("the zone is valid");
         let shown = zone.to_timestamp(day.at(hour, 0, 0, 0)).expect("the year is in range");
-        let time_s = shown.as_second() - AHEAD_S[host];
-        // On a slow machine, that moment may have passed by itself.
-        let Ok(passed_s) = u64::try_from(time_s - self.now_s()) else { return };
-        self.time_s = time_s;
-        self.set_at = Instant::now();
-        let lock = listed(&self.daemons[0], "nightly");
-        for (field, counts) in [("run", true), ("attempt", false)] {
-            let old = &lock[field];
-            let Some(age_ms) = old["age_ms"].as_u64() else { continue };
-            let older = json!({
-                "age_ms": age_ms + passed_s * 1000,
-                "period_ms": old["period_ms"],
-                "status": old["status"].as_u64().unwrap_or(0),
-                "counts": counts,
-            });
-            stamp(&self.daemons[0], "nightly", older);
-        }
+        self.story.advance(shown.as_second() - AHEAD_S[host]);
     }
 
     /// Starts the job on a host at this hour of its own clock.
     fn start_job(&mut self, host: usize, day: Date, hour: i8, program: &str) -> Ended {
         self.advance(host, day, hour);
-        let offset_s = self.now_s() + AHEAD_S[host] - (unix_ms() / 1000).cast_signed();
         let mut faked = command(&self.daemons[host].tcp(), &["run", "--once-per", "day", "nightly", program, "ran"]);
-        faked.env("TZ", ZONE).env("LD_PRELOAD", &self.fake_clock).env("CLOCK_OFFSET_S", offset_s.to_string());
+        self.story.set_clock(faked.env("TZ", ZONE), AHEAD_S[host]);
         ended(faked)
     }
 
@@ -103,7 +48,7 @@ impl Site {
 fn each_day_of_a_year_has_one_run_or_an_alert() {
     let directory = tempfile::tempdir().unwrap();
     let daemons = AHEAD_S.map(|_| Daemon::setup().directory(directory.path()).start()).into();
-    let mut site = Site { daemons, fake_clock: build_fake_clock(directory.path()), time_s: 0, set_at: Instant::now() };
+    let mut site = Site { daemons, story: Story::new(directory.path(), "nightly") };
     let mut dice = Dice::new(2027);
     let mut alerts = Vec::new();
     let mut day = date(2027, 1, 1);

@@ -24,6 +24,7 @@ mod script;
 mod selection;
 mod signals;
 pub mod singleton;
+pub mod story;
 mod vacant;
 
 use std::fs::{self, File};
