@@ -47,7 +47,7 @@ class Licences(Recipe):
 
 class Migration(Recipe):
     heading = "A migration before replicas start"
-    lock = "migrate-v42"
+    lock = "migrate"
     program = "migrate.sh"
 
     def test_nobody_serves_until_a_migration_has_succeeded(self) -> None:
@@ -60,6 +60,27 @@ class Migration(Recipe):
         self.start()
         self.job(3, "server")
         self.assertEqual(self.jobs()[-1], migration)
+
+
+class CentralScheduler(Recipe):
+    heading = "A central scheduler"
+    lock = "report"
+    program = "report.sh"
+
+    def test_each_date_has_one_success(self) -> None:
+        self.env["DATE"] = "2027-01-02"
+        for count, status in (1, 3), (2, 0):
+            run = self.start()
+            self.job(count).end(status)
+            self.assert_status(run, status)
+        self.env["DATE"] = "2027-01-01"
+        run = self.start()
+        self.job(3).end()
+        self.assert_status(run, 0)
+        for date in "2027-01-01", "2027-01-02":
+            self.env["DATE"] = date
+            self.assert_status(self.start(), 0)
+        self.assertEqual(len(self.jobs()), 3)
 
 
 class Backup(Recipe):
