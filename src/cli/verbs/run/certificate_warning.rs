@@ -7,11 +7,12 @@ use std::time::Duration;
 use rustls::pki_types::CertificateDer;
 
 use crate::cli::options::RunOptions;
-use crate::cli::options::period::{CalendarUnit, Period};
+use crate::cli::options::period::Period;
 use crate::cli::text::output::message;
 use crate::tls::{self, Validity};
 use distrilock_client::Builder;
 use distrilock_client::handshake::{Certificates, Observer};
+use distrilock_protocol::v1::CalendarUnit;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -35,7 +36,8 @@ pub(super) fn add_to(builder: Builder, options: &RunOptions) -> Builder {
 fn notice_for(period: &Period) -> Option<Duration> {
     let length = match period {
         Period::Time(time) => *time,
-        Period::Calendar(CalendarUnit::Hour, _) => return None,
+        // A key says nothing of how often its job runs.
+        Period::Calendar(CalendarUnit::Hour, _) | Period::Key(_) => return None,
         Period::Calendar(CalendarUnit::Day, _) => DAY,
         Period::Calendar(CalendarUnit::Week, _) => 7 * DAY,
         Period::Calendar(CalendarUnit::Month, _) => 31 * DAY,
