@@ -106,8 +106,8 @@ fn series(daemon: &Daemon) -> Vec<Value> {
 }
 
 /// Each kind of job is scraped just before its next run, when it looks its worst, and none alerts.
-/// Those that have missed a run, have failed, were cut off or hang do. The scraped daemon is not the
-/// one at which they run, and learns of no holder from it.
+/// Those that have missed a run, have failed, were cut off or hang do. The scraped daemon is not
+/// the one at which they run, and learns of no holder from it.
 #[test]
 fn only_jobs_in_trouble_alert() {
     let daemon = Daemon::setup().tcp("127.0.0.1:0").flag("--open", "--no-board").start();

@@ -10,6 +10,7 @@ use tempfile::TempDir;
 /// A daemon whose local users may do everything, and whose token `ci` has the recipe's rights.
 struct Site {
     daemon: Daemon,
+    socket: String,
     folder: TempDir,
 }
 
@@ -25,15 +26,15 @@ impl Site {
         let file = folder.path().join("access.toml");
         fs::write(&file, rules).expect("it is written");
         let socket = format!("unix:{}/socket", folder.path().display());
-        let daemon = Daemon::setup().tcp(&socket).flag("--access", &file.to_string_lossy()).start();
-        Self { daemon, folder }
+        let daemon = Daemon::setup().tcp("127.0.0.1:0").tcp(&socket).flag("--access", &file.to_string_lossy()).start();
+        Self { daemon, socket, folder }
     }
 
     fn run(&self, line: &str) -> Ended {
-        ended(command(&self.daemon.tcp(), &Vec::from_iter(line.split(' '))))
+        ended(command(&self.socket, &Vec::from_iter(line.split(' '))))
     }
 
-    /// A step of a build, as a runner starts it.
+    /// A step of a build, as a runner starts it. On the socket, it would have its user's rights too.
     fn step(&self, build: &str, script: &str) -> Command {
         let path = format!("{}:{}", self.folder.path().display(), std::env::var("PATH").expect("there is one"));
         let mut shell = Command::new("sh");
