@@ -438,8 +438,8 @@ impl Contest {
 }
 
 /// The network is silent for a minute. A job with `--silence-max 2m` goes on, and its waiter waits.
-/// A job without it is ended, before its waiter starts. The name sorts first, so that the other
-/// tests run during the two minutes that this one waits.
+/// A job without it is ended, before its waiter starts. `labs/run` names this test, to run it
+/// beside the others.
 #[test]
 fn a_cut_of_a_minute_ends_only_the_job_without_silence_max() {
     let host = Host::new(7);
