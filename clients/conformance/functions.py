@@ -50,6 +50,10 @@ class Script:
         return [each for each in self.requests if each.get("step", each["op"]) == step]
 
 
+def _waits(acquire: Message) -> bool:
+    return bool(acquire.get("wait_ms", 0) != 0)
+
+
 def _schedule(stage: Stage, knows_once: bool = True, **members: object) -> Script:
     """Lets the client call for a run of the job `a`."""
     stage.client.needs("once")
@@ -142,7 +146,7 @@ def a_run_waits_until_another_host_has_run(stage: Stage) -> None:
     """The lock is busy and the job is due. The call waits for as long as the daemon suggests, and
     is skipped when a later look finds a record."""
     script = _schedule(stage, key="v42")
-    script.answers["acquire"] = lambda request: None if "wait_ms" in request else stage.peer.no(request, "busy")
+    script.answers["acquire"] = lambda request: None if _waits(request) else stage.peer.no(request, "busy")
     script.answers["look"] = lambda request: script.agree(request, **(SKIP if len(script.of("look")) > 2 else {}))
     with stage.answering(script):
         stage.client.answer("skipped")
@@ -154,7 +158,7 @@ def a_run_waits_until_another_host_has_run(stage: Stage) -> None:
 def a_run_joins_and_takes_over(stage: Stage) -> None:
     """The call waits without limit. The other host fails, so the job is still due under the lock."""
     script = _schedule(stage, key="v42", join=True)
-    script.answers["acquire"] = lambda it: script.agree(it) if "wait_ms" in it else stage.peer.no(it, "busy")
+    script.answers["acquire"] = lambda it: script.agree(it) if _waits(it) else stage.peer.no(it, "busy")
     with stage.answering(script):
         stage.client.answer("working")
         stage.client.do("finish", "done")
@@ -165,7 +169,7 @@ def a_run_joins_and_takes_over(stage: Stage) -> None:
 def a_run_that_stays_busy_is_not_skipped(stage: Stage) -> None:
     """Another job keeps the lock for the whole wait. This one was due and has not run."""
     script = _schedule(stage, key="v42", wait_ms=60_000)
-    script.answers["acquire"] = lambda request: stage.peer.no(request, "timeout" if "wait_ms" in request else "busy")
+    script.answers["acquire"] = lambda request: stage.peer.no(request, "timeout" if _waits(request) else "busy")
     with stage.answering(script):
         assert stage.client.answer("refused")["error"] == "timeout"
     assert script.of("acquire")[1]["wait_ms"] < 61_000, script.requests
