@@ -151,14 +151,19 @@ func (c *Client) LockEach(ctx context.Context, wanted []Wanted, options ...Optio
 //
 // Do returns the error of work. If the lock was lost, the error is also of the kind [ErrLost], even
 // if work has returned nil, and it is context.Canceled only if ctx has ended too.
-func (c *Client) Do(ctx context.Context, name string, work func(context.Context) error, options ...Option) (err error) {
+func (c *Client) Do(ctx context.Context, name string, work func(context.Context) error, options ...Option) error {
 	lock, err := c.acquire(ctx, ctx, []Wanted{{Name: name}}, options)
 	if err != nil {
 		return err
 	}
-	lock.connection.with(func(*session) { lock.claim.isOfDo = len(lock.locks) == 1 })
+	return lock.do(ctx, work)
+}
+
+// do is Do for a lock whose context descends from ctx.
+func (l *Lock) do(ctx context.Context, work func(context.Context) error) (err error) {
+	l.connection.with(func(*session) { l.claim.isOfDo = len(l.locks) == 1 })
 	defer func() {
-		switch released := lock.Release(); {
+		switch released := l.Release(); {
 		case released == nil || errors.Is(err, released):
 		case err == nil, err == context.Canceled && ctx.Err() == nil:
 			err = released
@@ -168,5 +173,5 @@ func (c *Client) Do(ctx context.Context, name string, work func(context.Context)
 			err = failf(released, "%v; the work returned: %v", released, err)
 		}
 	}()
-	return doWork(lock.Context(), work)
+	return doWork(l.Context(), work)
 }

@@ -24,6 +24,7 @@ const (
 type connection struct {
 	daemon    Daemon
 	hasJobs   bool // the daemon knows the request job
+	hasOnce   bool // and the request once
 	isLimited bool // the identity may have only so many sessions
 	opened    instant
 	socket    net.Conn // beneath TLS, whose own Close may block

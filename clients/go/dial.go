@@ -173,6 +173,7 @@ func (d *dialer) handshake(socket net.Conn, secure *tls.Config, to server) (*con
 			c.with(func(s *session) { s.send(object{"op": "host_names", "names": names}, func(*message, instant) {}) })
 		}
 	}
+	c.hasOnce = member[bool](welcome, "once")
 	if c.hasJobs = member[bool](welcome, "jobs"); c.hasJobs {
 		if keys := jobKeys(); keys != nil {
 			c.with(func(s *session) { s.send(object{"op": "job", "within": keys}, func(*message, instant) {}) })

@@ -23,7 +23,7 @@ type Run struct {
 
 // Stamp returns how long ago the lock's name was stamped, on whichever host, and whether it ever
 // was. A stamp outlives the lock and the daemon. Of several names, stamps concern the first that
-// is not a [Resource].
+// is not a [Resource]. Jobs that share that name share its stamp; [Once] keeps them apart.
 func (l *Lock) Stamp(ctx context.Context) (age time.Duration, stamped bool, err error) {
 	return l.stamp(ctx, object{})
 }

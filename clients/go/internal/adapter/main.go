@@ -34,7 +34,16 @@ type command struct {
 	Replace                             distrilock.Replacing
 	WaitMS                              *int64 `json:"wait_ms"`
 	TimeoutMS                           int64  `json:"timeout_ms"`
+	Per, Zone, Key                      string
+	Success, Join, Lingers, Fails       bool
+	EveryMS                             int64 `json:"every_ms"`
 }
+
+// Other files add what the libraries of earlier releases lack.
+var (
+	newerCommands  = map[string]func(command){}
+	newerAbilities []string
+)
 
 type kind struct {
 	Take            int
@@ -406,11 +415,11 @@ func (a *adapter) carryOut(ctx context.Context, c command) {
 
 func main() {
 	// A Go program cannot fork without starting another program.
-	say(answer{"can": []string{
+	say(answer{"can": append([]string{
 		"cancel", "close", "exit", "fence", "job", "limit", "many", "names", "priority", "queue", "replace", "roles",
 		"run", "sequence", "several", "shared", "slots", "spawn", "tasks", "token", "verify", "watch",
 		"history", "pool", "settings", "cycles", "detached", "changes", "pieces", "report", "select", "nest",
-	}})
+	}, newerAbilities...)})
 	a := adapter{entered: map[int]entered{}}
 	var turn sync.Mutex
 	cancelLatest := func() {}
@@ -427,6 +436,10 @@ func main() {
 		c := command{WaitMS: new(int64)} // Absent means 0, and null means no limit.
 		if input.Decode(&c) != nil || c.Do == "exit" {
 			return
+		}
+		if begin := newerCommands[c.Do]; begin != nil {
+			begin(c)
+			continue
 		}
 		if c.Do == "cancel" {
 			cancelLatest()

@@ -1,0 +1,318 @@
+package distrilock
+
+// The daemon decides whether a run is due, so this file has no calendar. A busy lock is no reason
+// to skip a run: its holder may be another job, or may fail to record its run.
+
+import (
+	"context"
+	"errors"
+	"os"
+	"strings"
+	"time"
+)
+
+const (
+	// A run that waits looks at the record at intervals that double.
+	lookPauseFirst = 100 * time.Millisecond
+	lookPauseMax   = 30 * time.Second
+	// A run waits this long for its locks if neither the program nor the daemon says.
+	jobWaitDefault = time.Minute
+)
+
+// CalendarUnit is a part of the calendar, in which a [Job] runs once.
+type CalendarUnit string
+
+// The values of [Job.Per]. A week begins on Monday.
+const (
+	Hour  CalendarUnit = "hour"
+	Day   CalendarUnit = "day"
+	Week  CalendarUnit = "week"
+	Month CalendarUnit = "month"
+)
+
+// Job describes a scheduled job for [Once]. Set Names, and exactly one of Per, Every and Key.
+type Job struct {
+	Names []string      // its locks; jobs with other sets of names have other records
+	Per   CalendarUnit  // it runs once in each such part of the calendar
+	Every time.Duration // it runs once in this time
+	Key   string        // it runs once for this text, such as a version or a scheduler's date
+	Zone  string        // the time zone of Per, such as "Europe/Paris"; by default, time.Local
+
+	Success bool // a run counts only if it succeeds; by default it counts from its start
+	Join    bool // wait for a run that is under way, and take over if it fails; implies Success
+
+	LateAfter time.Duration // how long after its latest start the job is late for monitoring
+	NeverLate bool          // monitoring never takes it for late
+
+	// Wait is how long a run that is due waits for its locks; a negative one does not wait. The
+	// default is the period, but from a minute to an hour. With Join, there is no limit by default.
+	Wait time.Duration
+}
+
+// Once is short for [Config.Once] with no settings.
+func Once(ctx context.Context, job Job, work func(ctx context.Context, period string) error) (ran bool, err error) {
+	return Config{}.Once(ctx, job, work)
+}
+
+// Once calls work if the job is due, which it is once for a period or key among all hosts. It has
+// the rules and the records of distrilock run --once-per, and a connection of its own. The work
+// gets what it serves, such as "2027-01-01"; with Every, that is empty.
+//
+// Once reports whether it has called work. The context of work, and the error, are as for
+// [Client.Do]. A run whose context has ended is recorded as failed, even if work returns nil. If
+// the job is due and its locks stay busy, the error is of the kind [ErrBusy]. A daemon up to
+// release 0.6 causes [ErrUnknownOp].
+func (config Config) Once(ctx context.Context, job Job, work func(ctx context.Context, period string) error) (ran bool, err error) {
+	r, err := newScheduledRun(job)
+	if err != nil {
+		return false, err
+	}
+	if r.client, err = config.Connect(ctx); err != nil {
+		return false, err
+	}
+	defer r.client.Close()
+	if !r.client.main.hasOnce {
+		return false, &RefusedError{r.client.Daemon().Server, "unknown_op", "the daemon is too old for scheduled jobs; upgrade it", ""}
+	}
+	lock, err := r.obtain(ctx)
+	if lock == nil {
+		return false, err
+	}
+	err = lock.do(ctx, func(ctx context.Context) error {
+		checked, err := r.ask(ctx, "check", object{"waited_ms": toMS(time.Since(r.asked))})
+		if err != nil || isSkipped(checked) {
+			return err
+		}
+		// Once this is sent, the run may count. So a cancellation must not keep its end unrecorded.
+		begun, err := r.ask(valuesOnly{ctx}, "begin", object{})
+		if err != nil {
+			return err
+		}
+		return r.perform(ctx, func() error {
+			ran = true
+			return work(ctx, begun[0].period)
+		})
+	})
+	return ran, err
+}
+
+// scheduledRun is one run of a job.
+type scheduledRun struct {
+	job          Job
+	wanted       []Wanted
+	description  object // the member "run" of each request
+	began, asked time.Time
+	client       *Client
+}
+
+// stepReply is the daemon's reply to a step under one name.
+type stepReply struct {
+	due             *bool
+	period, warning string
+	wait            time.Duration
+}
+
+func newScheduledRun(job Job) (*scheduledRun, error) {
+	r := &scheduledRun{job: job, began: time.Now(), description: object{"names": job.Names}}
+	for _, name := range job.Names {
+		r.wanted = append(r.wanted, Wanted{Name: name})
+	}
+	if _, err := newAcquireParams(r.wanted, nil); err != nil {
+		return nil, err
+	}
+	kinds := 0
+	if job.Per != "" {
+		kinds++
+		r.describeCalendar()
+	}
+	if job.Every != 0 {
+		kinds++
+		r.description["every_ms"] = toMS(job.Every)
+	}
+	if job.Key != "" {
+		kinds++
+		r.description["key"] = job.Key
+	}
+	switch {
+	case kinds != 1:
+		return nil, failf(ErrBadRequest, "a job has exactly one of Per, Every and Key")
+	case job.Zone != "" && job.Per == "":
+		return nil, failf(ErrBadRequest, "only a job with Per has a Zone")
+	case job.Every != 0 && job.Every < time.Millisecond, job.LateAfter != 0 && job.LateAfter < time.Millisecond:
+		return nil, failf(ErrBadRequest, "Every and LateAfter count nanoseconds, and are at least a millisecond")
+	}
+	if job.LateAfter != 0 {
+		r.description["late_after_ms"] = toMS(job.LateAfter)
+	}
+	for name, isSet := range map[string]bool{"success": job.Success, "join": job.Join, "never_late": job.NeverLate} {
+		if isSet {
+			r.description[name] = true
+		}
+	}
+	return r, nil
+}
+
+func (r *scheduledRun) describeCalendar() {
+	r.description["per"] = r.job.Per
+	r.description["at_ms"] = r.began.UnixMilli()
+	if r.job.Zone != "" {
+		r.description["zone"] = r.job.Zone
+		return
+	}
+	_, offset := r.began.Zone()
+	r.description["offset_s"] = offset
+	name := time.Local.String()
+	switch variable := strings.TrimPrefix(os.Getenv("TZ"), ":"); {
+	case name == "Local":
+		link, _ := os.Readlink("/etc/localtime") // Without a name, the offset decides alone.
+		_, name, _ = strings.Cut(link, "zoneinfo/")
+	case name == "UTC" && !contains([]string{"", "UTC", "UTC0", "Etc/UTC"}, variable):
+		// The package time takes a zone that it cannot load for UTC.
+		warn("the time zone " + printable(variable) + " is unknown here, so the job's period is that of UTC")
+	}
+	if name != "" && !strings.HasPrefix(name, "/") {
+		r.description["zone"] = name
+	}
+}
+
+// obtain acquires the locks. It returns neither a lock nor an error if the run is skipped.
+func (r *scheduledRun) obtain(ctx context.Context) (*Lock, error) {
+	r.asked = time.Now()
+	lock, err := r.client.acquire(ctx, ctx, r.wanted, []Option{SameConnection(), Wait(0)})
+	if !errors.Is(err, ErrBusy) {
+		return lock, err
+	}
+	skipped, suggested := r.look(ctx)
+	options := []Option{SameConnection()}
+	switch {
+	case skipped:
+		return nil, nil
+	case r.job.Wait < 0:
+		return nil, err
+	case r.job.Wait > 0:
+		options = append(options, Wait(r.job.Wait))
+	case r.job.Join:
+	case errors.Is(err, ErrPaused):
+		// The runs of a paused job would pile up, and one of them start when the pause ends.
+		return nil, err
+	default:
+		options = append(options, Wait(suggested))
+	}
+	return r.wait(ctx, options)
+}
+
+// wait waits with one request, which keeps its place in the queue, and looks meanwhile.
+func (r *scheduledRun) wait(ctx context.Context, options []Option) (*Lock, error) {
+	waiting, stop := context.WithCancel(ctx)
+	watched := make(chan bool)
+	go func() {
+		skipped := r.watch(ctx, waiting.Done())
+		stop()
+		watched <- skipped
+	}()
+	lock, err := r.client.acquire(waiting, ctx, r.wanted, options)
+	stop()
+	// The daemon takes one step at a time, so the last look has to be over.
+	skipped := <-watched
+	if !skipped && errors.Is(err, ErrBusy) {
+		skipped, _ = r.look(ctx)
+	}
+	if !skipped {
+		return lock, err
+	}
+	if lock != nil {
+		_ = lock.Release() // Nothing was done under it.
+	}
+	return nil, nil
+}
+
+// watch looks until the run is skipped, or the wait is over.
+func (r *scheduledRun) watch(ctx context.Context, over <-chan struct{}) (skipped bool) {
+	for pause := lookPauseFirst; !skipped; pause = minOf(2*pause, lookPauseMax) {
+		timer := time.NewTimer(pause)
+		select {
+		case <-over:
+			timer.Stop()
+			return false
+		case <-timer.C:
+			skipped, _ = r.look(ctx)
+		}
+	}
+	return true
+}
+
+// look asks without the locks, which can only end a wait. After an error, that goes on.
+func (r *scheduledRun) look(ctx context.Context) (skipped bool, wait time.Duration) {
+	replies, err := r.ask(ctx, "look", object{"waited_ms": toMS(time.Since(r.asked))})
+	if err != nil {
+		return false, jobWaitDefault
+	}
+	if wait = replies[0].wait; wait == 0 {
+		wait = jobWaitDefault
+	}
+	return isSkipped(replies), wait
+}
+
+// isSkipped reports whether the run is due under none of its names, and passes on a warning about
+// that. A run is recorded under each name of its job, so a record under only some is another's.
+func isSkipped(replies []stepReply) bool {
+	for _, reply := range replies {
+		if *reply.due {
+			return false
+		}
+	}
+	for _, reply := range replies {
+		if reply.warning != "" {
+			warn(reply.warning)
+			break
+		}
+	}
+	return true
+}
+
+// perform does the work, and records its end, even after a panic.
+func (r *scheduledRun) perform(ctx context.Context, work func() error) (err error) {
+	began, status := time.Now(), 1
+	defer func() {
+		took := time.Since(began) + time.Millisecond // A duration of 0 means that it never started.
+		_, unrecorded := r.ask(valuesOnly{ctx}, "end", object{"status": status, "took_ms": toMS(took)})
+		if status == 0 && (r.job.Success || r.job.Join) {
+			err = unrecorded
+		}
+	}()
+	if err = ctx.Err(); err != nil {
+		return err
+	}
+	if err = work(); err != nil {
+		return err
+	}
+	// Work that returns after its context has ended may have been cut short.
+	if err = ctx.Err(); err == nil {
+		status = 0
+	}
+	return err
+}
+
+// ask takes one step for each name.
+func (r *scheduledRun) ask(ctx context.Context, step string, members object) ([]stepReply, error) {
+	decode := func(m *message) stepReply {
+		reply := stepReply{member[*bool](m, "due"), member[string](m, "key"), m.text("warning"), m.duration("wait_ms")}
+		if reply.due == nil && (step == "look" || step == "check") {
+			m.err = protocolError("it does not say whether the job is due")
+		}
+		return reply
+	}
+	var replies []stepReply
+	for _, name := range r.job.Names {
+		request := object{"op": "once", "lock": name, "step": step, "age_ms": toMS(time.Since(r.began)), "run": r.description}
+		for key, value := range members {
+			request[key] = value
+		}
+		reply, err := ask(ctx, r.client.main, nil, request, decode)
+		if err != nil {
+			return nil, err
+		}
+		replies = append(replies, reply)
+	}
+	return replies, nil
+}

@@ -1,0 +1,71 @@
+package distrilock
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+)
+
+// Two jobs share the name tape. Each runs once, and gets what it serves.
+func TestJobsThatShareANameHaveTheirOwnRecords(t *testing.T) {
+	config := Config{Server: daemonFor(t).tcp}
+	served := ""
+	for _, name := range []string{"db-shop", "db-crm", "db-shop", "db-crm"} {
+		must(config.Once(background, Job{Names: []string{name, "tape"}, Key: "v1"}, func(_ context.Context, period string) error {
+			served += name + ":" + period + " "
+			return nil
+		}))
+	}
+	equal(t, served, "db-shop:v1 db-crm:v1 ")
+}
+
+// A daily job serves the local date.
+func TestADailyJobServesTheLocalDate(t *testing.T) {
+	const layout = "2006-01-02"
+	before, served := time.Now().Format(layout), ""
+	must(Config{Server: daemonFor(t).tcp}.Once(background, Job{Names: []string{"a"}, Per: Day}, func(_ context.Context, period string) error {
+		served = period
+		return nil
+	}))
+	equal(t, served == before || served == time.Now().Format(layout), true)
+}
+
+// Work that returns nil because its context has ended is no success, so the job stays due.
+func TestACancelledRunLeavesTheJobDue(t *testing.T) {
+	config, job := Config{Server: daemonFor(t).tcp}, Job{Names: []string{"a"}, Key: "v1", Success: true}
+	ctx, cancel := context.WithCancel(background)
+	defer cancel()
+	ran, err := config.Once(ctx, job, func(context.Context, string) error {
+		cancel()
+		return nil
+	})
+	equal(t, ran, true)
+	is(t, err, context.Canceled)
+	equal(t, must(config.Once(background, job, func(context.Context, string) error { return nil })), true)
+}
+
+// A job says what it serves in exactly one way, and its times have a unit.
+func TestAWrongJobIsRefusedBeforeConnecting(t *testing.T) {
+	names := []string{"a"}
+	for _, job := range []Job{{Per: Day}, {Names: names}, {Names: names, Per: Day, Key: "v1"}, {Names: names, Every: 60}} {
+		_, err := Config{Server: "unix:/nonexistent"}.Once(background, job, nil)
+		is(t, err, ErrBadRequest)
+	}
+}
+
+// A leader that waits ends with its context. One that leads returns the error of its work, even if
+// that is the loss of another lock.
+func TestALeaderEndsWithItsContextOrItsWork(t *testing.T) {
+	d := daemonFor(t)
+	config, rival := Config{Server: d.tcp}, d.client(t)
+	held := must(rival.Lock(background, "a"))
+	ctx, cancel := context.WithCancel(background)
+	ended := make(chan error)
+	go func() { ended <- config.Lead(ctx, "a", func(context.Context) error { return errors.New("it leads") }) }()
+	eventually("it waits", func() bool { return must(rival.Peek(background, "a")).WaitersTotal == 1 })
+	cancel()
+	is(t, <-ended, context.Canceled)
+	check(held.Release())
+	is(t, config.Lead(background, "a", func(context.Context) error { return ErrLost }), ErrLost)
+}
