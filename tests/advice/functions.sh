@@ -238,7 +238,7 @@ py() {
 }
 
 js() {
-    printf '%s\n' "import { Client, connect, lock, run } from '$ROOT/clients/js/dist/cjs/node/index.mjs';" \
+    printf '%s\n' "import { Client, connect, lock, once, run } from '$ROOT/clients/js/dist/cjs/node/index.mjs';" \
         'process.on("uncaughtException", (error) => { console.error(error.message); process.exit(1); });' \
         "$@" 'setImmediate(process.exit);' >program.mjs
     NODE_COMPILE_CACHE=$HOME/compiled "${inside[@]}" node program.mjs

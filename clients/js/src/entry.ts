@@ -1,9 +1,11 @@
 // The package's functions, for a platform that says how daemons are reached.
 
-import { optionsAndWork, type RunArguments, workUnder } from "./acquire.js";
+import { optionsAndWork, type RunArguments, type Work, workUnder } from "./acquire.js";
 import { Client } from "./client.js";
 import { open } from "./connect.js";
+import { LEAD_RULES, type LeadOptions, lead } from "./lead.js";
 import { connectionOf } from "./lock.js";
+import { ONCE_RULES, type OnceOptions, type OnceResult, type OnceWork, runOnce } from "./once.js";
 import { checkOptions, type Rules } from "./options.js";
 import { checkOwnHolds, noteHold, within } from "./own-holds.js";
 import { checkModeApplies, LOCK_RULES, type LockOptions, type Names } from "./params.js";
@@ -30,6 +32,12 @@ export function entry<Options extends ConnectOptions>(
     return { route, held };
   }
 
+  async function run<T>(names: Names, ...rest: RunArguments<Both, T>) {
+    const [options = {} as Both, work] = optionsAndWork(rest);
+    const { route, held } = await hold(names, options, true);
+    return within(route, held, () => workUnder(connectionOf(held), held, options.signal, work));
+  }
+
   return {
     async connect(server?: string | readonly string[] | Partial<Options>, more: Partial<Options> = {}) {
       const isAddress = typeof server === "string" || Array.isArray(server);
@@ -48,10 +56,22 @@ export function entry<Options extends ConnectOptions>(
       refuseWork(arguments);
       return (await hold(names, options, false)).held;
     },
-    async run<T>(names: Names, ...rest: RunArguments<Both, T>) {
+    run,
+    async once<T>(
+      names: string | readonly string[],
+      options: Partial<Options> & OnceOptions,
+      work: OnceWork<T>,
+    ): Promise<OnceResult<T>> {
+      optionsAndWork([options, work as Work<T>]);
+      checkOptions(options, { ...ONCE_RULES, ...rules });
+      return runOnce(routeOf(options), names, options, work);
+    },
+    async lead<T>(names: Names, ...rest: RunArguments<Partial<Options> & LeadOptions, T>): Promise<T> {
       const [options = {} as Both, work] = optionsAndWork(rest);
-      const { route, held } = await hold(names, options, true);
-      return within(route, held, () => workUnder(connectionOf(held), held, options.signal, work));
+      checkOptions(options, { ...LEAD_RULES, ...rules });
+      // A wrong setting throws here. Later, it would pass for a daemon that is unreachable.
+      routeOf(options);
+      return lead((term) => run(names, options, term), work, options.signal);
     },
   };
 }

@@ -6,7 +6,7 @@ import type { Grant } from "./grant.js";
 import type { Message } from "./message.js";
 import { checkOptions, integer, milliseconds, onAbort } from "./options.js";
 import type { HeldLock } from "./params.js";
-import { checkAge, warn } from "./slips.js";
+import { checkAge, checkStamps, warn } from "./slips.js";
 import type { Member, SlotRange } from "./views.js";
 
 /** As the age of a stamp, this means that no run is remembered. */
@@ -152,12 +152,14 @@ export class Lock implements AsyncDisposable {
   /**
    * Returns how many milliseconds ago any host stamped the names, or nothing if none has. With an
    * age, it stamps them: 0 means now, and Infinity forgets the run. A stamp outlives the lock.
+   * Of several names, this is the youngest stamp, which may be another job's; see `once`.
    */
   async stamp(ageMs?: number): Promise<number | undefined> {
     checkOptions({ ageMs }, { ageMs: milliseconds() });
     checkAge(ageMs);
     const replies = await this.#stamp({ age_ms: ageMs && Math.min(Math.round(ageMs), AGE_MS_MAX) });
     const ages = replies.map((reply) => reply.age_ms).filter((age) => typeof age === "number");
+    if (ageMs === undefined) checkStamps(ages, replies.length);
     const youngest = Math.min(...ages);
     return youngest === AGE_MS_MAX || youngest >= FORGOTTEN_MS_MIN ? undefined : youngest;
   }

@@ -6,6 +6,8 @@ import { isObject } from "./message.js";
 const YEAR_MS = 365 * 86_400_000;
 /** No work stops this fast, so a smaller number was meant as seconds. */
 const STOP_MS_MIN = 100;
+/** The stamps that one run gives its names differ by less than this. */
+const STAMPS_WITHIN_MS = 60_000;
 const WARNED_MAX = 1000;
 /** How a refusal says that a lock stays closed although its holder has lost it. */
 const HOLDER_IS_GONE = /lock delay, up to \d+ ms more: its holder's (daemon died|connection broke)/;
@@ -17,6 +19,11 @@ export function warn(text: string, key = text): void {
   if (warned.has(key)) return;
   if (warned.size >= WARNED_MAX) warned.clear();
   warned.add(key);
+  warnAgain(text);
+}
+
+/** Warns even of something that has happened before. */
+export function warnAgain(text: string): void {
   const { process } = globalThis as { process?: { emitWarning?(text: string, type: string): void } };
   if (process?.emitWarning) process.emitWarning(text, "DistrilockWarning");
   else console.warn(`DistrilockWarning: ${text}`);
@@ -38,6 +45,13 @@ export function checkStopTime(ms: number | undefined): void {
 export function checkAge(ms: number | undefined): void {
   if (ms && Math.abs(ms - Date.now()) < YEAR_MS) {
     warn("ageMs is how long ago, not a point in time; give 0 for now, or Date.now() - then");
+  }
+}
+
+/** Warns if the stamps of a lock's names are not those of one run. */
+export function checkStamps(agesMs: number[], names: number): void {
+  if (agesMs.length > 0 && (agesMs.length < names || Math.max(...agesMs) - Math.min(...agesMs) > STAMPS_WITHIN_MS)) {
+    warn("the names have different stamps, so the youngest may be that of another job; use once() for a job");
   }
 }
 

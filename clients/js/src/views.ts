@@ -20,6 +20,8 @@ export interface Welcome {
   identity?: string;
   /** Whether it knows which sessions belong to a `distrilock run`. */
   jobs?: boolean;
+  /** Whether it can decide if a scheduled job is due. */
+  once?: boolean;
 }
 
 /** A session that holds a lock or waits for it. */

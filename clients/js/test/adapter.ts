@@ -2,6 +2,8 @@
 
 import { spawn } from "node:child_process";
 import { createInterface } from "node:readline";
+// This is also run with earlier releases, so what they lack is not imported by name.
+import * as library from "../dist/node/index.js";
 import {
   BusyError,
   type Client,
@@ -18,7 +20,7 @@ import {
   shownName,
 } from "../dist/node/index.js";
 
-interface Command extends LockOptions {
+interface Command extends LockOptions, Pick<library.OnceOptions, "per" | "zone" | "success" | "join"> {
   do: keyof typeof commands | "cancel" | "exit";
   server: string;
   token?: string;
@@ -43,11 +45,16 @@ interface Command extends LockOptions {
   id: number;
   block?: boolean;
   watch?: "poll" | "listen";
+  key?: string;
+  every_ms?: number;
+  lingers?: boolean;
+  fails?: boolean;
 }
 
 const CAN =
   "cancel close exit fence job limit many names priority queue replace roles run sequence several shared slots " +
-  "spawn tasks token verify watch history pool settings pipeline cycles detached changes pieces report select nest";
+  "spawn tasks token verify watch history pool settings pipeline cycles detached changes pieces report select nest " +
+  "once lead";
 
 let client: Client;
 let held: Lock;
@@ -90,7 +97,36 @@ async function hold({ lock: name = "", server, mode, slots, wait_ms = 0, block, 
   });
 }
 
+const WORK_ERROR = new Error("the function has failed");
+let finish = (_fails?: boolean) => {};
+
+/** The function of the commands `once` and `lead`. */
+const workOf =
+  ({ lingers }: Command) =>
+  (signal: AbortSignal, _lock: Lock, key?: string) =>
+    new Promise<void>((resolve, reject) => {
+      finish = (fails) => (fails ? reject(WORK_ERROR) : resolve());
+      signal.addEventListener("abort", () => {
+        say({ event: "lost" });
+        if (!lingers) resolve();
+      });
+      say({ result: "working", key });
+    });
+
 const commands = {
+  async once(command: Command): Promise<void> {
+    const { server, locks, per, zone, success, join, key: forKey, every_ms: everyMs, wait_ms } = command;
+    const job = { per, zone, success, join, forKey, everyMs, waitMs: wait_ms ?? undefined };
+    const { ran } = await library.once(locks, { ...job, server, connectTimeoutMs: 30_000 }, workOf(command));
+    say({ result: ran ? "done" : "skipped" });
+  },
+  async lead(command: Command): Promise<void> {
+    await library.lead(command.lock ?? "", { server: command.server, connectTimeoutMs: 30_000 }, workOf(command));
+    say({ result: "done" });
+  },
+  async finish({ fails }: Command): Promise<void> {
+    finish(fails);
+  },
   async connect({ server, token, timeout_ms }: Command): Promise<void> {
     client = await connect({ server, token, connectTimeoutMs: timeout_ms });
     say({ result: "connected" });
@@ -235,6 +271,7 @@ const commands = {
 function failed(error: unknown): void {
   console.error(error);
   if (error === waiting.signal.reason) say({ result: "cancelled" });
+  else if (error === WORK_ERROR) say({ result: "work_failed" });
   else if (error instanceof IncompleteHistoryError) say({ result: "incomplete", names: locksOf(error.history) });
   else if (error instanceof RefusedError) {
     say({

@@ -5,14 +5,15 @@ import { cpSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { connect } from "../dist/node/index.js";
-import { cwd, output } from "./project.js";
-import { daemon, node, PACKAGE, PROGRAMS, queued } from "./support.js";
+import { cwd, output, TOOLS, write } from "./project.js";
+import { daemon, node, PACKAGE, PROGRAMS, queued, start } from "./support.js";
 
 const text = (path: string) => readFileSync(join(PACKAGE, path), "utf8");
 const blocks = (page: string) => [...text(page).matchAll(/^```[jt]s\n(.*?)^```/gms)].map(([, code]) => code);
 const example = (name: string) => text(`examples/${name}`).replace(/.*\n/, "");
 
 cpSync(join(cwd, "node_modules/distrilock/examples"), cwd, { recursive: true });
+cpSync(join(TOOLS, "node-cron"), join(cwd, "node_modules/node-cron"), { recursive: true });
 
 test("the package has the daemon's version, and no dependencies", async () => {
   const { version, dependencies } = JSON.parse(text("package.json"));
@@ -76,4 +77,47 @@ test("a leader is kicked, and the next one takes over", async (t) => {
   assert.match(await first.line(), /^no longer leading.*maintenance/);
   assert.equal(await first.status, 1);
   assert.match(await second.line(), /^leading/);
+});
+
+const [daily = "", leader = "", fixture = "", ...unknown] = blocks("../../docs/clients/services.md");
+
+test("under node-cron, one of two hosts runs the daily job", async (t) => {
+  assert.deepEqual(unknown, []);
+  const { server } = await daemon(t);
+  const told =
+    'for (const task of cron.getTasks().values()) task.on("execution:finished", () => console.log("fired"));';
+  write("daily.mjs", daily.replace("0 3 * * *", "* * * * * *") + told);
+  const reports: string[] = [];
+  for (const host of [node(t, server, ["daily.mjs"], cwd), node(t, server, ["daily.mjs"], cwd)]) {
+    for (let fired = 0; fired < 2; ) {
+      const line = await host.line();
+      if (line === "fired") fired++;
+      else if (line.startsWith("report for 2")) reports.push(line);
+    }
+  }
+  // Midnight may have passed.
+  assert(reports.length > 0 && new Set(reports).size === reports.length, reports.join());
+});
+
+test("under node-cron, a leader waits for its lock, and again after a kick", async (t) => {
+  const { a, server, unix } = await daemon(t);
+  write("scheduler.mjs", leader);
+  const held = await a.lock("scheduler");
+  const program = node(t, server, ["scheduler.mjs"], cwd);
+  await queued(a, "scheduler", 1);
+  await held.release();
+  assert.equal(await program.line(), "polling");
+  const following = a.lock("scheduler");
+  await queued(a, "scheduler", 1);
+  await output(join(PROGRAMS, "distrilock"), "--server", unix, "kick", "scheduler", "--reason", "maintenance");
+  await using _held = await following;
+  await queued(a, "scheduler", 1);
+});
+
+test("the manual's fixture starts a daemon", async (t) => {
+  write("fixture.test.mjs", fixture);
+  const env = { PATH: `${PROGRAMS}:${process.env.PATH}`, XDG_CONFIG_HOME: cwd };
+  const suite = start(t, process.execPath, ["--test-reporter=tap", "fixture.test.mjs"], { cwd, env });
+  while (!/^(not )?ok /.test(await suite.line()));
+  assert.equal(await suite.status, 0);
 });

@@ -1,0 +1,50 @@
+// `once` and `lead` against the real daemon. The conformance suite has their other scenarios.
+
+import assert from "node:assert/strict";
+import { once as event } from "node:events";
+import { test } from "node:test";
+import { lead, once, run } from "../dist/node/index.js";
+import { daemon, queued } from "./support.js";
+
+test("jobs that share a name have their own records, and a stamp of another job is warned of", async (t) => {
+  const { server } = await daemon(t);
+  const results = [];
+  for (const name of ["db-shop", "db-crm", "db-shop"]) {
+    results.push(await once([name, "tape"], { server, forKey: "v1" }, (_signal, _lock, period) => period));
+  }
+  assert.deepEqual(results, [{ ran: true, result: "v1" }, { ran: true, result: "v1" }, { ran: false }]);
+
+  await run(["a", "disk"], { server }, (_, lock) => lock.stamp(0));
+  const warned = event(process, "warning");
+  await run(["b", "disk"], { server }, (_, lock) => lock.stamp());
+  assert.match((await warned)[0].message, /another job/);
+});
+
+test("a run whose signal aborts is no success, even if it returns", async (t) => {
+  const { server } = await daemon(t);
+  const job = { server, forKey: "v1", success: true };
+  const controller = new AbortController();
+  const aborted = once("a", { ...job, signal: controller.signal }, () => controller.abort(new Error("shutdown")));
+  await assert.rejects(aborted, /shutdown/);
+  assert.equal((await once("a", job, () => {})).ran, true);
+});
+
+test("a leader that waits ends with its signal", async (t) => {
+  const { a, server } = await daemon(t);
+  await using _held = await a.lock("a");
+  const controller = new AbortController();
+  const leading = lead("a", { server, signal: controller.signal }, () => assert.fail("it leads"));
+  await queued(a, "a", 1);
+  controller.abort(new Error("shutdown"));
+  await assert.rejects(leading, /shutdown/);
+  await queued(a, "a", 0);
+});
+
+test("wrong options are refused before connecting", async () => {
+  const server = "unix:/nonexistent";
+  const work = () => {};
+  for (const job of [{}, { per: "day", forKey: "v1" }, { per: "daily" }, { forKey: "v1", zone: "UTC" }]) {
+    await assert.rejects(once("a", { server, ...(job as object) }, work), TypeError);
+  }
+  await assert.rejects(lead("a", { server, ...({ waitMs: 0 } as object) }, work), TypeError);
+});
