@@ -20,15 +20,17 @@ const CAN: &str = "cancel close exit fence job limit many names priority replace
                    slots spawn token verify watch history pool settings tasks cycles detached pipeline \
                    changes pieces report select nest";
 
-/// Carries out commands until the input ends.
+/// Carries out commands until the input ends. `take` gets each of them first, and says whether it
+/// was one for `more_abilities`, which the libraries of earlier releases lack.
 #[tokio::main(flavor = "current_thread")]
-pub(crate) async fn run() {
+pub(crate) async fn run(more_abilities: &str, take: fn(&Value) -> bool) {
     let (to, mut commands) = mpsc::unbounded_channel::<Value>();
     thread::spawn(move || {
-        let mut lines = io::stdin().lines().map_while(Result::ok);
-        lines.try_for_each(|line| to.send(serde_json::from_str(&line).expect("a command is JSON")))
+        let lines = io::stdin().lines().map_while(Result::ok);
+        let all = lines.map(|line| serde_json::from_str::<Value>(&line).expect("a command is JSON"));
+        all.filter(|command| !take(command)).try_for_each(|command| to.send(command))
     });
-    println!("{}", json!({"can": CAN.split(' ').collect::<Vec<_>>()}));
+    println!("{}", json!({"can": CAN.split(' ').chain(more_abilities.split_whitespace()).collect::<Vec<_>>()}));
     let mut program = Program::default();
     loop {
         let command = tokio::select! {
@@ -216,7 +218,7 @@ impl Program {
     }
 }
 
-fn route(command: &Value) -> (Builder, Server) {
+pub(crate) fn route(command: &Value) -> (Builder, Server) {
     let within = Duration::from_millis(member(command, "timeout_ms").unwrap_or(30_000));
     let mut builder = Client::builder().connect_within(within);
     if let Some(token) = command["token"].as_str() {
@@ -230,7 +232,7 @@ fn id(command: &Value) -> u64 {
     member(command, "id").expect("an id")
 }
 
-fn member<T: DeserializeOwned>(command: &Value, name: &str) -> Option<T> {
+pub(crate) fn member<T: DeserializeOwned>(command: &Value, name: &str) -> Option<T> {
     command.get(name).map(|value| T::deserialize(value).expect("a member has the protocol's type"))
 }
 
@@ -341,15 +343,15 @@ fn asked(client: &Client, command: &Value) -> Acquire {
     }
 }
 
-fn result(word: &str) -> Value {
+pub(crate) fn result(word: &str) -> Value {
     json!({"result": word})
 }
 
-fn refused(word: &str) -> Value {
+pub(crate) fn refused(word: &str) -> Value {
     json!({"result": "refused", "error": word})
 }
 
-fn answered(answer: Result<(), RequestError>, success: &str) -> Value {
+pub(crate) fn answered(answer: Result<(), RequestError>, success: &str) -> Value {
     match answer.inspect_err(|error| eprintln!("{error}")) {
         Ok(()) => result(success),
         Err(RequestError::Lost(_)) => result("lost"),
@@ -358,7 +360,7 @@ fn answered(answer: Result<(), RequestError>, success: &str) -> Value {
     }
 }
 
-fn not_acquired(error: &AcquireError) -> Value {
+pub(crate) fn not_acquired(error: &AcquireError) -> Value {
     eprintln!("{error}");
     let mut said = match error {
         AcquireError::Busy { .. } => refused("busy"),

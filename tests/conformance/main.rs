@@ -2,6 +2,7 @@
 //! adapter. The blocking client only wraps the one that is tested here.
 
 mod adapter;
+mod functions;
 
 use std::env;
 use std::process::Command;
@@ -12,7 +13,7 @@ fn main() {
     let arguments: Vec<String> = env::args().skip(1).collect();
     let selection = distrilock_testing::Selection::of_this_process();
     if arguments.iter().any(|argument| argument == "--adapter") {
-        adapter::run();
+        adapter::run(functions::CAN, functions::take);
     } else if !selection.runs(NAME, distrilock_testing::Kind::Usual) {
         println!("{NAME}: filtered out");
     } else if selection.only_lists {

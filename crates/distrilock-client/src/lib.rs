@@ -2,7 +2,8 @@
 //!
 //! A [`Client`] is one connection, and one session of the daemon. [`Client::lock`] acquires a lock
 //! and returns a [`Held`]. Dropping it releases the lock, and [`Held::lost`] reports if the lock is
-//! lost before that. [`blocking`] has the same without `async`.
+//! lost before that. [`blocking`] has the same without `async`. [`Builder::once`] runs a function
+//! once for a period among all hosts, and [`Builder::lead`] runs one on one host at a time.
 //!
 //! ```
 //! use distrilock_client::Client;
@@ -25,7 +26,7 @@
 //!   daemon gives the client up. The program then has [`stop_within`](Builder::stop_within) to stop
 //!   its work, and the daemon keeps the lock closed for that long even if the connection broke.
 //! - Dropping the future of an acquire never leaves a lock behind.
-//! - The client never reconnects on its own: a new connection is a new session, and holds nothing.
+//! - A client never reconnects on its own: a new connection is a new session, and holds nothing.
 //!
 //! WebSocket servers (`ws://HOST`) need the feature `websocket`, servers with TLS (`tls://HOST`,
 //! and with both `wss://HOST`) the feature `tls`.
@@ -38,6 +39,7 @@ mod connect;
 mod driver;
 mod encoding;
 mod error;
+mod functions;
 mod link;
 #[doc(hidden)]
 pub mod names;
@@ -62,6 +64,7 @@ pub use connect::first_acquire::FirstAcquire;
 pub use connect::{Builder, introduction_of_this_process};
 pub use distrilock_protocol::name::{LockName, NameError};
 pub use distrilock_protocol::pool::{Labels, Member, PoolUse, Share};
+pub use distrilock_protocol::v1::CalendarUnit;
 pub use distrilock_protocol::v1::{
     Attempt, Changes, Drained, ErrorWord, Introduction, Kicked, LastRun, Listed, ModeWord, Peeked, Replace,
     SessionInfo, Token, Welcome,
@@ -76,6 +79,9 @@ pub use distrilock_protocol::v1::{
 pub use encoding::{TEXT_PREFIX, escaped, path_of_name, text_of_name};
 pub use encoding::{name_of_text, shown_name};
 pub use error::{AcquireError, AttemptError, ConnectError, DisconnectedError, LostError, RequestError, ServerError};
+pub use functions::lead::LeadError;
+pub use functions::once::OnceError;
+pub use functions::scheduled_job::ScheduledJob;
 pub use ops::job_runs::{JobRuns, JobState};
 pub use ops::kick::KickOutcome;
 pub use ops::run_record::RunRecord;

@@ -1,6 +1,7 @@
 //! The client library against the real daemon over every transport, and against daemons that follow
 //! a script.
 
+mod functions;
 mod slips;
 mod waits;
 

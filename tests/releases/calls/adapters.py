@@ -85,7 +85,7 @@ def build_rust(tree: Path, adapter: Path, out: Path) -> None:
         (package / "Cargo.toml").write_text(RUST_MANIFEST.format(client=client))
         shutil.copy(tree / "Cargo.lock", package)
         shutil.copy(adapter, package / "src")
-        (package / "src/main.rs").write_text("mod adapter;\nfn main() { adapter::run() }\n")
+        (package / "src/main.rs").write_text('mod adapter;\nfn main() { adapter::run("", |_| false) }\n')
         cargo = os.environ.get("CARGO", "cargo")
         run(cargo, "build", "--quiet", "--manifest-path", package / "Cargo.toml", "--target-dir", package / "target")
         shutil.copy(package / "target/debug/adapter", out)

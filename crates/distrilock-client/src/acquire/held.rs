@@ -364,7 +364,8 @@ impl Held {
     }
 
     /// How long ago the last run began that was recorded under any of the names; `None` if there
-    /// was none. See [`record_run`](Self::record_run).
+    /// was none. See [`record_run`](Self::record_run). It may be that of another job which shares a
+    /// name; [`Builder::once`](crate::Builder::once) keeps jobs apart.
     ///
     /// # Errors
     /// If the daemon refuses: the lock is lost, the lock directory fails, or the daemon is older

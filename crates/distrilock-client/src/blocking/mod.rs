@@ -18,6 +18,7 @@
 //! ```
 
 mod block_on;
+mod functions;
 
 use std::thread;
 use std::time::{Duration, Instant};

@@ -1,0 +1,162 @@
+//! A leader: work that runs whenever the program has a lock.
+
+use std::time::Duration;
+
+use super::warn;
+use crate::acquire::held::Held;
+use crate::connect::Builder;
+use crate::connect::address::Server;
+use crate::connect::first_acquire::FirstAcquire;
+use crate::error::{AcquireError, ConnectError, ServerError};
+use crate::session::Standing;
+use distrilock_protocol::v1::ErrorWord;
+
+/// The first pause before a leader connects again, and the longest.
+const PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
+
+/// Why [`Builder::lead`] has given up: a mistake that no further attempt would fix.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum LeadError {
+    /// No server would ever serve this client.
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    /// The locks would never be granted.
+    #[error(transparent)]
+    Acquire(#[from] AcquireError),
+}
+
+impl LeadError {
+    fn is_lasting(&self) -> bool {
+        match self {
+            Self::Connect(ConnectError::Unreachable(attempts)) => attempts.iter().all(|attempt| {
+                matches!(
+                    attempt.failure,
+                    ServerError::NoWebSocket
+                        | ServerError::NoTls
+                        | ServerError::TokenInClear
+                        | ServerError::NoTime { .. }
+                        | ServerError::Refused { word: ErrorWord::Denied | ErrorWord::BadRequest, .. }
+                )
+            }),
+            Self::Connect(ConnectError::NoServer | ConnectError::TooLong { .. }) => true,
+            Self::Connect(ConnectError::System(_)) => false,
+            Self::Acquire(error) => matches!(
+                error,
+                AcquireError::BadName(_)
+                    | AcquireError::BadRequest { .. }
+                    | AcquireError::TooOld { .. }
+                    | AcquireError::Denied { .. }
+                    | AcquireError::Deadlock { .. }
+                    | AcquireError::Mismatch { .. }
+                    | AcquireError::TooSlow { .. }
+            ),
+        }
+    }
+}
+
+impl Builder {
+    /// Connects, waits for the locks without limit, and awaits `work`. A loss drops the work's
+    /// future; this then connects and waits again, as `distrilock elect` does. If the work ends
+    /// while the locks are held, this releases them and returns its result.
+    ///
+    /// Dropping a future does not stop a task or a thread that it has started. An unreachable
+    /// daemon is tried for ever, and a line on standard error says why.
+    ///
+    /// # Errors
+    /// A mistake that no further attempt would fix, such as a wrong name or a denied token.
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops that of the work, and then releases the locks.
+    ///
+    /// ```
+    /// use distrilock_client::{Client, FirstAcquire};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let daemon = distrilock_testing::InProcess::start();
+    /// # let servers = daemon.servers();
+    /// # async fn serve(_: Option<u64>) {}
+    /// let locks = FirstAcquire::new(["scheduler"]).fence();
+    /// Client::builder().lead(&servers, locks, async |held| serve(held.fence()).await).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn lead<T>(
+        self,
+        servers: &[Server],
+        locks: FirstAcquire,
+        mut work: impl AsyncFnMut(&Held) -> T,
+    ) -> Result<T, LeadError> {
+        let mut election = Election::default();
+        loop {
+            let pause = match self.clone().connect(servers).await {
+                Err(error) => election.pause_after_failure(error.into())?,
+                Ok(client) => match locks.clone().wait().acquire(&client, Duration::ZERO).await {
+                    Err(error) => election.pause_after_failure(error.into())?,
+                    Ok(held) => {
+                        let result = tokio::select! {
+                            biased;
+                            _ = held.lost() => None,
+                            result = work(&held) => Some(result),
+                        };
+                        match election.end_term(held, result).await {
+                            TermEnd::Finished(result) => return Ok(result),
+                            TermEnd::Lost { pause } => pause,
+                        }
+                    }
+                },
+            };
+            tokio::time::sleep(pause).await;
+        }
+    }
+}
+
+/// Decides whether to wait for the locks again, and when.
+#[derive(Default)]
+pub(crate) struct Election {
+    last_pause: Duration,
+    last_warning: String,
+}
+
+/// How a leader's hold has ended.
+pub(crate) enum TermEnd<T> {
+    /// The work has ended by itself.
+    Finished(T),
+    Lost {
+        pause: Duration,
+    },
+}
+
+impl Election {
+    /// Returns the pause before the next attempt, or the error if there is to be none.
+    pub(crate) fn pause_after_failure(&mut self, error: LeadError) -> Result<Duration, LeadError> {
+        if error.is_lasting() {
+            return Err(error);
+        }
+        Ok(self.pause_after(error.to_string()))
+    }
+
+    /// Releases the locks, once the work has ended. It has no result only if they are lost.
+    pub(crate) async fn end_term<T>(&mut self, held: Held, result: Option<T>) -> TermEnd<T> {
+        let standing = held.standing();
+        let released = held.release().await;
+        // Work that returns after a loss has not chosen to end.
+        let why = match (standing, released, result) {
+            (Standing::Lost(lost), ..) => lost.to_string(),
+            (_, Err(error), _) => error.to_string(),
+            (_, Ok(()), Some(result)) => return TermEnd::Finished(result),
+            (_, Ok(()), None) => unreachable!("a lost lock stays lost"),
+        };
+        *self = Self::default();
+        TermEnd::Lost { pause: self.pause_after(why) }
+    }
+
+    fn pause_after(&mut self, why: String) -> Duration {
+        // An outage takes one line, however long it lasts.
+        if why != self.last_warning {
+            warn(&format!("a leader waits for its lock again: {why}"));
+            self.last_warning = why;
+        }
+        self.last_pause = (2 * self.last_pause).clamp(PAUSES[0], PAUSES[1]);
+        self.last_pause
+    }
+}

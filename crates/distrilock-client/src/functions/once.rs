@@ -1,0 +1,258 @@
+//! One run of a scheduled job. The daemon decides whether it is due, so this has no calendar.
+//!
+//! ```text
+//! try ──granted─────────────────────> check ──due──> begin ──> the work ──> end
+//!  └─busy─> look ──due──> wait, and look ─┘ └──> skipped
+//!            └──not due──> skipped <──┘
+//! ```
+//!
+//! A busy lock is no reason to skip: its holder may be another job, or may fail to record its run.
+
+use std::pin::pin;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::scheduled_job::{ScheduledJob, millis};
+use super::warn;
+use crate::acquire::held::Held;
+use crate::client::Client;
+use crate::connect::Builder;
+use crate::connect::address::Server;
+use crate::error::{AcquireError, ConnectError, LostError, RequestError, shown};
+use crate::session::Standing;
+use crate::time::boottime::BootTime;
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1::{OnceReply, OnceRequest, OnceRun, OnceStep};
+
+/// The first pause before a run that waits looks at the record, and the longest.
+const PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(30)];
+
+/// How long a run waits for its locks if neither the program nor the daemon says.
+const WAIT_DEFAULT: Duration = Duration::from_secs(60);
+
+/// Why a run of [`Builder::once`] has failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum OnceError<E> {
+    /// No daemon could be reached.
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    /// The daemon is of release 0.6 or earlier.
+    #[error("the daemon is too old for scheduled jobs; upgrade it")]
+    TooOld,
+    /// The locks were not acquired, so the job has not run, although it may be due.
+    #[error(transparent)]
+    Acquire(#[from] AcquireError),
+    /// The record could not be read or written, or the release was not confirmed.
+    #[error(transparent)]
+    Request(RequestError),
+    /// The locks were lost, so the work may have been cut short.
+    #[error(transparent)]
+    Lost(#[from] LostError),
+    /// The work has returned this error.
+    #[error("{0}")]
+    Work(E),
+}
+
+impl<E> From<RequestError> for OnceError<E> {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::Lost(lost) => Self::Lost(lost),
+            error => Self::Request(error),
+        }
+    }
+}
+
+impl Builder {
+    /// Connects, and awaits `work` if the job is due, which it is once for a period or key among
+    /// all hosts. It has the rules and the records of `distrilock run --once-per`. Returns `None`
+    /// if the job is not due.
+    ///
+    /// The work gets the locks and what it serves, such as `2027-01-01`. A loss drops its future.
+    /// That does not stop a task or a thread that it has started.
+    ///
+    /// # Errors
+    /// The work's own error, or why it has not run to its end under its locks.
+    ///
+    /// # Cancel safety
+    /// Dropping the future releases the locks. A run that has begun is then left without an end, as
+    /// after a panic or the death of its host.
+    ///
+    /// ```
+    /// use distrilock_client::{CalendarUnit, Client, ScheduledJob};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let daemon = distrilock_testing::InProcess::start();
+    /// # let servers = daemon.servers();
+    /// # async fn send_report(_: Option<&str>) -> std::io::Result<()> { Ok(()) }
+    /// let job = ScheduledJob::per(["report"], CalendarUnit::Day, "UTC");
+    /// let ran = Client::builder().once(&servers, &job, async |_, date| send_report(date).await).await?;
+    /// assert!(ran.is_some());
+    /// # Ok(()) }
+    /// ```
+    pub async fn once<T, E>(
+        self,
+        servers: &[Server],
+        job: &ScheduledJob,
+        work: impl AsyncFnOnce(&Held, Option<&str>) -> Result<T, E>,
+    ) -> Result<Option<T>, OnceError<E>> {
+        let run = ScheduledRun::new(job)?;
+        let client = self.connect(servers).await?;
+        let Some((held, period)) = run.begin::<E>(&client).await? else { return Ok(None) };
+        let work_began = BootTime::now();
+        let outcome = tokio::select! {
+            biased;
+            lost = held.lost() => Err(OnceError::Lost(lost)),
+            result = work(&held, period.as_deref()) => result.map_err(OnceError::Work),
+        };
+        run.end(&client, held, work_began, outcome).await.map(Some)
+    }
+}
+
+/// See the module.
+pub(crate) struct ScheduledRun {
+    names: Vec<LockName>,
+    description: OnceRun,
+    wait: Option<Duration>,
+    began: BootTime,
+}
+
+/// What a look without the locks finds.
+enum Outlook {
+    Skipped,
+    /// The run may be due, and should wait this long.
+    Wait(Duration),
+}
+
+impl ScheduledRun {
+    /// Call this before connecting: the run serves the period in which it began.
+    pub(crate) fn new(job: &ScheduledJob) -> Result<Self, AcquireError> {
+        let names = job.run.names.iter().map(|name| LockName::parse(name.as_bytes())).collect::<Result<Vec<_>, _>>()?;
+        let mut description = job.run.clone();
+        if description.per.is_some() {
+            description.at_ms = Some(millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()));
+        }
+        Ok(Self { names, description, wait: job.wait, began: BootTime::now() })
+    }
+
+    /// Acquires the locks and records the start, if the run is due. Returns them with its period.
+    pub(crate) async fn begin<E>(&self, client: &Client) -> Result<Option<(Held, Option<String>)>, OnceError<E>> {
+        if !client.knows_once() {
+            return Err(OnceError::TooOld);
+        }
+        let asked = BootTime::now();
+        let Some(held) = self.obtain(client, asked).await? else { return Ok(None) };
+        let checked = self.ask(client, OnceStep::Check { waited_ms: ms_since(asked) }).await?;
+        if is_skipped(client, &checked)? {
+            // Nothing was done under the locks, so their loss would not matter.
+            let _ = held.release().await;
+            return Ok(None);
+        }
+        let begun = self.ask(client, OnceStep::Begin).await?;
+        Ok(Some((held, begun.into_iter().find_map(|reply| reply.key))))
+    }
+
+    /// Records how the work has ended, and releases the locks.
+    pub(crate) async fn end<T, E>(
+        &self,
+        client: &Client,
+        held: Held,
+        work_began: BootTime,
+        mut outcome: Result<T, OnceError<E>>,
+    ) -> Result<T, OnceError<E>> {
+        // Work that returns after a loss may have been cut short, so it must not count as a success.
+        if outcome.is_ok()
+            && let Standing::Lost(lost) = held.standing()
+        {
+            outcome = Err(OnceError::Lost(lost));
+        }
+        let status = u8::from(outcome.is_err());
+        let recorded = self.ask(client, OnceStep::End { status, took_ms: ms_since(work_began).max(1) }).await;
+        let released = held.release().await;
+        let result = outcome?;
+        if self.description.success || self.description.join {
+            recorded?;
+        }
+        released?;
+        Ok(result)
+    }
+
+    /// Acquires the locks, unless the run is skipped.
+    async fn obtain(&self, client: &Client, asked: BootTime) -> Result<Option<Held>, AcquireError> {
+        let request = client.locks(self.description.names.clone());
+        let busy = match request.clone().acquire().await {
+            Err(busy @ AcquireError::Busy { .. }) => busy,
+            acquired => return acquired.map(Some),
+        };
+        let Outlook::Wait(suggested) = self.look(client, asked).await else { return Ok(None) };
+        let limit = match self.wait {
+            Some(Duration::ZERO) => return Err(busy),
+            Some(limit) => limit,
+            None if self.description.join => Duration::MAX,
+            // The runs of a paused job would pile up, and one of them start when the pause ends.
+            None if busy.is_paused() => return Err(busy),
+            None => suggested,
+        };
+        // One request keeps its place in the queue. A look is never dropped half-way, since the
+        // daemon takes one step at a time.
+        let mut acquiring = pin!(request.wait_at_most(limit).acquire());
+        let mut pause = PAUSES[0];
+        let acquired = loop {
+            tokio::select! {
+                biased;
+                acquired = &mut acquiring => break acquired,
+                () = client.handle.shared.sleep(pause) => {}
+            }
+            if let Outlook::Skipped = self.look(client, asked).await {
+                return Ok(None);
+            }
+            pause = (2 * pause).min(PAUSES[1]);
+        };
+        if matches!(acquired, Err(AcquireError::Timeout { .. }))
+            && let Outlook::Skipped = self.look(client, asked).await
+        {
+            return Ok(None);
+        }
+        acquired.map(Some)
+    }
+
+    /// Asks without the locks, which can only end a wait. After an error, that goes on.
+    async fn look(&self, client: &Client, asked: BootTime) -> Outlook {
+        let Ok(replies) = self.ask(client, OnceStep::Look { waited_ms: ms_since(asked) }).await else {
+            return Outlook::Wait(WAIT_DEFAULT);
+        };
+        if matches!(is_skipped(client, &replies), Ok(true)) {
+            return Outlook::Skipped;
+        }
+        Outlook::Wait(replies.iter().find_map(|reply| reply.wait_ms).map_or(WAIT_DEFAULT, Duration::from_millis))
+    }
+
+    /// Takes one step for each name.
+    async fn ask(&self, client: &Client, step: OnceStep) -> Result<Vec<OnceReply>, RequestError> {
+        let mut replies = Vec::new();
+        for name in &self.names {
+            let run = self.description.clone();
+            let request = OnceRequest { lock: name.clone(), run, step, age_ms: ms_since(self.began) };
+            replies.push(client.once_step(request).await?);
+        }
+        Ok(replies)
+    }
+}
+
+/// Whether the run is due under none of its names. It passes on a warning about that.
+fn is_skipped(client: &Client, replies: &[OnceReply]) -> Result<bool, RequestError> {
+    if replies.iter().any(|reply| reply.due.is_none()) {
+        return Err(client.garbage("it does not say whether the job is due".into()));
+    }
+    // A run is recorded under each name of its job, so a record under only some is another's.
+    if replies.iter().any(|reply| reply.due == Some(true)) {
+        return Ok(false);
+    }
+    if let Some(warning) = replies.iter().find_map(|reply| reply.warning.as_deref()) {
+        warn(&format!("warning: {}", shown(warning)));
+    }
+    Ok(true)
+}
+
+fn ms_since(moment: BootTime) -> u64 {
+    millis(BootTime::now().saturating_since(moment))
+}
