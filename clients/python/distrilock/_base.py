@@ -457,6 +457,8 @@ class BaseHeld:
             yield self._client._ask("report", lock=name, status=128 - status if status < 0 else status)
 
     @staticmethod
-    def _min_age(replies: List[Reply]) -> Optional[float]:
+    def _min_age(replies: List[Reply], is_read: bool) -> Optional[float]:
         ages = [reply["age_ms"] / 1000 for reply in replies if isinstance(reply.get("age_ms"), int)]
+        if is_read:
+            _slips.check_stamps(ages, len(replies))
         return min(ages, default=None)

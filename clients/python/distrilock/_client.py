@@ -121,8 +121,9 @@ class Held(ReleasedByBlock, BaseHeld):
 
     def stamp(self, age: Optional[Seconds] = None) -> Optional[float]:
         """How many seconds ago the names were stamped, by whichever host; None if they never were.
-        With an `age`, stamps them: 0 means now. A stamp stays when the lock is released."""
-        return self._min_age([self._connection.result(future) for future in self._stamps(age)])
+        With an `age`, stamps them: 0 means now. A stamp stays when the lock is released. Of several
+        names, this is the youngest stamp, which may be another job's; `once` keeps jobs apart."""
+        return self._min_age([self._connection.result(future) for future in self._stamps(age)], age is None)
 
     def record(self, status: Optional[int] = None, age: Seconds = 0, period: Optional[Seconds] = None) -> None:
         """Stamps the names with a run that began `age` seconds ago, and shows others how it goes: that

@@ -6,12 +6,15 @@ import inspect
 import sys
 import time
 import warnings
-from typing import Optional, Set, Type, TypeVar
+from typing import List, Optional, Set, Type, TypeVar
 
 R = TypeVar("R")
 
 #: An age that is this close to the present time, in seconds, is a point in time: a year.
 TIMESTAMP_WITHIN = 365 * 86_400
+
+#: The stamps that one run gives its names differ by less than this, in seconds.
+STAMPS_WITHIN = 60
 
 #: What `warn_once` has said.
 _said: Set[str] = set()
@@ -48,6 +51,12 @@ def check_age(age: Optional[float]) -> None:
     """Warns of a timestamp in place of an age."""
     if age and abs(age - time.time()) < TIMESTAMP_WITHIN:
         warn("age= is how many seconds ago, not a point in time: give 0 for now, or time.time() - then")
+
+
+def check_stamps(ages: List[float], names: int) -> None:
+    """Warns if the stamps of a lock's names are not those of one run."""
+    if ages and (len(ages) < names or max(ages) - min(ages) > STAMPS_WITHIN):
+        warn("the names have different stamps, so the youngest may be that of another job: use once() for a job")
 
 
 def check_on_lost(on_lost: object, can_await: bool) -> None:

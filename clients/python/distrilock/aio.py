@@ -224,7 +224,7 @@ class Held(BaseHeld):
 
     async def stamp(self, age: Optional[Seconds] = None) -> Optional[float]:
         """How many seconds ago the names were stamped: see distrilock.Held.stamp."""
-        return self._min_age([await _answer(self._connection, future) for future in self._stamps(age)])
+        return self._min_age([await _answer(self._connection, future) for future in self._stamps(age)], age is None)
 
     async def record(self, status: Optional[int] = None, age: Seconds = 0, period: Optional[Seconds] = None) -> None:
         """Shows others how a run goes: see distrilock.Held.record."""
