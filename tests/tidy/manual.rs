@@ -11,14 +11,16 @@ const INTERNALS: &str = "docs/internals";
 const USER_WORDS_MAX: usize = 42_000;
 
 /// Each page with examples in a library's language, how many it has, and the test that runs them.
-const PROGRAMS: [(&str, usize, &str); 9] = [
-    ("README.md", 1, "clients/python/tests/test_examples.py"),
+const PROGRAMS: [(&str, usize, &str); 10] = [
+    ("README.md", 2, "clients/python/tests/test_examples.py"),
     ("clients/js/README.md", 1, "clients/js/test/package.test.ts"),
     ("clients/python/README.md", 1, "clients/python/tests/test_examples.py"),
     ("docs/clients/go.md", 4, "clients/go/module_test.go"),
     ("docs/clients/javascript.md", 4, "clients/js/test/package.test.ts"),
     ("docs/clients/python.md", 10, "clients/python/tests/test_examples.py"),
     ("docs/clients/rust.md", 1, "tests/docs/rust_page.rs"),
+    // clients/js/test/package.test.ts runs the three in JavaScript.
+    ("docs/clients/services.md", 6, "clients/python/tests/applications/schedulers.py"),
     ("docs/guides/recipes.md", 1, "labs/recipes/master.cfg"),
     ("docs/operating/install.md", 1, "clients/python/tests/test_examples.py"),
 ];

@@ -8,9 +8,11 @@ import select
 import subprocess
 import sys
 import tempfile
+import time
 import unittest
 from contextlib import ExitStack, contextmanager
 from typing import Iterator, NamedTuple, Optional, Union
+from unittest import mock
 
 from support import CLIENT, PATIENCE, Daemon, eventually, examples
 
@@ -42,8 +44,8 @@ CASES = [
     Case("customers", "customers", "'customers', 'orders'"),
     Case("customers", "orders", "'customers', 'orders'"),
     Case("watch()", "nightly", r"^\[\] free", without_waiting=r"^\['nightly'\] free"),
-    Case("DAY", "nightly", "^working$", without_waiting="^skipped: .*competitor.*$"),
-    Case("migrating", "migrate-v42", "^migrating\nserving$"),
+    Case("backup for", "nightly", r"^backup for \d{4}-\d\d-\d\d$"),
+    Case("migrating", "migrate", "^migrating\nserving$"),
     Case("Pool", "deploy.web", "^testing on /dev/ttyUSB0\nfrozen: ", without_waiting="\nfrozen: "),
     Case("Pool", Pool("rig"), "^testing on /dev/ttyUSB0\nfrozen: "),
     Case("asyncio", "nightly", "^$"),
@@ -118,9 +120,10 @@ class ExamplesTest(unittest.TestCase):
             eventually("a watch shows the lock", lambda: (changes := watch.next(PATIENCE)) and changes.locks)
 
     def test_work_that_is_done_is_not_repeated(self) -> None:
-        """A second host runs the daily job and the migration."""
-        with new_competitor() as competitor:
-            for words, first, second in ("DAY", "^working$", "^$"), ("migrating", "^migrating", "^serving$"):
+        """A second host runs the daily job and the migration. It is about noon in their time zone."""
+        at_noon = mock.patch.dict(os.environ, TZ=f"NOON{time.gmtime().tm_hour - 12}")
+        with new_competitor() as competitor, at_noon:
+            for words, first, second in ("backup for", "^backup", "^$"), ("migrating", "^migrating", "^serving$"):
                 self.prints(self.start(example(words), competitor), first)
                 self.prints(self.start(example(words), competitor), second)
 

@@ -271,6 +271,27 @@ class OursTest(Behaviour, unittest.TestCase):
             child.join(PATIENCE)
         self.assertEqual(child.exitcode, 0)
 
+    def test_an_inherited_lock_is_like_a_new_one(self) -> None:
+        """The child does not hold it, is excluded by the parent, and can acquire it afterwards."""
+        context = multiprocessing.get_context("fork")
+        said = context.SimpleQueue()
+
+        def in_child() -> None:
+            was_locked = lock.is_locked
+            try:
+                lock.acquire(timeout=0)
+                said.put("acquired beside the parent")
+            except TimeoutError:
+                said.put("held" if was_locked else "busy")
+            lock.acquire(timeout=PATIENCE)
+
+        with self.lock() as lock:
+            child = context.Process(target=in_child, daemon=True)
+            child.start()
+            self.assertEqual(said.get(), "busy")
+        child.join(PATIENCE)
+        self.assertEqual(child.exitcode, 0)
+
     def test_other_arguments(self) -> None:
         """Those of this package are refused at once as well, and count for singletons."""
         self.assertRaises(ValueError, self.lock, server="http://db1")

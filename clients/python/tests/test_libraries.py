@@ -21,7 +21,7 @@ Names = Dict[str, Set[str]]
 #: The table's variables, and words of the languages.
 FREE = set(
     "age client ctx duration held labels name names query reason run show stop work nil None True true with".split()
-) | {"board", "probe"}
+) | {"board", "probe", "job", "servers", "unit", "zone"}
 
 
 def found(pattern: str, text: str) -> Set[str]:
@@ -55,14 +55,16 @@ def rust(blocking: bool = False) -> Names:
     names[""] = exported | names["Builder"] | fields["HeldLock"] | fields["HistoryPage"] | fields["HistoryQuery"]
     if blocking:
         names.update(members(read(f"{sources}/blocking/mod.rs"), *shape))
-    names[""] |= names["Acquire"] | names["Wanted"]
+    names[""] |= names["Acquire"] | names["Wanted"] | {"builder"}
+    names["builder"] = members(read(f"{sources}/**/*.rs"), *shape)["Builder"]
     return {**names, "client": names["Client"], "held": names["Held"]}
 
 
 def python(client: type, held: type) -> Names:
     names = {name: set(dir(getattr(distrilock, name))) for name in distrilock.__all__}
     names[""] = {*distrilock.__all__, *distrilock.Pool._fields, *distrilock.Selector._fields}
-    names[""].update(inspect.signature(distrilock.Change.policy).parameters)
+    for function in distrilock.Change.policy, distrilock.once, distrilock.Once.run:
+        names[""].update(inspect.signature(function).parameters)
     for variable, kind in ("client", client), ("held", held):
         names[variable] = {name for name in dir(kind) if not name.startswith("_")}
         for name, method in inspect.getmembers(kind, inspect.isfunction):
@@ -75,7 +77,7 @@ def go() -> Names:
     text = read("clients/go/*.go")
     names = members(text, "type", r"^\t([A-Z]\w*) ")
     names[""] = found(r"^(?:func|type) ([A-Z]\w*)", text) | found(r"^\t([A-Z]\w*) +(?:\w+ )?= ", text)
-    names[""] |= names["Pause"] | names["HistoryQuery"] | found(r"^func \(s Selector\) ([A-Z]\w*)", text)
+    names[""] |= names["Pause"] | names["HistoryQuery"] | names["Job"] | found(r"^func \(s Selector\) ([A-Z]\w*)", text)
     for variable, kind in ("client", "Client"), ("held", "Lock"):
         names[variable] = found(rf"^func \(\w+ \*{kind}\) ([A-Z]\w*)", text)
     return names
@@ -88,7 +90,7 @@ def typescript() -> Names:
         r"^export (?:class|const) (\w+)", read("clients/js/src/errors.ts") + read("clients/js/src/node/index.ts")
     )
     names[""] = exported.union(*(names[kind] for kind in ("LockOptions", "Sharing", "LookOptions", "Run", "Wanted")))
-    names[""] |= names["Selector"] | names["HistoryOptions"]
+    names[""] |= names["Selector"] | names["HistoryOptions"] | names["OnceOptions"]
     names[""] |= found(r"^export function (\w+)", read("clients/js/src/names.ts"))
     names[""] |= found(
         r"(\w+)\??: ", read("clients/js/src/settings.ts").split("export type Change")[1].split("\n\n")[0]

@@ -1,0 +1,245 @@
+"""Functions under a lock, against the real daemon: `locked`, `once` and `lead`."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+import unittest
+import warnings
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timedelta, timezone
+from typing import List, Optional
+from unittest import mock
+
+from support import CLIENT, PATIENCE, Daemon, eventually, program
+
+import distrilock
+from distrilock import Change, aio
+
+
+class FunctionsTest(unittest.TestCase):
+    def setUp(self) -> None:
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        self.server = f"unix:{folder.name}/socket"
+        self.daemon = self.start_daemon()
+        environment = mock.patch.dict(os.environ, {"DISTRILOCK_SERVER": self.server})
+        environment.start()
+        self.addCleanup(environment.stop)
+        self.admin = distrilock.Client()
+        self.addCleanup(self.admin.close)
+
+    def start_daemon(self) -> Daemon:
+        daemon = Daemon("--tcp", self.server)
+        self.addCleanup(daemon.stop)
+        return daemon
+
+    def is_locked(self, name: str) -> bool:
+        return bool(self.admin.peek(name)["locked"])
+
+    def command(self, *arguments: str) -> str:
+        return subprocess.check_output([program("distrilock"), *arguments], text=True, timeout=PATIENCE)
+
+    def test_a_decorated_function_locks_when_it_is_called(self) -> None:
+        """Another holder does not hold up the definition. Each call has the lock, and frees it."""
+        with self.admin.lock("a"):
+
+            @distrilock.locked("a", wait=0)
+            def double(number: int) -> int:
+                self.assertEqual((self.is_locked("a"), distrilock.current().names), (True, ["a"]))
+                return 2 * number
+
+            @aio.lock("a", wait=0)
+            async def triple(number: int) -> int:
+                self.assertEqual((self.is_locked("a"), aio.current().names), (True, ["a"]))
+                return 3 * number
+
+            self.assertRaises(distrilock.BusyError, double, 1)
+        self.assertEqual([double(1), double(2), asyncio.run(triple(1)), asyncio.run(triple(2))], [2, 4, 3, 6])
+        self.assertFalse(self.is_locked("a"))
+        self.assertRaises(LookupError, distrilock.current)
+
+    def test_lock_is_a_decorator_too(self) -> None:
+        """It does not keep the lock that it took at the definition, and names the better way."""
+        with self.assertWarnsRegex(RuntimeWarning, r"use locked\(\)"):
+
+            @distrilock.lock("a")
+            def holds() -> bool:
+                return self.is_locked("a")
+
+        self.assertEqual([self.is_locked("a"), holds(), holds()], [False, True, True])
+
+    def test_of_many_calls_one_runs(self) -> None:
+        """Threads and a task call for one key at once, and then for another."""
+        served: List[Optional[str]] = []
+
+        async def work(held: aio.Held) -> None:
+            served.append(held.period)
+
+        for key in "v1", "v2":
+            job = distrilock.once("a", for_key=key)
+            with ThreadPoolExecutor(3) as threads:
+                calls = [threads.submit(job.run, lambda held: served.append(held.period)) for _ in range(3)]
+                ran = [asyncio.run(aio.once("a", for_key=key).run(work)), *(call.result() for call in calls)]
+            self.assertEqual(sorted(ran), [False, False, False, True])
+        self.assertEqual(served, ["v1", "v2"])
+
+    def test_jobs_that_share_a_name_do_not_share_a_record(self) -> None:
+        """Two jobs both use `tape`. Each runs once."""
+        jobs = [distrilock.once(name, "tape", per=timedelta(days=1)) for name in ("db-shop", "db-crm")]
+        self.assertEqual([job.run(repr) for job in jobs * 2], [True, True, False, False])
+
+    def test_a_stamp_of_another_job_is_warned_of(self) -> None:
+        """By hand, the second job would take the first one's stamp for its own."""
+        with warnings.catch_warnings():
+            warnings.simplefilter("error", RuntimeWarning)
+            with distrilock.lock("db-shop", "tape") as held:
+                self.assertIsNone(held.stamp())
+                held.record()
+                self.assertIsNotNone(held.stamp())
+        with distrilock.lock("db-crm", "tape") as held, self.assertWarnsRegex(RuntimeWarning, "another job"):
+            self.assertIsNotNone(held.stamp())
+
+    def test_the_command_has_the_same_records(self) -> None:
+        """Each skips what the other has run."""
+        self.assertTrue(distrilock.once("a", per=3600).run(repr))
+        self.assertEqual(self.command("run", "--once-per", "1h", "a", "echo", "ran"), "")
+        self.assertEqual(self.command("run", "--once-per", "1h", "b", "echo", "ran"), "ran\n")
+        self.assertFalse(distrilock.once("b", per=3600).run(repr))
+
+    def test_the_period_is_the_local_date(self) -> None:
+        """Two zones that never have the same date, and one that does not exist."""
+        code = "import distrilock, sys; distrilock.once(sys.argv[1], per='day').run(lambda held: print(held.period))"
+        for zone, hours, warns in ("<+14>-14", 14, False), ("<-11>11", -11, False), ("Asia/Nowhere", 0, True):
+            environment = {**os.environ, "PYTHONPATH": str(CLIENT), "TZ": zone}
+            local = timezone(timedelta(hours=hours))
+            before = datetime.now(local)
+            command = [sys.executable, "-S", "-c", code, f"job{hours}"]
+            ended = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
+            self.assertIn(ended.stdout, [f"{each:%Y-%m-%d}\n" for each in (before, datetime.now(local))])
+            self.assertEqual("no time zone" in ended.stderr, warns, ended.stderr)
+
+    def test_a_failure_counts_unless_only_successes_do(self) -> None:
+        """The function's error reaches the program either way."""
+        for name, success in ("a", False), ("b", True):
+            job = distrilock.once(name, for_key="v1", success=success)
+            self.assertRaises(ZeroDivisionError, job.run, lambda _: 1 / 0)
+            self.assertEqual([job(lambda: "result")(), job.run(repr)], ["result" if success else None, False])
+
+    def test_a_run_that_joins_takes_over(self) -> None:
+        """The first run fails while the second waits for it."""
+        job = distrilock.once("a", for_key="v1", join=True)
+        with ThreadPoolExecutor(1) as thread:
+            second = []
+
+            def fail(_: distrilock.Held) -> None:
+                second.append(thread.submit(job.run, repr))
+                eventually("it waits", lambda: self.admin.peek("a").get("waiters"))
+                raise KeyError
+
+            self.assertRaises(KeyError, job.run, fail)
+            self.assertTrue(second[0].result(PATIENCE))
+
+    def test_a_job_that_is_due_and_cannot_run_fails(self) -> None:
+        """Its lock is held by something else, or paused."""
+        with self.admin.lock("a"):
+            self.assertRaises(distrilock.LockTimeoutError, distrilock.once("a", per="day", wait=0.15).run, repr)
+        self.admin.configure(Change.pause("a", "freeze"))
+        self.assertRaisesRegex(distrilock.BusyError, "freeze", distrilock.once("a", per="day").run, repr)
+
+    def test_a_leader_outlasts_its_daemon(self) -> None:
+        """The daemon is stopped and started. The function runs again, and its result ends the call."""
+        terms: List[distrilock.Held] = []
+
+        def work(held: distrilock.Held) -> int:
+            terms.append(held)
+            if len(terms) == 1:
+                held.wait_lost(PATIENCE)
+            return len(terms)
+
+        with ThreadPoolExecutor(1) as thread, self.assertLogs("distrilock") as logs:
+            until = threading.Event()
+            leading = thread.submit(distrilock.lead, "a", work, until=until)
+            try:
+                eventually("it leads", lambda: terms)
+                self.daemon.process.terminate()
+                self.daemon.process.wait(PATIENCE)
+                self.start_daemon()
+                self.assertEqual(leading.result(PATIENCE), 2)
+            finally:
+                until.set()
+        self.assertIn("waiting for the lock a again", logs.output[0])
+
+    def test_a_leader_that_waits_can_be_ended(self) -> None:
+        """It leaves the queue, and its function is never called."""
+        until = threading.Event()
+        with self.admin.lock("a"), ThreadPoolExecutor(1) as thread:
+            leading = thread.submit(distrilock.lead, "a", self.fail, until=until)
+            eventually("it waits", lambda: self.admin.peek("a").get("waiters"))
+            until.set()
+            self.assertIsNone(leading.result(PATIENCE))
+            eventually("it has left", lambda: not self.admin.peek("a").get("waiters"))
+
+    def test_a_loss_does_not_hide_the_end_of_a_leader(self) -> None:
+        """The program exits, or is cancelled, just when the lock is lost."""
+
+        def exits(held: distrilock.Held) -> None:
+            self.daemon.process.terminate()
+            held.wait_lost(PATIENCE)
+            sys.exit(0)
+
+        async def cancelled() -> None:
+            async def work(_: aio.Held) -> None:
+                self.daemon.process.terminate()
+                try:
+                    await asyncio.sleep(PATIENCE)
+                finally:
+                    leading.cancel()
+
+            leading = asyncio.ensure_future(aio.lead("a", work))
+            await asyncio.wait([leading], timeout=PATIENCE)
+            self.assertTrue(leading.cancelled())
+
+        self.assertRaises(SystemExit, distrilock.lead, "a", exits)
+        self.daemon.process.wait(PATIENCE)
+        self.daemon = self.start_daemon()
+        asyncio.run(cancelled())
+
+    def test_times_may_be_timedeltas(self) -> None:
+        """Each means its number of seconds."""
+        short, minute = timedelta(milliseconds=20), timedelta(minutes=1)
+        with distrilock.lock("a", connect_timeout=minute, silence_max=minute, stop_within=short) as held:
+            self.assertRaisesRegex(TimeoutError, "0.02 s", distrilock.lock, "a", wait=short)
+            held.record(age=minute, period=minute)
+            self.assertAlmostEqual(held.stamp() or 0, 60, delta=PATIENCE)
+            began = time.monotonic()
+            self.assertIsNone(held.wait_lost(short))
+            self.assertGreater(time.monotonic() - began, 0.01)
+
+    def test_a_lock_does_not_look_at_those_of_other_names(self) -> None:
+        """Its cost would otherwise grow with the locks held. One call gets its lock at once, and one
+        has to wait."""
+        others = [self.admin.lock(f"other-{number}") for number in range(3)]
+        with distrilock.Client() as rival, mock.patch.object(others[0], "_valid_for", return_value=1.0) as looked:
+            distrilock.lock("a").release()
+            with ThreadPoolExecutor(1) as thread:
+                held = thread.submit(rival.lock, "a").result()
+                threading.Timer(0.2, held.release).start()
+                distrilock.lock("a").release()
+        looked.assert_not_called()
+        for each in others:
+            each.release()
+
+    def test_another_event_loop_is_explained(self) -> None:
+        """A coroutine is driven without asyncio, as trio does."""
+        for opening in aio.lock("a"), aio.connect():
+            self.assertRaisesRegex(RuntimeError, "only with asyncio.*trio", next, opening.__await__())
+
+
+if __name__ == "__main__":
+    unittest.main()
