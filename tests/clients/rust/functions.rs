@@ -40,7 +40,7 @@ async fn a_leader_returns_the_result_of_its_work() -> Outcome {
     let (_daemon, servers, _folder) = every_front();
     let locks = FirstAcquire::new(["scheduler"]).fence();
     let first = Client::builder().lead(&servers, locks.clone(), async |held| held.fence()).await?;
-    let second = Client::builder().lead_blocking(&servers, locks, distrilock_client::blocking::Held::fence)?;
+    let second = Client::builder().lead_blocking(&servers, locks, blocking::Held::fence)?;
     assert!(first.is_some() && second > first);
     Ok(())
 }
