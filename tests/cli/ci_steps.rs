@@ -62,7 +62,9 @@ fn no_build_comes_between_the_steps_of_another() {
         let step = ended(site.step(build, script));
         assert_eq!((step.code(), step.err.as_str()), (0, ""), "{script}");
     };
-    assert_eq!(ended(site.step("one", &work)).code(), 1, "without the pool, a step fails and does not wait");
+    let mut stranger = site.step("one", &work);
+    stranger.env("DISTRILOCK_TOKEN", "wrong");
+    assert_eq!(ended(stranger).code(), 1, "a step that is denied fails, and does not wait");
     assert!(section.contains("`distrilock pool set prod state`"));
     assert_eq!(site.run("pool set prod state").code(), 0);
 
