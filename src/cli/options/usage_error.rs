@@ -128,7 +128,7 @@ pub(crate) const OPTION_SYNONYMS: &Synonyms = &[
     ("shared", &["read"]),
     ("exclusive", &["write"]),
     ("max-hold", &["ttl", "expire", "max-time"]),
-    ("once-per", &["every"]),
+    ("once-per", &["every", "once"]),
     ("dry-run", &["dry"]),
     ("end", &["undo", "cancel", "resume"]),
 ];
