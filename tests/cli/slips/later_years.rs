@@ -22,7 +22,7 @@ restart() { kill "$(<pid)"; eventually has_ended; start; }
 status() { distrilock --server unix:tls/distrilock.sock status; }
 has_not() { status >answer && ! grep -q -- "$1" answer; }
 lacks() { eventually has_not "$1"; }
-is_refused() { ! on "$1" distrilock -q run x true; }
+is_refused() { [[ $(on "$1" distrilock run x true 2>&1) =~ Revoked|"does not know this token" ]]; }
 "#;
 
 fn script(lines: &str) -> String {
@@ -58,7 +58,10 @@ fn a_client_is_announced_until_it_is_renewed_or_retired() {
                 .prints("of a ")
                 .prints("of b "),
         )
-        .then(row("distrilock cert retire tls B; reload; lacks 'of b '; is_refused b; status").prints("of a "))
+        .then(
+            row("cp -r tls/clients/b{,0}; distrilock cert retire tls B; reload; lacks 'of b '; is_refused b0; status")
+                .prints("of a "),
+        )
         .then(row("restart; status").prints("of a ").never("of b "))
         // Its host has the old certificate until the new one is copied.
         .then(row("distrilock cert renew tls; reload; status").prints("of a ").never("certificate of b"))

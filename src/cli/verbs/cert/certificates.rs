@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
-    PublicKeyData, RevokedCertParams, SanType, SerialNumber, SignatureAlgorithm,
+    PKCS_ECDSA_P384_SHA384, PublicKeyData, RevokedCertParams, SanType, SerialNumber, SignatureAlgorithm,
 };
 
 use data_encoding::BASE64;
@@ -37,28 +37,34 @@ const BEFORE: Duration = Duration::from_secs(3600);
 /// How the name of an authority of ours begins.
 const AUTHORITY_PREFIX: &str = "distrilock authority ";
 
-/// The length of a public key on the curve P-256, uncompressed (SEC 1, section 2.3.3).
-const P256_KEY_BYTES: usize = 65;
-
-/// The public key in a certificate that this command has made. A renewal needs no more of the key.
-struct PublicKey<'a>(&'a [u8]);
+/// The public key in a certificate. A renewal needs no more of the key.
+struct PublicKey<'a> {
+    point: &'a [u8],
+    algorithm: &'static SignatureAlgorithm,
+}
 
 impl<'a> PublicKey<'a> {
-    /// Returns `None` for any other kind of key than ours.
+    /// Returns `None` for other kinds of keys than those that rcgen generates.
     fn of(certificate: &'a CertificateDer<'_>) -> Option<Self> {
         let info = tls::public_key_of(certificate)?;
-        let key = Self(&info[info.len().checked_sub(P256_KEY_BYTES)?..]);
-        if key.subject_public_key_info() == info { Some(key) } else { None }
+        // It ends with the uncompressed point, whose length depends on the curve (SEC 1, 2.3.3).
+        for (algorithm, point_bytes) in [(&PKCS_ECDSA_P256_SHA256, 65), (&PKCS_ECDSA_P384_SHA384, 97)] {
+            let key = Self { point: &info[info.len().saturating_sub(point_bytes)..], algorithm };
+            if key.subject_public_key_info() == info {
+                return Some(key);
+            }
+        }
+        None
     }
 }
 
 impl PublicKeyData for PublicKey<'_> {
     fn der_bytes(&self) -> &[u8] {
-        self.0
+        self.point
     }
 
     fn algorithm(&self) -> &'static SignatureAlgorithm {
-        &PKCS_ECDSA_P256_SHA256
+        self.algorithm
     }
 }
 

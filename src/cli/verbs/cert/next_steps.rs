@@ -73,8 +73,7 @@ pub(super) fn copy_of_renewed(host: &str, files: &[PathBuf]) -> String {
 pub(super) fn for_daemon_by_hand(needs: &DaemonNeeds<'_>) -> String {
     // With --tls alone, the daemon would no longer listen where this host's programs look for it.
     let mut line = format!("distrilockd --tls :{} --tcp 127.0.0.1:40800 --ws 127.0.0.1:40801", needs.port);
-    // At boot, there is no $HOME from which the daemon could derive its lock directory.
-    let locks = typed(&doctor::default_directory().unwrap_or_else(|| needs.directory.join("locks")));
+    let locks = typed(&lock_directory(needs.directory));
     let mut prepare = format!("mkdir -p {locks}");
     let is_default_folder = needs.directory == Path::new(DEFAULT_FOLDER);
     if is_default_folder && Uid::effective().is_root() {
@@ -97,6 +96,18 @@ pub(super) fn for_daemon_by_hand(needs: &DaemonNeeds<'_>) -> String {
     line += &format!(" -d {locks}");
     let start = step("Start the daemon in a second shell, and at every boot", &[&prepare, &line]);
     start + "If it already runs with these options, send it SIGHUP instead. If it runs with others, keep its -d.\n"
+}
+
+/// The daemon's `-d`. At boot, there is no `$HOME` from which it could derive a default.
+fn lock_directory(tls_directory: &Path) -> PathBuf {
+    let is_for_whole_host = tls_directory == Path::new(DEFAULT_FOLDER) && Uid::effective().is_root();
+    match doctor::default_directory() {
+        // A daemon has run here without the option, and its records must not be left behind.
+        Some(default) if default.exists() => default,
+        _ if is_for_whole_host => PathBuf::from("/var/lib/distrilock"),
+        Some(default) => default,
+        None => tls_directory.join("locks"),
+    }
 }
 
 /// Root sets up the whole host, and another user their own account there.
