@@ -218,6 +218,42 @@ fn a_key_that_cannot_be_recorded_is_not_run() {
     assert_eq!(fs::read_to_string(daemon.directory().join(".distrilock/keys/daily.key")).unwrap(), "my notes");
 }
 
+/// The record needs more room than the disk has. The run that finds that out does not start, and
+/// the keys that have been served stay so.
+#[test]
+fn a_full_disk_costs_no_key() {
+    for option in ["--once-for", "--once-for-success"] {
+        let daemon = Daemon::setup().script("ulimit -f 3").start();
+        let serve = |number: u32| run(&daemon, &format!("run {option} {number:0128} job echo ran"));
+        let (number, refused) =
+            (0..40).map(|number| (number, serve(number))).find(|(_, run)| run.code() != 0).expect("it is full");
+        assert_eq!((refused.code(), refused.out.as_str()), (71, ""), "{option}: {}", refused.err);
+        assert!(number > 0 && refused.err.contains("job.key"), "{option}: {}", refused.err);
+        for served in [0, number - 1] {
+            let again = serve(served);
+            assert_eq!((again.code(), again.out.as_str()), (0, ""), "{option} {served}: {}", again.err);
+        }
+    }
+}
+
+/// A run waits for a minute, in which one for another key comes and succeeds. Then it fails.
+#[test]
+fn the_failure_of_a_run_that_was_overtaken_is_shown() {
+    let daemon = Daemon::start();
+    output(&daemon, "run --once-for-success later job true");
+    let mut session = V1::connect(&daemon.tcp());
+    assert_eq!(session.request(json!({"op": "acquire", "lock": "job", "wait_ms": null}))["ok"], true);
+    let earlier = json!({"key": "earlier", "success": true});
+    for request in [
+        json!({"op": "once", "lock": "job", "step": "begin", "age_ms": 60_000, "run": earlier}),
+        json!({"op": "once", "lock": "job", "step": "end", "status": 3, "age_ms": 60_000, "run": earlier}),
+    ] {
+        assert_eq!(session.request(request)["ok"], true);
+    }
+    let check = run(&daemon, "last-run --check job");
+    assert!(check.code() == 2 && check.out.contains("for earlier") && check.out.contains("status 3"), "{}", check.out);
+}
+
 /// Neither a key, nor a job that shares its name with a more frequent one, nor one that is not late
 /// yet loses its record.
 #[test]

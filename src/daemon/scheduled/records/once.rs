@@ -25,6 +25,9 @@ use distrilock_protocol::want::JobKey;
 /// How a run ends whose work could not be started (`EX_UNAVAILABLE` in sysexits.h(3head)).
 const NOT_STARTED: RunEnd = RunEnd { took_ms: 0, status: 69 };
 
+/// By how much the key file can grow when a run counts: the longest key in JSON, and a new list.
+const SUCCESS_BYTES_MAX: usize = 512;
+
 /// A request `once`, and the place for its result.
 #[derive(Debug)]
 pub(crate) struct OnceCall {
@@ -93,6 +96,17 @@ impl OnceCall {
         reply
     }
 
+    /// The start with which the run is recorded, on the file system's clock.
+    fn began_ms(&self, record: &RunFiles) -> i64 {
+        let began_ms = record.now_ms.saturating_sub_unsigned(self.request.age_ms).max(2);
+        match (&self.serves, record.last_run(self.job)) {
+            // A run for another key has overtaken this one. A run that is not later than the stamp
+            // is not shown, and nobody would hear of its failure.
+            (Serves::Key(_), Some(last)) if (began_ms..=record.now_ms).contains(&last.stamp_ms) => last.stamp_ms + 1,
+            _ => began_ms,
+        }
+    }
+
     /// What every step is told.
     fn reply(&self) -> OnceReply {
         let mut reply = OnceReply::default();
@@ -157,7 +171,7 @@ impl LockedStep<'_> {
         let call = self.call;
         let record = &self.read()?;
         let counts_at_end = call.request.run.success || call.request.run.join;
-        let began_ms = record.now_ms.saturating_sub_unsigned(call.request.age_ms).max(2);
+        let began_ms = call.began_ms(record);
         match call.request.step {
             OnceStep::Look { .. } | OnceStep::Check { .. } => {
                 let reply = call.judge(record, false);
@@ -275,7 +289,9 @@ impl LockedStep<'_> {
         if !has_news && record.keys == KeyFile::default() {
             return Ok(());
         }
-        let written = update_keys(self.files, &call.request.lock, IfMissing::Create, file);
+        // A run that does not count yet has to learn now if there is no room for its success.
+        let spare_bytes = if change.is_none() { SUCCESS_BYTES_MAX } else { 0 };
+        let written = update_keys(self.files, &call.request.lock, IfMissing::Create, file, spare_bytes);
         self.unless_stamp_suffices(written.map_err(self.fault(&KEYS)))
     }
 

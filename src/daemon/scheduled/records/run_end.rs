@@ -386,7 +386,7 @@ pub(crate) fn keep_end(files: &Files, name: &LockName, run: &Run, runner: Runner
     let has_state = run.state.is_some();
     let counts_for_a_job = run.counts && run.job.is_some();
     let result = if !has_state && run.is_forgotten() {
-        let keys = update_keys(files, name, IfMissing::Skip, KeyFile::default());
+        let keys = update_keys(files, name, IfMissing::Skip, KeyFile::default(), 0);
         update(&file, IfMissing::Skip, |_| Written { counts: true, ..Written::default() }).and(keys)
     } else if has_state || counts_for_a_job {
         match describe_run(files, name, run, runner) {
@@ -511,16 +511,28 @@ pub(super) fn keep_latest_shown(
     })
 }
 
-/// Replaces the content of a name's key file. It refuses to overwrite somebody else's text. The
-/// caller holds the name's lock.
-pub(super) fn update_keys(files: &Files, name: &LockName, if_missing: IfMissing, keys: KeyFile) -> Result<(), Cause> {
+/// Replaces the content of a name's key file, and keeps `spare_bytes` for the next write. It
+/// refuses to overwrite somebody else's text. The caller holds the name's lock.
+pub(super) fn update_keys(
+    files: &Files,
+    name: &LockName,
+    if_missing: IfMissing,
+    keys: KeyFile,
+    spare_bytes: usize,
+) -> Result<(), Cause> {
     let file = NameFile::of(files, &KEYS, name);
     let Some(opened) = open_to_write(&file, if_missing)? else { return Ok(()) };
-    let bytes = KEYS.read(&opened).map_err(|error| Cause::io(Operation::ReadStamp, &error))?;
-    if KeyFile::parse(&bytes).is_none() {
-        return Err(Cause::ForeignStamp);
+    let mut bytes = KEYS.read(&opened).map_err(|error| Cause::io(Operation::ReadStamp, &error))?;
+    let recorded = KeyFile::parse(&bytes).ok_or(Cause::ForeignStamp)?;
+    let text = keys.into_text();
+    let needed_bytes = KEYS.bytes_max.min(text.len() + spare_bytes);
+    if !recorded.lists.is_empty() && bytes.len() < needed_bytes {
+        // On a full disk, a longer text would be written in part, and all keys be lost. So the file
+        // grows first, behind its present text.
+        bytes.resize(needed_bytes, 0);
+        file.write(&opened, &bytes)?;
     }
-    file.write(&opened, &keys.into_text())
+    file.write(&opened, &text)
 }
 
 /// Puts together the contents of a name's files, read at `now_ms` on the file system's clock.
