@@ -104,6 +104,8 @@ class Schedule:
         elif per is not None:
             self._members["every_ms"] = _length_ms("per", per)
         if zone is not None:
+            if not isinstance(zone, str):
+                raise TypeError(f'zone= must be a name such as "Europe/Paris", not {type(zone).__name__}')
             if "per" not in self._members:
                 raise ValueError(f"zone= applies only to {', '.join(_UNITS)}")
             self._members["zone"] = zone

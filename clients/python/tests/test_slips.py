@@ -53,6 +53,7 @@ SLIPS: List[Tuple[str, str]] = [
     ("once('a')", "TypeError.*either per= or for_key="),
     ("once('a', per='1d')", "ValueError.*none of hour"),
     ("once('a', for_key='v1', zone='UTC')", "ValueError.*zone="),
+    ("import datetime; once('a', per='day', zone=datetime.timezone.utc)", "TypeError.*zone= must be a name"),
     ("once('a', per='day', zone='Asia/Nowhere').run(repr)", "BadRequestError"),
     ("once('new', per=60).run(lambda _: asyncio.sleep(0))", "TypeError.*after the release"),
     ("lead('a', repr, wait=5)", "TypeError.*unexpected keyword"),
