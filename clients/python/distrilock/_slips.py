@@ -84,6 +84,10 @@ def finished(result: R) -> R:
     if inspect.iscoroutine(result):
         result.close()
         raise TypeError("a coroutine would run only after the release; it needs the module distrilock.aio")
+    # Another decorator can hide a generator from `check_blocking`, as @contextmanager does.
+    lazy = getattr(result, "gen", None) if type(result).__module__ == "contextlib" else result
+    if inspect.isgenerator(lazy) or inspect.isasyncgen(lazy):
+        raise TypeError("a generator would run only after the release; it needs a lock inside it")
     return result
 
 
