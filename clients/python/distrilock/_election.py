@@ -29,7 +29,10 @@ class Election:
         """How many seconds to pause after this error; None if it is for the program. `held` is the
         lock, now released, if it was granted."""
         why: Optional[Exception] = error
-        if held:
+        if held and held._connection.is_forked():
+            # A child of the work has come back here. Only its parent is a candidate.
+            why = None
+        elif held:
             # While the lock is held, any error is the work's, even the loss of another lock.
             why = held._grant.lost or held._connection.session.stop()
             self._pause, self._logged = PAUSE_MIN, ""

@@ -171,6 +171,8 @@ class ScheduledRun:
     def end(self, held: BaseHeld, error: Optional[BaseException]) -> Steps:
         """Records how the work has ended. Unless that was with an error of its own, this raises a
         loss, or that a success which has to count was not recorded."""
+        if error is not None and held._connection.is_forked():
+            return  # A child of the work ends, with its own status. The run is its parent's.
         has_returned = error is None or isinstance(error, SystemExit) and error.code in (None, 0)
         # Work that returns after a loss may have been cut short, so it must not count as a success.
         is_success = has_returned and held.lost is None

@@ -210,6 +210,24 @@ class FunctionsTest(unittest.TestCase):
         self.daemon = self.start_daemon()
         asyncio.run(cancelled())
 
+    def test_a_fork_ends_with_its_own_status(self) -> None:
+        """The work's child exits, or fails. It neither records the run nor stands for election."""
+        for call, end, status in [
+            ("once('a', for_key='v1', success=True).run(work)", "sys.exit(0)", 0),
+            ("lead('a', work)", "1 / 0", 1),
+        ]:
+            code = f"""if True:
+                import distrilock, os, signal, sys
+                def work(held):
+                    if os.fork() == 0:
+                        signal.alarm({int(PATIENCE)})
+                        {end}
+                    print(os.waitstatus_to_exitcode(os.wait()[1]))
+                distrilock.{call}"""
+            environment = {**os.environ, "PYTHONPATH": str(CLIENT)}
+            ended = subprocess.run([sys.executable, "-S", "-c", code], env=environment, capture_output=True, text=True)
+            self.assertEqual((ended.returncode, ended.stdout), (0, f"{status}\n"), ended.stderr)
+
     def test_times_may_be_timedeltas(self) -> None:
         """Each means its number of seconds."""
         short, minute = timedelta(milliseconds=20), timedelta(minutes=1)
