@@ -170,6 +170,11 @@ def lead(
             check_until()
             poll = (UNTIL_INTERVAL, check_until) if until else None
             held = lock_dedicated(params, {"server": server, **options}, on_lost, poll)
+            # When all hosts shut down, the leader's release may come before the next poll.
+            if until and until.is_set():
+                with suppress(LostError):
+                    held.release()
+                return None
             return _serve(held, work)
         except _Withdrawn:
             return None

@@ -185,6 +185,17 @@ class FunctionsTest(unittest.TestCase):
             self.assertIsNone(leading.result(PATIENCE))
             eventually("it has left", lambda: not self.admin.peek("a").get("waiters"))
 
+    def test_a_leader_that_was_ended_does_not_begin(self) -> None:
+        """The lock is granted right after that, and is released again."""
+        until = threading.Event()
+        with ThreadPoolExecutor(1) as thread:
+            with self.admin.lock("a"):
+                leading = thread.submit(distrilock.lead, "a", self.fail, until=until)
+                eventually("it waits", lambda: self.admin.peek("a").get("waiters"))
+                until.set()
+            self.assertIsNone(leading.result(PATIENCE))
+        eventually("it is free", lambda: not self.is_locked("a"))
+
     def test_a_loss_does_not_hide_the_end_of_a_leader(self) -> None:
         """The program exits, or is cancelled, just when the lock is lost."""
 
