@@ -276,7 +276,8 @@ class Client(BaseClient):
 
 
 def current() -> Held:
-    """The locks of the innermost function that runs under `locked`, `once` or `lead`."""
+    """The locks of the innermost function that runs under `locked`, `once` or `lead`. Async
+    functions use `distrilock.aio.current`."""
     try:
         return _current.get()
     except LookupError:

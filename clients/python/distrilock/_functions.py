@@ -103,7 +103,8 @@ def once(
     **options: Any,
 ) -> Once:
     """Runs a function once for a period or a key among all hosts, by the rules and with the records
-    of `distrilock run --once-per`. Each run has a connection of its own.
+    of `distrilock run --once-per`. So `distrilock last-run --check` reports it if it is late or has
+    failed. A call that is not due returns None; `run` returns False.
 
         @distrilock.once("report", per="day")
         def report(): ...
@@ -120,9 +121,10 @@ def once(
     wait: how long a run that is due waits for its locks before it raises BusyError. Default: the
         period, but from a minute to an hour; with `join`, without limit.
 
-    The other options are those of `lock`. `held.period` is what the run serves, such as
-    "2027-01-01". A run whose locks were lost is recorded as failed, and raises LostError. A daemon
-    up to release 0.6 causes UnknownOpError."""
+    The other options are those of `Client`: each run has a connection of its own. If no daemon
+    answers, it raises ConnectError, and the job stays due. `current().period` is what the run
+    serves, such as "2027-01-01". A run whose locks were lost is recorded as failed, and raises
+    LostError. A daemon up to release 0.6 causes UnknownOpError."""
     schedule = Schedule(names, per, for_key, zone, success, join, late_after, wait)
     return Once(schedule, on_lost, {"server": server, **options})
 
@@ -154,8 +156,9 @@ def lead(
 
     until: once it is set, this waits no more, and returns None. It does not stop the work.
 
-    The other options are those of `lock`. An unreachable daemon is tried for ever, and the logger
-    "distrilock" says why. Mistakes are raised, such as a wrong name or a denied token."""
+    The other options are those of `lock`, but a leader waits without limit, and replaces nobody. An
+    unreachable daemon is tried for ever, and the logger "distrilock" says why. Mistakes are raised,
+    such as a wrong name or a denied token."""
     _slips.check_blocking(work)
     params = AcquireParams(wanted_of([lock_name], False, slots, None), None, fence, QueueOptions(priority))
     election = Election(params.names[0])
