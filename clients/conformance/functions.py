@@ -17,6 +17,10 @@ DATE = "2027-01-01"
 SKIP = {"due": False, "why": "served", "message": f"the job has run for {DATE}"}
 
 
+def _step_or_op(request: Message) -> str:
+    return str(request.get("step", request["op"]))
+
+
 class Script:
     """Agrees to every request, unless `answers` has its op or its step."""
 
@@ -27,7 +31,7 @@ class Script:
 
     def __call__(self, request: Message) -> None:
         self.requests.append(request)
-        self.answers.get(request.get("step", request["op"]), self.agree)(request)
+        self.answers.get(_step_or_op(request), self.agree)(request)
 
     def agree(self, request: Message, **members: object) -> None:
         reply: Message = {"lock": request["lock"]} if "lock" in request else {}
@@ -44,10 +48,10 @@ class Script:
 
     def said(self) -> List[str]:
         """The steps and ops so far, without the goodbye."""
-        return [each.get("step", each["op"]) for each in self.requests if each["op"] != "bye"]
+        return [_step_or_op(each) for each in self.requests if each["op"] != "bye"]
 
     def of(self, step: str) -> List[Message]:
-        return [each for each in self.requests if each.get("step", each["op"]) == step]
+        return [each for each in self.requests if _step_or_op(each) == step]
 
 
 def _waits(acquire: Message) -> bool:

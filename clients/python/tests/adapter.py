@@ -210,7 +210,8 @@ def call_of(library: Any, command: Message, work: Callable[[Any], Any]) -> Any:
     """Makes the call for a command `once` or `lead`."""
     if command["do"] == "lead":
         return library.lead(command["lock"], work, server=command["server"], **options(command))
-    arguments = {name: command[name] for name in ("server", "per", "zone", "success", "join") if name in command}
+    names = "server", "per", "zone", "success", "join"
+    arguments: Message = {name: command[name] for name in names if name in command}
     for argument, member in ("per", "every_ms"), ("wait", "wait_ms"):
         if member in command:
             arguments[argument] = command[member] / 1000

@@ -236,8 +236,9 @@ class FunctionsTest(unittest.TestCase):
                     print(os.waitstatus_to_exitcode(os.wait()[1]))
                 distrilock.{call}"""
             environment = {**os.environ, "PYTHONPATH": str(CLIENT)}
-            ended = subprocess.run([sys.executable, "-S", "-c", code], env=environment, capture_output=True, text=True)
-            self.assertEqual((ended.returncode, ended.stdout), (0, f"{status}\n"), ended.stderr)
+            command = [sys.executable, "-S", "-c", code]
+            ended = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
+            self.assertEqual(ended.stdout, f"{status}\n", ended.stderr)
 
     def test_times_may_be_timedeltas(self) -> None:
         """Each means its number of seconds."""
