@@ -30,7 +30,8 @@ pub(crate) fn take(command: &Value) -> bool {
         Some("once") => drop(thread::spawn(move || println!("{}", once(&command)))),
         Some("lead") => drop(thread::spawn(move || println!("{}", lead(&command)))),
         Some("finish") => {
-            *FINISH.lock().unwrap() = Some(if command["fails"] == true { Err(WorkError) } else { Ok(()) })
+            *FINISH.lock().expect("no holder panics") =
+                Some(if command["fails"] == true { Err(WorkError) } else { Ok(()) })
         }
         _ => return false,
     }
@@ -38,7 +39,7 @@ pub(crate) fn take(command: &Value) -> bool {
 }
 
 fn finish() -> Option<Result<(), WorkError>> {
-    FINISH.lock().unwrap().take()
+    FINISH.lock().expect("no holder panics").take()
 }
 
 /// Reports the loss if the function is dropped before its end.

@@ -667,7 +667,7 @@ async def _as_current(held: Held, work: Callable[[Held], Awaitable[R]]) -> R:
 
 def _check_async(function: object) -> None:
     if not inspect.iscoroutinefunction(function):
-        raise TypeError("distrilock.aio decorates only async functions; the module distrilock decorates plain ones")
+        raise TypeError("distrilock.aio decorates only async functions; a plain one needs the blocking API")
 
 
 class Once:

@@ -159,7 +159,7 @@ impl ScheduledRun {
         work_began: BootTime,
         mut outcome: Result<T, OnceError<E>>,
     ) -> Result<T, OnceError<E>> {
-        // Work that returns after a loss may have been cut short, so it must not count as a success.
+        // Work that returns after a loss may have been cut short, so it is no success.
         if outcome.is_ok()
             && let Standing::Lost(lost) = held.standing()
         {
