@@ -34,7 +34,7 @@ impl Site {
         ended(command(&self.socket, &Vec::from_iter(line.split(' '))))
     }
 
-    /// A step of a build, as a runner starts it. On the socket, it would have its user's rights too.
+    /// A step of a build. It connects over TCP: on the socket it would have its user's rights too.
     fn step(&self, build: &str, script: &str) -> Command {
         let path = format!("{}:{}", self.folder.path().display(), std::env::var("PATH").expect("there is one"));
         let mut shell = Command::new("sh");
