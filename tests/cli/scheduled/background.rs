@@ -37,7 +37,10 @@ fn an_agent_that_keeps_the_lock_is_named() {
         assert_eq!((skipped.code(), skipped.out.as_str()), (0, ""));
         assert!(skipped.err.contains(&named) && skipped.err.contains("add -o"), "{}", skipped.err);
     }
-    assert_eq!(output(&daemon, "run --once-per-success 1d nightly echo ran"), "", "it is not due");
+    // A run that is not due says nothing of the agent, only that the periods differ.
+    let not_due = run(&daemon, "run --once-per-success 1d nightly echo ran");
+    assert_eq!((not_due.code(), not_due.out.as_str(), not_due.err.lines().count()), (0, "", 1));
+    assert!(not_due.err.contains("one per 10ms") && !not_due.err.contains(&named), "{}", not_due.err);
 
     let mut joiner =
         Running::start(command(&daemon.tcp(), &["run", "--once-per=10ms", "--join", "nightly", "echo", "ran"]));

@@ -63,7 +63,7 @@ fn empty_words_are_refused() {
     let verbs = "run elect lock try verify peek who wait last-run sequence fence completions man help token gc";
     let options = "wait retry priority replace sequence conflict-exit-code slots lease pool on-lost kill-after term-signal \
                    max-hold min-hold jitter once-per once-per-success only-on lost-exit-code unreachable-exit-code server \
-                   connect-timeout ca cert key token-file take where silence-max";
+                   connect-timeout ca cert key token-file take where silence-max once-for once-for-success late-after";
     let verbs = verbs.split(' ').map(|verb| typed(&format!("distrilock {verb} ''")).says("\n"));
     let options = options
         .split(' ')
