@@ -14,9 +14,8 @@ const SHOW_KEY: &str = "printenv DISTRILOCK_PERIOD";
 const NEW_YEAR_S: i64 = 1_798_761_600;
 
 /// Makes a daemon look like one of release 0.6 that has taken over the session.
-fn without_once(request: String) -> Option<String> {
-    Some(request.replace(r#""op":"once""#, r#""op":"unknown""#))
-}
+const WITHOUT_ONCE: fn(String) -> Option<String> =
+    |request| Some(request.replace(r#""op":"once""#, r#""op":"unknown""#));
 
 /// A daemon whose clients live in a story.
 struct World {
@@ -101,11 +100,11 @@ fn a_stamp_without_a_key_serves_its_date() {
     let daemon = Daemon::start();
     let hours_until_noon = 12 - (unix_ms() / 3_600_000 % 24).cast_signed();
     let line = |hours: i64| format!("run --once-per day@{hours:+03}:00 job echo ran");
-    let earlier = run_through(&daemon, &line(hours_until_noon), without_once);
+    let earlier = run_through(&daemon, &line(hours_until_noon), WITHOUT_ONCE);
     assert_eq!((earlier.code(), earlier.out.as_str(), earlier.err.as_str()), (0, "ran\n", ""));
     assert!(!daemon.directory().join(".distrilock/keys").exists());
     assert_eq!(output(&daemon, &line(hours_until_noon - 1)), "");
-    assert_eq!(run_through(&daemon, &line(hours_until_noon - 1), without_once).out, "");
+    assert_eq!(run_through(&daemon, &line(hours_until_noon - 1), WITHOUT_ONCE).out, "");
 }
 
 /// The zones are those that date(1) understands. With an unknown one, the job runs and says so.
@@ -206,7 +205,7 @@ fn a_run_for_another_key_waits() {
 #[test]
 fn a_key_that_cannot_be_recorded_is_not_run() {
     let daemon = Daemon::start();
-    let refused = run_through(&daemon, "run --once-for v1 job echo ran", without_once);
+    let refused = run_through(&daemon, "run --once-for v1 job echo ran", WITHOUT_ONCE);
     assert_eq!((refused.code(), refused.out.as_str()), (76, ""));
     output(&daemon, "run --once-for v1 job true");
     for name in ["job", "daily"] {
