@@ -21,7 +21,7 @@ PROGRAMS = Path(os.environ.get("DISTRILOCK_PROGRAMS", ROOT / "target/debug")).re
 PATIENCE_S = 60
 
 # No other program is on the path, so an example cannot install, mount or restart anything.
-TOOLS = ["awk", "chmod", "env", "grep", "hostname", "jq", "mkfifo", "seq", "sleep", "uname"]
+TOOLS = ["awk", "chmod", "date", "env", "grep", "hostname", "jq", "mkfifo", "seq", "sleep", "uname"]
 # Each ./program is a witness, and so are these.
 WITNESSES = ["ansible-playbook", "logger", "make", "tofu", "bash", "cat", "echo", "false", "sh", "true"]
 
