@@ -16,9 +16,13 @@ struct Site {
 
 impl Site {
     fn new() -> Self {
+        Self::where_ci_may("'lock', 'reserve'")
+    }
+
+    fn where_ci_may(rights: &str) -> Self {
         let folder = TempDir::new().expect("a folder");
         let rules = format!(
-            "tokens.ci = ['{}']\nrule = [{{who = ['token:ci'], may = ['lock', 'reserve']}}, \
+            "tokens.ci = ['{}']\nrule = [{{who = ['token:ci'], may = [{rights}]}}, \
              {{who = ['unix:{}'], may = ['lock', 'configure']}}]",
             TokenHash::of("runner"),
             nix::unistd::geteuid()
@@ -101,4 +105,16 @@ fn nobody_is_told_of_a_reservation_that_they_cannot_use() {
         site.run(&format!("resume {other} --reason first"));
         assert!(site.run(&format!("who {name}")).out.contains("reserved for you"), "{name}");
     }
+}
+
+/// A token may reserve, but not lock. Neither `pause` nor `who` promises it the member.
+#[test]
+fn a_reservation_is_not_promised_to_somebody_who_may_not_lock() {
+    let site = Site::where_ci_may("'reserve'");
+    std::os::unix::fs::symlink(DISTRILOCK, site.folder.path().join("distrilock")).unwrap();
+    assert_eq!(site.run("pool set rig rig1").code(), 0);
+    let reserved = ended(site.step("one", "distrilock pause rig rig1 --reason mine --allow me"));
+    assert!(reserved.out.contains("but you lack the right \"lock\""), "{}{}", reserved.out, reserved.err);
+    let shown = ended(site.step("one", "distrilock who rig")).out;
+    assert!(shown.contains("mine") && !shown.contains("reserved for you"), "{shown}");
 }

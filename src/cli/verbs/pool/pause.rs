@@ -38,10 +38,15 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions)
     }
     let whole_name = pauses_of_whole_name(targets[0], &paused);
     let until = options.until.map_or_else(|| "it is resumed".to_owned(), pause::moment);
+    let lacks_right = lacks_right_to_lock(client, targets[0], options).await;
     let mut lines = Vec::new();
     for target in &targets {
-        let kept_out = kept_out(*target, reason, &paused, &whole_name);
-        lines.push(describe(*target, options, &until, &kept_out));
+        if lacks_right {
+            lines.push(format!("{target} has a reservation until {until}, but you lack the right \"lock\" to use it"));
+        } else {
+            let kept_out = kept_out(*target, reason, &paused, &whole_name);
+            lines.push(describe(*target, options, &until, &kept_out));
+        }
         lines.extend(target.pauses(&all).iter().map(|old| match stacks && old.reason != *reason {
             true => format!("it also stays {}", pause::describe(old)),
             false => format!("before, it was {}", pause::describe(old)),
@@ -108,6 +113,17 @@ async fn send_reservations(
         }
         done => done.map_err(failure(client)),
     }
+}
+
+/// Whether the author has made a reservation for themselves, and may not take the lock. The daemon
+/// then shows the reservation, but does not let them pass it.
+async fn lacks_right_to_lock(client: &Client, target: Target<'_>, options: &PauseOptions) -> bool {
+    if is_pattern(target.name) || !options.allow.iter().any(|who| who == Change::ME) {
+        return false;
+    }
+    let Ok(peeked) = client.peek_with_delay(target.name, false).await else { return false };
+    let Some(settings) = peeked.settings else { return false };
+    settings.allowed_as.is_none() && settings.pauses.iter().any(|pause| pause.reason == options.reason)
 }
 
 /// Warns of an identity that probably nobody has.

@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use crate::access::Right;
 use crate::account::LockView;
 use crate::daemon::session::caller::Caller;
 use crate::daemon::session::refused::Refused;
@@ -104,7 +105,11 @@ pub(in crate::daemon::session) fn reply(
 /// as a draining daemon or a host that may not hold it. `peek` uses this to explain why the lock
 /// would not be granted, so it names the refusal that an acquire would meet first.
 fn conditions_for(caller: Caller<'_>, shared: &Shared, lock: &LockName) -> Conditions {
-    let asker = shared.access.verified_name(&caller.mailbox.identity());
+    // A reservation is of no use to somebody who may not take the lock at all.
+    let mut asker = None;
+    if caller.require(shared, Right::Lock, Some(lock)).is_ok() {
+        asker = shared.access.verified_name(&caller.mailbox.identity());
+    }
     let mut conditions = Conditions::now(&shared.locks).asked_by(asker);
     // A draining daemon refuses an acquire before it checks the host.
     if let Some(wrong_host) = caller.wrong_host(shared, lock)
