@@ -191,9 +191,12 @@ impl SeenClients {
 fn trim(table: &mut BTreeMap<Box<str>, Sighting>) {
     table.retain(|_, sighting| !is_forgotten(sighting.validity));
     while table.len() > CERTIFICATES_MAX {
-        let by_end = |(_, sighting): &(&Box<str>, &Sighting)| sighting.validity.end();
-        let expired = table.iter().filter(|(_, sighting)| sighting.validity.left().is_none()).min_by_key(by_end);
-        let (name, _) = expired.or_else(|| table.iter().max_by_key(by_end)).expect("the table is not empty");
+        let expired = table.iter().filter(|(_, sighting)| sighting.validity.left().is_none());
+        let mut chosen = expired.min_by_key(|(_, sighting)| sighting.validity.end());
+        if chosen.is_none() {
+            chosen = table.iter().max_by_key(|(_, sighting)| sighting.validity.end());
+        }
+        let (name, _) = chosen.expect("the table is not empty");
         let name = name.clone();
         table.remove(&name);
     }
