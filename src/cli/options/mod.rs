@@ -525,8 +525,7 @@ pub(super) struct TokenOptions {
     #[command(subcommand)]
     pub(super) verb: Option<TokenVerb>,
 
-    /// What the access rules call it, as in ci; it has the characters of lock names. To call it
-    /// revoke, put -- before that
+    /// What the access rules call it, as in ci; it has the characters of lock names
     #[arg(required = true)]
     pub(super) name: Option<String>,
 

@@ -17,7 +17,10 @@ enum OnlyRun {
 impl CommandLine {
     /// Parses like `try_parse_from`. Help and errors come from the parser that knows all verbs.
     pub(in crate::cli) fn parse_run_first(arguments: &[OsString]) -> Result<Self, clap::Error> {
-        let mut line = Self::of_run(arguments).map_or_else(|| Self::try_parse_from(arguments), Ok)?;
+        let mut line = match Self::of_run(arguments) {
+            Some(line) => line,
+            None => Self::try_parse_from(arguments).or_else(|error| Self::of_token_revoke(arguments).ok_or(error))?,
+        };
         // A refusal knows only the lock options, and its advice has to fit the others too.
         match &mut line.verb {
             Verb::Run(options) => options.acquire.reentry_of_verb = options.reentry(),
@@ -34,6 +37,16 @@ impl CommandLine {
         let CommandLineOf { servers, quiet, verb: OnlyRun::Run(options) } =
             CommandLineOf::try_parse_from(arguments).ok()?;
         Some(Self { servers, quiet, verb: Verb::Run(options) })
+    }
+
+    /// Without a name after it, `token revoke` makes a token called `revoke`, as in release 0.6.
+    fn of_token_revoke(arguments: &[OsString]) -> Option<Self> {
+        let verb_index = arguments.windows(2).position(|pair| pair[0] == "token" && pair[1] == "revoke")?;
+        let mut reordered = arguments.to_vec();
+        let name = reordered.remove(verb_index + 1);
+        reordered.extend([OsString::from("--"), name]);
+        let line = Self::try_parse_from(reordered).ok()?;
+        if matches!(line.verb, Verb::Token(_)) { Some(line) } else { None }
     }
 }
 

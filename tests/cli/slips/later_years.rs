@@ -139,8 +139,8 @@ fn retiring_a_host_leaves_the_others_and_a_valid_file() {
         .then(typed("distrilock token revoke d --access tls/access.toml").status(71).says("has no token \"d\""))
         .then(typed("distrilock cert retire tls ..").status(71).says("no such token"))
         .then(typed("distrilock cert list nowhere").status(71).says("nowhere"))
-        .then(typed("distrilock token revoke").status(64).says("token revoke <NAME>").never("sha256"))
-        .then(typed("distrilock token -- revoke").says("revoke = [\"sha256:"))]);
+        .then(typed("distrilock token revoke").says("and revokes none").says("revoke = [\"sha256:"))
+        .then(typed("distrilock token revoke a b").status(64).never("sha256"))]);
 }
 
 #[test]

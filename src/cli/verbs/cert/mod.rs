@@ -100,6 +100,9 @@ pub(super) fn main_of_token(options: &TokenOptions) -> Result<u8, CommandError> 
     }
     let name = options.name.as_deref().expect("clap requires a name without a verb");
     let name = LockName::parse(name.as_bytes()).map_err(|error| CertError::Name(error.to_string()))?;
+    if name.as_str() == "revoke" {
+        message("warning: this makes a new token, and revokes none; for that, use: distrilock token revoke NAME");
+    }
     let token = HEXLOWER.encode(&rand::random::<[u8; TOKEN_BYTES]>());
     if let Some(daemon) = &options.daemon {
         files::keep_private();
