@@ -767,7 +767,13 @@ def lead(
             # The election reports a loss, so the release need not warn of it.
             held._has_raised = True
             held.check()
-            result = await _as_current(held, work)
+            try:
+                result = await _as_current(held, work)
+            except SystemExit:
+                # The end of the block would raise a loss in its place, and the program would go on.
+                with suppress(LostError):
+                    await held.release()
+                raise
             held.check()
         return result
 

@@ -221,6 +221,23 @@ class FunctionsTest(unittest.TestCase):
         self.daemon = self.start_daemon()
         asyncio.run(cancelled())
 
+    def test_an_async_leader_that_exits_after_a_loss_does_not_lead_again(self) -> None:
+        code = f"""if True:
+            import asyncio, os, signal, sys
+            from distrilock import aio
+            async def work(held):
+                os.kill({self.daemon.process.pid}, signal.SIGTERM)
+                try:
+                    await asyncio.sleep({PATIENCE})
+                finally:
+                    print("lost" if held.lost else "held")
+                    sys.exit(0)
+            asyncio.run(aio.lead("a", work))"""
+        environment = {**os.environ, "PYTHONPATH": str(CLIENT)}
+        command = [sys.executable, "-S", "-c", code]
+        ended = subprocess.run(command, env=environment, capture_output=True, text=True, check=True, timeout=PATIENCE)
+        self.assertEqual(ended.stdout, "lost\n", ended.stderr)
+
     def test_a_fork_ends_with_its_own_status(self) -> None:
         """The work's child exits, or fails. It neither records the run nor stands for election."""
         for call, end, status in [
