@@ -140,7 +140,7 @@ fn retiring_a_host_leaves_the_others_and_a_valid_file() {
         .then(typed("distrilock cert retire tls ..").status(71).says("no such token"))
         .then(typed("distrilock cert list nowhere").status(71).says("nowhere"))
         .then(typed("distrilock token revoke").says("and revokes none").says("revoke = [\"sha256:"))
-        .then(typed("distrilock token revoke a b").status(64).never("sha256"))]);
+        .then(typed("distrilock token revoke a b").status(64).says("unexpected argument").never("sha256"))]);
 }
 
 #[test]
