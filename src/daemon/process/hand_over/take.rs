@@ -187,6 +187,9 @@ pub(in crate::daemon::process) fn take_over(
     // The roster has to show the lock delay that these holders need. A failure needs no handling
     // here: the roster reports it, or is joined again.
     let _ = roster::write_delay(&shared.locks.storage.files);
+    // Another daemon may have found itself alone between the two processes. For as long as it
+    // relies on that, it would not notice the death of this one.
+    roster::await_peers(&shared.locks.storage.files);
     // From here on, the keeper and the roster protect the holders. No lock or socket has been used
     // yet, so until here the next process could still have continued from the store.
     store.clear();

@@ -82,6 +82,12 @@ pub(super) fn defer_grants_until_known(roster: &Roster, entries: &[Entry], own_i
     }
 }
 
+/// Sleeps until all other daemons would notice this one's death. A process that takes holders over
+/// needs that as much as one that grants.
+pub(crate) fn await_peers(files: &Files) {
+    wait_until_known_to_peers(&files.roster, clock::now());
+}
+
 /// Sleeps until no other daemon can still believe that it is the only one, and so skip the check
 /// whether this one has died while its clients work. That takes time only just after this daemon
 /// has joined the shared table of daemons.

@@ -42,6 +42,7 @@ pub(super) mod table;
 
 pub(super) use admit::admit;
 pub(crate) use admit::admit_at_once;
+pub(crate) use alone::await_peers;
 pub(super) use dead::{is_delayed, orphaned_name_lists};
 pub(crate) use join::{join, leave, leave_as_keeper};
 pub(crate) use kick::end_crash_delay;
