@@ -86,7 +86,14 @@ async fn spawned<T: Send + 'static>(call: impl Future<Output = T> + Send + 'stat
 
 fn job(command: &Value) -> ScheduledJob {
     let names: Vec<String> = member(command, "locks").expect("a job has names");
-    let mut job = if let Some(unit) = member::<CalendarUnit>(command, "per") {
+    let mut job = if let Some(unit) = command["per"].as_str() {
+        let unit = match unit {
+            "hour" => CalendarUnit::Hour,
+            "day" => CalendarUnit::Day,
+            "week" => CalendarUnit::Week,
+            "month" => CalendarUnit::Month,
+            other => panic!("the suite has no period {other}"),
+        };
         ScheduledJob::per(names, unit, command["zone"].as_str().unwrap_or_default())
     } else if let Some(every_ms) = member(command, "every_ms") {
         ScheduledJob::every(names, Duration::from_millis(every_ms))

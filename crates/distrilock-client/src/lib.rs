@@ -64,7 +64,6 @@ pub use connect::first_acquire::FirstAcquire;
 pub use connect::{Builder, introduction_of_this_process};
 pub use distrilock_protocol::name::{LockName, NameError};
 pub use distrilock_protocol::pool::{Labels, Member, PoolUse, Share};
-pub use distrilock_protocol::v1::CalendarUnit;
 pub use distrilock_protocol::v1::{
     Attempt, Changes, Drained, ErrorWord, Introduction, Kicked, LastRun, Listed, ModeWord, Peeked, Replace,
     SessionInfo, Token, Welcome,
@@ -81,7 +80,7 @@ pub use encoding::{name_of_text, shown_name};
 pub use error::{AcquireError, AttemptError, ConnectError, DisconnectedError, LostError, RequestError, ServerError};
 pub use functions::lead::LeadError;
 pub use functions::once::OnceError;
-pub use functions::scheduled_job::ScheduledJob;
+pub use functions::scheduled_job::{CalendarUnit, ScheduledJob};
 pub use ops::job_runs::{JobRuns, JobState};
 pub use ops::kick::KickOutcome;
 pub use ops::run_record::RunRecord;

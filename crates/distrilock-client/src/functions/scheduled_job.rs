@@ -2,7 +2,21 @@
 
 use std::time::Duration;
 
-use distrilock_protocol::v1::{CalendarUnit, OnceRun};
+use distrilock_protocol::v1::{self, OnceRun};
+
+/// A part of the calendar, for [`ScheduledJob::per`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CalendarUnit {
+    /// An hour.
+    Hour,
+    /// A day.
+    Day,
+    /// A week, which begins on Monday.
+    Week,
+    /// A month.
+    Month,
+}
 
 /// A job for [`Builder::once`](crate::Builder::once); see there for an example. Its names are its
 /// locks, and jobs with other sets of names have other records.
@@ -22,6 +36,12 @@ impl ScheduledJob {
     /// A job that runs once in each hour, day, week or month of a time zone, such as `Europe/Paris`
     /// or `UTC`. The daemon resolves the zone.
     pub fn per(names: impl IntoIterator<Item = impl Into<String>>, unit: CalendarUnit, zone: &str) -> Self {
+        let unit = match unit {
+            CalendarUnit::Hour => v1::CalendarUnit::Hour,
+            CalendarUnit::Day => v1::CalendarUnit::Day,
+            CalendarUnit::Week => v1::CalendarUnit::Week,
+            CalendarUnit::Month => v1::CalendarUnit::Month,
+        };
         Self::new(names, OnceRun { per: Some(unit), zone: Some(zone.to_owned()), ..OnceRun::default() })
     }
 
