@@ -107,7 +107,7 @@ pub(crate) enum UsageError {
     JoinsNothing,
     #[error("--late-after says when a scheduled job is late, and needs --once-per TIME")]
     LateWithoutSchedule,
-    #[error("there is no --force; to make a scheduled job due at once, first run: {DISTRILOCK} last-run --forget {0}")]
+    #[error("no option forces a run; to make the job due at once, first run: {DISTRILOCK} last-run --forget {0}")]
     Forced(String),
     #[error("--replace has to wait for the lock, so it does not fit try, -n, -w 0, or --once-per without --join")]
     ReplaceWaits,
