@@ -16,7 +16,7 @@
 //! - `access` says who a session verifiably is, and what it may do; `tls` has the certificates.
 //! - `systemd` takes passed sockets, notifies systemd, logs to the journal, and keeps what one
 //!   process leaves to the next.
-//! - `account` is the view of a lock, and says why a request would not be granted.
+//! - `explain` is the view of a lock, and says why a request would not be granted.
 //! - `due` decides whether a run of a scheduled job is due.
 //! - `settings` is the daemon's command line, `limits` has the limits, and `base` what all may use.
 //!
@@ -34,12 +34,12 @@ pub mod client;
 pub mod name;
 
 mod access;
-mod account;
 mod base;
 mod cli;
 mod daemon;
 mod doctor;
 mod due;
+mod explain;
 mod limits;
 mod settings;
 mod systemd;

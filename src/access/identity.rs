@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use super::token::TokenHash;
 use crate::base::clock::now_ms;
-use crate::base::patience::stretched_ms;
 use crate::base::sync::locked;
+use crate::base::timeout_scale::stretched_ms;
 use crate::limits::USER_NAME_WAIT_MS;
 use distrilock_client::names::{self, User};
 

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
 use crate::base::time_namespace::namespace_offset_ms;
-use crate::daemon::storage::Files;
+use crate::daemon::storage::LockDirectory;
 
 /// A reading that took longer than this is repeated, in milliseconds: it is wrong by up to half.
 const EXACT_MS: u64 = 100;
@@ -31,7 +31,7 @@ pub(super) trait Clock {
     fn server_ms(&self) -> io::Result<i64>;
 }
 
-impl Clock for Files {
+impl Clock for LockDirectory {
     fn now_ms(&self) -> u64 {
         now_ms()
     }

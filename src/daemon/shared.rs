@@ -193,7 +193,8 @@ impl Shared {
     /// For a local directory.
     pub(crate) fn of_directory(directory: &std::path::Path, timers: &Handle) -> Arc<Self> {
         let settings = Settings::for_directory(Some(directory.into()));
-        let storage = Storage::new(crate::daemon::storage::Files::new(directory.into()), "local", None, &settings);
+        let storage =
+            Storage::new(crate::daemon::storage::LockDirectory::new(directory.into()), "local", None, &settings);
         let telemetry = Arc::new(Telemetry::new(&settings));
         let access = Access::without_rules();
         Arc::new(Self::new(settings, storage, String::new(), 1000, telemetry, timers.clone(), access))

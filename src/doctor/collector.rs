@@ -9,7 +9,7 @@ use nix::sys::stat::{Mode, umask};
 
 use crate::daemon::storage::directory::{Directory, DirectoryError};
 use crate::daemon::storage::mount::Mount;
-use crate::daemon::storage::{Collected, Files, User};
+use crate::daemon::storage::{Collected, LockDirectory, User};
 use crate::settings::Settings;
 use distrilock_engine::fault::Fault;
 use distrilock_protocol::name::LockName;
@@ -94,7 +94,7 @@ pub(crate) fn raise_fences(directory: PathBuf, floor: u64) -> Result<String, Col
 }
 
 /// Opens a lock directory in order to delete files in it. Returns `None` if it is empty.
-pub(super) fn open(directory: PathBuf) -> Result<Option<Files>, CollectError> {
+pub(super) fn open(directory: PathBuf) -> Result<Option<LockDirectory>, CollectError> {
     let directory = Directory::find(&Settings::for_directory(Some(directory)))?;
     if let Mount::Nfs4(nfs) = &directory.mount
         && nfs.minor == 0

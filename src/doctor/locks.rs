@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::finding::Finding;
 use crate::daemon::storage::directory::Directory;
 use crate::daemon::storage::mount::Mount;
-use crate::daemon::storage::{Files, OpenFile, daemon_dir, trial_lock};
+use crate::daemon::storage::{LockDirectory, OpenFile, daemon_dir, trial_lock};
 use distrilock_client::names;
 use distrilock_engine::{FileOp, Mode, Outcome};
 use distrilock_protocol::name::LockName;
@@ -214,7 +214,7 @@ pub(super) fn is_used_by(directory: &Directory, peer: &str) -> io::Result<bool> 
 }
 
 /// Unlocks the file, and deletes it if nobody uses it.
-fn retire(files: &Files, lock: &LockName, file: Option<OpenFile>) {
+fn retire(files: &LockDirectory, lock: &LockName, file: Option<OpenFile>) {
     if file.is_some() {
         drop(files.perform(lock, FileOp::Retire, file));
     }

@@ -11,7 +11,7 @@ use super::collector::{CollectError, EMPTY, open};
 use crate::base::clock::millis;
 use crate::base::wall_clock;
 use crate::daemon::scheduled::record_kinds::RECORD_KINDS;
-use crate::daemon::storage::Files;
+use crate::daemon::storage::LockDirectory;
 use crate::daemon::storage::daemon_dir::retention::Retention;
 use crate::daemon::storage::daemon_dir::room::Expiry;
 use crate::daemon::storage::keeper_file::Crashed;
@@ -37,7 +37,7 @@ pub(crate) fn remove_records(directory: PathBuf, old: &OldRecords<'_>) -> Result
     remove_all(&files, old).map_err(|fault| CollectError::Storage { fault })
 }
 
-fn remove_all(files: &Files, old: &OldRecords<'_>) -> Result<String, Fault> {
+fn remove_all(files: &LockDirectory, old: &OldRecords<'_>) -> Result<String, Fault> {
     let failed = |operation, error| Fault::io(operation, files.directory().to_string_lossy(), &error);
     let mut names = BTreeSet::new();
     for kind in RECORD_KINDS {

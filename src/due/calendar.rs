@@ -3,7 +3,7 @@
 use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Span, Timestamp};
 
-use crate::base::moment;
+use crate::base::date_time;
 use distrilock_protocol::v1::{CalendarUnit, OnceRun};
 
 /// No month is longer, whatever the clocks do.
@@ -71,7 +71,7 @@ fn zone_of(run: &OnceRun, at: Timestamp) -> Result<TimeZone, CalendarError> {
     let is_name = |name: &&str| {
         !name.starts_with('/') && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/_+-:".contains(&byte))
     };
-    let named = run.zone.as_deref().filter(is_name).and_then(moment::zone);
+    let named = run.zone.as_deref().filter(is_name).and_then(date_time::zone);
     let Some(offset_s) = run.offset_s else {
         return named.ok_or(CalendarError::Zone);
     };

@@ -28,7 +28,7 @@ use rustix::net::{
 
 use super::notify::{Notifier, Receipt};
 use crate::base::clock::millis;
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use distrilock_keeper::{PeekMode, set_peek_mode};
 
 /// The pair's name in the store; `sockets` recognizes names that begin with `store`.

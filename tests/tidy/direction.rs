@@ -6,7 +6,7 @@ use crate::sources::{Source, mentions, none, sources, text};
 /// The modules of `src` and `src/daemon` from the bottom. One may use those below, and on the
 /// lowest rung also its neighbours.
 const RUNGS: [&[&str]; 18] = [
-    &["account", "base", "due", "limits", "settings"],
+    &["base", "due", "explain", "limits", "settings"],
     &["stop_time", "systemd"],
     &["storage"],
     &[FORMATS, "server_clock"],
@@ -70,7 +70,7 @@ pub(crate) const ADVISORY_FEATURES: [&str; 6] = [
 
 /// What these must not mention.
 const NOT_FOR_ADVISERS: [&str; 7] =
-    ["Notice::Answer", "Notice::Lost", "at_once", "set_draining", "take_over", "perform", "perform_with_details"];
+    ["Notice::Answer", "Notice::Lost", "try_fast", "set_draining", "take_over", "perform", "perform_with_details"];
 
 /// Where no file may use another one that uses it, directly or not.
 const WITHOUT_CIRCLES: [&str; 4] =
@@ -143,7 +143,7 @@ const FORBIDDEN: [(&str, &[&str], &str); 16] = [
     ),
     (
         "src/daemon/views",
-        &["submit", "Input", "Notice::Answer", "at_once", "daemon::storage::Files"],
+        &["submit", "Input", "Notice::Answer", "try_fast", "daemon::storage::LockDirectory"],
         "views only read locks",
     ),
     (
@@ -153,7 +153,7 @@ const FORBIDDEN: [(&str, &[&str], &str); 16] = [
     ),
     (
         "src/daemon/monitors",
-        &["Notice", "at_once", "set_draining", "hand_over", "take_over"],
+        &["Notice", "try_fast", "set_draining", "hand_over", "take_over"],
         "monitors only submit ADVISORY_INPUTS, and ask sessions to end",
     ),
     (
@@ -163,7 +163,7 @@ const FORBIDDEN: [(&str, &[&str], &str); 16] = [
     ),
     (
         "src/daemon/pools",
-        &["submit", "Input", "Notice", "at_once", "set_draining", "take_over", "perform"],
+        &["submit", "Input", "Notice", "try_fast", "set_draining", "take_over", "perform"],
         "settings take effect only through the table that they give to locks",
     ),
     ("src/daemon/boards", &["submit", "Input"], "boards only show locks"),

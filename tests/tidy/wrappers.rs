@@ -17,7 +17,7 @@ const HARMLESS_NOTICES: [&str; 4] = ["Checked", "Inherited", "NewSnapshot", "Rea
 const HARMLESS_INPUTS: [&str; 2] = ["Now", "Shed"];
 
 /// The engine's methods that change holders without an input.
-const ENGINE_METHODS: [&str; 4] = ["grant_at_once", "hand_over", "release_at_once", "take_over"];
+const ENGINE_METHODS: [&str; 4] = ["try_fast_grant", "hand_over", "try_fast_release", "take_over"];
 
 /// These pass any input to the engine, so a call is judged by the input that its caller builds.
 const SUBMITTERS: [&str; 3] = ["submit", "submit_to_all", "submit_to_shard"];
@@ -120,13 +120,13 @@ fn calls_through_wrappers_are_found() {
         locks.is_draining();
         alias.set_pools(&table);
         locks.submit(&name, Input::Hint(name), source);
-        locks.release_at_once(&name, session, false);
+        locks.try_fast_release(&name, session, false);
         locks.drain();
         names.drain();
         File::open(path);
         all.for_each(Locks::tidy_up);
         locks.mailboxes.post(session, Notice::Revoked(why));";
-    let names = ["set_name_settings", "set_pools", "release_at_once", "drain", "tidy_up", "Revoked"];
+    let names = ["set_name_settings", "set_pools", "try_fast_release", "drain", "tidy_up", "Revoked"];
     let mut sources = sources();
     sources.retain(|source| source.is_in("src/daemon/locks"));
     sources.push(file("src/daemon/locks/new.rs".into(), wrappers));

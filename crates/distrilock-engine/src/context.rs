@@ -4,7 +4,7 @@ use distrilock_protocol::ids::SessionId;
 use distrilock_protocol::name::LockName;
 
 use crate::claim::Claim;
-use crate::message::{Answer, Asker, Effect, FileOp, HoldEnd, Past, Timer, WaitEnd};
+use crate::message::{Answer, Asker, Effect, FileOp, HoldEnd, LockEvent, Timer, WaitEnd};
 use crate::time::{Millis, Moment};
 use crate::waiter::Waiter;
 
@@ -14,7 +14,7 @@ pub(crate) struct Context<'a, F> {
     pub(crate) name: &'a LockName,
     /// The moment of the last `Input::Now`.
     pub(crate) now: Moment,
-    pub(crate) tells_past: bool,
+    pub(crate) emits_events: bool,
     pub(crate) effects: &'a mut Vec<Effect<F>>,
 }
 
@@ -40,7 +40,7 @@ impl<F> Context<'_, F> {
     /// while it waits for the rest, is reported only once it becomes a hold.
     pub(crate) fn report_grant(&mut self, holder: &Claim) {
         if !holder.reserved {
-            self.report(|| holder.clone(), Past::granted(holder));
+            self.report(|| holder.clone(), LockEvent::granted(holder));
         }
     }
 
@@ -49,22 +49,22 @@ impl<F> Context<'_, F> {
     /// too.
     pub(crate) fn report_hold_ended(&mut self, holder: &Claim, end: HoldEnd) {
         if !holder.reserved {
-            self.report(|| holder.clone(), Past::ended(holder, self.now, end));
+            self.report(|| holder.clone(), LockEvent::ended(holder, self.now, end));
         }
     }
 
     /// Reports for the history that a request has stopped waiting without a grant.
     pub(crate) fn report_gave_up(&mut self, waiter: &Waiter, why: WaitEnd) {
         let waited = self.now.since(waiter.since);
-        self.report(|| waiter.claim(), Past::GaveUp { waited, why });
+        self.report(|| waiter.claim(), LockEvent::GaveUp { waited, why });
     }
 
-    /// Queues an [`Effect::Past`], from which the daemon records a grant, or the end of a hold or a
+    /// Queues an [`Effect::Event`], from which the daemon records a grant, or the end of a hold or a
     /// wait, in its metrics and history. If the configuration asks for no such reports, the claim
     /// is not even built.
-    fn report(&mut self, claim: impl FnOnce() -> Claim, past: Past) {
-        if self.tells_past {
-            self.effects.push(Effect::Past { name: self.name.clone(), claim: claim(), past });
+    fn report(&mut self, claim: impl FnOnce() -> Claim, past: LockEvent) {
+        if self.emits_events {
+            self.effects.push(Effect::Event { name: self.name.clone(), claim: claim(), past });
         }
     }
 

@@ -35,8 +35,8 @@ pub struct Config {
     pub linger_evicts: bool,
     /// How often a name is tried while another process holds it.
     pub pace: Pace,
-    /// Whether the engine reports how long each lock was held and waited for ([`Effect::Past`]).
-    pub tells_past: bool,
+    /// Whether the engine reports how long each lock was held and waited for ([`Effect::Event`]).
+    pub emits_events: bool,
     /// Whether the engine reports who is first in each queue ([`Effect::QueueHead`]).
     pub tells_heads: bool,
 }
@@ -104,7 +104,7 @@ impl<F> Engine<F> {
     /// list of `effects` that the engine's caller will run. The result does not borrow the engine,
     /// so a decision can change the engine while it uses the context.
     pub(crate) fn about<'a>(&self, name: &'a LockName, effects: &'a mut Vec<Effect<F>>) -> Context<'a, F> {
-        Context { name, now: self.now, tells_past: self.config.tells_past, effects }
+        Context { name, now: self.now, emits_events: self.config.emits_events, effects }
     }
 
     /// Returns the record of a name, and creates it if there is none. The caller has to settle the

@@ -18,7 +18,7 @@ use crate::admission::Admission;
 use crate::claim::Claim;
 use crate::engine::Engine;
 use crate::file::{File, Retention};
-use crate::message::{FileOp, HoldEnd, Past};
+use crate::message::{FileOp, HoldEnd, LockEvent};
 use crate::record::Record;
 use crate::state::Leftover;
 use crate::time::{Millis, Moment};
@@ -37,7 +37,7 @@ pub struct Locked {
 #[derive(Debug)]
 pub struct BegunRelease<F> {
     /// The end of the hold, for the counts and the history.
-    pub past: Past,
+    pub past: LockEvent,
     /// What the session held.
     pub holder: Claim,
     /// The operation that unlocks the file. It counts as in flight (I4).
@@ -49,18 +49,18 @@ pub struct BegunRelease<F> {
 impl<F> Engine<F> {
     /// Grants a name to a session exclusively in one step, if its file is open and nobody else
     /// wants it. This spares the most common acquire the queue and the effects. Returns the grant
-    /// as a `Past`, which the caller records in the metrics and the history, and the result of
+    /// as a `LockEvent`, which the caller records in the metrics and the history, and the result of
     /// `lock`. Returns `None` if the session has to take the slow path, `Engine::input`.
     ///
     /// `lock` is called with the open file. It may return `Some` only if it has locked the file,
     /// and has then seen that the name still refers to this file (I3).
-    pub fn grant_at_once(
+    pub fn try_fast_grant(
         &mut self,
         name: &LockName,
         session: SessionId,
         now: Moment,
         lock: impl FnOnce(&mut F) -> Option<Locked>,
-    ) -> Option<(Past, Locked)> {
+    ) -> Option<(LockEvent, Locked)> {
         let record = self.records.get_mut(name)?;
         if self.closing || !record.allows_fast_grant() {
             return None;
@@ -76,17 +76,17 @@ impl<F> Engine<F> {
 
     /// Releases a session's exclusive lock in one step, if nobody else wants the name and its file
     /// is to stay open. This spares the most common release the effects. Returns the end of the
-    /// hold as a `Past`, which the caller records in the metrics and the history, or `None` if the
+    /// hold as a `LockEvent`, which the caller records in the metrics and the history, or `None` if the
     /// session has to take the slow path, `Engine::input`.
     ///
     /// `unlock` is called with the open file, and returns whether it has unlocked it.
-    pub fn release_at_once(
+    pub fn try_fast_release(
         &mut self,
         name: &LockName,
         session: SessionId,
         now: Moment,
         unlock: impl FnOnce(&mut F) -> bool,
-    ) -> Option<Past> {
+    ) -> Option<LockEvent> {
         let record = self.records.get_mut(name)?;
         // An idle file has to be in the linger queue (I10). Joining it may need a timer, and this
         // path has no effects, so the name has to be in the queue already.
@@ -105,7 +105,7 @@ impl<F> Engine<F> {
         record.turn.file_unlocked();
         record.record_fast_use();
         self.check(name);
-        Some(Past::ended(&holder, now, HoldEnd::Released))
+        Some(LockEvent::ended(&holder, now, HoldEnd::Released))
     }
 
     /// Begins an exclusive try for a name that has no record, and returns that operation. Creating
@@ -126,7 +126,7 @@ impl<F> Engine<F> {
     }
 
     /// Completes the try of [`Engine::begin_new`], which has locked `file` (I3): grants the name to
-    /// the session, and takes the file. Returns the grant as a `Past`, which the caller records in
+    /// the session, and takes the file. Returns the grant as a `LockEvent`, which the caller records in
     /// the metrics and the history.
     ///
     /// Returns `None` if another request, a change of the settings or the daemon's stop has come in
@@ -137,7 +137,7 @@ impl<F> Engine<F> {
         session: SessionId,
         now: Moment,
         file: &mut Option<F>,
-    ) -> Option<Past> {
+    ) -> Option<LockEvent> {
         let record = self.records.get_mut(name).expect("a name with an operation in flight has a record (I10)");
         assert!(matches!(record.file, File::InFlight { op: EXCLUSIVE_TRY, .. }), "{name} is not being tried (I4)");
         if self.closing || !record.allows_fast_grant() {
@@ -151,7 +151,7 @@ impl<F> Engine<F> {
     }
 
     /// Ends a session's exclusive hold of a name that nobody else wants, and begins to unlock its
-    /// file. Unlike `release_at_once`, this can delete the file: that may wait for the disk, so the
+    /// file. Unlike `try_fast_release`, this can delete the file: that may wait for the disk, so the
     /// caller does it without the shard's mutex. Returns `None` if the session has to take the slow
     /// path.
     ///
@@ -167,7 +167,7 @@ impl<F> Engine<F> {
             Retention::KeepOpen => FileOp::Unlock,
             Retention::Retire => FileOp::Retire,
         };
-        let past = Past::ended(&holder, now, HoldEnd::Released);
+        let past = LockEvent::ended(&holder, now, HoldEnd::Released);
         let file = record.file.begin(op, Vec::new());
         Some(BegunRelease { past, holder, op, file })
     }
@@ -181,13 +181,13 @@ impl<F> Record<F> {
     }
 
     /// Makes a session the exclusive holder of a name whose file the fast path has just locked. The
-    /// fast path has no effects, so this returns the grant as a `Past`, for the daemon to record in
+    /// fast path has no effects, so this returns the grant as a `LockEvent`, for the daemon to record in
     /// the metrics and the history.
-    fn add_exclusive_holder(&mut self, session: SessionId, fence: Option<u64>, now: Moment) -> Past {
+    fn add_exclusive_holder(&mut self, session: SessionId, fence: Option<u64>, now: Moment) -> LockEvent {
         debug_assert!(self.holders.is_empty(), "I1: an exclusive holder is the only one");
         debug_assert!(matches!(self.file, File::Locked(_, Mode::Exclusive)), "I2: a holder has a locked file");
         let holder = Claim { fence, ..Claim::new(session, Want::from(Mode::Exclusive), now) };
-        let past = Past::granted(&holder);
+        let past = LockEvent::granted(&holder);
         self.holders.push_back(holder);
         self.record_fast_use();
         past

@@ -7,12 +7,12 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::{holders, lists};
-use crate::account::{LockRequest, LockView};
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::{Names, as_argument, member_named, shown};
 use crate::cli::text::output::{duration, escaped, message};
 use crate::cli::text::{pause, sessions};
+use crate::explain::{LockRequest, LockView};
 use distrilock_client::{
     Client, DelayWord, ErrorWord, HistoryQuery, LockName, NameSettings, Obstacle, RequestError, shell,
 };

@@ -16,7 +16,7 @@ use super::plan::LockPlan;
 use super::suspension::JobState;
 use super::time_limit::TimeLimit;
 use super::{holders, misuse, nesting, nesting_fallback, refusal, reservation, silence, stop_monitor, waiting};
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::options::AcquireOptions;
 use crate::cli::options::lease::SlotLease;

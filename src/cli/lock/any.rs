@@ -8,7 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use super::plan::LockPlan;
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::options::AcquireOptions;
 use distrilock_client::{AcquireError, Client, Held, LockName};
 

@@ -20,7 +20,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use super::environment::{HELD, OF_NESTING, OuterRun};
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::process::exec::become_program;
 use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::process::local_socket;

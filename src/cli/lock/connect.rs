@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::time_limit::TimeLimit;
 use crate::base::host::host_name;
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::options::ServerOptions;
 use crate::cli::options::values::ServerList;

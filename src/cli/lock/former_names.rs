@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::mem;
 
 use super::holders::identity;
-use crate::account::{Claimant, LockView};
+use crate::explain::{Claimant, LockView};
 
 /// The links that every host has (file-hierarchy(7)), as they begin lock names that were made from
 /// paths, and where they lead. Commands and daemons up to 0.3 do not say what is an alias.

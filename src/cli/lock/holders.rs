@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::account::{Claimant, LockView};
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::options::names::Names;
+use crate::explain::{Claimant, LockView};
 use distrilock_client::{Client, LockName, RequestError, SessionInfo};
 
 /// Within this time, every daemon shows a lock that has been held for a second.

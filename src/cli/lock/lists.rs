@@ -10,9 +10,9 @@
 
 use std::cmp::Reverse;
 
-use crate::account::LockView;
 use crate::base::name_pattern::matches;
 use crate::cli::text::output::{escaped, message};
+use crate::explain::LockView;
 use distrilock_client::{Client, LockName, NameSettings, RequestError};
 use distrilock_protocol::v1::is_pattern;
 

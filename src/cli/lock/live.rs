@@ -9,12 +9,12 @@ use tokio::time::{Instant, sleep};
 
 use super::connect::connect_to_ask;
 use super::lists;
-use crate::account::LockView;
 use crate::base::clock::millis;
-use crate::base::rest::Rest;
+use crate::base::duty_cycle::DutyCycle;
 use crate::base::spawn;
 use crate::cli::error::CommandError;
 use crate::cli::options::ServerOptions;
+use crate::explain::LockView;
 use distrilock_client::ChangesWithDelays;
 
 /// The pause before the next attempt to reach a daemon that has gone.
@@ -24,7 +24,8 @@ const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) type News = Result<Update, CommandError>;
 
 /// The pause between two readings of the settings, which a daemon does not push.
-const SETTINGS_REST: Rest = Rest { factor: 20, shortest: Duration::from_secs(2), longest: Duration::from_secs(30) };
+const SETTINGS_DUTY_CYCLE: DutyCycle =
+    DutyCycle { factor: 20, shortest: Duration::from_secs(2), longest: Duration::from_secs(30) };
 
 /// One or both kinds of news.
 pub(crate) struct Update {
@@ -64,13 +65,13 @@ async fn follow_once(servers: &ServerOptions, here: bool, to: &mpsc::Sender<News
         }
     };
     let follow_settings = async {
-        let mut pause = SETTINGS_REST.shortest;
+        let mut pause = SETTINGS_DUTY_CYCLE.shortest;
         let mut known = None;
         loop {
             sleep(pause).await;
             let began = Instant::now();
             let restricted = lists::restricted(&client).await.ok();
-            pause = SETTINGS_REST.after(began.elapsed());
+            pause = SETTINGS_DUTY_CYCLE.after(began.elapsed());
             if restricted.is_some() && restricted != known {
                 known.clone_from(&restricted);
                 let _ = to.send(Ok(Update { changes: None, restricted })).await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::pool_environment;
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::options::AcquireOptions;
 use crate::cli::options::names::{as_argument, shown};

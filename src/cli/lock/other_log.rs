@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::connect::{block_on, connect_to_ask};
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::options::ServerOptions;
 use crate::cli::text::output::escaped;
 use distrilock_client::{Client, Server};

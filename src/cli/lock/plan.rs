@@ -24,7 +24,7 @@ use super::connect::introduction;
 use super::suspension::Suspension;
 use super::time_limit::{ANSWER_TIME_MIN, TimeLimit};
 use super::waiting::Audience;
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::options::{AcquireOptions, ServerOptions};
 use distrilock_client::{Builder, Introduction, LockName, Wanted};
 

@@ -7,11 +7,11 @@ use tokio::time::timeout;
 
 use super::account::Account;
 use super::plan::LockPlan;
-use crate::account::{LockRequest, LockView};
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::options::AcquireOptions;
 use crate::cli::text::delay;
+use crate::explain::{LockRequest, LockView};
 use distrilock_client::{AcquireError, CauseWord, Client, DelayWord, LockDelay, LockName, Obstacle};
 use distrilock_protocol::want::Mode;
 

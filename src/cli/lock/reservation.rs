@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::options::AcquireOptions;
 use crate::cli::text::output::{escaped, message};
 use crate::cli::text::warnings::has_reader;

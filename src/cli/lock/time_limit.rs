@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 
 /// A daemon has at least this long to answer: a shorter limit would call one unreachable that is
 /// merely far away, or that lost the first packet (a second until it is sent again, RFC 6298).

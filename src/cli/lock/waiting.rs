@@ -20,13 +20,13 @@ use nix::unistd::Pid;
 use tokio::time::{Instant, sleep};
 
 use super::holders::SHOWN_WITHIN;
-use crate::account::LockView;
 use crate::base::clock::{millis, now_ms};
 use crate::cli::options::AcquireOptions;
 use crate::cli::options::names::{Names, shown};
 use crate::cli::text::output::{self, escaped};
 use crate::cli::text::terminal::{StatusLine, controls_from_stderr, is_dumb};
 use crate::cli::text::{pools, sessions};
+use crate::explain::LockView;
 use distrilock_client::{CauseWord, Client, Peeked, WithDelay};
 use distrilock_protocol::name::LockName;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use jiff::tz::TimeZone;
 
 use super::values;
+use crate::base::date_time;
 use crate::base::human_values::HumanValueError;
-use crate::base::moment;
 use distrilock_protocol::limits::ONCE_KEY_BYTES_MAX;
 use distrilock_protocol::v1::{CalendarUnit, OnceRun};
 
@@ -55,7 +55,7 @@ impl Period {
             _ => return Ok(Self::Time(values::time(text)?)),
         };
         let zone = match words.next() {
-            Some(name) => Some(moment::zone(name.trim()).ok_or_else(|| PeriodError::Zone(name.to_owned()))?),
+            Some(name) => Some(date_time::zone(name.trim()).ok_or_else(|| PeriodError::Zone(name.to_owned()))?),
             None => None,
         };
         Ok(Self::Calendar(unit, zone))

@@ -10,8 +10,8 @@ use super::acquire::text_of_at_most;
 use super::names::{NamePattern, Names};
 use super::paths::patterns_of;
 use super::values::ValueError;
+use crate::base::date_time::{self, Direction};
 use crate::base::human_values;
-use crate::base::moment::{self, Direction};
 use distrilock_client::{ChangeError, TEXT_PREFIX};
 use distrilock_protocol::limits::{PAUSE_REASON_BYTES_MAX, POOL_SIZE_MAX};
 use distrilock_protocol::v1::is_pattern;
@@ -221,7 +221,7 @@ enum UntilError {
 
 /// The end of a pause in milliseconds since 1970.
 fn until(text: &str, now: Timestamp, zone: &TimeZone) -> Result<u64, UntilError> {
-    let at = moment::parse(text, &now.to_zoned_datetime(zone.clone()), Direction::Future).ok_or(UntilError::Form)?;
+    let at = date_time::parse(text, &now.to_zoned_datetime(zone.clone()), Direction::Future).ok_or(UntilError::Form)?;
     let (at_ms, now_ms) = (at.as_millisecond(), now.as_millisecond());
     u64::try_from(at_ms).ok().filter(|_| at_ms > now_ms).ok_or(UntilError::Past)
 }

@@ -4,8 +4,8 @@
 //! delay.
 
 use super::output;
-use crate::account::LockView;
 use crate::cli::options::invocation::DISTRILOCK;
+use crate::explain::LockView;
 use distrilock_client::{DelayWord, LockDelay, shell};
 
 /// That there is a lock delay, for how much longer, and why.

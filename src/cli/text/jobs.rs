@@ -4,8 +4,8 @@
 use nix::sys::signal::Signal;
 
 use super::output::duration;
-use crate::account::LockView;
 use crate::cli::status;
+use crate::explain::LockView;
 use distrilock_client::{Attempt, LastRun};
 
 /// What the state of a [`Row`] says of a run that failed.

@@ -4,8 +4,8 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 use super::output::duration;
-use crate::account::LockView;
 use crate::base::wall_clock::unix_ms;
+use crate::explain::LockView;
 use distrilock_client::Pause;
 
 /// Who paused it and why, since when and until when.

@@ -1,6 +1,6 @@
 //! Pools and the reasons of waits, for people. Nothing here is escaped.
 
-use crate::account::{Claimant, PoolShare};
+use crate::explain::{Claimant, PoolShare};
 use distrilock_client::{Detail, PoolUse};
 use distrilock_protocol::pool::labels_text;
 

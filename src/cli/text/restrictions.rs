@@ -1,8 +1,8 @@
 //! The pauses and hosts of a lock, as people read them. Nothing here is escaped.
 
 use super::pause;
-use crate::account::{LockView, paused_members};
 use crate::cli::options::invocation::DISTRILOCK;
+use crate::explain::{LockView, paused_members};
 use distrilock_client::CauseWord;
 
 /// How many paused members a summary names.

@@ -5,8 +5,8 @@ use std::fmt;
 use serde_json::{Value, json};
 
 use super::{delay, output, pause, restrictions};
-use crate::account::{Claimant, LockView, Reserved};
 use crate::cli::options::names::shown;
+use crate::explain::{Claimant, LockView, Reserved};
 use distrilock_client::{ModeWord, Peeked, SessionInfo};
 use distrilock_protocol::want::rank;
 

@@ -10,9 +10,9 @@ use std::time::Duration;
 use nix::sys::signal::{SigSet, SigmaskHow};
 use nix::unistd::dup2_stderr;
 
-use crate::base::patience::stretched;
 use crate::base::spawn;
 use crate::base::sync::locked;
+use crate::base::timeout_scale::stretched;
 
 /// How long a text may hold up whoever writes it. Usually it is written at once, and so comes
 /// before whatever happens next.

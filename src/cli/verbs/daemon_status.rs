@@ -11,7 +11,6 @@ use nix::sys::stat::Mode;
 use nix::unistd::Uid;
 use serde_json::json;
 
-use crate::account::LockView;
 use crate::cli::error::CommandError;
 use crate::cli::lock::health::DaemonHealth;
 use crate::cli::lock::lists;
@@ -22,6 +21,7 @@ use crate::cli::status;
 use crate::cli::text::output::{duration, escaped, json_line, print};
 use crate::cli::text::sessions;
 use crate::cli::text::table::columns;
+use crate::explain::LockView;
 use distrilock_client::{Client, RequestError, SessionInfo, Welcome, host_file, shell};
 
 /// A name that nobody uses. To say whether it is free, the daemon has to ask the file system.

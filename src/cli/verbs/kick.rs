@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::account::LockView;
 use crate::base::clock::millis;
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::lock::account::{Account, Membership};
 use crate::cli::lock::connect::connect_beside;
@@ -22,6 +21,7 @@ use crate::cli::status;
 use crate::cli::text::output::{self, escaped, print};
 use crate::cli::text::sessions;
 use crate::cli::text::{delay, restrictions};
+use crate::explain::LockView;
 use distrilock_client::shell;
 use distrilock_client::{Client, DelayWord, ErrorWord, KickOutcome, ModeWord, RequestError, SessionInfo};
 use distrilock_protocol::name::LockName;

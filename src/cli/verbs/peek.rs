@@ -7,7 +7,6 @@
 //! That shows within 70 s, or within 11 minutes if that daemon's locks have not changed for a long
 //! time.
 
-use crate::account::{LockRequest, LockView};
 use crate::cli::error::CommandError;
 use crate::cli::lock::account::{Account, Membership, pools_with, skipped_runs, warn_if_failing};
 use crate::cli::lock::holders;
@@ -19,6 +18,7 @@ use crate::cli::text::jobs::Job;
 use crate::cli::text::output::{escaped, json_line, print};
 use crate::cli::text::sessions::{self, SlotUse};
 use crate::cli::text::{delay, pools, restrictions};
+use crate::explain::{LockRequest, LockView};
 use distrilock_client::{CauseWord, Client, Labels, LockName, NameSettings, RequestError, SessionInfo};
 use distrilock_protocol::pool::natural_order;
 use distrilock_protocol::want::Mode;

@@ -5,7 +5,6 @@ use std::time::Duration;
 use nix::unistd::getpgrp;
 use tokio::time::sleep;
 
-use crate::account::LockView;
 use crate::cli::error::CommandError;
 use crate::cli::lock::connect::{block_on, connect, introduction, only_asking};
 use crate::cli::lock::nesting::includes_outer_run;
@@ -16,6 +15,7 @@ use crate::cli::options::names::{as_argument, shown};
 use crate::cli::options::{ServerOptions, WaitOptions};
 use crate::cli::status;
 use crate::cli::text::output::{escaped, message};
+use crate::explain::LockView;
 use distrilock_client::{LockName, shell};
 
 /// How often the daemon is asked.

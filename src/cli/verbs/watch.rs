@@ -3,7 +3,6 @@
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use crate::account::LockView;
 use crate::cli::error::CommandError;
 use crate::cli::lock::connect::block_on;
 use crate::cli::lock::live::{self, Snapshot};
@@ -13,6 +12,7 @@ use crate::cli::options::{ServerOptions, WatchOptions};
 use crate::cli::status;
 use crate::cli::text::output::{escaped, json_line, print, report};
 use crate::cli::text::sessions;
+use crate::explain::LockView;
 
 /// Watches until a signal, or until nobody reads.
 pub(super) fn main(options: &WatchOptions, servers: &ServerOptions) -> Result<u8, CommandError> {

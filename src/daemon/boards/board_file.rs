@@ -22,7 +22,7 @@ use crate::daemon::storage::daemon_dir::framed_text::{content_of, head_bytes, te
 use crate::daemon::storage::daemon_dir::{
     BOARD_PREFIX, DaemonDir, OwnedFile, SharedFile, is_no_file, reread, timestamp_ms,
 };
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::daemon::storage::ranges::ALL;
 use crate::limits::{BOARD_BYTES_MAX, BOARDS_BYTES_MAX, BOARDS_KEPT_MAX, BOARDS_KEPT_MS, BOARDS_MAX};
 use distrilock_engine::Mode;
@@ -162,7 +162,7 @@ impl OwnBoard {
     ///
     /// # Errors
     /// If it cannot be created or locked.
-    pub(crate) fn create(files: &Files) -> io::Result<Self> {
+    pub(crate) fn create(files: &LockDirectory) -> io::Result<Self> {
         let owned = OwnedFile::create(&files.dir, None, BOARD_PREFIX, files.epoch())?;
         owned.keep_as(Some(Kept::Board));
         Ok(Self(owned))
@@ -179,7 +179,7 @@ impl OwnBoard {
     /// Returns whether other daemons still find the board and see it locked. A broken lease takes
     /// the lock away, and somebody may have deleted the file.
     #[must_use]
-    pub(crate) fn is_valid(&self, files: &Files) -> bool {
+    pub(crate) fn is_valid(&self, files: &LockDirectory) -> bool {
         files.epoch() == self.0.epoch && self.0.file.is_linked()
     }
 
@@ -302,7 +302,7 @@ fn elapsed_ms(then_ms: i64, now_ms: i64) -> u64 {
 /// holds to the history. Only one daemon of the directory gets each board. A claimed board stays,
 /// and still shows what was last known.
 pub(crate) fn claim_orphaned_boards<C: BoardContent>(
-    files: &Files,
+    files: &LockDirectory,
     is_wanted: impl Fn(&C) -> bool,
 ) -> Vec<OrphanedBoard<C>> {
     let mut bytes_left = BOARDS_BYTES_MAX;
@@ -323,7 +323,7 @@ pub(crate) fn claim_orphaned_boards<C: BoardContent>(
 /// Claims one board by renaming it, if its daemon is dead and it shows something that `is_wanted`.
 /// Returns `None` otherwise, and also after any failure, which leaves the board for the next time.
 fn claim_board<C: BoardContent>(
-    files: &Files,
+    files: &LockDirectory,
     name: String,
     bytes_left: &mut usize,
     is_wanted: impl Fn(&C) -> bool,
@@ -477,15 +477,15 @@ mod tests {
         }
     }
 
-    fn files(directory: &Path) -> Files {
-        Files::new(directory.to_owned())
+    fn files(directory: &Path) -> LockDirectory {
+        LockDirectory::new(directory.to_owned())
     }
 
     fn now_ms(directory: &Path) -> i64 {
         files(directory).time_ms().unwrap()
     }
 
-    fn look(files: &Files, read: &mut ReadBoards<String>) -> Vec<FoundBoard<String>> {
+    fn look(files: &LockDirectory, read: &mut ReadBoards<String>) -> Vec<FoundBoard<String>> {
         read_boards(&files.dir, None, now_ms(files.directory()), read).unwrap()
     }
 

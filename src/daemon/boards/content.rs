@@ -3,10 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::board_file::BoardContent;
-use crate::account::{Claimant, LockView, PoolShare};
 use crate::daemon::views::listing::shortened;
 use crate::daemon::views::shard_cache::CachedLock;
 use crate::daemon::views::waits::Waits;
+use crate::explain::{Claimant, LockView, PoolShare};
 use crate::limits::{BOARD_BYTES_MAX, BOARD_LATE_MS, BOARD_LOCKS_MAX, BOARD_SESSIONS_MAX, LIST_BYTES_ENOUGH};
 use distrilock_protocol::limits::{
     ENCLOSING_MAX, HELLO_COMMAND_BYTES_MAX, HELLO_HOST_BYTES_MAX, HELLO_NAME_BYTES_MAX, HELLO_NOTE_BYTES_MAX,

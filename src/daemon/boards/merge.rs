@@ -5,13 +5,13 @@ use std::time::Instant;
 
 use super::board_file::FoundBoard;
 use super::content::Board;
-use crate::account::{Claimant, LockView};
 use crate::base::clock::now_ms;
 use crate::daemon::storage::keeper_file::KeptLocks;
 use crate::daemon::views::listing::{agreed, later, shortened, total_use};
 use crate::daemon::views::queue_position::{Part, Position, Queue};
 use crate::daemon::views::remote::RemoteLocks;
 use crate::daemon::views::waits::RemoteWaits;
+use crate::explain::{Claimant, LockView};
 use crate::limits::LAST_KNOWN_MAX;
 use distrilock_protocol::limits::LIST_SESSIONS_MAX;
 use distrilock_protocol::name::LockName;

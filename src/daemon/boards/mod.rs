@@ -50,8 +50,8 @@ use tokio::time::timeout;
 
 use crate::base::cached::Cached;
 use crate::base::clock::now_ms;
-use crate::base::patience::stretched_ms;
 use crate::base::sync::locked;
+use crate::base::timeout_scale::stretched_ms;
 use crate::daemon::locks::Locks;
 use crate::daemon::queue::peer_state::PeerState;
 use crate::daemon::scheduled::runs::{Runs, RunsQuestion};

@@ -10,9 +10,9 @@
 use super::Boards;
 use super::board_file::{OrphanedBoard, claim_orphaned_boards};
 use super::content::Board;
-use crate::account::{Claimant, LockView, PoolShare};
 use crate::daemon::history::recorder::recorded_event::{Orphan, RecordedEvent};
 use crate::daemon::telemetry::description::Description;
+use crate::explain::{Claimant, LockView, PoolShare};
 use distrilock_engine::time::Moment;
 use distrilock_engine::{Claim, Extent, Mode, Taken};
 use distrilock_protocol::name::LockName;

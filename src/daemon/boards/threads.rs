@@ -11,9 +11,8 @@ use super::board_file::{OwnBoard, ReadBoards, read_boards};
 use super::content::{Board, LockText};
 use super::daemons::DaemonList;
 use super::{Boards, LastBoard, orphans};
-use crate::account::LockView;
 use crate::base::clock::now_ms;
-use crate::base::rest::Rest;
+use crate::base::duty_cycle::DutyCycle;
 use crate::base::spawn;
 use crate::base::sync::locked;
 use crate::daemon::membership::live_daemons;
@@ -24,6 +23,7 @@ use crate::daemon::views::remote::RemoteLocks;
 use crate::daemon::views::shard_cache::{CachedLock, ShownShards};
 use crate::daemon::views::snapshot::Snapshot;
 use crate::daemon::views::waits::{ShownWaits, Waits};
+use crate::explain::LockView;
 use crate::limits::{
     BOARD_EVERY_MS, BOARD_LOCKS_PER_SHARD_MAX, BOARD_RENEWED_MS, BOARD_REST_FACTOR, BOARD_REST_MS_MAX,
     BOARD_WAIT_MS_MAX, WATCH_LOCKS_PER_SHARD_MAX,
@@ -31,8 +31,11 @@ use crate::limits::{
 use distrilock_protocol::v1::{DelayWord, LockDelay};
 
 /// How long each thread rests after a round.
-const REST: Rest =
-    Rest { factor: BOARD_REST_FACTOR, shortest: Duration::ZERO, longest: Duration::from_millis(BOARD_REST_MS_MAX) };
+const DUTY_CYCLE: DutyCycle = DutyCycle {
+    factor: BOARD_REST_FACTOR,
+    shortest: Duration::ZERO,
+    longest: Duration::from_millis(BOARD_REST_MS_MAX),
+};
 
 /// Starts both threads and those of the runs, before there are sessions.
 ///
@@ -79,7 +82,7 @@ fn take_snapshots(boards: &Boards) {
         // The other thread waits for this, to look again.
         drop(elsewhere);
         boards.watchers.show(snapshot, &boards.locks.mailboxes);
-        let earliest = Instant::now() + REST.after(begun.elapsed());
+        let earliest = Instant::now() + DUTY_CYCLE.after(begun.elapsed());
         rest(boards, earliest, begun + every, || boards.watchers.has_new_watcher());
     }
 }
@@ -149,7 +152,7 @@ impl BoardThread {
                 // The first snapshot may wait for it.
                 boards.watchers.wake();
             }
-            let earliest = Instant::now() + REST.after(begun.elapsed());
+            let earliest = Instant::now() + DUTY_CYCLE.after(begun.elapsed());
             // A reading between two writings does not postpone the second one.
             let due = earliest.max(looked.unwrap_or(begun) + every);
             // Only a reading delays the next one: what is known may be of any age otherwise.
@@ -345,7 +348,7 @@ mod tests {
     /// storage is not.
     #[test]
     fn rests() {
-        let rests = |took_ms| millis(REST.after(Duration::from_millis(took_ms)));
+        let rests = |took_ms| millis(DUTY_CYCLE.after(Duration::from_millis(took_ms)));
         assert_eq!([0, 20, 500, 501, 60_000, u64::MAX].map(rests), [0, 200, 5000, 5000, 5000, 5000]);
     }
 }

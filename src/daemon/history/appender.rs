@@ -6,7 +6,7 @@ use std::io;
 use super::prune::{Bound, prune};
 use super::record::{Closing, Record};
 use super::segment_file::{HistoryFolder, OwnSegment};
-use crate::daemon::storage::Files;
+use crate::daemon::storage::LockDirectory;
 use crate::limits::HISTORY_SEGMENT_BYTES_MIN;
 
 pub(super) struct Appender {
@@ -37,13 +37,13 @@ impl Appender {
     }
 
     /// Whether the next lines continue a segment. This asks the storage only if `is_thorough`.
-    pub(super) fn continues(&mut self, files: &Files, is_thorough: bool) -> bool {
+    pub(super) fn continues(&mut self, files: &LockDirectory, is_thorough: bool) -> bool {
         self.segment.take_if(|segment| !segment.is_valid(files, is_thorough));
         self.segment.is_some()
     }
 
     /// Writes once. After a failure, the next lines begin another segment.
-    pub(super) fn append(&mut self, files: &Files, batch: &Batch<'_>) -> io::Result<()> {
+    pub(super) fn append(&mut self, files: &LockDirectory, batch: &Batch<'_>) -> io::Result<()> {
         let mut text = if self.segment.is_some() { Vec::new() } else { self.head.clone() };
         text.extend(batch.lines);
         self.unchecked_bytes += text.len() as u64;

@@ -10,7 +10,7 @@ use super::record::{Gap, GapCause};
 use crate::daemon::boards::board_file::read_boards;
 use crate::daemon::boards::board_file::{BoardContent, FoundBoard, ReadBoards};
 use crate::daemon::membership::{Liveness, Release};
-use crate::daemon::storage::Files;
+use crate::daemon::storage::LockDirectory;
 
 /// The part of a board that says which daemon wrote it.
 #[derive(Debug, Deserialize)]
@@ -45,7 +45,7 @@ impl BoardContent for BoardAuthor {
 /// daemon ended, or until `now_ms` if it still runs. Both are wall-clock times. A daemon that ended
 /// before `from_ms` causes no gap. `read` has the boards that were read before.
 pub(super) fn gaps(
-    files: &Files,
+    files: &LockDirectory,
     read: &mut ReadBoards<BoardAuthor>,
     from_ms: u64,
     now_ms: u64,

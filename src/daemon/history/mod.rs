@@ -77,9 +77,9 @@ use tokio::time::timeout;
 
 use crate::access::{Allowed, Demand, Right};
 use crate::base::clock::now_ms;
-use crate::base::patience::stretched_ms;
 use crate::base::spawn;
 use crate::base::sync::locked;
+use crate::base::timeout_scale::stretched_ms;
 use crate::base::worker::{Jobs, SubmitError, Worker};
 use crate::daemon::locks::Locks;
 use crate::daemon::queue::peer_state::PeerState;

@@ -15,7 +15,7 @@ use super::segment_file::{HistoryFolder, ListedSegment};
 use super::unended::{End, Unended};
 use super::writer::NO_END;
 use crate::daemon::boards::board_file::ReadBoards;
-use crate::daemon::storage::Files;
+use crate::daemon::storage::LockDirectory;
 use crate::limits::HISTORY_CONTINUED_MS;
 
 /// A segment, and what has become of its process.
@@ -72,7 +72,7 @@ pub(super) struct Scope {
 impl Reader {
     /// # Errors
     /// If the directory cannot be listed. A file that cannot be read is a gap.
-    pub(super) fn read(&mut self, files: &Files, scope: Scope) -> io::Result<Reading> {
+    pub(super) fn read(&mut self, files: &LockDirectory, scope: Scope) -> io::Result<Reading> {
         let Scope { since_ms, now_ms, started_ms, bytes_max } = scope;
         let mut reading = Reading::new(since_ms, started_ms, Loader::new(files.dir.clone()));
         let unread = |from_ms, until_ms| Gap { from_ms, until_ms, cause: GapCause::Unread, node: String::new() };

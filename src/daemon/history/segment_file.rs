@@ -12,7 +12,7 @@ use crate::base::kept::Kept;
 use crate::daemon::storage::daemon_dir::{
     DaemonDir, Folder, HISTORY, OwnedFile, SharedFile, modified_ms, timestamp_ms,
 };
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::daemon::storage::ranges::ALL;
 use crate::limits::FOLDER_ENTRIES_MAX;
 
@@ -29,7 +29,7 @@ pub(crate) struct OwnSegment {
 impl OwnSegment {
     /// Creates a segment of this process and locks it. `started_ms` is when the process started, on
     /// the file system's clock. The keeper records the daemon's death in it, as in a board.
-    pub(crate) fn create(files: &Files, started_ms: u64) -> io::Result<Self> {
+    pub(crate) fn create(files: &LockDirectory, started_ms: u64) -> io::Result<Self> {
         let owned = OwnedFile::create(&files.dir, Some(HISTORY), &format!("{started_ms}-"), files.epoch())?;
         owned.keep_as(Some(Kept::Board));
         Ok(Self { owned, bytes: 0 })
@@ -49,7 +49,7 @@ impl OwnSegment {
     /// Returns whether this process can go on appending. A broken lease has taken the segment's
     /// lock away. With `is_thorough`, a file call also checks that nobody has deleted or resized
     /// it.
-    pub(crate) fn is_valid(&self, files: &Files, is_thorough: bool) -> bool {
+    pub(crate) fn is_valid(&self, files: &LockDirectory, is_thorough: bool) -> bool {
         if self.owned.epoch != files.epoch() {
             return false;
         }

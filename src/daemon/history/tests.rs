@@ -11,7 +11,7 @@ use super::prune::Bound;
 use super::reader::{Reader, Scope};
 use super::record::{Closing, Record};
 use crate::daemon::boards::board_file::OwnBoard;
-use crate::daemon::storage::Files;
+use crate::daemon::storage::LockDirectory;
 use crate::limits::HISTORY_CONTINUED_MS;
 use distrilock_protocol::v1::{HistoryEvent, HistoryPage, HistoryQuery};
 
@@ -20,14 +20,14 @@ const HOUR_MS: u64 = 3_600_000;
 /// A lock directory whose history began ten hours ago.
 struct Site {
     directory: TempDir,
-    files: Files,
+    files: LockDirectory,
     began_ms: u64,
 }
 
 impl Site {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().to_owned());
+        let files = LockDirectory::new(directory.path().to_owned());
         let began_ms = files.time_ms().unwrap().cast_unsigned() - 10 * HOUR_MS;
         Self { directory, files, began_ms }
     }

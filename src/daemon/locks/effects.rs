@@ -22,7 +22,7 @@ use crate::base::time_slice::TimeSlice;
 use crate::daemon::history::recorder::Admitted;
 use crate::limits::EFFECTS_AT_ONCE;
 use distrilock_engine::time::Millis;
-use distrilock_engine::{Claim, Effect, Input, Past, SessionId, Timer};
+use distrilock_engine::{Claim, Effect, Input, LockEvent, SessionId, Timer};
 use distrilock_protocol::name::LockName;
 
 /// Buffers for effects, which each thread reuses from one input to the next.
@@ -95,8 +95,8 @@ impl Locks {
                 Effect::Doubt { name, session, valid_for } => {
                     self.post_notice(source, session, Notice::Doubt { name, valid_for }, &mut wakers);
                 }
-                Effect::Past { name, claim, past } => {
-                    if let Some(event) = self.record_past(&name, past, || claim) {
+                Effect::Event { name, claim, past } => {
+                    if let Some(event) = self.record_event(&name, past, || claim) {
                         events_to_log.push(event);
                     }
                 }
@@ -140,7 +140,12 @@ impl Locks {
     /// Counts a grant, or the end of a hold or a wait, and adds it to the history. Returns the
     /// event that the caller has to log, if there is one.
     #[inline]
-    pub(super) fn record_past(&self, name: &LockName, past: Past, claim: impl FnOnce() -> Claim) -> Option<Admitted> {
+    pub(super) fn record_event(
+        &self,
+        name: &LockName,
+        past: LockEvent,
+        claim: impl FnOnce() -> Claim,
+    ) -> Option<Admitted> {
         self.telemetry.counts.past(&past);
         self.telemetry.history.record(name, past, claim, |session| self.mailboxes.description(session))
     }
@@ -175,7 +180,7 @@ impl Locks {
                 Effect::Answer { .. }
                 | Effect::Lost { .. }
                 | Effect::Doubt { .. }
-                | Effect::Past { .. }
+                | Effect::Event { .. }
                 | Effect::MemberHead(..)
                 | Effect::QueueHead(..) => {
                     unreachable!("notices are posted at once, and what is past is logged")

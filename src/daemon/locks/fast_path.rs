@@ -13,7 +13,7 @@ use crate::base::clock;
 use crate::daemon::storage::roster;
 use crate::daemon::storage::{DeletionCheck, OpenFile};
 use distrilock_engine::time::Moment;
-use distrilock_engine::{Admission, BegunRelease, Claim, Input, Locked, Mode, Outcome, Past, SessionId};
+use distrilock_engine::{Admission, BegunRelease, Claim, Input, LockEvent, Locked, Mode, Outcome, SessionId};
 use distrilock_protocol::name::LockName;
 
 /// Whether a grant has to carry a fence (a fencing token).
@@ -29,7 +29,7 @@ impl Locks {
     ///
     /// This is the fast path: the calling thread locks the file itself, under the mutex of the
     /// name's shard, and no notice goes through the session's mailbox.
-    pub(crate) fn grant_at_once(
+    pub(crate) fn try_fast_grant(
         self: &Arc<Self>,
         name: &LockName,
         fencing: Fencing,
@@ -41,8 +41,8 @@ impl Locks {
         if self.has_remote_waiter(name) {
             return None;
         }
-        let granted = self.decide_at_once(shard, name, session, |engine, now| {
-            engine.grant_at_once(name, session, now, |file| {
+        let granted = self.try_fast_decide(shard, name, session, |engine, now| {
+            engine.try_fast_grant(name, session, now, |file| {
                 // An unread notice may say that the session has lost this lock, and has to reach
                 // the client before a new grant. None can arrive after this check: notices about a
                 // name are posted only under its shard's mutex, which is held here.
@@ -50,15 +50,15 @@ impl Locks {
                     return None;
                 }
                 let locked = if fencing == Fencing::Fenced {
-                    Locked { fence: Some(file.lock_with_fence_at_once(now)?) }
-                } else if file.lock_at_once(now) {
+                    Locked { fence: Some(file.try_fast_lock_with_fence(now)?) }
+                } else if file.try_fast_lock(now) {
                     Locked { fence: None }
                 } else {
                     return None;
                 };
                 // The file lock alone does not allow a grant. If storage does not admit the file,
                 // it unlocks it again, and the slow path finds out why.
-                if !roster::admit_at_once(&self.storage.files, name, file) {
+                if !roster::try_fast_admit(&self.storage.files, name, file) {
                     return None;
                 }
                 Some(locked)
@@ -93,7 +93,7 @@ impl Locks {
         // (I4) while the file is created without the shard's mutex.
         let op = self.shards.lock(shard).begin_new(name)?;
         let (mut file, outcome) = self.storage.files.perform(name, op, None);
-        let granted = self.decide_at_once(shard, name, session, |engine, now| {
+        let granted = self.try_fast_decide(shard, name, session, |engine, now| {
             if outcome != Outcome::Locked {
                 return None;
             }
@@ -119,11 +119,16 @@ impl Locks {
     /// nothing was released: the caller then has to take the slow path. This is the fast path: with
     /// nobody to notify, the calling thread unlocks the file itself, and no answer has to go
     /// through the session's mailbox.
-    pub(crate) fn release_at_once(self: &Arc<Self>, name: &LockName, session: SessionId, check: DeletionCheck) -> bool {
+    pub(crate) fn try_fast_release(
+        self: &Arc<Self>,
+        name: &LockName,
+        session: SessionId,
+        check: DeletionCheck,
+    ) -> bool {
         let Some(shard) = self.fast_shard(name) else { return false };
-        let released = self.decide_at_once(shard, name, session, |engine, now| {
-            let unlock = |file: &mut OpenFile| file.unlock_at_once(now, check);
-            let past = engine.release_at_once(name, session, now, unlock)?;
+        let released = self.try_fast_decide(shard, name, session, |engine, now| {
+            let unlock = |file: &mut OpenFile| file.try_fast_unlock(now, check);
+            let past = engine.try_fast_release(name, session, now, unlock)?;
             Some((past, ()))
         });
         if released.is_some() {
@@ -174,14 +179,14 @@ impl Locks {
 
     /// Runs a grant or a release of the fast path, which bypasses the engine's effects and so has
     /// to update the metrics and the history itself. It calls `decide` with the locked shard and
-    /// the monotonic time. If that grants or releases the name, it returns the event (a `Past`),
+    /// the monotonic time. If that grants or releases the name, it returns the event (a `LockEvent`),
     /// which is recorded here, and a result, which is passed on.
-    fn decide_at_once<T>(
+    fn try_fast_decide<T>(
         &self,
         shard: ShardIndex,
         name: &LockName,
         session: SessionId,
-        decide: impl FnOnce(&mut Shard, Moment) -> Option<(Past, T)>,
+        decide: impl FnOnce(&mut Shard, Moment) -> Option<(LockEvent, T)>,
     ) -> Option<T> {
         let mut engine = self.shards.lock(shard);
         let now = clock::now();
@@ -197,8 +202,8 @@ impl Locks {
     /// has to do that itself, since it runs none of the engine's effects. The shard must not be
     /// locked, or its other users would wait for the log.
     #[inline]
-    fn record_and_log(&self, name: &LockName, past: Past, claim: impl FnOnce() -> Claim) {
-        if let Some(event) = self.record_past(name, past, claim) {
+    fn record_and_log(&self, name: &LockName, past: LockEvent, claim: impl FnOnce() -> Claim) {
+        if let Some(event) = self.record_event(name, past, claim) {
             let needs_main_thread = self.telemetry.history.log(vec![event]);
             debug_assert!(!needs_main_thread, "one event is not many");
         }
@@ -208,9 +213,9 @@ impl Locks {
 /// Builds the history's description of an exclusive hold that has begun or ended at `now`. On the
 /// fast path the engine returns only `past`, which says whether the lock was granted or given up,
 /// and after how long. The start of the hold follows from that.
-fn exclusive_claim(session: SessionId, past: Past, now: Moment) -> Claim {
+fn exclusive_claim(session: SessionId, past: LockEvent, now: Moment) -> Claim {
     let mut claim = Claim::new(session, Mode::Exclusive.into(), now);
-    if let Past::Ended { held_for, waited, .. } = past {
+    if let LockEvent::Ended { held_for, waited, .. } = past {
         claim.since = now - held_for;
         claim.waited = waited;
     }
@@ -233,21 +238,21 @@ mod tests {
         for number in 0..500 {
             let name = LockName::parse(format!("n{number}").as_bytes()).unwrap();
             let grants =
-                |locks: &Arc<Locks>| locks.grant_at_once(&name, Fencing::Unfenced, session, &mailbox).is_some();
+                |locks: &Arc<Locks>| locks.try_fast_grant(&name, Fencing::Unfenced, session, &mailbox).is_some();
             assert!(grants(&one) && !grants(&one) && !grants(&other));
             runtime.block_on(other.effects_done());
             assert!(
                 !other.shards.is_in_flight(&name)
-                    && !other.release_at_once(&name, session, DeletionCheck::AfterLongHold)
+                    && !other.try_fast_release(&name, session, DeletionCheck::AfterLongHold)
             );
             assert!(
-                !one.release_at_once(&name, SessionId(2), DeletionCheck::AfterLongHold)
-                    && one.release_at_once(&name, session, DeletionCheck::AfterLongHold)
+                !one.try_fast_release(&name, SessionId(2), DeletionCheck::AfterLongHold)
+                    && one.try_fast_release(&name, session, DeletionCheck::AfterLongHold)
             );
             deleted += usize::from(!one.storage.files.path(name.as_str()).exists());
             other.shed();
             runtime.block_on(other.effects_done());
-            assert!(grants(&other) && other.release_at_once(&name, session, DeletionCheck::AfterLongHold));
+            assert!(grants(&other) && other.try_fast_release(&name, session, DeletionCheck::AfterLongHold));
             other.shed();
         }
         assert!((1..500).contains(&deleted), "{deleted}");

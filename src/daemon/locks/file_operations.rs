@@ -69,10 +69,10 @@ impl Locks {
             return None;
         }
         let file = task.file.as_mut()?;
-        let fence = file.fence_at_once(clock::now())?;
+        let fence = file.try_fast_fence(clock::now())?;
         // The file lock alone does not allow a grant. If storage does not admit the file, it
         // unlocks it again, and the usual operation finds out why.
-        if !roster::admit_at_once(&self.storage.files, &task.name, file) {
+        if !roster::try_fast_admit(&self.storage.files, &task.name, file) {
             return None;
         }
         Some(fence)

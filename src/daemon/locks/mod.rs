@@ -151,7 +151,7 @@ impl Locks {
             pace: if is_network { Pace::NETWORK } else { Pace::LOCAL },
             linger_time: clock::span(linger),
             linger_evicts: is_network,
-            tells_past: true,
+            emits_events: true,
             tells_heads: true,
             linger_files_max: usize::try_from(files_max).unwrap_or(usize::MAX).div_ceil(SHARDS),
         };
@@ -305,7 +305,8 @@ impl Locks {
     /// that need no whole daemon.
     pub(crate) fn of_directory(directory: &std::path::Path, timers: &tokio::runtime::Handle) -> Arc<Self> {
         let settings = Settings::for_directory(Some(directory.into()));
-        let storage = Storage::new(crate::daemon::storage::Files::new(directory.into()), "local", None, &settings);
+        let storage =
+            Storage::new(crate::daemon::storage::LockDirectory::new(directory.into()), "local", None, &settings);
         let telemetry = Arc::new(Telemetry::new(&settings));
         let peers = Arc::new(crate::daemon::queue::peer_state::PeerState::default());
         Arc::new(Self::new(&settings, storage, 1000, Access::without_rules().into(), peers, telemetry, timers.clone()))

@@ -434,7 +434,7 @@ mod tests {
             linger_files_max: 0,
             linger_evicts: false,
             pace: Pace::LOCAL,
-            tells_past: false,
+            emits_events: false,
             tells_heads: false,
         });
         let mut all = BTreeSet::new();

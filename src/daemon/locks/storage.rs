@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::storage_threads::{PendingCalls, StorageThreads};
 use crate::base::clock::{self, millis};
-use crate::daemon::storage::Files;
+use crate::daemon::storage::LockDirectory;
 use crate::daemon::storage::network::Network;
 use crate::daemon::storage::network::lease::Lease;
 use crate::daemon::storage::network::timing::Timing;
@@ -31,7 +31,7 @@ pub(crate) struct Server {
 /// The lock directory.
 #[derive(Debug)]
 pub(crate) struct Storage {
-    pub(crate) files: Files,
+    pub(crate) files: LockDirectory,
     /// The kind of file system, as the protocol calls it.
     kind: &'static str,
     /// An id that only the daemons of this directory share, if it is known.
@@ -50,7 +50,7 @@ impl Storage {
     /// Describes the lock directory when the daemon starts. `kind` is the protocol's word for its
     /// file system. `timing` is `None` unless that is on a file server that grants leases, and so
     /// may give locks away.
-    pub(crate) fn new(files: Files, kind: &'static str, timing: Option<Timing>, settings: &Settings) -> Self {
+    pub(crate) fn new(files: LockDirectory, kind: &'static str, timing: Option<Timing>, settings: &Settings) -> Self {
         Self {
             files,
             kind,

@@ -12,14 +12,14 @@ use crate::daemon::storage::daemon_dir::{
     DaemonDir, KEEPER_PREFIX, PRESENCE_PREFIX, SOCKET_SUFFIX, is_no_file, is_one_of, proc_path,
 };
 use crate::daemon::storage::keeper_file::OtherKeeperFile;
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::daemon::storage::network::presence::{StatedVersion, others};
 
 /// All daemons that are alive or may be, this one among them. This may wait for a file server.
 ///
 /// # Errors
 /// If there may be daemons that the list would lack.
-pub(crate) fn live_daemons(files: &Files) -> io::Result<Vec<Daemon>> {
+pub(crate) fn live_daemons(files: &LockDirectory) -> io::Result<Vec<Daemon>> {
     // A daemon creates its socket after its keeper file, and removes it before. So the sockets are
     // listed first: otherwise a daemon that starts could be taken for one without a keeper file.
     let file_names = files.dir.names(&[""])?;

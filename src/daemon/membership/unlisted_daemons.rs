@@ -12,7 +12,7 @@ use rustix::io::Errno;
 
 use super::live_daemons::daemons_with_keeper_files;
 use crate::daemon::storage::daemon_dir::{SharedFile, is_one_of, poll};
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::daemon::storage::network::presence::locked_pids;
 use crate::daemon::storage::ranges::{ALL, ByteRange};
 use distrilock_engine::Mode;
@@ -42,7 +42,7 @@ fn byte_of(revision: u64) -> i64 {
 
 /// Makes changes of the settings wait for this daemon, by locking the bytes of all revisions.
 /// Returns `None` on a network file system, and if the directory cannot be locked at all.
-pub(crate) fn lock_revisions(files: &Files) -> io::Result<Option<RevisionLock>> {
+pub(crate) fn lock_revisions(files: &LockDirectory) -> io::Result<Option<RevisionLock>> {
     with_local_directory(files, |directory| {
         // A directory cannot be opened for writing, so no write lock is ever in the way.
         directory.lock_range(Mode::Shared, ALL)?;
@@ -52,7 +52,7 @@ pub(crate) fn lock_revisions(files: &Files) -> io::Result<Option<RevisionLock>> 
 
 /// Waits until each daemon honours a revision or has a keeper file, and looks every `pause_ms`.
 /// Returns false if that is still not certain after the duration `wait_ms`.
-pub(crate) fn await_unlisted_daemons(files: &Files, revision: u64, wait_ms: u64, pause_ms: u64) -> bool {
+pub(crate) fn await_unlisted_daemons(files: &LockDirectory, revision: u64, wait_ms: u64, pause_ms: u64) -> bool {
     let is_none_left = || -> Result<bool, ()> {
         // An error leaves the question open, so the wait goes on.
         let may_have_one = has_unlisted_daemon(files, revision).unwrap_or(true);
@@ -62,7 +62,7 @@ pub(crate) fn await_unlisted_daemons(files: &Files, revision: u64, wait_ms: u64,
 }
 
 /// Whether a daemon runs that has no keeper file, and is not known to honour a revision.
-fn has_unlisted_daemon(files: &Files, revision: u64) -> io::Result<bool> {
+fn has_unlisted_daemon(files: &LockDirectory, revision: u64) -> io::Result<bool> {
     let is_revision_locked =
         with_local_directory(files, |directory| directory.is_locked(ByteRange::byte(byte_of(revision))))?;
     if is_revision_locked.unwrap_or(false) {
@@ -88,7 +88,10 @@ fn has_unlisted_daemon(files: &Files, revision: u64) -> io::Result<bool> {
 
 /// Opens the lock directory itself, and passes it to `call`. Returns `None` on a network file
 /// system, and for a directory that never takes locks.
-fn with_local_directory<T>(files: &Files, call: impl FnOnce(SharedFile) -> io::Result<T>) -> io::Result<Option<T>> {
+fn with_local_directory<T>(
+    files: &LockDirectory,
+    call: impl FnOnce(SharedFile) -> io::Result<T>,
+) -> io::Result<Option<T>> {
     if files.network().is_some() {
         return Ok(None);
     }
@@ -113,7 +116,7 @@ mod tests {
     #[test]
     fn a_revision_is_awaited_until_every_daemon_confirms_it() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().into());
+        let files = LockDirectory::new(directory.path().into());
         let awaited = || [6, 7, 8, u64::MAX].map(|revision| has_unlisted_daemon(&files, revision).unwrap());
         let [one, other] = [(); 2].map(|()| lock_revisions(&files).unwrap().unwrap());
         one.confirm(7);
@@ -126,7 +129,7 @@ mod tests {
     #[test]
     fn a_presence_file_without_a_keeper_file_is_awaited_while_it_is_locked() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().into());
+        let files = LockDirectory::new(directory.path().into());
         let announce = || {
             let presence = OwnedFile::create(&files.dir, None, PRESENCE_PREFIX, 0).unwrap();
             let info = DaemonInfo::of_this_process(directory.path(), "server").unwrap();

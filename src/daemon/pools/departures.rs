@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use serde::{Deserialize, Serialize};
 
 use crate::daemon::membership;
-use crate::daemon::storage::Files;
+use crate::daemon::storage::LockDirectory;
 use crate::limits::DEPARTURES_CHECKED_MAX;
 use distrilock_protocol::name::LockName;
 
@@ -46,7 +46,7 @@ pub(super) struct DepartureCheck {
 impl DepartureCheck {
     /// Returns a finding for each departure about which something is certain. This may wait for a
     /// file server.
-    pub(super) fn run(&self, files: &Files, departures: &[&Departure]) -> Vec<Finding> {
+    pub(super) fn run(&self, files: &LockDirectory, departures: &[&Departure]) -> Vec<Finding> {
         let Some(newest) = departures.iter().map(|departure| departure.revision).max() else { return Vec::new() };
         // First, since a member that is free now could otherwise be granted a moment later.
         let honoured = self.honoured_revision(files, newest);
@@ -65,7 +65,7 @@ impl DepartureCheck {
 
     /// Checks only a few, so that a change does not wait for thousands of files. It begins
     /// anywhere, so that long jobs do not keep it from the others.
-    pub(super) fn run_on_some(&self, files: &Files, departures: &[Departure]) -> Vec<Finding> {
+    pub(super) fn run_on_some(&self, files: &LockDirectory, departures: &[Departure]) -> Vec<Finding> {
         let mut some: Vec<&Departure> = departures.iter().collect();
         if some.len() > DEPARTURES_CHECKED_MAX {
             some.rotate_left(rand::random_range(0..departures.len()));
@@ -75,7 +75,7 @@ impl DepartureCheck {
     }
 
     /// A revision up to `wanted` that all daemons honour, or 0 if they cannot be asked.
-    fn honoured_revision(&self, files: &Files, wanted: u64) -> u64 {
+    fn honoured_revision(&self, files: &LockDirectory, wanted: u64) -> u64 {
         if self.honoured.load(Ordering::SeqCst) == wanted {
             return wanted;
         }

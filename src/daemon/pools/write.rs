@@ -18,11 +18,11 @@ use super::settings_file::{Copies, SettingsFiles};
 use super::settings_table::SettingsTable;
 use super::stored::{self, Notes, parse};
 use super::unknown::Unknown;
-use crate::base::patience::stretched_ms;
+use crate::base::timeout_scale::stretched_ms;
 use crate::base::wall_clock::unix_ms;
 use crate::daemon::locks::Locks;
 use crate::daemon::membership::{self, Daemon};
-use crate::daemon::storage::Files;
+use crate::daemon::storage::LockDirectory;
 use crate::limits::{SETTINGS_BYTES_MAX, SETTINGS_CONFIRMED_WITHIN_MS, SETTINGS_LOGGED_MAX};
 use crate::systemd::ids;
 use distrilock_engine::time::Moment;
@@ -311,7 +311,7 @@ fn log_changes(changed: &BTreeSet<&String>, old: &Names, new: &Names, by: &str) 
 /// Waits until the daemons that run honour a revision, for [`SETTINGS_CONFIRMED_WITHIN_MS`] at
 /// most. Returns those that are not known to: first the daemons of releases that ignore the
 /// settings, which are not waited for, and then those that have not confirmed in time.
-pub(super) fn await_daemons(files: &Files, revision: u64) -> Vec<Unconfirmed> {
+pub(super) fn await_daemons(files: &LockDirectory, revision: u64) -> Vec<Unconfirmed> {
     let started = Instant::now();
     let pause_ms = if files.network().is_some() { CONFIRMATION_PAUSE_NETWORK_MS } else { CONFIRMATION_PAUSE_MS };
     // Daemons without keeper files come first: one may create its file at any time, and an earlier

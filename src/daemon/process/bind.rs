@@ -18,7 +18,7 @@ use nix::libc::{EADDRNOTAVAIL, EAFNOSUPPORT};
 use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, UnixAddr, sockopt};
 use rustix::fs::{FlockOperation, flock};
 
-use crate::base::patience::stretched_ms;
+use crate::base::timeout_scale::stretched_ms;
 use crate::daemon::storage::FileId;
 use crate::limits::SOCKET_FOLDER_WAIT_MS_MAX;
 use crate::settings::Address;

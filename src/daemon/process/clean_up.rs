@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::base::spawn;
 use crate::daemon::locks::Locks;
-use crate::daemon::storage::Files;
+use crate::daemon::storage::LockDirectory;
 use crate::daemon::storage::keeper_file::{Crashed, kept_locks};
 use crate::systemd::ids;
 
@@ -39,7 +39,7 @@ pub(super) fn start(locks: &Arc<Locks>, crashed: Option<Crashed>) {
 /// Deletes the lock files that nobody holds. After a crash, the dead daemon's *keeper*, the process
 /// that keeps its locks until their holders have stopped, still holds some; this waits until it has
 /// ended, and then deletes those too.
-fn collect(files: &Files) {
+fn collect(files: &LockDirectory) {
     // This is checked first, so that a keeper which ends during the first pass is not missed.
     let had_kept_locks = has_kept_locks(files);
     delete_unheld(files);
@@ -52,13 +52,13 @@ fn collect(files: &Files) {
 }
 
 /// Returns whether the keeper of a dead daemon still holds locks in the directory.
-fn has_kept_locks(files: &Files) -> bool {
+fn has_kept_locks(files: &LockDirectory) -> bool {
     !kept_locks(files).is_empty()
 }
 
 /// Makes one pass over the directory to delete the lock files that nobody holds, which killed
 /// daemons leave behind. A failure is only logged, since such a file keeps nobody from its lock.
-fn delete_unheld(files: &Files) {
+fn delete_unheld(files: &LockDirectory) {
     match files.collect() {
         Ok(0) => {}
         Ok(count) => tracing::info!("deleted {count} lock files that nobody held"),

@@ -405,7 +405,7 @@ mod tests {
 
     use super::*;
     use crate::daemon::queue::queue_file::QueueFile;
-    use crate::daemon::storage::Files;
+    use crate::daemon::storage::LockDirectory;
     use distrilock_engine::Sharing;
 
     /// A daemon that only notes whether it has woken all others.
@@ -465,7 +465,7 @@ mod tests {
     #[test]
     fn passing_over_a_hung_daemon_wakes_all() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().into());
+        let files = LockDirectory::new(directory.path().into());
         let hung = FakeDaemon::default();
         let later = FakeDaemon::default();
         let exchange_of = |host, id| {

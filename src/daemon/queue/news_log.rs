@@ -65,13 +65,13 @@ impl NewsReader {
 mod tests {
     use super::*;
     use crate::daemon::queue::queue_file::QueueFile;
-    use crate::daemon::storage::Files;
+    use crate::daemon::storage::LockDirectory;
 
     /// The log grows by what is new, is rewritten when most of it is outdated, and ends up empty.
     #[test]
     fn a_reader_follows_the_writer() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().into());
+        let files = LockDirectory::new(directory.path().into());
         let file = QueueFile::open(&files).unwrap();
         let (mut writer, mut reader) = (NewsWriter::default(), NewsReader::default());
         let all = [

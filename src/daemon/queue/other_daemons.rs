@@ -217,13 +217,13 @@ mod tests {
     use super::super::page::json;
     use super::*;
     use crate::daemon::queue::queue_file::QueueFile;
-    use crate::daemon::storage::Files;
+    use crate::daemon::storage::LockDirectory;
 
     /// Writes each page in turn, and reads it at its time, while its daemon is next for the key 7.
     /// Returns whether it counts after each reading.
     fn counts(readings: &[(QueuePage, u64)]) -> Vec<bool> {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().into());
+        let files = LockDirectory::new(directory.path().into());
         let (mut table, mut others) = (PageTable::new(QueueFile::open(&files).unwrap(), 0), OtherDaemons::default());
         let counts = |(page, read_ms): &(QueuePage, u64)| {
             table.write(0, &json(page)).and_then(|()| table.read()).unwrap();

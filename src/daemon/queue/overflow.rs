@@ -71,13 +71,13 @@ pub(super) fn read(file: &impl PageFile, page: usize, start: Option<LogEnd>, end
 mod tests {
     use super::*;
     use crate::daemon::queue::queue_file::QueueFile;
-    use crate::daemon::storage::Files;
+    use crate::daemon::storage::LockDirectory;
 
     /// A log is read whole or from where the reader was, but not after it was begun anew.
     #[test]
     fn a_log_is_continued_and_replaced() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().into());
+        let files = LockDirectory::new(directory.path().into());
         let file = QueueFile::open(&files).unwrap();
         let changes = [(1, Some(WrittenHead(1, -2, Some(3)))), (4, Some(WrittenHead(4, 5, None))), (1, None)];
         let first = write(&file, 7, None, changes[..1].iter().copied()).unwrap();

@@ -133,13 +133,13 @@ impl<F: PageFile> PageTable<F> {
 mod tests {
     use super::*;
     use crate::daemon::queue::queue_file::QueueFile;
-    use crate::daemon::storage::Files;
+    use crate::daemon::storage::LockDirectory;
 
     /// Daemons get a page each and read those of the others; pages that were left are used again.
     #[test]
     fn a_page_for_each_daemon() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().into());
+        let files = LockDirectory::new(directory.path().into());
         let open = || PageTable::new(QueueFile::open(&files).unwrap(), 0);
         let mut daemons: Vec<_> = (0..QUEUE_PAGES_MAX).map(|_| open()).collect();
         for (number, daemon) in daemons.iter_mut().enumerate() {

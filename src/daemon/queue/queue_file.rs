@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 use crate::daemon::storage::daemon_dir::{LOCAL_QUEUE, QUEUE, SharedFile};
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::daemon::storage::ranges::ByteRange;
 use crate::limits::QUEUE_PAGE_BYTES;
 use distrilock_engine::Mode;
@@ -51,7 +51,7 @@ pub(crate) trait PageFile {
 /// The open file of the queues. It is never deleted.
 #[derive(Debug)]
 pub(crate) struct QueueFile<'a> {
-    files: &'a Files,
+    files: &'a LockDirectory,
     file: SharedFile,
     /// The epoch in which it was opened. A lease that breaks later takes this daemon's page away.
     epoch: u64,
@@ -102,7 +102,7 @@ impl<'a> QueueFile<'a> {
     ///
     /// # Errors
     /// Those of open(2).
-    pub(crate) fn open(files: &'a Files) -> io::Result<Self> {
+    pub(crate) fn open(files: &'a LockDirectory) -> io::Result<Self> {
         // The epoch is read first, so a lease that breaks during the open invalidates the file.
         let epoch = files.epoch();
         let file = files.dir.open_or_create(queue_file_name(files))?.file;
@@ -121,12 +121,12 @@ impl<'a> QueueFile<'a> {
 }
 
 /// Returns the name of the file of the queues, which differs between local and network mounts.
-fn queue_file_name(files: &Files) -> &'static str {
+fn queue_file_name(files: &LockDirectory) -> &'static str {
     if files.dir.is_remote { QUEUE } else { LOCAL_QUEUE }
 }
 
 /// Returns the name of the file that has a log of one page.
-fn log_file_name(files: &Files, log: Log) -> String {
+fn log_file_name(files: &LockDirectory, log: Log) -> String {
     let queue = queue_file_name(files);
     match log {
         Log::Heads(page) => format!("{queue}.{page}"),

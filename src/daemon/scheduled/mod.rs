@@ -15,7 +15,7 @@
 //!
 //! **Callers.** The executors in `storage` read and write a stamp while the name is locked, and
 //! `locks` then writes the end file. `boards` owns the reader in `runs`; sessions and
-//! `server::http` show its results, and `account::job` says whether a job is late.
+//! `server::http` show its results, and `explain::job` says whether a job is late.
 //!
 //! **What it may touch.** It writes only its records, and only for a holder of the name. `records`
 //! stands as low as `storage`, so it must not use `locks`.

@@ -9,7 +9,7 @@ use crate::daemon::locks::Locks;
 use crate::daemon::locks::mailbox::Verdict;
 use crate::daemon::locks::replacements::one_line;
 use crate::daemon::server_clock::ServerClock;
-use crate::daemon::storage::Files;
+use crate::daemon::storage::LockDirectory;
 use crate::daemon::storage::network::Network;
 use crate::daemon::storage::network::backend::Backend;
 use distrilock_engine::fault::{Cause, Fault};
@@ -280,7 +280,7 @@ impl Checker<'_> {
         self.clock.common_ahead_ms(self.files(), is_local).ok()
     }
 
-    fn files(&self) -> &Files {
+    fn files(&self) -> &LockDirectory {
         &self.locks.storage.files
     }
 

@@ -16,14 +16,14 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::patience::stretched_ms;
+use crate::base::timeout_scale::stretched_ms;
 use crate::daemon::storage::daemon_dir::framed_text::{content_of, json_of, json_text};
 use crate::daemon::storage::daemon_dir::name_file::{NameFile, NameFileKind};
 use crate::daemon::storage::daemon_dir::retention::Relevance;
 use crate::daemon::storage::daemon_dir::{
     self, ARRIVALS, DaemonDir, SharedFile, if_exists, poll, reread, sync_directory,
 };
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::daemon::storage::ranges::ByteRange;
 use crate::limits::{ARRIVAL_PAGES, ARRIVALS_PER_PAGE, RECORD_WAIT_MS_MAX, STAMPS_MAX};
 use distrilock_engine::Mode;
@@ -147,7 +147,7 @@ fn lock_to_write(file: &SharedFile, record: u64) -> io::Result<bool> {
 
 /// The record of a name's sequence number, locked for writing.
 pub(crate) struct SequenceFile<'a> {
-    files: &'a Files,
+    files: &'a LockDirectory,
     named: NameFile<'a>,
     file: SharedFile,
     /// The file's content when it was locked.
@@ -157,7 +157,7 @@ pub(crate) struct SequenceFile<'a> {
 impl<'a> SequenceFile<'a> {
     /// Opens or creates the record of a name, locks it against other writers, and reads it. The
     /// lock lasts until the result is dropped.
-    pub(crate) fn lock(files: &'a Files, name: &LockName) -> Result<Self, RecordError> {
+    pub(crate) fn lock(files: &'a LockDirectory, name: &LockName) -> Result<Self, RecordError> {
         let named = NameFile::of(files, &SEQUENCES, name);
         let path = named.path();
         let file = match named.open_or_create(&[&SEQUENCES]) {
@@ -215,7 +215,7 @@ impl<'a> SequenceFile<'a> {
 
 /// Reads the highest sequence number of a name. It takes no lock, so a record that looks damaged
 /// may just be being written, and is read a few times before that is reported.
-pub(crate) fn read_sequence(files: &Files, name: &LockName) -> Result<Option<Sequence>, RecordError> {
+pub(crate) fn read_sequence(files: &LockDirectory, name: &LockName) -> Result<Option<Sequence>, RecordError> {
     let named = NameFile::of(files, &SEQUENCES, name);
     let read = reread(READINGS_MAX, |_| {
         let bytes = named.read()?.unwrap_or_default();
@@ -241,7 +241,7 @@ pub(crate) fn read_arrival(dir: &DaemonDir, key: u64) -> Result<Option<Arrival>,
 /// Records a granted request in the table of arrivals, unless `is_newer` is true of the entry that
 /// its key already has.
 pub(crate) fn record_arrival(
-    files: &Files,
+    files: &LockDirectory,
     own: Arrival,
     is_newer: impl Fn(&Arrival) -> bool,
 ) -> Result<(), RecordError> {
@@ -250,7 +250,7 @@ pub(crate) fn record_arrival(
 
 /// Puts `own` first on the page of its key, unless the key's entry `is_newer`. If the page is full,
 /// the entries that were recorded longest ago are dropped.
-fn update_page(files: &Files, own: Arrival, is_newer: impl Fn(&Arrival) -> bool) -> io::Result<()> {
+fn update_page(files: &LockDirectory, own: Arrival, is_newer: impl Fn(&Arrival) -> bool) -> io::Result<()> {
     let file = files.dir.open_or_create(ARRIVALS)?.file;
     let key = own.key;
     // Many names share a page. A writer that stalls may be busy with another name, so after a
@@ -308,7 +308,7 @@ mod tests {
     #[test]
     fn a_writer_locks_the_agreed_byte() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().to_owned());
+        let files = LockDirectory::new(directory.path().to_owned());
         let _writer = SequenceFile::lock(&files, &LockName::parse(b"n").unwrap()).unwrap();
         let other = SharedFile(fs::File::open(directory.path().join(".distrilock/sequences/n.seq")).unwrap());
         assert!(other.is_locked(ByteRange::byte(1 << 24)).unwrap());
@@ -319,7 +319,7 @@ mod tests {
     #[test]
     fn a_damaged_number_is_unknown() {
         let directory = tempfile::tempdir().unwrap();
-        let (files, name) = (Files::new(directory.path().to_owned()), LockName::parse(b"n").unwrap());
+        let (files, name) = (LockDirectory::new(directory.path().to_owned()), LockName::parse(b"n").unwrap());
         let sequence = Sequence { sequence: 42, by: "ci".into() };
         assert_eq!(read_sequence(&files, &name).unwrap(), None);
         SequenceFile::lock(&files, &name).unwrap().write(Some(&sequence)).unwrap();
@@ -343,7 +343,7 @@ mod tests {
     #[test]
     fn the_table_of_arrivals() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().to_owned());
+        let files = LockDirectory::new(directory.path().to_owned());
         let record = |key, time_ms| {
             record_arrival(&files, Arrival { key, time_ms, by: "x".repeat(96) }, |other| other.time_ms > time_ms)
                 .unwrap();

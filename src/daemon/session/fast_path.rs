@@ -25,15 +25,15 @@ impl Session {
     /// Carries out and answers an acquire or a release on the fast path. Returns false, having
     /// changed nothing, if the request needs the slow path. Most requests are for a lock that
     /// nobody else wants, and this spares them the state machine and the session's mailbox.
-    pub(super) fn answer_at_once(&mut self, request: &Request, out: &mut Vec<u8>) -> bool {
+    pub(super) fn try_fast_answer(&mut self, request: &Request, out: &mut Vec<u8>) -> bool {
         match &request.op {
             Op::Acquire { lock, want, replacing: None, sequence: None, .. } => {
-                let Some(Locked { fence }) = self.acquire_at_once(lock, *want) else { return false };
+                let Some(Locked { fence }) = self.try_fast_acquire(lock, *want) else { return false };
                 self.codec.send_yes(request.id.as_ref(), lock, fence, out);
                 true
             }
             Op::Release(lock) => {
-                if !self.release_at_once(lock, DeletionCheck::AfterLongHold) {
+                if !self.try_fast_release(lock, DeletionCheck::AfterLongHold) {
                     return false;
                 }
                 self.codec.send_yes(request.id.as_ref(), lock, None, out);
@@ -47,7 +47,7 @@ impl Session {
     /// Returns `None`, having changed nothing, if the request needs the slow path. This fast path
     /// skips the state machine and all its checks, so it takes only requests that would pass them.
     /// A *fence* is a fencing token.
-    pub(super) fn acquire_at_once(&mut self, lock: &LockName, want: Want) -> Option<Locked> {
+    pub(super) fn try_fast_acquire(&mut self, lock: &LockName, want: Want) -> Option<Locked> {
         let is_plain = Want { fence: false, ..want } == Want::PLAIN;
         if !is_plain || !self.has_fast_paths() || self.shared.locks.is_draining() {
             return None;
@@ -58,7 +58,7 @@ impl Session {
             return None;
         }
         let fencing = if want.fence { Fencing::Fenced } else { Fencing::Unfenced };
-        let locked = self.shared.locks.grant_at_once(lock, fencing, self.id, &self.mailbox)?;
+        let locked = self.shared.locks.try_fast_grant(lock, fencing, self.id, &self.mailbox)?;
         self.held.insert(lock.clone());
         self.mailbox.facts.set_lock_count(self.held.len());
         Some(locked)
@@ -67,12 +67,12 @@ impl Session {
     /// Releases an exclusive lock that nobody waits for, on the fast path: the caller can reply at
     /// once, without waiting for the engine's answer in the mailbox. Returns false, having changed
     /// nothing, if the request needs the slow path.
-    pub(super) fn release_at_once(&mut self, lock: &LockName, check: DeletionCheck) -> bool {
+    pub(super) fn try_fast_release(&mut self, lock: &LockName, check: DeletionCheck) -> bool {
         // Beyond the guaranteed minimum, a release has to give budget back.
         if !self.has_fast_paths() || self.held.len() > LOCKS_ALWAYS {
             return false;
         }
-        if !self.shared.locks.release_at_once(lock, self.id, check) {
+        if !self.shared.locks.try_fast_release(lock, self.id, check) {
             return false;
         }
         self.forget(lock);

@@ -96,13 +96,13 @@ impl Session {
             v0::RELEASE | v0::VERIFY if self.may_be_reserved(&name) => {
                 self.answer_v0(form, command, &request.name, Outcome::Failed, v0::NOT_FOUND, out);
             }
-            v0::ACQUIRE => match self.acquire_at_once(&name, Mode::Exclusive.into()) {
+            v0::ACQUIRE => match self.try_fast_acquire(&name, Mode::Exclusive.into()) {
                 Some(_) => self.answer_v0(form, command, &request.name, Outcome::Success, "", out),
                 None => self.acquire_v0(&name, form, command, out),
             },
             // The original deletes the file, and reports if somebody has already done so.
             v0::RELEASE => {
-                if self.release_at_once(&name, DeletionCheck::Always) {
+                if self.try_fast_release(&name, DeletionCheck::Always) {
                     self.answer_v0(form, command, &request.name, Outcome::Success, "", out);
                 } else {
                     self.ask(&name, RequestKind::Release, to, out, Input::ReleaseAndLook);

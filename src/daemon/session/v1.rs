@@ -34,7 +34,7 @@ impl Session {
     /// limits on sessions and on requests a second, and that its id is not in use, since replies
     /// and `cancel` identify a request by it.
     pub(super) fn request_v1(&mut self, request: Request, out: &mut Vec<u8>) {
-        if self.answer_at_once(&request, out) {
+        if self.try_fast_answer(&request, out) {
             return;
         }
         let Request { id, op } = request;

@@ -16,7 +16,7 @@ use super::daemon_dir::{Folder, SharedFile, safe_options, timestamp_ms, unix_tim
 use super::fence::text::{Content, TEXT_BYTES, content_of};
 use super::keeper_file::Crashed;
 use super::local::LocalExecutor;
-use super::lock_directory::Files;
+use super::lock_directory::LockDirectory;
 use super::lock_file::OpenFile;
 use super::network::executor::{DEAD_BYTES, unlink_record};
 use super::ranges::ALL;
@@ -49,7 +49,7 @@ pub(crate) enum User {
     Others,
 }
 
-impl Files {
+impl LockDirectory {
     /// Deletes the lock files that killed daemons have left behind, which would otherwise pile up:
     /// those that nobody has locked and that contain at most a fence (fencing token). A daemon
     /// calls this to clean up a local directory. Returns how many it has deleted.
@@ -289,7 +289,7 @@ mod tests {
     fn content_worth_keeping_stays_on_a_network() {
         let directory = tempfile::tempdir().unwrap();
         let network = Network::new(&Mount::Local, 0o700, None, None);
-        let files = Files::on(DaemonDir::new(directory.path(), &Mount::Local), Some(network));
+        let files = LockDirectory::on(DaemonDir::new(directory.path(), &Mount::Local), Some(network));
         fs::write(files.path("empty"), "").unwrap();
         fs::write(files.path("fence"), text(7)).unwrap();
         fs::write(files.path("foreign"), "my notes ".repeat(20)).unwrap();

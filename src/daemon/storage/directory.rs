@@ -13,7 +13,7 @@ use nix::unistd::{AccessFlags, access};
 
 use super::cleaners;
 use super::daemon_dir::DaemonDir;
-use super::lock_directory::Files;
+use super::lock_directory::LockDirectory;
 use super::mount::{Ceph, Doubt, LostLockRecovery, Mount, MountError, Nfs4, Recognized, has_died};
 use super::network::Network;
 use super::network::delegations;
@@ -122,14 +122,14 @@ impl Directory {
     ///
     /// # Errors
     /// If the directory's mode cannot be read.
-    pub(crate) fn files(&self) -> io::Result<Files> {
+    pub(crate) fn files(&self) -> io::Result<LockDirectory> {
         if self.mount == Mount::Local {
-            return Ok(Files::new(self.path.clone()));
+            return Ok(LockDirectory::new(self.path.clone()));
         }
         let mode = std::fs::metadata(&self.path)?.mode();
         let dir = self.daemon_dir();
         let network = Network::new(&self.mount, mode, self.timing, self.restarts.clone());
-        Ok(Files::on(dir, Some(network)))
+        Ok(LockDirectory::on(dir, Some(network)))
     }
 
     /// Returns `.distrilock/`, the subdirectory in which daemons keep their own files.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cleaners::make_sticky;
 use super::file_id::FileId;
-use super::lock_directory::Files;
+use super::lock_directory::LockDirectory;
 use super::lock_file::{LockedSlots, OpenFile};
 use super::network::backend::Backend;
 use super::roster;
@@ -61,7 +61,7 @@ impl OpenFile {
     }
 }
 
-impl Files {
+impl LockDirectory {
     /// Rebuilds an open lock file from the state and the descriptor that the previous process has
     /// handed over. `locked` is the mode in which that process had locked it.
     ///

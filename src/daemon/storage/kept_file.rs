@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use super::daemon_dir::{self, KEEPER_PREFIX, KEPT_PREFIX, path_of};
 use super::keeper_file::{KeeperRecord, RECORD_NAMES_MAX};
 use super::kick_marker;
-use super::lock_directory::Files;
+use super::lock_directory::LockDirectory;
 use super::roster::table::Key;
 use crate::base::clock;
 use distrilock_engine::time::Moment;
@@ -39,7 +39,7 @@ impl KeptLock {
 /// what it holds, and to release a lock that an administrator kicks.
 fn lock_name_of(file: &OwnedFd) -> Option<LockName> {
     let path = path_of(file)?;
-    Files::name_of(path.file_name()?.as_encoded_bytes())
+    LockDirectory::name_of(path.file_name()?.as_encoded_bytes())
 }
 
 /// Whether a dead daemon had an entry in the roster, from which other daemons learn the names that

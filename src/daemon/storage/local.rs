@@ -10,7 +10,7 @@ use nix::fcntl::OFlag;
 use nix::unistd::unlink;
 
 use super::cleaners::STICKY;
-use super::lock_directory::Files;
+use super::lock_directory::LockDirectory;
 use super::lock_file::{DeletionWatch, OpenFile, Performed, failed};
 use super::pool::Search;
 use super::ranges::{ALL, BEYOND_SHARED, ByteRange, DELETION, HELD, SHARED};
@@ -27,7 +27,7 @@ const PERMISSIONS: u32 = 0o664 | STICKY;
 
 /// Makes the system calls of one file operation on a local file system.
 pub(super) struct LocalExecutor<'a> {
-    files: &'a Files,
+    files: &'a LockDirectory,
     name: &'a LockName,
     /// The name's lock file, while it is open.
     file: Option<OpenFile>,
@@ -37,7 +37,7 @@ pub(super) struct LocalExecutor<'a> {
 
 impl<'a> LocalExecutor<'a> {
     /// Prepares an operation on `name`. `file` is its lock file, if that is open already.
-    pub(super) fn new(files: &'a Files, name: &'a LockName, file: Option<OpenFile>) -> Self {
+    pub(super) fn new(files: &'a LockDirectory, name: &'a LockName, file: Option<OpenFile>) -> Self {
         let deletion_watch = DeletionWatch::of(file.as_ref());
         Self { files, name, file, deletion_watch }
     }

@@ -1,4 +1,4 @@
-//! [`Files`]: a lock directory, and what its lock files are called.
+//! [`LockDirectory`]: a lock directory, and what its lock files are called.
 
 use std::ffi::{CString, OsString};
 use std::fs;
@@ -27,7 +27,7 @@ const SUFFIX: &str = ".lck";
 
 /// A lock directory, and the state that all operations on its lock files share.
 #[derive(Debug)]
-pub(crate) struct Files {
+pub(crate) struct LockDirectory {
     /// The daemons' own directory, `.distrilock/`, within the lock directory.
     pub(crate) dir: DaemonDir,
     /// What is known of the server, if the directory is on a network file system.
@@ -42,7 +42,7 @@ pub(crate) struct Files {
     pub(crate) last_used: LastUsed,
 }
 
-impl Files {
+impl LockDirectory {
     /// Describes a lock directory on a local file system, given its absolute path.
     ///
     /// The directory is not kept open: every call resolves the path again. So if the directory is

@@ -373,7 +373,7 @@ impl OpenFile {
     /// Locks an unlocked file exclusively on the fast path, and returns true if that has worked and
     /// the path still refers to the file. After false, the caller falls back to the full file
     /// operation, which finds out what is in the way.
-    pub(crate) fn lock_at_once(&mut self, now: Moment) -> bool {
+    pub(crate) fn try_fast_lock(&mut self, now: Moment) -> bool {
         if self.is_locked() {
             return false;
         }
@@ -395,7 +395,7 @@ impl OpenFile {
     ///
     /// If the lock was held for long, or the client wants to know ([`DeletionCheck::Always`]), this
     /// first checks that the file has not been deleted. The full operation reports a deletion.
-    pub(crate) fn unlock_at_once(&mut self, now: Moment, check: DeletionCheck) -> bool {
+    pub(crate) fn try_fast_unlock(&mut self, now: Moment, check: DeletionCheck) -> bool {
         let checks_file = check == DeletionCheck::Always || self.was_locked_for_long(now);
         // The check has to precede the unlock, after which any daemon may delete the file.
         if checks_file && self.check_linked() != CallResult::Yes {
@@ -426,7 +426,7 @@ pub(super) fn failed(operation: Operation, path: &CStr, errno: Errno) -> CallRes
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::storage::Files;
+    use crate::daemon::storage::LockDirectory;
     use distrilock_engine::FileOp;
     use distrilock_protocol::name::LockName;
 
@@ -435,7 +435,7 @@ mod tests {
     #[test]
     fn at_once() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().into());
+        let files = LockDirectory::new(directory.path().into());
         let name = LockName::parse(b"n").unwrap();
         let opened = |file| {
             let (file, outcome) = files.perform(&name, FileOp::Try(Mode::Exclusive), file);
@@ -444,20 +444,20 @@ mod tests {
             file.unwrap()
         };
         let (mut one, mut other) = (opened(None), opened(None));
-        assert!(one.lock_at_once(Moment::BOOT));
-        assert!(!other.lock_at_once(Moment::BOOT) && !other.is_locked());
-        assert!(one.unlock_at_once(Moment::BOOT, DeletionCheck::Always) && !one.is_locked());
-        assert!(other.lock_at_once(Moment::BOOT));
+        assert!(one.try_fast_lock(Moment::BOOT));
+        assert!(!other.try_fast_lock(Moment::BOOT) && !other.is_locked());
+        assert!(one.try_fast_unlock(Moment::BOOT, DeletionCheck::Always) && !one.is_locked());
+        assert!(other.try_fast_lock(Moment::BOOT));
 
         std::fs::remove_file(files.path("n")).unwrap();
         assert!(
-            !other.unlock_at_once(Moment::BOOT, DeletionCheck::Always) && other.is_locked(),
+            !other.try_fast_unlock(Moment::BOOT, DeletionCheck::Always) && other.is_locked(),
             "the client is to learn that the file is gone"
         );
-        assert!(other.unlock_at_once(Moment::BOOT, DeletionCheck::AfterLongHold));
-        assert!(!one.lock_at_once(Moment::BOOT) && !one.is_locked());
+        assert!(other.try_fast_unlock(Moment::BOOT, DeletionCheck::AfterLongHold));
+        assert!(!one.try_fast_lock(Moment::BOOT) && !one.is_locked());
         let mut new = opened(Some(one));
-        assert!(!other.lock_at_once(Moment::BOOT), "the name means another file");
-        assert!(new.lock_at_once(Moment::BOOT));
+        assert!(!other.try_fast_lock(Moment::BOOT), "the name means another file");
+        assert!(new.try_fast_lock(Moment::BOOT));
     }
 }

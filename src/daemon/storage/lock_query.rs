@@ -3,7 +3,7 @@
 
 use nix::fcntl::OFlag;
 
-use super::lock_directory::Files;
+use super::lock_directory::LockDirectory;
 use super::lock_file::OpenFile;
 use super::network::executor::NetworkExecutor;
 use super::ranges::HELD;
@@ -11,7 +11,7 @@ use distrilock_engine::Mode;
 use distrilock_engine::steps::call::CallResult;
 use distrilock_protocol::name::LockName;
 
-impl Files {
+impl LockDirectory {
     /// Returns whether any process holds a name, or `None` if that cannot be found out just now.
     /// This may wait for a file server.
     pub(crate) fn is_name_held(&self, name: &LockName) -> Option<bool> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
-use super::lock_directory::Files;
+use super::lock_directory::LockDirectory;
 use super::lock_file::OpenFile;
 use super::ranges::{HELD, places};
 use super::roster;
@@ -22,7 +22,7 @@ const QUERIED_SINGLY_MAX: usize = 64;
 const GATE_RETRIES_MAX: usize = 20;
 const GATE_PAUSE: Duration = Duration::from_millis(10);
 
-impl Files {
+impl LockDirectory {
     /// Returns those of `members`, such as named devices, that a job may be holding in `pool`:
     /// through any daemon, or through the keeper process that holds a dead daemon's locks. It errs
     /// towards "in use". This may wait for a file server.

@@ -61,7 +61,7 @@ mod withheld;
 pub(crate) use collect::{Collected, User};
 pub(crate) use file_id::FileId;
 pub(crate) use hand_over::HandedFile;
-pub(crate) use lock_directory::Files;
+pub(crate) use lock_directory::LockDirectory;
 pub(crate) use lock_file::{DeletionCheck, OpenFile, Performed, reserve_descriptor};
 pub(crate) use network::unlink_helper::run_as_unlink_helper;
 pub(crate) use pool::Search;

@@ -8,7 +8,7 @@ use std::io;
 
 use super::daemon_dir::ROSTER;
 use super::local::LocalExecutor;
-use super::lock_directory::Files;
+use super::lock_directory::LockDirectory;
 use super::lock_file::{OpenFile, Performed};
 use super::network::executor::NetworkExecutor;
 use super::pool::Search;
@@ -18,7 +18,7 @@ use distrilock_engine::pool::places_of;
 use distrilock_engine::{FileOp, Outcome};
 use distrilock_protocol::name::LockName;
 
-impl Files {
+impl LockDirectory {
     /// Carries out one operation on a name's lock file. `file` is that file if it is open already.
     /// Returns the file, if it is open afterwards, and the outcome.
     ///

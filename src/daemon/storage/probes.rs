@@ -5,11 +5,11 @@ use std::io;
 use nix::unistd::{AccessFlags, access};
 use rustix::fs::statvfs;
 
-use super::lock_directory::Files;
+use super::lock_directory::LockDirectory;
 use distrilock_engine::fault::Fault;
 use distrilock_engine::time::Millis;
 
-impl Files {
+impl LockDirectory {
     /// Checks that this process has the permission to create lock files. This may wait for a file
     /// server.
     pub(crate) fn check_writable(&self) -> io::Result<()> {

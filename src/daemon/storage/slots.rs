@@ -9,7 +9,7 @@ use std::ops::Range;
 use nix::fcntl::OFlag;
 use nix::libc::{F_RDLCK, flock};
 
-use super::lock_directory::Files;
+use super::lock_directory::LockDirectory;
 use super::lock_file::{LockedSlots, OpenFile};
 use super::pool::Search;
 use super::ranges::{ByteRange, NUMBERS, SLOTS_HELD, TURN, number, places, slots};
@@ -17,7 +17,7 @@ use distrilock_engine::steps::call::CallResult;
 use distrilock_engine::{FileOp, Mode};
 use distrilock_protocol::name::LockName;
 
-impl Files {
+impl LockDirectory {
     /// Returns the mode in which a name is held, as far as its lock file shows that without being
     /// locked. Returns `None` if nobody holds the name, or if that cannot be found out. The caller
     /// uses this to refuse a request early whose mode disagrees with the holders', such as one with
@@ -268,7 +268,7 @@ fn mode_of(found: &flock) -> Mode {
 mod tests {
     use super::{flock, slots_covered};
     use crate::daemon::storage::ranges::SLOTS;
-    use crate::daemon::storage::{Files, OpenFile};
+    use crate::daemon::storage::{LockDirectory, OpenFile};
     use distrilock_engine::{FileOp, Mode, Outcome};
     use distrilock_protocol::name::LockName;
 
@@ -291,7 +291,7 @@ mod tests {
     #[test]
     fn gaps_are_found() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().into());
+        let files = LockDirectory::new(directory.path().into());
         let name = LockName::parse(b"n").unwrap();
         let take = |of, take| files.perform(&name, FileOp::Take { of, take, joins: false, fence: false }, None);
         let taken = |(file, outcome): (Option<OpenFile>, Outcome)| match outcome {

@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use distrilock_engine::Past;
+use distrilock_engine::LockEvent;
 use distrilock_engine::time::Millis;
 use distrilock_protocol::Dialect;
 use distrilock_protocol::v1::{ErrorWord, Op};
@@ -156,12 +156,12 @@ impl Counts {
     }
 
     /// A lock was granted, or is held no longer.
-    pub(crate) fn past(&self, past: &Past) {
+    pub(crate) fn past(&self, past: &LockEvent) {
         match past {
-            Past::Granted { waited: Millis(waited_ms) } => self.own().waits.add(&HOLDS, *waited_ms),
-            Past::Ended { held_for: Millis(held_ms), .. } => self.own().holds.add(&HOLDS, *held_ms),
+            LockEvent::Granted { waited: Millis(waited_ms) } => self.own().waits.add(&HOLDS, *waited_ms),
+            LockEvent::Ended { held_for: Millis(held_ms), .. } => self.own().holds.add(&HOLDS, *held_ms),
             // The refusal is counted.
-            Past::GaveUp { .. } => {}
+            LockEvent::GaveUp { .. } => {}
         }
     }
 
@@ -233,8 +233,8 @@ mod tests {
             counts.requested(Dialect::JsonV1, "dance");
             counts.refused(&ErrorWord::Busy);
             counts.refused(&ErrorWord::from("no word"));
-            counts.past(&Past::Granted { waited: Millis(0) });
-            counts.past(&Past::Ended { held_for: Millis(1500), waited: Millis(0), end: HoldEnd::Released });
+            counts.past(&LockEvent::Granted { waited: Millis(0) });
+            counts.past(&LockEvent::Ended { held_for: Millis(1500), waited: Millis(0), end: HoldEnd::Released });
             counts.called(Duration::from_micros(100));
         };
         count();

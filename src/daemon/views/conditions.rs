@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::account::LockView;
 use crate::daemon::locks::Locks;
 use crate::daemon::pools::settings_table::SettingsTable;
+use crate::explain::LockView;
 use crate::limits::LIST_SETTINGS_BYTES_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{CauseWord, NameSettings, Obstacle};

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::queue_position::{Part, Queue};
-use crate::account::{Claimant, LockView, PoolShare, Reserved};
 use crate::base::clock::now_ms;
 use crate::daemon::locks::Locks;
 use crate::daemon::stop_time::{Delay, DelayCause};
 use crate::daemon::storage::keeper_file::withheld_for;
+use crate::explain::{Claimant, LockView, PoolShare, Reserved};
 use distrilock_engine::{Claim, Extent, View};
 use distrilock_protocol::limits::PRIORITY_MAX;
 use distrilock_protocol::name::LockName;

@@ -9,7 +9,7 @@
 //! | a range, as in `place 3 to 5 of 7` | sessions came to different daemons within 50 ms; or another daemon has more waiters than the 64 that it shows (8 if its board is full) |
 //! | no place, or only that at its own daemon | with `--here`; behind the 64th waiter of its daemon; the lock directory does not answer; or another daemon has more locks than it shows |
 
-use crate::account::LockView;
+use crate::explain::LockView;
 use crate::limits::PLACE_DOUBT_MS;
 use distrilock_engine::View;
 use distrilock_protocol::want::rank;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::listing::{last_delay, own_lock, withheld};
-use crate::account::LockView;
 use crate::base::clock::now_ms;
 use crate::daemon::locks::{Locks, ShardIndex, Shards};
 use crate::daemon::stop_time::Delay;
+use crate::explain::LockView;
 use crate::limits::{BOARD_AFTER_MS, BOARD_NAMES_MAX, BOARD_SESSIONS_MAX};
 use distrilock_engine::{Claim, SessionId, View};
 use distrilock_protocol::name::LockName;

@@ -17,10 +17,10 @@ use super::listing::{hide_unseen, joined, settled, shortened};
 use super::queue_position::Part;
 use super::remote::RemoteLocks;
 use crate::access::Picked;
-use crate::account::LockView;
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
 use crate::base::time_slice::TimeSlice;
+use crate::explain::LockView;
 use crate::limits::{
     LIST_BYTES_ENOUGH, WATCH_NAMES_AT_ONCE, WATCH_NAMES_PER_LOOK, WATCH_PAGE_FRESH_MS, WATCH_PAGES_MAX,
 };

@@ -50,12 +50,12 @@ mod tls {
 
 #[path = "../../../src/access/mod.rs"]
 mod access;
-#[path = "../../../src/account/mod.rs"]
-mod account;
 #[path = "../../../src/base/mod.rs"]
 mod base;
 #[path = "../../../src/due/mod.rs"]
 mod due;
+#[path = "../../../src/explain/mod.rs"]
+mod explain;
 #[path = "../../../src/limits.rs"]
 mod limits;
 #[path = "../../../src/settings.rs"]

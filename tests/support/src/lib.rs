@@ -58,7 +58,7 @@ pub use vacant::VacantPort;
 /// a test; no test is right or wrong by how much of it passes.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The variable that multiplies the programs' own time limits for answers (`base::patience`).
+/// The variable that multiplies the programs' own time limits for answers (`base::timeout_scale`).
 const STRETCH: &str = "DISTRILOCK_TEST_PATIENCE";
 
 /// The value of [`STRETCH`] for a test that waits for one of those limits.

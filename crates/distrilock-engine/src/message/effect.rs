@@ -55,13 +55,13 @@ pub enum Effect<F> {
         valid_for: Option<Millis>,
     },
     /// Record a grant, or the end of a hold or a wait, in the metrics and the history.
-    Past {
+    Event {
         /// The name.
         name: LockName,
         /// The session, and what it held or wanted.
         claim: Claim,
         /// What happened.
-        past: Past,
+        past: LockEvent,
     },
     /// A try has shown that another process holds a name that sessions wait for: other daemons have
     /// to know of the waiter, to wake this one.
@@ -80,9 +80,9 @@ pub enum Effect<F> {
 }
 
 /// Something that happened to a session and a name, and how long it took
-/// ([`Config::tells_past`](crate::Config)).
+/// ([`Config::emits_events`](crate::Config)).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Past {
+pub enum LockEvent {
     /// The session was granted the lock.
     Granted {
         /// How long it had waited.
@@ -106,7 +106,7 @@ pub enum Past {
     },
 }
 
-impl Past {
+impl LockEvent {
     /// Returns the event that reports this holder's grant, and how long it waited, for the metrics
     /// and the history.
     pub(crate) fn granted(holder: &Claim) -> Self {

@@ -8,7 +8,7 @@ mod queue_head;
 mod timer;
 
 pub use answer::Answer;
-pub use effect::{Effect, HoldEnd, Past, WaitEnd};
+pub use effect::{Effect, HoldEnd, LockEvent, WaitEnd};
 pub use file_op::{FileOp, Outcome};
 pub use input::{Asked, IfBusy, Input, Withdrawal};
 pub use queue_head::{QueueHead, Ranks, RemoteWaiter, Sharing};

@@ -395,7 +395,7 @@ impl World {
             linger_files_max: 1,
             linger_evicts: false,
             pace: Pace::LOCAL,
-            tells_past: false,
+            emits_events: false,
             tells_heads: false,
         });
         engine.input(Input::Now(Moment(NOW_MS)), &mut Vec::new());
@@ -656,7 +656,7 @@ impl World {
                     let session = &mut self.sessions[usize::try_from(session.0).unwrap()];
                     session.stops = session.holds.take().filter(|_| reason == SILENT);
                 }
-                Effect::Past { .. } => unreachable!("no model keeps a history"),
+                Effect::Event { .. } => unreachable!("no model keeps a history"),
                 Effect::Doubt { .. } => unreachable!("no model has a file server that is silent"),
                 Effect::Arm(timer, _) => {
                     self.timers.insert(timer);
@@ -716,7 +716,7 @@ impl World {
                             Some(_) => None,
                         }
                     };
-                    let Some((_, locked)) = engine.grant_at_once(&name, session, Moment(NOW_MS), lock) else {
+                    let Some((_, locked)) = engine.try_fast_grant(&name, session, Moment(NOW_MS), lock) else {
                         continue;
                     };
                     if let Some(fence) = locked.fence {
@@ -731,7 +731,7 @@ impl World {
                         kernel.unlock(*file, ALL);
                         true
                     };
-                    if engine.release_at_once(&name, session, Moment(NOW_MS), unlock).is_none() {
+                    if engine.try_fast_release(&name, session, Moment(NOW_MS), unlock).is_none() {
                         continue;
                     }
                     short.sessions[n].holds = None;

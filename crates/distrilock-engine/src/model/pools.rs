@@ -107,7 +107,7 @@ impl Daemon {
             linger_files_max: 1,
             linger_evicts: false,
             pace,
-            tells_past: false,
+            emits_events: false,
             tells_heads: false,
         };
         let (timers, places) = Default::default();

@@ -45,7 +45,7 @@ impl Scenario {
             linger_files_max: 2,
             linger_evicts: true,
             pace: Pace::LOCAL,
-            tells_past: false,
+            emits_events: false,
             tells_heads: false,
         })
     }
@@ -56,7 +56,7 @@ impl Scenario {
             linger_files_max: 2,
             linger_evicts: false,
             pace: Pace::LOCAL,
-            tells_past: false,
+            emits_events: false,
             tells_heads: false,
         })
     }
@@ -629,11 +629,11 @@ fn peeks() {
 /// Each grant, each end of a hold and each wait without a grant comes with the time that it took.
 #[test]
 fn what_is_past() {
-    let config = Config { tells_past: true, ..Scenario::new().engine.config };
+    let config = Config { emits_events: true, ..Scenario::new().engine.config };
     let mut n = Scenario::with(config.clone());
     let tells = |effects: &[Effect<_>], session, expected| {
         let is_it = |claim: &Claim| claim.session == SessionId(session) && claim.mode() == Exclusive;
-        effects.iter().any(|it| matches!(it, Effect::Past { claim, past, .. } if is_it(claim) && *past == expected))
+        effects.iter().any(|it| matches!(it, Effect::Event { claim, past, .. } if is_it(claim) && *past == expected))
     };
     n.input(Input::Now(Moment(50)));
     n.wait(1, Exclusive);
@@ -642,25 +642,25 @@ fn what_is_past() {
     n.wait(3, Exclusive);
     n.input(Input::Now(Moment(1049)));
     let end = HoldEnd::Released;
-    assert!(tells(&n.release(1), 1, Past::Ended { held_for: Millis(999), waited: Millis(0), end }));
+    assert!(tells(&n.release(1), 1, LockEvent::Ended { held_for: Millis(999), waited: Millis(0), end }));
     n.input(Input::Now(Moment(1050)));
     let entered = n.done(Outcome::Locked);
-    assert!(tells(&entered, 2, Past::Granted { waited: Millis(1000) }), "{entered:?}");
-    assert!(tells(&n.release(2), 2, Past::Ended { held_for: Millis(0), waited: Millis(1000), end }));
+    assert!(tells(&entered, 2, LockEvent::Granted { waited: Millis(1000) }), "{entered:?}");
+    assert!(tells(&n.release(2), 2, LockEvent::Ended { held_for: Millis(0), waited: Millis(1000), end }));
     n.done(Outcome::Locked);
     n.wait(4, Exclusive);
     n.wait(5, Exclusive);
     n.input(Input::Now(Moment(2100)));
     let withdrawn = n.input(Input::Withdraw { asked: asked(4), why: Withdrawal::TimedOut });
-    assert!(tells(&withdrawn, 4, Past::GaveUp { waited: Millis(1050), why: WaitEnd::TimedOut }));
-    assert!(tells(&n.leave(5), 5, Past::GaveUp { waited: Millis(1050), why: WaitEnd::SessionEnded }));
+    assert!(tells(&withdrawn, 4, LockEvent::GaveUp { waited: Millis(1050), why: WaitEnd::TimedOut }));
+    assert!(tells(&n.leave(5), 5, LockEvent::GaveUp { waited: Millis(1050), why: WaitEnd::SessionEnded }));
     let left = n.leave(3);
     let end = HoldEnd::SessionEnded;
-    assert!(tells(&left, 3, Past::Ended { held_for: Millis(1050), waited: Millis(1000), end }), "{left:?}");
+    assert!(tells(&left, 3, LockEvent::Ended { held_for: Millis(1050), waited: Millis(1000), end }), "{left:?}");
     let mut n = Scenario::with(config);
     n.wait(1, Exclusive);
     n.done(Outcome::Locked);
-    let lost = Past::Ended { held_for: Millis(0), waited: Millis(0), end: HoldEnd::Lost("silent") };
+    let lost = LockEvent::Ended { held_for: Millis(0), waited: Millis(0), end: HoldEnd::Lost("silent") };
     assert!(tells(&n.input(Input::Silence { reason: "silent", stop_time: Millis(9) }), 1, lost));
 }
 

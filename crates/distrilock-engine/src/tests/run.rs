@@ -112,7 +112,7 @@ pub(super) fn run([linger, evicts]: [bool; 2], steps: impl IntoIterator<Item = [
         linger_evicts: evicts,
         // Names become calm within a run.
         pace: Pace { calm_after: Millis(50), ..Pace::LOCAL },
-        tells_past: false,
+        emits_events: false,
         tells_heads: true,
     };
     let name = |text: &str| LockName::parse(text.as_bytes()).expect("the names of a run are valid");
@@ -480,7 +480,7 @@ impl Run {
                     // release.
                     self.outside(&name).holders.remove(&session);
                 }
-                Effect::Past { .. } => unreachable!("no history is asked for"),
+                Effect::Event { .. } => unreachable!("no history is asked for"),
                 Effect::Doubt { name, session, .. } => {
                     assert!(
                         self.outside(&name).holders.contains_key(&session),

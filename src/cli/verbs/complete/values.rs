@@ -8,7 +8,7 @@ use clap::{Arg, ValueHint};
 use nix::sys::signal::Signal;
 use tokio::time::{Instant, timeout_at};
 
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::lock::connect::{block_on, connect_to_ask};
 use crate::cli::options::ServerOptions;
 use crate::cli::text::output::escaped;

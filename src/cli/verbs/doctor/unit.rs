@@ -13,7 +13,7 @@ use clap::{CommandFactory, Parser};
 
 use jiff::{Span, SpanRelativeTo};
 
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::lock::stop_time;
 use crate::cli::options::{CommandLine, Verb, with_pool_as_name};
 use crate::cli::process::units::properties;

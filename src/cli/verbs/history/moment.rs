@@ -3,7 +3,7 @@
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 
-use crate::base::moment::{self, Direction};
+use crate::base::date_time::{self, Direction};
 
 /// What is said when journalctl cannot read a time.
 pub(super) const FORMS: &str = "a time is a date and a time of day, as in \"2026-11-28 03:00\" or \
@@ -22,7 +22,7 @@ fn for_journal_at(text: &str, now: &ZonedDateTime) -> String {
 
 /// Parses a time. This is `None` for a few forms that only journalctl knows, such as months.
 pub(super) fn instant(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
-    moment::parse(text, now, Direction::Past)
+    date_time::parse(text, now, Direction::Past)
 }
 
 /// A time in UTC, for programs.

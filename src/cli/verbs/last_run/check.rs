@@ -7,9 +7,8 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::survey::{Survey, SurveyedJob};
-use crate::account::JobHealth;
 use crate::base::clock::millis;
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::lock::connect::ask;
 use crate::cli::lock::health::DaemonHealth;
@@ -19,6 +18,7 @@ use crate::cli::options::{LastRunOptions, ServerOptions};
 use crate::cli::text::jobs::Job;
 use crate::cli::text::output::{duration, escaped, message, print};
 use crate::cli::text::restrictions;
+use crate::explain::JobHealth;
 use distrilock_client::Client;
 
 /// A check that hangs would never mail, so it gives up after this long.

@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use super::survey::patiently;
-use crate::account::LockView;
 use crate::cli::error::CommandError;
 use crate::cli::lock::account::{Account, point_to_pools, skipped_runs};
 use crate::cli::lock::acquire::UnderAllNames;
@@ -18,6 +17,7 @@ use crate::cli::text::delay;
 use crate::cli::text::jobs::Job;
 use crate::cli::text::output::{escaped, message, print};
 use crate::cli::text::restrictions;
+use crate::explain::LockView;
 use distrilock_client::{AcquireError, Client, ErrorWord, LockName, RequestError, Wanted, shell};
 
 /// Reports on each name, or forgets its last run. The status says whether all of them were free,

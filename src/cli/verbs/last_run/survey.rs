@@ -7,13 +7,13 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::account::{JobHealth, JobStatus, LockUse, LockView};
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::lock::lists;
 use crate::cli::options::names::Names;
 use crate::cli::text::output::json_line;
 use crate::cli::text::sessions;
+use crate::explain::{JobHealth, JobStatus, LockUse, LockView};
 use distrilock_client::{Client, ErrorWord, LockName, RequestError};
 
 /// How long the daemon may take to read what is recorded.

@@ -1,9 +1,9 @@
 //! A daemon lists only locks that are in use. Those that are paused or limited to some hosts often
 //! are not, and this adds them.
 
-use crate::account::LockView;
 use crate::cli::lock::lists;
 use crate::cli::options::names::{NamePattern, exact_names};
+use crate::explain::LockView;
 use distrilock_client::{Client, ErrorWord, RequestError};
 
 /// Adds such locks, in the order of the names. Returns why some may be missing.

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::io::{self, IsTerminal};
 
 use super::{idle, rows};
-use crate::account::LockView;
 use crate::cli::error::CommandError;
 use crate::cli::lock::{former_names, lists};
 use crate::cli::options::names::{NamePattern, exact_names, is_chosen};
@@ -12,6 +11,7 @@ use crate::cli::options::{LsOptions, SortBy};
 use crate::cli::text::output::json_line;
 use crate::cli::text::sessions;
 use crate::cli::text::terminal::size;
+use crate::explain::LockView;
 use distrilock_client::{Client, LockName};
 
 /// Each name is a request of its own. With more than this many, the whole list is quicker.

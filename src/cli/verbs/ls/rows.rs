@@ -1,6 +1,5 @@
 //! The table of locks: a row for each holder and each waiter.
 
-use crate::account::{Claimant, LockView};
 use crate::cli::lock::holders::SHOWN_WITHIN;
 use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::shown;
@@ -12,6 +11,7 @@ use crate::cli::text::pools;
 use crate::cli::text::restrictions;
 use crate::cli::text::sessions::{self, SlotUse};
 use crate::cli::text::table::{Limit, aligned_rows, columns, cut};
+use crate::explain::{Claimant, LockView};
 use distrilock_client::SessionInfo;
 
 /// The columns of the table.

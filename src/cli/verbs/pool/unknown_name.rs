@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::advice::{is_typo, pools_of, suggestion, warn};
 use super::target::Target;
 use crate::base::name_pattern::matches;
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::options::names::shown;
 use crate::cli::options::pool::PauseOptions;
 use crate::cli::text::warnings::has_reader;

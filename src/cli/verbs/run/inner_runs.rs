@@ -8,8 +8,8 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::base::patience::stretched;
 use crate::base::spawn;
+use crate::base::timeout_scale::stretched;
 use crate::cli::lock::cleared_environment::{ANSWER_TIME_MAX, socket_name};
 use crate::cli::lock::environment::LockEnvironment;
 use crate::cli::process::local_socket;

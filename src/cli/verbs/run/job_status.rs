@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use tokio::time::timeout;
 
 use super::children::Ending;
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::status;
 use distrilock_client::Held;
 

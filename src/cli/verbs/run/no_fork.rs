@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::blocked::BlockedError;
 use super::other_host;
 use super::plan::RunPlan;
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::lock::acquire::AcquiredLock;
 use crate::cli::lock::connect::block_on;

@@ -29,7 +29,7 @@ use crate::systemd::ids;
 use crate::systemd::journal::HISTORY_TARGET;
 use backlog::Backlog;
 use distrilock_engine::time::Millis;
-use distrilock_engine::{Claim, HoldEnd, Past, SessionId, WaitEnd};
+use distrilock_engine::{Claim, HoldEnd, LockEvent, SessionId, WaitEnd};
 use distrilock_protocol::name::LockName;
 use marks::{Mark, Marks};
 use recent::Recent;
@@ -93,7 +93,7 @@ impl History {
     pub(crate) fn record(
         &self,
         name: &LockName,
-        past: Past,
+        past: LockEvent,
         claim: impl FnOnce() -> Claim,
         describe: impl FnOnce(SessionId) -> Description,
     ) -> Option<Admitted> {
@@ -110,24 +110,25 @@ impl History {
     fn record_marked(
         &self,
         name: &LockName,
-        mut past: Past,
+        mut past: LockEvent,
         mut claim: Claim,
         describe: impl FnOnce(SessionId) -> Description,
     ) -> Option<Admitted> {
-        let is_grant = matches!(past, Past::Granted { .. });
+        let is_grant = matches!(past, LockEvent::Granted { .. });
         let mark = if is_grant { self.marks.of(name, &claim) } else { self.marks.take(name, &claim) };
         // The engine grants a lock before the request is checked under it. One that is then found
         // to be outdated has never had the lock, as far as its client knows.
         if mark.is_replaced
-            && let Past::Ended { held_for, waited, .. } = past
+            && let LockEvent::Ended { held_for, waited, .. } = past
         {
-            past = Past::GaveUp { waited: waited + held_for, why: WaitEnd::Cancelled };
+            past = LockEvent::GaveUp { waited: waited + held_for, why: WaitEnd::Cancelled };
             claim.since = claim.since - claim.waited;
             claim.waited = Millis::ZERO;
             claim.fence = None;
         }
-        let inherited_ms = mark.correct(&mut claim, !matches!(past, Past::GaveUp { .. }));
-        let (Past::Granted { waited } | Past::Ended { waited, .. } | Past::GaveUp { waited, .. }) = &mut past;
+        let inherited_ms = mark.correct(&mut claim, !matches!(past, LockEvent::GaveUp { .. }));
+        let (LockEvent::Granted { waited } | LockEvent::Ended { waited, .. } | LockEvent::GaveUp { waited, .. }) =
+            &mut past;
         *waited = waited.saturating_sub(Millis(inherited_ms));
         self.distribute(name, past, mark, || claim, describe)
     }
@@ -143,7 +144,7 @@ impl History {
     fn distribute(
         &self,
         name: &LockName,
-        past: Past,
+        past: LockEvent,
         mark: Mark,
         claim: impl FnOnce() -> Claim,
         describe: impl FnOnce(SessionId) -> Description,
@@ -151,12 +152,12 @@ impl History {
         let event = LazyCell::new(|| {
             let claim = claim();
             let who = describe(claim.session);
-            Arc::new(RecordedEvent::of_past(name.clone(), claim, past, who, mark.is_replaced))
+            Arc::new(RecordedEvent::of_lock_event(name.clone(), claim, past, who, mark.is_replaced))
         });
         let (throttle, is_end) = match past {
-            Past::Granted { .. } => (&self.granted, false),
-            Past::Ended { .. } => (&self.ended, true),
-            Past::GaveUp { .. } => (&self.gave_up, true),
+            LockEvent::Granted { .. } => (&self.granted, false),
+            LockEvent::Ended { .. } => (&self.ended, true),
+            LockEvent::GaveUp { .. } => (&self.gave_up, true),
         };
         if is_end && reaches(&past, HISTORY_FROM_MS) {
             self.backlog.add(|| Arc::clone(&event));
@@ -267,11 +268,11 @@ impl History {
 /// Whether a hold or a wait took at least `from_ms`. If a grant did, so does its end. A loss counts
 /// however short the hold was.
 #[inline]
-fn reaches(past: &Past, from_ms: u64) -> bool {
+fn reaches(past: &LockEvent, from_ms: u64) -> bool {
     match *past {
-        Past::Granted { waited } | Past::GaveUp { waited, .. } => waited.0 >= from_ms,
-        Past::Ended { end: HoldEnd::Lost(_), .. } => from_ms != u64::MAX,
-        Past::Ended { held_for, waited, .. } => held_for.max(waited).0 >= from_ms,
+        LockEvent::Granted { waited } | LockEvent::GaveUp { waited, .. } => waited.0 >= from_ms,
+        LockEvent::Ended { end: HoldEnd::Lost(_), .. } => from_ms != u64::MAX,
+        LockEvent::Ended { held_for, waited, .. } => held_for.max(waited).0 >= from_ms,
     }
 }
 
@@ -330,7 +331,7 @@ mod tests {
         LockName::parse(b"n").unwrap()
     }
 
-    fn record(history: &History, past: Past) -> Option<Admitted> {
+    fn record(history: &History, past: LockEvent) -> Option<Admitted> {
         history.record(
             &name(),
             past,
@@ -343,10 +344,11 @@ mod tests {
     /// the lock directory gets the long hold in any case.
     #[test]
     fn each_sink_gets_its_events() {
-        let released = |held_ms| Past::Ended { held_for: Millis(held_ms), waited: Millis(0), end: HoldEnd::Released };
+        let released =
+            |held_ms| LockEvent::Ended { held_for: Millis(held_ms), waited: Millis(0), end: HoldEnd::Released };
         for (audit, logged, remembered) in [(Audit::Off, 0, 0), (Audit::Locks, 2, 1), (Audit::All, 3, 2)] {
             let history = History::new(audit);
-            let pasts = [Past::Granted { waited: Millis(1000) }, released(1), released(1000)];
+            let pasts = [LockEvent::Granted { waited: Millis(1000) }, released(1), released(1000)];
             let events = Vec::from_iter(pasts.into_iter().filter_map(|past| record(&history, past)));
             assert_eq!(events.len(), logged);
             assert!(!history.log(events));
@@ -357,8 +359,10 @@ mod tests {
     /// Short jobs that fail are recorded up to a limit, and each mark serves one hold.
     #[test]
     fn short_failures_are_limited() {
-        let (history, past) =
-            (History::new(Audit::Off), Past::Ended { held_for: Millis(1), waited: Millis(0), end: HoldEnd::Released });
+        let (history, past) = (
+            History::new(Audit::Off),
+            LockEvent::Ended { held_for: Millis(1), waited: Millis(0), end: HoldEnd::Released },
+        );
         for _ in 0..=HISTORY_SHORT_PER_MINUTE_MAX {
             history.marks.failed(&name(), SessionId(1));
             assert!(record(&history, past).is_none() && !history.marks.may_have(&name()));
@@ -370,7 +374,8 @@ mod tests {
     /// In a flood, an event that no sink has room for is counted, but not created.
     #[test]
     fn dropped_events_are_not_created() {
-        let (history, past) = (History::new(Audit::Off), Past::GaveUp { waited: Millis(1000), why: WaitEnd::TimedOut });
+        let (history, past) =
+            (History::new(Audit::Off), LockEvent::GaveUp { waited: Millis(1000), why: WaitEnd::TimedOut });
         assert!((0..HISTORY_BACKLOG_MAX).all(|_| record(&history, past).is_none()));
         assert!(history.record(&name(), past, || unreachable!(), |_| unreachable!()).is_none());
         assert_eq!(history.backlog.take().missed, 1);
@@ -380,15 +385,16 @@ mod tests {
     /// and a wait without a grant. What is short is not, except a loss.
     #[test]
     fn what_is_told() {
-        let ended = |held_ms, waited_ms, end| Past::Ended { held_for: Millis(held_ms), waited: Millis(waited_ms), end };
+        let ended =
+            |held_ms, waited_ms, end| LockEvent::Ended { held_for: Millis(held_ms), waited: Millis(waited_ms), end };
         let released = |held_ms, waited_ms| ended(held_ms, waited_ms, HoldEnd::Released);
-        let gave_up = |waited_ms| Past::GaveUp { waited: Millis(waited_ms), why: WaitEnd::TimedOut };
-        let long = [Past::Granted { waited: Millis(1000) }, released(1000, 0), released(0, 1000), gave_up(1000)];
-        let short = [Past::Granted { waited: Millis(999) }, released(999, 999), gave_up(999)];
+        let gave_up = |waited_ms| LockEvent::GaveUp { waited: Millis(waited_ms), why: WaitEnd::TimedOut };
+        let long = [LockEvent::Granted { waited: Millis(1000) }, released(1000, 0), released(0, 1000), gave_up(1000)];
+        let short = [LockEvent::Granted { waited: Millis(999) }, released(999, 999), gave_up(999)];
         let lost = ended(0, 0, HoldEnd::Lost("silent"));
         let told = |audit: Audit| {
             let history = History::new(audit);
-            let has = |some: &[Past]| some.iter().filter(|past| record(&history, **past).is_some()).count();
+            let has = |some: &[LockEvent]| some.iter().filter(|past| record(&history, **past).is_some()).count();
             (has(&long), has(&short), record(&history, lost).is_some())
         };
         assert_eq!(told(Audit::Off), (0, 0, false));
@@ -401,7 +407,7 @@ mod tests {
     #[test]
     fn many_events_are_kept() {
         let history = History::new(Audit::All);
-        let past = Past::Granted { waited: Millis(1000) };
+        let past = LockEvent::Granted { waited: Millis(1000) };
         let events = |count: usize| -> Vec<Admitted> { (0..count).filter_map(|_| record(&history, past)).collect() };
         assert!(!history.log(events(AT_ONCE)));
         assert!(history.log(events(AT_ONCE + 1)));

@@ -6,7 +6,7 @@ use crate::base::clock::now_ms;
 use crate::daemon::stop_time::{Cause, Revocation};
 use crate::daemon::telemetry::description::Description;
 use distrilock_engine::time::Millis;
-use distrilock_engine::{Claim, HoldEnd, Mode, Past, WaitEnd};
+use distrilock_engine::{Claim, HoldEnd, LockEvent, Mode, WaitEnd};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::Introduction;
 
@@ -66,16 +66,24 @@ impl RecordedEvent {
     }
 
     /// Creates the event of a grant or an end that the engine reports.
-    pub(super) fn of_past(name: LockName, claim: Claim, past: Past, who: Description, is_replaced: bool) -> Self {
+    pub(super) fn of_lock_event(
+        name: LockName,
+        claim: Claim,
+        past: LockEvent,
+        who: Description,
+        is_replaced: bool,
+    ) -> Self {
         let (waited_ms, held_ms, ended) = match past {
-            Past::Granted { waited: Millis(waited_ms) } => (waited_ms, Some(0), None),
-            Past::Ended { held_for: Millis(held_ms), waited: Millis(waited_ms), end } => {
+            LockEvent::Granted { waited: Millis(waited_ms) } => (waited_ms, Some(0), None),
+            LockEvent::Ended { held_for: Millis(held_ms), waited: Millis(waited_ms), end } => {
                 (waited_ms, Some(held_ms), Some(hold_end_text(end, who.revocation.as_deref())))
             }
-            Past::GaveUp { waited: Millis(waited_ms), .. } if is_replaced => {
+            LockEvent::GaveUp { waited: Millis(waited_ms), .. } if is_replaced => {
                 (waited_ms, None, Some("replaced".to_owned()))
             }
-            Past::GaveUp { waited: Millis(waited_ms), why } => (waited_ms, None, Some(wait_end_text(why).to_owned())),
+            LockEvent::GaveUp { waited: Millis(waited_ms), why } => {
+                (waited_ms, None, Some(wait_end_text(why).to_owned()))
+            }
         };
         let is_replaced = is_replaced || who.revocation.as_ref().is_some_and(|it| it.cause == Cause::Replacement);
         Self { waited_ms: Some(waited_ms), held_ms, ended, is_replaced, ..Self::ongoing(name, claim, false, who) }

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use crate::access::{Access, Identity};
 use crate::base::clock::now_ms;
-use crate::base::rest::Rest;
+use crate::base::duty_cycle::DutyCycle;
 use crate::base::spawn;
 use crate::daemon::locks::jobs::Enclosing;
 use crate::daemon::locks::{Locks, Source};
@@ -42,7 +42,7 @@ use distrilock_protocol::name::LockName;
 use lasting::{Evidence, Lasting, Verdict};
 
 /// How long the detector rests after a search.
-const REST: Rest = Rest {
+const DUTY_CYCLE: DutyCycle = DutyCycle {
     factor: DEADLOCK_REST_FACTOR,
     shortest: Duration::ZERO,
     longest: Duration::from_millis(DEADLOCK_REST_MS_MAX),
@@ -128,7 +128,7 @@ impl Deadlocks {
                 }
                 self.looks.store(false, Ordering::SeqCst);
                 (due, asked_ms) = (due.into_iter().chain([begun + round]).min(), now_ms());
-                thread::sleep(REST.after(begun.elapsed()));
+                thread::sleep(DUTY_CYCLE.after(begun.elapsed()));
             } else {
                 match due {
                     Some(due) => thread::park_timeout(due.saturating_duration_since(Instant::now())),
@@ -144,7 +144,7 @@ impl Deadlocks {
                 }
                 let is_eager = lasting.suspects() || now_ms() < asked_ms + DEADLOCK_EAGER_MS;
                 let pause = if is_eager { round } else { Duration::from_millis(DEADLOCK_CALM_ROUND_MS) };
-                due = is_entangled.then(|| Instant::now() + pause.max(REST.after(begun.elapsed())));
+                due = is_entangled.then(|| Instant::now() + pause.max(DUTY_CYCLE.after(begun.elapsed())));
             }
         }
     }
@@ -253,7 +253,7 @@ mod tests {
     /// A look can last as long as the storage hangs, or as the process is stopped.
     #[test]
     fn a_stall_does_not_put_the_detector_to_sleep() {
-        assert_eq!(REST.after(Duration::from_millis(100)), Duration::from_secs(1));
-        assert!(REST.after(Duration::from_secs(3600)) <= Duration::from_millis(DEADLOCK_CALM_ROUND_MS));
+        assert_eq!(DUTY_CYCLE.after(Duration::from_millis(100)), Duration::from_secs(1));
+        assert!(DUTY_CYCLE.after(Duration::from_secs(3600)) <= Duration::from_millis(DEADLOCK_CALM_ROUND_MS));
     }
 }

@@ -13,7 +13,7 @@ use super::handed_lock::HandedLock;
 use super::settle::{Settled, Waits, await_frozen, settle};
 use super::state::{State, version_for};
 use crate::base::clock::{self, millis};
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::daemon::boards::board_file::remove_board;
 use crate::daemon::process::STORAGE_WAIT;
 use crate::daemon::server::{Frozen, HandedConnection, SessionThreads};
@@ -48,7 +48,7 @@ pub(in crate::daemon::process) enum HandOverError {
 /// process. The store keeps the lock files open, so no lock is free in between. Afterwards, this
 /// process must not serve anyone.
 ///
-/// `directory` is the [id](crate::daemon::storage::Files::directory_id) of the lock directory. The
+/// `directory` is the [id](crate::daemon::storage::LockDirectory::directory_id) of the lock directory. The
 /// store also keeps `locked_directories` open, whose locks keep systemd-tmpfiles out.
 ///
 /// # Errors

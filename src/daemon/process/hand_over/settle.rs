@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::daemon::server::{Frozen, SessionThreads};
 use crate::daemon::shared::Shared;
 use distrilock_protocol::name::LockName;

@@ -110,7 +110,7 @@ impl Daemon {
             linger_files_max,
             linger_evicts: true,
             pace,
-            tells_past: false,
+            emits_events: false,
             tells_heads: true,
         };
         let mut state = State::default();

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use super::WakeUpService;
 use crate::daemon::locks::Source;
-use crate::daemon::storage::Files;
+use crate::daemon::storage::LockDirectory;
 use crate::limits::CLOSE_WATCH_MS;
 use distrilock_client::readiness::watched;
 use distrilock_engine::Input;
@@ -75,7 +75,7 @@ impl WakeUpService {
             sleep(AFTER_A_CLOSE).await;
             loop {
                 let closed = match reader.next() {
-                    Ok(event) => event.file_name().and_then(|name| Files::name_of(name.to_bytes())),
+                    Ok(event) => event.file_name().and_then(|name| LockDirectory::name_of(name.to_bytes())),
                     Err(Errno::WOULDBLOCK) => break ready.clear_ready(),
                     Err(error) => return Err(error.into()),
                 };

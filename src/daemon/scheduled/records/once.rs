@@ -14,7 +14,7 @@ use super::run_end::{keep_latest_shown, keep_report, read_files, update_keys};
 use super::stamp::{reserve_stamp, write_stamp_at};
 use super::stamp_text::STAMPS;
 use crate::daemon::storage::daemon_dir::name_file::{NameFile, NameFileKind};
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::due::calendar::CalendarError;
 use crate::due::{CLOCK_SKEW_MS_MAX, OtherRuns, Serves, Stamp, Waiter};
 use distrilock_engine::fault::{Cause, Fault, Operation};
@@ -152,7 +152,7 @@ fn is_remembered(record: &RunFiles, list: &KeyList) -> bool {
 /// A step that is taken under the name's lock.
 pub(crate) struct LockedStep<'a> {
     pub(crate) call: &'a OnceCall,
-    pub(crate) files: &'a Files,
+    pub(crate) files: &'a LockDirectory,
     pub(crate) runner: Runner<'a>,
     /// Takes the failures that do not keep the step from counting.
     pub(crate) log: &'a dyn Fn(&Fault),

@@ -21,7 +21,7 @@ use crate::daemon::storage::daemon_dir;
 use crate::daemon::storage::daemon_dir::framed_text::{json_of, json_text};
 use crate::daemon::storage::daemon_dir::name_file::{NameFile, NameFileKind};
 use crate::daemon::storage::daemon_dir::retention::Relevance;
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::due::FOREVER_MS;
 use distrilock_engine::fault::{Cause, Fault, Operation};
 use distrilock_engine::time::{Millis, UnixTime};
@@ -381,7 +381,7 @@ impl Written {
 ///
 /// # Errors
 /// If the file cannot be written. The stamp stays in force.
-pub(crate) fn keep_end(files: &Files, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<(), Fault> {
+pub(crate) fn keep_end(files: &LockDirectory, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<(), Fault> {
     let file = NameFile::of(files, &ENDS, name);
     let has_state = run.state.is_some();
     let counts_for_a_job = run.counts && run.job.is_some();
@@ -420,7 +420,7 @@ fn merge(recorded: Written, reported: Written, run: &Run) -> Written {
 
 /// Converts a holder's report of a run to the form of the end file, with its ages turned into times
 /// on the file system's clock. The result has no runs of jobs; [`merge`] adds those.
-fn describe_run(files: &Files, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<Written, Cause> {
+fn describe_run(files: &LockDirectory, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<Written, Cause> {
     let failed = |error: io::Error| Cause::io(Operation::ReadStamp, &error);
     let mut end = None;
     let mut ended_ms = None;
@@ -463,7 +463,12 @@ pub(super) struct Report {
 }
 
 /// Records such a report in the end file. The caller holds the name's lock.
-pub(super) fn keep_report(files: &Files, name: &LockName, report: &Report, runner: Runner<'_>) -> Result<(), Cause> {
+pub(super) fn keep_report(
+    files: &LockDirectory,
+    name: &LockName,
+    report: &Report,
+    runner: Runner<'_>,
+) -> Result<(), Cause> {
     let reported = Written {
         began_ms: report.began_ms,
         period_ms: report.period_ms,
@@ -492,7 +497,7 @@ pub(super) fn keep_report(files: &Files, name: &LockName, report: &Report, runne
 /// shows a run only if it is later than the stamp, so a failure would be hidden unless the latest
 /// run moves along.
 pub(super) fn keep_latest_shown(
-    files: &Files,
+    files: &LockDirectory,
     name: &LockName,
     record: &RunFiles,
     job: JobKey,
@@ -514,7 +519,7 @@ pub(super) fn keep_latest_shown(
 /// Replaces the content of a name's key file, and keeps `spare_bytes` for the next write. It
 /// refuses to overwrite somebody else's text. The caller holds the name's lock.
 pub(super) fn update_keys(
-    files: &Files,
+    files: &LockDirectory,
     name: &LockName,
     if_missing: IfMissing,
     keys: KeyFile,
@@ -545,7 +550,7 @@ pub(super) fn read_files(now_ms: i64, stamp: &[u8], end: &[u8], keys: KeyFile) -
 
 /// Reads from a name's end file when each job last ran. If the file is missing or cannot be read,
 /// the result is empty, and so the stamp counts for every job.
-pub(super) fn read_by_job(files: &Files, name: &LockName) -> ByJob {
+pub(super) fn read_by_job(files: &LockDirectory, name: &LockName) -> ByJob {
     let Ok(Some(bytes)) = NameFile::of(files, &ENDS, name).read() else {
         return ByJob::default();
     };
@@ -557,7 +562,7 @@ pub(super) fn read_by_job(files: &Files, name: &LockName) -> ByJob {
 
 /// Copies the time of a stamp that is about to be overwritten to the end file, if an unknown job
 /// wrote that stamp. Its run then goes on counting for every job of the name.
-pub(super) fn preserve_run_of_unknown_job(files: &Files, name: &LockName, stamp_ms: i64) {
+pub(super) fn preserve_run_of_unknown_job(files: &LockDirectory, name: &LockName, stamp_ms: i64) {
     let mut jobs = read_by_job(files, name);
     let has_changed = jobs.note(stamp_ms);
     if has_changed {
@@ -568,7 +573,7 @@ pub(super) fn preserve_run_of_unknown_job(files: &Files, name: &LockName, stamp_
 }
 
 /// Reads the time in a name's stamp. Returns `None` if there is no whole stamp.
-fn read_stamp_ms(files: &Files, name: &LockName) -> io::Result<Option<i64>> {
+fn read_stamp_ms(files: &LockDirectory, name: &LockName) -> io::Result<Option<i64>> {
     let Some(bytes) = NameFile::of(files, &STAMPS, name).read()? else {
         return Ok(None);
     };
@@ -585,7 +590,7 @@ fn read_stamp_ms(files: &Files, name: &LockName) -> io::Result<Option<i64>> {
 /// # Errors
 /// If a directory cannot be read, or the system is short of resources.
 pub(crate) fn read_all_runs(
-    files: &Files,
+    files: &LockDirectory,
     now_ms: i64,
     is_wanted: impl Fn(&LockName) -> bool,
 ) -> io::Result<(BTreeMap<LockName, KnownRun>, usize)> {
@@ -614,7 +619,7 @@ pub(crate) fn read_all_runs(
 ///
 /// # Errors
 /// If one of its files cannot be read.
-pub(crate) fn read_run(files: &Files, name: &LockName, now_ms: i64) -> io::Result<Option<KnownRun>> {
+pub(crate) fn read_run(files: &LockDirectory, name: &LockName, now_ms: i64) -> io::Result<Option<KnownRun>> {
     let mut known = KnownRun::default();
     known.add_stamp(&read_or_empty(files, &STAMPS, name)?, now_ms);
     known.add_end(&read_or_empty(files, &ENDS, name)?, now_ms);
@@ -625,7 +630,7 @@ pub(crate) fn read_run(files: &Files, name: &LockName, now_ms: i64) -> io::Resul
 
 /// Reads a name's file. A missing file reads as empty, and so does a symbolic link or anything else
 /// that no daemon has put there.
-fn read_or_empty(files: &Files, kind: &'static NameFileKind, name: &LockName) -> io::Result<Vec<u8>> {
+fn read_or_empty(files: &LockDirectory, kind: &'static NameFileKind, name: &LockName) -> io::Result<Vec<u8>> {
     match NameFile::of(files, kind, name).read() {
         Ok(bytes) => Ok(bytes.unwrap_or_default()),
         Err(error) if daemon_dir::is_no_file(&error) && !daemon_dir::is_hard_link(&error) => Ok(Vec::new()),
@@ -694,7 +699,7 @@ mod tests {
     #[test]
     fn many_jobs_under_one_name() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().to_owned());
+        let files = LockDirectory::new(directory.path().to_owned());
         let job = |number: u32| JobKey(u32::MAX - number);
         let has_run =
             |job| read_or_write_stamp(&files, &name("n"), Some(Run::asking_for(job))) != CallResult::Stamp(None);
@@ -710,7 +715,7 @@ mod tests {
     #[test]
     fn a_shared_name_may_matter_beyond_its_period() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().to_owned());
+        let files = LockDirectory::new(directory.path().to_owned());
         let relevance_after = |job| {
             tell(&files, "n", Run { job: Some(JobKey(job)), ..ended(1000, 900, 0) });
             (ENDS.relevance)(&fs::read(end_of(directory.path())).unwrap())
@@ -729,13 +734,13 @@ mod tests {
     }
 
     /// A holder tells of a run, as a daemon has it carried out.
-    fn tell(files: &Files, lock: &str, run: Run) {
+    fn tell(files: &LockDirectory, lock: &str, run: Run) {
         assert!(matches!(read_or_write_stamp(files, &name(lock), Some(run)), CallResult::Stamp(_)), "{run:?}");
         keep_end(files, &name(lock), &run, on(Some("web2"))).unwrap();
     }
 
     fn known(directory: &Path, lock: &str) -> Option<KnownRun> {
-        let files = Files::new(directory.to_owned());
+        let files = LockDirectory::new(directory.to_owned());
         let now_ms = files.time_ms().unwrap();
         let known = read_run(&files, &name(lock), now_ms).unwrap();
         let (mut all, unread) = read_all_runs(&files, now_ms, |_| true).unwrap();
@@ -752,7 +757,7 @@ mod tests {
     #[test]
     fn a_run_tells_how_it_goes() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().to_owned());
+        let files = LockDirectory::new(directory.path().to_owned());
         assert_eq!(known(directory.path(), "n"), None);
         tell(&files, "n", Run { state: Some(RunState::Begun), ..Run::new(1000, DAY_MS) });
         let known_run = known(directory.path(), "n").unwrap();
@@ -778,7 +783,7 @@ mod tests {
     #[test]
     fn a_late_end_moves_nothing() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().to_owned());
+        let files = LockDirectory::new(directory.path().to_owned());
         tell(&files, "n", Run { state: Some(RunState::Begun), ..Run::new(60_000, DAY_MS) });
         let stamp = fs::read(directory.path().join(".distrilock/stamps/n.run")).unwrap();
         let late = Run { counts: false, ..ended(1000, 900, 3) };
@@ -798,7 +803,7 @@ mod tests {
     #[test]
     fn a_run_that_does_not_count() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().to_owned());
+        let files = LockDirectory::new(directory.path().to_owned());
         let failed = Run { counts: false, ..ended(5000, 4000, 1) };
         tell(&files, "n", failed);
         let known_run = known(directory.path(), "n").unwrap();
@@ -823,7 +828,7 @@ mod tests {
     #[test]
     fn runs_are_shown() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().to_owned());
+        let files = LockDirectory::new(directory.path().to_owned());
         let now_ms = files.time_ms().unwrap();
         assert!(read_all_runs(&files, now_ms, |_| true).unwrap().0.is_empty());
         read_or_write_stamp(&files, &name("n"), Some(Run::new(60_000, 90_000)));
@@ -848,7 +853,7 @@ mod tests {
     #[test]
     fn what_is_no_end() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().to_owned());
+        let files = LockDirectory::new(directory.path().to_owned());
         tell(&files, "n", ended(0, 0, 7));
         let path = end_of(directory.path());
         let whole = fs::read(&path).unwrap();

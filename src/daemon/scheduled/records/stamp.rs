@@ -16,7 +16,7 @@ use std::io;
 use super::run_end::{RUN, preserve_run_of_unknown_job, read_by_job};
 use super::stamp_text::{Content, STAMPS, content, text};
 use crate::daemon::storage::daemon_dir::name_file::NameFile;
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use distrilock_engine::fault::{Cause, Fault, Operation};
 use distrilock_engine::steps::call::CallResult;
 use distrilock_engine::time::Millis;
@@ -27,7 +27,7 @@ use distrilock_protocol::want::JobKey;
 /// Performs the engine's `Stamp` call. If `run` counts as a run of the name, it is written to the
 /// stamp; otherwise the stamp is only read. Returns the age of the last run that counts. The caller
 /// holds the name's lock.
-pub(crate) fn read_or_write_stamp(files: &Files, name: &LockName, run: Option<Run>) -> CallResult {
+pub(crate) fn read_or_write_stamp(files: &LockDirectory, name: &LockName, run: Option<Run>) -> CallResult {
     let stamp = NameFile::of(files, &STAMPS, name);
     let result = match run {
         Some(run) if run.counts => write_stamp(files, name, run),
@@ -59,7 +59,7 @@ pub(super) fn reserve_stamp(stamp: &NameFile<'_>) -> Result<(), Cause> {
 /// Returns how long ago the last run under a name began, or `None` if none is remembered. With a
 /// `job`, runs that are known to be those of other jobs do not count.
 fn read_age_ms(
-    files: &Files,
+    files: &LockDirectory,
     name: &LockName,
     stamp: &NameFile<'_>,
     job: Option<JobKey>,
@@ -87,7 +87,7 @@ fn read_age_ms(
 }
 
 /// Writes the beginning of `run` to a name's stamp, and returns the run's age.
-fn write_stamp(files: &Files, name: &LockName, run: Run) -> Result<Option<u64>, Cause> {
+fn write_stamp(files: &LockDirectory, name: &LockName, run: Run) -> Result<Option<u64>, Cause> {
     let failed = |error: io::Error| Cause::io(Operation::WriteStamp, &error);
     // The clock is read first, so that the time that it takes to make room does not move the run.
     let began_ms = if run.is_forgotten() {
@@ -103,7 +103,7 @@ fn write_stamp(files: &Files, name: &LockName, run: Run) -> Result<Option<u64>, 
 
 /// Writes a time to a name's stamp. It refuses to overwrite a file that is not a stamp.
 pub(super) fn write_stamp_at(
-    files: &Files,
+    files: &LockDirectory,
     name: &LockName,
     began_ms: i64,
     period_ms: u64,
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
     use crate::limits::STAMPS_MAX;
 
-    fn stamp(files: &Files, age_ms: Option<u32>) -> CallResult {
+    fn stamp(files: &LockDirectory, age_ms: Option<u32>) -> CallResult {
         read_or_write_stamp(files, &LockName::parse(b"n").unwrap(), age_ms.map(|age_ms| Run::new(age_ms, 90_000)))
     }
 
@@ -142,10 +142,10 @@ mod tests {
     #[test]
     fn a_stamp_is_found_again() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().to_owned());
+        let files = LockDirectory::new(directory.path().to_owned());
         assert_eq!(stamp(&files, None), CallResult::Stamp(None));
         assert_eq!(stamp(&files, Some(60_000)), CallResult::Stamp(Some(Millis(60_000))));
-        let other = Files::new(directory.path().to_owned());
+        let other = LockDirectory::new(directory.path().to_owned());
         let CallResult::Stamp(Some(Millis(age_ms))) = stamp(&other, None) else { panic!("no stamp") };
         assert!((60_000..120_000).contains(&age_ms), "{age_ms}");
         assert_eq!(stamp(&other, Some(0)), CallResult::Stamp(Some(Millis(0))));
@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn stamps_of_the_future_and_torn_ones() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().to_owned());
+        let files = LockDirectory::new(directory.path().to_owned());
         stamp(&files, Some(0));
         let path = directory.path().join(".distrilock/stamps/n.run");
         let ahead = files.time_ms().unwrap() + 3_600_000;
@@ -190,7 +190,7 @@ mod tests {
     #[test]
     fn what_is_no_stamp() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().to_owned());
+        let files = LockDirectory::new(directory.path().to_owned());
         stamp(&files, Some(0));
         let path = directory.path().join(".distrilock/stamps/n.run");
         let outside = directory.path().join("outside");
@@ -232,7 +232,7 @@ mod tests {
     #[test]
     fn stamps_have_a_limit() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().to_owned());
+        let files = LockDirectory::new(directory.path().to_owned());
         stamp(&files, Some(0));
         for n in 1..STAMPS_MAX {
             File::create(directory.path().join(format!(".distrilock/stamps/x{n}.run"))).unwrap();

@@ -8,9 +8,8 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use crate::account::{JobStatus, LockUse};
-use crate::base::patience::stretched;
 use crate::base::time_slice::TimeSlice;
+use crate::base::timeout_scale::stretched;
 use crate::base::worker::Worker;
 use crate::daemon::scheduled::records::run_end::KnownRun;
 use crate::daemon::scheduled::runs::{RunsOf, RunsQuestion};
@@ -18,6 +17,7 @@ use crate::daemon::scheduled::runs_read::RunsRead;
 use crate::daemon::server::write_batch::breathe;
 use crate::daemon::shared::Shared;
 use crate::daemon::views::remote::RemoteLocks;
+use crate::explain::{JobStatus, LockUse};
 use crate::limits::{BOARD_FRESH_MS, BOARD_WAIT_MS_MAX};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Attempt, LastRun};

@@ -18,7 +18,6 @@ use super::format::{Format, with_both_spellings};
 use super::jobs::JobStates;
 use super::response::{Response, of_type};
 use super::site::Site;
-use crate::account::JobHealth;
 use crate::base::clock::now_ms;
 use crate::base::host::descriptors_max;
 use crate::base::time_slice::TimeSlice;
@@ -31,6 +30,7 @@ use crate::daemon::shared::Shared;
 use crate::daemon::telemetry::counts::Histogram;
 use crate::daemon::telemetry::log::Trouble;
 use crate::daemon::telemetry::problem::Problem;
+use crate::explain::JobHealth;
 use crate::limits::{METRIC_JOBS_MAX, METRIC_NAMES_MAX};
 use distrilock_protocol::name::LockName;
 

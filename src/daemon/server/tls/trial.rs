@@ -16,7 +16,7 @@ use rustls::{
 };
 
 use super::kernel;
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::tls::provider;
 
 /// The name in the trial's own certificate.

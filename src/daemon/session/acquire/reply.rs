@@ -1,7 +1,6 @@
 //! The words of grants and refusals.
 
 use super::machine::{Acquire, Part, Reason};
-use crate::account::{Claimant, LockRequest, LockView, disagreement, paused_members};
 use crate::base::clock;
 use crate::base::human_values::time_in_words;
 use crate::base::wall_clock::unix_ms;
@@ -10,6 +9,7 @@ use crate::daemon::session::pending::{PendingAcquire, ReplyTo};
 use crate::daemon::session::refused::Refused;
 use crate::daemon::views::conditions::Conditions;
 use crate::daemon::views::listing::{claimant, delay_here, later, withheld};
+use crate::explain::{Claimant, LockRequest, LockView, disagreement, paused_members};
 use distrilock_engine::limits::{POOL_QUEUE_MAX, QUERIES_MAX, QUEUE_MAX};
 use distrilock_engine::{Answer, Mode};
 use distrilock_protocol::limits::FRAME_BYTES_MAX;

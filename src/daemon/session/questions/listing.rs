@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use super::peek::Scope;
-use crate::account::LockView;
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::boards::cursors::Cursor;
 use crate::daemon::scheduled::runs::{RunsOf, RunsQuestion};
@@ -15,6 +14,7 @@ use crate::daemon::shared::Shared;
 use crate::daemon::views::conditions::Conditions;
 use crate::daemon::views::listing::{hide_unseen, known_of};
 use crate::daemon::views::remote::RemoteLocks;
+use crate::explain::LockView;
 use crate::limits::LIST_BYTES_ENOUGH;
 use distrilock_protocol::limits::LIST_LOCKS_MAX;
 use distrilock_protocol::name::LockName;

@@ -3,12 +3,12 @@
 use serde::Serialize;
 
 use crate::access::Right;
-use crate::account::LockView;
 use crate::daemon::session::caller::Caller;
 use crate::daemon::session::refused::Refused;
 use crate::daemon::shared::Shared;
 use crate::daemon::views::conditions::Conditions;
 use crate::daemon::views::listing::{hide_unseen, known_of};
+use crate::explain::LockView;
 use distrilock_engine::{Mode, View};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{CauseWord, Obstacle, Peeked, WithDelay};

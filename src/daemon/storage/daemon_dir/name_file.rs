@@ -14,7 +14,7 @@ use super::retention::{Relevance, Retention};
 use super::tally::{Version, version};
 use super::{DaemonDir, SharedFile, if_exists, is_hard_link, is_no_file, refresh, timestamp_ms, unix_time};
 use crate::base::shortage::is_shortage;
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::limits::STAMPS_MAX;
 use distrilock_engine::fault::{Cause, Operation};
 use distrilock_engine::time::UnixTime;
@@ -123,7 +123,7 @@ impl NameFileKind {
 
 /// The file of one kind for one name. It need not exist.
 pub(crate) struct NameFile<'a> {
-    pub(super) files: &'a Files,
+    pub(super) files: &'a LockDirectory,
     pub(super) kind: &'static NameFileKind,
     /// What it is called in the directory.
     pub(super) file: String,
@@ -133,7 +133,7 @@ impl<'a> NameFile<'a> {
     /// Returns a handle to a small file that the daemons keep about the lock `name`. `kind` says
     /// which one, such as the record of its job's last run. This makes no file call, and the file
     /// need not exist.
-    pub(crate) fn of(files: &'a Files, kind: &'static NameFileKind, name: &LockName) -> Self {
+    pub(crate) fn of(files: &'a LockDirectory, kind: &'static NameFileKind, name: &LockName) -> Self {
         Self { files, kind, file: format!("{name}{}", kind.suffix) }
     }
 

@@ -6,7 +6,7 @@ use super::retention::{Relevance, Retention};
 use super::tally::Tally;
 use super::{Folder, SharedFile, if_exists, timestamp_ms, unix_time};
 use crate::base::clock;
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::limits::{
     EXPIRY_STEP_MS, RECORDS_CROWDED_FROM, STAMPS_DELETED_AT_ONCE, STAMPS_LOOKED_AT, STAMPS_MANY, STAMPS_MAX,
 };
@@ -127,7 +127,7 @@ impl NameFile<'_> {
 }
 
 /// Returns the rule by which records go from a directory that has `count`, or `None` if all stay.
-fn retention_among(files: &Files, count: usize) -> Option<Retention> {
+fn retention_among(files: &LockDirectory, count: usize) -> Option<Retention> {
     match files.network() {
         // Nothing would keep a deletion from taking effect late (decision 8).
         Some(network) if !network.deletes() => None,
@@ -139,7 +139,7 @@ fn retention_among(files: &Files, count: usize) -> Option<Retention> {
 
 /// Which records may go at one moment. Daemons and `distrilock gc` both delete through this.
 pub(crate) struct Expiry<'a> {
-    pub(crate) files: &'a Files,
+    pub(crate) files: &'a LockDirectory,
     pub(crate) record: &'a Record,
     pub(crate) retention: Retention,
     /// The time on the file system's clock.
@@ -206,7 +206,7 @@ mod tests {
         LockName::parse(text.as_bytes()).unwrap()
     }
 
-    fn write(files: &Files, kind: &'static NameFileKind, lock: &str, text: &str, days_ago: u64) {
+    fn write(files: &LockDirectory, kind: &'static NameFileKind, lock: &str, text: &str, days_ago: u64) {
         let path = NameFile::of(files, kind, &name(lock)).path();
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, text).unwrap();
@@ -214,7 +214,7 @@ mod tests {
     }
 
     /// Makes room once, and returns the names whose stamps are gone.
-    fn make_room(files: &Files, retention: Retention) -> Vec<String> {
+    fn make_room(files: &LockDirectory, retention: Retention) -> Vec<String> {
         let mut names = STAMPS.names(&files.dir).unwrap();
         let folder = files.dir.subfolder(STAMPS.folder).unwrap();
         let deleted = NameFile::of(files, &STAMPS, &name("n")).delete_old(&folder, &names, &RUN, retention);
@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn old_stamps_make_room() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().to_owned());
+        let files = LockDirectory::new(directory.path().to_owned());
         let now_ms = files.time_ms().unwrap();
         let run =
             |days_ago: u64, period_days: u64| text(now_ms - (days_ago * DAY_MS).cast_signed(), period_days * DAY_MS);
@@ -266,7 +266,7 @@ mod tests {
     #[test]
     fn the_oldest_go_first() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().to_owned());
+        let files = LockDirectory::new(directory.path().to_owned());
         for days_ago in 40..60 {
             write(&files, &STAMPS, &days_ago.to_string(), "", days_ago);
         }
@@ -279,7 +279,7 @@ mod tests {
     fn a_file_that_was_renewed_meanwhile_stays() {
         const NUMBERS: NameFileKind = NameFileKind { relevance: |_| Relevance::Number, ..STAMPS };
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().into());
+        let files = LockDirectory::new(directory.path().into());
         write(&files, &NUMBERS, "n", "42", 0);
         for (days_later, goes) in [(0, false), (365, false), (367, true)] {
             let now = UnixTime(files.dir.time().unwrap().0 + days_later * DAY_MS);
@@ -293,7 +293,7 @@ mod tests {
     #[test]
     fn nothing_goes_where_a_deletion_could_be_late() {
         let network = Network::new(&Mount::Local, 0o700, None, None);
-        let files = Files::on(DaemonDir::new("/locks", &Mount::Local), Some(network));
+        let files = LockDirectory::on(DaemonDir::new("/locks", &Mount::Local), Some(network));
         assert_eq!(retention_among(&files, STAMPS_MAX), None);
     }
 }

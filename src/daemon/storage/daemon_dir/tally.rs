@@ -94,7 +94,7 @@ mod tests {
 
     use super::*;
     use crate::daemon::scheduled::records::stamp::read_or_write_stamp;
-    use crate::daemon::storage::Files;
+    use crate::daemon::storage::LockDirectory;
     use distrilock_engine::Run;
     use distrilock_engine::fault::Cause;
     use distrilock_engine::steps::call::CallResult;
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn daemons_share_a_tally_up_to_the_limit() {
         let directory = tempfile::tempdir().unwrap();
-        let daemons = [(); 2].map(|()| Files::new(directory.path().to_owned()));
+        let daemons = [(); 2].map(|()| LockDirectory::new(directory.path().to_owned()));
         let stamp = |n: usize| {
             read_or_write_stamp(
                 &daemons[n % 2],

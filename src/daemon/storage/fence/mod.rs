@@ -145,7 +145,7 @@ impl OpenFile {
     ///
     /// After `None`, the caller falls back to the full file operation. The file may have been left
     /// locked then.
-    pub(crate) fn fence_at_once(&mut self, now: Moment) -> Option<u64> {
+    pub(crate) fn try_fast_fence(&mut self, now: Moment) -> Option<u64> {
         let has_reserved_fence = self.block.as_ref().is_some_and(|block| block.has_more());
         if !has_reserved_fence {
             return None;
@@ -154,7 +154,7 @@ impl OpenFile {
             // I3: a grant needs a fresh check that the path still refers to the locked file.
             self.check_path() == CallResult::Yes
         } else {
-            self.lock_at_once(now)
+            self.try_fast_lock(now)
         };
         if !is_held {
             return None;
@@ -170,14 +170,14 @@ impl OpenFile {
     /// Locks an unlocked file exclusively for the fast path, and returns the next of the fences
     /// (fencing tokens) that an earlier write has reserved.
     ///
-    /// Unlike [`fence_at_once`](Self::fence_at_once), this undoes its lock if it gets no fence. The
+    /// Unlike [`try_fast_fence`](Self::try_fast_fence), this undoes its lock if it gets no fence. The
     /// request may then be refused before any file operation begins, and nothing would unlock the
     /// file.
-    pub(crate) fn lock_with_fence_at_once(&mut self, now: Moment) -> Option<u64> {
+    pub(crate) fn try_fast_lock_with_fence(&mut self, now: Moment) -> Option<u64> {
         if self.is_locked() {
             return None;
         }
-        let fence = self.fence_at_once(now);
+        let fence = self.try_fast_fence(now);
         if fence.is_none() && self.is_locked() {
             // If the unlock fails, `locked` stays set, and the next operation starts from that.
             self.lock(None, ALL, now);
@@ -214,14 +214,14 @@ mod tests {
     use distrilock_protocol::name::LockName;
 
     use super::*;
-    use crate::daemon::storage::{DeletionCheck, Files};
+    use crate::daemon::storage::{DeletionCheck, LockDirectory};
 
     /// A fence is taken at once only from a block, under the lock, in the file that the name means,
     /// and if nobody else has taken one.
     #[test]
     fn at_once() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().into());
+        let files = LockDirectory::new(directory.path().into());
         let name = LockName::parse(b"n").unwrap();
         let fenced = |file| {
             let (file, outcome) = files.perform(&name, FileOp::TryFence(Mode::Exclusive), file);
@@ -230,28 +230,28 @@ mod tests {
         };
         let with_block = |file| {
             (0..FENCES_BEFORE_BLOCKS).fold(fenced(file), |(mut file, _), _| {
-                assert_eq!(file.fence_at_once(Moment::BOOT), None);
+                assert_eq!(file.try_fast_fence(Moment::BOOT), None);
                 fenced(Some(file))
             })
         };
         let (mut other, _) = fenced(None);
         let (mut one, last) = with_block(None);
-        assert!(other.lock_at_once(Moment::BOOT));
-        assert_eq!(one.fence_at_once(Moment::BOOT), None, "another process has the lock");
-        assert!(other.unlock_at_once(Moment::BOOT, DeletionCheck::Always));
-        assert_eq!(one.fence_at_once(Moment::BOOT), Some(last + 1));
-        assert_eq!(one.fence_at_once(Moment::BOOT), Some(last + 2), "it is locked already");
-        assert!(!other.lock_at_once(Moment::BOOT) && one.unlock_at_once(Moment::BOOT, DeletionCheck::Always));
+        assert!(other.try_fast_lock(Moment::BOOT));
+        assert_eq!(one.try_fast_fence(Moment::BOOT), None, "another process has the lock");
+        assert!(other.try_fast_unlock(Moment::BOOT, DeletionCheck::Always));
+        assert_eq!(one.try_fast_fence(Moment::BOOT), Some(last + 1));
+        assert_eq!(one.try_fast_fence(Moment::BOOT), Some(last + 2), "it is locked already");
+        assert!(!other.try_fast_lock(Moment::BOOT) && one.try_fast_unlock(Moment::BOOT, DeletionCheck::Always));
 
-        assert_eq!(one.lock_with_fence_at_once(Moment::BOOT), Some(last + 3));
-        assert!(!other.lock_at_once(Moment::BOOT) && one.unlock_at_once(Moment::BOOT, DeletionCheck::Always));
+        assert_eq!(one.try_fast_lock_with_fence(Moment::BOOT), Some(last + 3));
+        assert!(!other.try_fast_lock(Moment::BOOT) && one.try_fast_unlock(Moment::BOOT, DeletionCheck::Always));
 
         fenced(Some(other));
-        assert!(one.lock_with_fence_at_once(Moment::BOOT).is_none() && !one.is_locked());
-        assert_eq!(one.fence_at_once(Moment::BOOT), None, "another process has taken a fence");
+        assert!(one.try_fast_lock_with_fence(Moment::BOOT).is_none() && !one.is_locked());
+        assert_eq!(one.try_fast_fence(Moment::BOOT), None, "another process has taken a fence");
         let (mut one, _) = with_block(Some(one));
-        assert!(one.fence_at_once(Moment::BOOT).is_some());
+        assert!(one.try_fast_fence(Moment::BOOT).is_some());
         std::fs::remove_file(files.path("n")).unwrap();
-        assert_eq!(one.fence_at_once(Moment::BOOT), None, "the file is deleted");
+        assert_eq!(one.try_fast_fence(Moment::BOOT), None, "the file is deleted");
     }
 }

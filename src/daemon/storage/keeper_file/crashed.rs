@@ -10,7 +10,7 @@ use rustix::io::Errno;
 use super::record::{BootMoment, KeeperRecord, OtherKeeperFile};
 use crate::base::clock;
 use crate::daemon::storage::daemon_dir::{self, KEEPER_PREFIX, KEPT_PREFIX, is_no_file, is_one_of};
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::daemon::storage::roster::orphaned_name_lists;
 use crate::daemon::storage::withheld::WithheldNames;
 use crate::limits::{CRASH_DELAY_MS_MAX, CRASH_DELAY_UNKNOWN_MS};
@@ -54,7 +54,7 @@ impl Crashed {
     /// lives, and is deleted at a clean end. So an unlocked one shows a crash. One that cannot be
     /// read may be unlocked, and counts as a crash too.
     #[must_use]
-    pub(crate) fn find(files: &Files) -> Option<Self> {
+    pub(crate) fn find(files: &LockDirectory) -> Option<Self> {
         let own = KeeperRecord::of_this_process(Millis::ZERO);
         let mut roster = RosterState::Unreliable;
         let mut orphaned_lists = Vec::new();
@@ -135,7 +135,7 @@ impl Crashed {
     /// The replacement of a dead daemon holds back every name, since others may have deleted its
     /// lock files by now. Other hosts may find the crash weeks later, so they hold back only the
     /// names whose lock files exist, unless those cannot be listed.
-    pub(crate) fn withhold(&self, files: &Files, delay: Millis) {
+    pub(crate) fn withhold(&self, files: &LockDirectory, delay: Millis) {
         let listed = files.lock_names().and_then(Iterator::collect);
         let all = self.is_of_this_host || listed.is_err();
         let names = WithheldNames { with_files: listed.unwrap_or_default(), all };
@@ -159,7 +159,7 @@ impl Crash {
     /// because the roster, the shared table of names in use, may lack them.
     ///
     /// `own` is the record of this process, with its host and boot ID.
-    fn of(files: &Files, found: OtherKeeperFile, own: &KeeperRecord, roster: RosterState) -> Self {
+    fn of(files: &LockDirectory, found: OtherKeeperFile, own: &KeeperRecord, roster: RosterState) -> Self {
         let mut record = match found.content {
             Some(record) => record,
             // The file is damaged, or was written on a full disk.
@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn a_listing_that_is_cut_short_counts_as_a_crash() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().into());
+        let files = LockDirectory::new(directory.path().into());
         files.dir.create().unwrap();
         // Links are made much faster than files.
         let original = directory.path().join("original");

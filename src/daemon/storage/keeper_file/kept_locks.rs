@@ -6,7 +6,7 @@
 
 use super::record::{NAME_BYTES, OtherKeeperFile};
 use crate::daemon::storage::daemon_dir::{DaemonDir, KEPT_PREFIX};
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::daemon::storage::withheld::KeptLocks;
 use crate::limits::KEPT_NAMES_MAX;
 use distrilock_engine::time::Millis;
@@ -20,7 +20,7 @@ use distrilock_protocol::name::LockName;
 /// since our start; the longer wait counts. This makes no file call, and so does not know of the
 /// locks that a dead daemon's keeper process still holds.
 #[must_use]
-pub(crate) fn withheld_for(files: &Files, name: &LockName) -> Option<Millis> {
+pub(crate) fn withheld_for(files: &LockDirectory, name: &LockName) -> Option<Millis> {
     let by_keeper_files = files.withheld.time_left(name);
     let by_roster = files.roster.withheld_for(name);
     // `None` is less than any number.
@@ -33,7 +33,7 @@ pub(crate) fn withheld_for(files: &Files, name: &LockName) -> Option<Millis> {
 ///
 /// Listings show these locks, and the clean-up of unused lock files waits for them to end.
 #[must_use]
-pub(crate) fn kept_locks(files: &Files) -> Vec<KeptLocks> {
+pub(crate) fn kept_locks(files: &LockDirectory) -> Vec<KeptLocks> {
     let mut all = files.roster.kept_locks();
     if let Some(withheld) = files.withheld.kept_locks() {
         all.push(withheld);

@@ -12,7 +12,7 @@ use crate::base::kept::Kept;
 use crate::base::spawn;
 use crate::base::sync::locked;
 use crate::daemon::storage::daemon_dir::{KEEPER_PREFIX, OwnedFile};
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use distrilock_engine::time::{Millis, Moment};
 
 /// A write that has failed is tried again no earlier than this.
@@ -43,7 +43,7 @@ impl KeeperFile {
     /// Prepares the file that tells other daemons how long this one's clients may keep working
     /// after its death, which is `delay` at first. A daemon that starts and finds the file unlocked
     /// waits that long. The file exists only after [`create`](Self::create).
-    pub(crate) fn new(files: &Files, delay: Millis) -> Self {
+    pub(crate) fn new(files: &LockDirectory, delay: Millis) -> Self {
         Self {
             delay_ms: AtomicU64::new(delay.0),
             in_roster: AtomicBool::new(files.roster.shows_own_names()),
@@ -61,7 +61,7 @@ impl KeeperFile {
     ///
     /// # Errors
     /// If it cannot be created, locked or written.
-    pub(crate) fn create(&self, files: &Files) -> io::Result<()> {
+    pub(crate) fn create(&self, files: &LockDirectory) -> io::Result<()> {
         let fresh = create_locked_file(files, self.record())?;
         let mut current = locked(&self.file);
         let is_removed = self.is_removed.load(Ordering::SeqCst);
@@ -106,7 +106,7 @@ impl KeeperFile {
     ///
     /// The facts come from the roster, the shared table of daemons and their names in use. If any
     /// has changed, this writes and syncs the file, which may wait for the disk or a file server.
-    pub(crate) fn follow_roster(&self, files: &Files) {
+    pub(crate) fn follow_roster(&self, files: &LockDirectory) {
         // A holder may have been told that it keeps its locks for longer than usual, as by `kick
         // --after`. Others then have to wait until that moment.
         let until = files.roster.promised_until().unwrap_or(Moment::BOOT);
@@ -257,7 +257,7 @@ impl KeeperFile {
 /// loss of power would leave no client working. After such a loss the next daemon cannot trust the
 /// local list of names in use, which is not synced, and would otherwise hold back all names. A file
 /// server's list needs no such hint, so there this is false.
-fn is_unused(files: &Files) -> bool {
+fn is_unused(files: &LockDirectory) -> bool {
     files.network().is_none() && !files.roster.has_granted.load(Ordering::SeqCst)
 }
 
@@ -267,7 +267,7 @@ fn is_unused(files: &Files) -> bool {
 ///
 /// It is then tagged for the keeper, the process that keeps this daemon's files locked after a
 /// crash.
-fn create_locked_file(files: &Files, mut record: KeeperRecord) -> io::Result<OwnedFile> {
+fn create_locked_file(files: &LockDirectory, mut record: KeeperRecord) -> io::Result<OwnedFile> {
     let owned = OwnedFile::create(&files.dir, None, KEEPER_PREFIX, files.epoch())?;
     // The caller knows these two only from the last round of the roster's thread.
     record.in_roster = files.roster.shows_own_names();
@@ -304,7 +304,7 @@ mod tests {
     #[test]
     fn a_confirmation_that_failed_is_written_again() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().into());
+        let files = LockDirectory::new(directory.path().into());
         let own = KeeperFile::new(&files, Millis::ZERO);
         own.create(&files).unwrap();
         let name = files.dir.names(&[KEEPER_PREFIX]).unwrap().remove(0);
@@ -323,7 +323,7 @@ mod tests {
     #[test]
     fn a_new_file_says_what_the_old_one_said() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(directory.path().into());
+        let files = LockDirectory::new(directory.path().into());
         let own = KeeperFile::new(&files, Millis::ZERO);
         own.create(&files).unwrap();
         let promised_until = clock::now() + Millis(3_000_000);

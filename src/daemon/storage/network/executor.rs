@@ -23,7 +23,7 @@ use super::{Network, Proof};
 use crate::base::clock;
 use crate::daemon::storage::daemon_dir::{Folder, refresh};
 use crate::daemon::storage::file_id::FileId;
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::daemon::storage::lock_file::{DeletionWatch, LockedSlots, OpenFile, Performed, failed};
 use crate::daemon::storage::ranges::{ALL, ByteRange, DELETION, FENCE, HELD, TURN};
 use crate::limits::UNLINK_MS_MAX;
@@ -59,7 +59,7 @@ const PEEK_RETRY_TIME_MAX: Millis = Millis(2 * UNLINK_MS_MAX);
 
 /// Makes the calls of one operation.
 pub(in crate::daemon::storage) struct NetworkExecutor<'a> {
-    files: &'a Files,
+    files: &'a LockDirectory,
     network: &'a Network,
     name: &'a LockName,
     file: Option<OpenFile>,
@@ -79,7 +79,7 @@ impl<'a> NetworkExecutor<'a> {
     /// operation starts without any confirmation of its own from the file server; its calls record
     /// those, and a deletion relies on them.
     pub(in crate::daemon::storage) fn new(
-        files: &'a Files,
+        files: &'a LockDirectory,
         network: &'a Network,
         name: &'a LockName,
         file: Option<OpenFile>,

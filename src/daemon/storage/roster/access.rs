@@ -5,7 +5,7 @@ use std::io;
 use std::sync::atomic::Ordering;
 
 use super::state::OpenTable;
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 
 /// Returns whether this daemon's entry in the roster, the shared table of daemons, can still be
 /// relied on, or the daemon has found that there is no table to join.
@@ -13,7 +13,7 @@ use crate::daemon::storage::lock_directory::Files;
 /// The entry rests on a lock, which a file server drops if this host's lease expires. The lease's
 /// epoch rises whenever that may have happened, so a join counts only in its own epoch.
 #[inline]
-pub(super) fn is_join_current(files: &Files) -> bool {
+pub(super) fn is_join_current(files: &LockDirectory) -> bool {
     files.roster.opened_in.load(Ordering::SeqCst) == files.epoch() + 1
 }
 
@@ -22,7 +22,10 @@ pub(super) fn is_join_current(files: &Files) -> bool {
 ///
 /// In a directory that cannot have that file, this makes no call and returns the default. It fails
 /// if the file is merely not open at the moment.
-pub(super) fn with_table<T: Default>(files: &Files, calls: impl FnOnce(&OpenTable) -> io::Result<T>) -> io::Result<T> {
+pub(super) fn with_table<T: Default>(
+    files: &LockDirectory,
+    calls: impl FnOnce(&OpenTable) -> io::Result<T>,
+) -> io::Result<T> {
     let guard = files.roster.table();
     if let Some(open) = &*guard {
         return calls(open);
@@ -38,7 +41,7 @@ pub(super) fn with_table<T: Default>(files: &Files, calls: impl FnOnce(&OpenTabl
 /// Returns whether an error from a call on the roster, the shared table of daemons, means that the
 /// file server has dropped the open file. The lock that shows this daemon as alive is then gone
 /// too, so this makes the next grant or periodic check join the roster again.
-pub(super) fn note_if_table_lost(files: &Files, error: &io::Error) -> bool {
+pub(super) fn note_if_table_lost(files: &LockDirectory, error: &io::Error) -> bool {
     let Some(network) = files.network() else {
         return false;
     };

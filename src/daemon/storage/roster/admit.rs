@@ -13,7 +13,7 @@ use super::join::ensure_joined;
 use super::publish::list_name;
 use super::table::Key;
 use crate::base::omit::is_omitted;
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::daemon::storage::lock_file::OpenFile;
 use crate::daemon::storage::ranges::ALL;
 use distrilock_engine::steps::crash::Step;
@@ -26,7 +26,7 @@ use distrilock_protocol::name::LockName;
 ///
 /// After false, the file is unlocked again, and the request takes the slow path.
 #[inline]
-pub(crate) fn admit_at_once(files: &Files, name: &LockName, file: &mut OpenFile) -> bool {
+pub(crate) fn try_fast_admit(files: &LockDirectory, name: &LockName, file: &mut OpenFile) -> bool {
     debug_assert!(file.is_locked(), "I2: a name is granted through a locked file");
     // An error counts as a refusal. The slow path repeats the checks, and reports their error.
     let is_admitted = admit(files, name, Some(file)).unwrap_or(false);
@@ -50,7 +50,7 @@ pub(crate) fn admit_at_once(files: &Files, name: &LockName, file: &mut OpenFile)
 /// error means that the roster could not be read, and the name must not be granted.
 #[inline]
 pub(in crate::daemon::storage) fn admit(
-    files: &Files,
+    files: &LockDirectory,
     name: &LockName,
     mut file: Option<&mut OpenFile>,
 ) -> io::Result<bool> {
@@ -75,7 +75,7 @@ pub(in crate::daemon::storage) fn admit(
 /// model checker can test it; this function makes the calls. `file` is the lock file if the caller
 /// has locked it in order to grant it, and `None` if the caller only asks.
 #[inline]
-fn run_crash_checks(files: &Files, name: &LockName, mut file: Option<&mut OpenFile>) -> io::Result<bool> {
+fn run_crash_checks(files: &LockDirectory, name: &LockName, mut file: Option<&mut OpenFile>) -> io::Result<bool> {
     ensure_joined(files)?;
     let mut step = Step::FIRST;
     // The indexes of the peers that are still to be checked; `None` until the table has been read.
@@ -124,6 +124,6 @@ fn run_crash_checks(files: &Files, name: &LockName, mut file: Option<&mut OpenFi
 /// have a name in use, dead or alive. The table has only a bit for a whole class of names, so this
 /// can return too many. A grant has to test only these daemons for their death.
 #[inline]
-fn peers_that_may_use(files: &Files, name: &LockName) -> io::Result<Vec<usize>> {
+fn peers_that_may_use(files: &LockDirectory, name: &LockName) -> io::Result<Vec<usize>> {
     with_table(files, |open| open.table.other_users(Key::of(name), open.index))
 }

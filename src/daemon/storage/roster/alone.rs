@@ -11,7 +11,7 @@ use super::access::with_table;
 use super::state::{OpenTable, Roster};
 use super::table::Entry;
 use crate::base::clock;
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::limits::{ALONE_MS, ALONE_NETWORK_MS};
 use distrilock_engine::time::{Millis, Moment};
 
@@ -26,7 +26,7 @@ const CLOCK_MARGIN: Millis = Millis(2);
 /// for a short time without reading it again. In return, a daemon that has just joined others
 /// sleeps here until that time is over.
 #[inline]
-pub(super) fn is_alone(files: &Files) -> io::Result<bool> {
+pub(super) fn is_alone(files: &LockDirectory) -> io::Result<bool> {
     let alone_until = Moment(files.roster.alone_until_ms.load(Ordering::SeqCst));
     // An earlier reading of the clock would not do: the daemon may have been frozen since then.
     let now = clock::now();
@@ -46,7 +46,7 @@ pub(super) fn is_alone(files: &Files) -> io::Result<bool> {
 
 /// Reads the records of all daemons from the roster, their shared table. If this daemon is the only
 /// one, it notes until when its grants may assume that without another read.
-pub(super) fn read_entries(files: &Files, open: &OpenTable) -> io::Result<Vec<Entry>> {
+pub(super) fn read_entries(files: &LockDirectory, open: &OpenTable) -> io::Result<Vec<Entry>> {
     let duration = if files.network().is_some() { Millis(ALONE_NETWORK_MS) } else { Millis(ALONE_MS) };
     // The time counts from before the read: a daemon that the read misses joins after this moment,
     // and waits for as long before it grants.
@@ -84,7 +84,7 @@ pub(super) fn defer_grants_until_known(roster: &Roster, entries: &[Entry], own_i
 
 /// Sleeps until all other daemons would notice this one's death. A process that takes holders over
 /// needs that as much as one that grants.
-pub(crate) fn await_peers(files: &Files) {
+pub(crate) fn await_peers(files: &LockDirectory) {
     wait_until_known_to_peers(&files.roster, clock::now());
 }
 

@@ -12,7 +12,7 @@ use crate::base::clock;
 use crate::base::sync::locked;
 use crate::daemon::storage::daemon_dir::{self, DaemonDir};
 use crate::daemon::storage::kick_marker;
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::daemon::storage::network::Network;
 use crate::systemd::ids;
 use distrilock_engine::time::{Millis, Moment};
@@ -24,7 +24,7 @@ use distrilock_protocol::name::LockName;
 ///
 /// The caller has just found that nobody holds the lock by which that daemon shows that it lives.
 /// Nothing happens if the daemon has left in good order, or its death is known already.
-pub(super) fn note_death(files: &Files, table: &Table, index: usize) -> io::Result<()> {
+pub(super) fn note_death(files: &LockDirectory, table: &Table, index: usize) -> io::Result<()> {
     let roster = &files.roster;
     let suspect = table.record(index)?;
     if !suspect.is_active() {
@@ -91,7 +91,7 @@ fn read_name_list(dir: &DaemonDir, id: u64) -> Option<HashSet<Key>> {
 /// record, the heartbeat. If that has stood still for as long as daemons tolerate a silent server,
 /// the daemon was cut off. Its clients then stop within a lease of its last heartbeat, by (B) and
 /// (C) of docs/internals/mechanisms.md.
-fn holders_stopped_by(files: &Files, index: usize, record: Record) -> Moment {
+fn holders_stopped_by(files: &LockDirectory, index: usize, record: Record) -> Moment {
     let now = clock::now();
     let seen = locked(&files.roster.seen).get(&index).copied();
     let timing = files.network().and_then(Network::timing);
@@ -114,7 +114,7 @@ fn holders_stopped_by(files: &Files, index: usize, record: Record) -> Moment {
 ///
 /// An administrator can end that wait with `kick --after 0` at any daemon, which creates a marker
 /// file. So this looks for such markers, and remembers those that it finds.
-pub(in crate::daemon::storage) fn is_delayed(files: &Files, name: &LockName) -> bool {
+pub(in crate::daemon::storage) fn is_delayed(files: &LockDirectory, name: &LockName) -> bool {
     for id in files.roster.ids_delaying(name) {
         let marker = kick_marker::file_name(&name_list::file_name(id), name);
         // A marker that cannot be opened counts as missing, which keeps the delay.
@@ -132,7 +132,7 @@ pub(in crate::daemon::storage) fn is_delayed(files: &Files, name: &LockName) -> 
 /// Returns the names of the `held-ID` files, in which daemons list the lock names that they use,
 /// whose daemons have no record in the roster, the shared table. That happens if somebody has
 /// deleted the table. If there are any, the table may lack a dead daemon, and cannot be relied on.
-pub(in crate::daemon::storage) fn orphaned_name_lists(files: &Files) -> io::Result<Vec<String>> {
+pub(in crate::daemon::storage) fn orphaned_name_lists(files: &LockDirectory) -> io::Result<Vec<String>> {
     let mut lists = files.dir.names(&[daemon_dir::HELD_PREFIX])?;
     let entries = with_table(files, |open| open.table.entries())?;
     for entry in entries {
@@ -148,7 +148,7 @@ pub(in crate::daemon::storage) fn orphaned_name_lists(files: &Files) -> io::Resu
 /// Finds out which names are not granted because of newly dead daemons, to show them to clients. A
 /// daemon lists only hashes of its names, so this compares those with the names of the lock files.
 /// No grant relies on the result.
-pub(super) fn find_withheld_names(files: &Files) {
+pub(super) fn find_withheld_names(files: &LockDirectory) {
     let mut new_ids = Vec::new();
     for dead in locked(&files.roster.dead).iter() {
         if dead.shown.is_none() && dead.until > clock::now() {
@@ -163,7 +163,7 @@ pub(super) fn find_withheld_names(files: &Files) {
 
 /// Returns the names that have lock files, and that are not granted while clients of the dead
 /// daemon with this ID may still work. They are only shown, so whatever cannot be read is left out.
-fn lock_names_delayed_by(files: &Files, id: u64) -> Vec<LockName> {
+fn lock_names_delayed_by(files: &LockDirectory, id: u64) -> Vec<LockName> {
     let Ok(names) = files.lock_names() else {
         return Vec::new();
     };
@@ -185,7 +185,7 @@ pub(super) struct GoneDaemon {
 ///
 /// While the wait lasts, it also picks up the marker files by which an administrator has ended it
 /// for single names.
-pub(super) fn count_down(files: &Files, table: &Table, gone: GoneDaemon) -> io::Result<()> {
+pub(super) fn count_down(files: &LockDirectory, table: &Table, gone: GoneDaemon) -> io::Result<()> {
     if gone.stopped_by > clock::now() {
         let kicked = kick_marker::keys(&files.dir.path, &name_list::file_name(gone.id));
         files.roster.update_dead(gone.id, |dead| dead.kicked.extend(kicked));

@@ -17,7 +17,7 @@ use crate::base::clock;
 use crate::base::kept::{Kept, KeptUntilDropped, keep};
 use crate::base::sync::locked;
 use crate::daemon::storage::daemon_dir::{self, ROSTER, SharedFile, is_no_file, is_one_of};
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::daemon::storage::network::backend::Backend;
 use crate::limits::ROSTER_DAEMONS_MAX;
 use distrilock_engine::time::Millis;
@@ -34,7 +34,7 @@ const HIGH_DESCRIPTORS: [i32; 3] = [16_383, 4095, 1023];
 /// This daemon's clients may keep working for `delay` after its death, and it waits for those of
 /// other daemons for up to `delay_max`. Nothing happens if lock delays are off, or on a file system
 /// whose caches are unknown.
-pub(crate) fn join(files: &Files, delay: Millis, delay_max: Millis) {
+pub(crate) fn join(files: &LockDirectory, delay: Millis, delay_max: Millis) {
     if delay_max == Millis::ZERO {
         return;
     }
@@ -61,7 +61,7 @@ pub(crate) fn join(files: &Files, delay: Millis, delay_max: Millis) {
 ///
 /// Fails if the table cannot be read although other daemons may be in it.
 #[inline]
-pub(super) fn ensure_joined(files: &Files) -> io::Result<()> {
+pub(super) fn ensure_joined(files: &LockDirectory) -> io::Result<()> {
     if is_join_current(files) {
         return Ok(());
     }
@@ -75,7 +75,7 @@ pub(super) fn ensure_joined(files: &Files) -> io::Result<()> {
 /// Every failure is recorded for the health checks. It is returned only if the file could not be
 /// opened for a reason that may pass, since no grant can then be checked against dead daemons.
 #[cold]
-fn rejoin(files: &Files) -> io::Result<()> {
+fn rejoin(files: &LockDirectory) -> io::Result<()> {
     let roster = &files.roster;
     let mut open = roster.table_mut();
     // The epoch is read before the liveness lock is taken, so that a lease which breaks meanwhile
@@ -125,7 +125,7 @@ fn is_unavailable(error: &io::Error) -> bool {
 /// Opens the roster file, the shared table of daemons, and creates it if it is missing. A daemon
 /// that cannot open it for writing opens it for reading, so that it can still wait for the clients
 /// of other daemons that die.
-fn open_table(files: &Files) -> io::Result<OpenTable> {
+fn open_table(files: &LockDirectory) -> io::Result<OpenTable> {
     files.dir.create()?;
     let mut is_writable = true;
     let mut file = match files.dir.open_for_all(ROSTER) {
@@ -165,7 +165,7 @@ fn with_high_descriptor(file: SharedFile) -> SharedFile {
 ///
 /// If the daemon is killed, the others find the record unlocked, and do not grant those names for
 /// that long. `own` has what is to be written, and is updated with what has been.
-fn register(files: &Files, open: &mut OpenTable, own: &mut Registration) -> io::Result<()> {
+fn register(files: &LockDirectory, open: &mut OpenTable, own: &mut Registration) -> io::Result<()> {
     if !open.is_writable {
         return Err(Errno::ACCESS.into());
     }
@@ -239,7 +239,7 @@ fn has_active_record(entries: &[Entry], index: usize) -> bool {
 /// Takes this daemon out of the roster, the shared table of daemons, for good. Others then do not
 /// treat its end as a crash, and grant its names at once. So call it only when no holder is left,
 /// or the next process has them all.
-pub(crate) fn leave(files: &Files) {
+pub(crate) fn leave(files: &LockDirectory) {
     let roster = &files.roster;
     // This comes first, so that no other thread joins again.
     roster.delay_max_ms.store(0, Ordering::SeqCst);

@@ -6,13 +6,13 @@ use super::name_list;
 use crate::base::sync::locked;
 use crate::daemon::storage::keeper_file::keepers_of;
 use crate::daemon::storage::kick_marker;
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use distrilock_protocol::name::LockName;
 
 /// Ends, at all daemons, the wait for a dead daemon's clients under one name, because an
 /// administrator knows that they have stopped. This only queues the name for a background thread
 /// and makes no file call, so a session may call it.
-pub(crate) fn end_crash_delay(files: &Files, name: &LockName) {
+pub(crate) fn end_crash_delay(files: &LockDirectory, name: &LockName) {
     locked(&files.roster.kicked).insert(name.clone());
     files.roster.sweeper.wake();
 }
@@ -23,7 +23,7 @@ pub(crate) fn end_crash_delay(files: &Files, name: &LockName) {
 /// For each name, it creates an empty marker file for every dead daemon that had the name in use,
 /// and for every keeper process that still has it locked for a dead daemon. Other daemons, and
 /// those keepers, look for the markers.
-pub(super) fn write_kicks(files: &Files) {
+pub(super) fn write_kicks(files: &LockDirectory) {
     let kicked = std::mem::take(&mut *locked(&files.roster.kicked));
     for name in kicked {
         files.withheld.exempt(&name);

@@ -18,7 +18,7 @@ use super::table::{self, Entry, Record, Table};
 use crate::base::clock::{self, millis};
 use crate::base::sync::locked;
 use crate::daemon::storage::daemon_dir::{self, DaemonDir, ROSTER};
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::daemon::storage::network::Network;
 use crate::limits::{ROSTER_CHECK_MS, ROSTER_CHECKS_PER_LEASE, SWEEP_MS, SWEEP_NETWORK_MS};
 use distrilock_engine::time::{Millis, Moment};
@@ -33,7 +33,7 @@ const PROMISE_POLL_MS: u64 = 50;
 /// a round also advances the heartbeat and checks the whole table, so that the wait for a dead
 /// daemon's clients starts at its death rather than at the next request. `after_round` follows each
 /// round.
-pub(crate) fn maintain(files: &Files, after_round: impl Fn()) -> ! {
+pub(crate) fn maintain(files: &LockDirectory, after_round: impl Fn()) -> ! {
     let roster = &files.roster;
     roster.sweeper.thread.get_or_init(thread::current);
     let sweep_interval = if files.network().is_some() { Millis(SWEEP_NETWORK_MS) } else { Millis(SWEEP_MS) };
@@ -88,7 +88,7 @@ pub(crate) fn maintain(files: &Files, after_round: impl Fn()) -> ! {
 /// Sleeps for `duration`, or until a holder has been promised more time than `promised_until`,
 /// which the last round has written. On a file server only this thread writes a promise, and until
 /// it has, other daemons would not wait that long if this one died.
-fn sleep_unless_promised(files: &Files, duration: Millis, promised_until: Option<Moment>) {
+fn sleep_unless_promised(files: &LockDirectory, duration: Millis, promised_until: Option<Moment>) {
     if files.network().is_none() {
         thread::sleep(clock::duration(duration));
         return;
@@ -116,7 +116,7 @@ fn advance_heartbeat(own: &mut Registration, counter: &mut u16) {
 /// daemons, so that the wait for their clients starts before anybody asks for their names. On a
 /// file server, each check also advances the heartbeat, from which others measure this host's
 /// silence against the lease, so the interval is a fraction of the lease.
-fn check_interval(files: &Files) -> Millis {
+fn check_interval(files: &LockDirectory) -> Millis {
     match files.network().and_then(Network::timing) {
         Some(timing) => Millis(millis(timing.lease) / ROSTER_CHECKS_PER_LEASE),
         None => Millis(ROSTER_CHECK_MS),
@@ -126,7 +126,7 @@ fn check_interval(files: &Files) -> Millis {
 /// Reads the roster, the shared table of daemons, repairs this daemon's part of it, and deals with
 /// daemons that have died or left. If this daemon is missing from the table, or has no table, it
 /// joins again: otherwise nobody would wait for its clients if it died.
-fn check_roster(files: &Files) -> io::Result<()> {
+fn check_roster(files: &LockDirectory) -> io::Result<()> {
     ensure_joined(files)?;
     let is_registered = with_table(files, |open| {
         let entries = read_entries(files, open)?;
@@ -145,7 +145,7 @@ fn check_roster(files: &Files) -> io::Result<()> {
 ///
 /// Returns false instead if other daemons cannot find its record, as when somebody has deleted the
 /// table. It then has to join again.
-fn refresh_registration(files: &Files, open: &OpenTable, entries: &[Entry]) -> io::Result<bool> {
+fn refresh_registration(files: &LockDirectory, open: &OpenTable, entries: &[Entry]) -> io::Result<bool> {
     // A file server reports a deleted file by itself.
     if files.network().is_none() && is_table_replaced(&files.dir, &open.table)? {
         return Ok(false);
@@ -192,7 +192,7 @@ fn is_table_replaced(dir: &DaemonDir, table: &Table) -> io::Result<bool> {
 /// records those that have died, so that their names are not granted while their clients may still
 /// work. It writes back how much of that time is left, and frees the records of daemons that have
 /// left or whose time is over.
-fn watch_others(files: &Files, open: &OpenTable, entries: &[Entry]) -> io::Result<()> {
+fn watch_others(files: &LockDirectory, open: &OpenTable, entries: &[Entry]) -> io::Result<()> {
     let table = &open.table;
     let mut to_count_down = Vec::new();
     for &Entry { index, record } in entries {
@@ -237,7 +237,7 @@ fn watch_others(files: &Files, open: &OpenTable, entries: &[Entry]) -> io::Resul
 /// Locally, every daemon is tested. On a file server each test is a call. So only new daemons are,
 /// and those whose heartbeat, a counter in the record, has stopped less than the tolerated silence
 /// ago. That is safe because a grant tests the daemons that matter to it in any case.
-fn needs_liveness_test(files: &Files, index: usize, record: Record) -> bool {
+fn needs_liveness_test(files: &LockDirectory, index: usize, record: Record) -> bool {
     let Some(timing) = files.network().and_then(Network::timing) else {
         return true;
     };
@@ -267,7 +267,7 @@ mod tests {
         const HOUR: Millis = Millis(3_600_000);
         let directory = tempfile::tempdir().unwrap();
         let network = Network::new(&Mount::Local, 0o700, None, None);
-        let files = Arc::new(Files::on(DaemonDir::new(directory.path(), &Mount::Local), Some(network)));
+        let files = Arc::new(LockDirectory::on(DaemonDir::new(directory.path(), &Mount::Local), Some(network)));
         let (woke, has_woken) = mpsc::channel();
         let of_sleeper = Arc::clone(&files);
         thread::spawn(move || {

@@ -41,7 +41,7 @@ pub(super) mod state;
 pub(super) mod table;
 
 pub(super) use admit::admit;
-pub(crate) use admit::admit_at_once;
+pub(crate) use admit::try_fast_admit;
 pub(crate) use alone::await_peers;
 pub(super) use dead::{is_delayed, orphaned_name_lists};
 pub(crate) use join::{join, leave, leave_as_keeper};

@@ -10,7 +10,7 @@ use super::promise::Promise;
 use super::table::Key;
 use crate::base::clock::{self, millis};
 use crate::base::sync::locked;
-use crate::daemon::storage::lock_directory::Files;
+use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::daemon::storage::lock_file::OpenFile;
 use crate::daemon::storage::network::Network;
 use distrilock_engine::time::{Millis, Moment};
@@ -21,7 +21,7 @@ use distrilock_protocol::name::LockName;
 /// before the grant, since a daemon that is killed writes nothing more. A name that is still listed
 /// from its last use costs no write.
 #[inline]
-pub(super) fn list_name(files: &Files, name: &LockName, file: &mut OpenFile) -> io::Result<()> {
+pub(super) fn list_name(files: &LockDirectory, name: &LockName, file: &mut OpenFile) -> io::Result<()> {
     if let Some(listing) = &file.listing
         && listing.renew()
     {
@@ -33,7 +33,7 @@ pub(super) fn list_name(files: &Files, name: &LockName, file: &mut OpenFile) -> 
 
 /// Adds the name of a locked file to this daemon's list of names in use, in memory. Other daemons
 /// read that list if this one dies, but see the name only after the next write.
-pub(in crate::daemon::storage) fn list_unwritten(files: &Files, name: &LockName, file: &mut OpenFile) {
+pub(in crate::daemon::storage) fn list_unwritten(files: &LockDirectory, name: &LockName, file: &mut OpenFile) {
     let roster = &files.roster;
     let mut own = locked(&roster.own);
     let position = own.names.add(Key::of(name));
@@ -51,7 +51,7 @@ pub(in crate::daemon::storage) fn list_unwritten(files: &Files, name: &LockName,
 /// Records that a holder may keep working for `delay` after this daemon's death, so that other
 /// daemons wait that long before they grant its names. That time never falls, and is written into
 /// the shared table before the next grant.
-pub(crate) fn raise_delay(files: &Files, delay: Millis) {
+pub(crate) fn raise_delay(files: &LockDirectory, delay: Millis) {
     let previous = Millis(files.roster.delay_ms.fetch_max(delay.0, Ordering::SeqCst));
     if delay > previous {
         files.roster.sweeper.wake();
@@ -62,7 +62,7 @@ pub(crate) fn raise_delay(files: &Files, delay: Millis) {
 /// working after its death, if that has risen since the last write. Call it before a grant: other
 /// daemons wait only as long as the table says.
 #[inline]
-pub(crate) fn write_delay(files: &Files) -> io::Result<()> {
+pub(crate) fn write_delay(files: &LockDirectory) -> io::Result<()> {
     let roster = &files.roster;
     let has_risen = roster.delay_ms.load(Ordering::SeqCst) > roster.written_delay_ms.load(Ordering::SeqCst);
     if has_risen && roster.is_used() {
@@ -75,7 +75,7 @@ pub(crate) fn write_delay(files: &Files) -> io::Result<()> {
 /// is told that it keeps its locks until then, and keep the result for as long as that applies.
 ///
 /// Returns `None` if the roster is not used, or other daemons would wait that long anyway.
-pub(crate) fn promise_until(files: &Files, until: Moment) -> Option<Promise> {
+pub(crate) fn promise_until(files: &LockDirectory, until: Moment) -> Option<Promise> {
     let roster = &files.roster;
     // The duration for which others would wait if this daemon died now.
     let mut covered = Millis(roster.written_delay_ms.load(Ordering::SeqCst));
@@ -106,7 +106,7 @@ pub(crate) fn promise_until(files: &Files, until: Moment) -> Option<Promise> {
 ///
 /// Locks are granted even on a full disk. So this fails only if the file server has dropped the
 /// table, where joining again can help; any other failure is reported as a [`fault`].
-pub(super) fn write_registration(files: &Files, new_key: Option<Key>) -> io::Result<()> {
+pub(super) fn write_registration(files: &LockDirectory, new_key: Option<Key>) -> io::Result<()> {
     let roster = &files.roster;
     with_table(files, |open| {
         let mut own = locked(&roster.own);
@@ -136,6 +136,6 @@ pub(super) fn write_registration(files: &Files, new_key: Option<Key>) -> io::Res
 /// Returns why this daemon cannot keep its entry in the shared table of daemons, if it cannot.
 /// Other daemons might then not wait for its clients if it is killed.
 #[must_use]
-pub(crate) fn fault(files: &Files) -> Option<String> {
+pub(crate) fn fault(files: &LockDirectory) -> Option<String> {
     files.roster.current_fault()
 }

@@ -13,7 +13,7 @@ use super::super::json;
 use super::super::outcome::time_to_stop;
 use super::holder_socket::{Answer, Asker, EarlierHold, Question};
 use super::work::Work;
-use crate::base::rest::Rest;
+use crate::base::duty_cycle::DutyCycle;
 use crate::cli::error::describe_loss;
 use crate::cli::lock::acquire::AcquiredLock;
 use crate::cli::lock::stop_time::{self, MoreTime, StopClock};
@@ -28,7 +28,8 @@ const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The pause between two rounds of SIGKILL. A process that we may not kill may run for hours, and
 /// each round searches /proc.
-const KILL_REST: Rest = Rest { factor: 50, shortest: STOP_CHECK_INTERVAL, longest: Duration::from_secs(5) };
+const KILL_DUTY_CYCLE: DutyCycle =
+    DutyCycle { factor: 50, shortest: STOP_CHECK_INTERVAL, longest: Duration::from_secs(5) };
 
 /// A lock that its script has been told of.
 pub(super) struct Hold<'a> {
@@ -114,7 +115,7 @@ impl<'a> Hold<'a> {
         loop {
             let began = Instant::now();
             self.work.signal(Signal::SIGKILL);
-            let pause = KILL_REST.after(began.elapsed());
+            let pause = KILL_DUTY_CYCLE.after(began.elapsed());
             // A process has ended only when the kernel says so, however often it was killed.
             if self.work.has_ended() {
                 break;

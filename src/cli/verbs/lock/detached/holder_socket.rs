@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::super::outcome::print;
 use super::error::HolderError;
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::options::{AcquireOptions, LockOptions, ServerOptions};
 use crate::cli::process::local_socket;

@@ -5,7 +5,7 @@ use std::{env, fs};
 
 use jiff::tz::TimeZone;
 
-use crate::base::moment;
+use crate::base::date_time;
 
 const LOCALTIME: &str = "/etc/localtime";
 
@@ -54,5 +54,5 @@ fn resolve(name: &str) -> Option<TimeZone> {
     if !bare.starts_with(|first: char| first.is_ascii_alphabetic() || first == '<') {
         return None;
     }
-    moment::zone(bare).or_else(|| TimeZone::posix(&format!("{bare},{DEFAULT_RULE}")).ok())
+    date_time::zone(bare).or_else(|| TimeZone::posix(&format!("{bare},{DEFAULT_RULE}")).ok())
 }

@@ -30,7 +30,7 @@ use tokio::time::{sleep, timeout};
 use super::blocked::BlockedError;
 use super::plan::RunPlan;
 use crate::base::clock::millis;
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::lock::acquire::{AcquiredLock, acquire};
 use crate::cli::lock::holders::{self, SHOWN_WITHIN};

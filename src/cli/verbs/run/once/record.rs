@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::program::may_start;
 use super::schedule::{Schedule, since};
 use crate::base::clock::millis;
-use crate::base::patience::stretched;
+use crate::base::timeout_scale::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::options::Once;
 use crate::cli::status;

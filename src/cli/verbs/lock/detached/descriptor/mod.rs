@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::error::HolderError;
 use super::holder_socket::{Answer, HolderAddress, Question};
-use crate::base::rest::Rest;
+use crate::base::duty_cycle::DutyCycle;
 use crate::cli::error::CommandError;
 use crate::cli::options::names::Names;
 use crate::cli::options::usage_error::UsageError;
@@ -44,7 +44,8 @@ const OTHER_LINE_INTERVAL: Duration = Duration::from_millis(200);
 const FIRST_REPORT_AFTER: Duration = Duration::from_millis(200);
 
 /// The pause between two reports. Their searches get a five-hundredth of the time.
-const REPORT_REST: Rest = Rest { factor: 500, shortest: Duration::from_secs(1), longest: Duration::from_secs(30) };
+const REPORT_DUTY_CYCLE: DutyCycle =
+    DutyCycle { factor: 500, shortest: Duration::from_secs(1), longest: Duration::from_secs(30) };
 
 /// How long a report may keep us from checking the marker.
 const REPORT_TIME_MAX: Duration = Duration::from_secs(1);
@@ -213,7 +214,7 @@ impl DescriptorWork {
     async fn report(&mut self, client: &Client) {
         let began = Instant::now();
         self.sharers.search();
-        self.report_at = Instant::now() + REPORT_REST.after(began.elapsed());
+        self.report_at = Instant::now() + REPORT_DUTY_CYCLE.after(began.elapsed());
         // A daemon of release 0.5 or earlier refuses this, and the hold notices a session's end.
         let _ = timeout(REPORT_TIME_MAX, client.show_background(self.sharers.shown())).await;
     }

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 use super::super::hold_end::{GivenProcess, HoldEnd};
 use super::error::HolderError;
 use super::holder_socket::{Answer, HolderAddress, Question};
-use crate::base::rest::Rest;
+use crate::base::duty_cycle::DutyCycle;
 use crate::cli::error::CommandError;
 use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::{LockOptions, ServerOptions};
@@ -33,7 +33,8 @@ use script::{NoScriptError, Script, TAKING, UNLOCKING, is_wrapper, pipes_between
 
 /// The pause between two searches for the script's processes. What a script has left behind may run
 /// for hours, so searches get only a fiftieth of the time.
-const SEARCH_REST: Rest = Rest { factor: 50, shortest: Duration::from_millis(50), longest: Duration::from_secs(5) };
+const SEARCH_DUTY_CYCLE: DutyCycle =
+    DutyCycle { factor: 50, shortest: Duration::from_millis(50), longest: Duration::from_secs(5) };
 
 /// A script that asks for a lock, or holds it.
 pub(super) struct ScriptWork {
@@ -109,7 +110,7 @@ impl ScriptWork {
             if self.has_ended() {
                 return;
             }
-            sleep(SEARCH_REST.after(began.elapsed())).await;
+            sleep(SEARCH_DUTY_CYCLE.after(began.elapsed())).await;
         }
     }
 

@@ -39,7 +39,7 @@ impl LockRequest {
 }
 
 /// A try or a waiter, and who has sent it.
-struct Applicant<'a> {
+struct Requester<'a> {
     request: LockRequest,
     /// What it wants of a pool; none if a list was cut short before that.
     kinds: Vec<Selector>,
@@ -47,7 +47,7 @@ struct Applicant<'a> {
     waits: bool,
 }
 
-impl<'a> Applicant<'a> {
+impl<'a> Requester<'a> {
     fn new(request: LockRequest, identity: Option<&'a str>) -> Self {
         let kinds = (request.mode == Mode::POOL).then(|| Selector::parse(request.take, &request.labels).ok());
         Self { request, kinds: kinds.flatten().unwrap_or_default(), identity, waits: false }
@@ -89,9 +89,9 @@ impl LockView {
     }
 
     /// The waiters, and a try of whoever has asked.
-    fn applicants(&self, request: LockRequest) -> (Vec<Applicant<'_>>, Applicant<'_>) {
-        let waiters = self.waiters.iter().map(Applicant::of_waiter).collect();
-        (waiters, Applicant::new(request, self.settings.allowed_as.as_deref()))
+    fn applicants(&self, request: LockRequest) -> (Vec<Requester<'_>>, Requester<'_>) {
+        let waiters = self.waiters.iter().map(Requester::of_waiter).collect();
+        (waiters, Requester::new(request, self.settings.allowed_as.as_deref()))
     }
 
     /// The request that listings explain: for one slot or member of a pool, or for the whole lock.
@@ -148,8 +148,8 @@ impl<'a> Queue<'a> {
         lock: &'a LockView,
         own: Option<&'a NameSettings>,
         index: Option<&LabelIndex>,
-        waiters: &'a [Applicant<'a>],
-        attempt: &'a Applicant<'a>,
+        waiters: &'a [Requester<'a>],
+        attempt: &'a Requester<'a>,
     ) -> Self {
         let of_pool = || waiters.iter().chain([attempt]).filter(|it| !it.kinds.is_empty());
         let members =
@@ -164,7 +164,7 @@ impl<'a> Queue<'a> {
     }
 
     /// Adds a waiter. One that a pause stops, or that its pool cannot serve, is in nobody's way.
-    fn push(&mut self, waiter: &Applicant<'_>, demand: &Demand<'_>) {
+    fn push(&mut self, waiter: &Requester<'_>, demand: &Demand<'_>) {
         let (request, is_paused) = (&waiter.request, self.lock.pause_for(waiter.identity).is_some());
         if is_paused || self.misfit(request, demand).is_some() || self.needs_paused(waiter, demand) {
             return;
@@ -179,7 +179,7 @@ impl<'a> Queue<'a> {
     }
 
     /// Queues the waiters that a try does not pass, and returns what is in its way.
-    fn obstacle_of_try(&mut self, waiters: &'a [Applicant<'a>], attempt: &'a Applicant<'a>) -> Option<Obstacle> {
+    fn obstacle_of_try(&mut self, waiters: &'a [Requester<'a>], attempt: &'a Requester<'a>) -> Option<Obstacle> {
         let lock = self.lock;
         for (waiter, listed) in waiters.iter().zip(&lock.waiters) {
             // Only in a pool does a try queue behind the waiters of other daemons.
@@ -193,7 +193,7 @@ impl<'a> Queue<'a> {
     }
 
     /// The first cause that applies, in the order in which the daemon checks them.
-    fn obstacle_of_lock(&self, applicant: &Applicant<'_>, demand: &Demand<'_>) -> Option<Obstacle> {
+    fn obstacle_of_lock(&self, applicant: &Requester<'_>, demand: &Demand<'_>) -> Option<Obstacle> {
         let request = &applicant.request;
         if let Some(pause) = self.lock.pause_for(applicant.identity) {
             return Some(Obstacle::new(CauseWord::Paused, pause.to_string()));
@@ -224,7 +224,7 @@ impl<'a> Queue<'a> {
     }
 
     /// Whether the request could not be granted even if all holders released their members.
-    fn needs_paused(&self, applicant: &Applicant<'_>, demand: &Demand<'_>) -> bool {
+    fn needs_paused(&self, applicant: &Requester<'_>, demand: &Demand<'_>) -> bool {
         self.members.count() > 0 && demand.shortage(&self.members.in_service(applicant.identity), 0).is_some()
     }
 
@@ -243,7 +243,7 @@ impl<'a> Queue<'a> {
         (found < needed).then(|| format!("the pool has {found}{with}, and the request needs {needed}"))
     }
 
-    fn mismatch(&self, Applicant { request, waits, .. }: &Applicant<'_>, demand: &Demand<'_>) -> Option<String> {
+    fn mismatch(&self, Requester { request, waits, .. }: &Requester<'_>, demand: &Demand<'_>) -> Option<String> {
         let misfit = self.misfit(request, demand);
         if *waits && request.mode == Mode::POOL {
             return misfit.map(|why| why + "; it is refused unless that changes soon");
@@ -282,7 +282,7 @@ impl<'a> Queue<'a> {
     }
 
     /// Why a request that could join the holders does not: too little is free, or others go first.
-    fn lack_of_room(&self, applicant: &Applicant<'_>, demand: &Demand<'_>) -> Option<Obstacle> {
+    fn lack_of_room(&self, applicant: &Requester<'_>, demand: &Demand<'_>) -> Option<Obstacle> {
         let request = &applicant.request;
         let why = match (request.mode, self.size) {
             (Mode::POOL, Some(size)) => return self.lack_of_slots(request.take, size, self.pool_in_use()),
@@ -317,7 +317,7 @@ impl<'a> Queue<'a> {
     }
 
     /// Says which kinds are lacking among the `available` members, and which of them are paused.
-    fn lack_among(&self, available: &MemberSet, applicant: &Applicant<'_>, demand: &Demand<'_>) -> Option<String> {
+    fn lack_among(&self, available: &MemberSet, applicant: &Requester<'_>, demand: &Demand<'_>) -> Option<String> {
         let short = demand.shortage(available, 0)?;
         let lack = match (short.matching.and(available).without(&self.in_use).count(), &short.which) {
             (0, None) => "no member is free".to_owned(),
@@ -334,7 +334,7 @@ impl<'a> Queue<'a> {
         if self.lock.unnamed_in_use() > 0 { "at most " } else { "" }
     }
 
-    fn lack_of_members(&self, applicant: &Applicant<'_>, demand: &Demand<'_>) -> Option<Obstacle> {
+    fn lack_of_members(&self, applicant: &Requester<'_>, demand: &Demand<'_>) -> Option<Obstacle> {
         let free = self.members.in_service(applicant.identity).without(&self.in_use);
         if let Some(why) = self.lack_among(&free, applicant, demand) {
             return Some(Obstacle::new(CauseWord::Full, why));

@@ -1,10 +1,10 @@
-//! [`Rest`]: the pause that keeps repeated background work to a small share of a processor.
+//! [`DutyCycle`]: the pause that keeps repeated background work to a small share of a processor.
 
 use std::time::Duration;
 
 /// How long a task rests after each round of its work.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Rest {
+pub(crate) struct DutyCycle {
     /// The rest is this many times as long as the round.
     pub(crate) factor: u32,
     pub(crate) shortest: Duration,
@@ -13,7 +13,7 @@ pub(crate) struct Rest {
     pub(crate) longest: Duration,
 }
 
-impl Rest {
+impl DutyCycle {
     /// The rest after a round that took this long.
     #[must_use]
     pub(crate) fn after(self, took: Duration) -> Duration {
@@ -27,7 +27,7 @@ mod tests {
 
     #[test]
     fn a_rest_grows_with_the_round_within_its_limits() {
-        let rest = Rest { factor: 20, shortest: Duration::from_secs(2), longest: Duration::from_secs(30) };
+        let rest = DutyCycle { factor: 20, shortest: Duration::from_secs(2), longest: Duration::from_secs(30) };
         let rounds = [Duration::ZERO, Duration::from_millis(500), Duration::from_secs(2), Duration::MAX];
         assert_eq!(rounds.map(|took| rest.after(took).as_secs()), [2, 10, 30, 30]);
     }
