@@ -65,7 +65,7 @@ impl Session {
         if !self.unread && self.needs_deadlock_check {
             self.needs_deadlock_check = false;
             if self.requests.waits() > 0 {
-                self.shared.deadlocks.look();
+                self.shared.deadlocks.request_search();
             }
         }
     }

@@ -1,11 +1,11 @@
 //! The deadlock detector: a thread that looks for sessions which keep each other waiting for good,
 //! and refuses a request of each such cycle (docs/internals/decisions/0020).
 //!
-//! No request waits for it. A session that may have closed a cycle only says so
-//! ([`Deadlocks::look`]). The detector then lets others join in, reads all queues, a few hundred
-//! entries at a time, and runs the search of [`distrilock_engine::deadlock`]. A deadlock does not
-//! change: what looks like one is read a second time, and a session that has changed meanwhile is
-//! not stuck. Afterwards the detector rests for a multiple of the time that it took.
+//! No request waits for it. A session that may have closed a cycle only calls
+//! [`Deadlocks::request_search`]. The detector waits briefly for further such calls, reads all
+//! queues, a few hundred entries at a time, and runs the search of [`distrilock_engine::deadlock`].
+//! A deadlock does not change. So the queues are read a second time, and a session that has changed
+//! meanwhile is not stuck. Afterwards the detector sleeps for a multiple of the time that it took.
 //!
 //! While a session may be part of a cycle, the detector repeats the search, looks at what other
 //! daemons show, and decides what has lasted (`lasting`; docs/internals/decisions/0035).
@@ -56,7 +56,7 @@ pub(crate) struct Deadlocks {
     /// A session may have closed a cycle since the detector last began to read.
     wanted: AtomicBool,
     /// The detector has taken note of that, and has not refused everything that it finds yet.
-    looks: AtomicBool,
+    searching: AtomicBool,
     /// The daemon ends.
     ended: AtomicBool,
     detector: OnceLock<Thread>,
@@ -66,7 +66,7 @@ impl Deadlocks {
     /// Of these locks. `access` says what a session may learn of the others.
     pub(crate) fn new(locks: Arc<Locks>, access: Arc<Access>) -> Self {
         let (wanted, ended) = (AtomicBool::new(false), AtomicBool::new(false));
-        Self { locks, access, wanted, looks: AtomicBool::new(false), ended, detector: OnceLock::new() }
+        Self { locks, access, wanted, searching: AtomicBool::new(false), ended, detector: OnceLock::new() }
     }
 
     /// Starts the detector, before there are sessions. `boards` returns what other daemons show,
@@ -89,15 +89,15 @@ impl Deadlocks {
     ///
     /// The detector reads the flag before it locks the shards, and a session has locked its shard
     /// before it looks at the flag. So a session that finds the flag set is seen by the detector.
-    pub(crate) fn look(&self) {
+    pub(crate) fn request_search(&self) {
         if !self.wanted.load(Ordering::Relaxed) && !self.wanted.swap(true, Ordering::SeqCst) {
             self.wake();
         }
     }
 
     /// Whether a request that waits now may be about to be refused.
-    pub(crate) fn is_looking(&self) -> bool {
-        self.wanted.load(Ordering::SeqCst) || self.looks.load(Ordering::SeqCst)
+    pub(crate) fn is_searching(&self) -> bool {
+        self.wanted.load(Ordering::SeqCst) || self.searching.load(Ordering::SeqCst)
     }
 
     /// No request is refused any more: the daemon ends.
@@ -120,13 +120,13 @@ impl Deadlocks {
         while !self.ended.load(Ordering::SeqCst) {
             if self.wanted.load(Ordering::SeqCst) {
                 thread::sleep(Duration::from_millis(DEADLOCK_BATCH_MS));
-                self.looks.store(true, Ordering::SeqCst);
+                self.searching.store(true, Ordering::SeqCst);
                 self.wanted.store(false, Ordering::SeqCst);
                 let begun = Instant::now();
                 if self.refuse() {
-                    self.look();
+                    self.request_search();
                 }
-                self.looks.store(false, Ordering::SeqCst);
+                self.searching.store(false, Ordering::SeqCst);
                 (due, asked_ms) = (due.into_iter().chain([begun + round]).min(), now_ms());
                 thread::sleep(DUTY_CYCLE.after(begun.elapsed()));
             } else {
@@ -140,7 +140,7 @@ impl Deadlocks {
                 let is_entangled = !self.ended.load(Ordering::SeqCst) && self.judge(&mut lasting, boards, page());
                 // A session that holds nothing asks for no search, but may overtake one that does.
                 if is_entangled && self.refuse() {
-                    self.look();
+                    self.request_search();
                 }
                 let is_eager = lasting.suspects() || now_ms() < asked_ms + DEADLOCK_EAGER_MS;
                 let pause = if is_eager { round } else { Duration::from_millis(DEADLOCK_CALM_ROUND_MS) };

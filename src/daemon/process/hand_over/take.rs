@@ -213,7 +213,7 @@ pub(in crate::daemon::process) fn take_over(
     // Requests are handled only once the engine knows who holds what.
     resumed.serve(threads);
     // The previous process may not have had time to search for deadlocks.
-    shared.deadlocks.look();
+    shared.deadlocks.request_search();
     // In a new epoch, the lease may have expired between the two processes. Each held lock is then
     // probed at once, and not when its turn comes.
     if shared.locks.storage.lease().map(Lease::epoch) != epoch {

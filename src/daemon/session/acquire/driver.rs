@@ -94,7 +94,7 @@ impl Session {
         self.requests.add(Pending::of_acquire(to, acquire));
         self.drive(number, Input::Start, out);
         if is_checked {
-            let may_deadlock = self.shared.deadlocks.is_looking();
+            let may_deadlock = self.shared.deadlocks.is_searching();
             // An immediate refusal is the last notice in the mailbox.
             self.read_notices(&mut TimeSlice::endless(), out);
             self.drive(number, Input::Queued { may_deadlock }, out);
@@ -205,7 +205,7 @@ impl Session {
                 let shared = Arc::clone(&self.shared);
                 let replaces = check.is_due_to_replace;
                 let is_undecided = move || {
-                    replaces && (shared.locks.shards.is_in_flight(&asked.name) || shared.deadlocks.is_looking())
+                    replaces && (shared.locks.shards.is_in_flight(&asked.name) || shared.deadlocks.is_searching())
                 };
                 self.shared.newest.check_arrival(asker, check.candidate.clone(), is_undecided);
             }
