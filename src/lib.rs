@@ -18,6 +18,7 @@
 //!   process leaves to the next.
 //! - `explain` is the view of a lock, and says why a request would not be granted.
 //! - `due` decides whether a run of a scheduled job is due.
+//! - `pool_rules` has the rules about the hosts and members of pools that both programs apply.
 //! - `settings` is the daemon's command line, `limits` has the limits, and `base` what all may use.
 //!
 //! Some things are deliberately absent. There are no lock leases, since a lock lasts as long as its
@@ -41,6 +42,7 @@ mod doctor;
 mod due;
 mod explain;
 mod limits;
+mod pool_rules;
 mod settings;
 mod systemd;
 mod tls;

@@ -1,25 +1,27 @@
-//! What every module may use: clocks, mutexes, texts, and the numbers that people write. None of it
-//! knows a lock.
+//! Small tools that every module may use. None of them knows a feature of distrilock.
+//!
+//! | group | modules |
+//! |---|---|
+//! | reading the time | [`clock`], [`wall_clock`], [`time_namespace`] |
+//! | threads, mutexes and blocking work | [`spawn`], [`sync`], [`worker`], [`cached`] |
+//! | sharing CPU time and memory fairly | [`budget`], [`duty_cycle`], [`time_slice`] |
+//! | parsing what people write | [`human_values`], [`date_time`], [`origin`], [`near_miss`] |
+//! | matching and checking text | [`wildcard`], [`name_pattern`], [`checksum`] |
+//! | this host, and its resources | [`host`], [`shortage`] |
+//! | switches for tests | [`omit`], [`timeout_scale`] |
 
 pub(crate) mod budget;
 pub(crate) mod cached;
 pub(crate) mod checksum;
 pub(crate) mod clock;
 pub(crate) mod date_time;
-pub(crate) mod direct;
 pub(crate) mod duty_cycle;
 pub(crate) mod host;
-pub(crate) mod host_list;
 pub(crate) mod human_values;
-pub(crate) mod kept;
-pub(crate) mod label_index;
-pub(crate) mod moved_member;
 pub(crate) mod name_pattern;
 pub(crate) mod near_miss;
 pub(crate) mod omit;
 pub(crate) mod origin;
-pub(crate) mod pem;
-pub(crate) mod session_label;
 pub(crate) mod shortage;
 pub(crate) mod spawn;
 pub(crate) mod sync;

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::label_index::LabelIndex;
+use crate::pool_rules::label_index::LabelIndex;
 use distrilock_protocol::selector::Selector;
 use distrilock_protocol::v1::{NameSettings, Pause, PoolMember};
 

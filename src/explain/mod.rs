@@ -10,6 +10,7 @@
 mod job;
 mod members;
 mod obstacle;
+pub(crate) mod session_label;
 #[cfg(test)]
 mod tests;
 mod view;

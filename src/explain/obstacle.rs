@@ -3,7 +3,7 @@
 
 use super::members::{Demand, MemberSet, Members};
 use super::view::{Claimant, LockView};
-use crate::base::label_index::LabelIndex;
+use crate::pool_rules::label_index::LabelIndex;
 use distrilock_protocol::limits::LIST_SESSIONS_MAX;
 use distrilock_protocol::pool::{Labels, labels_text};
 use distrilock_protocol::selector::Selector;

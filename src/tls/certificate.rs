@@ -7,7 +7,7 @@ use der::asn1::{GeneralizedTime, UtcTime};
 use der::{DateTime, Decode};
 use rustls::pki_types::CertificateDer;
 
-use crate::base::pem::{Element, Elements, SEQUENCE};
+use super::pem::{Element, Elements, SEQUENCE};
 
 /// Returns the `tbsCertificate` or `tbsCertList`, which has the fields (RFC 5280, 4.1 and 5.1).
 pub(super) fn signed_part(der: &[u8]) -> Option<Element<'_>> {

@@ -17,8 +17,8 @@ use super::error::TlsError;
 use super::file::contents;
 use super::name::is_self_issued;
 use super::paths::TlsPaths;
+use super::pem::{is_of_authority, unsupported_key};
 use super::revocation::{CrlInfo, authority_of};
-use crate::base::pem::{is_of_authority, unsupported_key};
 use crate::settings::ClientCertificates;
 
 /// How often each client is checked, with other lists each time: once is usual, and twice while an

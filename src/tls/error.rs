@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use super::certificate::Validity;
-use crate::base::pem::PemError;
+use super::pem::PemError;
 
 /// Why TLS connections cannot be served. Each message says what to do.
 #[derive(Debug, thiserror::Error)]

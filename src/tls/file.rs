@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use super::error::TlsError;
-use crate::base::pem::Contents;
+use super::pem::Contents;
 
 /// A longer file is refused. Bundles of all public authorities have some 200 KiB, and revocation
 /// lists of large authorities some MiB.

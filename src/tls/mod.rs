@@ -13,6 +13,7 @@ mod expiry;
 mod file;
 mod name;
 mod paths;
+pub(crate) mod pem;
 mod revocation;
 mod seen_clients;
 
@@ -30,8 +31,8 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{CipherSuite, RootCertStore, ServerConfig};
 
 use crate::base::host::host_name;
+use crate::base::spawn;
 use crate::base::sync::locked;
-use crate::base::{pem, spawn};
 use crate::daemon::storage::daemon_dir::DaemonDir;
 use crate::settings::{ClientCertificates, Settings};
 use crate::systemd::ids;

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use rustls::pki_types::CertificateDer;
 
 use super::certificate::signed_part;
-use crate::base::pem::{Element, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, VERSION};
+use super::pem::{Element, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, VERSION};
 
 /// The longest name that counts: as long as a DNS name can be.
 const NAME_BYTES_MAX: usize = 255;
@@ -156,7 +156,7 @@ mod tests {
     use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
 
     use super::*;
-    use crate::base::pem::Elements;
+    use crate::tls::pem::Elements;
 
     fn certificate(names: Vec<SanType>, common_name: &str) -> CertificateDer<'static> {
         let mut params = CertificateParams::default();

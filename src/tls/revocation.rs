@@ -8,7 +8,7 @@ use webpki::BorrowedCertRevocationList;
 
 use super::certificate::{signed_part, time_in};
 use super::name::{common_name, subject_of};
-use crate::base::pem::Element;
+use super::pem::Element;
 
 const INTEGER: u8 = 0x02;
 

@@ -6,7 +6,7 @@ use crate::sources::{Source, mentions, none, sources, text};
 /// The modules of `src` and `src/daemon` from the bottom. One may use those below, and on the
 /// lowest rung also its neighbours.
 const RUNGS: [&[&str]; 18] = [
-    &["base", "due", "explain", "limits", "settings"],
+    &["base", "due", "explain", "limits", "pool_rules", "settings"],
     &["stop_time", "systemd"],
     &["storage"],
     &[FORMATS, "server_clock"],
@@ -34,7 +34,7 @@ const SETTINGS_TABLE: &str = "the table of settings";
 
 /// The parts of features that stand lower than their folder, each with the module that it counts
 /// as.
-const LOWER_PARTS: [(&str, &str); 13] = [
+const LOWER_PARTS: [(&str, &str); 12] = [
     ("src/daemon/boards/board_file", FORMATS),
     ("src/daemon/history/recorder", "telemetry"),
     ("src/daemon/history/segment_file", FORMATS),
@@ -46,7 +46,6 @@ const LOWER_PARTS: [(&str, &str); 13] = [
     ("src/daemon/queue/wake/peer_sockets", FORMATS),
     ("src/daemon/scheduled/record_kinds", FORMATS),
     ("src/daemon/scheduled/records", "storage"),
-    ("src/daemon/scheduled/runs_read", "views"),
     ("src/daemon/sequence/records", FORMATS),
 ];
 

@@ -8,7 +8,7 @@ use std::str::FromStr;
 use super::usage_error::UsageError;
 use super::values::ValueError;
 use crate::base::host::own_names;
-use crate::base::host_list::{Host, Verdict};
+use crate::pool_rules::host_list::{Host, Verdict};
 use distrilock_client::host_names::normalized;
 
 /// Names of hosts, with `*` and `?` as wildcards; in small letters, and at least one.

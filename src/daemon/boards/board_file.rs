@@ -16,12 +16,12 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::base::kept::Kept;
 use crate::base::shortage::is_shortage;
 use crate::daemon::storage::daemon_dir::framed_text::{content_of, head_bytes, text};
 use crate::daemon::storage::daemon_dir::{
     BOARD_PREFIX, DaemonDir, OwnedFile, SharedFile, is_no_file, reread, timestamp_ms,
 };
+use crate::daemon::storage::keeper_tag::Kept;
 use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::daemon::storage::ranges::ALL;
 use crate::limits::{BOARD_BYTES_MAX, BOARDS_BYTES_MAX, BOARDS_KEPT_MAX, BOARDS_KEPT_MS, BOARDS_MAX};

@@ -8,10 +8,10 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use rustix::fs::fstatvfs;
 use rustix::io::Errno;
 
-use crate::base::kept::Kept;
 use crate::daemon::storage::daemon_dir::{
     DaemonDir, Folder, HISTORY, OwnedFile, SharedFile, modified_ms, timestamp_ms,
 };
+use crate::daemon::storage::keeper_tag::Kept;
 use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::daemon::storage::ranges::ALL;
 use crate::limits::FOLDER_ENTRIES_MAX;

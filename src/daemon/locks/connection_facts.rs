@@ -5,10 +5,10 @@
 use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
+use super::direct::is_direct;
 use crate::base::clock;
-use crate::base::direct::is_direct;
-use crate::base::kept::{Kept, keep};
 use crate::daemon::stop_time::ClientTiming;
+use crate::daemon::storage::keeper_tag::{Kept, keep};
 use distrilock_engine::time::{Millis, Moment};
 use distrilock_protocol::Dialect;
 use distrilock_protocol::v1::Timing;

@@ -18,6 +18,7 @@
 //! elsewhere, and cannot: it reads [`Shards`], or submits inputs, which the engine judges.
 
 pub(crate) mod connection_facts;
+mod direct;
 mod draining;
 mod effects;
 mod evict;

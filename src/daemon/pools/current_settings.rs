@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use super::settings_table::SettingsTable;
 use crate::base::clock::now_ms;
-use crate::base::host_list::Host;
 use crate::base::sync::locked;
 use crate::limits::SETTINGS_STALE_MS;
+use crate::pool_rules::host_list::Host;
 use distrilock_engine::Admission;
 use distrilock_protocol::name::LockName;
 

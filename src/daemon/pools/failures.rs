@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::names::{Names, sort_pauses};
 use super::settings_table::SettingsTable;
-use crate::base::moved_member::DAEMON;
+use crate::pool_rules::moved_member::DAEMON;
 use distrilock_protocol::pool::Share;
 use distrilock_protocol::selector::Selector;
 use distrilock_protocol::v1::{NameSettings, Pause};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::base::label_index::LabelIndex;
+use crate::pool_rules::label_index::LabelIndex;
 use distrilock_engine::pool::{GrantOrder, Members, Service};
 use distrilock_protocol::pool::{Member, natural_order};
 use distrilock_protocol::v1::{NameSettings, PoolMember};

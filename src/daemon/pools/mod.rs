@@ -55,7 +55,6 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use crate::base::clock::{self, now_ms};
-use crate::base::moved_member::DAEMON;
 use crate::base::spawn;
 use crate::base::sync::locked;
 use crate::base::worker::{SubmitError, Worker};
@@ -63,6 +62,7 @@ use crate::daemon::locks::Locks;
 use crate::limits::{
     CONFIGURE_PARTS_MAX, CONFIGURES_MAX, JOB_OUTCOMES_MAX, SETTINGS_POLL_MS, STAGED_KEPT_MS, STAGED_MAX,
 };
+use crate::pool_rules::moved_member::DAEMON;
 pub(crate) use author::{Author, Permitted, reservable_member};
 use departures::{DepartureCheck, Finding};
 use distrilock_engine::SessionId;

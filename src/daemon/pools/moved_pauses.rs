@@ -8,9 +8,9 @@ use super::edit::EndedByAuthor;
 use super::ended::EndedPauses;
 use super::moves::{Gains, gains, is_listed};
 use super::names::{Names, insert_pause};
-use crate::base::moved_member::{is_move, is_one_device};
 use crate::base::omit::is_omitted;
 use crate::limits::SETTINGS_LOGGED_MAX;
+use crate::pool_rules::moved_member::{is_move, is_one_device};
 use distrilock_protocol::v1::{NameSettings, Pause};
 
 /// The paused members whose whole pool has been removed, each after the name of that pool.

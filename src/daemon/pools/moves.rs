@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::departures::{Departure, Finding};
 use super::edit::EndedByAuthor;
 use super::names::{Names, sort_pauses};
-use crate::base::moved_member::{self, is_move, is_one_device};
 use crate::base::omit::is_omitted;
+use crate::pool_rules::moved_member::{self, is_move, is_one_device};
 use distrilock_protocol::v1::{NameSettings, Pause};
 
 /// A member of a pool that waits for its job in another one.

@@ -26,13 +26,13 @@ use super::settings_table::SettingsTable;
 use super::stored::{Notes, is_of_earlier_release};
 use super::{edit, write};
 use crate::base::clock::{self, now_ms};
-use crate::base::moved_member::DAEMON;
 use crate::base::sync::locked;
 use crate::base::wall_clock::unix_ms;
 use crate::daemon::locks::Locks;
 use crate::daemon::membership;
 use crate::daemon::membership::unlisted_daemons::RevisionLock;
 use crate::limits::{SETTINGS_FAULT_AFTER_MS, SETTINGS_NETWORK_POLL_MS, SETTINGS_POLL_MS, SETTINGS_RETRY_MS};
+use crate::pool_rules::moved_member::DAEMON;
 use crate::systemd::ids;
 
 /// What is known of the files.

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use super::member_lists::{ListsByPool, MemberLists};
-use crate::base::label_index::LabelIndex;
 use crate::base::name_pattern;
+use crate::pool_rules::label_index::LabelIndex;
 use distrilock_engine::pool::Members;
 use distrilock_engine::{Admission, Pass};
 use distrilock_protocol::name::LockName;

@@ -22,12 +22,12 @@ use nix::sys::socket::{Shutdown, UnixAddr, getsockname, getsockopt, shutdown, so
 use nix::unistd::alarm;
 
 use crate::base::clock::{self, until_next_second};
-use crate::base::kept::Kept;
 use crate::base::omit::is_omitted;
 use crate::base::spawn;
 use crate::daemon::locks::Locks;
 use crate::daemon::shared::Shared;
 use crate::daemon::storage::keeper_file::Crashed;
+use crate::daemon::storage::keeper_tag::Kept;
 use crate::daemon::storage::kept_file::{InRoster, KeptFile, KeptLock};
 use crate::daemon::storage::{daemon_dir, leave_as_keeper, roster};
 use crate::daemon::telemetry::problem::{Problem, RecordedProblems};

@@ -29,8 +29,8 @@ use rustix::io::Errno;
 
 use super::daemon_dir::DaemonDir;
 use super::mount::Mount;
-use crate::base::kept::{Kept, keep};
 use crate::base::spawn;
+use crate::daemon::storage::keeper_tag::{Kept, keep};
 
 /// The sticky bit, S_ISVTX in inode(7).
 pub(super) const STICKY: u32 = 0o1000;

@@ -13,7 +13,7 @@ use super::lock_directory::LockDirectory;
 use super::lock_file::{LockedSlots, OpenFile};
 use super::network::backend::Backend;
 use super::roster;
-use crate::base::kept::KeptUntilDropped;
+use crate::daemon::storage::keeper_tag::KeptUntilDropped;
 use distrilock_engine::Mode;
 use distrilock_engine::time::Moment;
 use distrilock_protocol::name::LockName;

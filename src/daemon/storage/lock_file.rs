@@ -15,7 +15,7 @@ use super::file_id::FileId;
 use super::ofd_lock;
 use super::ranges::{ALL, ByteRange, lowered, raised};
 use super::roster::listing::Listing;
-use crate::base::kept::{Kept, KeptUntilDropped, keep};
+use crate::daemon::storage::keeper_tag::{Kept, KeptUntilDropped, keep};
 use crate::limits::LOOK_AFTER_MS;
 use distrilock_engine::fault::{Fault, Operation};
 use distrilock_engine::fence::Block;

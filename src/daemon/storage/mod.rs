@@ -20,6 +20,7 @@
 //! | delaying the names of a daemon that has died | `roster`, [`keeper_file`], [`kept_file`], `withheld`, `kick_marker` |
 //! | letting the members of pools take turns across daemons | `last_used` |
 //! | passing locked files to the daemon's next process | `hand_over` |
+//! | telling the keeper which descriptors to hold if the daemon dies | [`keeper_tag`] |
 //! | deleting unused lock files, and protecting used ones from systemd-tmpfiles | `collect`, `cleaners` |
 //! | answering questions of the pools, the health checks and the doctor | `lock_query`, `members_in_use`, `probes`, [`trial_lock`] |
 //!
@@ -37,6 +38,7 @@ mod fence;
 mod file_id;
 mod hand_over;
 pub(crate) mod keeper_file;
+pub(crate) mod keeper_tag;
 pub(crate) mod kept_file;
 mod kick_marker;
 mod last_used;

@@ -58,6 +58,8 @@ mod due;
 mod explain;
 #[path = "../../../src/limits.rs"]
 mod limits;
+#[path = "../../../src/pool_rules/mod.rs"]
+mod pool_rules;
 #[path = "../../../src/settings.rs"]
 mod settings;
 

@@ -18,8 +18,8 @@ use rustls::server::ParsedCertificate;
 use super::error::CertError;
 use super::files::{Readers, create_public_directory, read, typed, update_public, update_secret, write, write_public};
 use crate::base::host::host_name;
-use crate::base::pem::{self, Contents};
 use crate::cli::text::output::{escaped, message};
+use crate::tls::pem::{self, Contents};
 use crate::tls::{self, Validity};
 use distrilock_client::shell;
 

@@ -4,9 +4,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::access::AccessError;
-use crate::base::pem::PemError;
 use crate::cli::error::VerbError;
 use crate::cli::status;
+use crate::tls::pem::PemError;
 
 /// The way out where `--daemon` does not fit.
 const BY_HAND: &str = "leave out --daemon, and write the client's files yourself (docs/reference/client-toml.md)";

@@ -9,7 +9,7 @@ use rustls::pki_types::CertificateDer;
 use super::certificates::read_certificate;
 use super::error::CertError;
 use super::files::{self, CLIENTS, TOKEN_FILE};
-use crate::base::pem::{self, Contents};
+use crate::tls::pem::{self, Contents};
 use crate::tls::{self, Validity};
 
 /// The files in the folder that are not a client's certificate.

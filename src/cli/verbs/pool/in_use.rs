@@ -6,7 +6,6 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::target::Target;
-use crate::base::moved_member::former_pool;
 use crate::cli::error::CommandError;
 use crate::cli::lock::account::use_of_member;
 use crate::cli::lock::holders::{ASK_INTERVAL, SHOWN_WITHIN};
@@ -15,6 +14,7 @@ use crate::cli::status;
 use crate::cli::text::output::{escaped, message};
 use crate::cli::text::sessions;
 use crate::explain::LockView;
+use crate::pool_rules::moved_member::former_pool;
 use distrilock_client::{Client, LockName, RequestError};
 
 /// Returns a line for each target that may be in use. Not escaped. Patterns are left out.

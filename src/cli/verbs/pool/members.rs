@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::advice::{argument, has_member, warn};
 use super::change::SettingsError;
 use super::target::Target;
-use crate::base::moved_member::{former_pool, is_local, is_move, is_one_device};
 use crate::cli::lock::{lists, pool_environment};
 use crate::cli::options::hosts::never_matching;
 use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::shown;
+use crate::pool_rules::moved_member::{former_pool, is_local, is_move, is_one_device};
 use distrilock_client::{Client, NameSettings, Pause, shell};
 use distrilock_protocol::pool::member_hash;
 

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use super::advice::{has_member, is_typo, warn};
 use super::change::{SettingsError, failure, is_unknown_change, report};
 use super::target::{Target, bare_name};
-use crate::base::moved_member::former_pool;
 use crate::base::name_pattern::matches;
 use crate::cli::error::CommandError;
 use crate::cli::options::pool::{PausedOptions, ResumeOptions, one_name};
 use crate::cli::status;
 use crate::cli::text::output::{escaped, message};
 use crate::cli::text::pause::describe;
+use crate::pool_rules::moved_member::former_pool;
 use distrilock_client::{Change, Client, Configured, NameSettings, Pause};
 use distrilock_protocol::v1::is_pattern;
 

@@ -72,13 +72,13 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use crate::base::host::host_name;
-use crate::base::host_list::{Host, ONLY_THE_DOMAIN_DIFFERS, Verdict};
 use crate::cli::lock::{nesting, stop_monitor};
 use crate::cli::options::hosts::{entries, is_listed, never_matching};
 use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::{RunOptions, ServerOptions};
 use crate::cli::status;
 use crate::cli::text::output;
+use crate::pool_rules::host_list::{Host, ONLY_THE_DOMAIN_DIFFERS, Verdict};
 use plan::RunPlan;
 
 /// Does the work of one of the inner processes if this is one, and returns its exit status.

@@ -8,10 +8,10 @@ use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
-use crate::base::host_list::ONLY_THE_DOMAIN_DIFFERS;
 use crate::cli::options::RunOptions;
 use crate::cli::text::output::{escaped, message};
 use crate::cli::text::warnings::has_reader;
+use crate::pool_rules::host_list::ONLY_THE_DOMAIN_DIFFERS;
 
 /// The socket of syslog(3), which journald serves as well (systemd-journald.service(8)).
 const SYSLOG: &str = "/dev/log";

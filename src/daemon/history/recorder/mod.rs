@@ -18,11 +18,11 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
-use crate::base::session_label::label_parts;
 use crate::base::sync::locked;
 use crate::daemon::stop_time::Revocation;
 use crate::daemon::telemetry::description::Description;
 use crate::daemon::telemetry::throttle::Throttle;
+use crate::explain::session_label::label_parts;
 use crate::limits::{HISTORY_FROM_MS, HISTORY_PER_MINUTE_MAX, HISTORY_SHORT_PER_MINUTE_MAX};
 use crate::settings::Audit;
 use crate::systemd::ids;

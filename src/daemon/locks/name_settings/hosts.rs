@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::base::host_list::{Host, ONLY_THE_DOMAIN_DIFFERS, Verdict};
 use crate::daemon::locks::{Locks, Source};
 use crate::daemon::pools::settings_table::SettingsTable;
 use crate::daemon::stop_time::{Cause, Revocation};
+use crate::pool_rules::host_list::{Host, ONLY_THE_DOMAIN_DIFFERS, Verdict};
 use distrilock_engine::time::{Millis, Moment};
 use distrilock_engine::{Asked, Hold, Input, SessionId, Withdrawal};
 use distrilock_protocol::limits::KICK_AFTER_MS;

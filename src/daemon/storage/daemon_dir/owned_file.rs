@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use super::folder::{remove, unique_name};
 use super::root::DaemonDir;
 use super::shared_file::SharedFile;
-use crate::base::kept::{Kept, KeptUntilDropped, keep};
+use crate::daemon::storage::keeper_tag::{Kept, KeptUntilDropped, keep};
 use crate::daemon::storage::ranges::ALL;
 use distrilock_engine::Mode;
 

@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex};
 
 use super::record::KeeperRecord;
 use crate::base::clock;
-use crate::base::kept::Kept;
 use crate::base::spawn;
 use crate::base::sync::locked;
 use crate::daemon::storage::daemon_dir::{KEEPER_PREFIX, OwnedFile};
+use crate::daemon::storage::keeper_tag::Kept;
 use crate::daemon::storage::lock_directory::LockDirectory;
 use distrilock_engine::time::{Millis, Moment};
 

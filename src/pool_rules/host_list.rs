@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use super::wildcard::matches;
+use crate::base::wildcard::matches;
 use distrilock_client::host_names::{normalized, of_this_host};
 
 /// A host as lists know it: its names in lower case, its own first.
