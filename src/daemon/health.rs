@@ -26,7 +26,7 @@ impl Diagnosis {
     /// storage.
     pub(crate) fn of(shared: &Shared, checkup: &Health, lacks_descriptors: bool) -> Self {
         let (locks, recorded) = (&shared.locks, &shared.telemetry.problems);
-        let (settings, files) = (locks.name_settings.current(), &locks.storage.files);
+        let (settings, files) = (locks.name_settings.current(), &locks.storage.lock_dir);
         let when = |applies: bool| applies.then(String::new);
         let renewal = shared.tls.get().and_then(|tls| tls.renewal_notice());
         let details = |problem| match problem {

@@ -101,7 +101,8 @@ pub(super) fn open(directory: PathBuf) -> Result<Option<LockDirectory>, CollectE
     {
         return Err(CollectError::OldMount { directory: directory.path });
     }
-    let files = directory.files().map_err(|error| CollectError::Mode { directory: directory.path.clone(), error })?;
+    let files =
+        directory.lock_dir().map_err(|error| CollectError::Mode { directory: directory.path.clone(), error })?;
     match files.user() {
         Ok(User::Daemons) => {}
         Ok(User::Nobody) => return Ok(None),

@@ -182,7 +182,7 @@ fn with_peer(directory: &Directory, peer: &str, name: &str) -> Finding {
 }
 
 fn try_with_peer(directory: &Directory, peer: &str, name: &str) -> io::Result<Option<&'static str>> {
-    let files = directory.files()?;
+    let files = directory.lock_dir()?;
     let lock = LockName::parse(name.as_bytes()).expect("the doctor's own name is a lock name");
     let mut session = PeerSession::open(peer)?;
     let (file, outcome) = files.perform(&lock, FileOp::Try(Mode::Exclusive), None);

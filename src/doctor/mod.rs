@@ -83,7 +83,7 @@ pub(crate) fn default_directory() -> Option<PathBuf> {
 #[must_use]
 pub(crate) fn id_of(path: &Path) -> Option<String> {
     let directory = Directory::find(&Settings::for_directory(Some(path.to_owned()))).ok()?;
-    directory.files().ok()?.shared_id().ok()
+    directory.lock_dir().ok()?.shared_id().ok()
 }
 
 fn access(settings: &Settings) -> Finding {

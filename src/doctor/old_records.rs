@@ -45,7 +45,7 @@ fn remove_all(files: &LockDirectory, old: &OldRecords<'_>) -> Result<String, Fau
     }
     names.retain(old.is_chosen);
     let retention = Retention::Idle(Millis(millis(old.idle)));
-    let expiry_at = |now| Expiry { files, record: &RECORD_KINDS, retention, now };
+    let expiry_at = |now| Expiry { lock_dir: files, record: &RECORD_KINDS, retention, now };
 
     let mut count = 0;
     if old.dry_run {

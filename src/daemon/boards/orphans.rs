@@ -20,7 +20,7 @@ use distrilock_protocol::pool::{Labels, Member, Share};
 
 /// Adds the holds of this host's dead daemons to the history, unless another daemon has done that.
 pub(super) fn report(boards: &Boards) {
-    let files = &boards.locks.storage.files;
+    let files = &boards.locks.storage.lock_dir;
     // The host's name may be that of a container, and a local directory has only one host.
     let is_of_this_host = |board: &Board| files.network().is_none() || board.node == boards.node;
     for orphaned in claim_orphaned_boards(files, is_of_this_host) {

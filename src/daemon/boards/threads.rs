@@ -197,7 +197,7 @@ impl BoardThread {
 
     /// Writes this daemon's board, if that has changed.
     fn publish(&mut self) {
-        if self.own.as_ref().is_some_and(|own| !own.is_valid(&self.boards.locks.storage.files)) {
+        if self.own.as_ref().is_some_and(|own| !own.is_valid(&self.boards.locks.storage.lock_dir)) {
             self.own = None;
             self.boards.leave();
             self.is_unwritten = true;
@@ -239,7 +239,7 @@ impl BoardThread {
         let own = match &self.own {
             Some(own) => own,
             None => {
-                let new = OwnBoard::create(&self.boards.locks.storage.files)?;
+                let new = OwnBoard::create(&self.boards.locks.storage.lock_dir)?;
                 *locked(&self.boards.own) = Some(new.path().to_owned());
                 self.own.insert(new)
             }
@@ -268,14 +268,14 @@ impl BoardThread {
 
     /// How far the clock by which the queue orders waiters is ahead of this process's.
     fn queue_ahead_ms(&self) -> Option<i64> {
-        let files = &self.boards.locks.storage.files;
+        let files = &self.boards.locks.storage.lock_dir;
         self.state.server_clock.common_ahead_ms(files, files.network().is_none()).ok()
     }
 
     /// Reads the boards of others.
     fn read_others(&mut self) {
         self.boards.shown.start();
-        let files = &self.boards.locks.storage.files;
+        let files = &self.boards.locks.storage.lock_dir;
         let begun_ms = now_ms();
         let here_ms = i64::try_from(begun_ms).unwrap_or(i64::MAX);
         let ahead_ms = self.state.server_clock.rough_ahead_ms(files).ok();

@@ -276,7 +276,7 @@ impl DirectoryHistory {
         reading: &'a mut Option<Reading>,
         queries: &[&HistoryQuery],
     ) -> io::Result<(&'a Reading, i64)> {
-        let files = &self.locks.storage.files;
+        let files = &self.locks.storage.lock_dir;
         let ahead_ms = self.peers.server_clock.rough_ahead_ms(files)?;
         let at = |here_ms: u64| here_ms.saturating_add_signed(ahead_ms);
         let asked_ms = queries.iter().map(|query| since_ms(query, at(now_ms())).unwrap_or(0)).min().unwrap_or(0);

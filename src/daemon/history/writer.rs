@@ -119,7 +119,7 @@ impl<'a> Writer<'a> {
     pub(super) fn round(&mut self, closing: Option<Closing>) -> io::Result<bool> {
         let Sources { locks, history: History { backlog, .. }, peers, node, started_ms } = self.sources;
         self.notice_ended_pauses();
-        let (files, now_ms) = (&locks.storage.files, now_ms());
+        let (files, now_ms) = (&locks.storage.lock_dir, now_ms());
         let has_segment = self.appender.continues(files, false);
         if self.is_off && has_segment && closing.is_none() {
             backlog.take();
@@ -310,7 +310,7 @@ impl<'a> Writer<'a> {
 
     /// All that the segment lacks.
     fn all_lines(&mut self, encoder: &Encoder<'_>, now_ms: u64) -> Vec<u8> {
-        let files = &self.sources.locks.storage.files;
+        let files = &self.sources.locks.storage.lock_dir;
         let mut lines = self.lines.clone();
         if !self.appender.continues(files, true) {
             self.open.values_mut().for_each(|open| open.is_written = false);

@@ -52,7 +52,7 @@ impl Locks {
                 return Err(error);
             }
             // On a network file system a storage thread deletes the file, which takes a while.
-            if self.storage.files.network().is_some() {
+            if self.storage.lock_dir.network().is_some() {
                 thread::sleep(SHED_PAUSE);
             }
         }
@@ -85,7 +85,7 @@ mod tests {
         }
         let files = || {
             runtime.block_on(locks.effects_done());
-            ["a", "b", "c"].iter().filter(|name| locks.storage.files.path(name).exists()).count()
+            ["a", "b", "c"].iter().filter(|name| locks.storage.lock_dir.path(name).exists()).count()
         };
         let fails_unless_below = |count: usize, errno: i32| {
             let calls = || if files() < count { Ok(()) } else { Err(io::Error::from_raw_os_error(errno)) };

@@ -58,7 +58,7 @@ impl Locks {
                 };
                 // The file lock alone does not allow a grant. If storage does not admit the file,
                 // it unlocks it again, and the slow path finds out why.
-                if !roster::try_fast_admit(&self.storage.files, name, file) {
+                if !roster::try_fast_admit(&self.storage.lock_dir, name, file) {
                     return None;
                 }
                 Some(locked)
@@ -92,7 +92,7 @@ impl Locks {
         // The engine marks the operation as in flight, so nobody starts another one on the name
         // (I4) while the file is created without the shard's mutex.
         let op = self.shards.lock(shard).begin_new(name)?;
-        let (mut file, outcome) = self.storage.files.perform(name, op, None);
+        let (mut file, outcome) = self.storage.lock_dir.perform(name, op, None);
         let granted = self.try_fast_decide(shard, name, session, |engine, now| {
             if outcome != Outcome::Locked {
                 return None;
@@ -159,7 +159,7 @@ impl Locks {
     /// Returns the shard of a name, or `None` on a network file system. There is no fast path
     /// there, because any file call may wait for the server.
     fn fast_shard(&self, name: &LockName) -> Option<ShardIndex> {
-        if self.storage.files.network().is_some() {
+        if self.storage.lock_dir.network().is_some() {
             return None;
         }
         Some(self.shards.index_of(name))
@@ -179,8 +179,8 @@ impl Locks {
 
     /// Runs a grant or a release of the fast path, which bypasses the engine's effects and so has
     /// to update the metrics and the history itself. It calls `decide` with the locked shard and
-    /// the monotonic time. If that grants or releases the name, it returns the event (a `LockEvent`),
-    /// which is recorded here, and a result, which is passed on.
+    /// the monotonic time. If that grants or releases the name, it returns the event (a
+    /// `LockEvent`), which is recorded here, and a result, which is passed on.
     fn try_fast_decide<T>(
         &self,
         shard: ShardIndex,
@@ -249,7 +249,7 @@ mod tests {
                 !one.try_fast_release(&name, SessionId(2), DeletionCheck::AfterLongHold)
                     && one.try_fast_release(&name, session, DeletionCheck::AfterLongHold)
             );
-            deleted += usize::from(!one.storage.files.path(name.as_str()).exists());
+            deleted += usize::from(!one.storage.lock_dir.path(name.as_str()).exists());
             other.shed();
             runtime.block_on(other.effects_done());
             assert!(grants(&other) && other.try_fast_release(&name, session, DeletionCheck::AfterLongHold));

@@ -72,7 +72,7 @@ impl Locks {
         let fence = file.try_fast_fence(clock::now())?;
         // The file lock alone does not allow a grant. If storage does not admit the file, it
         // unlocks it again, and the usual operation finds out why.
-        if !roster::try_fast_admit(&self.storage.files, &task.name, file) {
+        if !roster::try_fast_admit(&self.storage.lock_dir, &task.name, file) {
             return None;
         }
         Some(fence)
@@ -102,7 +102,7 @@ impl Locks {
     /// # Errors
     /// If the system refuses a thread.
     pub(crate) fn start_storage(self: &Arc<Self>) -> io::Result<()> {
-        if self.storage.files.network().is_none() {
+        if self.storage.lock_dir.network().is_none() {
             return Ok(());
         }
         self.storage.threads.start_first(|number| self.start_storage_thread(number))
@@ -193,7 +193,7 @@ impl Locks {
         if released.is_empty() && !chooses_members {
             return;
         }
-        let files = &self.storage.files;
+        let files = &self.storage.lock_dir;
         let used = files.last_used.exchange(&files.dir, pool, &released);
         if !used.is_empty() {
             self.shards.of(pool).record_used_members(pool, &used);
@@ -207,7 +207,7 @@ impl Locks {
     fn needs_recent_remote_waiters(&self, name: &LockName, op: FileOp) -> bool {
         // A probe of a shared lock lets further shared requests join the holders.
         let may_grant = op.tries() || matches!(op, FileOp::Probe(Mode::Shared) | FileOp::ProbeFence(Mode::Shared));
-        if !may_grant || self.storage.files.network().is_none() {
+        if !may_grant || self.storage.lock_dir.network().is_none() {
             return false;
         }
         // Waiting requests defer to other daemons. In a pool, requests that only try do so as well.
@@ -251,7 +251,7 @@ impl Locks {
             Some(introduction) => Runner { session, host: introduction.host.as_deref(), pid: introduction.pid },
             None => Runner { session, host: None, pid: None },
         };
-        if let Err(fault) = keep_end(&self.storage.files, name, run, runner) {
+        if let Err(fault) = keep_end(&self.storage.lock_dir, name, run, runner) {
             self.telemetry.log.fault(name, &fault);
             self.telemetry.unwritten_records.failed(name, &fault);
         } else if run.counts || run.state.is_some() {
@@ -277,7 +277,7 @@ impl Locks {
             self.telemetry.log.fault(name, fault);
             self.telemetry.unwritten_records.failed(name, fault);
         };
-        let step = LockedStep { call: &call, files: &self.storage.files, runner, log: &log };
+        let step = LockedStep { call: &call, files: &self.storage.lock_dir, runner, log: &log };
         let mut result = step.take();
         for _ in 0..SHEDS_PER_CALL_MAX {
             if !result.as_ref().is_err_and(|fault| self.shed_for(fault.errno())) {
@@ -295,7 +295,7 @@ impl Locks {
         // A take costs a file server many calls. A poll that is going to be repeated anyway is
         // refused without them if too few slots look free.
         if let Some(open_file) = &file
-            && self.storage.files.lacks_slots(op, open_file, || self.shards.is_calm(name))
+            && self.storage.lock_dir.lacks_slots(op, open_file, || self.shards.is_calm(name))
         {
             return Performed { file, outcome: Outcome::Refused, gone_while_held: false, leaves_file: false };
         }
@@ -350,7 +350,7 @@ impl Locks {
     #[inline]
     fn call_files_once(&self, name: &LockName, op: FileOp, file: Option<OpenFile>, plan: Option<&Plan>) -> Performed {
         let search = plan.map(Search::new);
-        let performed = self.storage.files.perform_with_details(name, op, file, search.as_ref());
+        let performed = self.storage.lock_dir.perform_with_details(name, op, file, search.as_ref());
         if let Some(search) = search {
             let busy_places = search.into_busy();
             if !busy_places.is_empty() {

@@ -17,8 +17,8 @@ impl Locks {
     /// after a crash. `delay` is the lock delay that holders need by default. A failure is reported
     /// as a problem, and the daemon starts nevertheless.
     pub(crate) fn create_keeper_file(&self, delay: Millis) {
-        let own = Arc::new(KeeperFile::new(&self.storage.files, delay));
-        let created = own.create(&self.storage.files);
+        let own = Arc::new(KeeperFile::new(&self.storage.lock_dir, delay));
+        let created = own.create(&self.storage.lock_dir);
         // Other threads get the file only after its creation. Otherwise it would lack a revision of
         // the settings that is confirmed while it is being created.
         self.keeper_file.set(Arc::clone(&own)).expect("the daemon starts only once");
@@ -33,7 +33,7 @@ impl Locks {
     /// wait for the disk or a file server.
     pub(crate) fn renew_keeper_file(self: &Arc<Self>) {
         let Some(own) = self.keeper_file.get() else { return };
-        let created = self.with_room(|| own.create(&self.storage.files));
+        let created = self.with_room(|| own.create(&self.storage.lock_dir));
         self.report_keeper_file_creation(&created);
         if created.is_ok() {
             own.write_and_sync();

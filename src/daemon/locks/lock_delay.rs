@@ -13,7 +13,7 @@ impl Locks {
     /// daemon's *keeper file*, and withhold its names for that long. Both get this delay, unless
     /// they have a longer one.
     pub(crate) fn raise_lock_delay(&self, delay: Millis) {
-        roster::raise_delay(&self.storage.files, delay);
+        roster::raise_delay(&self.storage.lock_dir, delay);
         if let Some(keeper_file) = self.keeper_file.get() {
             keeper_file.raise_to(delay);
         }
@@ -26,6 +26,6 @@ impl Locks {
     /// Dropping the result withdraws the promise. Returns `None` if they would wait that long
     /// anyway.
     pub(crate) fn promise_until(&self, until: Moment) -> Option<Promise> {
-        roster::promise_until(&self.storage.files, until)
+        roster::promise_until(&self.storage.lock_dir, until)
     }
 }

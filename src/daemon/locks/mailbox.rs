@@ -63,7 +63,7 @@ pub(crate) enum Notice {
     /// moment.
     Inherited(RequestId, Moment),
     /// What the lock directory says about a request of the session.
-    Checked(RequestId, Box<Verdict>),
+    Checked(RequestId, Box<SequenceVerdict>),
     /// The session has never sent a request, and has to make room for new ones.
     Unused,
     /// The daemon grants nothing new.
@@ -93,7 +93,7 @@ pub(crate) struct Replacement {
 
 /// The result of checking a request against the records of the newest requests (see `sequence`).
 #[derive(Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum SequenceVerdict {
     /// An acquire may wait. The listed arrivals, each with its key, must be ignored for it: they
     /// lie in the future, so they come from another clock.
     MayWait(Vec<(u64, i64)>),

@@ -24,13 +24,13 @@ mod effects;
 mod evict;
 mod fast_path;
 mod file_operations;
-pub(crate) mod gathering;
 mod hand_over;
 pub(crate) mod jobs;
 mod keeper_file;
 pub(crate) mod lease_watch;
 mod lock_delay;
 pub(crate) mod mailbox;
+pub(crate) mod multi_acquire;
 mod name_settings;
 pub(crate) mod peers;
 mod polls;
@@ -63,9 +63,9 @@ use distrilock_engine::{Admission, Config, Effect, Input, Outcome, Pace, Session
 use distrilock_protocol::name::LockName;
 pub(crate) use draining::Drain;
 pub(crate) use fast_path::Fencing;
-use gathering::Gatherings;
 use jobs::Jobs;
 use mailbox::{Mailbox, Mailboxes};
+use multi_acquire::MultiAcquires;
 use name_settings::member_queues::{self, MemberQueues};
 use peers::Peers;
 use replacements::Replacements;
@@ -101,7 +101,7 @@ pub(crate) struct Locks {
     /// The requests that newer ones may replace.
     pub(crate) replacements: Replacements,
     /// The lock that each request for several locks is waiting for.
-    pub(crate) gatherings: Gatherings,
+    pub(crate) multi_acquires: MultiAcquires,
     /// Which sessions enclose which.
     pub(crate) jobs: Jobs,
     /// The pools, hosts and pauses of the directory.
@@ -145,7 +145,7 @@ impl Locks {
         // A released file lingers: it stays open for a while, in case its name is wanted again.
         // Such files may use only a share of the descriptors.
         let files_max = (descriptors_max / limits::LINGER_SHARE_OF_DESCRIPTORS).min(limits::LINGER_FILES_MAX);
-        let is_network = storage.files.network().is_some();
+        let is_network = storage.lock_dir.network().is_some();
         let default_linger = if is_network { limits::NETWORK_LINGER } else { limits::LINGER };
         let linger = settings.linger.unwrap_or(default_linger);
         let config = Config {
@@ -162,7 +162,7 @@ impl Locks {
             mailboxes: Mailboxes::new(settings.sessions),
             jobs: Jobs::default(),
             replacements: Replacements::default(),
-            gatherings: Gatherings::default(),
+            multi_acquires: MultiAcquires::default(),
             name_settings: CurrentSettings::default(),
             access,
             renewing: Mutex::default(),

@@ -34,7 +34,7 @@ impl Locks {
             | Input::RemoteMembers(..) => InputKind::Poll,
             // The try may have found a dead daemon, whose delay is shown with the name.
             Input::Done { name, outcome: Outcome::Refused, .. }
-                if withheld_for(&self.storage.files, name).is_none() =>
+                if withheld_for(&self.storage.lock_dir, name).is_none() =>
             {
                 InputKind::Poll
             }

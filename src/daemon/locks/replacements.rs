@@ -109,7 +109,7 @@ pub(crate) struct Vacated {
 
 /// A session's request that newer ones may replace.
 #[derive(Clone, Debug)]
-pub(crate) struct Consenting {
+pub(crate) struct PreemptibleRequest {
     pub(crate) lock: LockName,
     pub(crate) request: RequestId,
     /// When it counts as having arrived, or `None` if it does not wait.
@@ -170,7 +170,7 @@ impl Order {
 /// A request of this daemon for one lock, in both of its roles.
 #[derive(Clone, Debug)]
 struct Request {
-    consenting: Consenting,
+    consenting: PreemptibleRequest,
     supersede: Supersede,
 }
 
@@ -321,7 +321,7 @@ impl Replacements {
     /// Registers a request with `replace` again after a restart, so that newer requests can still
     /// end it. It is also announced to the other daemons again, which may have older ones that it
     /// replaces.
-    pub(crate) fn take_over(&self, session: SessionId, consenting: Consenting, newer: &Supersede) {
+    pub(crate) fn take_over(&self, session: SessionId, consenting: PreemptibleRequest, newer: &Supersede) {
         let mut known = locked(&self.0);
         known.unreplaced.insert(newer.order(session), Request { consenting, supersede: newer.clone() });
         known.announce(newer);
@@ -383,7 +383,7 @@ impl Replacements {
                 RequestState::Waiting => earlier_place(Some(own.since), inherited),
                 RequestState::Granted => None,
             };
-            let consenting = Consenting { lock: lock.clone(), request, place };
+            let consenting = PreemptibleRequest { lock: lock.clone(), request, place };
             known.unreplaced.insert(own.order(session), Request { consenting, supersede: own.clone() });
         }
         Replaced { notices, place: inherited }
@@ -545,7 +545,7 @@ mod tests {
             let newer = Supersede { key, since, all, by: String::new(), sequence: None };
             replacements.take_over(
                 SessionId(1),
-                Consenting { lock: lock(), request: RequestId(0), place: None },
+                PreemptibleRequest { lock: lock(), request: RequestId(0), place: None },
                 &newer,
             );
             replacements.remove(SessionId(1), &newer);

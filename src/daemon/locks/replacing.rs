@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::replacements::{Consenting, Notices, Replaced, RequestState, Supersede, Vacated};
+use super::replacements::{Notices, PreemptibleRequest, Replaced, RequestState, Supersede, Vacated};
 use super::{Locks, Source};
 use distrilock_engine::time::Moment;
 use distrilock_engine::{Asked, Input, RequestId, SessionId};
@@ -40,7 +40,7 @@ impl Locks {
 
     /// Registers a request that the previous process has handed over, so that newer requests can
     /// still replace it, including those at other daemons.
-    pub(crate) fn keep_replaceable(&self, session: SessionId, consent: Consenting, newer: &Supersede) {
+    pub(crate) fn keep_replaceable(&self, session: SessionId, consent: PreemptibleRequest, newer: &Supersede) {
         self.replacements.take_over(session, consent, newer);
         self.peers.replacements_changed();
     }

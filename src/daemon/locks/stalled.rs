@@ -17,7 +17,7 @@ impl Locks {
     /// when no call is under way any more, so an idle daemon is not woken for it.
     pub(super) fn watch_local_calls(self: &Arc<Self>) {
         // On a network file system, `lease_watch` checks all the time.
-        if self.storage.files.network().is_some() {
+        if self.storage.lock_dir.network().is_some() {
             return;
         }
         let is_first_watcher = self.storage.threads.begin_watch();
@@ -40,9 +40,9 @@ impl Locks {
     /// so that their clients get an answer even if the disk or the file server hangs. The call
     /// cannot be cancelled, so the operation stays in flight until it returns.
     pub(super) fn refuse_stalled(self: &Arc<Self>) {
-        let cause = if self.storage.files.network().is_some() { Cause::ServerSilent } else { Cause::DiskSilent };
+        let cause = if self.storage.lock_dir.network().is_some() { Cause::ServerSilent } else { Cause::DiskSilent };
         for StalledCall { name, is_new } in self.storage.threads.stalled(clock::span(self.storage.timeout)) {
-            let path = self.storage.files.path(name.as_str()).to_string_lossy().into();
+            let path = self.storage.lock_dir.path(name.as_str()).to_string_lossy().into();
             let fault = Fault { cause, path };
             // Requests are refused for as long as the call hangs, but the failure is logged once.
             if is_new {

@@ -31,7 +31,7 @@ pub(crate) struct Server {
 /// The lock directory.
 #[derive(Debug)]
 pub(crate) struct Storage {
-    pub(crate) files: LockDirectory,
+    pub(crate) lock_dir: LockDirectory,
     /// The kind of file system, as the protocol calls it.
     kind: &'static str,
     /// An id that only the daemons of this directory share, if it is known.
@@ -50,9 +50,14 @@ impl Storage {
     /// Describes the lock directory when the daemon starts. `kind` is the protocol's word for its
     /// file system. `timing` is `None` unless that is on a file server that grants leases, and so
     /// may give locks away.
-    pub(crate) fn new(files: LockDirectory, kind: &'static str, timing: Option<Timing>, settings: &Settings) -> Self {
+    pub(crate) fn new(
+        lock_dir: LockDirectory,
+        kind: &'static str,
+        timing: Option<Timing>,
+        settings: &Settings,
+    ) -> Self {
         Self {
-            files,
+            lock_dir,
             kind,
             shared_id: OnceLock::new(),
             timing,
@@ -65,7 +70,7 @@ impl Storage {
     /// Returns whether an operation may block: on a file server, on a fence, or on the disk. Such
     /// an operation belongs on a storage thread. Any other takes microseconds.
     pub(super) fn may_wait(&self, op: FileOp) -> bool {
-        self.files.network().is_some() || op.may_wait()
+        self.lock_dir.network().is_some() || op.may_wait()
     }
 
     /// Returns the word for the lock directory's file system, such as `local`. The reply to
@@ -117,7 +122,7 @@ impl Storage {
         let timing = self.timing()?;
         let now = clock::now();
         Some(Server {
-            minor: self.files.network().and_then(Network::minor),
+            minor: self.lock_dir.network().and_then(Network::minor),
             silent_ms: lease.silent_for(now).0,
             margin_ms: lease.valid_for(now).0,
             lease_ms: millis(timing.lease),
@@ -135,20 +140,20 @@ impl Storage {
     /// Returns the path of a name's lock file, for messages.
     #[must_use]
     pub(crate) fn lock_path(&self, name: &str) -> String {
-        self.files.path(name).to_string_lossy().into_owned()
+        self.lock_dir.path(name).to_string_lossy().into_owned()
     }
 
     /// Returns the file server's current *lease time*, for which it keeps a silent host's locks,
     /// and the times that follow from it, such as how often to check held locks. Returns `None` if
     /// the file system has no leases.
     pub(crate) fn timing(&self) -> Option<Timing> {
-        self.files.network().and_then(Network::timing)
+        self.lock_dir.network().and_then(Network::timing)
     }
 
     /// Returns the state of this host's *lease*: when the file server last answered, and so for how
     /// long it is certain to keep the locks. Returns `None` if the file system has no leases.
     pub(crate) fn lease(&self) -> Option<&Lease> {
-        self.files.network().and_then(Network::lease)
+        self.lock_dir.network().and_then(Network::lease)
     }
 
     /// Blocks until the storage threads have nothing to do, but no longer than `within`. Returns

@@ -2,7 +2,7 @@
 //! directory, and to report its verdict. The engine knows nothing of these checks (decision 37).
 
 use super::Locks;
-use super::mailbox::{Notice, Verdict};
+use super::mailbox::{Notice, SequenceVerdict};
 use distrilock_engine::fault::Fault;
 use distrilock_engine::{Mode, RequestId, SessionId};
 use distrilock_protocol::name::LockName;
@@ -11,7 +11,7 @@ impl Locks {
     /// Sends a session the result of a check against the lock directory's files of newest requests,
     /// such as that its acquire is outdated. Those checks run outside the session's task, because
     /// they wait for the disk.
-    pub(crate) fn tell_verdict(&self, session: SessionId, request: RequestId, verdict: Verdict) {
+    pub(crate) fn tell_verdict(&self, session: SessionId, request: RequestId, verdict: SequenceVerdict) {
         self.mailboxes.post_and_wake(session, Notice::Checked(request, Box::new(verdict)));
     }
 
@@ -30,6 +30,6 @@ impl Locks {
         {
             return Some(holder.mode());
         }
-        self.storage.files.mode_in_use(name)
+        self.storage.lock_dir.mode_in_use(name)
     }
 }

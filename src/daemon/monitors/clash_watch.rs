@@ -58,7 +58,7 @@ impl ClashWatch {
 
     /// Returns whether all other daemons were seen.
     fn report_clashes(&self) -> bool {
-        let files = &self.locks.storage.files;
+        let files = &self.locks.storage.lock_dir;
         let place = locked(&self.own.place).clone();
         let others = match others(&files.dir, Some(&place)) {
             Ok(others) => others,

@@ -108,14 +108,14 @@ impl HealthCheck {
 
     /// Records the highest fence before the daemon stops, since a restore may follow.
     pub(crate) async fn record_fences(&self) {
-        if self.locks.storage.files.fence_check_due_in_ms().is_none() {
+        if self.locks.storage.lock_dir.fence_check_due_in_ms().is_none() {
             return;
         }
         let locks = Arc::clone(&self.locks);
         let (done, recorded) = oneshot::channel::<()>();
         // The stop goes on if there is no thread, or if the storage hangs.
         let _ = spawn::thread("checkup", move || {
-            locks.storage.files.check_fences();
+            locks.storage.lock_dir.check_fences();
             drop(done);
         });
         let _ = timeout(self.patience, recorded).await;
@@ -128,7 +128,7 @@ impl HealthCheck {
     fn check(&self) {
         let descriptors = open_descriptors();
         locked(&self.state).descriptors = descriptors;
-        let (files, begun) = (&self.locks.storage.files, Instant::now());
+        let (files, begun) = (&self.locks.storage.lock_dir, Instant::now());
         let failed = |folder: &Path, error| format!("cannot create a file in {}: {error}", folder.display()).into();
         let tried = files.time_ms().map_err(|error| failed(&files.directory().join(".distrilock"), error));
         let took = begun.elapsed();
@@ -139,7 +139,7 @@ impl HealthCheck {
     /// Records how the storage has answered, and then surveys it if that is due. In this order, a
     /// slow survey never counts as silence of the storage.
     fn end(&self, storage: Result<Duration, Arc<str>>) {
-        let files = &self.locks.storage.files;
+        let files = &self.locks.storage.lock_dir;
         let rest = Duration::from_millis(files.network().map_or(0, |_| SURVEY_EVERY_MS));
         // Fences must not wait for the next survey: they would cause a checkup each second.
         let are_fences_due = storage.is_ok() && files.fence_check_due_in_ms() == Some(0);

@@ -23,7 +23,7 @@ impl Survey {
     /// Inspects the lock directory, with several file calls for each daemon. If the daemons cannot
     /// be listed, those of the `previous` survey still count.
     pub(super) fn take(locks: &Locks, previous: Self) -> Self {
-        let files = &locks.storage.files;
+        let files = &locks.storage.lock_dir;
         // A daemon that ignores the settings matters only if there are any.
         let daemons = if locks.name_settings.any() { membership::live_daemons(files) } else { Ok(Vec::new()) };
         let keeper_file = keeper_file_fault(locks);

@@ -264,7 +264,7 @@ impl SettingsStore {
         let locks = Arc::clone(&self.locks);
         let queued = self.confirmer.run_in_batch(counted.revision, move |revisions| {
             let newest = revisions.iter().copied().max().unwrap_or_default();
-            vec![write::await_daemons(&locks.storage.files, newest); revisions.len()]
+            vec![write::await_daemons(&locks.storage.lock_dir, newest); revisions.len()]
         });
         let unconfirmed = queued.map_err(overloaded(JOB_OUTCOMES_MAX))?;
         counted.unconfirmed = unconfirmed.await.expect("a worker answers every job that is awaited");
@@ -279,7 +279,7 @@ impl SettingsStore {
         let names_revision = changes.iter().any(|it| matches!(it.change, Change::IfRevision { .. }));
         let is_old_apply = scope == Scope::Clear && author.may_be_the_command && !names_revision;
         let mut mended = Vec::new();
-        let files = &self.locks.storage.files;
+        let files = &self.locks.storage.lock_dir;
         // Members that have left a pool earlier, and are free by now, need no pause in another.
         let findings = self.departure_check.run_on_some(files, &self.listing().moves.departures);
         let written = self.write(&author.by, &scope, &findings, |names, revision, now_ms| {
@@ -318,7 +318,7 @@ impl SettingsStore {
     /// Looks for the jobs that moved members wait for, and writes what follows from that.
     fn settle_moves(&self) {
         let known = self.listing().moves;
-        let findings = self.departure_check.run(&self.locks.storage.files, &known.awaited());
+        let findings = self.departure_check.run(&self.locks.storage.lock_dir, &known.awaited());
         let mut settled = Moves::clone(&known);
         settled.apply_findings(&findings, 0);
         if settled.has_same_effect(&known) {

@@ -71,7 +71,7 @@ pub(super) struct Reader {
 impl Reader {
     /// Looks for changes, and puts them in force. Returns when to do it again.
     pub(super) fn round(&mut self, locks: &Arc<Locks>) -> Duration {
-        let (files, begun_ms) = (&locks.storage.files, now_ms());
+        let (files, begun_ms) = (&locks.storage.lock_dir, now_ms());
         // In this order, a change either is read by the poll or waits for this daemon.
         let polled = self.register(locks).and_then(|()| self.poll(locks));
         match &polled {
@@ -142,7 +142,7 @@ impl Reader {
 
     /// Makes changes wait for this daemon: by its keeper file if possible, and otherwise by a lock.
     fn register(&mut self, locks: &Arc<Locks>) -> io::Result<()> {
-        let files = &locks.storage.files;
+        let files = &locks.storage.lock_dir;
         // Without the folder, the directory may be unmounted.
         if locks.lacks_keeper_file() && SettingsFiles::new(&files.dir).has_folder() {
             locks.renew_keeper_file();
@@ -157,7 +157,7 @@ impl Reader {
     }
 
     fn poll(&mut self, locks: &Arc<Locks>) -> io::Result<()> {
-        let files = SettingsFiles::new(&locks.storage.files.dir);
+        let files = SettingsFiles::new(&locks.storage.lock_dir.dir);
         let version = files.version()?;
         let copy_version = version.and_then(|_| files.local_copy_version());
         let is_same = (version, copy_version) == (self.version, self.copy_version);
@@ -231,7 +231,7 @@ impl Reader {
     /// The directory has no settings. If it had some, the pauses that this daemon knows stay in
     /// force, and it writes them again for the daemons that start later.
     fn without_files(&mut self, locks: &Arc<Locks>, was_noted: bool) {
-        let (files, known) = (SettingsFiles::new(&locks.storage.files.dir), locks.name_settings.current());
+        let (files, known) = (SettingsFiles::new(&locks.storage.lock_dir.dir), locks.name_settings.current());
         self.lacks_policies = false;
         let kept = SettingsTable::new(0, edit::only_pauses(known.iter()), unix_ms());
         self.has_lost_pools |= known.fault().is_none() && known.iter().any(|it| it.is_defined());
@@ -292,7 +292,7 @@ impl Reader {
 
 /// Whether a daemon runs that has read some settings, or that cannot be told.
 fn others_may_know_settings(locks: &Locks) -> bool {
-    match membership::live_daemons(&locks.storage.files) {
+    match membership::live_daemons(&locks.storage.lock_dir) {
         Ok(daemons) => daemons.iter().any(|daemon| daemon.settings_revision > 0),
         Err(_) => true,
     }

@@ -183,7 +183,7 @@ pub(super) fn change(
     findings: &[Finding],
     edit: impl FnOnce(&mut Names, u64, u64) -> Result<EndedByAuthor, Refused>,
 ) -> Result<Written, Refused> {
-    let files = SettingsFiles::new(&locks.storage.files.dir);
+    let files = SettingsFiles::new(&locks.storage.lock_dir.dir);
     let failed = |error: io::Error| {
         let path = files.path(0);
         (ErrorWord::Storage, format!("cannot change the settings in {}: {error}", path.display()))

@@ -16,7 +16,7 @@ const KEEPER_POLL: Duration = Duration::from_millis(250);
 /// `crashed` daemons and, on a local file system, the lock files that nobody holds. There may be
 /// much to delete, so the daemon waits for the thread neither when it starts nor when it ends.
 pub(super) fn start(locks: &Arc<Locks>, crashed: Option<Crashed>) {
-    let is_local = locks.storage.files.network().is_none();
+    let is_local = locks.storage.lock_dir.network().is_none();
     if !is_local && crashed.is_none() {
         return;
     }
@@ -28,7 +28,7 @@ pub(super) fn start(locks: &Arc<Locks>, crashed: Option<Crashed>) {
             crashed.outwait();
         }
         if is_local {
-            collect(&locks.storage.files);
+            collect(&locks.storage.lock_dir);
         }
     };
     if let Err(error) = spawn::thread("collect", work) {

@@ -148,7 +148,7 @@ pub(super) fn start_roster_thread(locks: &Arc<Locks>, settings: &Settings) -> io
     }
     let locks = Arc::clone(locks);
     let work = move || {
-        let files = &locks.storage.files;
+        let files = &locks.storage.lock_dir;
         roster::maintain(files, || {
             if let Some(keeper_file) = locks.keeper_file.get() {
                 keeper_file.follow_roster(files);
@@ -170,7 +170,7 @@ pub(super) fn start_roster_thread(locks: &Arc<Locks>, settings: &Settings) -> io
 /// free while their holders may still work. The shared *roster* and each daemon's *keeper file* say
 /// for how long.
 pub(super) fn prepare_directory(shared: &Shared) -> Option<Crashed> {
-    let files = &shared.locks.storage.files;
+    let files = &shared.locks.storage.lock_dir;
     let delay_max = Millis(shared.settings.inherited_delay_ms_max());
     // Joining comes first: the search relies on the roster only if this daemon is in it.
     roster::join(files, Millis(shared.settings.default_delay_ms()), delay_max);

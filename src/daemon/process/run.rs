@@ -90,7 +90,7 @@ fn start_and_serve(
     let telemetry = Arc::new(Telemetry::new(&settings));
     let strangers = if settings.open || access.has_rules() { Strangers::Expected } else { Strangers::Unexpected };
     let tls = listeners.secure(&settings, strangers, &telemetry.problems)?;
-    let files = directory.files()?;
+    let files = directory.lock_dir()?;
     if files.network().is_some() {
         // The modes of lock files follow the directory's mode: daemons on other hosts have to open
         // them.

@@ -48,7 +48,7 @@ impl Daemon {
         hang_up: Signal,
         mut keeper: Keeper,
     ) -> Result<(), StartError> {
-        let path = self.shared.locks.storage.files.directory().display().to_string();
+        let path = self.shared.locks.storage.lock_dir.directory().display().to_string();
         tracing::info!(
             MESSAGE_ID = ids::DAEMON_READY,
             DIRECTORY = path,
@@ -125,7 +125,7 @@ impl Daemon {
     /// [`Exit::Clean`].
     fn leave_directory(&self, keeper: &mut Keeper) {
         keeper.dismiss();
-        roster::leave(&self.shared.locks.storage.files);
+        roster::leave(&self.shared.locks.storage.lock_dir);
         if let Some(keeper_file) = self.shared.locks.keeper_file.get() {
             keeper_file.remove();
         }

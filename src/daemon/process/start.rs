@@ -91,7 +91,7 @@ impl Daemon {
     ) -> Result<Self, StartError> {
         let notifier = Arc::new(Notifier::from_env()?);
         notifier.forget(&stored.unknown_fds);
-        let directory_id = shared.locks.storage.files.directory_id()?;
+        let directory_id = shared.locks.storage.lock_dir.directory_id()?;
         if let Some(server) = listeners.server_for_others(&shared.node) {
             shared.boards.server.set(server).expect("the daemon starts only once");
         }
@@ -122,9 +122,9 @@ impl Daemon {
         // A directory without settings has no pools, and the engine has to know that as well.
         shared.locks.set_pools(&shared.locks.name_settings.current());
         if let Some(tls) = shared.tls.get() {
-            notifier.while_starting(|| tls.remember_clients(shared.locks.storage.files.dir.clone()));
+            notifier.while_starting(|| tls.remember_clients(shared.locks.storage.lock_dir.dir.clone()));
         }
-        if let Ok(id) = shared.locks.storage.files.shared_id() {
+        if let Ok(id) = shared.locks.storage.lock_dir.shared_id() {
             shared.locks.storage.shared_id.set(id).expect("the daemon starts only once");
         }
         if let Some(store) = &store
@@ -180,7 +180,7 @@ impl Daemon {
     /// log. The handles are kept so that a stop or a restart can end the tasks.
     fn start_background_tasks(&mut self) {
         let Self { shared, threads, notifier, wake_ups, background_tasks: tasks, .. } = self;
-        if shared.locks.storage.files.network().is_some() {
+        if shared.locks.storage.lock_dir.network().is_some() {
             tasks.push(spawn::task(lease_watch::check_silence(Arc::clone(&shared.locks))));
         } else {
             *wake_ups = Some(WakeUpService::start(Arc::clone(&shared.locks), Arc::clone(&shared.peers)));

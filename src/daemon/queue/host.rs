@@ -35,7 +35,7 @@ impl Host for &Daemon {
     }
 
     fn ahead_ms(&self) -> io::Result<i64> {
-        let files = &self.locks.storage.files;
+        let files = &self.locks.storage.lock_dir;
         self.state.server_clock.common_ahead_ms(files, files.network().is_none())
     }
 
@@ -63,7 +63,7 @@ impl Host for &Daemon {
     }
 
     fn grants(&self) -> bool {
-        !self.locks.storage.files.network().is_some_and(|network| network.is_in_doubt())
+        !self.locks.storage.lock_dir.network().is_some_and(|network| network.is_in_doubt())
     }
 
     fn is_responsive(&self) -> bool {

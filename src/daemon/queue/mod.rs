@@ -87,7 +87,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(5);
 /// # Errors
 /// If the system refuses a thread.
 pub(crate) fn start(locks: Arc<Locks>, state: Arc<PeerState>, socket: Option<UdpSocket>) -> io::Result<()> {
-    let is_network = locks.storage.files.network().is_some();
+    let is_network = locks.storage.lock_dir.network().is_some();
     let mut blank = QueuePage { id: state.nonce.0, ..QueuePage::default() };
     let socket = socket.map(Arc::new);
     if let Some(socket) = &socket {
@@ -119,7 +119,7 @@ fn run(daemon: &Daemon, blank: &QueuePage) {
         daemon.learn(reading);
     };
     let open = || {
-        let file = QueueFile::open(&locks.storage.files)?;
+        let file = QueueFile::open(&locks.storage.lock_dir)?;
         daemon.state.server_clock.expire();
         // A new exchange only reports the waiters that it finds.
         forget(0);

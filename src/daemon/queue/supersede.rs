@@ -95,7 +95,7 @@ fn to_own_clock(page_ms: i64, ahead_ms: i64) -> u64 {
 mod tests {
     use super::*;
     use crate::base::clock::now_ms;
-    use crate::daemon::locks::replacements::{Consenting, Replaces};
+    use crate::daemon::locks::replacements::{PreemptibleRequest, Replaces};
     use distrilock_engine::{RequestId, SessionId};
     use distrilock_protocol::name::LockName;
 
@@ -108,7 +108,7 @@ mod tests {
         let at = |since_ms| Supersede::new(&lock, "anyone", None, Moment(since_ms), Replaces::WaitersAndHolders, "ci");
         locks.replacements.take_over(
             SessionId(1),
-            Consenting { lock: lock.clone(), request: RequestId(1), place: None },
+            PreemptibleRequest { lock: lock.clone(), request: RequestId(1), place: None },
             &at(50),
         );
         for (since_ms, replaces) in [(50, false), (40, false), (now_ms() + 3_600_000, false), (60, true)] {

@@ -214,7 +214,7 @@ impl Runs {
     }
 
     fn read(&self, of: RunsOf) -> RunsAnswer {
-        let files = &self.locks.storage.files;
+        let files = &self.locks.storage.lock_dir;
         let failed = |error| RunsUnknownError::Failed(Arc::new(error));
         let ahead_ms = self.peers.server_clock.rough_ahead_ms(files).map_err(failed)?;
         let at = Instant::now();

@@ -6,7 +6,7 @@ use super::records::{self, Arrival, RecordError, Sequence, SequenceFile};
 use crate::base::clock::now_ms;
 use crate::base::omit::is_omitted;
 use crate::daemon::locks::Locks;
-use crate::daemon::locks::mailbox::Verdict;
+use crate::daemon::locks::mailbox::SequenceVerdict;
 use crate::daemon::locks::replacements::one_line;
 use crate::daemon::server_clock::ServerClock;
 use crate::daemon::storage::LockDirectory;
@@ -59,7 +59,7 @@ pub(crate) enum Age {
         since_ms: u64,
         /// The key for each of its own locks.
         keys: Vec<u64>,
-        /// See [`Verdict::MayWait`].
+        /// See [`SequenceVerdict::MayWait`].
         ignored: Vec<(u64, i64)>,
     },
 }
@@ -72,13 +72,13 @@ impl Candidate {
 }
 
 /// Builds the refusal of a request whose sequence number is lower than the recorded one.
-pub(super) fn outdated(lock: &LockName, sequence: u64, recorded: &Sequence) -> Verdict {
+pub(super) fn outdated(lock: &LockName, sequence: u64, recorded: &Sequence) -> SequenceVerdict {
     let message = format!(
         "replaced by a newer request of {}: the lock has been granted with the sequence number {}, and this is {sequence}",
         one_line(&recorded.by),
         recorded.sequence
     );
-    Verdict::Refused(lock.clone(), ErrorWord::REPLACED.into(), message)
+    SequenceVerdict::Refused(lock.clone(), ErrorWord::REPLACED.into(), message)
 }
 
 /// Returns whether the recorded arrival `other` is credibly later than `time_ms`. Both are on the
@@ -94,7 +94,7 @@ fn is_newer_arrival(other: &Arrival, time_ms: i64, ahead_ms: i64, ignored: &[(u6
     !is_in_future && !was_in_future
 }
 
-/// Reads and writes the records for one check, and turns what it finds into a [`Verdict`].
+/// Reads and writes the records for one check, and turns what it finds into a [`SequenceVerdict`].
 pub(super) struct Checker<'a> {
     pub(super) locks: &'a Locks,
     pub(super) clock: &'a ServerClock,
@@ -103,7 +103,7 @@ pub(super) struct Checker<'a> {
 impl Checker<'_> {
     /// Decides whether a request that has just come may wait. This only refuses early: the check
     /// that counts is [`Self::grant`], under the lock.
-    pub(super) fn arrival(&self, candidate: &Candidate) -> Verdict {
+    pub(super) fn arrival(&self, candidate: &Candidate) -> SequenceVerdict {
         let ignored = match &candidate.age {
             Age::Number(sequence) => {
                 for lock in &candidate.own {
@@ -120,29 +120,29 @@ impl Checker<'_> {
             if let Some(held) = self.locks.mode_in_use(lock)
                 && held.disagrees_with(*asked)
             {
-                return Verdict::Disagrees(lock.clone(), Answer::Disagrees { held, asked: *asked });
+                return SequenceVerdict::Disagrees(lock.clone(), Answer::Disagrees { held, asked: *asked });
             }
         }
-        Verdict::MayWait(ignored)
+        SequenceVerdict::MayWait(ignored)
     }
 
     /// Decides whether a request may keep the locks that the engine has granted, and if so records
     /// it as the newest. The session holds the locks meanwhile, so no stall can come between the
     /// comparison and a newer grant (decision 37).
-    pub(super) fn grant(&self, candidate: &Candidate) -> Verdict {
+    pub(super) fn grant(&self, candidate: &Candidate) -> SequenceVerdict {
         let checked = match &candidate.age {
             Age::Number(sequence) => self.record_number(candidate, *sequence),
             Age::Arrival { since_ms, keys, ignored } => self.record_arrival(candidate, *since_ms, keys, ignored),
         };
         match checked {
             Err(refusal) if !is_omitted("newest") => refusal,
-            _ => Verdict::MayHold,
+            _ => SequenceVerdict::MayHold,
         }
     }
 
     /// Answers the op `sequence` with the number that is recorded for a lock. For a reset, it also
     /// clears the record, and answers with the number that it had.
-    pub(super) fn answer_sequence_op(&self, lock: &LockName, op: SequenceOp) -> Verdict {
+    pub(super) fn answer_sequence_op(&self, lock: &LockName, op: SequenceOp) -> SequenceVerdict {
         let mut recorded = records::read_sequence(self.files(), lock);
         // A reset repairs a damaged record, but creates no file for a name that has no number.
         let has_no_number = matches!(recorded, Ok(None));
@@ -152,7 +152,7 @@ impl Checker<'_> {
         match recorded {
             Ok(recorded) => {
                 let shown = recorded.map(|recorded| (recorded.sequence, one_line(&recorded.by)));
-                Verdict::Recorded(RecordedSequence::new(lock, shown))
+                SequenceVerdict::Recorded(RecordedSequence::new(lock, shown))
             }
             Err(error) => self.storage_refusal(lock, &error),
         }
@@ -168,7 +168,7 @@ impl Checker<'_> {
 
     /// Records `sequence` for all of a granted request's own locks. Returns a refusal if one of
     /// them has a higher number, or if a record cannot be read or written.
-    fn record_number(&self, candidate: &Candidate, sequence: u64) -> Result<(), Verdict> {
+    fn record_number(&self, candidate: &Candidate, sequence: u64) -> Result<(), SequenceVerdict> {
         // Nothing is written unless every lock admits the number. The records stay locked until all
         // are written, so that no other writer comes between the comparison and the write.
         let mut locked_records = Vec::new();
@@ -192,7 +192,7 @@ impl Checker<'_> {
         lock: &LockName,
         sequence: u64,
         recorded: Result<Option<Sequence>, RecordError>,
-    ) -> Result<(), Verdict> {
+    ) -> Result<(), SequenceVerdict> {
         match recorded {
             Err(error) => Err(self.storage_refusal(lock, &error)),
             Ok(Some(recorded)) if recorded.sequence > sequence => Err(outdated(lock, sequence, &recorded)),
@@ -212,7 +212,7 @@ impl Checker<'_> {
         since_ms: u64,
         keys: &[u64],
         ignored: &[(u64, i64)],
-    ) -> Result<(), Verdict> {
+    ) -> Result<(), SequenceVerdict> {
         let Some(ahead_ms) = self.ahead_ms() else {
             return Ok(());
         };
@@ -233,7 +233,7 @@ impl Checker<'_> {
             };
             if is_newer(&recorded) && recorded.time_ms > time_ms.saturating_add(tolerance_ms) {
                 let message = format!("replaced by a newer request of {}", one_line(&recorded.by));
-                return Err(Verdict::Refused(lock.clone(), ErrorWord::REPLACED.into(), message));
+                return Err(SequenceVerdict::Refused(lock.clone(), ErrorWord::REPLACED.into(), message));
             }
         }
         for (lock, key) in candidate.own.iter().zip(keys) {
@@ -281,7 +281,7 @@ impl Checker<'_> {
     }
 
     fn files(&self) -> &LockDirectory {
-        &self.locks.storage.files
+        &self.locks.storage.lock_dir
     }
 
     /// Logs a failed system call or a lack of room. The other errors are the state of one record.
@@ -296,8 +296,8 @@ impl Checker<'_> {
     }
 
     /// Builds the refusal for a record that cannot be read or written, and logs a failed call.
-    fn storage_refusal(&self, lock: &LockName, error: &RecordError) -> Verdict {
+    fn storage_refusal(&self, lock: &LockName, error: &RecordError) -> SequenceVerdict {
         self.log(lock, error);
-        Verdict::Refused(lock.clone(), ErrorWord::Storage, error.to_string())
+        SequenceVerdict::Refused(lock.clone(), ErrorWord::Storage, error.to_string())
     }
 }

@@ -1,6 +1,6 @@
 //! [`Newest`]: keeps a request from being granted after a newer one (decision 37). A session has
 //! its request checked against the records in the lock directory twice, when it arrives and under
-//! the lock, and gets a [`Verdict`] each time.
+//! the lock, and gets a [`SequenceVerdict`] each time.
 //!
 //! | file | job |
 //! |---|---|
@@ -29,7 +29,7 @@ use crate::base::spawn;
 use crate::base::sync::locked;
 use crate::base::worker::Worker;
 use crate::daemon::locks::Locks;
-use crate::daemon::locks::mailbox::Verdict;
+use crate::daemon::locks::mailbox::SequenceVerdict;
 use crate::daemon::queue::peer_state::PeerState;
 use crate::limits::{ARRIVAL_WAIT_MS_MAX, NEWEST_TASKS_MAX, NEWEST_THREADS_MAX, SEQUENCE_POLL_MS};
 use crate::settings::Settings;
@@ -112,7 +112,7 @@ impl Newest {
         let deadline_ms = now_ms() + ARRIVAL_WAIT_MS_MAX;
         self.post_verdict(asker, candidate.first_lock(), move |newest| {
             let verdict = newest.checker().arrival(&candidate);
-            let may_wait = matches!(verdict, Verdict::MayWait(_));
+            let may_wait = matches!(verdict, SequenceVerdict::MayWait(_));
             while may_wait && is_undecided() && now_ms() < deadline_ms {
                 std::thread::sleep(Duration::from_millis(1));
             }
@@ -126,7 +126,7 @@ impl Newest {
     pub(crate) fn check_grant(self: &Arc<Self>, asker: Asker, candidate: Candidate) {
         self.post_verdict(asker, candidate.first_lock(), move |newest| {
             let verdict = newest.checker().grant(&candidate);
-            if matches!(verdict, Verdict::MayHold)
+            if matches!(verdict, SequenceVerdict::MayHold)
                 && let Age::Number(sequence) = candidate.age
             {
                 let recorded = Sequence { sequence, by: candidate.by.clone() };
@@ -203,7 +203,7 @@ impl Newest {
     /// Reads a lock's recorded number, and refuses its waiters with lower ones. This may block.
     fn refuse_overtaken(&self, lock: &LockName) {
         // A record that cannot be read now is read again under the lock.
-        if let Ok(Some(recorded)) = records::read_sequence(&self.locks.storage.files, lock) {
+        if let Ok(Some(recorded)) = records::read_sequence(&self.locks.storage.lock_dir, lock) {
             self.refuse_lower(lock, &recorded);
         }
     }
@@ -243,7 +243,7 @@ impl Newest {
         self: &Arc<Self>,
         asker: Asker,
         lock: LockName,
-        decide: impl FnOnce(&Self) -> Verdict + Send + 'static,
+        decide: impl FnOnce(&Self) -> SequenceVerdict + Send + 'static,
     ) {
         let (session, request) = asker;
         let newest = Arc::clone(self);
@@ -266,7 +266,7 @@ impl Newest {
                     "the lock directory did not say in time whether a newer request has had the lock {lock}: check its \
                      disk or its file server, and try again"
                 );
-                locks.tell_verdict(session, request, Verdict::Refused(lock, ErrorWord::Storage, message));
+                locks.tell_verdict(session, request, SequenceVerdict::Refused(lock, ErrorWord::Storage, message));
             }
         });
     }

@@ -232,7 +232,7 @@ impl Drop for Refill {
 /// A released lock file is about to be closed. On a network file system that takes a moment, and it
 /// would be of no use to close all of them meanwhile.
 async fn file_closes(shared: &Shared) {
-    if shared.locks.storage.files.network().is_some() {
+    if shared.locks.storage.lock_dir.network().is_some() {
         tokio::time::sleep(PAUSE_MIN).await;
     }
 }

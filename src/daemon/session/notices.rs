@@ -14,7 +14,7 @@ use super::pending::{Pending, ReplyTo, RequestKind};
 use super::questions::question::Question;
 use super::{End, Reading, Session};
 use crate::base::time_slice::TimeSlice;
-use crate::daemon::locks::mailbox::{Notice, Verdict};
+use crate::daemon::locks::mailbox::{Notice, SequenceVerdict};
 use crate::limits::NOTICES_AT_ONCE;
 use distrilock_engine::{Answer, RequestId};
 use distrilock_protocol::Dialect;
@@ -141,7 +141,7 @@ impl Session {
 
     /// Passes a *verdict*, the result of checking the lock directory's records for newer requests,
     /// to the request that it is about: the op `sequence`, or an acquire.
-    fn on_verdict(&mut self, request: RequestId, verdict: Verdict, out: &mut Vec<u8>) {
+    fn on_verdict(&mut self, request: RequestId, verdict: SequenceVerdict, out: &mut Vec<u8>) {
         let is_sequence_op = self.requests.get(request).is_some_and(|pending| pending.kind == RequestKind::Sequence);
         if is_sequence_op {
             self.reply_to_sequence(request, verdict, out);

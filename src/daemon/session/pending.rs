@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use super::acquire::machine::{Acquire, Waiting};
 use super::held::Held;
-use crate::daemon::locks::gathering::{Gathering, Gatherings};
+use crate::daemon::locks::multi_acquire::{MultiAcquire, MultiAcquires};
 use crate::daemon::scheduled::records::once::OnceCall;
 use crate::limits::FEW_REQUESTS_MAX;
 use distrilock_engine::{Asked, RequestId, SessionId};
@@ -98,7 +98,7 @@ pub(super) struct PendingAcquire {
     /// The engine's number for the current part. A batch takes a new one for each.
     pub(super) engine_request: RequestId,
     pub(super) deadline: Option<Instant>,
-    pub(super) gathering: Option<Box<Gathering>>,
+    pub(super) multi_acquire: Option<Box<MultiAcquire>>,
     /// How many locks it counts against the limits. A batch omits those that the session holds.
     charged_locks: usize,
 }
@@ -109,7 +109,7 @@ impl PendingAcquire {
     /// `held`, which are counted already.
     pub(super) fn new(number: RequestId, machine: Acquire, deadline: Option<Instant>, held: &Held) -> Box<Self> {
         let charged_locks = machine.locks().filter(|lock| !machine.is_batch || !held.contains(lock)).count();
-        Box::new(Self { machine, number, engine_request: number, deadline, gathering: None, charged_locks })
+        Box::new(Self { machine, number, engine_request: number, deadline, multi_acquire: None, charged_locks })
     }
 
     /// Returns the name, session and number that identify this acquire's current request to the
@@ -122,11 +122,11 @@ impl PendingAcquire {
     /// Registers this request for several locks in `all`, the daemon's table of such requests, with
     /// how many locks it has so far. Listings then show which lock it waits for, and a change of
     /// the settings can find it.
-    pub(super) fn publish(&mut self, session: SessionId, all: &Gatherings) {
+    pub(super) fn publish(&mut self, session: SessionId, all: &MultiAcquires) {
         // Drop the old entry first: dropping it removes whatever is published under this number.
-        self.gathering = None;
+        self.multi_acquire = None;
         let locks = self.machine.locks().cloned().collect();
-        self.gathering = Some(all.add((session, self.number), locks, self.machine.granted).into());
+        self.multi_acquire = Some(all.add((session, self.number), locks, self.machine.granted).into());
     }
 
     /// Returns whether the request queues for the lock that it asks for now, or only tries it. Only

@@ -152,7 +152,7 @@ fn an_old_loss_is_not_about_a_new_grant() {
     let (acquire, release) = (r#"{"op":"acquire","lock":"a"}"#, r#"{"op":"release","lock":"a"}"#);
     let yes = r#"{"ok":true,"lock":"a"}"#;
     assert_eq!(client.ask(acquire), [yes]);
-    std::fs::remove_file(table.shared.locks.storage.files.path("a")).unwrap();
+    std::fs::remove_file(table.shared.locks.storage.lock_dir.path("a")).unwrap();
     table.shared.locks.submit(&name("a"), Input::Probe(name("a")), Source::Daemon);
     // As an answer does that comes before the event.
     client.0.forget(&name("a"));
@@ -952,7 +952,7 @@ fn a_grant_that_is_held_back() {
         let table = Table::new();
         let mut client = table.session();
         // The check cannot end while this is locked.
-        let record = SequenceFile::lock(&table.shared.locks.storage.files, &name("b")).unwrap();
+        let record = SequenceFile::lock(&table.shared.locks.storage.lock_dir, &name("b")).unwrap();
         let mut read = client.ask(&format!(r#"{{"id":1,"op":"acquire",{locks},"wait_ms":null,"sequence":1}}"#));
         assert!(read.is_empty() && !client.0.is_at_rest(), "{read:?}");
         if meanwhile.is_empty() {
@@ -1016,7 +1016,7 @@ fn a_kick_leaves_unlisted_sessions_to_the_main_thread() {
 #[test]
 fn nothing_is_granted_before_the_settings_were_read() {
     let table = Table::new();
-    let directory = table.shared.locks.storage.files.directory();
+    let directory = table.shared.locks.storage.lock_dir.directory();
     let aside = directory.with_extension("aside");
     std::fs::rename(directory, &aside).unwrap();
     // A link to itself stops root, too.

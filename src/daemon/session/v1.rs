@@ -17,7 +17,7 @@ use super::refused::Refused;
 use crate::access::{Demand, Right};
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::locks::Drain;
-use crate::daemon::locks::mailbox::Verdict;
+use crate::daemon::locks::mailbox::SequenceVerdict;
 use crate::daemon::scheduled::runs::RunsOf;
 use crate::daemon::sequence::SequenceOp;
 use distrilock_engine::{Answer, Input, Mode, RequestId, Run};
@@ -282,11 +282,11 @@ impl Session {
     /// Replies to the op `sequence`, once another thread has read or reset a lock's highest granted
     /// sequence number on the disk. That thread also judges acquires, but those verdicts never come
     /// here. Nothing is sent if the request is no longer pending.
-    pub(super) fn reply_to_sequence(&mut self, request: RequestId, verdict: Verdict, out: &mut Vec<u8>) {
+    pub(super) fn reply_to_sequence(&mut self, request: RequestId, verdict: SequenceVerdict, out: &mut Vec<u8>) {
         let Some(Pending { to: ReplyTo::V1(id), .. }) = self.requests.remove(request) else { return };
         match verdict {
-            Verdict::Recorded(recorded) => self.codec.send_v1(&Reply::yes(id.as_ref(), recorded), out),
-            Verdict::Refused(_, error, message) => self.refuse(id.as_ref(), error, &message, out),
+            SequenceVerdict::Recorded(recorded) => self.codec.send_v1(&Reply::yes(id.as_ref(), recorded), out),
+            SequenceVerdict::Refused(_, error, message) => self.refuse(id.as_ref(), error, &message, out),
             verdict => unreachable!("{verdict:?} is about an acquire"),
         }
     }

@@ -122,7 +122,7 @@ impl Directory {
     ///
     /// # Errors
     /// If the directory's mode cannot be read.
-    pub(crate) fn files(&self) -> io::Result<LockDirectory> {
+    pub(crate) fn lock_dir(&self) -> io::Result<LockDirectory> {
         if self.mount == Mount::Local {
             return Ok(LockDirectory::new(self.path.clone()));
         }

@@ -48,7 +48,7 @@ pub(crate) fn seen(locks: &Locks, claim: &Claim, since_ms: u64) -> SessionInfo {
 
 /// A holder of this daemon, with its reservation and its share of a pool.
 pub(crate) fn claimant(locks: &Locks, name: &LockName, claim: &Claim, since_ms: u64) -> Claimant {
-    let waits_for = || locks.gatherings.waits_for(claim.session, name).map(|name| name.to_string());
+    let waits_for = || locks.multi_acquires.waits_for(claim.session, name).map(|name| name.to_string());
     let background = locks.mailboxes.background(claim.session);
     Claimant {
         background,
@@ -117,7 +117,7 @@ pub(crate) fn known_of(
 
 /// The delay of a name that this daemon withholds after another one's crash.
 pub(crate) fn withheld(locks: &Locks, name: &LockName) -> Option<LockDelay> {
-    withheld_for(&locks.storage.files, name).map(|left| LockDelay::new(DelayWord::Crash, left.0))
+    withheld_for(&locks.storage.lock_dir, name).map(|left| LockDelay::new(DelayWord::Crash, left.0))
 }
 
 /// The use of a pool at several daemons together, with the members in order.

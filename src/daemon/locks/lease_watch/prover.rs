@@ -56,7 +56,7 @@ pub(crate) struct Announced {
 /// # Errors
 /// If the file cannot be created or locked, or the system is short of resources.
 pub(crate) fn prepare(locks: Arc<Locks>) -> std::io::Result<(Prepared, Announced)> {
-    let files = &locks.storage.files;
+    let files = &locks.storage.lock_dir;
     let network = watched_network(&locks);
     let identity = DaemonInfo::of_this_process(files.directory(), network.server())?;
     let presence = Presence::announce(&files.dir, network, &identity)?;
@@ -81,7 +81,7 @@ pub(crate) fn prepare(locks: Arc<Locks>) -> std::io::Result<(Prepared, Announced
 /// Returns the network file system whose server is asked whether it still knows this host's locks.
 /// That watch is never started for a local lock directory, where this would panic.
 fn watched_network(locks: &Locks) -> &Network {
-    locks.storage.files.network().expect("only a network file system is watched")
+    locks.storage.lock_dir.network().expect("only a network file system is watched")
 }
 
 impl Prepared {
@@ -141,7 +141,7 @@ impl Prover {
     /// and removes the old one. After a failure the old one stays, and its lost lock leads to
     /// another attempt in the next round.
     fn replace_presence(&mut self, network: &Network) {
-        let create = || Presence::announce(&self.locks.storage.files.dir, network, &self.identity);
+        let create = || Presence::announce(&self.locks.storage.lock_dir.dir, network, &self.identity);
         // If resources are short, close released lock files rather than go without a presence file.
         let new_presence = match self.locks.with_room(create) {
             Ok(presence) => presence,

@@ -28,7 +28,7 @@ pub(crate) fn may_hand_over(locks: &Locks) -> bool {
 /// be told of a loss at any moment, so the daemon must not hand its sessions over to the next
 /// process.
 fn is_silent_or_in_doubt(locks: &Locks) -> bool {
-    let Some(network) = locks.storage.files.network() else { return false };
+    let Some(network) = locks.storage.lock_dir.network() else { return false };
     // This comes first, because a restart can put the lease in doubt.
     network.check_for_restart();
     if let Some(lease) = network.lease() {

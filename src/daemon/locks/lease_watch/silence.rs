@@ -55,7 +55,7 @@ pub(crate) async fn check_silence(locks: Arc<Locks>) {
     loop {
         ticks.tick().await;
         if clock::now() >= next_reading_at {
-            if let Some(network) = locks.storage.files.network() {
+            if let Some(network) = locks.storage.lock_dir.network() {
                 network.follow_nfs_server();
             }
             next_reading_at = clock::now() + clock::span(READ_LEASE_EVERY);
@@ -73,7 +73,7 @@ pub(crate) async fn check_silence(locks: Arc<Locks>) {
 /// this logs the change and tells the engine, which notifies the holders so that they can stop in
 /// time. Nothing is reported during the first half of the tolerated silence.
 fn update_confidence(locks: &Arc<Locks>, before: Confidence, timing: Timing) -> Confidence {
-    let network = locks.storage.files.network().expect("whoever has a timing has a network file system");
+    let network = locks.storage.lock_dir.network().expect("whoever has a timing has a network file system");
     let lease = network.lease().expect("whoever has a timing has a lease");
     // This comes first, because a restart can put the lease in doubt.
     network.check_for_restart();

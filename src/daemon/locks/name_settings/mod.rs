@@ -37,16 +37,16 @@ impl Locks {
         self.renew_passes(&old);
         self.name_settings.complete();
         self.update_admissions();
-        self.notify_gatherings(&new, &changed_pools);
+        self.notify_multi_acquires(&new, &changed_pools);
         self.enforce_hosts();
     }
 
-    /// Notifies the *gatherings* (requests that acquire several locks one after another) that new
+    /// Notifies the requests for several locks that new
     /// settings affect: those that wait for a paused lock while they have others, and those that
     /// include a changed pool. Such a request then gives back what it may no longer be granted,
     /// instead of keeping others from those locks while it waits.
-    fn notify_gatherings(&self, table: &SettingsTable, changed_pools: &BTreeSet<LockName>) {
-        for ((session, request), progress) in self.gatherings.all() {
+    fn notify_multi_acquires(&self, table: &SettingsTable, changed_pools: &BTreeSet<LockName>) {
+        for ((session, request), progress) in self.multi_acquires.all() {
             let awaits_paused_lock = progress.awaited().is_some_and(|awaited| table.pause(awaited).is_some());
             let has_changed_pool = progress.locks.iter().any(|lock| changed_pools.contains(lock));
             if awaits_paused_lock || has_changed_pool {

@@ -48,8 +48,9 @@ pub(in crate::daemon::process) enum HandOverError {
 /// process. The store keeps the lock files open, so no lock is free in between. Afterwards, this
 /// process must not serve anyone.
 ///
-/// `directory` is the [id](crate::daemon::storage::LockDirectory::directory_id) of the lock directory. The
-/// store also keeps `locked_directories` open, whose locks keep systemd-tmpfiles out.
+/// `directory` is the [id](crate::daemon::storage::LockDirectory::directory_id) of the lock
+/// directory. The store also keeps `locked_directories` open, whose locks keep systemd-tmpfiles
+/// out.
 ///
 /// # Errors
 /// If the system refuses, or a holder's thread is held up. The sockets and lock files then stay
@@ -100,7 +101,7 @@ pub(in crate::daemon::process) async fn hand_over(
         std::mem::forget(Arc::clone(threads));
         give_up::record_ended_holds(&shared.telemetry, state);
         if let Some(board) = board {
-            remove_board(&shared.locks.storage.files.dir, board.name());
+            remove_board(&shared.locks.storage.lock_dir.dir, board.name());
         }
         return Err(error);
     }

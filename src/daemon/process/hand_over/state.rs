@@ -24,7 +24,7 @@ pub(super) const VERSION_ON_CEPH: u32 = 2;
 /// a version of its own, because earlier releases lock other byte ranges there, and their locks
 /// would exclude nobody if this release took them over.
 pub(super) fn version_for(shared: &Shared) -> u32 {
-    let backend = shared.locks.storage.files.network().map(Network::backend);
+    let backend = shared.locks.storage.lock_dir.network().map(Network::backend);
     if backend == Some(Backend::Ceph) { VERSION_ON_CEPH } else { VERSION }
 }
 

@@ -79,7 +79,7 @@ fn copy_from_store(shared: &Shared, store: &Store, directory_id: FileId) -> Resu
         store.clear();
     }
     if let Some(board) = board {
-        remove_board(&shared.locks.storage.files.dir, &board);
+        remove_board(&shared.locks.storage.lock_dir.dir, &board);
     }
     if descriptors.len() != descriptor_count {
         return Err(UnusableError::Mismatch);
@@ -95,7 +95,7 @@ fn copy_from_store(shared: &Shared, store: &Store, directory_id: FileId) -> Resu
         lease.take_over(contact);
     }
     // The sessions keep the time to stop that the previous process has promised them.
-    if let (Some(stop_ms), Some(network)) = (stop_ms, shared.locks.storage.files.network()) {
+    if let (Some(stop_ms), Some(network)) = (stop_ms, shared.locks.storage.lock_dir.network()) {
         network.promise_stop_time(Duration::from_millis(stop_ms));
     }
     let epoch = contact.map(|contact| contact.epoch);
@@ -157,7 +157,7 @@ fn attach_lock_files(
         let locked = lock.locked;
         let lock = lock.map_file(|description| {
             let descriptor = descriptors.next().ok_or(UnusableError::Mismatch)?;
-            let file = shared.locks.storage.files.take_over(&name, description, locked, descriptor);
+            let file = shared.locks.storage.lock_dir.take_over(&name, description, locked, descriptor);
             file.ok_or(UnusableError::Mismatch)
         });
         attached.push(lock.transpose()?);
@@ -186,10 +186,10 @@ pub(in crate::daemon::process) fn take_over(
     }
     // The roster has to show the lock delay that these holders need. A failure needs no handling
     // here: the roster reports it, or is joined again.
-    let _ = roster::write_delay(&shared.locks.storage.files);
+    let _ = roster::write_delay(&shared.locks.storage.lock_dir);
     // Another daemon may have found itself alone between the two processes. For as long as it
     // relies on that, it would not notice the death of this one.
-    roster::await_peers(&shared.locks.storage.files);
+    roster::await_peers(&shared.locks.storage.lock_dir);
     // From here on, the keeper and the roster protect the holders. No lock or socket has been used
     // yet, so until here the next process could still have continued from the store.
     store.clear();

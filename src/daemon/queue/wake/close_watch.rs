@@ -61,7 +61,7 @@ impl WakeUpService {
     }
 
     fn open(&self) -> io::Result<AsyncFd<OwnedFd>> {
-        watched(self.locks.storage.files.watch_closes()?)
+        watched(self.locks.storage.lock_dir.watch_closes()?)
     }
 
     /// Has each name tried whose file was closed. Events that overflow the kernel's queue are lost;

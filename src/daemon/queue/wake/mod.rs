@@ -79,8 +79,8 @@ impl WakeUpService {
     }
 
     fn enter(&self) -> Result<UnixListener, Fault> {
-        let directory = self.locks.storage.files.directory();
-        let (peer_sockets, listener) = PeerSockets::join(&self.locks.storage.files.dir, self.state.nonce.0)?;
+        let directory = self.locks.storage.lock_dir.directory();
+        let (peer_sockets, listener) = PeerSockets::join(&self.locks.storage.lock_dir.dir, self.state.nonce.0)?;
         let watched = listener.set_nonblocking(true).and_then(|()| UnixListener::from_std(listener));
         let listener = watched.map_err(|error| Fault::io(Operation::ListenIn, directory.to_string_lossy(), &error))?;
         self.peer_sockets.set(peer_sockets).expect("the daemon starts only once");

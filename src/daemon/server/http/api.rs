@@ -299,7 +299,7 @@ pub(super) async fn node(site: &Site, who: &Identity, pool: DescriptorPool) -> R
         pid: std::process::id(),
         version: env!("CARGO_PKG_VERSION"),
         uptime_ms: now_ms().saturating_sub(site.began_ms),
-        directory: shared.locks.storage.files.directory().to_string_lossy().into_owned(),
+        directory: shared.locks.storage.lock_dir.directory().to_string_lossy().into_owned(),
         socket: shared.settings.tcp.iter().find_map(path),
         kind: shared.locks.storage.kind(),
         health,

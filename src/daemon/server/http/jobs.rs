@@ -69,7 +69,7 @@ impl Rechecks {
     async fn is_held(&self, shared: &Shared, lock: &LockName) -> Option<bool> {
         let locks = Arc::clone(&shared.locks);
         let lock = lock.clone();
-        let answer = self.lock_files.run(move || locks.storage.files.is_name_held(&lock)).ok()?;
+        let answer = self.lock_files.run(move || locks.storage.lock_dir.is_name_held(&lock)).ok()?;
         answer.await.ok()?
     }
 }

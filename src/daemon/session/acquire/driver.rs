@@ -187,7 +187,7 @@ impl Session {
                 self.withdraw(asked, Withdrawal::Cancelled, out);
             }
             (Effect::Release(lock), _) => self.release_silently(&lock, out),
-            (Effect::Publish, _) => acquire.publish(self.id, &self.shared.locks.gatherings),
+            (Effect::Publish, _) => acquire.publish(self.id, &self.shared.locks.multi_acquires),
             (Effect::Grant, _) => self.grant(acquire, out),
             (Effect::Refuse(lock, reason), _) => {
                 // The session has one wait less that could end, so its others may be deadlocked.
@@ -228,8 +228,8 @@ impl Session {
         let part = machine.current();
         if machine.is_batch {
             acquire.engine_request = self.new_request_id();
-            if let Some(gathering) = &acquire.gathering {
-                gathering.set_granted(machine.granted);
+            if let Some(multi_acquire) = &acquire.multi_acquire {
+                multi_acquire.set_granted(machine.granted);
             }
         }
         let waits = machine.waiting_for(part) == Waiting::Yes;
@@ -256,7 +256,7 @@ impl Session {
     /// neither release nor verify them. A *consent* is the request's agreement to be replaced by
     /// newer ones, and from here on it applies to the hold.
     fn grant(&mut self, acquire: &mut PendingAcquire, out: &mut Vec<u8>) {
-        acquire.gathering = None;
+        acquire.multi_acquire = None;
         let machine = &acquire.machine;
         // With one wait less or new locks, the session's other waits may be deadlocked.
         if machine.waits || machine.reserved().next().is_some() {

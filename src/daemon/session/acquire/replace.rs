@@ -3,7 +3,7 @@
 
 use super::machine::{Acquire, Input, NewestCheck, Rules, Waiting};
 use crate::base::clock;
-use crate::daemon::locks::mailbox::{Notice, Replacement, Verdict};
+use crate::daemon::locks::mailbox::{Notice, Replacement, SequenceVerdict};
 use crate::daemon::locks::replacements::{Replaces, Supersede, one_line};
 use crate::daemon::sequence::{Age, Candidate};
 use crate::daemon::session::Session;
@@ -230,7 +230,7 @@ impl Session {
                 replacement.request
             }
             Notice::Checked(request, verdict) => match &**verdict {
-                Verdict::Refused(_, word, _) if *word == ErrorWord::REPLACED => *request,
+                SequenceVerdict::Refused(_, word, _) if *word == ErrorWord::REPLACED => *request,
                 _ => return,
             },
             _ => return,

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::machine::{Acquire, Effect, Input, NewestCheck, Part, Reason, Rules, Veto, Waiting};
-use crate::daemon::locks::mailbox::Verdict;
+use crate::daemon::locks::mailbox::SequenceVerdict;
 use crate::daemon::sequence::{Age, Candidate};
 use distrilock_engine::time::Moment;
 use distrilock_engine::{Answer, Mode, Taken, Want};
@@ -68,7 +68,7 @@ fn granted(already: bool) -> Input {
 }
 
 fn outdated() -> Input {
-    Input::Verdict(Verdict::Refused(name("a"), ErrorWord::REPLACED.into(), String::new()))
+    Input::Verdict(SequenceVerdict::Refused(name("a"), ErrorWord::REPLACED.into(), String::new()))
 }
 
 /// A batch of the locks with these letters. `t` is only tried.
@@ -121,10 +121,11 @@ impl World {
         }
         if self.owes_first_verdict && self.is_queued {
             inputs.extend(
-                [Verdict::MayWait(Vec::new()), Verdict::Disagrees(name("a"), Answer::Mismatch)].map(Input::Verdict),
+                [SequenceVerdict::MayWait(Vec::new()), SequenceVerdict::Disagrees(name("a"), Answer::Mismatch)]
+                    .map(Input::Verdict),
             );
         }
-        inputs.extend(self.owes_second_verdict.then_some(Input::Verdict(Verdict::MayHold)));
+        inputs.extend(self.owes_second_verdict.then_some(Input::Verdict(SequenceVerdict::MayHold)));
         inputs.extend(acquire.check.is_some().then(outdated));
         inputs.extend(self.has_replaced.then_some(Input::Inherited(Moment(1))));
         inputs
@@ -132,7 +133,7 @@ impl World {
 
     /// Takes a step and checks it. Returns whether the acquire was granted, if it has replied.
     fn step(&mut self, acquire: &mut Acquire, input: Input, rules: &Condition) -> Option<bool> {
-        let (mut lost, is_verified) = (None, matches!(input, Input::Verdict(Verdict::MayHold)));
+        let (mut lost, is_verified) = (None, matches!(input, Input::Verdict(SequenceVerdict::MayHold)));
         let is_change = matches!(input, Input::SettingsChanged);
         let was_rewinding = matches!(input, Input::Answer(_)) && std::mem::take(&mut self.is_rewinding);
         match &input {
@@ -140,8 +141,8 @@ impl World {
             Input::Answer(Answer::Granted { .. }) => self.granted.extend(self.asked.take()),
             Input::Answer(_) => (self.asked, self.must_refuse) = (None, true),
             Input::Gone(lock, _) => lost = self.granted.take(lock),
-            Input::Replaced(..) | Input::Verdict(Verdict::Refused(..)) => self.must_refuse = true,
-            Input::Verdict(Verdict::MayHold) => self.owes_second_verdict = false,
+            Input::Replaced(..) | Input::Verdict(SequenceVerdict::Refused(..)) => self.must_refuse = true,
+            Input::Verdict(SequenceVerdict::MayHold) => self.owes_second_verdict = false,
             Input::Verdict(_) => self.owes_first_verdict = false,
             Input::Cancel => self.must_refuse |= acquire.is_batch,
             Input::Queued { .. } => self.is_queued = true,
@@ -305,7 +306,7 @@ fn a_batch_goes_back_to_a_stale_part_at_once_and_keeps_its_place() {
 /// A try with a sequence number finds its lock busy before the number has been checked.
 #[test]
 fn a_lower_number_is_refused_as_such_even_if_the_lock_is_busy() {
-    let may_wait = Input::Verdict(Verdict::MayWait(Vec::new()));
+    let may_wait = Input::Verdict(SequenceVerdict::MayWait(Vec::new()));
     for (verdict, refusal) in [(outdated(), "Refuse a by rule"), (may_wait, "Refuse a BusyElsewhere")] {
         let (acquire, open) = (&mut checked(batch("a", false), Age::Number(1)), &Condition::Open);
         assert_eq!(step(acquire, Input::Start, open), "Ask a");
@@ -325,7 +326,7 @@ fn a_try_asks_again_for_a_stale_share_but_not_for_a_paused_lock() {
         let acquire = &mut checked(batch("a", false), Age::Number(1));
         assert_eq!(step(acquire, Input::Start, &Condition::Open), "Ask a");
         assert_eq!(step(acquire, granted(false), &Condition::Open), "CheckGrant");
-        assert_eq!(step(acquire, Input::Verdict(Verdict::MayHold), &rules), effects);
+        assert_eq!(step(acquire, Input::Verdict(SequenceVerdict::MayHold), &rules), effects);
     }
 }
 

@@ -18,7 +18,7 @@ use super::{End, Pending, RequestKind, Session};
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::locks::jobs::Member;
 use crate::daemon::locks::mailbox::{Mailbox, Notice};
-use crate::daemon::locks::replacements::Consenting;
+use crate::daemon::locks::replacements::PreemptibleRequest;
 use crate::daemon::shared::Shared;
 use crate::daemon::stop_time::{ClientTiming, Revocation};
 use crate::daemon::telemetry::description::Aliases;
@@ -301,7 +301,7 @@ impl Session {
         for mut pending in requests {
             if let Some(acquire) = &mut pending.acquire {
                 if acquire.machine.is_waiting_batch() {
-                    acquire.publish(self.id, &self.shared.locks.gatherings);
+                    acquire.publish(self.id, &self.shared.locks.multi_acquires);
                     // The settings may have changed while neither process was watching them.
                     self.mailbox.push_without_waking(Notice::SettingsChanged(acquire.number));
                 }
@@ -315,7 +315,7 @@ impl Session {
             // Only a request that still waits has a place in the queue; a holder has none.
             let waiting = self.requests.get(consent.request);
             let place = waiting.map(|pending| inherited_place(pending).unwrap_or(consent.newer.since));
-            let consenting = Consenting { lock: lock.clone(), request: consent.request, place };
+            let consenting = PreemptibleRequest { lock: lock.clone(), request: consent.request, place };
             self.shared.locks.keep_replaceable(self.id, consenting, &consent.newer);
         }
     }

@@ -65,7 +65,7 @@ fn sessions_to_kick(shared: &Shared, whom: &Whom) -> Vec<SessionId> {
 /// case its holders still work. Returns false, and does nothing, if the lock has no such delay or a
 /// session of this daemon holds it exclusively. The kick is then aimed at the holders instead.
 fn end_crash_delay(caller: Caller<'_>, shared: &Shared, lock: &LockName, reason: &str) -> bool {
-    let files = &shared.locks.storage.files;
+    let files = &shared.locks.storage.lock_dir;
     let delay_on_boards = shared.boards.elsewhere().delay(lock);
     let is_delayed_here = withheld_for(files, lock).is_some();
     let is_delayed_elsewhere = delay_on_boards.is_some_and(|delay| delay.cause == DelayWord::Crash);

@@ -30,7 +30,7 @@ pub(in crate::daemon::session) fn reply(caller: Caller<'_>, shared: &Shared) -> 
     }
     // Only a client on the daemon's own host learns where its files are.
     if matches!(identity.origin, Origin::Unix(_)) {
-        welcome.path = storage.files.directory().to_str().map(str::to_owned);
+        welcome.path = storage.lock_dir.directory().to_str().map(str::to_owned);
         welcome.log = shared.telemetry.log_place.get().cloned();
     }
     welcome.directory_id = storage.shared_id.get().cloned();

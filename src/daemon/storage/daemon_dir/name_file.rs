@@ -123,7 +123,7 @@ impl NameFileKind {
 
 /// The file of one kind for one name. It need not exist.
 pub(crate) struct NameFile<'a> {
-    pub(super) files: &'a LockDirectory,
+    pub(super) lock_dir: &'a LockDirectory,
     pub(super) kind: &'static NameFileKind,
     /// What it is called in the directory.
     pub(super) file: String,
@@ -133,15 +133,15 @@ impl<'a> NameFile<'a> {
     /// Returns a handle to a small file that the daemons keep about the lock `name`. `kind` says
     /// which one, such as the record of its job's last run. This makes no file call, and the file
     /// need not exist.
-    pub(crate) fn of(files: &'a LockDirectory, kind: &'static NameFileKind, name: &LockName) -> Self {
-        Self { files, kind, file: format!("{name}{}", kind.suffix) }
+    pub(crate) fn of(lock_dir: &'a LockDirectory, kind: &'static NameFileKind, name: &LockName) -> Self {
+        Self { lock_dir, kind, file: format!("{name}{}", kind.suffix) }
     }
 
     /// Returns the full path of this small file about a lock, such as
     /// `DIR/.distrilock/stamps/NAME.run`. Callers use it to name the file in errors, and to find
     /// the directories above it. The file need not exist.
     pub(crate) fn path(&self) -> PathBuf {
-        self.files.dir.path.join(self.kind.folder).join(&self.file)
+        self.lock_dir.dir.path.join(self.kind.folder).join(&self.file)
     }
 
     /// Reads what is recorded for this lock name, such as its job's last run. Returns `None` if
@@ -159,10 +159,10 @@ impl<'a> NameFile<'a> {
     /// anything. Returns `None` if it or its directory does not exist. Both are created only by the
     /// first write, so that just means that nothing is recorded.
     pub(crate) fn open(&self) -> io::Result<Option<SharedFile>> {
-        let Some(folder) = if_exists(self.files.dir.subfolder(self.kind.folder))? else {
+        let Some(folder) = if_exists(self.lock_dir.dir.subfolder(self.kind.folder))? else {
             return Ok(None);
         };
-        if self.files.network().is_some() {
+        if self.lock_dir.network().is_some() {
             // Another host may have deleted the file, and a cached name would still lead to it.
             refresh(&folder.descriptor, "")?;
         }
@@ -176,7 +176,7 @@ impl<'a> NameFile<'a> {
         file.write_all_at(text, 0).map_err(write_failed)?;
         // On a network file system the next holder may be on another host, so the text has to
         // reach the server before the lock is released.
-        if self.files.network().is_some() {
+        if self.lock_dir.network().is_some() {
             file.sync_all().map_err(write_failed)?;
         }
         Ok(())

@@ -32,7 +32,7 @@ impl NameFile<'_> {
     /// Creates the file, and its directory if necessary. Names may contain dates, so such files
     /// pile up, and their directory has a limit. Fails with `StampsFull` if that is reached.
     fn create(&self, record: &Record) -> Result<SharedFile, Cause> {
-        let dir = &self.files.dir;
+        let dir = &self.lock_dir.dir;
         let folder_name = self.kind.folder;
         dir.create_subfolder(folder_name).map_err(write_failed)?;
         let folder = dir.subfolder(folder_name).map_err(write_failed)?;
@@ -56,7 +56,7 @@ impl NameFile<'_> {
         let entries = folder.names().map_err(write_failed)?;
         // Entries that cannot be read, or are not files of this kind, do not count.
         let names: Vec<LockName> = entries.flatten().filter_map(|entry| self.kind.name_of(&entry)).collect();
-        let deleted = match retention_among(self.files, names.len()) {
+        let deleted = match retention_among(self.lock_dir, names.len()) {
             Some(retention) => self.delete_old(folder, &names, record, retention),
             None => 0,
         };
@@ -70,10 +70,10 @@ impl NameFile<'_> {
     /// Deletes a few expired records of `names`, which have files in `folder`. Returns how many.
     fn delete_old(&self, folder: &Folder, names: &[LockName], record: &Record, retention: Retention) -> usize {
         // Without the time, no file is known to have expired.
-        let Ok(now) = self.files.dir.time() else {
+        let Ok(now) = self.lock_dir.dir.time() else {
             return 0;
         };
-        let expiry = Expiry { files: self.files, record, retention, now };
+        let expiry = Expiry { lock_dir: self.lock_dir, record, retention, now };
         let sample = self.sample_by_age(folder, names, now);
         let began = clock::now();
         let mut deleted = 0;
@@ -122,13 +122,13 @@ impl NameFile<'_> {
 
     /// Whether a step of making room has to end, so that a slow file server costs no job its run.
     fn is_out_of_time(&self, began: Moment) -> bool {
-        self.files.network().is_some() && clock::now().since(began) > Millis(EXPIRY_STEP_MS)
+        self.lock_dir.network().is_some() && clock::now().since(began) > Millis(EXPIRY_STEP_MS)
     }
 }
 
 /// Returns the rule by which records go from a directory that has `count`, or `None` if all stay.
-fn retention_among(files: &LockDirectory, count: usize) -> Option<Retention> {
-    match files.network() {
+fn retention_among(lock_dir: &LockDirectory, count: usize) -> Option<Retention> {
+    match lock_dir.network() {
         // Nothing would keep a deletion from taking effect late (decision 8).
         Some(network) if !network.deletes() => None,
         _ if count >= RECORDS_CROWDED_FROM => Some(Retention::Crowded),
@@ -139,7 +139,7 @@ fn retention_among(files: &LockDirectory, count: usize) -> Option<Retention> {
 
 /// Which records may go at one moment. Daemons and `distrilock gc` both delete through this.
 pub(crate) struct Expiry<'a> {
-    pub(crate) files: &'a LockDirectory,
+    pub(crate) lock_dir: &'a LockDirectory,
     pub(crate) record: &'a Record,
     pub(crate) retention: Retention,
     /// The time on the file system's clock.
@@ -150,7 +150,7 @@ impl Expiry<'_> {
     /// Returns whether none of the files of a name's record has to stay.
     pub(crate) fn applies_to(&self, name: &LockName) -> Result<bool, Fault> {
         for kind in self.record {
-            let file = NameFile::of(self.files, kind, name);
+            let file = NameFile::of(self.lock_dir, kind, name);
             let failed = |error| Fault::io(Operation::Read, file.path().to_string_lossy(), &error);
             if file.is_needed(self.retention, self.now).map_err(failed)? {
                 return Ok(false);
@@ -169,16 +169,16 @@ impl Expiry<'_> {
     }
 
     fn lock_and_remove(&self, name: &LockName) -> Result<bool, Fault> {
-        let removal = self.files.while_unused(name, |lock| {
+        let removal = self.lock_dir.while_unused(name, |lock| {
             // A holder may have renewed the record before we had the lock.
             if !self.applies_to(name)? {
                 return Ok(false);
             }
             for kind in self.record {
-                let file = NameFile::of(self.files, kind, name);
+                let file = NameFile::of(self.lock_dir, kind, name);
                 let failed = |error| Fault::io(Operation::Remove, file.path().to_string_lossy(), &error);
-                if let Some(folder) = if_exists(self.files.dir.subfolder(kind.folder)).map_err(failed)? {
-                    if_exists(self.files.remove_under(lock, &folder, &file.file)).map_err(failed)?;
+                if let Some(folder) = if_exists(self.lock_dir.dir.subfolder(kind.folder)).map_err(failed)? {
+                    if_exists(self.lock_dir.remove_under(lock, &folder, &file.file)).map_err(failed)?;
                 }
             }
             Ok(true)
@@ -206,19 +206,19 @@ mod tests {
         LockName::parse(text.as_bytes()).unwrap()
     }
 
-    fn write(files: &LockDirectory, kind: &'static NameFileKind, lock: &str, text: &str, days_ago: u64) {
-        let path = NameFile::of(files, kind, &name(lock)).path();
+    fn write(lock_dir: &LockDirectory, kind: &'static NameFileKind, lock: &str, text: &str, days_ago: u64) {
+        let path = NameFile::of(lock_dir, kind, &name(lock)).path();
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, text).unwrap();
         File::open(&path).unwrap().set_modified(SystemTime::now() - Duration::from_millis(days_ago * DAY_MS)).unwrap();
     }
 
     /// Makes room once, and returns the names whose stamps are gone.
-    fn make_room(files: &LockDirectory, retention: Retention) -> Vec<String> {
-        let mut names = STAMPS.names(&files.dir).unwrap();
-        let folder = files.dir.subfolder(STAMPS.folder).unwrap();
-        let deleted = NameFile::of(files, &STAMPS, &name("n")).delete_old(&folder, &names, &RUN, retention);
-        names.retain(|name| !NameFile::of(files, &STAMPS, name).path().exists());
+    fn make_room(lock_dir: &LockDirectory, retention: Retention) -> Vec<String> {
+        let mut names = STAMPS.names(&lock_dir.dir).unwrap();
+        let folder = lock_dir.dir.subfolder(STAMPS.folder).unwrap();
+        let deleted = NameFile::of(lock_dir, &STAMPS, &name("n")).delete_old(&folder, &names, &RUN, retention);
+        names.retain(|name| !NameFile::of(lock_dir, &STAMPS, name).path().exists());
         assert_eq!(deleted, names.len());
         names.sort();
         names.iter().map(ToString::to_string).collect()
@@ -229,8 +229,8 @@ mod tests {
     #[test]
     fn old_stamps_make_room() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().to_owned());
-        let now_ms = files.time_ms().unwrap();
+        let lock_dir = LockDirectory::new(directory.path().to_owned());
+        let now_ms = lock_dir.time_ms().unwrap();
         let run =
             |days_ago: u64, period_days: u64| text(now_ms - (days_ago * DAY_MS).cast_signed(), period_days * DAY_MS);
         let all = [
@@ -250,15 +250,15 @@ mod tests {
             ("tried-lately", run(367, 1), 367),
         ];
         for (lock, text, days_ago) in &all {
-            write(&files, &STAMPS, lock, text, *days_ago);
+            write(&lock_dir, &STAMPS, lock, text, *days_ago);
         }
-        write(&files, RUN[0], "tried-lately", "", 1);
-        let (_lock, outcome) = files.perform(&name("held"), FileOp::Try(Mode::Exclusive), None);
+        write(&lock_dir, RUN[0], "tried-lately", "", 1);
+        let (_lock, outcome) = lock_dir.perform(&name("held"), FileOp::Try(Mode::Exclusive), None);
         assert_eq!(outcome, Outcome::Locked);
-        assert_eq!(make_room(&files, Retention::Year), ["forgotten", "old", "torn"]);
-        assert_eq!(make_room(&files, Retention::Crowded), ["daily-36", "monthly-91", "young"]);
+        assert_eq!(make_room(&lock_dir, Retention::Year), ["forgotten", "old", "torn"]);
+        assert_eq!(make_room(&lock_dir, Retention::Crowded), ["daily-36", "monthly-91", "young"]);
         for (lock, ..) in all {
-            assert_eq!(files.path(lock).exists(), lock == "held", "{lock}");
+            assert_eq!(lock_dir.path(lock).exists(), lock == "held", "{lock}");
         }
     }
 
@@ -266,11 +266,11 @@ mod tests {
     #[test]
     fn the_oldest_go_first() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().to_owned());
+        let lock_dir = LockDirectory::new(directory.path().to_owned());
         for days_ago in 40..60 {
-            write(&files, &STAMPS, &days_ago.to_string(), "", days_ago);
+            write(&lock_dir, &STAMPS, &days_ago.to_string(), "", days_ago);
         }
-        assert_eq!(make_room(&files, Retention::Crowded), ["52", "53", "54", "55", "56", "57", "58", "59"]);
+        assert_eq!(make_room(&lock_dir, Retention::Crowded), ["52", "53", "54", "55", "56", "57", "58", "59"]);
     }
 
     /// A sequence number was chosen for its age, but a holder has written it before the deletion
@@ -279,13 +279,13 @@ mod tests {
     fn a_file_that_was_renewed_meanwhile_stays() {
         const NUMBERS: NameFileKind = NameFileKind { relevance: |_| Relevance::Number, ..STAMPS };
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().into());
-        write(&files, &NUMBERS, "n", "42", 0);
+        let lock_dir = LockDirectory::new(directory.path().into());
+        write(&lock_dir, &NUMBERS, "n", "42", 0);
         for (days_later, goes) in [(0, false), (365, false), (367, true)] {
-            let now = UnixTime(files.dir.time().unwrap().0 + days_later * DAY_MS);
-            let expiry = Expiry { files: &files, record: &[&NUMBERS], retention: Retention::Crowded, now };
+            let now = UnixTime(lock_dir.dir.time().unwrap().0 + days_later * DAY_MS);
+            let expiry = Expiry { lock_dir: &lock_dir, record: &[&NUMBERS], retention: Retention::Crowded, now };
             assert_eq!(expiry.lock_and_remove(&name("n")).unwrap(), goes);
-            assert_eq!(NUMBERS.names(&files.dir).unwrap().is_empty(), goes);
+            assert_eq!(NUMBERS.names(&lock_dir.dir).unwrap().is_empty(), goes);
         }
     }
 
@@ -293,7 +293,7 @@ mod tests {
     #[test]
     fn nothing_goes_where_a_deletion_could_be_late() {
         let network = Network::new(&Mount::Local, 0o700, None, None);
-        let files = LockDirectory::on(DaemonDir::new("/locks", &Mount::Local), Some(network));
-        assert_eq!(retention_among(&files, STAMPS_MAX), None);
+        let lock_dir = LockDirectory::on(DaemonDir::new("/locks", &Mount::Local), Some(network));
+        assert_eq!(retention_among(&lock_dir, STAMPS_MAX), None);
     }
 }

@@ -1,6 +1,6 @@
 //! The data of an acquire's state machine: its parts, its stages, its inputs and its effects.
 
-use crate::daemon::locks::mailbox::Verdict;
+use crate::daemon::locks::mailbox::SequenceVerdict;
 use crate::daemon::sequence::{Age, Candidate};
 use distrilock_engine::time::Moment;
 use distrilock_engine::{Answer, Extent, Mode, Taken, Want};
@@ -47,8 +47,9 @@ pub(crate) struct Part {
     pub(crate) pool_size: Option<u32>,
 }
 
-/// Keeps a request from being granted after a newer one. The lock directory gives a [`Verdict`]
-/// when the request arrives, and another when the engine has granted every part.
+/// Keeps a request from being granted after a newer one. The lock directory gives a
+/// [`SequenceVerdict`] when the request arrives, and another when the engine has granted every
+/// part.
 #[derive(Clone, Debug)]
 pub(crate) struct NewestCheck {
     pub(crate) candidate: Candidate,
@@ -129,7 +130,7 @@ pub(crate) enum Input {
     /// The engine answers for the current part.
     Answer(Answer),
     /// The lock directory answers.
-    Verdict(Verdict),
+    Verdict(SequenceVerdict),
     /// A newer request for this lock replaces it, with this message.
     Replaced(LockName, String),
     /// It takes the place of a request that arrived at this time.

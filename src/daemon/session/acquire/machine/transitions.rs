@@ -1,7 +1,7 @@
 //! What each input does to an [`Acquire`]. A transition changes the state and appends effects.
 
 use super::state::{Acquire, Effect, Input, Part, Paused, Reason, Rules, Stage, Veto, Waiting};
-use crate::daemon::locks::mailbox::Verdict;
+use crate::daemon::locks::mailbox::SequenceVerdict;
 use crate::daemon::sequence::Age;
 use distrilock_engine::{Answer, Want};
 use distrilock_protocol::name::LockName;
@@ -207,13 +207,15 @@ impl Acquire {
     /// request, which one with `replace` or `sequence` must not be granted after. The first
     /// verdict, on arrival, lets it wait and replace older requests. The second, after the engine's
     /// last grant, lets it hold. Either can refuse it.
-    fn on_verdict(&mut self, verdict: Verdict, rules: &impl Rules, effects: &mut Vec<Effect>) {
+    fn on_verdict(&mut self, verdict: SequenceVerdict, rules: &impl Rules, effects: &mut Vec<Effect>) {
         let is_arriving = self.is_arriving();
         let Some(check) = &mut self.check else { return };
         match (verdict, &self.stage) {
             // The sequence number is good, so the deferred `busy` is the answer.
-            (Verdict::MayWait(_), Stage::Deferring(answer)) => self.on_refusal(Answer::clone(answer), rules, effects),
-            (Verdict::MayWait(from_the_future), _) if is_arriving => {
+            (SequenceVerdict::MayWait(_), Stage::Deferring(answer)) => {
+                self.on_refusal(Answer::clone(answer), rules, effects)
+            }
+            (SequenceVerdict::MayWait(from_the_future), _) if is_arriving => {
                 check.is_arriving = false;
                 if let Age::Arrival { ignored, .. } = &mut check.candidate.age {
                     *ignored = from_the_future;
@@ -221,9 +223,11 @@ impl Acquire {
                 effects.push(Effect::WatchSequence);
                 self.replace_older(effects);
             }
-            (Verdict::MayHold, Stage::Verifying) => self.on_verified(rules, effects),
-            (Verdict::Refused(lock, word, message), _) => self.withdraw(lock, Reason::Rule(word, message), effects),
-            (Verdict::Disagrees(lock, answer), _) if is_arriving => {
+            (SequenceVerdict::MayHold, Stage::Verifying) => self.on_verified(rules, effects),
+            (SequenceVerdict::Refused(lock, word, message), _) => {
+                self.withdraw(lock, Reason::Rule(word, message), effects)
+            }
+            (SequenceVerdict::Disagrees(lock, answer), _) if is_arriving => {
                 self.withdraw(lock, Reason::Engine(answer), effects);
             }
             // The first verdict has been overtaken by the grant, or by a refusal.

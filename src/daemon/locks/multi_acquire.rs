@@ -1,4 +1,4 @@
-//! [`Gatherings`]: a request for several locks acquires them one after another, and this records
+//! [`MultiAcquires`]: a request for several locks acquires them one after another, and this records
 //! which one it is waiting for. Listings show that, and a change of the settings finds the requests
 //! to notify. Nothing is decided here.
 
@@ -12,7 +12,7 @@ use distrilock_protocol::name::LockName;
 
 /// The requests for several locks that may wait.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Gatherings(Arc<Mutex<BTreeMap<Key, Arc<Progress>>>>);
+pub(crate) struct MultiAcquires(Arc<Mutex<BTreeMap<Key, Arc<Progress>>>>);
 
 type Key = (SessionId, RequestId);
 
@@ -37,22 +37,22 @@ impl Progress {
     }
 }
 
-/// Keeps a request among the [`Gatherings`] until it is dropped.
+/// Keeps a request among the [`MultiAcquires`] until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Gathering {
-    all: Gatherings,
+pub(crate) struct MultiAcquire {
+    all: MultiAcquires,
     key: Key,
     progress: Arc<Progress>,
 }
 
-impl Gatherings {
+impl MultiAcquires {
     /// Registers a request for several locks that has the first `granted` of them, so that listings
     /// can show what it waits for, and a change of the settings can notify it. It stays until the
     /// result is dropped.
-    pub(crate) fn add(&self, key: Key, locks: Box<[LockName]>, granted: usize) -> Gathering {
+    pub(crate) fn add(&self, key: Key, locks: Box<[LockName]>, granted: usize) -> MultiAcquire {
         let progress = Arc::new(Progress { locks, granted: AtomicUsize::new(granted) });
         locked(&self.0).insert(key, Arc::clone(&progress));
-        Gathering { all: self.clone(), key, progress }
+        MultiAcquire { all: self.clone(), key, progress }
     }
 
     /// Returns every waiting request for several locks, with how many of them it has so far. A
@@ -72,7 +72,7 @@ impl Gatherings {
     }
 }
 
-impl Gathering {
+impl MultiAcquire {
     /// Records that a request for several locks now has the first `granted` of them. Listings and
     /// changes of the settings learn from this which lock it waits for.
     pub(crate) fn set_granted(&self, granted: usize) {
@@ -80,8 +80,8 @@ impl Gathering {
     }
 }
 
-impl Drop for Gathering {
-    /// Removes the request from the [`Gatherings`].
+impl Drop for MultiAcquire {
+    /// Removes the request from the [`MultiAcquires`].
     fn drop(&mut self) {
         locked(&self.all.0).remove(&self.key);
     }
