@@ -146,7 +146,7 @@ impl Locks {
         past: LockEvent,
         claim: impl FnOnce() -> Claim,
     ) -> Option<Admitted> {
-        self.telemetry.counts.past(&past);
+        self.telemetry.counts.lock_event(&past);
         self.telemetry.history.record(name, past, claim, |session| self.mailboxes.description(session))
     }
 

@@ -156,8 +156,8 @@ impl Counts {
     }
 
     /// A lock was granted, or is held no longer.
-    pub(crate) fn past(&self, past: &LockEvent) {
-        match past {
+    pub(crate) fn lock_event(&self, event: &LockEvent) {
+        match event {
             LockEvent::Granted { waited: Millis(waited_ms) } => self.own().waits.add(&HOLDS, *waited_ms),
             LockEvent::Ended { held_for: Millis(held_ms), .. } => self.own().holds.add(&HOLDS, *held_ms),
             // The refusal is counted.
@@ -233,8 +233,8 @@ mod tests {
             counts.requested(Dialect::JsonV1, "dance");
             counts.refused(&ErrorWord::Busy);
             counts.refused(&ErrorWord::from("no word"));
-            counts.past(&LockEvent::Granted { waited: Millis(0) });
-            counts.past(&LockEvent::Ended { held_for: Millis(1500), waited: Millis(0), end: HoldEnd::Released });
+            counts.lock_event(&LockEvent::Granted { waited: Millis(0) });
+            counts.lock_event(&LockEvent::Ended { held_for: Millis(1500), waited: Millis(0), end: HoldEnd::Released });
             counts.called(Duration::from_micros(100));
         };
         count();
