@@ -66,6 +66,11 @@ fn no_build_comes_between_the_steps_of_another() {
         let step = ended(site.step(build, script));
         assert_eq!((step.code(), step.err.as_str()), (0, ""), "{script}");
     };
+    // The next build can reserve the lock before `resume` has checked which pauses still apply.
+    let ends_well = |build: &str| {
+        let step = ended(site.step(build, end));
+        assert_eq!(step.code(), 0, "{}", step.err);
+    };
     let mut stranger = site.step("one", &work);
     stranger.env("DISTRILOCK_TOKEN", "wrong");
     assert_eq!(ended(stranger).code(), 1, "a step that is denied fails, and does not wait");
@@ -77,9 +82,9 @@ fn no_build_comes_between_the_steps_of_another() {
     eventually("it is refused", || second.err().contains("state is already"));
     assert_eq!(site.run("run -n --pool prod true").code(), 1, "nor does a person");
     // A build that is cancelled while it waits still runs its last step.
-    ended(site.step("three", end));
+    ends_well("three");
     succeeds("one", &work);
-    succeeds("one", end);
+    ends_well("one");
     assert_eq!(second.end().code(), 0);
     succeeds("two", end);
     assert_eq!(fs::read_to_string(folder.join("done")).unwrap(), "one\none\ntwo\n");
