@@ -249,7 +249,7 @@ impl Drop for Host {
 /// A daemon that listens at every address has IPv4 clients, too, on a host without IPv6 and on one
 /// that keeps the two apart.
 #[test]
-fn every_address() {
+fn every_address_includes_ipv4_on_any_host() {
     for (number, setting) in [(2, "conf/all/disable_ipv6"), (3, "bindv6only")] {
         Host::new(number).run(|| {
             fs::write(Path::new("/proc/sys/net/ipv6").join(setting), "1").expect("root may");
@@ -351,7 +351,7 @@ fn a_daemon_by_hand() {
 /// A host that is cut off silently loses its sessions after `--dead-after`, on both fronts, whether
 /// its client was silent or was being written to; its locks are free then, and no earlier.
 #[test]
-fn dead_peers() {
+fn dead_peers_lose_their_sessions_after_the_stated_time() {
     const DEAD_AFTER: Duration = Duration::from_secs(4);
     let host = Host::new(1);
     let any = format!("{}:0", host.address);

@@ -60,7 +60,7 @@ fn rules_and_their_manual() {
 /// The expressions of the dashboard are valid, once Grafana has filled in its variables, and all
 /// metrics of rules and dashboard exist.
 #[test]
-fn the_dashboard() {
+fn the_dashboard_has_valid_expressions() {
     let folder = TempDir::new().expect("a folder");
     let file = folder.path().join("dashboard.yml");
     let expressions = expressions();
@@ -82,7 +82,7 @@ fn the_dashboard() {
 
 /// Alerts fire when they should, and not before.
 #[test]
-fn alerts_fire() {
+fn alerts_fire_when_due_and_not_before() {
     let folder = TempDir::new().expect("a folder");
     let file = folder.path().join("test.yml");
     let text = ALERTS.replace("RULES", &rules().to_string_lossy());
@@ -123,7 +123,7 @@ impl Drop for Prometheus {
 
 /// Prometheus scrapes a daemon, and understands all of it.
 #[test]
-fn a_scrape() {
+fn a_scrape_is_understood_by_prometheus() {
     let daemon = Daemon::start();
     let folder = TempDir::new().expect("a folder");
     let config = folder.path().join("prometheus.yml");

@@ -41,7 +41,7 @@ fn settings() -> [Value; 6] {
 }
 
 #[test]
-fn pictures() {
+fn pictures_of_the_lab_are_taken() {
     let (directory, folder) = (TempDir::new().expect("a folder"), TempDir::new().expect("a folder"));
     write_history(directory.path(), unix_ms() - 30 * 3_600_000, past_of_the_rigs());
     let access = folder.path().join("access.toml");

@@ -216,7 +216,7 @@ fn ten_thousand_locks() {
 /// The daemon is killed, and the page says that what it shows is old. Another one starts in its
 /// place, and the page shows what is true now.
 #[test]
-fn a_restart() {
+fn the_page_is_marked_as_old_until_the_daemon_is_back() {
     let mut daemon = Daemon::start();
     let mut before = session(&daemon, json!({"name": "before"}));
     before.acquire("old");
@@ -239,7 +239,7 @@ fn a_restart() {
 /// The access rules show the locks only to those with a token: the page asks for it, and tells a
 /// wrong one from the right one.
 #[test]
-fn a_token() {
+fn the_page_asks_for_a_token_and_checks_it() {
     let folder = TempDir::new().expect("a folder");
     let rules = folder.path().join("access.toml");
     let rule = |who: &str, may: &str| format!("[[rule]]\nwho = [\"{who}\"]\nmay = [\"{may}\"]\nnames = [\"{who}*\"]\n");
@@ -270,7 +270,7 @@ fn a_token() {
 /// A page of another site, on the same host, can read nothing: neither by a request, nor by a
 /// connection, nor in a frame.
 #[test]
-fn another_site() {
+fn another_site_can_read_nothing() {
     let (daemon, other) = (Daemon::start(), Daemon::start());
     let browser = open(&other);
     // The page's own policy would stop it as well.

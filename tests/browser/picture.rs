@@ -192,7 +192,7 @@ fn use_rigs(daemons: &[Daemon; 3]) -> Vec<V1> {
 }
 
 #[test]
-fn pictures() {
+fn pictures_of_the_page_are_taken() {
     let (directory, settings) = (TempDir::new().expect("a folder"), TempDir::new().expect("a folder"));
     write_history(directory.path(), unix_ms() - 30 * 3_600_000, past_of_the_rigs());
     let access = settings.path().join("access.toml");

@@ -42,7 +42,7 @@ fn offered(server: &str, line: &str, words: &[&str]) -> Vec<String> {
 /// Names of locks that are held, in lists as well; values of options; and the command line of
 /// another program, which its own completions know.
 #[test]
-fn bash_completes() {
+fn bash_completes_names_values_and_commands() {
     let daemon = Daemon::start();
     let server = daemon.tcp();
     let mut holder = V1::connect(&server);
@@ -127,7 +127,7 @@ fn fish_and_zsh_complete() {
 /// A daemon that is not there, or says nothing, costs the person at the keyboard no time, and no
 /// message disturbs the line.
 #[test]
-fn nobody_answers() {
+fn a_silent_daemon_does_not_delay_completion() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let silent = format!("tcp://{}", silent.local_addr().expect("it is bound"));
     for server in ["unix:/nonexistent", &silent] {

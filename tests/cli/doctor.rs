@@ -29,7 +29,7 @@ fn with_peer(directory: &Path, peer: &str) -> (i32, Value) {
 /// Two daemons share a directory: on either side the doctor finds that it and the other side's
 /// daemon exclude each other, and it leaves nothing behind.
 #[test]
-fn one_directory() {
+fn daemons_on_one_directory_are_found_to_exclude_each_other() {
     let first = Daemon::start();
     let second = Daemon::setup().directory(first.directory()).start();
     for daemon in [&first, &second] {
@@ -47,7 +47,7 @@ fn one_directory() {
 /// A peer on another directory grants a lock that this host holds: that is wrong, and the doctor
 /// says what to compare.
 #[test]
-fn different_directories() {
+fn a_peer_on_another_directory_is_reported() {
     let (here, elsewhere) = (Daemon::start(), Daemon::start());
     let (code, found) = with_peer(here.directory(), &elsewhere.tcp());
     assert_eq!((code, &found["level"]), (2, &"wrong".into()), "{found}");
@@ -60,7 +60,7 @@ fn different_directories() {
 
 /// If no daemon listens at the peer's address, nothing is proved, which is wrong as well.
 #[test]
-fn no_peer() {
+fn a_missing_peer_proves_nothing() {
     let here = Daemon::start();
     let port = VacantPort::reserve();
     let nowhere = port.address();

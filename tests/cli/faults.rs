@@ -34,7 +34,7 @@ fn stubborn(running: &Running) {
 
 /// No daemon: every verb says where it looked and what to do, and CMD does not run.
 #[test]
-fn no_daemon() {
+fn every_verb_says_where_it_found_no_daemon() {
     let folder = tempfile::tempdir().unwrap();
     let nobody = format!("unix:{}/nobody.sock", folder.path().display());
     let port = VacantPort::reserve();
@@ -490,7 +490,7 @@ fn bad_command_lines() {
 
 /// Each refusal has its exit status, and the daemon's message is shown.
 #[test]
-fn refusals() {
+fn each_refusal_has_its_status() {
     for (word, code) in [
         ("busy", 1),
         ("timeout", 1),
@@ -514,7 +514,7 @@ fn refusals() {
 
 /// The system gives this user no more threads: the command says so, and does not panic.
 #[test]
-fn no_threads() {
+fn a_lack_of_threads_causes_no_panic() {
     let daemon = Daemon::start();
     let folder = tempfile::tempdir().unwrap();
     fs::set_permissions(folder.path(), PermissionsExt::from_mode(0o755)).unwrap();

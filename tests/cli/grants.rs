@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 /// Two slots admit two holders, each with its own slot; a third is refused, on another daemon of
 /// the directory, too.
 #[test]
-fn slots() {
+fn two_slots_admit_two_holders() {
     let one = Daemon::start();
     let other = Daemon::setup().directory(one.directory()).start();
     let servers = [one.tcp(), other.tcp()];
@@ -45,7 +45,7 @@ fn slots() {
 
 /// A lease of several slots together with a name: all or nothing.
 #[test]
-fn leases() {
+fn a_lease_is_granted_whole_or_not_at_all() {
     let daemon = Daemon::start();
     let server = daemon.tcp();
     let show = "echo \"$DISTRILOCK_LOCK $DISTRILOCK_SLOT\"; exec sleep 1001";
@@ -84,7 +84,7 @@ fn several_names_in_any_order() {
 
 /// Fences increase, reach CMD, and stop a holder that comes too late.
 #[test]
-fn fences() {
+fn fences_increase_and_stop_a_late_holder() {
     let daemon = Daemon::start();
     let server = daemon.tcp();
     let fence = || -> u64 {

@@ -147,7 +147,7 @@ fn the_journal_is_read() {
 
 /// There is no journalctl, or it fails, or prints a line without an end; or the reader goes.
 #[test]
-fn no_journal() {
+fn a_missing_or_failing_journal_is_reported() {
     let empty = tempfile::tempdir().expect("a folder");
     let mut run = history(empty.path(), &[]);
     run.env("PATH", empty.path());

@@ -78,7 +78,7 @@ fn what_goes_on() {
 
 /// A week of a lock with slots and of more names than fit a page, as a table of 80 columns.
 #[test]
-fn a_summary() {
+fn a_summary_of_a_week_fits_80_columns() {
     const DAY_MS: u64 = 86_400_000;
     let (daemon, began_ms) = (Daemon::start(), unix_ms() - 8 * DAY_MS);
     let hold = |lock: &str, user: &str, waited_ms: u64| {

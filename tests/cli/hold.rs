@@ -154,7 +154,7 @@ fn the_lock_outlasts_a_killed_process() {
 
 /// The daemon dies: the service is stopped, and killed when it does not end in time.
 #[test]
-fn a_loss() {
+fn a_loss_stops_the_service() {
     let mut daemon = Daemon::start();
     let mut unit = Unit::start(&daemon.tcp(), &["--kill-after", "0.1"]);
     unit.tells("READY=1");
@@ -223,7 +223,7 @@ fn a_failed_kill_keeps_the_lock() {
 /// An administrator takes the lock away. The service has ended when it is released, so the next
 /// holder need not wait.
 #[test]
-fn a_kick() {
+fn a_kick_ends_the_service_before_the_release() {
     // Who may kick is somebody to whom alone a Unix socket belongs.
     let folder = tempfile::tempdir().expect("a folder");
     let socket = format!("unix:{}", folder.path().join("socket").display());

@@ -280,7 +280,7 @@ fn the_connection_outlives_the_process() {
 
 /// `-q` prints nothing, whatever the answer is; a mistake on the command line is reported.
 #[test]
-fn quiet() {
+fn quiet_prints_only_usage_errors() {
     let daemon = Daemon::start();
     let server = daemon.tcp();
     for (arguments, code) in [

@@ -92,7 +92,7 @@ fn check_type(rule: &Value, value: &Value) -> Result<(), String> {
 /// Two daemons with a lock of each mode, whose holders and waiters have said all that they can;
 /// every command that looks at them prints the same objects.
 #[test]
-fn locks() {
+fn all_verbs_print_the_same_objects_for_locks() {
     let (schema, mut one) = (Schema::of_the_manual(), Daemon::start());
     let other = Daemon::setup().directory(one.directory()).start();
     let server = one.tcp();
@@ -146,7 +146,7 @@ fn locks() {
 /// What lock and try print: that they hold, that they do not, and that they do not any more, each
 /// time with the name of the lock.
 #[test]
-fn holding() {
+fn lock_and_try_print_whether_they_hold() {
     let (schema, mut daemon) = (Schema::of_the_manual(), Daemon::start());
     let server = daemon.tcp();
     let describes = |lines: &str| schema.describes("lock, try", lines);
@@ -185,7 +185,7 @@ fn holding() {
 
 /// Each change is a line: all locks first, and one that is free again has nobody.
 #[test]
-fn changes() {
+fn each_change_is_a_line() {
     let (schema, daemon) = (Schema::of_the_manual(), Daemon::start());
     let mut holder = V1::connect(&daemon.tcp());
     holder.acquire("a");
@@ -204,7 +204,7 @@ fn changes() {
 
 /// What is about the daemon, its directory, and the past.
 #[test]
-fn everything_else() {
+fn status_doctor_and_history_print_json() {
     let (schema, daemon) = (Schema::of_the_manual(), Daemon::start());
     let run = |arguments: &[&str]| ended(command(&daemon.tcp(), arguments)).out;
     schema.describes("ping", &run(&["ping", "--json"]));
@@ -237,7 +237,7 @@ fn every_command_is_described() {
 
 /// `lock` says that it was replaced, as a waiter and as a holder.
 #[test]
-fn replaced_locks() {
+fn lock_prints_that_it_was_replaced() {
     let (daemon, schema) = (Daemon::start(), Schema::of_the_manual());
     let lock =
         |whom| Running::start(command(&daemon.tcp(), &["lock", "--json", "--until-signal", "--replace", whom, "x"]));

@@ -146,7 +146,7 @@ fn export_and_apply() {
 
 /// Settings that fill several requests and several replies go through as one change.
 #[test]
-fn many_names() {
+fn settings_of_many_names_are_one_change() {
     let site = Site::new();
     let text: String = (0..3000).map(|number| format!("\n[licence-{number:04}]\nsize = {}\n", number + 1)).collect();
     site.expect(&format!("pool apply --json {}", site.file(&text)), 0, "\"changed\":3000");

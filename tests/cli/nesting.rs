@@ -32,7 +32,7 @@ fn the_same_lock_twice() {
 /// Nested runs that can both have what they want are none of our business: shared locks, other
 /// slots, and the same name at an unrelated daemon.
 #[test]
-fn what_fits() {
+fn compatible_nested_runs_are_granted() {
     let (daemon, unrelated) = (Daemon::start(), Daemon::start());
     let server = daemon.tcp();
     for (outer, inner) in [
@@ -100,7 +100,7 @@ fn inner_runs_pass_a_writer() {
 /// `--reenter` runs CMD under the outer lock, which CMD can verify; without an outer run, or if
 /// that has another lock, it takes the lock as usual.
 #[test]
-fn reenter() {
+fn reenter_runs_under_the_outer_lock() {
     let daemon = Daemon::start();
     let server = daemon.tcp();
     let show = "echo $DISTRILOCK_LOCK $DISTRILOCK_SESSION; $D verify x; echo $?";

@@ -104,7 +104,7 @@ fn a_held_lock_does_not() {
 /// signal ends each for good. But one that asks CMD for something, such as HUP to reload, can be
 /// sent to all hosts.
 #[test]
-fn elected() {
+fn elect_runs_on_one_host_at_a_time() {
     let daemon = Daemon::start();
     let server = daemon.tcp();
     let script = "trap '' HUP USR1 USR2; echo leads; exec sleep 1000";

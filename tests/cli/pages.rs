@@ -137,7 +137,7 @@ fn man_pages_and_completions() {
 
 /// `help` knows verbs and topics, and says which topics there are.
 #[test]
-fn help() {
+fn help_knows_verbs_and_topics() {
     for (words, code, part) in [
         (&["help"][..], 0, "exit-status"),
         (&["help", "run"], 0, "--kill-after"),
@@ -161,7 +161,7 @@ fn program(folder: &Path, name: &str, text: &str) {
 
 /// Each distrilock line in coming-from.md works as it stands.
 #[test]
-fn coming_from() {
+fn each_line_of_coming_from_works() {
     let folder = tempfile::tempdir().unwrap();
     // Only the Unix socket may change settings.
     let socket = format!("unix:{}", folder.path().join("socket").display());
@@ -213,7 +213,7 @@ fn coming_from() {
 
 /// The commands of which-option.md run their jobs, and the equivalents do what the page says.
 #[test]
-fn which_option() {
+fn each_command_of_which_option_works() {
     let folder = tempfile::tempdir().unwrap();
     let socket = format!("unix:{}", folder.path().join("socket").display());
     let daemon = Daemon::setup().tcp("127.0.0.1:0").tcp(&socket).start();

@@ -68,7 +68,7 @@ fn a_job_learns_what_it_has() {
 
 /// What cannot work is refused at once, with the reason.
 #[test]
-fn refusals() {
+fn what_cannot_work_is_refused_with_its_reason() {
     let daemon = daemon();
     let _holder = holding(&daemon, "run nightly");
     let own = format!("run --pool rig --where board=x86 {DISTRILOCK} run --pool rig --where board=x86");

@@ -49,7 +49,7 @@ fn newer_runs_replace_older_ones() {
 /// A lower number exits with 79 and runs nothing, whatever else it says; an equal one runs again. A
 /// lease has no number. The verb shows the number and resets it.
 #[test]
-fn sequence_numbers() {
+fn a_lower_sequence_number_runs_nothing() {
     let daemon = Daemon::start();
     let says = |line: &str| {
         let run = start(&daemon.tcp(), line).end();

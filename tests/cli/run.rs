@@ -111,7 +111,7 @@ fn ten_at_once_on_two_daemons() {
 
 /// `--max-hold` ends everything that CMD started, with SIGKILL if necessary.
 #[test]
-fn max_hold() {
+fn max_hold_ends_all_that_the_command_started() {
     let daemon = Daemon::start();
     let script = "trap '' TERM; setsid sleep 1001 & sleep 1002";
     let run = ended(command(&daemon.tcp(), &["run", "--max-hold", "0.3", "--kill-after", "0.2", "x", "-c", script]));
@@ -122,7 +122,7 @@ fn max_hold() {
 
 /// `--term-signal` is the first signal, and a process that obeys it is not killed.
 #[test]
-fn term_signal() {
+fn term_signal_is_the_first_signal() {
     let daemon = Daemon::start();
     let script = "trap 'echo cleaned up; exit 0' USR1; while :; do sleep 0.05; done";
     let run = ended(command(&daemon.tcp(), &["run", "--max-hold", "2", "--term-signal", "usr1", "x", "-c", script]));
@@ -144,7 +144,7 @@ fn min_hold_after_a_loss() {
 
 /// `--min-hold` keeps the lock, and us, after CMD's end; a signal ends that.
 #[test]
-fn min_hold() {
+fn min_hold_keeps_the_lock_after_the_command() {
     let daemon = Daemon::start();
     let server = daemon.tcp();
     let began = Instant::now();
@@ -168,7 +168,7 @@ fn min_hold() {
 /// nothing and exit with status 0. Nothing stays behind: neither the end of the run's processes nor
 /// that of the daemon forgets the run, which does not keep the name from others.
 #[test]
-fn once_per() {
+fn once_per_lets_one_host_run() {
     let directory = tempfile::tempdir().unwrap();
     let mut daemon = Daemon::setup().directory(directory.path()).start();
     let run = |daemon: &Daemon, options: &[&str]| {
@@ -221,7 +221,7 @@ fn once_per_waits_a_moment() {
 /// again. They take no lock, which a run that begins just then would miss. `last-run --forget`
 /// makes the next run due.
 #[test]
-fn last_run() {
+fn last_run_says_when_a_job_ran_and_is_due() {
     let daemon = Daemon::start();
     let server = daemon.tcp();
     let says = |arguments: &[&str]| {
@@ -404,7 +404,7 @@ fn a_list_with_another_domain_is_reported() {
 
 /// The options for cron: another host, a busy lock that is no failure, and a random wait.
 #[test]
-fn cron_helpers() {
+fn options_for_cron_skip_or_delay_a_run() {
     let daemon = Daemon::start();
     let server = daemon.tcp();
     let elsewhere = ended(command(&server, &["run", "--only-on", "no-such-host,*.invalid", "x", "echo", "ran"]));
@@ -461,7 +461,7 @@ fn what_to_do_about_a_loss() {
 
 /// `-F`: no process of ours is left, and the lock lasts as long as any process has the connection.
 #[test]
-fn no_fork() {
+fn no_fork_keeps_the_lock_as_long_as_the_connection() {
     let daemon = Daemon::start();
     for server in [daemon.tcp(), format!("ws://{}", daemon.ws())] {
         let script = "echo \"$DISTRILOCK_LOCK\"; sleep 1003 & exit 3";
@@ -583,7 +583,7 @@ fn ping_and_bench() {
 
 /// Several fences for one file at once: the highest is kept, and no lower one is accepted after it.
 #[test]
-fn fences() {
+fn the_highest_fence_of_a_file_is_kept() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("data");
     let file = file.to_str().unwrap();
@@ -631,7 +631,7 @@ fn a_wait_ends_when_the_lock_is_free() {
 
 /// `ls` shows who a holder is, where it runs, and what it runs; `--watch` shows changes.
 #[test]
-fn who_holds() {
+fn ls_shows_who_holds_a_lock() {
     let daemon = Daemon::start();
     let server = daemon.tcp();
     let mut running = Running::start(command(&server, &["run", "x", "sleep", "1001"]));

@@ -23,7 +23,7 @@ fn a_slot_with_a_fence() {
 
 /// Several names and leases go into one request.
 #[test]
-fn several_names() {
+fn several_names_go_into_one_request() {
     let daemon = Scripted::start(
         |_| json!({"ok": true, "locks": [{"lock": "b", "fence": 3}, {"lock": "a", "fence": 4}, {"lock": "cpu", "slot": 1, "taken": [1, 3], "fence": 5}]}),
     );
@@ -38,7 +38,7 @@ fn several_names() {
 
 /// The hello says who we are and what we run, unless `--no-argv` keeps that secret.
 #[test]
-fn the_hello() {
+fn the_hello_names_the_command_unless_it_is_secret() {
     let daemon = Scripted::start(|request| json!({"ok": true, "lock": request["lock"]}));
     for options in [&["--note", "nightly"][..], &["--no-argv"]] {
         let run = ended(command(daemon.server(), &[&["run"], options, &["x", "echo", "a secret"]].concat()));

@@ -26,7 +26,7 @@ fn state_of(pid: Pid) -> String {
 /// Ctrl-C ends CMD and what it started, the shell sees a command killed by the signal, and the lock
 /// is free.
 #[test]
-fn ctrl_c() {
+fn ctrl_c_ends_the_job_and_frees_the_lock() {
     let daemon = Daemon::start();
     let mut keyboard = Keyboard::with_shell(&daemon.tcp());
     keyboard.press("$D run x sh -c 'sleep 1002; echo not reached'\n");

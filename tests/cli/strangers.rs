@@ -123,7 +123,7 @@ fn the_proc_of_another_namespace() {
 /// No /proc at all: nothing is run, since it could not be ended, and the message has the remedy.
 #[test]
 #[ignore = "needs root"]
-fn no_proc() {
+fn nothing_runs_without_proc() {
     let daemon = Daemon::start();
     let programs = Programs::new();
     let script = "mount -t tmpfs none /proc && exec \"$D\" run x echo ran";
@@ -135,7 +135,7 @@ fn no_proc() {
 /// /proc disappears while CMD runs: everything is ended nevertheless.
 #[test]
 #[ignore = "needs root"]
-fn proc_goes() {
+fn the_job_is_ended_even_if_proc_disappears() {
     let daemon = Daemon::start();
     let programs = Programs::new();
     let script = "mount -t proc proc /proc && exec \"$D\" run --max-hold 1 --kill-after 0.2 x -c 'trap \"\" TERM

@@ -35,7 +35,7 @@ fn a_real_lock() {
 
 /// Without a lock there is nothing to verify.
 #[test]
-fn no_lock() {
+fn verify_fails_without_a_lock() {
     let outside = ended(command("", &["verify"]));
     assert_eq!(outside.code(), 1);
     assert!(outside.err.contains("does not run under distrilock run"), "{}", outside.err);
@@ -201,7 +201,7 @@ fn strangers_may_not_ask() {
 
 /// Many questions at once are all answered.
 #[test]
-fn many_questions() {
+fn many_queries_at_once_are_all_answered() {
     let daemon = Daemon::start();
     let script = "for n in $(seq 40); do ($D verify && echo yes) & done; wait";
     let run = ended(run(&daemon.tcp(), &[], script));

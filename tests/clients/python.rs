@@ -17,7 +17,7 @@ const TOGETHER: usize = 4;
 const HANGS_AFTER: &str = "15m";
 
 #[test]
-fn the_client() {
+fn the_client_passes_its_suite() {
     if let Some(why) = lacks_program("python3") {
         return not_run(&why);
     }

@@ -121,7 +121,7 @@ fn a_list_with_much_that_is_hidden() {
 /// The rules are read anew: new requests follow the new ones, and what is held is kept. Bad rules
 /// are refused, and the old ones stay.
 #[test]
-fn rules_change() {
+fn new_rules_apply_to_new_requests_only() {
     let place = Ruled::start(&rules());
     let mut ci = place.tcp();
     ci.request(json!({"op": "hello", "token": TOKEN}));

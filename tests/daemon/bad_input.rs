@@ -238,7 +238,7 @@ fn a_line_that_is_too_long() {
 
 /// Anything that is not a lock name is refused as such in both versions, and no such file appears.
 #[test]
-fn wrong_names() {
+fn wrong_names_are_refused_and_create_no_file() {
     let daemon = Daemon::start();
     let mut client = V1::connect(&daemon.tcp());
     let mut gob = Gob::connect(&daemon.tcp());
@@ -286,7 +286,7 @@ fn names_of_252_bytes() {
 /// Text that is not UTF-8 is refused on a line, and closes a WebSocket with 1007 (RFC 6455, section
 /// 8.1).
 #[test]
-fn invalid_utf8() {
+fn invalid_utf8_is_refused() {
     let daemon = Daemon::start();
     let mut client = V1::connect(&daemon.tcp());
     client.send_bytes(b"{\"op\":\"acquire\",\"lock\":\"\xff\xfe\"}\n");
@@ -308,7 +308,7 @@ fn invalid_utf8() {
 
 /// Endless nesting neither overflows the stack nor ends the session.
 #[test]
-fn deep_json() {
+fn deep_json_does_not_end_the_session() {
     let daemon = Daemon::start();
     let mut client = V1::connect(&daemon.tcp());
     let mut websocket = Ws::connect(&daemon.ws());
@@ -331,7 +331,7 @@ fn deep_json() {
 /// Members with a wrong type, out of range, twice, missing or unknown are refused, and the session
 /// continues.
 #[test]
-fn wrong_types() {
+fn wrong_types_do_not_end_the_session() {
     let daemon = Daemon::start();
     let mut client = V1::connect(&daemon.tcp());
     let long_id = format!(r#"{{"id":"{}","op":"ping"}}"#, "i".repeat(65));
@@ -383,7 +383,7 @@ fn wrong_types() {
 /// An unknown operation is refused: as unknown in version 1, and as an unknown command in version
 /// 0.1.
 #[test]
-fn unknown_operations() {
+fn unknown_operations_are_refused() {
     let daemon = Daemon::start();
     let mut client = V1::connect(&daemon.tcp());
     for op in ["", "Acquire", "steal", "acquire\\u0000"] {
@@ -726,7 +726,7 @@ fn a_client_with_a_full_outbox() {
 
 /// The WebSocket port speaks HTTP to clients that do not upgrade.
 #[test]
-fn plain_http() {
+fn plain_http_is_answered_on_the_websocket_port() {
     let daemon = Daemon::start();
     let ws = daemon.ws();
     let get = |path: &str, headers: &str| http(&ws, &format!("GET {path} HTTP/1.1\r\nHost: {ws}\r\n{headers}\r\n"));
@@ -757,7 +757,7 @@ fn plain_http() {
 
 /// A page of another site cannot connect from a browser unless the operator allows its origin.
 #[test]
-fn origins() {
+fn another_origin_connects_only_if_allowed() {
     let daemon = Daemon::start();
     let ws = daemon.ws();
     let status = |daemon: &Daemon, origin: &str| match Ws::with_headers(&daemon.ws(), &[("Origin", origin)]) {

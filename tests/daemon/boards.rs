@@ -236,7 +236,7 @@ fn what_was_last_known() {
 
 /// Both hold it at the same time, shared or in slots: each names the other.
 #[test]
-fn shared_holders() {
+fn shared_holders_name_each_other() {
     let (one, other) = two();
     let mut sessions = [&one, &other].map(|daemon| V1::connect(&daemon.tcp()));
     for (session, name) in sessions.iter_mut().zip(["first", "second"]) {
@@ -374,7 +374,7 @@ fn questions_are_answered() {
 /// A page that shows jobs asks for nothing else: neither for locks that are held, nor for marks of
 /// other programs. Another daemon of the directory knows the same jobs.
 #[test]
-fn only_jobs() {
+fn a_list_of_jobs_has_no_other_locks() {
     let daemon = Daemon::start();
     let other = Daemon::setup().directory(daemon.directory()).start();
     let mut session = V1::connect(&daemon.tcp());

@@ -85,7 +85,7 @@ fn a_cycle_that_a_priority_closes() {
 /// Three sessions wait for each other, each for what the next one holds: the youngest request is
 /// refused and told who waits for whom, the others keep their places, and are granted.
 #[test]
-fn three_sessions() {
+fn in_a_cycle_of_three_the_youngest_is_refused() {
     let daemon = Daemon::start();
     let [mut a, mut b, mut c] = sessions(&daemon.tcp());
     a.request(json!({"op": "hello", "name": "backup@db1"}));
@@ -143,7 +143,7 @@ fn a_cycle_with_a_secret() {
 /// More pairs of sessions wait for each other than one search refuses: exactly one of each pair is
 /// refused.
 #[test]
-fn many_pairs() {
+fn one_of_each_deadlocked_pair_is_refused() {
     const PAIRS: usize = 150;
     let daemon = Daemon::setup().flag("--threads", "2").start();
     let mut pairs: Vec<[V1; 2]> = (0..PAIRS).map(|_| sessions(&daemon.tcp())).collect();
@@ -308,7 +308,7 @@ fn over_a_restart() {
 /// acquires another one. Nobody else waits for that, and it costs next to nothing; a deadlock
 /// among them is found.
 #[test]
-fn entangled_queues() {
+fn a_deadlock_is_found_among_entangled_queues() {
     const LOCKS: usize = 300;
     const SESSIONS: usize = 6;
     let daemon = Daemon::start();

@@ -185,7 +185,7 @@ fn fence(client: &mut V1, request: Value) -> u64 {
 /// Fences increase from grant to grant, from daemon to daemon, across deletions by the daemons and
 /// by hand, and across kills.
 #[test]
-fn fences_rise() {
+fn fences_rise_across_daemons_deletions_and_kills() {
     let exclusive = || json!({"op": "acquire", "lock": "f", "fence": true});
     let shared = || json!({"op": "acquire", "lock": "f", "fence": true, "mode": "shared"});
     let slots = || json!({"op": "acquire", "lock": "f", "fence": true, "slots": 3});

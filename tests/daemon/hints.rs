@@ -197,7 +197,7 @@ fn a_program_closes_its_files() {
 /// The holder's socket is removed by hand, or a file is in the place of the sockets' folder: the
 /// lock still changes hands.
 #[test]
-fn without_word() {
+fn a_lock_passes_on_without_a_wake_up() {
     let one = Daemon::start();
     for socket in sockets(one.directory()) {
         fs::remove_file(socket).expect("it is there");
@@ -250,7 +250,7 @@ fn forgeries(dice: &mut Dice) -> Vec<u8> {
 /// own: the holder keeps its lock until it releases it, the waiter gets it then, and both daemons
 /// become idle.
 #[test]
-fn forged_words() {
+fn forged_wake_ups_take_no_lock_away() {
     let one = Daemon::start();
     let forged = one.directory().join(".distrilock").join("forged.sock");
     let forger = listen_as_peer(&forged);

@@ -252,7 +252,7 @@ fn keys_survive_a_restart() {
 
 /// Too many keys and late ones are refused, and the session goes on.
 #[test]
-fn wrong_requests() {
+fn wrong_keys_do_not_end_the_session() {
     let daemon = Daemon::start();
     let mut session = V1::connect(&daemon.tcp());
     let within = |count| json!({"op": "job", "within": vec!["a".repeat(32); count]});

@@ -627,7 +627,7 @@ fn an_accepted_connection_is_refused() {
 
 /// `:PORT` is every address of the host, IPv4 included.
 #[test]
-fn every_address() {
+fn a_bare_port_is_every_address() {
     let daemon = Daemon::setup().tcp(":0").flag("--open", "--no-board").start();
     let address = daemon.tcp();
     let (_, port) = address.rsplit_once(':').expect("a port");

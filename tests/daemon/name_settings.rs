@@ -622,7 +622,7 @@ fn doctor(directory: &Path) -> String {
 /// One damaged copy refuses nothing and forgets nothing. Two refuse every name, until either
 /// remedy is used.
 #[test]
-fn damage() {
+fn settings_survive_one_damaged_copy() {
     let site = Site::new(ALL);
     let (first, copy) = (site.file("settings"), site.file("settings.copy"));
     for (damaged, other) in [(&first, "x"), (&copy, "y")] {
@@ -786,7 +786,7 @@ fn emptied_settings_are_damaged() {
 
 /// Pauses of a name, a pattern or a member stack by their reasons; one can end alone, or all.
 #[test]
-fn pauses_stack() {
+fn pauses_stack_by_their_reasons() {
     const LATER_MS: u64 = 1 << 50;
     let site = Site::new(ALL);
     let daemon = site.daemon();

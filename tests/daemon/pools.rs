@@ -96,7 +96,7 @@ fn a_size_changes_while_in_use() {
 /// Weights of a million are taken from the gaps that holders at both daemons leave, and a small
 /// request waits behind a large one at the other daemon, and says so.
 #[test]
-fn weights() {
+fn weights_fill_the_gaps_at_both_daemons() {
     let daemons = two();
     let [one, other] = daemons.each_ref().map(Daemon::tcp);
     set_size(&one, 1_000_000);

@@ -92,7 +92,7 @@ fn first_come_first_served_at_any_daemon() {
 
 /// Priorities count at all daemons.
 #[test]
-fn priorities() {
+fn priorities_count_at_all_daemons() {
     let daemons = three();
     let holder = holds(&daemons[0], json!({}));
     let come = |(n, priority): (usize, i8)| (n % 3, waits(&daemons[n % 3], json!({"priority": priority})));

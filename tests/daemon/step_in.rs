@@ -213,7 +213,7 @@ impl Watched {
 /// Somebody watches: first all locks, thousands of them, then only what changes, those of another
 /// daemon included.
 #[test]
-fn somebody_watches() {
+fn a_watcher_gets_all_locks_and_then_changes() {
     const LOCKS: usize = 2000;
     let one = Daemon::setup().flag("--locks-per-session", "4000").start();
     let other = Daemon::setup().directory(one.directory()).start();

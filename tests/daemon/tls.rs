@@ -361,7 +361,7 @@ fn a_dropped_client_says_bye() {
 /// The commands of docs/operating/tls.md make two hosts speak TLS, exactly as written there;
 /// folders stand in for the hosts, and the test for systemd.
 #[test]
-fn six_commands() {
+fn the_commands_of_the_manual_set_up_tls() {
     const MANUAL: &str = include_str!("../../docs/operating/tls.md");
     let section = MANUAL.split("\n## ").find(|section| section.starts_with("Two hosts in six commands")).unwrap();
     let lines = section.lines().filter_map(|line| line.strip_prefix("    "));
@@ -438,7 +438,7 @@ fn what_is_not_tls() {
 /// Thousands of clients begin a handshake and never complete it. Sessions that live go on, a new
 /// one gets in all the same, and the daemon's memory and descriptors stay bounded.
 #[test]
-fn slow_handshakes() {
+fn slow_handshakes_stall_nobody_else() {
     const TOTAL: usize = 10_000;
     const AT_ONCE: usize = 3000;
     raise_descriptor_limit();
@@ -565,7 +565,7 @@ fn authorities_are_added() {
 /// A daemon does not start with a key that others can read, with the key of another certificate, or
 /// without any; the message says what to do.
 #[test]
-fn unusable_certificates() {
+fn an_unusable_key_prevents_the_start() {
     let authority = Authority::new();
     let (host, other) =
         (authority.issue("host", &["localhost"], Valid::Now), authority.issue("other", &["x"], Valid::Now));
@@ -589,7 +589,7 @@ fn unusable_certificates() {
 /// Certificates and keys that TLS libraries do not take: the message says what each is, and which
 /// command helps.
 #[test]
-fn unsupported_certificates() {
+fn unsupported_certificates_are_explained() {
     let folder = tempfile::tempdir().unwrap();
     for (file, why) in [("version-1.pem", "of version 1"), ("p-521.pem", "on the curve P-521, which is not supported")]
     {
@@ -647,7 +647,7 @@ fn sockets_without_a_certificate() {
 /// Where the kernel has no TLS, a restart ends sessions over TLS, and they are told; all others
 /// continue. Where it has, they continue as well.
 #[test]
-fn a_restart() {
+fn a_restart_keeps_sessions_or_tells_them() {
     let authority = Authority::new();
     let host = authority.issue("host", &["localhost"], Valid::Now);
     let arguments = ["--tls-cert", text(&host.certificate), "--tls-key", text(&host.key)].map(str::to_owned);
@@ -679,7 +679,7 @@ fn a_restart() {
 /// Sessions end in every way that a client can end them: properly, without a word, with an alert,
 /// and in the middle of a record. Each time the lock is free.
 #[test]
-fn every_end() {
+fn every_end_of_a_session_frees_its_lock() {
     let authority = Authority::new();
     let daemon = daemon(&authority.issue("host", &["localhost"], Valid::Now)).start();
     let (tls, config) = (tls_of(&daemon), trusting(&authority, None));

@@ -28,7 +28,7 @@ fn text_of(output: &Output) -> String {
 
 /// The first program does the job; the second one says which session is doing it.
 #[test]
-fn nightly() {
+fn nightly_runs_once_and_names_the_holder() {
     let daemon = Daemon::start();
     let output = run("nightly", &daemon.tcp());
     assert!(output.status.success() && text_of(&output) == "done\n", "{}", text_of(&output));
@@ -67,7 +67,7 @@ fn a_file_says_how_to_connect() {
 /// All pieces are processed, and the lock is free afterwards; without a daemon, the error says what
 /// to do.
 #[test]
-fn blocking() {
+fn blocking_does_its_work_and_frees_the_lock() {
     let mut daemon = Daemon::start();
     let output = run("blocking", &daemon.tcp());
     assert!(output.status.success(), "{}", text_of(&output));

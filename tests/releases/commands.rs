@@ -138,7 +138,7 @@ fn offences_of(release: &Path) -> Vec<String> {
 
 #[test]
 #[ignore = "tests/releases/record runs it"]
-fn record() {
+fn record_the_command_lines() {
     let stage = Stage::new(&old("distrilockd"), &old("distrilock"));
     let mut recorded = String::new();
     for line in LINES.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {

@@ -224,7 +224,7 @@ fn record_calendar_run(session: &mut V1, socket: &str) -> Value {
 
 #[test]
 #[ignore = "tests/releases/record runs it"]
-fn record() {
+fn record_the_lock_directory() {
     let directory = tempfile::tempdir().expect("a folder");
     let path = directory.path();
     // Only a Unix socket tells the daemon who asks, so that it allows a change of the settings.

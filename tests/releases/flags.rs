@@ -74,6 +74,6 @@ fn flags_of_each_release() {
 
 #[test]
 #[ignore = "tests/releases/record runs it"]
-fn record() {
+fn record_the_flags() {
     write(FILE, &all_flags(&old("distrilock"), &old("distrilockd")));
 }

@@ -185,7 +185,7 @@ fn in_order(record: &Value) -> Value {
 
 #[test]
 #[ignore = "tests/releases/record runs it"]
-fn record() {
+fn record_a_hand_over() {
     let mut manager = manager();
     manager.leave();
     manager.upgrade(&old("distrilockd"));

@@ -70,6 +70,6 @@ fn each_release_can_read_the_pages_of_this_one() {
 
 #[test]
 #[ignore = "tests/releases/record runs it"]
-fn record() {
+fn record_the_pages() {
     write(FILE, &format!("{:#}\n", written_by(&old("distrilockd"))));
 }

@@ -52,7 +52,7 @@ fn rules_of_each_release() {
 
 #[test]
 #[ignore = "tests/releases/record runs it"]
-fn record() {
+fn record_the_access_rules() {
     let folder = env::var("DISTRILOCK_RECORD").expect("tests/releases/record names the folder");
     let commit = folder.rsplit('/').next().expect("there is a last part");
     let manual = Command::new("git")

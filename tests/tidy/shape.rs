@@ -18,7 +18,7 @@ fn a_folder_has_its_module_inside() {
 
 /// A comment is wider than a reader's column.
 #[test]
-fn comments_wrap() {
+fn comments_wrap_at_100_columns() {
     let mut offences = Vec::new();
     for path in rust_files() {
         let mut in_example = false;

@@ -140,7 +140,7 @@ fn no_option_is_missing() {
 }
 
 #[test]
-fn each_option() {
+fn each_option_works_alone() {
     for daemons in [1, 3] {
         play(daemons, ROWS.iter().flat_map(|row| cases_of(&[row])));
     }

@@ -14,7 +14,7 @@ fn runs(run: &str) -> Row {
 
 /// No pause ends another, and a `resume` that ends none names the right one.
 #[test]
-fn pauses() {
+fn no_pause_ends_another() {
     check([
         typed("distrilock pause deploy --reason window --until 'tomorrow 08:00 UTC'")
             .given("distrilock pause deploy --reason \"Joe's incident\"")
@@ -173,7 +173,7 @@ fn arguments_of_pool_set() {
 
 /// `apply` names all that it changes, even when others apply at the same time.
 #[test]
-fn files() {
+fn apply_names_all_that_it_changes() {
     check([
         typed("echo 'rig.members = { a = { tty = 7, ram = 8 }, c = {} }' | distrilock pool apply --dry-run -")
             .given("distrilock pool set rig a tty=0 os=1 b")
@@ -207,7 +207,7 @@ fn members_as_labs_name_them() {
 
 /// A reservation that would not let somebody pass says so.
 #[test]
-fn reservations() {
+fn a_useless_reservation_gets_a_warning() {
     check([typed("distrilock pause rig2 --reason a --allow alice")
         .given(RIG)
         .status(64)

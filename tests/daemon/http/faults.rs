@@ -14,7 +14,7 @@ use super::pages::{ask, get, metric, object};
 /// Two readers of the same bytes, such as a proxy and the daemon, may see different requests in
 /// them. The daemon answers the first one at most, and then ends the connection.
 #[test]
-fn smuggled_requests() {
+fn smuggled_requests_are_not_answered() {
     let daemon = Daemon::start();
     let smuggled = "GET /api/v1/node HTTP/1.1\r\nHost: localhost\r\n\r\n";
     let length = format!("Content-Length: {}", smuggled.len());
@@ -142,7 +142,7 @@ fn thousands_of_connections() {
 /// Clients that ask for much and do not read it: others are served, and the connections end by
 /// themselves.
 #[test]
-fn slow_readers() {
+fn slow_readers_stall_nobody_else() {
     raise_descriptor_limit();
     let daemon = Daemon::start();
     let note = "x".repeat(256);

@@ -203,7 +203,7 @@ fn labels_of_buckets() {
 
 /// What happens is counted.
 #[test]
-fn counts() {
+fn the_metrics_count_what_happens() {
     let mut scene = Scene::new();
     let daemon = &scene.daemon;
     for (sample, value) in [
@@ -303,7 +303,7 @@ fn pages_of_sessions() {
 /// Health checks: the daemon lives as long as it answers, and is ready as long as files can be
 /// created in the lock directory, and locks are granted.
 #[test]
-fn health() {
+fn health_checks_tell_alive_from_ready() {
     let daemon = Daemon::start();
     for path in ["/healthz", "/readyz"] {
         let page = get(&daemon, path);
@@ -371,7 +371,7 @@ fn what_all_pages_have() {
 /// With access rules, a stranger learns that the daemon lives, and sees the locks that everybody
 /// may see; who presents a token sees what its rules allow.
 #[test]
-fn access_rules() {
+fn access_rules_limit_what_the_pages_show() {
     let folder = tempfile::tempdir().expect("a folder");
     let rules = folder.path().join("access.toml");
     // The hash of "secret".
