@@ -11,22 +11,7 @@ use std::net::TcpStream;
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::etcd::{self, Call};
-
-/// All lock names of the benchmark have the same length, so that one can be written over another.
-pub(crate) const NAME_BYTES: usize = 15;
-
-/// A lock name of the benchmark.
-pub(crate) type Name = [u8; NAME_BYTES];
-
-/// The lock name with this number: `load-0000000042`.
-pub(crate) fn numbered_name(mut number: u64) -> Name {
-    let mut name = *b"load-0000000000";
-    for digit in name[5..].iter_mut().rev() {
-        *digit += u8::try_from(number % 10).unwrap_or_default();
-        number /= 10;
-    }
-    name
-}
+use crate::pair::{Answer, NAME_BYTES, Name, Verb};
 
 /// A protocol, and the server that speaks it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -51,24 +36,6 @@ pub(crate) enum Dialect {
     JsonWs,
     /// Version 0.1, gob in WebSocket binary messages, with the definitions in each of them.
     GobWs,
-}
-
-/// The two halves of a pair.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verb {
-    Acquire,
-    Release,
-}
-
-/// What the bytes received so far mean.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
-    Success,
-    /// Another connection holds the lock: the request has to be sent again.
-    Busy,
-    /// The beginning of an expected reply.
-    Partial,
-    Wrong,
 }
 
 /// A request and what may follow it.

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 
-use crate::dialect::{Answer, Dialect, Exchange, Verb, numbered_name};
+use crate::dialect::{Dialect, Exchange};
+use crate::pair::{Answer, Verb, numbered_name};
 
 /// How long a run waits for any reply before it is given up: no server under test needs a second.
 const STALLED_MS: u16 = 10_000;

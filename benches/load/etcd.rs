@@ -11,7 +11,7 @@ use std::net::TcpStream;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::dialect::{Answer, Name, Verb};
+use crate::pair::{Answer, Name, Verb};
 
 /// A session of etcd's Go client has this lease if nothing else is asked for.
 const LEASE_S: u64 = 60;

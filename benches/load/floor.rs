@@ -40,7 +40,7 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTime
 use nix::sys::stat::{FileStat, Mode, fstat, lstat};
 use nix::unistd::unlink;
 
-use crate::dialect::{NAME_BYTES, Name, Verb};
+use crate::pair::{NAME_BYTES, Name, Verb};
 use crate::wait::lock;
 
 /// The most requests that are read before their replies are written; the same as in the daemon.

@@ -12,6 +12,7 @@ mod etcd;
 mod fences;
 mod floor;
 mod memory;
+mod pair;
 mod peers;
 mod queue;
 mod report;

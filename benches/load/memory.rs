@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::dialect::{Dialect, Verb, numbered_name};
+use crate::dialect::Dialect;
 use crate::drive::{Names, connect};
+use crate::pair::{Verb, numbered_name};
 use crate::report::{Table, figure, median, ratio};
 use crate::server::{Server, Site};
 

@@ -11,12 +11,13 @@ use crate::cluster::{Cluster, READ};
 use crate::emulated::succeed;
 use crate::heads::Heads;
 use crate::host::sh;
-use crate::hosts::Way;
-use crate::scenarios::GRANTS;
+use crate::hosts::{CLUSTER, Way};
 use crate::{PROGRAMS, emulated, remote_shell};
 
-/// The address at which the machine reaches the cluster, and its own.
-pub(crate) const CLUSTER: &str = "10.9.0.1";
+/// The variable with the number of grants that hosts fight for.
+pub(crate) const GRANTS: &str = "DISTRILOCK_CEPH_GRANTS";
+
+/// The machine's address.
 const MACHINE: &str = "10.9.0.2";
 
 /// The words for the two ways.

@@ -14,10 +14,12 @@ use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc::{F_UNLCK, F_WRLCK, flock};
 
 use crate::cluster::{self, Cluster};
-use crate::emulated_hosts::CLUSTER;
 use crate::heads;
 pub(crate) use crate::host::{Host, Node, answered, sh};
 use crate::remote_shell;
+
+/// The address at which an emulated machine reaches the cluster.
+pub(crate) const CLUSTER: &str = "10.9.0.1";
 
 /// How long the cluster keeps the locks of a silent host, at least.
 pub(crate) const LEASE_SECONDS: u64 = 30;

@@ -30,7 +30,7 @@ use std::time::Instant;
 use common::{booted, delay, emulated, fighters, host, jobs, order, partition, remote_shell, report, witness};
 use hosts::{Server, Way};
 use report::Read;
-use scenarios::{BY_NAME_WITH_FUSE, GRANTS, SCENARIOS, Scenario};
+use scenarios::{BY_NAME_WITH_FUSE, SCENARIOS, Scenario};
 use tempfile::TempDir;
 
 /// Where the programs under test are, in the lab's own /run.
@@ -54,7 +54,7 @@ fn main() -> ExitCode {
             host::sh("mount -t tmpfs lab /run; mkdir -p /run/lab; mount -t sysfs sysfs /sys; ip link set lo up");
             if way == FUSE {
                 symlink(emulated::programs(), PROGRAMS).expect("nothing is there");
-                let grants = env::var(GRANTS).ok().map(|grants| grants.parse().expect("a number"));
+                let grants = env::var(emulated_hosts::GRANTS).ok().map(|grants| grants.parse().expect("a number"));
                 play(Way::Fuse(tree.to_owned()), grants, words)
             } else {
                 emulated_hosts::boot(tree, way, image, scratch, words)

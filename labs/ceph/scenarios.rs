@@ -63,9 +63,6 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
 /// These take most of a minute each, so the quick set with ceph-fuse leaves them out.
 pub(crate) const BY_NAME_WITH_FUSE: [&str; 2] = ["takeover", "unlink"];
 
-/// The variable with the number of grants that hosts fight for.
-pub(crate) const GRANTS: &str = "DISTRILOCK_CEPH_GRANTS";
-
 const GRANTS_USUALLY: u64 = 2000;
 
 /// Two sessions on each of three hosts fight for three names, and a third of the grants move from

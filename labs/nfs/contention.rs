@@ -15,8 +15,8 @@ use serde_json::json;
 
 use crate::fighters::{fighters, waits};
 use crate::host::declare_timing;
-use crate::hosts::{Host, LEASE_SECONDS, Node, Server, Version, eventually_clean, lock_files, sh, timing};
-use crate::machine::{Suite, option};
+use crate::hosts::{Host, LEASE_SECONDS, Node, Server, eventually_clean, lock_files, sh, timing};
+use crate::machine::{Suite, Version, option};
 use crate::report::Report;
 use crate::witness::Witness;
 

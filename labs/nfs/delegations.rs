@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use distrilock_testing::{PATIENCE, eventually};
 use serde_json::{Value, json};
 
-use crate::hosts::{Host, Node, Server, Version, answered};
+use crate::hosts::{Host, Node, Server, answered};
 use crate::locker::{Locker, Opened};
-use crate::machine::{Machine, Suite};
+use crate::machine::{Machine, Suite, Version};
 use crate::partition::{Rival, Watch, works_again};
 use crate::report::Report;
 

@@ -2,13 +2,11 @@
 //! have beyond other hosts.
 
 use std::collections::{BTreeMap, HashSet};
-use std::fmt;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::str::FromStr;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -17,7 +15,7 @@ use distrilock::internals::Timing;
 use distrilock_testing::eventually;
 
 pub(crate) use crate::host::{Host, Node, answered, sh};
-use crate::machine::Machine;
+use crate::machine::{Machine, Version};
 use crate::remote_shell;
 
 /// The server's lease and its grace period, in seconds.
@@ -26,33 +24,6 @@ pub(crate) const LEASE_SECONDS: u64 = 10;
 /// The times that daemons derive from the lease.
 pub(crate) fn timing() -> Timing {
     Timing::of(Duration::from_secs(LEASE_SECONDS), None, None, Duration::from_secs(45))
-}
-
-/// A version of NFS.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Version {
-    V40,
-    V41,
-    V42,
-}
-
-impl FromStr for Version {
-    type Err = ();
-
-    fn from_str(text: &str) -> Result<Self, ()> {
-        let all = [Self::V40, Self::V41, Self::V42];
-        all.into_iter().find(|version| version.to_string() == text).ok_or(())
-    }
-}
-
-impl fmt::Display for Version {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::V40 => "4.0",
-            Self::V41 => "4.1",
-            Self::V42 => "4.2",
-        })
-    }
 }
 
 /// The addresses of two machines that are connected: the server's, and that of the hosts.

@@ -8,6 +8,7 @@
 //! is the lab itself. This is why the test has no harness.
 
 mod board;
+mod boot;
 mod campaign;
 mod command;
 #[path = "../common/mod.rs"]
@@ -41,9 +42,10 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
+use boot::MATRIX;
 use common::{booted, delay, emulated, fighters, host, jobs, order, partition, remote_shell, report, witness};
-use hosts::{Server, Version};
-use machine::{MATRIX, Machine, Suite, on};
+use hosts::Server;
+use machine::{Machine, Suite, Version, on};
 use report::Report;
 
 /// Where the programs under test are inside the machine.
@@ -193,7 +195,7 @@ fn main() -> ExitCode {
     let holds = match words.first().map(String::as_str) {
         Some("guest") => guest(),
         Some("locker") => locker::run(&words[1..]),
-        _ => machine::run(&words),
+        _ => boot::run(&words),
     };
     if holds { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -4,7 +4,8 @@
 use std::fs;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 
-use crate::hosts::{Host, Server, Version, answered};
+use crate::hosts::{Host, Server, answered};
+use crate::machine::Version;
 use crate::report::Report;
 
 /// Every refused mount, with a word that the message must contain.

@@ -7,7 +7,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
-use crate::hosts::{Node, Server, Version};
+use crate::hosts::{Node, Server};
+use crate::machine::Version;
 use crate::report::Report;
 use crate::witness::{spin, try_lock, unlock};
 
