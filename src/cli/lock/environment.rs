@@ -54,12 +54,12 @@ pub(crate) struct OuterRun {
     pub(crate) names: Vec<String>,
     /// Its session.
     pub(crate) session: String,
-    pub(crate) witness: Witness,
+    pub(crate) verifier: Verifier,
 }
 
 /// Whom to ask whether an outer run still holds its locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Witness {
+pub(crate) enum Verifier {
     /// Its guard, at this address.
     Guard(String),
     /// The daemon, over this descriptor (`run -F`).
@@ -75,13 +75,13 @@ impl OuterRun {
 
     fn of(variable: impl Fn(&str) -> Option<String>) -> Vec<Self> {
         let variable = |name| variable(name).unwrap_or_default();
-        let witness = match (variable(guard_socket::VARIABLE), variable(DESCRIPTOR)) {
-            (guard, _) if !guard.is_empty() => Witness::Guard(guard),
-            (_, number) if !number.is_empty() => Witness::Descriptor(number),
-            _ => Witness::Nobody,
+        let verifier = match (variable(guard_socket::VARIABLE), variable(DESCRIPTOR)) {
+            (guard, _) if !guard.is_empty() => Verifier::Guard(guard),
+            (_, number) if !number.is_empty() => Verifier::Descriptor(number),
+            _ => Verifier::Nobody,
         };
         let names = variable(LOCK).split(',').map(str::to_owned).collect();
-        let innermost = Self { names, session: variable(SESSION), witness };
+        let innermost = Self { names, session: variable(SESSION), verifier };
         let innermost = Some(innermost).filter(|_| variable(HELD) == "1");
         innermost.into_iter().chain(variable(OUTER).split(' ').filter_map(Self::from_text)).collect()
     }
@@ -109,22 +109,22 @@ impl OuterRun {
     fn to_text(&self) -> String {
         let is_plain = |c: char| c.is_ascii_graphic() && c != '/';
         let session = Some(&*self.session).filter(|session| session.chars().all(is_plain)).unwrap_or_default();
-        let witness = match &self.witness {
-            Witness::Guard(address) => address.clone(),
-            Witness::Descriptor(number) => format!("#{number}"),
-            Witness::Nobody => String::new(),
+        let verifier = match &self.verifier {
+            Verifier::Guard(address) => address.clone(),
+            Verifier::Descriptor(number) => format!("#{number}"),
+            Verifier::Nobody => String::new(),
         };
-        format!("{}/{session}/{witness}", self.names.join(","))
+        format!("{}/{session}/{verifier}", self.names.join(","))
     }
 
     fn from_text(text: &str) -> Option<Self> {
-        let [names, session, witness] = text.splitn(3, '/').collect::<Vec<_>>().try_into().ok()?;
-        let witness = match witness.strip_prefix('#') {
-            Some(number) => Witness::Descriptor(number.to_owned()),
-            None if witness.is_empty() => Witness::Nobody,
-            None => Witness::Guard(witness.to_owned()),
+        let [names, session, verifier] = text.splitn(3, '/').collect::<Vec<_>>().try_into().ok()?;
+        let verifier = match verifier.strip_prefix('#') {
+            Some(number) => Verifier::Descriptor(number.to_owned()),
+            None if verifier.is_empty() => Verifier::Nobody,
+            None => Verifier::Guard(verifier.to_owned()),
         };
-        Some(Self { names: names.split(',').map(str::to_owned).collect(), session: session.to_owned(), witness })
+        Some(Self { names: names.split(',').map(str::to_owned).collect(), session: session.to_owned(), verifier })
     }
 }
 
@@ -184,10 +184,10 @@ impl LockEnvironment {
         let join = |parts: Vec<String>| Some(parts.join(",")).filter(|text| !text.is_empty());
         let slots = held.iter().flat_map(|(_, holder)| holder.taken.iter().map(ToString::to_string));
         let fences = held.iter().filter_map(|(_, holder)| Some(holder.fence?.to_string()));
-        let (guard, descriptor) = match &run.witness {
-            Witness::Guard(address) => (Some(address.clone()), None),
-            Witness::Descriptor(number) => (None, Some(number.clone())),
-            Witness::Nobody => (None, None),
+        let (guard, descriptor) = match &run.verifier {
+            Verifier::Guard(address) => (Some(address.clone()), None),
+            Verifier::Descriptor(number) => (None, Some(number.clone())),
+            Verifier::Nobody => (None, None),
         };
         let others: Vec<OuterRun> = OuterRun::all().into_iter().filter(|other| other != run).collect();
         let values = [
@@ -250,8 +250,8 @@ mod tests {
         OuterRun::of(|name| variables.get(name).map(ToString::to_string))
     }
 
-    fn run(names: &str, session: &str, witness: Witness) -> OuterRun {
-        OuterRun { names: names.split(',').map(str::to_owned).collect(), session: session.to_owned(), witness }
+    fn run(names: &str, session: &str, verifier: Verifier) -> OuterRun {
+        OuterRun { names: names.split(',').map(str::to_owned).collect(), session: session.to_owned(), verifier }
     }
 
     /// Runs in runs in runs: the innermost process reads all of them, wherever the lock is held. A
@@ -259,9 +259,9 @@ mod tests {
     #[test]
     fn runs_around_runs() {
         let runs = [
-            run("c", "s-3", Witness::Guard("@distrilock-run/0/7-1f".to_owned())),
-            run("a,b", "s-2", Witness::Descriptor("5".to_owned())),
-            run("z", "s-1", Witness::Nobody),
+            run("c", "s-3", Verifier::Guard("@distrilock-run/0/7-1f".to_owned())),
+            run("a,b", "s-2", Verifier::Descriptor("5".to_owned())),
+            run("z", "s-1", Verifier::Nobody),
         ];
         let innermost =
             [(LOCK, "c"), (SESSION, "s-3"), (HELD, "1"), (guard_socket::VARIABLE, "@distrilock-run/0/7-1f")];
@@ -281,10 +281,10 @@ mod tests {
     /// does not confuse the others.
     #[test]
     fn many_runs() {
-        let long = run(&vec!["x".repeat(251); 64].join(","), "s-1", Witness::Nobody);
+        let long = run(&vec!["x".repeat(251); 64].join(","), "s-1", Verifier::Nobody);
         let text = texts(&vec![long.clone(); 20]).unwrap();
         assert!(text.len() <= OUTER_BYTES_MAX && OuterRun::from_text(text.split(' ').next().unwrap()) == Some(long));
-        let strange = texts(&[run("a", "s /1", Witness::Nobody), run("b", "s-2", Witness::Nobody)]).unwrap();
+        let strange = texts(&[run("a", "s /1", Verifier::Nobody), run("b", "s-2", Verifier::Nobody)]).unwrap();
         assert_eq!(strange, "a// b/s-2/");
     }
 }

@@ -36,11 +36,11 @@ pub(crate) struct Update {
 
 /// Follows what the daemon shows, in a task of its own. After an error it connects again and begins
 /// with all locks. `here` leaves out those of other daemons.
-pub(crate) fn follow(servers: &ServerOptions, here: bool) -> mpsc::Receiver<News> {
+pub(crate) fn subscribe(servers: &ServerOptions, here: bool) -> mpsc::Receiver<News> {
     let (to, news) = mpsc::channel(1);
     let servers = servers.clone();
     spawn::task(async move {
-        while let Err(error) = follow_once(&servers, here, &to).await {
+        while let Err(error) = subscribe_once(&servers, here, &to).await {
             if to.send(Err(error)).await.is_err() {
                 return;
             }
@@ -51,7 +51,7 @@ pub(crate) fn follow(servers: &ServerOptions, here: bool) -> mpsc::Receiver<News
 }
 
 /// Returns without an error if nobody reads any more.
-async fn follow_once(servers: &ServerOptions, here: bool, to: &mpsc::Sender<News>) -> Result<(), CommandError> {
+async fn subscribe_once(servers: &ServerOptions, here: bool, to: &mpsc::Sender<News>) -> Result<(), CommandError> {
     let client = connect_to_ask(servers).await?;
     let watch = if here { client.watch().await } else { client.watch_everywhere().await };
     let mut watch = watch.map_err(CommandError::request(&client))?;

@@ -17,11 +17,11 @@
 //! - `other_servers` is about the servers that are named beside the one that answers, and
 //!   `other_log` about the log of a daemon that does not log to the journal.
 
-pub(super) mod account;
 pub(super) mod acquire;
 mod any;
 pub(super) mod cleared_environment;
 pub(super) mod connect;
+pub(super) mod details;
 pub(super) mod environment;
 pub(super) mod former_names;
 pub(super) mod guard_socket;

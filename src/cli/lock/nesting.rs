@@ -27,7 +27,7 @@ use nix::unistd::Pid;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use super::environment::{LockEnvironment, OuterRun, Witness};
+use super::environment::{LockEnvironment, OuterRun, Verifier};
 use super::guard_socket;
 use super::holders::{ASK_INTERVAL, ask_until_known};
 use super::plan::LockPlan;
@@ -107,14 +107,14 @@ pub(crate) async fn reenter(
     let Some(run) = &run_holding_all(options) else { return Ok(None) };
     let Some(held) = held_by(run, client, options).await? else { return Ok(None) };
     // The lock may be lost although the daemon has not noticed.
-    let is_real = match run.witness.clone() {
-        Witness::Guard(address) => {
+    let is_real = match run.verifier.clone() {
+        Verifier::Guard(address) => {
             let verdict = spawn_blocking(move || guard_socket::ask(&address)).await;
             matches!(verdict, Ok(Ok(verdict)) if verdict.status == status::DONE)
         }
         // Nobody else watches over it.
-        Witness::Descriptor(_) => true,
-        Witness::Nobody => false,
+        Verifier::Descriptor(_) => true,
+        Verifier::Nobody => false,
     };
     if is_real && options.fence && held.iter().any(|(_, holder)| holder.fence.is_none()) {
         message(

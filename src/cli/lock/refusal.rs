@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::account::Account;
+use super::details::LockDetails;
 use super::plan::LockPlan;
 use crate::base::timeout_scale::stretched;
 use crate::cli::error::CommandError;
@@ -80,7 +80,7 @@ async fn obstacle(client: &Client, options: &AcquireOptions, name: &LockName) ->
     }
     let delay = lock.delay.clone().filter(|delay| AFTER_LOSS.contains(&delay.cause));
     let mut obstacle = match options.pool.is(name) {
-        true => Account::of(client, lock).await.obstacle(&options.pool.request(name))?,
+        true => LockDetails::of(client, lock).await.obstacle(&options.pool.request(name))?,
         false => lock.obstacle_for(&LockRequest::new(Mode::Exclusive), None)?,
     };
     if obstacle.cause == CauseWord::Delay {

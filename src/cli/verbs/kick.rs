@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::base::clock::millis;
 use crate::base::timeout_scale::stretched;
 use crate::cli::error::{CommandError, VerbError};
-use crate::cli::lock::account::{Account, Membership};
 use crate::cli::lock::connect::connect_beside;
+use crate::cli::lock::details::{LockDetails, Membership};
 use crate::cli::lock::holders;
 use crate::cli::lock::lists;
 use crate::cli::options::invocation::DISTRILOCK;
@@ -100,11 +100,16 @@ async fn kick_member(
         }
     }
     let peeked = peek(client, pool, true).await.map_err(CommandError::request(client))?;
-    Err(member_not_kicked(&Account::of(client, peeked).await, pool, member, &options.reason).into())
+    Err(member_not_kicked(&LockDetails::of(client, peeked).await, pool, member, &options.reason).into())
 }
 
 /// Why none of the named servers has a session with this member.
-fn member_not_kicked(Account { lock, own, .. }: &Account, pool: &LockName, member: &str, reason: &str) -> KickError {
+fn member_not_kicked(
+    LockDetails { lock, own, .. }: &LockDetails,
+    pool: &LockName,
+    member: &str,
+    reason: &str,
+) -> KickError {
     let (name, typed) = (shown(pool.as_str()), as_argument(pool.as_str()));
     let what = format!("the member {member} of {name}");
     let is_listed = own.iter().flat_map(|own| &own.members).any(|it| it.name == member);
@@ -291,7 +296,7 @@ async fn nobody_to_kick(client: &Client, name: &LockName, lock: LockView, reason
         None if lock.is_locked() => return KickError::Unknown(name.clone()),
         None => {}
     }
-    let Account { lock, .. } = Account::of(client, lock).await;
+    let LockDetails { lock, .. } = LockDetails::of(client, lock).await;
     let mut parts = vec![format!("nobody holds the lock {}", shown(name.as_str()))];
     parts.extend(restrictions::each(&lock).iter().map(|restriction| format!("it {restriction}")));
     for membership in Membership::all(client, &lock.lock, &lock.settings.member_of).await.unwrap_or_default() {

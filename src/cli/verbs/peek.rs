@@ -8,7 +8,7 @@
 //! time.
 
 use crate::cli::error::CommandError;
-use crate::cli::lock::account::{Account, Membership, pools_with, skipped_runs, warn_if_failing};
+use crate::cli::lock::details::{LockDetails, Membership, pools_with, skipped_runs, warn_if_failing};
 use crate::cli::lock::holders;
 use crate::cli::options::PeekOptions;
 use crate::cli::options::invocation::DISTRILOCK;
@@ -55,7 +55,7 @@ async fn report_on(
         true => holders::peek_until_known(client, &options.names, name).await?,
         false => holders::peek(client, &options.names, name).await?,
     };
-    let mut account = Account::of(client, lock).await;
+    let mut account = LockDetails::of(client, lock).await;
     // Even if nobody seems to wait: only a list says whether something may be missing.
     if in_full || options.json || account.lock.is_locked() {
         account.add_waiters(client, &options.names, name).await?;
@@ -105,7 +105,7 @@ fn request(options: &PeekOptions, lock: &LockView) -> LockRequest {
 }
 
 /// Whether the status says busy.
-fn is_taken(options: &PeekOptions, Account { lock, own }: &Account) -> bool {
+fn is_taken(options: &PeekOptions, LockDetails { lock, own }: &LockDetails) -> bool {
     let request = request(options, lock);
     if options.selection().is_some() || options.sequence.is_some() {
         return lock.obstacle_for(&request, own.as_ref()).is_some();
@@ -128,7 +128,7 @@ fn briefly(lock: &LockView) -> Vec<String> {
 }
 
 /// The lines of `who`. Not escaped.
-fn everything(Account { lock, own }: &Account) -> Vec<String> {
+fn everything(LockDetails { lock, own }: &LockDetails) -> Vec<String> {
     let unknown =
         "by a program that locks its file and is no daemon, or by a daemon that does not show it (--no-board)";
     let mut lines = state(lock, unknown, |holder| Some(format!("  {}", details(holder))));
@@ -266,7 +266,7 @@ mod tests {
         let peeked = |holders: serde_json::Value, waiters: usize| {
             let waiters = vec![json!({"session": "s-9", "mode": "exclusive"}); waiters];
             let lock = json!({"lock": "a", "contender": true, "holders": holders, "waiters": waiters});
-            Account { lock: serde_json::from_value(lock).unwrap(), own: None }
+            LockDetails { lock: serde_json::from_value(lock).unwrap(), own: None }
         };
         let slot = |taken: &[u16]| json!({"session": "s-1", "mode": "slots", "slots": 3, "taken": taken});
         let two = peeked(json!([slot(&[0]), slot(&[1])]), 0);

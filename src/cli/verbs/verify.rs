@@ -6,7 +6,7 @@
 use std::env;
 
 use crate::cli::error::{CommandError, VerbError};
-use crate::cli::lock::environment::{HELD, OuterRun, Witness};
+use crate::cli::lock::environment::{HELD, OuterRun, Verifier};
 use crate::cli::lock::guard_socket::{self, AskGuardError};
 use crate::cli::options::VerifyOptions;
 use crate::cli::options::names::{Names, shown};
@@ -48,13 +48,13 @@ pub(super) fn main(options: &VerifyOptions) -> Result<u8, CommandError> {
         })?,
     };
     for run in asked {
-        let verdict = match &run.witness {
-            Witness::Guard(address) => guard_socket::ask(address)?,
-            Witness::Descriptor(number) => {
+        let verdict = match &run.verifier {
+            Verifier::Guard(address) => guard_socket::ask(address)?,
+            Verifier::Descriptor(number) => {
                 let name = run.names.first().cloned().unwrap_or_default();
                 return Err(AskGuardError::NoFork { descriptor: number.clone(), name }.into());
             }
-            Witness::Nobody => return Err(AskGuardError::Unset.into()),
+            Verifier::Nobody => return Err(AskGuardError::Unset.into()),
         };
         verdict.message.lines().for_each(|line| output::message(&output::escaped(line)));
         if verdict.status != status::DONE {

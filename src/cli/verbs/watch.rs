@@ -17,7 +17,7 @@ use crate::explain::LockView;
 /// Watches until a signal, or until nobody reads.
 pub(super) fn main(options: &WatchOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     block_on(async {
-        let mut news = live::follow(servers, options.here);
+        let mut news = live::subscribe(servers, options.here);
         let mut snapshot = Snapshot::default();
         let mut has_begun = false;
         // Nobody else is told that a daemon does not answer, so that is said once.

@@ -8,8 +8,8 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ErrorKind};
 
-use crate::cli::lock::account::pools_with;
 use crate::cli::lock::connect::ask;
+use crate::cli::lock::details::pools_with;
 use crate::cli::options::{CommandLine, Verb};
 use distrilock_client::TEXT_PREFIX;
 

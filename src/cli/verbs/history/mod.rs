@@ -25,8 +25,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use jiff::tz::TimeZone;
 
 use crate::cli::error::{CommandError, VerbError};
-use crate::cli::lock::account::point_to_pools;
 use crate::cli::lock::connect::{block_on, connect_to_ask};
+use crate::cli::lock::details::point_to_pools;
 use crate::cli::lock::other_log::OtherLog;
 use crate::cli::options::names::exact_names;
 use crate::cli::options::{HistoryOptions, ServerOptions, values};

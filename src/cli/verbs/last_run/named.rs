@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::survey::patiently;
 use crate::cli::error::CommandError;
-use crate::cli::lock::account::{Account, point_to_pools, skipped_runs};
 use crate::cli::lock::acquire::UnderAllNames;
+use crate::cli::lock::details::{LockDetails, point_to_pools, skipped_runs};
 use crate::cli::lock::holders;
 use crate::cli::options::LastRunOptions;
 use crate::cli::options::invocation::DISTRILOCK;
@@ -44,7 +44,7 @@ pub(super) async fn main(client: &Client, options: &LastRunOptions, names: &Name
 async fn tell(client: &Client, names: &Names, name: &LockName) -> Result<(Option<String>, bool, String), CommandError> {
     // It also says whether this client may look at the name at all.
     let peeked = holders::peek(client, names, name).await.map_err(CommandError::request(client))?;
-    let Account { lock, .. } = Account::of(client, peeked).await;
+    let LockDetails { lock, .. } = LockDetails::of(client, peeked).await;
     let listed = patiently(async || client.look_at_job(name.as_str()).await).await;
     let listed = listed.map_err(CommandError::record(client))?.map(LockView::from).unwrap_or_default();
     let lock = LockView { run: listed.run, attempt: listed.attempt, schedule: listed.schedule, ..lock };

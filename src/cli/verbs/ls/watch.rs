@@ -17,7 +17,7 @@ use crate::cli::text::output::{escaped, print, report};
 
 /// Lists until a signal, or until nobody reads.
 pub(super) async fn main(options: &LsOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
-    let mut news = live::follow(servers, options.here);
+    let mut news = live::subscribe(servers, options.here);
     let mut shown = Shown { options, snapshot: Snapshot::default(), failure: None };
     shown.add(next(&mut news).await);
     if let Some(failure) = shown.failure {

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::target::Target;
 use crate::cli::error::CommandError;
-use crate::cli::lock::account::use_of_member;
+use crate::cli::lock::details::use_of_member;
 use crate::cli::lock::holders::{ASK_INTERVAL, SHOWN_WITHIN};
 use crate::cli::options::names::shown;
 use crate::cli::status;

@@ -27,12 +27,12 @@ const SKIPS_WITHIN_MS: u64 = 8 * 24 * 60 * 60 * 1000;
 const SKIPS_MAX: usize = 5;
 
 /// A lock with its own settings in full.
-pub(crate) struct Account {
+pub(crate) struct LockDetails {
     pub(crate) lock: LockView,
     pub(crate) own: Option<NameSettings>,
 }
 
-impl Account {
+impl LockDetails {
     /// Completes a lock that was peeked at with the settings that a peek has no room for, or that
     /// release 0.4 leaves out.
     pub(crate) async fn of(client: &Client, mut lock: LockView) -> Self {
@@ -170,7 +170,7 @@ impl Membership {
         let mut all = Vec::new();
         for pool in pools {
             let peeked = client.peek_with_delay(pool, true).await?;
-            all.push(Self { member: member.to_owned(), pool: Account::of(client, peeked.into()).await.lock });
+            all.push(Self { member: member.to_owned(), pool: LockDetails::of(client, peeked.into()).await.lock });
         }
         Ok(all)
     }
