@@ -114,6 +114,18 @@ def a_stop_says_nothing_about_other_daemons(stage: Stage) -> None:
         _leave(stage, peer, ident, "released")
 
 
+def a_replacement_is_no_stop(stage: Stage) -> None:
+    """A newer client that calls itself "the daemon" replaces one lock. The program sees that, and
+    knows nothing of the stop that follows."""
+    _begin(stage, watch="poll")
+    inner = _enter_apart(stage, 1, stage.daemons[0])
+    stage.peer.say({**REVOKE, "reason": "replaced by a newer request", "replaced": True})
+    stage.peer.yes(stage.peer.expect("stopping"))
+    stage.client.do("look", "lost", id=0)
+    _stop(inner, 1)
+    _leave(stage, inner, 1, "released")
+
+
 SCENARIOS = [
     a_stop_that_nobody_sees_is_a_success,
     a_stop_is_seen_on_the_outer_lock,
@@ -121,4 +133,5 @@ SCENARIOS = [
     a_stop_is_seen_on_another_connection,
     a_stop_is_seen_before_the_other_connection_has_it,
     a_stop_says_nothing_about_other_daemons,
+    a_replacement_is_no_stop,
 ]

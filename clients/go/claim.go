@@ -18,8 +18,13 @@ const (
 	releasing                   // the program does not want it any more
 )
 
-// With this message, a daemon that stops confirms a release, although it calls the lock lost.
-const stopsMessage = "the daemon stops"
+// The protocol fixes these two texts (docs/reference/protocol.md, "stopping" and "revoke").
+const (
+	// stopsMessage confirms a release at a daemon that stops, although the reply is "lost".
+	stopsMessage = "the daemon stops"
+	// byDaemon is the member "by" of the revocation that such a daemon sends.
+	byDaemon = "the daemon"
+)
 
 // claim is an acquire, from its request to its release.
 type claim struct {
@@ -55,8 +60,9 @@ func (c *claim) isKeptAtStop(now instant) bool {
 	return isLost && lost.isStop() && now < c.until()
 }
 
-// isStop reports whether the cause of a loss is that the daemon stops in order.
-func (e *LostError) isStop() bool { return e.Revoked && e.By == "the daemon" }
+// isStop reports whether the cause of a loss is that the daemon stops in order. In a
+// replacement, By is whatever the newer client calls itself.
+func (e *LostError) isStop() bool { return e.Revoked && !e.Replaced && e.By == byDaemon }
 
 // err returns why the program cannot rely on a claim that it was handed.
 func (c *claim) err() error {

@@ -43,7 +43,8 @@ export function copyOf(lost: LostError, timeLeftMs = lost.timeLeftMs): LostError
 
 /** Whether the cause of a loss is that the daemon stops in order. */
 export function isStop(lost: LostError | undefined): boolean {
-  return lost instanceof RevokedError && lost.by === "the daemon";
+  // In a replacement, `by` is whatever the newer client calls itself.
+  return lost instanceof RevokedError && !lost.replaced && lost.by === "the daemon";
 }
 
 /**

@@ -706,7 +706,8 @@ class Session:
         text = f"{self.server}: the locks of this client are revoked{by}: {reason}; stop the work and release them"
         self._revoked = revoked = RevokedError(f"{text} within {after:.1f} s", time_left=after)
         revoked.replaced, revoked.by = message.get("replaced") is True, who
-        if who == "the daemon":
+        # In a replacement, `by` is whatever the newer client calls itself.
+        if who == "the daemon" and not revoked.replaced:
             revoked._stop = self.daemon, now
         for grant in list(self.held):
             grant.lose(revoked)
