@@ -14,6 +14,7 @@ use distrilock_client::{
     AcquireError, AttemptError, CauseWord, Client, ConfigError, ConnectError, DisconnectedError, ErrorWord, LockName,
     LostError, Obstacle, RequestError, Server, ServerError,
 };
+use distrilock_protocol::v1::{BY_DAEMON, DAEMON_STOPS};
 
 /// How the library's errors refer to the stop time. The command adds a remedy with its own option.
 const STOP_TIME_METHOD: &str = " (`stop_within`)";
@@ -164,15 +165,26 @@ impl CommandError {
         }
     }
 
-    /// What an outage is, without the remedies, which are under way.
+    /// Describes an outage without the usual remedies, since the command is already trying again.
     pub(super) fn outage(&self) -> String {
         match self {
             Self::Connect { error: ConnectError::Unreachable(attempts) } => {
                 let each = attempts.iter().map(|AttemptError { server, failure }| format!("{server}: {failure}"));
                 each.collect::<Vec<_>>().join("; ")
             }
-            Self::Acquire { server, error: AcquireError::Disconnected(ended) } => format!("{ended}; server: {server}"),
-            Self::Acquire { server, .. } if !self.is_wrong_host() => format!("the daemon stops; server: {server}"),
+            Self::Acquire { server, error } => match error {
+                AcquireError::Disconnected(ended) | AcquireError::Lost(LostError::Disconnected(ended)) => {
+                    format!("{ended}; server: {server}")
+                }
+                // `closing` also answers at a drained daemon and after a kick. Only its message
+                // says which it is.
+                AcquireError::Closing { message, .. } => {
+                    let cause = message.strip_suffix("; connect again").unwrap_or(message);
+                    format!("{cause}; server: {server}")
+                }
+                AcquireError::Lost(lost) if is_daemon_stop(lost) => format!("{DAEMON_STOPS}; server: {server}"),
+                _ => self.to_string(),
+            },
             other => other.to_string(),
         }
     }
@@ -383,7 +395,7 @@ fn said(error: &impl std::fmt::Display) -> String {
 
 /// Whether the lock is lost because its daemon stops in order.
 pub(super) fn is_daemon_stop(lost: &LostError) -> bool {
-    matches!(lost, LostError::Revoked { by, reason, .. } if by == "the daemon" && reason == "the daemon stops")
+    matches!(lost, LostError::Revoked { by, .. } if by == BY_DAEMON)
 }
 
 /// What is lost, and why, with the lock's name as people write it. Not escaped.
@@ -404,5 +416,46 @@ fn too_slow_remedy(stop_within_max: Duration) -> String {
             format!("{WHY}: here, --kill-after {}ms fits, and so does the default", kill_after.as_millis())
         }
         None => format!("{WHY}: here, no --kill-after fits"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn failed_acquire(error: AcquireError) -> CommandError {
+        CommandError::Acquire { server: Server::Tcp("db1:40800".into()), error }
+    }
+
+    fn revoked(by: &str, reason: &str) -> LostError {
+        LostError::Revoked { by: by.into(), reason: reason.into(), after: Duration::ZERO }
+    }
+
+    /// A drained daemon, a kick and a broken connection are outages too, but the daemon runs on.
+    #[test]
+    fn an_outage_is_called_a_stop_only_if_it_is_one() {
+        let closing = |message: &str| AcquireError::Closing { message: message.into(), lock: None };
+        for (error, cause) in [
+            (closing("the daemon stops; connect again"), "the daemon stops"),
+            (AcquireError::Lost(revoked("the daemon", "the daemon stops")), "the daemon stops"),
+            (closing("this daemon grants nothing new"), "this daemon grants nothing new"),
+            (closing("joe ended the session: it hangs"), "joe ended the session: it hangs"),
+            (
+                AcquireError::Lost(LostError::Disconnected(DisconnectedError::Closed)),
+                "the daemon closed the connection",
+            ),
+        ] {
+            let error = failed_acquire(error);
+            assert!(error.is_outage(), "{error}");
+            assert_eq!(error.outage(), format!("{cause}; server: tcp://db1:40800"));
+        }
+    }
+
+    /// The reason of a revocation is free text, so it decides nothing.
+    #[test]
+    fn a_stop_is_recognised_whatever_its_reason_says() {
+        assert!(is_daemon_stop(&revoked("the daemon", "it shuts down")));
+        assert!(!is_daemon_stop(&revoked("joe", "the daemon stops")));
+        assert!(!is_daemon_stop(&LostError::Replaced { by: "the daemon".into(), after: Duration::ZERO }));
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::connect::address::Server;
 use crate::time::timing::TooSlow;
 use distrilock_protocol::name::{LockName, NameError};
-use distrilock_protocol::v1::{ErrorWord, Listed, Refusal, VERSION, WithDelay, is_paused};
+use distrilock_protocol::v1::{BY_DAEMON, ErrorWord, Listed, Refusal, VERSION, WithDelay, is_paused};
 
 /// Why no daemon could be reached.
 ///
@@ -268,7 +268,7 @@ pub enum LostError {
 impl LostError {
     /// Whether the cause is that the daemon stops in order.
     pub(crate) fn is_stop(&self) -> bool {
-        matches!(self, Self::Revoked { by, .. } if by == "the daemon")
+        matches!(self, Self::Revoked { by, .. } if by == BY_DAEMON)
     }
 }
 

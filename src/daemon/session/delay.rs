@@ -34,7 +34,7 @@ use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Done, ErrorWord, Event, Id, KeyedTimingReply, Reply, Timing};
 
 /// What clients are told when the daemon stops.
-const STOPS: &str = "the daemon stops";
+const STOPS: &str = distrilock_protocol::v1::DAEMON_STOPS;
 
 /// A session whose time is running out.
 #[derive(Clone, Debug)]

@@ -156,7 +156,7 @@ impl Revocation {
     /// `stop_time` has passed.
     #[must_use]
     pub(crate) fn of_daemon(cause: Cause, reason: &str, stop_time: Millis) -> Self {
-        Self::new(cause, "the daemon".into(), reason.into(), stop_time)
+        Self::new(cause, distrilock_protocol::v1::BY_DAEMON.into(), reason.into(), stop_time)
     }
 
     /// Returns this revocation with its times extended to what a client has declared in its

@@ -14,11 +14,8 @@ use crate::session::Standing;
 use crate::time::boottime::BootTime;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Member;
-use distrilock_protocol::v1::{ErrorWord, Op, RequestObject, Stamped};
+use distrilock_protocol::v1::{DAEMON_STOPS, ErrorWord, Op, RequestObject, Stamped};
 use distrilock_protocol::want::Run;
-
-/// With this message, a daemon that stops confirms a release, although it calls the lock lost.
-const STOPS: &str = "the daemon stops";
 
 /// One or more locks that were acquired together. Dropping it releases them in the background.
 ///
@@ -521,7 +518,8 @@ impl Held {
         }
         match (answer, unseen_stop) {
             (Ok(_), _) => Ok(()),
-            (Err(RequestError::Lost(LostError::Told { reason, .. })), Some(_)) if reason == STOPS => Ok(()),
+            // This is how a daemon that stops confirms that the locks were held until the release.
+            (Err(RequestError::Lost(LostError::Told { reason, .. })), Some(_)) if reason == DAEMON_STOPS => Ok(()),
             (Err(_), Some(stop)) => Err(stop.into()),
             (Err(error), None) => Err(error),
         }

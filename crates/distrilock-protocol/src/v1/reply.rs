@@ -15,6 +15,13 @@ use super::id::Id;
 use super::op::look::ChangesWithDelays;
 use super::word::ErrorWord;
 
+/// The `by` of an [`Event::Revoke`] without `replaced` whose cause is that the daemon stops. It is
+/// a word of the protocol: clients of all releases compare it.
+pub const BY_DAEMON: &str = "the daemon";
+
+/// The `message` of a `lost` that confirms a release while the daemon stops. It is fixed too.
+pub const DAEMON_STOPS: &str = "the daemon stops";
+
 /// A reply: the request's id, whether the answer is yes, and the body.
 #[derive(Debug, Serialize)]
 pub struct Reply<'a, B> {
