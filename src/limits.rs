@@ -114,7 +114,7 @@ pub(crate) const EXPIRY_STEP_MS: u64 = 250;
 
 /// How many stamps are looked at for that, so that the run that waits for it does so for some
 /// milliseconds, and on a file server for a fraction of a second.
-pub(crate) const STAMPS_LOOKED_AT: usize = 512;
+pub(crate) const STAMPS_SCANNED_MAX: usize = 512;
 
 /// How many of them go: more than come, so that their number falls.
 pub(crate) const STAMPS_DELETED_AT_ONCE: usize = 8;
@@ -696,7 +696,7 @@ pub(crate) const SHED_PAUSE: Duration = Duration::from_millis(100);
 
 /// A lock that was held for this long on a local file system, in milliseconds, is looked at when it
 /// is released: if its file was deleted meanwhile, that is logged.
-pub(crate) const LOOK_AFTER_MS: u64 = 1000;
+pub(crate) const CHECK_FILE_AFTER_MS: u64 = 1000;
 /// How long the deadlock detector waits before it looks, in milliseconds: sessions that begin to
 /// wait one after the other cause one search. Nobody who waits for good notices such a delay.
 pub(crate) const DEADLOCK_BATCH_MS: u64 = 20;

@@ -8,7 +8,7 @@ use distrilock_protocol::name::LockName;
 
 use crate::context::Context;
 use crate::limits::{
-    BLOCK_MEMBERS, CALM_MS, FALLBACK_MS, NETWORK_CALM_MS, NETWORK_RECHECK_MS, NETWORK_RETRY_MS_MAX,
+    BACK_OFF_AFTER_MS, BLOCK_MEMBERS, FALLBACK_MS, NETWORK_BACK_OFF_AFTER_MS, NETWORK_RECHECK_MS, NETWORK_RETRY_MS_MAX,
     NETWORK_RETRY_MS_MIN, NETWORK_RETRY_US_PER_NAME, RECHECK_MS, RETRY_MS_MAX, RETRY_MS_MIN, RETRY_US_PER_NAME,
 };
 use crate::message::Timer;
@@ -25,12 +25,13 @@ pub struct Pace {
     pub us_per_name: u64,
     /// The longest delay between two tries of a name.
     pub delay_max: Millis,
-    /// How long the first waiter has to be next in line before the name is *calm*: tried rarely.
-    pub calm_after: Millis,
-    /// The shortest delay for calm names.
-    pub calm_delay_min: Millis,
-    /// What each calm name of the shard adds to that delay, in microseconds.
-    pub calm_us_per_name: u64,
+    /// How long the first waiter has to be next in line before the name is *backed off*: tried
+    /// rarely.
+    pub back_off_after: Millis,
+    /// The shortest delay for backed-off names.
+    pub backed_off_delay_min: Millis,
+    /// What each backed-off name of the shard adds to that delay, in microseconds.
+    pub backed_off_us_per_name: u64,
     /// How many members of a large pool one poll checks: few where wake-ups always come.
     pub members: usize,
     /// Whether a wake-up can be expected when another daemon releases, or any holder ends.
@@ -43,9 +44,9 @@ impl Pace {
         delay_min: Millis(RETRY_MS_MIN),
         us_per_name: RETRY_US_PER_NAME,
         delay_max: Millis(RETRY_MS_MAX),
-        calm_after: Millis(CALM_MS),
-        calm_delay_min: Millis(RECHECK_MS),
-        calm_us_per_name: 2 * RETRY_US_PER_NAME,
+        back_off_after: Millis(BACK_OFF_AFTER_MS),
+        backed_off_delay_min: Millis(RECHECK_MS),
+        backed_off_us_per_name: 2 * RETRY_US_PER_NAME,
         members: BLOCK_MEMBERS / 4,
         has_wake_ups: true,
     };
@@ -55,9 +56,9 @@ impl Pace {
         delay_min: Millis(NETWORK_RETRY_MS_MIN),
         us_per_name: NETWORK_RETRY_US_PER_NAME,
         delay_max: Millis(NETWORK_RETRY_MS_MAX),
-        calm_after: Millis(NETWORK_CALM_MS),
-        calm_delay_min: Millis(NETWORK_RECHECK_MS),
-        calm_us_per_name: NETWORK_RETRY_US_PER_NAME,
+        back_off_after: Millis(NETWORK_BACK_OFF_AFTER_MS),
+        backed_off_delay_min: Millis(NETWORK_RECHECK_MS),
+        backed_off_us_per_name: NETWORK_RETRY_US_PER_NAME,
         members: BLOCK_MEMBERS,
         has_wake_ups: false,
     };
@@ -69,26 +70,26 @@ impl Pace {
         for_all_names.clamp(self.delay_min, self.delay_max)
     }
 
-    /// Returns the slower pace for *calm* names, whose first waiter has been next in line for a
+    /// Returns the slower pace for backed-off names, whose first waiter has been next in line for a
     /// long time. Polling those rarely adds little to their wait.
-    fn calm(self) -> Self {
-        Self { delay_min: self.calm_delay_min, us_per_name: self.calm_us_per_name, ..self }
+    fn backed_off(self) -> Self {
+        Self { delay_min: self.backed_off_delay_min, us_per_name: self.backed_off_us_per_name, ..self }
     }
 }
 
 /// The contended names of a shard. Each is in one of the three lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct ContendedNames {
-    /// Names that are not calm.
+    /// Names that are not backed off.
     polled: BTreeSet<LockName>,
     retry_armed: bool,
     /// How many names the last sweep was for.
     swept: usize,
-    calm: BTreeSet<LockName>,
+    backed_off: BTreeSet<LockName>,
     recheck_armed: bool,
-    /// How many calm names were added since the timer was armed. Most are refused again, so this
-    /// estimates how many the next timer is for.
-    calmed: usize,
+    /// How many backed-off names were added since the timer was armed. Most are refused again, so
+    /// this estimates how many the next timer is for.
+    backed_off_since_armed: usize,
     /// Names whose holders are going to send a wake-up.
     expecting: BTreeSet<LockName>,
     fallback_armed: bool,
@@ -97,16 +98,16 @@ pub(crate) struct ContendedNames {
 impl ContendedNames {
     /// Schedules another try at the usual rate for a name whose last try met another process, since
     /// its waiters would otherwise never learn of the release (I7). A name that is on the slow
-    /// (*calm*) schedule stays there, unless that process was deleting the file. A newly contended
-    /// name is reported, so that other daemons can wake this one.
+    /// schedule stays there, unless that process was deleting the file. A newly contended name is
+    /// reported, so that other daemons can wake this one.
     pub(crate) fn add_polled<F>(&mut self, cx: &mut Context<'_, F>, contention: Contention, pace: Pace) {
         let disturbed = contention.is_disturbed();
         let was_listed = self.expecting.remove(cx.name);
         // A process that deletes a file sends no wake-up, so it has to be polled at the usual rate.
         if disturbed {
-            self.calm.remove(cx.name);
+            self.backed_off.remove(cx.name);
         }
-        if self.calm.contains(cx.name) {
+        if self.backed_off.contains(cx.name) {
             return;
         }
         let is_new = self.polled.insert(cx.name.clone());
@@ -125,22 +126,22 @@ impl ContendedNames {
         }
     }
 
-    /// Schedules another try at the slow rate for a *calm* name, one that another process has held
-    /// for a long time (I7). Frequent polls would shorten such a wait very little. A name that is
-    /// already scheduled at the usual rate stays there.
-    pub(crate) fn add_calm<F>(&mut self, cx: &mut Context<'_, F>, pace: Pace) {
+    /// Schedules another try at the slow rate for a backed-off name, one that another process has
+    /// held for a long time (I7). Frequent polls would shorten such a wait very little. A name that
+    /// is already scheduled at the usual rate stays there.
+    pub(crate) fn add_backed_off<F>(&mut self, cx: &mut Context<'_, F>, pace: Pace) {
         let was_listed = self.expecting.remove(cx.name);
         if self.polled.contains(cx.name) {
             return;
         }
-        let is_new = self.calm.insert(cx.name.clone());
+        let is_new = self.backed_off.insert(cx.name.clone());
         if !is_new {
             return;
         }
-        self.calmed += 1;
+        self.backed_off_since_armed += 1;
         if !self.recheck_armed {
             self.recheck_armed = true;
-            cx.arm(Timer::Recheck, pace.calm().delay(std::mem::take(&mut self.calmed)));
+            cx.arm(Timer::Recheck, pace.backed_off().delay(std::mem::take(&mut self.backed_off_since_armed)));
         }
         if !was_listed {
             cx.report_contended();
@@ -154,7 +155,7 @@ impl ContendedNames {
         if self.expecting.contains(cx.name) {
             return;
         }
-        let was_listed = self.polled.remove(cx.name) || self.calm.remove(cx.name);
+        let was_listed = self.polled.remove(cx.name) || self.backed_off.remove(cx.name);
         self.expecting.insert(cx.name.clone());
         if !self.fallback_armed {
             self.fallback_armed = true;
@@ -170,7 +171,7 @@ impl ContendedNames {
     /// Stops polling a name whose next try no longer has to wait for another process, so that no
     /// timer causes a needless try.
     pub(crate) fn remove(&mut self, name: &LockName) {
-        for list in [&mut self.polled, &mut self.calm, &mut self.expecting] {
+        for list in [&mut self.polled, &mut self.backed_off, &mut self.expecting] {
             if !list.is_empty() {
                 list.remove(name);
             }
@@ -190,9 +191,9 @@ impl ContendedNames {
     /// Handles [`Timer::Recheck`]: empties the list of names that other processes have held for a
     /// long time, and returns them for the caller to try. Those that are refused again come back,
     /// and arm the timer anew.
-    pub(crate) fn take_calm(&mut self) -> BTreeSet<LockName> {
+    pub(crate) fn take_backed_off(&mut self) -> BTreeSet<LockName> {
         self.recheck_armed = false;
-        std::mem::take(&mut self.calm)
+        std::mem::take(&mut self.backed_off)
     }
 
     /// Handles [`Timer::Fallback`]: empties the list of names whose holders have promised a
@@ -207,7 +208,7 @@ impl ContendedNames {
     /// holder will send a wake-up. They stay in their lists. The caller tries them at once when a
     /// daemon has gone, since it sends no wake-ups any more.
     pub(crate) fn rarely_tried(&self) -> Vec<LockName> {
-        self.calm.iter().chain(&self.expecting).cloned().collect()
+        self.backed_off.iter().chain(&self.expecting).cloned().collect()
     }
 
     /// Returns whether the name is in a list whose timer is armed, so that it will be tried again.
@@ -215,13 +216,13 @@ impl ContendedNames {
     /// (I7).
     pub(crate) fn will_try(&self, name: &LockName) -> bool {
         (self.retry_armed && self.polled.contains(name))
-            || (self.recheck_armed && self.calm.contains(name))
+            || (self.recheck_armed && self.backed_off.contains(name))
             || (self.fallback_armed && self.expecting.contains(name))
     }
 
     /// Iterates over all names that are scheduled for another attempt to lock them, at whichever
     /// rate. The invariant checks use this to show that each still waits for another process (I7).
     pub(crate) fn names(&self) -> impl Iterator<Item = &LockName> {
-        self.polled.iter().chain(&self.calm).chain(&self.expecting)
+        self.polled.iter().chain(&self.backed_off).chain(&self.expecting)
     }
 }

@@ -59,12 +59,12 @@ impl<F> Context<'_, F> {
         self.report(|| waiter.claim(), LockEvent::GaveUp { waited, why });
     }
 
-    /// Queues an [`Effect::Event`], from which the daemon records a grant, or the end of a hold or a
-    /// wait, in its metrics and history. If the configuration asks for no such reports, the claim
+    /// Queues an [`Effect::Event`], from which the daemon records a grant, or the end of a hold or
+    /// a wait, in its metrics and history. If the configuration asks for no such reports, the claim
     /// is not even built.
-    fn report(&mut self, claim: impl FnOnce() -> Claim, past: LockEvent) {
+    fn report(&mut self, claim: impl FnOnce() -> Claim, event: LockEvent) {
         if self.emits_events {
-            self.effects.push(Effect::Event { name: self.name.clone(), claim: claim(), past });
+            self.effects.push(Effect::Event { name: self.name.clone(), claim: claim(), event });
         }
     }
 

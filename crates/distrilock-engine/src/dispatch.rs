@@ -6,7 +6,7 @@ use crate::admission::Pass;
 use crate::done::Completion;
 use crate::engine::Engine;
 use crate::message::{Effect, Input};
-use crate::query::{Question, ReleaseKind};
+use crate::query::{QueryKind, ReleaseKind};
 use crate::requests::Acquire;
 
 impl<F> Engine<F> {
@@ -32,14 +32,14 @@ impl<F> Engine<F> {
             Input::Release(asked) => {
                 self.release(&mut self.about(&asked.name, effects), asked.asker(), ReleaseKind::Plain);
             }
-            Input::ReleaseAndLook(asked) => {
+            Input::ReleaseAndCheckFile(asked) => {
                 self.release(&mut self.about(&asked.name, effects), asked.asker(), ReleaseKind::CheckFile);
             }
             Input::Verify(asked) => {
-                self.ask_as_holder(&mut self.about(&asked.name, effects), asked.asker(), Question::Verify);
+                self.ask_as_holder(&mut self.about(&asked.name, effects), asked.asker(), QueryKind::Verify);
             }
             Input::Stamp { asked, run } => {
-                self.ask_as_holder(&mut self.about(&asked.name, effects), asked.asker(), Question::Stamp(run));
+                self.ask_as_holder(&mut self.about(&asked.name, effects), asked.asker(), QueryKind::Stamp(run));
             }
             Input::Peek(asked) => self.peek(&mut self.about(&asked.name, effects), asked.asker()),
             Input::Withdraw { asked, why } => self.withdraw(&mut self.about(&asked.name, effects), asked.asker(), why),

@@ -13,7 +13,7 @@ use crate::fault::{Cause, Fault};
 use crate::file::{EndedOperation, File};
 use crate::limits::{GRANTS_MAX, REFUSALS_MAX};
 use crate::message::{Answer, FileOp, Outcome};
-use crate::query::{Query, Question};
+use crate::query::{Query, QueryKind};
 use crate::record::Record;
 use crate::state::{Contention, Leftover};
 use crate::waiter::Waiter;
@@ -54,14 +54,14 @@ impl<F> Record<F> {
                 self.file = File::idle(file);
                 self.complete_peek(cx, outcome, queries);
             }
-            FileOp::Look => {
+            FileOp::CheckMode => {
                 self.file = File::idle(file);
-                let Outcome::Seen(held) = outcome else { panic!("{name}: {outcome:?} is no outcome of a look") };
+                let Outcome::Seen(held) = outcome else { panic!("{name}: {outcome:?} is no outcome of a mode check") };
                 if let Some(held) = *held {
                     self.refuse_after_mode_check(cx, held);
                 }
             }
-            FileOp::Unlock | FileOp::UnlockAndLook | FileOp::Retire => self.complete_unlock(cx, file, outcome),
+            FileOp::Unlock | FileOp::UnlockAndCheckFile | FileOp::Retire => self.complete_unlock(cx, file, outcome),
         }
 
         // A peek does not count as a use of the file: it neither cancels a deletion that is owed,
@@ -76,8 +76,10 @@ impl<F> Record<F> {
             self.linger.reset_age();
         }
         // These operations say nothing about a deletion that earlier tries have run into.
-        let only_inspects =
-            matches!(op, FileOp::Peek | FileOp::Look | FileOp::Probe(_) | FileOp::ProbeFence(_) | FileOp::Stamp(..));
+        let only_inspects = matches!(
+            op,
+            FileOp::Peek | FileOp::CheckMode | FileOp::Probe(_) | FileOp::ProbeFence(_) | FileOp::Stamp(..)
+        );
         if !only_inspects && *outcome != Outcome::Disturbed {
             self.contention.clear_disturbance();
         }
@@ -423,19 +425,19 @@ impl<F> Record<F> {
         };
         for query in queries {
             let session = query.asker.session;
-            let answer = match (outcome, query.question) {
-                (_, Question::Peek) => Answer::Peeked(self.view()),
+            let answer = match (outcome, query.kind) {
+                (_, QueryKind::Peek) => Answer::Peeked(self.view()),
                 (Outcome::Lost(reason), _) => Answer::Lost(reason),
                 (Outcome::Failed(fault), _) => Answer::Storage(fault.clone()),
                 // From here on, the probe has shown that the lock is real.
-                (Outcome::Stamped(Ok(age)), Question::Stamp(_)) => Answer::Stamped(*age),
-                (Outcome::Stamped(Err(fault)), Question::Stamp(_)) => Answer::Storage(fault.clone()),
-                (outcome, Question::Stamp(_)) => panic!("{}: {outcome:?} answers no question about a stamp", cx.name),
-                (_, Question::Verify) => match self.held_by(session) {
+                (Outcome::Stamped(Ok(age)), QueryKind::Stamp(_)) => Answer::Stamped(*age),
+                (Outcome::Stamped(Err(fault)), QueryKind::Stamp(_)) => Answer::Storage(fault.clone()),
+                (outcome, QueryKind::Stamp(_)) => panic!("{}: {outcome:?} answers no question about a stamp", cx.name),
+                (_, QueryKind::Verify) => match self.held_by(session) {
                     Some(holder) => Answer::real(holder),
                     None => Answer::NotHeld { by_another: false },
                 },
-                (_, Question::Already { fence: wants_fence }) => {
+                (_, QueryKind::Already { fence: wants_fence }) => {
                     let holder = self.holders.of_mut(session);
                     let holder = holder.expect("a release answers the questions of its session");
                     if !wants_fence || holder.fence.is_some() {

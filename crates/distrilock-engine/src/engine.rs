@@ -38,7 +38,7 @@ pub struct Config {
     /// Whether the engine reports how long each lock was held and waited for ([`Effect::Event`]).
     pub emits_events: bool,
     /// Whether the engine reports who is first in each queue ([`Effect::QueueHead`]).
-    pub tells_heads: bool,
+    pub emits_heads: bool,
 }
 
 /// One shard of the lock engine. `F` is an open lock file.
@@ -300,7 +300,7 @@ impl Lists {
     fn update<F>(&mut self, config: &Config, cx: &mut Context<'_, F>, record: &mut Record<F>) -> FollowUp {
         // This comes before the queue's state is dropped below: other daemons must also learn that
         // nobody waits here any more.
-        if config.tells_heads {
+        if config.emits_heads {
             record.publish_head(cx);
             // A large pool collects its changes until its own timer expires.
             record.announce_pool_heads(cx, Announcement::MayWait);
@@ -354,14 +354,14 @@ impl Lists {
 
     /// Schedules the next try of a name that another process is in the way of, since a non-blocking
     /// lock has to be polled (I7). Polls are rarest if the holder has promised a wake-up, and rare
-    /// if the wait has been long already (*calm*). Any other name is no longer polled.
+    /// if the wait has been long already (it is backed off). Any other name is no longer polled.
     fn update_contended<F>(&mut self, config: &Config, cx: &mut Context<'_, F>, record: &Record<F>) {
         let is_held_elsewhere = record.contention == Contention::Refused;
         let expects_wake_up = record.queue_order.as_ref().is_some_and(|order| order.expects_wake_up);
         if is_held_elsewhere && (expects_wake_up || record.awaits_quiet_pool(config.pace)) {
             self.contended.add_expecting(cx);
-        } else if is_held_elsewhere && record.is_calm(config.pace, cx.now) {
-            self.contended.add_calm(cx, config.pace);
+        } else if is_held_elsewhere && record.is_backed_off(config.pace, cx.now) {
+            self.contended.add_backed_off(cx, config.pace);
         } else if record.contention.is_contended() {
             self.contended.add_polled(cx, record.contention, config.pace);
         } else {

@@ -37,7 +37,7 @@ pub struct Locked {
 #[derive(Debug)]
 pub struct BegunRelease<F> {
     /// The end of the hold, for the counts and the history.
-    pub past: LockEvent,
+    pub event: LockEvent,
     /// What the session held.
     pub holder: Claim,
     /// The operation that unlocks the file. It counts as in flight (I4).
@@ -69,15 +69,15 @@ impl<F> Engine<F> {
         // The record changes only after the file is locked, so a failure leaves nothing to undo.
         let locked = lock(file)?;
         record.file.mark_locked_exclusively();
-        let past = record.add_exclusive_holder(session, locked.fence, now);
+        let event = record.add_exclusive_holder(session, locked.fence, now);
         self.check(name);
-        Some((past, locked))
+        Some((event, locked))
     }
 
     /// Releases a session's exclusive lock in one step, if nobody else wants the name and its file
     /// is to stay open. This spares the most common release the effects. Returns the end of the
-    /// hold as a `LockEvent`, which the caller records in the metrics and the history, or `None` if the
-    /// session has to take the slow path, `Engine::input`.
+    /// hold as a `LockEvent`, which the caller records in the metrics and the history, or `None` if
+    /// the session has to take the slow path, `Engine::input`.
     ///
     /// `unlock` is called with the open file, and returns whether it has unlocked it.
     pub fn try_fast_release(
@@ -126,8 +126,8 @@ impl<F> Engine<F> {
     }
 
     /// Completes the try of [`Engine::begin_new`], which has locked `file` (I3): grants the name to
-    /// the session, and takes the file. Returns the grant as a `LockEvent`, which the caller records in
-    /// the metrics and the history.
+    /// the session, and takes the file. Returns the grant as a `LockEvent`, which the caller
+    /// records in the metrics and the history.
     ///
     /// Returns `None` if another request, a change of the settings or the daemon's stop has come in
     /// between. The try is then still in flight, and the caller still has the file.
@@ -145,15 +145,15 @@ impl<F> Engine<F> {
         }
         record.file = File::locked(file.take(), Mode::Exclusive);
         record.leftover = Leftover::Nothing;
-        let past = record.add_exclusive_holder(session, None, now);
+        let event = record.add_exclusive_holder(session, None, now);
         self.check(name);
-        Some(past)
+        Some(event)
     }
 
     /// Ends a session's exclusive hold of a name that nobody else wants, and begins to unlock its
-    /// file. Unlike `try_fast_release`, this can delete the file: that may wait for the disk, so the
-    /// caller does it without the shard's mutex. Returns `None` if the session has to take the slow
-    /// path.
+    /// file. Unlike `try_fast_release`, this can delete the file: that may wait for the disk, so
+    /// the caller does it without the shard's mutex. Returns `None` if the session has to take the
+    /// slow path.
     ///
     /// The caller has to run the operation before it answers the release (I9), and to complete it
     /// with [`Input::Done`](crate::Input::Done).
@@ -167,9 +167,9 @@ impl<F> Engine<F> {
             Retention::KeepOpen => FileOp::Unlock,
             Retention::Retire => FileOp::Retire,
         };
-        let past = LockEvent::ended(&holder, now, HoldEnd::Released);
+        let event = LockEvent::ended(&holder, now, HoldEnd::Released);
         let file = record.file.begin(op, Vec::new());
-        Some(BegunRelease { past, holder, op, file })
+        Some(BegunRelease { event, holder, op, file })
     }
 }
 
@@ -181,16 +181,16 @@ impl<F> Record<F> {
     }
 
     /// Makes a session the exclusive holder of a name whose file the fast path has just locked. The
-    /// fast path has no effects, so this returns the grant as a `LockEvent`, for the daemon to record in
-    /// the metrics and the history.
+    /// fast path has no effects, so this returns the grant as a `LockEvent`, for the daemon to
+    /// record in the metrics and the history.
     fn add_exclusive_holder(&mut self, session: SessionId, fence: Option<u64>, now: Moment) -> LockEvent {
         debug_assert!(self.holders.is_empty(), "I1: an exclusive holder is the only one");
         debug_assert!(matches!(self.file, File::Locked(_, Mode::Exclusive)), "I2: a holder has a locked file");
         let holder = Claim { fence, ..Claim::new(session, Want::from(Mode::Exclusive), now) };
-        let past = LockEvent::granted(&holder);
+        let event = LockEvent::granted(&holder);
         self.holders.push_back(holder);
         self.record_fast_use();
-        past
+        event
     }
 
     /// Returns whether a session's release concerns nobody else, and so may take the fast path,

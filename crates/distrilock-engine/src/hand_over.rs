@@ -1,5 +1,5 @@
 //! What goes to the next process of the daemon, and how the engine goes on there. A name goes at
-//! rest: with no file operation in flight there is no open question (I6, I9). The next process arms
+//! rest: with no file operation in flight there is no open query (I6, I9). The next process arms
 //! its timers anew.
 
 use distrilock_protocol::ids::{RequestId, SessionId};

@@ -65,9 +65,9 @@ impl<F> Engine<F> {
     /// and the first one has been next for a long time. A try is then only a poll that will be
     /// repeated, so the daemon may spare the file server its calls if too few slots look free.
     #[must_use]
-    pub fn is_calm(&self, name: &LockName) -> bool {
+    pub fn is_backed_off(&self, name: &LockName) -> bool {
         let Some(record) = self.records.get(name) else { return false };
-        !record.has_tries() && record.is_calm(self.config.pace, self.now)
+        !record.has_tries() && record.is_backed_off(self.config.pace, self.now)
     }
 
     /// Returns whether a session of this daemon holds the name exclusively. Only then can the

@@ -44,8 +44,8 @@
 //!   one).
 //! - **I9** A release is answered when the lock is free or has passed to the next holder, never
 //!   before.
-//! - **I10** A name without file, holders, waiters and open questions has no record; an idle file
-//!   is in the linger queue.
+//! - **I10** A name without file, holders, waiters and open queries has no record; an idle file is
+//!   in the linger queue.
 
 mod admission;
 mod asker;

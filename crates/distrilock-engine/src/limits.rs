@@ -18,7 +18,7 @@ pub(crate) const FENCE_RETRY_MS: u64 = 100;
 
 /// How many requests the engine examines to find one that is not shared, which it reports to other
 /// daemons. The search runs for each input about the name, so it has to be short.
-pub(crate) const READERS_LOOKED_AT_MAX: usize = 32;
+pub(crate) const READERS_SCANNED_MAX: usize = 32;
 
 /// The shortest delay between two tries for a name that another process holds, in milliseconds.
 pub const RETRY_MS_MIN: u64 = 5;
@@ -31,11 +31,12 @@ pub const RETRY_MS_MAX: u64 = 10_000;
 /// time from a release to the grant.
 pub const RETRY_US_PER_NAME: u64 = 3600;
 
-/// Once a request has been next in line for this many milliseconds, its name is *calm*: it is tried
-/// only every [`RECHECK_MS`] or, among many names, half as often as otherwise. That adds at most a
-/// 25th to the wait. Usually a wake-up or the closing of the file ends such a wait sooner.
-pub const CALM_MS: u64 = 2000;
-/// The shortest delay between two tries for a calm name ([`CALM_MS`]), in milliseconds.
+/// Once a request has been next in line for this many milliseconds, its name is *backed off*: it is
+/// tried only every [`RECHECK_MS`] or, among many names, half as often as otherwise. That adds at
+/// most a 25th to the wait. Usually a wake-up or the closing of the file ends such a wait sooner.
+pub const BACK_OFF_AFTER_MS: u64 = 2000;
+/// The shortest delay between two tries for a backed-off name ([`BACK_OFF_AFTER_MS`]), in
+/// milliseconds.
 pub const RECHECK_MS: u64 = 80;
 
 /// The delay between two tries for a name whose holder will send a wake-up, in milliseconds. These
@@ -50,9 +51,10 @@ pub const NETWORK_RETRY_MS_MAX: u64 = 2000;
 /// at most some 500 times a second, so each of a hundred names is tried five times a second.
 pub const NETWORK_RETRY_US_PER_NAME: u64 = 32_000;
 
-/// Like [`CALM_MS`], on a network file system. Trying only every [`NETWORK_RECHECK_MS`] adds at
-/// most a 25th to the wait, and spares the server five of six calls for as long as a job runs.
-pub const NETWORK_CALM_MS: u64 = 5000;
+/// Like [`BACK_OFF_AFTER_MS`], on a network file system. Trying only every [`NETWORK_RECHECK_MS`]
+/// adds at most a 25th to the wait, and spares the server five of six calls for as long as a job
+/// runs.
+pub const NETWORK_BACK_OFF_AFTER_MS: u64 = 5000;
 /// Like [`RECHECK_MS`], on a network file system.
 pub const NETWORK_RECHECK_MS: u64 = 200;
 
@@ -161,7 +163,7 @@ pub(crate) const POOL_STEP_MAX: usize = if cfg!(test) { 4 } else { 192 };
 /// milliseconds.
 pub(crate) const POOL_TELL_MS: u64 = 2;
 
-/// The most questions about one name, such as verify and peek, that may wait for a file operation.
+/// The most queries about one name, such as verify and peek, that may wait for a file operation.
 /// One operation answers all of them at once, which takes a few milliseconds.
 pub const QUERIES_MAX: usize = if cfg!(test) { 64 } else { 4096 };
 

@@ -9,7 +9,7 @@ use distrilock_protocol::want::{Extent, Mode};
 use crate::context::Context;
 use crate::file::{File, Retention};
 use crate::message::{Answer, FileOp};
-use crate::query::{ProbePriority, Query, Question, ReleaseKind};
+use crate::query::{ProbePriority, Query, QueryKind, ReleaseKind};
 use crate::record::Record;
 use crate::spans::Spans;
 use crate::state::{Contention, Leftover, Quantum};
@@ -85,7 +85,7 @@ impl<F> Record<F> {
     }
 
     /// Answers the queries that need no file operation: peeks at a name that is held here, and
-    /// questions about a lock that the asking session does not hold, or holds no longer. The other
+    /// queries about a lock that the asking session does not hold, or holds no longer. The other
     /// queries stay, in their order.
     fn answer_queries_from_record(&mut self, cx: &mut Context<'_, F>) {
         if self.queries.is_empty() {
@@ -93,15 +93,15 @@ impl<F> Record<F> {
         }
         let has_holders = !self.holders.is_empty();
         for query in std::mem::take(&mut self.queries) {
-            match query.question {
-                Question::Peek => {
+            match query.kind {
+                QueryKind::Peek => {
                     if has_holders || self.stopping.is_some() {
                         cx.answer(query.asker, Answer::Peeked(self.view()));
                     } else {
                         self.queries.push(query);
                     }
                 }
-                Question::Verify | Question::Already { .. } | Question::Stamp(_) => {
+                QueryKind::Verify | QueryKind::Already { .. } | QueryKind::Stamp(_) => {
                     if self.held_by(query.asker.session).is_none() {
                         cx.answer(query.asker, Answer::NotHeld { by_another: has_holders });
                     } else {
@@ -196,7 +196,7 @@ impl<F> Record<F> {
     /// arrival.
     fn next_stamp(&self, mode: Mode) -> Option<FileOp> {
         for query in &self.queries {
-            if let Question::Stamp(run) = query.question {
+            if let QueryKind::Stamp(run) = query.kind {
                 return Some(FileOp::Stamp(mode, query.asker.session, run));
             }
         }
@@ -207,7 +207,7 @@ impl<F> Record<F> {
     /// token), and the holder has none yet. The file operation that verifies the lock for this
     /// query must then take one as well.
     fn needs_new_fence(&self, query: &Query) -> bool {
-        let Question::Already { fence: true } = query.question else { return false };
+        let QueryKind::Already { fence: true } = query.kind else { return false };
         self.held_by(query.asker.session).is_some_and(|holder| holder.fence.is_none())
     }
 
@@ -244,12 +244,12 @@ impl<F> Record<F> {
             return FileOp::Retire;
         }
         let must_check_file = self.releases.iter().any(|release| release.kind == ReleaseKind::CheckFile);
-        if must_check_file { FileOp::UnlockAndLook } else { FileOp::Unlock }
+        if must_check_file { FileOp::UnlockAndCheckFile } else { FileOp::Unlock }
     }
 
     /// Returns whether to ask the file in which mode other processes hold the name
-    /// ([`FileOp::Look`]). A request whose mode or number of slots cannot go with theirs would wait
-    /// in vain, and should be refused.
+    /// ([`FileOp::CheckMode`]). A request whose mode or number of slots cannot go with theirs would
+    /// wait in vain, and should be refused.
     ///
     /// A failed try reveals such a disagreement only for the mode that it asked for, which is the
     /// head's. So the file has to be asked for requests in other modes, and for all of them if the
@@ -292,7 +292,7 @@ impl<F> Record<F> {
             self.refuse_all_tries(cx, &Answer::BusyHere(None));
         }
         if self.needs_mode_check(cx.now) {
-            return Some(FileOp::Look);
+            return Some(FileOp::CheckMode);
         }
         if self.head_wants_pool()
             && let Some(take) = self.next_take(cx)

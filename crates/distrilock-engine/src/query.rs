@@ -9,20 +9,20 @@ use crate::asker::Asker;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Query {
     pub(crate) asker: Asker,
-    pub(crate) question: Question,
+    pub(crate) kind: QueryKind,
 }
 
 impl Query {
     /// Returns whether the query reads or writes the name's stamp. Each such query needs a file
     /// operation of its own, whereas one operation can answer all others together.
     pub(crate) fn is_about_stamp(&self) -> bool {
-        matches!(self.question, Question::Stamp(_))
+        matches!(self.kind, QueryKind::Stamp(_))
     }
 }
 
 /// What a [`Query`] asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Question {
+pub(crate) enum QueryKind {
     /// A holder asks whether its lock is real.
     Verify,
     /// A holder acquires what it already holds. It is granted again if its lock is real, and gets a

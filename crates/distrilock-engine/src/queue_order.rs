@@ -8,10 +8,10 @@
 use distrilock_protocol::want::Mode;
 
 use crate::context::Context;
-use crate::limits::{READERS_LOOKED_AT_MAX, TURN_MS};
+use crate::limits::{READERS_SCANNED_MAX, TURN_MS};
 use crate::message::{Effect, QueueHead, Ranks, RemoteWaiter, Sharing, Timer};
 use crate::time::{Millis, Moment};
-use crate::wait_list::Entry;
+use crate::wait_list::WaitListItem;
 use crate::waiter::Waiter;
 use crate::waiters::Waiters;
 
@@ -161,10 +161,10 @@ impl QueueOrder {
 /// share, since a shared request elsewhere need only yield to that one.
 ///
 /// Requests that do not wait, and *parked* ones that their pool cannot serve, hold nobody up and do
-/// not count. This runs for every input, so it examines only the first [`READERS_LOOKED_AT_MAX`]
+/// not count. This runs for every input, so it examines only the first [`READERS_SCANNED_MAX`]
 /// requests.
 fn head_of(waiters: &Waiters) -> Option<QueueHead> {
-    let waiting = || waiters.iter().take(READERS_LOOKED_AT_MAX).filter(|waiter| waiter.waits && !waiter.is_parked);
+    let waiting = || waiters.iter().take(READERS_SCANNED_MAX).filter(|waiter| waiter.waits && !waiter.is_parked);
     let first = waiting().next()?;
     let mut unshared = waiting().find(|waiter| waiter.sharing() == Sharing::Unshared);
     // Unless all requests are for members of a pool, assume that the first one which was not
@@ -172,11 +172,11 @@ fn head_of(waiters: &Waiters) -> Option<QueueHead> {
     let all_want_members = first.by_member && !waiters.has(|class| class.mode != Mode::POOL);
     if unshared.is_none()
         && !all_want_members
-        && let Some(unexamined) = waiters.iter().nth(READERS_LOOKED_AT_MAX)
+        && let Some(unexamined) = waiters.iter().nth(READERS_SCANNED_MAX)
         && !unexamined.is_parked
     {
         unshared = Some(unexamined);
     }
-    let ranks = Ranks { first: first.rank(), unshared: unshared.map(Entry::rank) };
+    let ranks = Ranks { first: first.rank(), unshared: unshared.map(WaitListItem::rank) };
     Some(QueueHead { ranks, sharing: first.sharing(), since: first.since })
 }

@@ -17,12 +17,12 @@ pub(crate) use crate::file::File;
 use crate::limits::{QUERIES_MAX, TURN_MS, YIELD_MS};
 use crate::message::{Answer, FileOp, HoldEnd, WaitEnd};
 use crate::pool::{Pool, places_of};
-use crate::query::{ProbePriority, Query, Question, Release};
+use crate::query::{ProbePriority, Query, QueryKind, Release};
 use crate::queue_order::QueueOrder;
 use crate::spans::Spans;
 use crate::state::{Contention, Leftover, Linger, Quantum};
 use crate::time::{Millis, Moment};
-use crate::wait_list::{Entry, WaitList};
+use crate::wait_list::{WaitList, WaitListItem};
 use crate::waiter::Waiter;
 use crate::waiters::Waiters;
 
@@ -39,14 +39,14 @@ pub(crate) struct Record<F> {
     /// Slots that no holder has, but whose bytes are still locked.
     pub(crate) freed: Spans,
     pub(crate) waiters: Waiters,
-    /// Questions for which no file operation has begun yet.
+    /// Queries for which no file operation has begun yet.
     pub(crate) queries: Vec<Query>,
     pub(crate) probe_priority: ProbePriority,
     /// Releases that wait for a file operation to complete (I9).
     pub(crate) releases: Vec<Release>,
     pub(crate) contention: Contention,
-    /// The mode in which other processes hold the name, if a [`FileOp::Look`] has shown one since
-    /// the last try. It is never `Exclusive`.
+    /// The mode in which other processes hold the name, if a [`FileOp::CheckMode`] has shown one
+    /// since the last try. It is never `Exclusive`.
     pub(crate) mode_elsewhere: Option<Mode>,
     /// This daemon's turn with the name, among all daemons that want it.
     pub(crate) turn: Quantum,
@@ -62,7 +62,7 @@ pub(crate) struct Record<F> {
 }
 
 /// Holders are looked up only by their session, so they have no classes.
-impl Entry for Claim {
+impl WaitListItem for Claim {
     type Class = ();
 
     /// Returns the holder's session, by which the list of holders finds its entry.
@@ -238,11 +238,12 @@ impl<F> Record<F> {
         self.turn == Quantum::Yielding || self.defers(now)
     }
 
-    /// Returns whether the name is *calm*, and so is polled rarely. It is calm once its first
-    /// waiter has been next among all daemons for a long time. A large pool is always calm, since
-    /// each poll of it costs many calls.
-    pub(crate) fn is_calm(&self, pace: Pace, now: Moment) -> bool {
-        let has_waited_long = self.queue_order.as_ref().is_some_and(|order| order.first_for(now) >= pace.calm_after);
+    /// Returns whether the name is *backed off*, and so is polled rarely. It is backed off once its
+    /// first waiter has been next among all daemons for a long time. A large pool is always backed
+    /// off, since each poll of it costs many calls.
+    pub(crate) fn is_backed_off(&self, pace: Pace, now: Moment) -> bool {
+        let has_waited_long =
+            self.queue_order.as_ref().is_some_and(|order| order.first_for(now) >= pace.back_off_after);
         has_waited_long || self.pool().is_some_and(Pool::is_large)
     }
 }
@@ -260,15 +261,15 @@ impl<F> Record<F> {
         self.waiters.add(waiter);
     }
 
-    /// Queues a question about the name, such as a verify or a peek, until a file operation can
-    /// answer it. It refuses the question if too many are queued already, so that a slow storage
-    /// cannot make the list grow without limit.
-    pub(crate) fn add_query(&mut self, cx: &mut Context<'_, F>, asker: Asker, question: Question) {
+    /// Queues a query about the name, such as a verify or a peek, until a file operation can answer
+    /// it. It refuses the query if too many are queued already, so that a slow storage cannot make
+    /// the list grow without limit.
+    pub(crate) fn add_query(&mut self, cx: &mut Context<'_, F>, asker: Asker, kind: QueryKind) {
         if self.queries.len() >= QUERIES_MAX {
             cx.answer(asker, Answer::QueueFull);
             return;
         }
-        self.queries.push(Query { asker, question });
+        self.queries.push(Query { asker, kind });
     }
 
     /// Records that no session has these slots, or this part of a pool, although their bytes are
@@ -305,33 +306,32 @@ impl<F> Record<F> {
         self.retain_queries(|query| query.asker.session != session);
     }
 
-    /// Answers the open questions of a holder about its lock, because it is about to release it.
-    /// They cannot wait for their probe: what that finds out later is not about this session's
-    /// lock.
+    /// Answers the open queries of a holder about its lock, because it is about to release it. They
+    /// cannot wait for their probe: what that finds out later is not about this session's lock.
     pub(crate) fn answer_queries_before_release(&mut self, cx: &mut Context<'_, F>, releasing: SessionId) {
         let Some(holder) = self.held_by(releasing).cloned() else { return };
         self.retain_queries(|query| {
             if query.asker.session != releasing {
                 return true;
             }
-            let answer = match query.question {
+            let answer = match query.kind {
                 // A peek is about the name, not about this hold, so it stays queued.
-                Question::Peek => return true,
+                QueryKind::Peek => return true,
                 // The fence that it wants would need the probe.
-                Question::Already { fence: true } if holder.fence.is_none() => Answer::NotHeld { by_another: false },
+                QueryKind::Already { fence: true } if holder.fence.is_none() => Answer::NotHeld { by_another: false },
                 // The session did hold the lock when it asked.
-                Question::Already { .. } => Answer::granted_again(&holder),
-                Question::Verify | Question::Stamp(_) => Answer::NotHeld { by_another: false },
+                QueryKind::Already { .. } => Answer::granted_again(&holder),
+                QueryKind::Verify | QueryKind::Stamp(_) => Answer::NotHeld { by_another: false },
             };
             cx.answer(query.asker, answer);
             false
         });
     }
 
-    /// Keeps only the questions about the name for which `keep` returns true: first among those
-    /// that are queued, and then among those that the operation in flight would answer. Both lists
-    /// matter, or the completion would answer a question a second time, or for a session that has
-    /// left (I6).
+    /// Keeps only the queries about the name for which `keep` returns true: first among those that
+    /// are queued, and then among those that the operation in flight would answer. Both lists
+    /// matter, or the completion would answer a query a second time, or for a session that has left
+    /// (I6).
     fn retain_queries(&mut self, mut keep: impl FnMut(&Query) -> bool) {
         self.queries.retain(&mut keep);
         if let File::InFlight { queries, .. } = &mut self.file {
@@ -355,11 +355,11 @@ impl<F> Record<F> {
         }
     }
 
-    /// Ends every hold because the lock is lost, and notifies the holders. Their open questions
-    /// about the lock get the same news. Waiters and peeks stay.
+    /// Ends every hold because the lock is lost, and notifies the holders. Their open queries about
+    /// the lock get the same news. Waiters and peeks stay.
     pub(crate) fn lose(&mut self, cx: &mut Context<'_, F>, reason: &'static str) {
         self.retain_queries(|query| {
-            if query.question == Question::Peek {
+            if query.kind == QueryKind::Peek {
                 return true;
             }
             cx.answer(query.asker, Answer::Lost(reason));
@@ -461,8 +461,8 @@ impl<F> Record<F> {
             // Slots are taken for the first waiter alone. If it leaves in the meantime, the outcome
             // says nothing about those behind it.
             FileOp::Take { .. } | FileOp::TakeFromPool { .. } => self.waiters.mark_first_tried(),
-            FileOp::Look => self.waiters.mark_all_mode_checked(),
-            FileOp::Give { .. } | FileOp::Unlock | FileOp::UnlockAndLook | FileOp::Retire => {}
+            FileOp::CheckMode => self.waiters.mark_all_mode_checked(),
+            FileOp::Give { .. } | FileOp::Unlock | FileOp::UnlockAndCheckFile | FileOp::Retire => {}
         }
         let file = self.file.begin(op, queries);
         cx.start_operation(op, file);

@@ -100,9 +100,10 @@ impl<F> Record<F> {
         self.waiters.extract(NO_LIMIT, |class| class.disagrees_with(held), selects, refuse);
     }
 
-    /// Records that a [`FileOp::Look`](crate::FileOp::Look) has found other processes holding the
-    /// name in the mode `held`. It refuses the requests whose mode or number of slots cannot go
-    /// with that, since they would wait in vain. Those that arrived during the operation stay.
+    /// Records that a [`FileOp::CheckMode`](crate::FileOp::CheckMode) has found other processes
+    /// holding the name in the mode `held`. It refuses the requests whose mode or number of slots
+    /// cannot go with that, since they would wait in vain. Those that arrived during the operation
+    /// stay.
     pub(crate) fn refuse_after_mode_check(&mut self, cx: &mut Context<'_, F>, held: Mode) {
         // An exclusive holder says nothing about the mode or the number of slots that come next.
         self.mode_elsewhere = match held {

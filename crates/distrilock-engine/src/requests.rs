@@ -17,7 +17,7 @@ use crate::done::Completion;
 use crate::engine::Engine;
 use crate::limits::{POOL_QUEUE_MAX, QUEUE_MAX};
 use crate::message::{Answer, HoldEnd, WaitEnd, Withdrawal};
-use crate::query::{Question, Release, ReleaseKind};
+use crate::query::{QueryKind, Release, ReleaseKind};
 use crate::time::Moment;
 use crate::waiter::{Demand, Waiter};
 
@@ -52,7 +52,7 @@ impl<F> Engine<F> {
             // A session has at most one hold of a name, and an acquire cannot change that hold.
             if holds_what_it_wants(holder, want, wanted_share.as_deref()) {
                 // Even this grant needs a probe that shows that the lock is still real (I3).
-                record.add_query(cx, asker, Question::Already { fence: want.fence });
+                record.add_query(cx, asker, QueryKind::Already { fence: want.fence });
             } else if holder.mode().disagrees_with(want.mode()) {
                 cx.answer(asker, Answer::Disagrees { held: holder.mode(), asked: want.mode() });
             } else {
@@ -139,23 +139,23 @@ impl<F> Engine<F> {
         self.finish_settling(cx, follow_up);
     }
 
-    /// Queues a question that only a holder may ask about its lock: whether it is still held (a
+    /// Queues a query that only a holder may ask about its lock: whether it is still held (a
     /// verify), or a read or write of its *stamp*, the record of its job's last run. A lock can be
     /// lost without notice, so the answer needs a file operation that verifies it. Settling the
     /// name begins one, or answers that the session holds nothing.
-    pub(crate) fn ask_as_holder(&mut self, cx: &mut Context<'_, F>, asker: Asker, question: Question) {
+    pub(crate) fn ask_as_holder(&mut self, cx: &mut Context<'_, F>, asker: Asker, kind: QueryKind) {
         let Some(record) = self.records.get_mut(cx.name) else {
             cx.answer(asker, Answer::NotHeld { by_another: false });
             return;
         };
-        record.add_query(cx, asker, question);
+        record.add_query(cx, asker, kind);
         self.settle(cx);
     }
 
-    /// Queues the question of who holds a name. Even a name without a record gets one for this,
+    /// Queues the query of who holds a name. Even a name without a record gets one for this,
     /// because another process may hold it, and only a file operation can show that.
     pub(crate) fn peek(&mut self, cx: &mut Context<'_, F>, asker: Asker) {
-        self.record_or_new(cx.name).add_query(cx, asker, Question::Peek);
+        self.record_or_new(cx.name).add_query(cx, asker, QueryKind::Peek);
         self.settle(cx);
     }
 

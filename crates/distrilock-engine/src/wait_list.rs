@@ -12,7 +12,7 @@ use distrilock_protocol::ids::SessionId;
 use crate::limits::SHORT_LINE_MAX;
 
 /// An entry of a [`WaitList`].
-pub(crate) trait Entry {
+pub(crate) trait WaitListItem {
     /// What entries are looked up by, in addition to their session.
     type Class: Copy + Ord;
 
@@ -33,14 +33,14 @@ pub(crate) trait Entry {
 /// A list of entries that each belong to a session. Each entry gets a *ticket* when it is added: a
 /// number that identifies it, and that is higher for later entries.
 #[derive(Clone)]
-pub(crate) struct WaitList<T: Entry> {
+pub(crate) struct WaitList<T: WaitListItem> {
     entries: Entries<T>,
     /// The ticket of the entry that comes next.
     next: u64,
 }
 
 #[derive(Clone)]
-enum Entries<T: Entry> {
+enum Entries<T: WaitListItem> {
     Short(VecDeque<Ticketed<T>>),
     Long(Box<Long<T>>),
 }
@@ -97,7 +97,7 @@ impl<'a, T> Iterator for InOrder<'a, T> {
 
 /// The entries of a long list by their tickets, and the indexes into them.
 #[derive(Clone)]
-struct Long<T: Entry> {
+struct Long<T: WaitListItem> {
     entries: BTreeMap<u64, T>,
     order: BTreeSet<Position>,
     sessions: BTreeSet<SessionTicket>,
@@ -105,13 +105,13 @@ struct Long<T: Entry> {
     classes: BTreeMap<T::Class, BTreeSet<u64>>,
 }
 
-impl<T: Entry> Default for WaitList<T> {
+impl<T: WaitListItem> Default for WaitList<T> {
     fn default() -> Self {
         Self { entries: Entries::Short(VecDeque::new()), next: 0 }
     }
 }
 
-impl<T: Entry> WaitList<T> {
+impl<T: WaitListItem> WaitList<T> {
     pub(crate) fn len(&self) -> usize {
         match &self.entries {
             Entries::Short(entries) => entries.len(),
@@ -368,13 +368,13 @@ impl<T: Entry> WaitList<T> {
     }
 }
 
-impl<T: Entry> Default for Long<T> {
+impl<T: WaitListItem> Default for Long<T> {
     fn default() -> Self {
         Self { entries: BTreeMap::new(), order: BTreeSet::new(), sessions: BTreeSet::new(), classes: BTreeMap::new() }
     }
 }
 
-impl<T: Entry> Long<T> {
+impl<T: WaitListItem> Long<T> {
     /// Iterates over the *tickets* (keys of `entries`) of a session's entries, oldest first. The
     /// index sorts by session, so one range finds them without a search of the whole list.
     fn tickets_of(&self, session: SessionId) -> impl Iterator<Item = u64> {
@@ -418,7 +418,7 @@ impl<T: Entry> Long<T> {
     }
 }
 
-impl<T: Entry> FromIterator<T> for WaitList<T> {
+impl<T: WaitListItem> FromIterator<T> for WaitList<T> {
     /// Builds a list as if the entries had arrived in this order, so that it is sorted and indexed
     /// like any other.
     fn from_iter<I: IntoIterator<Item = T>>(entries: I) -> Self {
@@ -430,7 +430,7 @@ impl<T: Entry> FromIterator<T> for WaitList<T> {
     }
 }
 
-impl<T: Entry> WaitList<T> {
+impl<T: WaitListItem> WaitList<T> {
     /// Takes all entries out, in their order, as when a lock is lost or passes to the daemon's next
     /// process. The count of arrivals goes on, so that no later entry is mistaken for one of these.
     pub(crate) fn take_all(&mut self) -> Vec<T> {
@@ -443,15 +443,15 @@ impl<T: Entry> WaitList<T> {
 }
 
 /// Two lists are equal if their entries are, whatever their tickets.
-impl<T: Entry + PartialEq> PartialEq for WaitList<T> {
+impl<T: WaitListItem + PartialEq> PartialEq for WaitList<T> {
     fn eq(&self, other: &Self) -> bool {
         self.len() == other.len() && self.iter().eq(other.iter())
     }
 }
 
-impl<T: Entry + Eq> Eq for WaitList<T> {}
+impl<T: WaitListItem + Eq> Eq for WaitList<T> {}
 
-impl<T: Entry + Hash> Hash for WaitList<T> {
+impl<T: WaitListItem + Hash> Hash for WaitList<T> {
     /// Hashes the entries in their order, without their arrival numbers, as `eq` compares them. The
     /// model checker thus treats lists that differ only in their past as one state.
     fn hash<H: Hasher>(&self, state: &mut H) {
@@ -462,7 +462,7 @@ impl<T: Entry + Hash> Hash for WaitList<T> {
     }
 }
 
-impl<T: Entry + fmt::Debug> fmt::Debug for WaitList<T> {
+impl<T: WaitListItem + fmt::Debug> fmt::Debug for WaitList<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.iter()).finish()
     }

@@ -13,7 +13,7 @@ use crate::limits::BEHIND_ALL;
 use crate::message::Sharing;
 use crate::pool::Pool;
 use crate::time::Moment;
-use crate::wait_list::Entry;
+use crate::wait_list::WaitListItem;
 
 /// A request that has not been granted yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -128,7 +128,7 @@ impl Class {
     }
 }
 
-impl Entry for Waiter {
+impl WaitListItem for Waiter {
     type Class = Class;
 
     /// Returns the waiter's session, by which the queue finds its request.

@@ -18,8 +18,8 @@ pub(crate) struct Waiters {
     /// Those with these tickets have been *tried*: they were there when the try in flight, or the
     /// last one, began. Only they may be refused because of its outcome.
     tried: Range<u64>,
-    /// Requests with lower tickets were queued when the last *mode check* (`FileOp::Look`) began.
-    /// It is 0 if there has been none since the last try.
+    /// Requests with lower tickets were queued when the last *mode check* (`FileOp::CheckMode`)
+    /// began. It is 0 if there has been none since the last try.
     mode_checked_before: u64,
     /// The state of the name as a pool. It has an index of the waiters, so it is updated whenever
     /// one comes or goes. It is boxed because most names are not pools.
@@ -166,10 +166,10 @@ impl Waiters {
         self.list.last_ticket_of(classes).is_some_and(|last| last >= self.mode_checked_before)
     }
 
-    /// Takes out the requests that a *mode check* (`FileOp::Look`, which asks how other processes
-    /// hold the name) has shown to wait in vain, and passes each to `each` for its refusal, oldest
-    /// first. `classes` selects them. Requests that arrived after the check began stay, since its
-    /// result may be older than they are.
+    /// Takes out the requests that a *mode check* (`FileOp::CheckMode`, which asks how other
+    /// processes hold the name) has shown to wait in vain, and passes each to `each` for its
+    /// refusal, oldest first. `classes` selects them. Requests that arrived after the check began
+    /// stay, since its result may be older than they are.
     pub(crate) fn extract_mode_checked(&mut self, classes: impl Fn(Class) -> bool, mut each: impl FnMut(Waiter)) {
         let mode_checked_before = self.mode_checked_before;
         self.list.extract(

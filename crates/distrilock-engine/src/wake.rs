@@ -26,7 +26,7 @@ impl<F> Engine<F> {
                 self.try_again(names, effects);
             }
             Timer::Recheck => {
-                let names = self.lists.contended.take_calm();
+                let names = self.lists.contended.take_backed_off();
                 self.try_again(names, effects);
             }
             Timer::Fallback => {

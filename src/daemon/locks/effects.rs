@@ -95,8 +95,8 @@ impl Locks {
                 Effect::Doubt { name, session, valid_for } => {
                     self.post_notice(source, session, Notice::Doubt { name, valid_for }, &mut wakers);
                 }
-                Effect::Event { name, claim, past } => {
-                    if let Some(event) = self.record_event(&name, past, || claim) {
+                Effect::Event { name, claim, event: lock_event } => {
+                    if let Some(event) = self.record_event(&name, lock_event, || claim) {
                         events_to_log.push(event);
                     }
                 }
@@ -143,11 +143,11 @@ impl Locks {
     pub(super) fn record_event(
         &self,
         name: &LockName,
-        past: LockEvent,
+        lock_event: LockEvent,
         claim: impl FnOnce() -> Claim,
     ) -> Option<Admitted> {
-        self.telemetry.counts.lock_event(&past);
-        self.telemetry.history.record(name, past, claim, |session| self.mailboxes.description(session))
+        self.telemetry.counts.lock_event(&lock_event);
+        self.telemetry.history.record(name, lock_event, claim, |session| self.mailboxes.description(session))
     }
 
     /// Runs the effects in `scratch.due`, and those that follow from them, until none is left or
@@ -183,7 +183,7 @@ impl Locks {
                 | Effect::Event { .. }
                 | Effect::MemberHead(..)
                 | Effect::QueueHead(..) => {
-                    unreachable!("notices are posted at once, and what is past is logged")
+                    unreachable!("notices are posted at once, and lock events are logged")
                 }
             }
             effects_run += 1;

@@ -103,8 +103,8 @@ impl Locks {
             if !is_still_allowed {
                 return None;
             }
-            let past = engine.grant_new(name, session, now, &mut file)?;
-            Some((past, Locked { fence: None }))
+            let lock_event = engine.grant_new(name, session, now, &mut file)?;
+            Some((lock_event, Locked { fence: None }))
         });
         if granted.is_none() {
             // The operation is still in flight, and the file may be locked. The engine takes over
@@ -128,8 +128,8 @@ impl Locks {
         let Some(shard) = self.fast_shard(name) else { return false };
         let released = self.try_fast_decide(shard, name, session, |engine, now| {
             let unlock = |file: &mut OpenFile| file.try_fast_unlock(now, check);
-            let past = engine.try_fast_release(name, session, now, unlock)?;
-            Some((past, ()))
+            let lock_event = engine.try_fast_release(name, session, now, unlock)?;
+            Some((lock_event, ()))
         });
         if released.is_some() {
             self.wake_remote_waiters(name);
@@ -148,8 +148,8 @@ impl Locks {
     #[inline(never)]
     fn release_new(self: &Arc<Self>, shard: ShardIndex, name: &LockName, session: SessionId) -> bool {
         let begun = self.shards.lock(shard).begin_release(name, session, clock::now());
-        let Some(BegunRelease { past, holder, op, file }) = begun else { return false };
-        self.record_and_log(name, past, || holder);
+        let Some(BegunRelease { event: lock_event, holder, op, file }) = begun else { return false };
+        self.record_and_log(name, lock_event, || holder);
         // The file is unlocked before this returns, and so before the release is answered (I9).
         let done = self.run_file_operation(Task { shard, name: name.clone(), op, file });
         self.submit_to_shard(shard, done, Source::Daemon);
@@ -193,17 +193,17 @@ impl Locks {
         let decided = decide(&mut engine, now);
         drop(engine);
         self.shards.changed(shard);
-        let (past, result) = decided?;
-        self.record_and_log(name, past, || exclusive_claim(session, past, now));
+        let (lock_event, result) = decided?;
+        self.record_and_log(name, lock_event, || exclusive_claim(session, lock_event, now));
         Some(result)
     }
 
-    /// Adds a grant or a release (`past`) to the metrics, the history and the log. The fast path
-    /// has to do that itself, since it runs none of the engine's effects. The shard must not be
-    /// locked, or its other users would wait for the log.
+    /// Adds a grant or a release (`lock_event`) to the metrics, the history and the log. The fast
+    /// path has to do that itself, since it runs none of the engine's effects. The shard must not
+    /// be locked, or its other users would wait for the log.
     #[inline]
-    fn record_and_log(&self, name: &LockName, past: LockEvent, claim: impl FnOnce() -> Claim) {
-        if let Some(event) = self.record_event(name, past, claim) {
+    fn record_and_log(&self, name: &LockName, lock_event: LockEvent, claim: impl FnOnce() -> Claim) {
+        if let Some(event) = self.record_event(name, lock_event, claim) {
             let needs_main_thread = self.telemetry.history.log(vec![event]);
             debug_assert!(!needs_main_thread, "one event is not many");
         }
@@ -211,11 +211,11 @@ impl Locks {
 }
 
 /// Builds the history's description of an exclusive hold that has begun or ended at `now`. On the
-/// fast path the engine returns only `past`, which says whether the lock was granted or given up,
-/// and after how long. The start of the hold follows from that.
-fn exclusive_claim(session: SessionId, past: LockEvent, now: Moment) -> Claim {
+/// fast path the engine returns only `lock_event`, which says whether the lock was granted or given
+/// up, and after how long. The start of the hold follows from that.
+fn exclusive_claim(session: SessionId, lock_event: LockEvent, now: Moment) -> Claim {
     let mut claim = Claim::new(session, Mode::Exclusive.into(), now);
-    if let LockEvent::Ended { held_for, waited, .. } = past {
+    if let LockEvent::Ended { held_for, waited, .. } = lock_event {
         claim.since = now - held_for;
         claim.waited = waited;
     }

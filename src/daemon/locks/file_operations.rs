@@ -295,7 +295,7 @@ impl Locks {
         // A take costs a file server many calls. A poll that is going to be repeated anyway is
         // refused without them if too few slots look free.
         if let Some(open_file) = &file
-            && self.storage.lock_dir.lacks_slots(op, open_file, || self.shards.is_calm(name))
+            && self.storage.lock_dir.lacks_slots(op, open_file, || self.shards.is_backed_off(name))
         {
             return Performed { file, outcome: Outcome::Refused, gone_while_held: false, leaves_file: false };
         }

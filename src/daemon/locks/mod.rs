@@ -153,7 +153,7 @@ impl Locks {
             linger_time: clock::span(linger),
             linger_evicts: is_network,
             emits_events: true,
-            tells_heads: true,
+            emits_heads: true,
             linger_files_max: usize::try_from(files_max).unwrap_or(usize::MAX).div_ceil(SHARDS),
         };
         Self {

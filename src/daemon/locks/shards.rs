@@ -378,8 +378,8 @@ impl Shards {
 
     /// Returns whether all requests for a name are willing to wait, and the first one has been next
     /// for a long time. A try of its file is then only a poll, which will be repeated.
-    pub(super) fn is_calm(&self, name: &LockName) -> bool {
-        self.of(name).is_calm(name)
+    pub(super) fn is_backed_off(&self, name: &LockName) -> bool {
+        self.of(name).is_backed_off(name)
     }
 
     /// Returns whether sessions of this daemon hold a name.
@@ -435,7 +435,7 @@ mod tests {
             linger_evicts: false,
             pace: Pace::LOCAL,
             emits_events: false,
-            tells_heads: false,
+            emits_heads: false,
         });
         let mut all = BTreeSet::new();
         for number in 0..1500 {

@@ -151,7 +151,7 @@ pub(super) fn start_roster_thread(locks: &Arc<Locks>, settings: &Settings) -> io
         let files = &locks.storage.lock_dir;
         roster::maintain(files, || {
             if let Some(keeper_file) = locks.keeper_file.get() {
-                keeper_file.follow_roster(files);
+                keeper_file.sync_with_roster(files);
             }
         });
     };

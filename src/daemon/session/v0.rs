@@ -105,7 +105,7 @@ impl Session {
                 if self.try_fast_release(&name, DeletionCheck::Always) {
                     self.answer_v0(form, command, &request.name, Outcome::Success, "", out);
                 } else {
-                    self.ask(&name, RequestKind::Release, to, out, Input::ReleaseAndLook);
+                    self.ask(&name, RequestKind::Release, to, out, Input::ReleaseAndCheckFile);
                 }
             }
             v0::VERIFY => self.ask(&name, RequestKind::Verify, to, out, Input::Verify),

@@ -16,7 +16,7 @@ use super::ofd_lock;
 use super::ranges::{ALL, ByteRange, lowered, raised};
 use super::roster::listing::Listing;
 use crate::daemon::storage::keeper_tag::{Kept, KeptUntilDropped, keep};
-use crate::limits::LOOK_AFTER_MS;
+use crate::limits::CHECK_FILE_AFTER_MS;
 use distrilock_engine::fault::{Fault, Operation};
 use distrilock_engine::fence::Block;
 use distrilock_engine::steps::call::CallResult;
@@ -293,7 +293,7 @@ impl OpenFile {
     /// system call would be felt where locks come and go ten thousand times a second.
     pub(super) fn was_locked_for_long(&self, now: Moment) -> bool {
         let locked_for = now.since(self.locked_at);
-        self.is_locked() && locked_for >= Millis(LOOK_AFTER_MS)
+        self.is_locked() && locked_for >= Millis(CHECK_FILE_AFTER_MS)
     }
 
     /// Shows whether the file is locked to the two things that protect its holders if this daemon

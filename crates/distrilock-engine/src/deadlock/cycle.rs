@@ -109,7 +109,7 @@ impl Search<'_> {
             if !found.insert(session) {
                 continue;
             }
-            if self.keepers.contains_key(&session)
+            if self.stuck_holders.contains_key(&session)
                 && let Some(inner) = self.stuck_within(session)
             {
                 pending.push(inner);
@@ -132,7 +132,7 @@ impl Search<'_> {
                 // waiter.
                 if expanded_queues.insert(wait.queue) {
                     let holders = queue.holders.iter().map(|holder| holder.session);
-                    pending.extend(holders.filter(|holder| self.keepers.contains_key(holder)));
+                    pending.extend(holders.filter(|holder| self.stuck_holders.contains_key(holder)));
                     pending.push(queue.waiters[self.first_stuck[wait.queue]].session);
                 }
             }
@@ -140,14 +140,15 @@ impl Search<'_> {
         found
     }
 
-    /// Returns the nested session because of which `keeper` never releases its locks, or `None` if
-    /// `keeper` itself waits forever (is *stuck*). An outer job holds its locks until its inner
-    /// jobs end, so a cycle of waits continues at the inner session. `keeper` must be in `keepers`.
-    fn stuck_within(&self, keeper: SessionId) -> Option<SessionId> {
-        if self.stuck.contains_key(&keeper) {
+    /// Returns the nested session because of which `stuck_holder` never releases its locks, or
+    /// `None` if `stuck_holder` itself waits forever (is *stuck*). An outer job holds its locks
+    /// until its inner jobs end, so a cycle of waits continues at the inner session. `stuck_holder`
+    /// must be in `stuck_holders`.
+    fn stuck_within(&self, stuck_holder: SessionId) -> Option<SessionId> {
+        if self.stuck.contains_key(&stuck_holder) {
             return None;
         }
-        self.keepers[&keeper].first().copied()
+        self.stuck_holders[&stuck_holder].first().copied()
     }
 
     /// Returns one step of a deadlock's cycle: from a wait that can never end to one of the
@@ -178,7 +179,7 @@ impl Search<'_> {
         if kept.blocks(waiter) {
             for (index, holder) in self.queues[wait.queue].holders.iter().enumerate() {
                 let both_share = waiter.mode == Mode::Shared && holder.mode == Mode::Shared;
-                if !both_share && self.keepers.contains_key(&holder.session) {
+                if !both_share && self.stuck_holders.contains_key(&holder.session) {
                     return Blocker::Holder(index);
                 }
             }

@@ -111,7 +111,7 @@ struct Group {
 
 /// What the examination of a head has found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum HeadState {
     /// Stuck sessions keep it from being granted.
     Blocked,
     /// It can continue, or at least it is not certain that it cannot.
@@ -212,7 +212,7 @@ impl<'a> MemberSearch<'a> {
         // Heads are examined in their order, so that all earlier ones are known to be blocked.
         while let Some(head) = self.due.pop_first() {
             if let Some(group) = self.group_of[head]
-                && self.examine(head, group, kept) == Verdict::MayContinue
+                && self.examine(head, group, kept) == HeadState::MayContinue
             {
                 return Some(head);
             }
@@ -250,12 +250,12 @@ impl<'a> MemberSearch<'a> {
     /// of a deadlock. It does if *stuck* sessions (those still assumed to wait forever), which hold
     /// `kept`, block it. This then records what it waits for, so that it is examined again when
     /// that comes within reach.
-    fn examine(&mut self, head: usize, group: usize, kept: Kept) -> Verdict {
+    fn examine(&mut self, head: usize, group: usize, kept: Kept) -> HeadState {
         let waiter = &self.queue.waiters[head];
         let kinds = waiter.labels().and_then(|labels| self.selections.kinds(waiter.take, labels));
         // A parked request that the pool cannot serve is refused in the end, so its wait ends.
         if kinds.is_none() && waiter.is_parked() {
-            return Verdict::MayContinue;
+            return HeadState::MayContinue;
         }
 
         let room = self.room(head);
@@ -267,16 +267,16 @@ impl<'a> MemberSearch<'a> {
             {
                 self.record_blocked(head, group, kinds);
             }
-            return Verdict::Blocked;
+            return HeadState::Blocked;
         }
 
         // Without knowing which members it can use, nothing shows that it is stuck.
-        let Some(kinds) = kinds else { return Verdict::MayContinue };
+        let Some(kinds) = kinds else { return HeadState::MayContinue };
         if self.may_be_served(head, group, &kinds) {
-            return Verdict::MayContinue;
+            return HeadState::MayContinue;
         }
         self.record_blocked(head, group, kinds);
-        Verdict::Blocked
+        HeadState::Blocked
     }
 
     /// Records which members a blocked `head` (the first of a group of equal requests) could use,

@@ -122,7 +122,7 @@ fn involvements_by_session(queues: &[Queue]) -> BTreeMap<SessionId, Vec<Involvem
 pub fn stuck(queues: &[Queue], pools: &Pools, nesting: &Nesting) -> BTreeSet<SessionId> {
     let mut search = Search::new(queues, pools, nesting);
     search.settle([]);
-    search.keepers.into_keys().collect()
+    search.stuck_holders.into_keys().collect()
 }
 
 /// Reduces a snapshot to what these sessions, the suspects of a deadlock, hold and wait for. No

@@ -30,14 +30,14 @@ pub(super) struct Position {
 pub(super) struct Search<'a> {
     pub(super) queues: &'a [Queue],
     nesting: &'a Nesting,
-    /// The *keepers*: sessions that will not release what they hold. Each has the stuck sessions
-    /// that cause this, which are itself or those that it encloses.
-    pub(super) keepers: BTreeMap<SessionId, BTreeSet<SessionId>>,
+    /// The *stuck holders*: sessions that will not release what they hold. Each has the stuck
+    /// sessions that cause this, which are itself or those that it encloses.
+    pub(super) stuck_holders: BTreeMap<SessionId, BTreeSet<SessionId>>,
     /// Where each stuck session waits.
     pub(super) stuck: BTreeMap<SessionId, Vec<Position>>,
     /// Where each session holds a name.
     holds: BTreeMap<SessionId, Vec<Position>>,
-    /// For each queue, what keepers hold of its name.
+    /// For each queue, what stuck holders hold of its name.
     pub(super) kept: Vec<Kept>,
     /// For each queue, the index of the first waiter that is not known to continue.
     pub(super) first_stuck: Vec<usize>,
@@ -53,7 +53,7 @@ impl<'a> Search<'a> {
         let mut search = Self {
             queues,
             nesting,
-            keepers: BTreeMap::new(),
+            stuck_holders: BTreeMap::new(),
             stuck: BTreeMap::new(),
             holds: BTreeMap::new(),
             kept: vec![Kept::default(); queues.len()],
@@ -68,7 +68,7 @@ impl<'a> Search<'a> {
 
     /// Records where each session waits and holds, so that clearing it of a deadlock later touches
     /// only those queues. Each that waits starts out as *stuck* (waiting forever). It is then a
-    /// *keeper*, which never releases its locks, and so are the outer jobs that wait for it to
+    /// stuck holder, which never releases its locks, and so are the outer jobs that wait for it to
     /// finish.
     fn index_sessions(&mut self) {
         for (queue_index, queue) in self.queues.iter().enumerate() {
@@ -80,19 +80,19 @@ impl<'a> Search<'a> {
             }
         }
         for &session in self.stuck.keys() {
-            for keeper in keepers_for(self.nesting, session) {
-                self.keepers.entry(keeper).or_default().insert(session);
+            for stuck_holder in stuck_holders_for(self.nesting, session) {
+                self.stuck_holders.entry(stuck_holder).or_default().insert(session);
             }
         }
     }
 
-    /// Adds up, for each name, what is held by *keepers*: sessions that are assumed never to
-    /// release it, because they or their inner jobs wait forever. The search for deadlocks tests
-    /// each waiter against these totals instead of against every holder.
+    /// Adds up, for each name, what is held by stuck holders, which are assumed never to release
+    /// it, because they or their inner jobs wait forever. The search for deadlocks tests each
+    /// waiter against these totals instead of against every holder.
     fn count_kept(&mut self) {
         for (queue, kept) in self.queues.iter().zip(&mut self.kept) {
             for holder in &queue.holders {
-                if self.keepers.contains_key(&holder.session) {
+                if self.stuck_holders.contains_key(&holder.session) {
                     kept.add(holder);
                 }
             }
@@ -113,7 +113,7 @@ impl<'a> Search<'a> {
             if let Some(pool) = pools.get(&queue.name)
                 && pool.members().is_some()
             {
-                let members = MemberSearch::new(queue, pool, |holder| self.keepers.contains_key(&holder.session));
+                let members = MemberSearch::new(queue, pool, |holder| self.stuck_holders.contains_key(&holder.session));
                 self.member_searches.insert(queue_index, members);
             } else {
                 parked.extend(queue.waiters.iter().filter(|waiter| waiter.is_parked()));
@@ -176,11 +176,11 @@ impl<'a> Search<'a> {
             }
             due_queues.push(wait.queue);
         }
-        for keeper in keepers_for(self.nesting, session) {
-            let Some(causes) = self.keepers.get_mut(&keeper) else { continue };
+        for stuck_holder in stuck_holders_for(self.nesting, session) {
+            let Some(causes) = self.stuck_holders.get_mut(&stuck_holder) else { continue };
             let was_cause = causes.remove(&session);
             if was_cause && causes.is_empty() {
-                self.release_locks_of(keeper, due_queues);
+                self.release_locks_of(stuck_holder, due_queues);
             }
         }
     }
@@ -189,8 +189,8 @@ impl<'a> Search<'a> {
     /// locks block nobody for good. No real lock changes. The queues of those locks are added to
     /// `due_queues`, since their waiters may now be cleared too.
     fn release_locks_of(&mut self, session: SessionId, due_queues: &mut Vec<usize>) {
-        // Only the locks of keepers have been counted.
-        if self.keepers.remove(&session).is_none() {
+        // Only the locks of stuck holders have been counted.
+        if self.stuck_holders.remove(&session).is_none() {
             return;
         }
         let Some(holds) = self.holds.get(&session) else { return };
@@ -207,7 +207,7 @@ impl<'a> Search<'a> {
 /// Returns the sessions that cannot release their locks while this one waits forever: those of the
 /// outer jobs that it runs within, which wait for it to finish, and then the session itself. The
 /// search for deadlocks counts their locks as blocking until this session is cleared.
-fn keepers_for(nesting: &Nesting, session: SessionId) -> impl Iterator<Item = SessionId> {
+fn stuck_holders_for(nesting: &Nesting, session: SessionId) -> impl Iterator<Item = SessionId> {
     let enclosing: &[SessionId] = match nesting.get(&session) {
         Some(enclosing) => enclosing,
         None => &[],

@@ -61,14 +61,14 @@ pub enum Effect<F> {
         /// The session, and what it held or wanted.
         claim: Claim,
         /// What happened.
-        past: LockEvent,
+        event: LockEvent,
     },
     /// A try has shown that another process holds a name that sessions wait for: other daemons have
     /// to know of the waiter, to wake this one.
     Contended(LockName),
     /// The first waiter for a name has changed; `None` means that nobody waits any more. Tell the
     /// other daemons, so that their later requests let it go first
-    /// ([`Config::tells_heads`](crate::Config)).
+    /// ([`Config::emits_heads`](crate::Config)).
     QueueHead(LockName, Option<QueueHead>),
     /// Like [`Self::QueueHead`], for one of a pool's queues. Each member and each block of members
     /// has a queue, which this number identifies.

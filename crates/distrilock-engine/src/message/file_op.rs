@@ -61,14 +61,14 @@ pub enum FileOp {
     /// Unlock the file and keep it open.
     Unlock,
     /// Unlock the file, keep it open, and find out whether somebody had deleted it.
-    UnlockAndLook,
+    UnlockAndCheckFile,
     /// Remove the file if nobody else locks it; unlock and close it.
     Retire,
     /// Find out whether another process locks the file; take no lock.
     Peek,
     /// Find out in which mode other processes hold the open file, without taking a lock. A try
     /// shows that only for the first waiter's mode, and requests behind it may have to be refused.
-    Look,
+    CheckMode,
 }
 
 impl FileOp {
@@ -162,7 +162,7 @@ pub enum Outcome {
         /// Whether it does.
         locked: bool,
     },
-    /// Look: the mode in which another process holds the name, if any does.
+    /// CheckMode: the mode in which another process holds the name, if any does.
     Seen(Option<Mode>),
     /// The system failed the operation; a try leaves no lock behind.
     Failed(Fault),

@@ -73,7 +73,7 @@ pub enum Input<F> {
     Release(Asked),
     /// A session gives a name back, and wants to know whether somebody deleted the file in the
     /// meantime.
-    ReleaseAndLook(Asked),
+    ReleaseAndCheckFile(Asked),
     /// A session asks whether its lock is real.
     Verify(Asked),
     /// A request for several locks has got them all. Its session's reservation of this name becomes

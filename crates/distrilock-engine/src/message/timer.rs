@@ -9,7 +9,7 @@ use distrilock_protocol::name::LockName;
 pub enum Timer {
     /// Names that another process held at their last try are due for another one.
     Retry,
-    /// The same for *calm* names, whose first waiter has been next in line for a long time.
+    /// The same for backed-off names, whose first waiter has been next in line for a long time.
     Recheck,
     /// The same for names whose holder will send a wake-up, in case that was lost.
     Fallback,

@@ -396,7 +396,7 @@ impl World {
             linger_evicts: false,
             pace: Pace::LOCAL,
             emits_events: false,
-            tells_heads: false,
+            emits_heads: false,
         });
         engine.input(Input::Now(Moment(NOW_MS)), &mut Vec::new());
         Self {
@@ -512,7 +512,7 @@ impl World {
                 self.sessions[*n].holds = None;
                 self.sessions[*n].releasing = true;
                 // One of the sessions speaks version 0.1.
-                let release = if *n == 0 { Input::ReleaseAndLook } else { Input::Release };
+                let release = if *n == 0 { Input::ReleaseAndCheckFile } else { Input::Release };
                 self.input(release(asked(*n)));
             }
             Action::Leave(n) => {
@@ -630,17 +630,17 @@ impl World {
         for handed in handed {
             let mut effects = Vec::new();
             self.engine.take_over(handed, |_| true, &mut effects);
-            self.follow(effects);
+            self.apply(effects);
         }
     }
 
     fn input(&mut self, input: Input<FileId>) {
         let mut effects = Vec::new();
         self.engine.input(input, &mut effects);
-        self.follow(effects);
+        self.apply(effects);
     }
 
-    fn follow(&mut self, effects: Vec<Effect<FileId>>) {
+    fn apply(&mut self, effects: Vec<Effect<FileId>>) {
         for effect in effects {
             match effect {
                 Effect::File { op, file, .. } => {

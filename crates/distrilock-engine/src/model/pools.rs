@@ -108,7 +108,7 @@ impl Daemon {
             linger_evicts: false,
             pace,
             emits_events: false,
-            tells_heads: false,
+            emits_heads: false,
         };
         let (timers, places) = Default::default();
         let mut daemon = Self { engine: Engine::new(config), settings, under_way: None, timers, sessions, places };
@@ -121,7 +121,7 @@ impl Daemon {
         self.engine.input(pools(self.settings), &mut Vec::new());
     }
 
-    fn follow(&mut self, effects: Vec<Effect<FileId>>, kernel: &Kernel) {
+    fn apply(&mut self, effects: Vec<Effect<FileId>>, kernel: &Kernel) {
         for effect in effects {
             match effect {
                 Effect::File { op, file, .. } => {
@@ -217,7 +217,7 @@ impl World {
         };
         let daemon = &mut self.daemons[at];
         input.into_iter().for_each(|input| daemon.engine.input(input, &mut effects));
-        daemon.follow(effects, &self.kernel);
+        daemon.apply(effects, &self.kernel);
         self.kernel.renumber();
     }
 

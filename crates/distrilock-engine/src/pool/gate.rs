@@ -1,7 +1,7 @@
 //! [`Gate`]: what stops a request for a pool, whichever slots or members it wants.
 
 use crate::admission::Admission;
-use crate::wait_list::Entry;
+use crate::wait_list::WaitListItem;
 use crate::waiter::Waiter;
 
 /// The conditions of the whole name that a request for a part of it has to pass.

@@ -136,7 +136,7 @@ impl<F> Engine<F> {
             pool.deadline = None;
             record.recheck_all(cx);
         }
-        if self.config.tells_heads {
+        if self.config.emits_heads {
             record.announce_pool_heads(cx, Announcement::Due);
         }
         if let Some(pool) = &mut record.waiters.pool {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::context::Context;
 use crate::message::{Effect, QueueHead, Ranks, RemoteWaiter, Sharing, Timer};
 use crate::time::{Millis, Moment};
-use crate::wait_list::Entry;
+use crate::wait_list::WaitListItem;
 use crate::waiter::Waiter;
 
 /// The first waiters of a pool's queues, here and at other daemons, by the numbers of the queues.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::limits::{CALM_MS, FALLBACK_MS, RECHECK_MS, RETRY_US_PER_NAME, SHARDS};
+use crate::limits::{BACK_OFF_AFTER_MS, FALLBACK_MS, RECHECK_MS, RETRY_US_PER_NAME, SHARDS};
 use crate::time::{Millis, Moment};
 
 /// A session waits for a name that another process holds.
@@ -50,11 +50,11 @@ fn word_that_nobody_waits_for() {
 }
 
 /// The same, and nothing has moved for long: the name is left to the slow timer.
-fn calm() -> Scenario {
-    let mut n = Scenario::with(Config { tells_heads: true, ..Scenario::new().engine.config });
+fn backed_off() -> Scenario {
+    let mut n = Scenario::with(Config { emits_heads: true, ..Scenario::new().engine.config });
     n.wait(1, Exclusive);
     n.done(Outcome::Refused);
-    n.input(Input::Now(Moment(CALM_MS)));
+    n.input(Input::Now(Moment(BACK_OFF_AFTER_MS)));
     assert_eq!(n.elapsed(Timer::Retry), [retry()]);
     assert_eq!(
         n.done(Outcome::Refused),
@@ -63,10 +63,10 @@ fn calm() -> Scenario {
     n
 }
 
-/// A daemon is killed: calm names are tried at once.
+/// A daemon is killed: backed-off names are tried at once.
 #[test]
-fn calm_names_are_tried_when_a_daemon_ends() {
-    let mut n = calm();
+fn backed_off_names_are_tried_when_a_daemon_ends() {
+    let mut n = backed_off();
     assert_eq!(n.input(Input::HintAll), [retry()]);
     assert!(n.done(Outcome::Locked).contains(&granted(1, Exclusive)));
     assert_eq!(n.elapsed(Timer::Recheck), []);
@@ -79,7 +79,7 @@ fn a_wake_up_is_expected_until_the_next_hint() {
     let armed = |timer, after_ms| [Effect::Arm(timer, Millis(after_ms)), Effect::Contended(name("n"))];
     let hint = || Input::Hint(name("n"));
     for inputs in [vec![hint()], vec![Input::HintAll], vec![Input::Elapsed(Timer::Fallback), hint()]] {
-        let mut n = calm();
+        let mut n = backed_off();
         assert_eq!(n.input(Input::ExpectHint(name("n"))), [Effect::Arm(Timer::Fallback, Millis(FALLBACK_MS))]);
         assert_eq!(n.elapsed(Timer::Recheck), []);
         assert_eq!(n.elapsed(Timer::Fallback), [retry()]);
@@ -89,10 +89,10 @@ fn a_wake_up_is_expected_until_the_next_hint() {
     }
 }
 
-/// Nobody waits any more for a calm name: nothing of it stays behind.
+/// Nobody waits any more for a backed-off name: nothing of it stays behind.
 #[test]
-fn a_calm_name_is_forgotten() {
-    let mut n = calm();
+fn a_backed_off_name_is_forgotten() {
+    let mut n = backed_off();
     n.withdraw(1, Withdrawal::Cancelled);
     assert_eq!(n.elapsed(Timer::Recheck), []);
     assert_eq!(n.elapsed(Timer::Retry), []);
@@ -107,7 +107,7 @@ fn a_calm_name_is_forgotten() {
 /// soon.
 #[test]
 fn a_deletion_gives_no_word() {
-    let mut n = calm();
+    let mut n = backed_off();
     assert_eq!(n.try_it(2, Exclusive), [file(FileOp::Try(Exclusive))]);
     assert_eq!(n.done(Outcome::Disturbed), [Effect::Arm(Timer::Retry, Millis(RETRY_MS_MIN))]);
     let before = n.engine.clone();
@@ -153,8 +153,8 @@ impl Clockwork {
     }
 
     /// How many tries there are in this many seconds, once everything has come into its stride.
-    fn tries_in(names: u64, calms: bool, seconds: u64) -> u64 {
-        let engine = Engine::new(Config { tells_heads: calms, ..Scenario::new().engine.config });
+    fn tries_in(names: u64, backs_off: bool, seconds: u64) -> u64 {
+        let engine = Engine::new(Config { emits_heads: backs_off, ..Scenario::new().engine.config });
         let mut shard = Self { engine, now_ms: 0, timers: BTreeMap::new(), tries: 0 };
         for number in 0..names {
             let asked = Asked { name: name(&format!("n{number}")), ..asked(1) };
@@ -187,9 +187,9 @@ fn the_rate_of_tries() {
     }
 }
 
-/// Calm names cost half as many tries, and a few of them a sixteenth.
+/// Backed-off names cost half as many tries, and a few of them a sixteenth.
 #[test]
-fn the_rate_of_tries_of_calm_names() {
+fn the_rate_of_tries_of_backed_off_names() {
     assert_eq!(Clockwork::tries_in(1, true, 100), 100_000 / RECHECK_MS);
     let most = 100 * 1_000_000 / RETRY_US_PER_NAME / 2;
     for names in [62, 625] {

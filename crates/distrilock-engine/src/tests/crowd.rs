@@ -128,7 +128,7 @@ fn any_of_a_crowd_may_leave() {
 /// Questions pile up while an operation is under way: there are only so many, and those beyond are
 /// refused at once. The operation's end answers the others.
 #[test]
-fn questions_are_bounded() {
+fn queries_are_bounded() {
     let mut n = Scenario::new();
     assert_eq!(n.try_it(1, Exclusive), [first_try(Exclusive)]);
     let first = 2..2 + u64::try_from(QUERIES_MAX).unwrap();

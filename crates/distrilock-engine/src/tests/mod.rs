@@ -46,7 +46,7 @@ impl Scenario {
             linger_evicts: true,
             pace: Pace::LOCAL,
             emits_events: false,
-            tells_heads: false,
+            emits_heads: false,
         })
     }
 
@@ -57,7 +57,7 @@ impl Scenario {
             linger_evicts: false,
             pace: Pace::LOCAL,
             emits_events: false,
-            tells_heads: false,
+            emits_heads: false,
         })
     }
 
@@ -365,7 +365,7 @@ fn sessions_leave_with_everything() {
 /// A session ends while its release, verify or peek is under way: the operation completes and
 /// answers nobody.
 #[test]
-fn sessions_leave_with_their_questions() {
+fn sessions_leave_with_their_queries() {
     let mut n = Scenario::new();
     n.held(1, Exclusive);
     assert_eq!(n.input(Input::Verify(asked(1))), [probe(Exclusive)]);
@@ -633,7 +633,7 @@ fn what_is_past() {
     let mut n = Scenario::with(config.clone());
     let tells = |effects: &[Effect<_>], session, expected| {
         let is_it = |claim: &Claim| claim.session == SessionId(session) && claim.mode() == Exclusive;
-        effects.iter().any(|it| matches!(it, Effect::Event { claim, past, .. } if is_it(claim) && *past == expected))
+        effects.iter().any(|it| matches!(it, Effect::Event { claim, event, .. } if is_it(claim) && *event == expected))
     };
     n.input(Input::Now(Moment(50)));
     n.wait(1, Exclusive);

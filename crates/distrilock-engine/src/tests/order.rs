@@ -3,7 +3,7 @@
 use distrilock_protocol::limits::PRIORITY_STEP_MS;
 
 use super::*;
-use crate::limits::{NETWORK_CALM_MS, NETWORK_RECHECK_MS};
+use crate::limits::{NETWORK_BACK_OFF_AFTER_MS, NETWORK_RECHECK_MS};
 use crate::time::{Millis, Moment};
 
 impl Scenario {
@@ -110,11 +110,11 @@ fn slack_is_for_short_holds() {
 
 /// On a file server, a name that has not moved for long is tried rarely, but at once after word.
 #[test]
-fn calm_names() {
-    let mut n = Scenario::with(Config { pace: Pace::NETWORK, tells_heads: true, ..Scenario::new().engine.config });
+fn backed_off_names() {
+    let mut n = Scenario::with(Config { pace: Pace::NETWORK, emits_heads: true, ..Scenario::new().engine.config });
     n.wait(1, Exclusive);
     n.done(Outcome::Refused);
-    n.input(Input::Now(Moment(NETWORK_CALM_MS)));
+    n.input(Input::Now(Moment(NETWORK_BACK_OFF_AFTER_MS)));
     n.elapsed(Timer::Retry);
     assert_eq!(
         n.done(Outcome::Refused),

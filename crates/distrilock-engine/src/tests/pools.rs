@@ -38,7 +38,7 @@ fn members(names: &str) -> Pool {
 
 impl Pooled {
     fn new(pool: Pool) -> Self {
-        let n = Scenario::with(Config { tells_heads: true, ..Scenario::new().engine.config });
+        let n = Scenario::with(Config { emits_heads: true, ..Scenario::new().engine.config });
         let mut pooled = Self { n, elsewhere: Spans::default(), effects: Vec::new(), probes: 0 };
         pooled.set(pool);
         pooled
@@ -73,7 +73,7 @@ impl Pooled {
             }
             FileOp::Try(_) | FileOp::Retry(_) => Outcome::Locked,
             FileOp::Give { .. } => Outcome::Given,
-            FileOp::Look => Outcome::Seen(None),
+            FileOp::CheckMode => Outcome::Seen(None),
             _ => UNLOCKED,
         };
         self.n.done(outcome)

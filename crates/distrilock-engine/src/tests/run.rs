@@ -23,7 +23,7 @@ const STOP_MS: u64 = 500;
 const ROUNDS_MAX: usize = 200;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Question {
+enum Request {
     /// Acquire, by a session that does not hold the name.
     Enter(Want, bool),
     /// Acquire, by a session that already holds it with the second of these.
@@ -53,8 +53,8 @@ struct Outside {
     queue: Vec<(SessionId, RequestId)>,
     /// When each session's last request came, or counts as having come.
     since_ms: BTreeMap<SessionId, u64>,
-    /// Questions without an answer.
-    questions: BTreeMap<(SessionId, RequestId), Question>,
+    /// Requests without an answer.
+    unanswered: BTreeMap<(SessionId, RequestId), Request>,
     in_flight: Option<(FileOp, Option<u32>)>,
     /// Whether other daemons would be told that somebody waits.
     has_head: bool,
@@ -67,7 +67,7 @@ impl Outside {
         self.queue.retain(|waiting| *waiting != asker);
         self.since_ms.insert(asker.0, since_ms);
         let is_before = |other: &(SessionId, RequestId)| {
-            let Question::Enter(want, _) = self.questions[other] else { panic!("{other:?} is in the queue") };
+            let Request::Enter(want, _) = self.unanswered[other] else { panic!("{other:?} is in the queue") };
             rank(self.since_ms[&other.0], want.priority) <= rank(since_ms, priority)
         };
         self.queue.insert(self.queue.partition_point(is_before), asker);
@@ -110,10 +110,10 @@ pub(super) fn run([linger, evicts]: [bool; 2], steps: impl IntoIterator<Item = [
         linger_time: Millis(linger_ms),
         linger_files_max: 2,
         linger_evicts: evicts,
-        // Names become calm within a run.
-        pace: Pace { calm_after: Millis(50), ..Pace::LOCAL },
+        // Names back off within a run.
+        pace: Pace { back_off_after: Millis(50), ..Pace::LOCAL },
         emits_events: false,
-        tells_heads: true,
+        emits_heads: true,
     };
     let name = |text: &str| LockName::parse(text.as_bytes()).expect("the names of a run are valid");
     let mut run = Run {
@@ -156,8 +156,8 @@ impl Run {
         match what % 19 {
             0..4 => self.acquire(name, session, want(how), how & 2 == 0),
             4 | 5 => self.release(name, session),
-            6 => self.ask(name, session, Question::Verify, Input::Verify),
-            7 => self.ask(name, session, Question::Peek, Input::Peek),
+            6 => self.ask(name, session, Request::Verify, Input::Verify),
+            7 => self.ask(name, session, Request::Peek, Input::Peek),
             8 => self.withdraw(&name, session, how),
             9 => self.leave(name, session),
             10..14 => self.complete(&name, how),
@@ -217,38 +217,38 @@ impl Run {
         self.names.get_mut(name).expect("the engine speaks of names that it was told")
     }
 
-    fn ask(&mut self, name: LockName, session: SessionId, question: Question, input: impl FnOnce(Asked) -> Input<u32>) {
+    fn ask(&mut self, name: LockName, session: SessionId, kind: Request, input: impl FnOnce(Asked) -> Input<u32>) {
         let request = RequestId(self.next_request);
         self.next_request += 1;
         let asked = Asked { name, session, request };
-        self.outside(&asked.name).questions.insert((session, request), question);
+        self.outside(&asked.name).unanswered.insert((session, request), kind);
         self.input(input(asked));
     }
 
     /// The session layer allows a session one acquire of a name at a time (I8).
     fn acquire(&mut self, name: LockName, session: SessionId, want: Want, wait: bool) {
         let outside = self.outside(&name);
-        let acquires = |question: &Question| matches!(question, Question::Enter(..) | Question::Again(..));
-        if outside.questions.iter().any(|((asking, _), question)| *asking == session && acquires(question)) {
+        let acquires = |kind: &Request| matches!(kind, Request::Enter(..) | Request::Again(..));
+        if outside.unanswered.iter().any(|((asking, _), kind)| *asking == session && acquires(kind)) {
             return;
         }
         let (request, now_ms) = (RequestId(self.next_request), self.now_ms);
         let outside = self.outside(&name);
-        let question = match outside.holders.get(&session) {
-            Some((held, _)) => Question::Again(want, *held),
-            None => Question::Enter(want, wait),
+        let kind = match outside.holders.get(&session) {
+            Some((held, _)) => Request::Again(want, *held),
+            None => Request::Enter(want, wait),
         };
-        if let Question::Enter(..) = question {
+        if let Request::Enter(..) = kind {
             outside.enqueue((session, request), now_ms, want.priority);
         }
-        self.ask(name, session, question, |asked| Input::Acquire { asked, want, wait });
+        self.ask(name, session, kind, |asked| Input::Acquire { asked, want, wait });
     }
 
     /// A request goes before all that clients can ask for, if it is in the queue.
     fn promote(&mut self, name: LockName, session: SessionId) {
         let outside = self.outside(&name);
         let asker = outside.queued(session);
-        if let Some(Question::Enter(want, _)) = outside.questions.get_mut(&asker) {
+        if let Some(Request::Enter(want, _)) = outside.unanswered.get_mut(&asker) {
             want.priority = nested_priority(want.extent);
             let priority = want.priority;
             outside.enqueue(asker, outside.since_ms[&session], priority);
@@ -260,7 +260,7 @@ impl Run {
     fn advance(&mut self, name: LockName, session: SessionId, since_ms: u64) {
         let outside = self.outside(&name);
         let asker = outside.queued(session);
-        if let Some(&Question::Enter(want, true)) = outside.questions.get(&asker)
+        if let Some(&Request::Enter(want, true)) = outside.unanswered.get(&asker)
             && since_ms < outside.since_ms[&session]
         {
             outside.enqueue(asker, since_ms, want.priority);
@@ -273,7 +273,7 @@ impl Run {
         let mut effects = Vec::new();
         self.engine.input(Input::Confirm { name, session }, &mut effects);
         assert_eq!(effects, []);
-        self.follow(effects);
+        self.apply(effects);
     }
 
     fn release(&mut self, name: LockName, session: SessionId) {
@@ -283,7 +283,7 @@ impl Run {
             (Some((Want { extent: Extent::Shared, .. }, _)), 1..) => HeldBefore::WithOthers,
             (Some(_), _) => HeldBefore::Itself,
         };
-        self.ask(name, session, Question::Release(held), Input::Release);
+        self.ask(name, session, Request::Release(held), Input::Release);
     }
 
     /// Withdraws a request that waits, or one that was answered long ago.
@@ -292,14 +292,14 @@ impl Run {
         let request = waiting.map_or(RequestId(0), |(_, request)| request);
         let why = if how & 1 == 0 { Withdrawal::Cancelled } else { Withdrawal::TimedOut };
         self.input(Input::Withdraw { asked: Asked { name: name.clone(), session, request }, why });
-        assert!(!self.outside(name).questions.contains_key(&(session, request)) || waiting.is_none(), "I6: withdrawn");
+        assert!(!self.outside(name).unanswered.contains_key(&(session, request)) || waiting.is_none(), "I6: withdrawn");
     }
 
     fn leave(&mut self, name: LockName, session: SessionId) {
         let outside = self.outside(&name);
         outside.holders.remove(&session);
         outside.queue.retain(|(waiting, _)| *waiting != session);
-        outside.questions.retain(|(asking, _), _| *asking != session);
+        outside.unanswered.retain(|(asking, _), _| *asking != session);
         self.input(Input::Leave { name, session });
     }
 
@@ -314,7 +314,7 @@ impl Run {
             op,
             FileOp::Probe(_)
                 | FileOp::ProbeFence(_)
-                | FileOp::Look
+                | FileOp::CheckMode
                 | FileOp::Give { .. }
                 | FileOp::Take { joins: true, .. }
         );
@@ -360,7 +360,7 @@ impl Run {
             FileOp::Probe(_)
             | FileOp::ProbeFence(_)
             | FileOp::Peek
-            | FileOp::Look
+            | FileOp::CheckMode
             | FileOp::Take { joins: true, .. } => {}
             _ => self.outside(name).slots.clear(),
         }
@@ -389,11 +389,13 @@ impl Run {
             (FileOp::Probe(_), 0..4) => Outcome::Real,
             (FileOp::Probe(_) | FileOp::ProbeFence(_), 4) => Outcome::Lost("deleted"),
             (FileOp::Peek, 0..5) => Outcome::Peeked { locked: surprise > 10 },
-            (FileOp::Look, kind) => {
+            (FileOp::CheckMode, kind) => {
                 Outcome::Seen([None, Some(Mode::Shared), Some(Mode::Slots(2))][usize::from(kind % 3)])
             }
             (FileOp::Give { .. }, _) => Outcome::Given,
-            (FileOp::Unlock | FileOp::UnlockAndLook | FileOp::Retire, how) => Outcome::Unlocked { file_gone: how > 3 },
+            (FileOp::Unlock | FileOp::UnlockAndCheckFile | FileOp::Retire, how) => {
+                Outcome::Unlocked { file_gone: how > 3 }
+            }
             _ => Outcome::Failed(fault),
         }
     }
@@ -447,7 +449,7 @@ impl Run {
             outside.holders.remove(&dead);
             outside.has_head = false;
             outside.queue.retain(|(waiting, _)| *waiting != dead);
-            outside.questions.retain(|(asking, _), _| *asking != dead);
+            outside.unanswered.retain(|(asking, _), _| *asking != dead);
         }
         self.timers.clear();
         let handed = self.engine.hand_over();
@@ -456,17 +458,17 @@ impl Run {
         for handed in handed {
             let mut effects = Vec::new();
             self.engine.take_over(handed, |session| session != dead, &mut effects);
-            self.follow(effects);
+            self.apply(effects);
         }
     }
 
     fn input(&mut self, input: Input<u32>) {
         let mut effects = Vec::new();
         self.engine.input(input, &mut effects);
-        self.follow(effects);
+        self.apply(effects);
     }
 
-    fn follow(&mut self, effects: Vec<Effect<u32>>) {
+    fn apply(&mut self, effects: Vec<Effect<u32>>) {
         for effect in effects {
             match effect {
                 Effect::File { name, op, file } => {
@@ -509,10 +511,10 @@ impl Run {
         let (shown, completed) = (self.shown.clone(), self.completed.clone());
         let draining = self.draining;
         let outside = self.outside(name);
-        let question = outside.questions.remove(&(session, request));
-        let question = question.unwrap_or_else(|| panic!("I6: {name}: {answer:?} answers nothing"));
-        match (question, answer) {
-            (Question::Enter(want, _), Answer::Granted { mode, already: false, slots, fence }) => {
+        let kind = outside.unanswered.remove(&(session, request));
+        let kind = kind.unwrap_or_else(|| panic!("I6: {name}: {answer:?} answers nothing"));
+        match (kind, answer) {
+            (Request::Enter(want, _), Answer::Granted { mode, already: false, slots, fence }) => {
                 assert_eq!((mode, slots.count()), (want.mode(), want.extent.slots()), "{name}: granted in another way");
                 assert_eq!(shown, Some((name.clone(), mode)), "I3: {name}");
                 let is_nested = want.priority == nested_priority(want.extent);
@@ -527,7 +529,7 @@ impl Run {
                 assert_eq!(held.len(), BTreeSet::from_iter(&held).len(), "I1: {name}: a slot is held twice");
                 self.fence_granted(want, fence);
             }
-            (Question::Enter(_, wait), answer) => {
+            (Request::Enter(_, wait), answer) => {
                 outside.queue.retain(|waiting| *waiting != (session, request));
                 match answer {
                     Answer::Storage(_) | Answer::Cancelled | Answer::TimedOut => {}
@@ -539,32 +541,31 @@ impl Run {
                     answer => panic!("{name}: {answer:?} answers no acquire"),
                 }
             }
-            (Question::Again(want, held), Answer::Granted { mode, already: true, fence, .. }) => {
+            (Request::Again(want, held), Answer::Granted { mode, already: true, fence, .. }) => {
                 assert!(want.extent == held.extent && mode == held.mode(), "{name}: another mode");
                 assert!(!want.fence || fence.is_some(), "{name}: no fence");
                 self.granted.extend(fence);
             }
-            (Question::Again(want, held), Answer::Mismatch | Answer::Disagrees { .. }) => {
+            (Request::Again(want, held), Answer::Mismatch | Answer::Disagrees { .. }) => {
                 assert_ne!(want.extent, held.extent, "{name}");
             }
-            (Question::Again(..), Answer::Closing) => assert!(draining, "{name}: closing"),
-            (Question::Again(..) | Question::Verify, Answer::Lost(_) | Answer::Storage(_) | Answer::NotHeld { .. }) => {
-            }
-            (Question::Release(HeldBefore::Itself), Answer::Released { .. }) => {
+            (Request::Again(..), Answer::Closing) => assert!(draining, "{name}: closing"),
+            (Request::Again(..) | Request::Verify, Answer::Lost(_) | Answer::Storage(_) | Answer::NotHeld { .. }) => {}
+            (Request::Release(HeldBefore::Itself), Answer::Released { .. }) => {
                 assert_eq!(completed.as_ref(), Some(name), "I9: {name}");
             }
             // The unlock does not come back: no answer may say that it is done.
-            (Question::Release(HeldBefore::Itself), Answer::Storage(_)) => {}
-            (Question::Release(HeldBefore::WithOthers), Answer::Released { .. })
-            | (Question::Release(HeldBefore::Not), Answer::NotHeld { .. })
-            | (Question::Verify, Answer::Real | Answer::RealWith { .. })
-            | (Question::Peek, Answer::Peeked(_) | Answer::Storage(_)) => {}
-            (question, answer) => panic!("{name}: {answer:?} answers no {question:?}"),
+            (Request::Release(HeldBefore::Itself), Answer::Storage(_)) => {}
+            (Request::Release(HeldBefore::WithOthers), Answer::Released { .. })
+            | (Request::Release(HeldBefore::Not), Answer::NotHeld { .. })
+            | (Request::Verify, Answer::Real | Answer::RealWith { .. })
+            | (Request::Peek, Answer::Peeked(_) | Answer::Storage(_)) => {}
+            (kind, answer) => panic!("{name}: {answer:?} answers no {kind:?}"),
         }
     }
 
     /// Nothing goes wrong any more, and time passes, until the engine has come to rest.
-    fn calm_down(&mut self) {
+    fn run_until_at_rest(&mut self) {
         for _ in 0..ROUNDS_MAX {
             let busy: Vec<LockName> =
                 self.names.iter().filter(|(_, it)| it.in_flight.is_some()).map(|(name, _)| name.clone()).collect();
@@ -582,19 +583,19 @@ impl Run {
     /// Every holder releases its lock, until there is none: then every request was answered, and
     /// nothing is left.
     fn end(mut self) {
-        self.calm_down();
+        self.run_until_at_rest();
         for number in 0..3 {
             self.set_admission(self.name(number), Admission::Open);
         }
-        self.calm_down();
+        self.run_until_at_rest();
         self.check_waits();
         while let Some((name, session)) = self.holder() {
             self.release(name, session);
-            self.calm_down();
+            self.run_until_at_rest();
             self.check_waits();
         }
         for (name, outside) in &self.names {
-            assert!(outside.questions.is_empty(), "I6: {name}: {:?} without an answer", outside.questions);
+            assert!(outside.unanswered.is_empty(), "I6: {name}: {:?} without an answer", outside.unanswered);
         }
         assert_eq!(self.open, BTreeSet::new(), "files stay open");
         assert!(!self.engine.owes_deletions(), "a file is left behind");
@@ -610,12 +611,12 @@ impl Run {
     /// cannot share (I7).
     fn check_waits(&self) {
         for (name, outside) in &self.names {
-            let waits = |question: &Question| matches!(question, Question::Enter(_, true));
-            assert!(outside.questions.values().all(waits), "I6: {name}: {:?}", outside.questions);
+            let waits = |kind: &Request| matches!(kind, Request::Enter(_, true));
+            assert!(outside.unanswered.values().all(waits), "I6: {name}: {:?}", outside.unanswered);
             assert_eq!(outside.has_head, !outside.queue.is_empty(), "{name}: what other daemons are told");
             if let Some(head) = outside.queue.first() {
-                let wants = outside.questions[head];
-                let Question::Enter(wants, _) = wants else { panic!("{name}: {wants:?} in the queue") };
+                let wants = outside.unanswered[head];
+                let Request::Enter(wants, _) = wants else { panic!("{name}: {wants:?} in the queue") };
                 let same = outside.holders.values().all(|(held, _)| held.mode() == wants.mode());
                 let slots: usize = outside.holders.values().map(|(_, slots)| slots.len()).sum();
                 let shares = match wants.extent {

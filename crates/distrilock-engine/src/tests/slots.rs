@@ -166,7 +166,7 @@ fn numbers_have_to_agree() {
 }
 
 /// Another daemon has the slots, and a session waits for one. A request with another number does
-/// not wait behind it; one look is enough for all requests whose number is right.
+/// not wait behind it; one mode check is enough for all requests whose number is right.
 #[test]
 fn a_wrong_number_does_not_wait_behind_others() {
     let five = Mode::Slots(5);
@@ -175,7 +175,7 @@ fn a_wrong_number_does_not_wait_behind_others() {
     n.done(Outcome::Refused);
     assert_eq!(n.asks(2, some(2), true), []);
     for (wrong, waits) in [(five, true), (five, false), (Shared, true)] {
-        assert_eq!(n.asks(3, wrong.into(), waits), [file(FileOp::Look)]);
+        assert_eq!(n.asks(3, wrong.into(), waits), [file(FileOp::CheckMode)]);
         assert_eq!(n.done(Outcome::Seen(Some(FOUR))), [disagrees(3, FOUR, wrong)]);
         assert_eq!(n.asks(4, some(1), true), []);
         n.leave(4);
@@ -194,7 +194,7 @@ fn the_number_changes() {
     let mut n = Scenario::new();
     n.asks(1, some(1), true);
     n.done(Outcome::Refused);
-    assert_eq!(n.asks(2, five.into(), true), [file(FileOp::Look)]);
+    assert_eq!(n.asks(2, five.into(), true), [file(FileOp::CheckMode)]);
     let next = file(FileOp::Take { of: 5, take: 1, joins: false, fence: false });
     assert_eq!(n.done(Outcome::Seen(Some(five))), [disagrees(1, five, FOUR), next]);
 }
@@ -206,13 +206,13 @@ fn a_wrong_number_behind_an_exclusive_request() {
     let mut n = Scenario::new();
     n.wait(1, Exclusive);
     n.done(Outcome::Refused);
-    assert_eq!(n.asks(2, some(1), true), [file(FileOp::Look)]);
+    assert_eq!(n.asks(2, some(1), true), [file(FileOp::CheckMode)]);
     assert_eq!(n.done(Outcome::Seen(Some(Exclusive))), []);
-    assert_eq!(n.asks(3, five.into(), true), [file(FileOp::Look)]);
+    assert_eq!(n.asks(3, five.into(), true), [file(FileOp::CheckMode)]);
     assert_eq!(n.done(Outcome::Seen(Some(FOUR))), [disagrees(3, FOUR, five)]);
     // After the next try, others may have the name.
     n.elapsed(Timer::Retry);
-    assert!(n.done(Outcome::Refused).contains(&file(FileOp::Look)));
+    assert!(n.done(Outcome::Refused).contains(&file(FileOp::CheckMode)));
     assert_eq!(n.done(Outcome::Seen(Some(five))), [disagrees(2, five, FOUR)]);
 }
 

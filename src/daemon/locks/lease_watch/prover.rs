@@ -117,7 +117,7 @@ impl Prover {
                 // The lease records no answer, so lasting errors count as silence.
                 Err(error) => tracing::debug!("the lock directory's server: {error}"),
             }
-            network.follow_ceph_cluster();
+            network.recheck_ceph_timeout();
             self.rounds.run_probe_round(&locks);
         }
     }

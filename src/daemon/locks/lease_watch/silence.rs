@@ -56,7 +56,7 @@ pub(crate) async fn check_silence(locks: Arc<Locks>) {
         ticks.tick().await;
         if clock::now() >= next_reading_at {
             if let Some(network) = locks.storage.lock_dir.network() {
-                network.follow_nfs_server();
+                network.recheck_nfs_server();
             }
             next_reading_at = clock::now() + clock::span(READ_LEASE_EVERY);
         }

@@ -111,7 +111,7 @@ impl Daemon {
             linger_evicts: true,
             pace,
             emits_events: false,
-            tells_heads: true,
+            emits_heads: true,
         };
         let mut state = State::default();
         (state.config, state.is_active) = (config, true);
@@ -209,7 +209,7 @@ impl Daemon {
             FileOp::Try(mode) | FileOp::Retry(mode) if server.lock(self.number, name, Some(mode)) => Outcome::Locked,
             FileOp::Try(_) | FileOp::Retry(_) => Outcome::Refused,
             FileOp::Probe(_) => Outcome::Real,
-            FileOp::Look => Outcome::Seen(None),
+            FileOp::CheckMode => Outcome::Seen(None),
             FileOp::Unlock => {
                 server.lock(self.number, name, None);
                 if state.config.is_woken && (!is_local || state.is_awaited(key_of(name))) {

@@ -8,7 +8,7 @@ use super::{Folder, SharedFile, if_exists, timestamp_ms, unix_time};
 use crate::base::clock;
 use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::limits::{
-    EXPIRY_STEP_MS, RECORDS_CROWDED_FROM, STAMPS_DELETED_AT_ONCE, STAMPS_LOOKED_AT, STAMPS_MANY, STAMPS_MAX,
+    EXPIRY_STEP_MS, RECORDS_CROWDED_FROM, STAMPS_DELETED_AT_ONCE, STAMPS_MANY, STAMPS_MAX, STAMPS_SCANNED_MAX,
 };
 use distrilock_engine::fault::{Cause, Fault, Operation};
 use distrilock_engine::time::{Millis, Moment, UnixTime};
@@ -104,7 +104,7 @@ impl NameFile<'_> {
     ) -> Vec<(UnixTime, &'n LockName)> {
         // Some file systems list by age, so the sample is spread over the whole list. The time
         // picks the starting point, so that each call examines different names.
-        let step = (names.len() / STAMPS_LOOKED_AT).max(1);
+        let step = (names.len() / STAMPS_SCANNED_MAX).max(1);
         let start = usize::try_from(now.0 % names.len().max(1) as u64).unwrap_or_default();
         let began = clock::now();
         let mut sample = Vec::new();

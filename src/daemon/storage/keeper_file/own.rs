@@ -106,7 +106,7 @@ impl KeeperFile {
     ///
     /// The facts come from the roster, the shared table of daemons and their names in use. If any
     /// has changed, this writes and syncs the file, which may wait for the disk or a file server.
-    pub(crate) fn follow_roster(&self, files: &LockDirectory) {
+    pub(crate) fn sync_with_roster(&self, files: &LockDirectory) {
         // A holder may have been told that it keeps its locks for longer than usual, as by `kick
         // --after`. Others then have to wait until that moment.
         let until = files.roster.promised_until().unwrap_or(Moment::BOOT);

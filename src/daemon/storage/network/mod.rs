@@ -188,7 +188,7 @@ impl Network {
     /// delegations, under which a host locks files without asking it. Both decide when our locks
     /// must count as lost, so the watch of the server's silence calls this periodically. This does
     /// not wait for the server, and does nothing on other file systems.
-    pub(crate) fn follow_nfs_server(&self) {
+    pub(crate) fn recheck_nfs_server(&self) {
         let Some(restarts) = &self.restarts else { return };
         self.record_lease_time(restarts.read_lease());
         delegations::recheck_after_restart(restarts);
@@ -198,7 +198,7 @@ impl Network {
     /// still stop before the cluster gives a silent host's locks away. It never grows, because a
     /// longer timeout may belong to another cluster. This may wait for the kernel's client, and
     /// does nothing on other file systems.
-    pub(crate) fn follow_ceph_cluster(&self) {
+    pub(crate) fn recheck_ceph_timeout(&self) {
         let Some(timing) = self.timing() else { return };
         if self.backend == Backend::Ceph
             && let Some(shown) = Ceph::lease()

@@ -24,7 +24,7 @@ use super::members::{Members, Selection};
 use super::places::{MEMBERS, SLOTS};
 use crate::context::Context;
 use crate::spans::Spans;
-use crate::wait_list::Entry;
+use crate::wait_list::WaitListItem;
 use crate::waiter::{Demand, Waiter};
 
 /// Where a request stands among all requests for the name. The lowest goes first.

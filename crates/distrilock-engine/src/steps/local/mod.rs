@@ -77,14 +77,14 @@ impl Steps {
             FileOp::Give { first, count, .. } => Call::UnlockSlots(first, count),
             FileOp::Probe(_) | FileOp::ProbeFence(_) | FileOp::Stamp(..) => Call::Check,
             FileOp::Unlock => Call::Unlock,
-            FileOp::UnlockAndLook => Call::Linked,
+            FileOp::UnlockAndCheckFile => Call::Linked,
             // An exclusive lock already keeps every other holder out, as a deletion requires.
             FileOp::Retire if locked == Some(Mode::Exclusive) => Call::Check,
             FileOp::Retire => Call::LockToDelete,
             // A file that has lingered may have been deleted in the meantime.
             FileOp::Peek if open => Call::Check,
             FileOp::Peek => Call::OpenToRead,
-            FileOp::Look => Call::Uses,
+            FileOp::CheckMode => Call::Uses,
         };
         let next = steps.ask(first);
         (steps, next)
@@ -100,10 +100,10 @@ impl Steps {
             FileOp::Take { .. } | FileOp::TakeFromPool { .. } => self.take_step(result),
             FileOp::Give { .. } => Next::End(give_outcome(result)),
             FileOp::Probe(_) | FileOp::ProbeFence(_) | FileOp::Stamp(..) => self.probe_step(result),
-            FileOp::Unlock | FileOp::UnlockAndLook => self.unlock_step(&result),
+            FileOp::Unlock | FileOp::UnlockAndCheckFile => self.unlock_step(&result),
             FileOp::Retire => self.retire_step(&result),
             FileOp::Peek => self.peek_step(result),
-            FileOp::Look => self.look_step(&result),
+            FileOp::CheckMode => self.check_mode_step(&result),
         }
     }
 }

@@ -83,11 +83,11 @@ impl Steps {
         if !found_no_file && self.after_unlock == AfterUnlock::Close { self.ask(Call::Close) } else { self.end() }
     }
 
-    /// Takes the result of the last call of [`FileOp::Look`], which finds out in which mode other
-    /// processes hold the open file, and returns what comes next. A failure counts as having seen
-    /// nobody, since the next try finds out the truth. The engine uses the mode to refuse requests
-    /// that cannot go with it, and would wait in vain.
-    pub(super) fn look_step(&mut self, result: &CallResult) -> Next {
+    /// Takes the result of the last call of [`FileOp::CheckMode`], which finds out in which mode
+    /// other processes hold the open file, and returns what comes next. A failure counts as having
+    /// seen nobody, since the next try finds out the truth. The engine uses the mode to refuse
+    /// requests that cannot go with it, and would wait in vain.
+    pub(super) fn check_mode_step(&mut self, result: &CallResult) -> Next {
         match (self.last_call, result) {
             // The mode counts only if the name still means this file.
             (Call::Uses, CallResult::Uses(mode)) => {

@@ -179,7 +179,7 @@ fn every_path_ends() {
         FileOp::Unlock,
         FileOp::Retire,
         FileOp::Peek,
-        FileOp::Look,
+        FileOp::CheckMode,
     ];
     for (op, seed) in ops.into_iter().flat_map(|op| (0..5000_u64).map(move |seed| (op, seed))) {
         let joins = matches!(op, FileOp::Take { joins: true, .. } | FileOp::Give { .. });
@@ -230,11 +230,11 @@ fn every_path_ends() {
                 matches!(outcome, Outcome::Stamped(_) | Outcome::Lost(_) | Outcome::Failed(_))
             }
             FileOp::Probe(_) => matches!(outcome, Outcome::Real | Outcome::Lost(_) | Outcome::Failed(_)),
-            FileOp::Unlock | FileOp::UnlockAndLook | FileOp::Retire => {
+            FileOp::Unlock | FileOp::UnlockAndCheckFile | FileOp::Retire => {
                 matches!(outcome, Outcome::Unlocked { .. })
             }
             FileOp::Peek => matches!(outcome, Outcome::Peeked { .. } | Outcome::Failed(_)),
-            FileOp::Look => matches!(outcome, Outcome::Seen(_)),
+            FileOp::CheckMode => matches!(outcome, Outcome::Seen(_)),
         };
         assert!(fits, "{op:?} {seed} ended as {outcome:?}");
         if takes && !joins {

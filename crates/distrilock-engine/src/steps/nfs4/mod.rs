@@ -144,8 +144,10 @@ impl Steps {
 
             FileOp::Give { first, count, .. } => self.ask(Call::UnlockSlots(first, count)),
             // A file whose locks are lost can only be closed.
-            FileOp::Unlock | FileOp::UnlockAndLook | FileOp::Retire if start.lost => self.close_then(AfterClose::End),
-            FileOp::Unlock | FileOp::UnlockAndLook => self.ask(Call::Unlock),
+            FileOp::Unlock | FileOp::UnlockAndCheckFile | FileOp::Retire if start.lost => {
+                self.close_then(AfterClose::End)
+            }
+            FileOp::Unlock | FileOp::UnlockAndCheckFile => self.ask(Call::Unlock),
             FileOp::Retire if start.deletes => self.ask(Call::Gate(Some(Mode::Exclusive))),
             FileOp::Retire => self.close_then(AfterClose::End),
 
@@ -156,7 +158,7 @@ impl Steps {
             }
             FileOp::Peek if start.open => self.ask(Call::Recent),
             FileOp::Peek => self.ask(Call::Gate(Some(Mode::Shared))),
-            FileOp::Look => self.ask(Call::Recent),
+            FileOp::CheckMode => self.ask(Call::Recent),
         }
     }
 
@@ -189,9 +191,9 @@ impl Steps {
             FileOp::Take { .. } | FileOp::TakeFromPool { .. } => self.take_step(result),
             FileOp::Give { .. } => Next::End(give_outcome(result)),
             FileOp::Probe(_) | FileOp::ProbeFence(_) | FileOp::Stamp(..) => self.probe_step(result),
-            FileOp::Unlock | FileOp::UnlockAndLook => self.unlock_step(&result),
+            FileOp::Unlock | FileOp::UnlockAndCheckFile => self.unlock_step(&result),
             FileOp::Peek => self.peek_step(result),
-            FileOp::Look => self.look_step(&result),
+            FileOp::CheckMode => self.check_mode_step(&result),
             FileOp::Retire => unreachable!("a deletion is never {:?}", self.phase),
         }
     }

@@ -1,4 +1,4 @@
-//! The steps of operations that find out what is true of a lock: probes, peeks and looks.
+//! The steps of operations that find out what is true of a lock: probes, peeks and mode checks.
 
 use distrilock_protocol::want::Mode;
 
@@ -71,12 +71,12 @@ impl Steps {
         }
     }
 
-    /// Takes the result of the last call of [`FileOp::Look`], which finds out in which mode other
-    /// processes hold the open file, and returns what comes next. The engine uses that mode to
-    /// refuse requests that would wait in vain, such as those with another number of slots. A
+    /// Takes the result of the last call of [`FileOp::CheckMode`], which finds out in which mode
+    /// other processes hold the open file, and returns what comes next. The engine uses that mode
+    /// to refuse requests that would wait in vain, such as those with another number of slots. A
     /// failure or a lease that is in doubt counts as having seen nobody, since the next try finds
     /// out the truth.
-    pub(super) fn look_step(&mut self, result: &CallResult) -> Next {
+    pub(super) fn check_mode_step(&mut self, result: &CallResult) -> Next {
         match (self.last_call, result) {
             (Call::Recent, CallResult::Yes) => self.ask(Call::Uses),
             (Call::Uses, CallResult::Uses(mode)) => Next::End(Outcome::Seen(Some(*mode))),
