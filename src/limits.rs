@@ -200,7 +200,7 @@ pub(crate) const UNWRITTEN_RECORD_SHOWN_MS: u64 = 25 * 60 * 60 * 1000;
 
 /// Requests of a session that wait for the boards of others. Further ones are answered with what is
 /// known.
-pub(crate) const BOARD_QUESTIONS_MAX: usize = 16;
+pub(crate) const BOARD_QUERIES_MAX: usize = 16;
 
 /// A board's content, without its first line: some thousand locks.
 pub(crate) const BOARD_BYTES_MAX: usize = 1024 * 1024;

@@ -1,5 +1,5 @@
 //! Decides which requests are replaced by newer ones. A request with `replace` both replaces older
-//! requests and consents to being replaced in turn.
+//! requests and may be replaced in turn.
 //!
 //! Their sessions only get a notice from here. Each decides for itself whether its request still
 //! waits or holds, and no lock passes on before its holder has released it or was ended.
@@ -170,7 +170,7 @@ impl Order {
 /// A request of this daemon for one lock, in both of its roles.
 #[derive(Clone, Debug)]
 struct Request {
-    consenting: PreemptibleRequest,
+    preemptible: PreemptibleRequest,
     supersede: Supersede,
 }
 
@@ -265,7 +265,7 @@ impl Known {
     /// which `newer` inherits so that the job does not lose its turn.
     fn mark_older_replaced(&mut self, newer: &Supersede, origin: Origin) -> Replaced {
         let mut older = remove_older(&mut self.unreplaced, newer, origin);
-        let place = older.values().filter_map(|request| request.consenting.place).min();
+        let place = older.values().filter_map(|request| request.preemptible.place).min();
         if newer.all {
             older.extend(remove_older(&mut self.holding, newer, origin));
         } else {
@@ -276,8 +276,8 @@ impl Known {
         // The youngest come first, so that waiters have their notices before a holder can release
         // the lock to them.
         let mut notices = Vec::with_capacity(older.len());
-        for (order, Request { consenting, .. }) in older.into_iter().rev() {
-            notices.push((order.session, replaced_notice(consenting.lock, consenting.request, newer)));
+        for (order, Request { preemptible, .. }) in older.into_iter().rev() {
+            notices.push((order.session, replaced_notice(preemptible.lock, preemptible.request, newer)));
         }
         Replaced { notices, place }
     }
@@ -294,8 +294,8 @@ impl Replacements {
     }
 
     /// Returns the queue places (moments of arrival) of the waiters here that requests at other
-    /// daemons have replaced. Those daemons read them, and move each replacing request, the *heir*,
-    /// up to that place. A place is listed for [`NEWER_KEPT_MS`] after its heir has arrived.
+    /// daemons have replaced. Those daemons read them, and move each replacing request up to that
+    /// place. A place is listed for [`NEWER_KEPT_MS`] after that request has arrived.
     pub(crate) fn vacated(&self) -> Vec<Vacated> {
         let from = clock::now() - Millis(NEWER_KEPT_MS);
         locked(&self.0).vacated.iter().filter(|vacated| vacated.heir_since >= from).copied().collect()
@@ -321,9 +321,9 @@ impl Replacements {
     /// Registers a request with `replace` again after a restart, so that newer requests can still
     /// end it. It is also announced to the other daemons again, which may have older ones that it
     /// replaces.
-    pub(crate) fn take_over(&self, session: SessionId, consenting: PreemptibleRequest, newer: &Supersede) {
+    pub(crate) fn take_over(&self, session: SessionId, preemptible: PreemptibleRequest, newer: &Supersede) {
         let mut known = locked(&self.0);
-        known.unreplaced.insert(newer.order(session), Request { consenting, supersede: newer.clone() });
+        known.unreplaced.insert(newer.order(session), Request { preemptible, supersede: newer.clone() });
         known.announce(newer);
     }
 
@@ -331,7 +331,7 @@ impl Replacements {
     /// position of a waiter that it replaces, but must not inherit one from a holder.
     pub(crate) fn granted(&self, session: SessionId, newer: &Supersede) {
         if let Some(request) = locked(&self.0).unreplaced.get_mut(&newer.order(session)) {
-            request.consenting.place = None;
+            request.preemptible.place = None;
         }
     }
 
@@ -383,8 +383,8 @@ impl Replacements {
                 RequestState::Waiting => earlier_place(Some(own.since), inherited),
                 RequestState::Granted => None,
             };
-            let consenting = PreemptibleRequest { lock: lock.clone(), request, place };
-            known.unreplaced.insert(own.order(session), Request { consenting, supersede: own.clone() });
+            let preemptible = PreemptibleRequest { lock: lock.clone(), request, place };
+            known.unreplaced.insert(own.order(session), Request { preemptible, supersede: own.clone() });
         }
         Replaced { notices, place: inherited }
     }
@@ -422,16 +422,16 @@ impl Replacements {
         let Some((order, request)) = known.unreplaced.range_mut(Order::all_of(key)).next_back() else {
             return Vec::new();
         };
-        let heir = &mut request.consenting;
+        let successor = &mut request.preemptible;
         // The request that replaced the waiter may itself have been replaced before it learned of
         // the place, so one that arrived shortly after it counts too.
-        let is_heir = (heir_since..=heir_since + Millis(PLACE_PASSED_ON_MS)).contains(&order.since);
-        let waits_further_back = heir.place.is_some_and(|own_place| own_place > place);
-        if !is_heir || !waits_further_back {
+        let is_successor = (heir_since..=heir_since + Millis(PLACE_PASSED_ON_MS)).contains(&order.since);
+        let waits_further_back = successor.place.is_some_and(|own_place| own_place > place);
+        if !is_successor || !waits_further_back {
             return Vec::new();
         }
-        heir.place = Some(place);
-        vec![(order.session, Notice::Inherited(heir.request, place))]
+        successor.place = Some(place);
+        vec![(order.session, Notice::Inherited(successor.request, place))]
     }
 }
 
@@ -533,7 +533,7 @@ mod tests {
             let newest = (0..).zip(numbers).max_by_key(|(_, number)| *number).unwrap().0;
             assert_eq!(left.keys().collect::<Vec<_>>(), [&SessionId(newest)], "{case}");
             let known = locked(&left[&SessionId(newest)].0.0);
-            assert_eq!(known.unreplaced.values().next().unwrap().consenting.place, Some(start), "{case}");
+            assert_eq!(known.unreplaced.values().next().unwrap().preemptible.place, Some(start), "{case}");
         }
     }
 

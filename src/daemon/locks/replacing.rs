@@ -40,8 +40,8 @@ impl Locks {
 
     /// Registers a request that the previous process has handed over, so that newer requests can
     /// still replace it, including those at other daemons.
-    pub(crate) fn keep_replaceable(&self, session: SessionId, consent: PreemptibleRequest, newer: &Supersede) {
-        self.replacements.take_over(session, consent, newer);
+    pub(crate) fn keep_replaceable(&self, session: SessionId, request: PreemptibleRequest, newer: &Supersede) {
+        self.replacements.take_over(session, request, newer);
         self.peers.replacements_changed();
     }
 

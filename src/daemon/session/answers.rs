@@ -1,44 +1,44 @@
-//! Decides when a session answers a [`Question`]; the folder `questions` decides what it answers.
+//! Decides when a session answers a [`Query`]; the module `queries` decides what it answers.
 //!
-//! A question that needs the disk waits in the session's queue of work until its ticket is ready
+//! A query that needs the disk waits in the session's queue of work until its ticket is ready
 //! (decision 47). A long answer takes several turns.
 
 use super::Session;
-use super::questions::admin;
-use super::questions::backlog::Backlog;
-use super::questions::configure::{self, Search};
-use super::questions::listing::{self, ListQuery};
-use super::questions::peek::{self, Scope};
-use super::questions::question::{Question, Slot};
-use super::questions::{health, history, stamps};
+use super::queries::admin;
+use super::queries::backlog::Backlog;
+use super::queries::configure::{self, Search};
+use super::queries::listing::{self, ListQuery};
+use super::queries::peek::{self, Scope};
+use super::queries::query::{Query, Slot};
+use super::queries::{health, history, stamps};
 use super::work::Work;
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::locks::mailbox::Ticket;
 use crate::daemon::locks::{CountFrom, Drain};
-use crate::limits::BOARD_QUESTIONS_MAX;
+use crate::limits::BOARD_QUERIES_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Configure, Done, Drained, HistoryQuery, Id, Reply};
 
-/// Requests that become questions.
+/// Requests that become queries.
 impl Session {
     /// Handles `list`: starts one page of the listing of locks. If the page includes other daemons'
-    /// holders and waiters, the reply waits until their status files (*boards*) have been read.
-    pub(super) fn list(&mut self, id: Option<Id>, query: ListQuery, out: &mut Vec<u8>) {
-        let started = listing::start(self.caller(), &self.shared, query);
-        let question = Question::List { id, page: started.page };
+    /// holders and waiters, the reply waits until their boards have been read.
+    pub(super) fn list(&mut self, id: Option<Id>, request: ListQuery, out: &mut Vec<u8>) {
+        let started = listing::start(self.caller(), &self.shared, request);
+        let query = Query::List { id, page: started.page };
         if started.needs_boards {
-            self.answer_from_boards(question, out);
+            self.answer_from_boards(query, out);
         } else {
-            self.answer_now(question, out);
+            self.answer_now(query, out);
         }
     }
 
     /// Handles a request for a job's *stamp*, the record of when it last ran, from a session that
-    /// need not hold its lock. Reading the job's runs and the other daemons' status files
-    /// (*boards*) can block, so the reply follows when another thread has done that.
+    /// need not hold its lock. Reading the job's runs and the other daemons' boards can block, so
+    /// the reply follows when another thread has done that.
     pub(super) fn peek_stamp(&mut self, id: Option<Id>, lock: LockName, names: Vec<LockName>, out: &mut Vec<u8>) {
         match stamps::start(self.caller(), &self.shared, &lock) {
-            Ok(runs) => self.answer_from_boards(Question::Stamp { id, lock, names, runs }, out),
+            Ok(runs) => self.answer_from_boards(Query::Stamp { id, lock, names, runs }, out),
             Err(refused) => self.send_refused(id.as_ref(), refused, out),
         }
     }
@@ -47,7 +47,7 @@ impl Session {
     /// so the reply follows when another thread has read the page.
     pub(super) fn history(&mut self, id: Option<Id>, query: HistoryQuery, out: &mut Vec<u8>) {
         match history::start(self.caller(), &self.shared, query, self.backlog()) {
-            Ok(reading) => self.answer_with(reading, |answer| Question::History { id, answer }),
+            Ok(reading) => self.answer_with(reading, |answer| Query::History { id, answer }),
             Err(refused) => self.send_refused(id.as_ref(), refused, out),
         }
     }
@@ -56,7 +56,7 @@ impl Session {
     /// thread does it, and the reply follows later.
     pub(super) fn health(&mut self, id: Option<Id>, out: &mut Vec<u8>) {
         match health::start(&self.shared, self.backlog()) {
-            Ok(check) => self.answer_with(check, |checkup| Question::Health { id, checkup }),
+            Ok(check) => self.answer_with(check, |checkup| Query::Health { id, checkup }),
             Err(refused) => self.send_refused(id.as_ref(), refused, out),
         }
     }
@@ -67,7 +67,7 @@ impl Session {
     pub(super) fn configure(&mut self, id: Option<Id>, request: Configure, out: &mut Vec<u8>) {
         match configure::start(self.caller(), &self.shared, request) {
             Ok(None) => self.codec.send_v1(&Reply::yes(id.as_ref(), Done {}), out),
-            Ok(Some(change)) => self.answer_with(change, |outcome| Question::Configured { id, outcome }),
+            Ok(Some(change)) => self.answer_with(change, |outcome| Query::Configured { id, outcome }),
             Err(refused) => self.send_refused(id.as_ref(), refused, out),
         }
     }
@@ -80,133 +80,130 @@ impl Session {
             return self.send_refused(id.as_ref(), refused, out);
         }
         let draining = drain == Drain::Start;
-        self.answer_now(Question::Drained { id, draining, locks: 0, from: CountFrom::default() }, out);
+        self.answer_now(Query::Drained { id, draining, locks: 0, from: CountFrom::default() }, out);
     }
 }
 
-/// The queue of questions.
+/// The queue of queries.
 impl Session {
-    /// Answers a question once the *boards* have been read: the files in which the other daemons
-    /// show their holders and waiters. It answers with what is known if the last reading is fresh,
-    /// or if the session cannot wait.
-    pub(super) fn answer_from_boards(&mut self, question: Question, out: &mut Vec<u8>) {
+    /// Answers a query once the other daemons' boards have been read. It answers with what is known
+    /// if the last reading is fresh, or if the session cannot wait.
+    pub(super) fn answer_from_boards(&mut self, query: Query, out: &mut Vec<u8>) {
         let may_wait = self.backlog() == Backlog::HasRoom && self.bye.is_none();
-        match self.shared.boards.reading(question.runs().cloned()) {
-            Some(reading) if may_wait => self.answer_after(reading, question),
+        match self.shared.boards.reading(query.runs().cloned()) {
+            Some(reading) if may_wait => self.answer_after(reading, query),
             unused_reading => {
                 drop(unused_reading);
-                self.answer_now(question, out);
+                self.answer_now(query, out);
             }
         }
     }
 
-    /// Defers the reply to a request (a *question*) until the future `result` has finished, so that
-    /// the session can serve other requests while the disk is read. `question` builds it around the
-    /// slot that will receive the result.
+    /// Defers the reply to a query until the future `result` has finished, so that the session can
+    /// serve other requests while the disk is read. `build` builds it around the slot that will
+    /// receive the result.
     pub(super) fn answer_with<T: Send + Sync + 'static>(
         &mut self,
         result: impl Future<Output = T> + Send + 'static,
-        question: impl FnOnce(Slot<T>) -> Question,
+        build: impl FnOnce(Slot<T>) -> Query,
     ) {
         let slot = Slot::default();
-        let question = question(Slot::clone(&slot));
+        let query = build(Slot::clone(&slot));
         // Nothing else fills the slot, so `set` cannot fail.
-        self.answer_after(async move { _ = slot.set(result.await) }, question);
+        self.answer_after(async move { _ = slot.set(result.await) }, query);
     }
 
-    /// Defers the reply to a request (a *question*) until `wait` has finished, so that the session
-    /// can serve other requests while the disk is read. The main thread awaits it, and then sends
-    /// the session the ticket that identifies this question.
-    fn answer_after(&mut self, wait: impl Future<Output = ()> + Send + 'static, question: Question) {
+    /// Defers the reply to a query until `wait` has finished, so that the session can serve other
+    /// requests while the disk is read. The main thread awaits it, and then sends the session the
+    /// ticket that identifies this query.
+    fn answer_after(&mut self, wait: impl Future<Output = ()> + Send + 'static, query: Query) {
         let ticket = self.shared.await_for(self.id, wait);
-        self.begin(Work::Answer { question: question.into(), awaited: Some(ticket) });
+        self.begin(Work::Answer { query: query.into(), awaited: Some(ticket) });
     }
 
-    /// Ends the wait of the selected *questions*, requests whose replies wait for the disk, so that
-    /// the session answers them when it next runs. That happens when the result that a question's
-    /// `Ticket` stands for is ready, or when a goodbye should not wait for it.
-    pub(super) fn stop_awaiting(&mut self, is_selected: impl Fn(&Question, Ticket) -> bool) {
+    /// Ends the wait of the selected queries, so that the session answers them when it next runs.
+    /// That happens when the result that a query's `Ticket` stands for is ready, or when a goodbye
+    /// should not wait for it.
+    pub(super) fn stop_awaiting(&mut self, is_selected: impl Fn(&Query, Ticket) -> bool) {
         for work in &mut self.work {
-            if let Work::Answer { awaited, question } = work
+            if let Work::Answer { awaited, query } = work
                 && let Some(ticket) = *awaited
-                && is_selected(question, ticket)
+                && is_selected(query, ticket)
             {
                 *awaited = None;
             }
         }
     }
 
-    /// Returns whether the session can keep one more request waiting for the disk (a *question*).
-    /// If not, callers refuse the request or answer with what is known. The limit bounds what one
-    /// client can queue, and a session that goes to the daemon's next process cannot take questions
-    /// along.
+    /// Returns whether the session can keep one more query waiting for the disk. If not, callers
+    /// refuse the request or answer with what is known. The limit bounds what one client can queue,
+    /// and a session that goes to the daemon's next process cannot take queries along.
     fn backlog(&self) -> Backlog {
         if self.hands_over {
             return Backlog::HandingOver;
         }
-        let questions = self.work.iter().filter(|work| matches!(work, Work::Answer { .. })).count();
-        if questions >= BOARD_QUESTIONS_MAX { Backlog::Full } else { Backlog::HasRoom }
+        let queries = self.work.iter().filter(|work| matches!(work, Work::Answer { .. })).count();
+        if queries >= BOARD_QUERIES_MAX { Backlog::Full } else { Backlog::HasRoom }
     }
 
-    /// Answers a *question*, a request that reads or configures the daemon, without waiting for the
-    /// disk. If the session has other unfinished work, the question is queued behind it. A long
-    /// answer is continued later, so that the thread's other sessions can run. At a restart it is
-    /// finished at once, since questions do not go to the next process.
-    pub(super) fn answer_now(&mut self, question: Question, out: &mut Vec<u8>) {
+    /// Answers a query without waiting for the disk. If the session has other unfinished work, the
+    /// query is queued behind it. A long answer is continued later, so that the thread's other
+    /// sessions can run. At a restart it is finished at once, since queries do not go to the next
+    /// process.
+    pub(super) fn answer_now(&mut self, query: Query, out: &mut Vec<u8>) {
         let is_first = self.work.is_empty() && self.end.is_none();
-        self.begin(Work::Answer { question: question.into(), awaited: None });
+        self.begin(Work::Answer { query: query.into(), awaited: None });
         if self.hands_over {
-            self.answer_all_questions(out);
+            self.answer_all_queries(out);
         } else if is_first {
             self.step(0, &mut TimeSlice::begin(), out);
             self.finish_bye_if_done(out);
         }
     }
 
-    /// Answers all queued questions with what is known, however long that takes. A hand-over needs
-    /// this, because questions do not go to the next process.
-    pub(super) fn answer_all_questions(&mut self, out: &mut Vec<u8>) {
+    /// Answers all queued queries with what is known, however long that takes. A hand-over needs
+    /// this, because queries do not go to the next process.
+    pub(super) fn answer_all_queries(&mut self, out: &mut Vec<u8>) {
         while let Some(index) = self.work.iter().position(|work| matches!(work, Work::Answer { .. })) {
             self.step(index, &mut TimeSlice::endless(), out);
         }
     }
 
-    /// Works on the answer to a *question*, a request that reads or configures the daemon, and
-    /// sends it if it is complete. A walk over many locks stops early so that the thread's other
-    /// sessions can run; this then returns what is left of the question, which the caller queues
-    /// again.
-    pub(super) fn answer(&mut self, question: Question, out: &mut Vec<u8>) -> Option<Question> {
+    /// Works on the answer to a query, and sends it if it is complete. A walk over many locks stops
+    /// early so that the thread's other sessions can run; this then returns what is left of the
+    /// query, which the caller queues again.
+    pub(super) fn answer(&mut self, query: Query, out: &mut Vec<u8>) -> Option<Query> {
         let caller = self.caller();
         let shared = &*self.shared;
-        match question {
-            Question::Peek { id, lock, view } => {
+        match query {
+            Query::Peek { id, lock, view } => {
                 let peeked = peek::reply(caller, shared, &lock, &view, Scope::AllDaemons);
                 self.reply(id.as_ref(), Ok(peeked), out);
             }
-            Question::Stamp { id, lock, names, runs } => {
+            Query::Stamp { id, lock, names, runs } => {
                 self.reply(id.as_ref(), stamps::reply(shared, &lock, &names, &runs), out);
             }
-            Question::Once { id, call, runs } => self.reply(id.as_ref(), stamps::look(shared, &call, &runs), out),
-            Question::List { id, mut page } => match listing::reply(caller, shared, &mut page) {
+            Query::Once { id, call, runs } => self.reply(id.as_ref(), stamps::look(shared, &call, &runs), out),
+            Query::List { id, mut page } => match listing::reply(caller, shared, &mut page) {
                 Ok(Some(listing)) => self.reply(id.as_ref(), Ok(listing), out),
-                Ok(None) => return Some(Question::List { id, page }),
+                Ok(None) => return Some(Query::List { id, page }),
                 Err(refused) => self.send_refused(id.as_ref(), refused, out),
             },
-            Question::Settings { id, query } => match configure::settings(caller, shared, query) {
+            Query::Settings { id, query } => match configure::settings(caller, shared, query) {
                 Ok(Search::Found(page)) => self.reply(id.as_ref(), Ok(page), out),
-                Ok(Search::Unfinished(query)) => return Some(Question::Settings { id, query }),
+                Ok(Search::Unfinished(query)) => return Some(Query::Settings { id, query }),
                 Err(refused) => self.send_refused(id.as_ref(), refused, out),
             },
-            Question::Configured { id, outcome } => self.reply(id.as_ref(), configure::reply(outcome.get()), out),
-            Question::History { id, answer } => self.reply(id.as_ref(), history::reply(answer.get()), out),
-            Question::Health { id, checkup } => {
+            Query::Configured { id, outcome } => self.reply(id.as_ref(), configure::reply(outcome.get()), out),
+            Query::History { id, answer } => self.reply(id.as_ref(), history::reply(answer.get()), out),
+            Query::Health { id, checkup } => {
                 self.reply(id.as_ref(), health::reply(caller, shared, checkup.get()), out);
             }
-            Question::Drained { id, draining, locks, from } => {
+            Query::Drained { id, draining, locks, from } => {
                 let (totals, next) = shared.locks.shards.count_from(from);
                 let locks = locks + totals.held;
                 if let Some(from) = next {
-                    return Some(Question::Drained { id, draining, locks, from });
+                    return Some(Query::Drained { id, draining, locks, from });
                 }
                 self.reply(id.as_ref(), Ok(Drained { draining, locks }), out);
             }

@@ -60,7 +60,7 @@ impl Session {
         let has_started = matches!(self.work.front(), Some(Work::Leave(_)));
         if !has_started {
             self.bye = None;
-            self.end_all_consents();
+            self.remove_all_preemptible();
             self.set_member(None);
             self.work = [Work::Leave(self.take_all_names().into_iter())].into();
         }

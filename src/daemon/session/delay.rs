@@ -297,7 +297,7 @@ impl Session {
         if !may_work || kept.is_empty() {
             return false;
         }
-        self.end_all_consents();
+        self.remove_all_preemptible();
         self.set_member(None);
         let names = self.take_all_names();
         self.held = kept.into();

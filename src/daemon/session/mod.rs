@@ -10,7 +10,7 @@
 //! `fast_path` needs no notice.
 //!
 //! [`Session`] has what concerns its own locks, its waits, the order of its replies and its end.
-//! Requests that read or configure the rest of the daemon are plain functions in `questions`.
+//! Requests that read or configure the rest of the daemon are plain functions in `queries`.
 //!
 //! To follow a request for a lock, start with the diagram in `acquire`.
 
@@ -28,7 +28,7 @@ mod job;
 mod notices;
 mod once;
 mod pending;
-mod questions;
+mod queries;
 mod refused;
 mod rights;
 #[cfg(test)]
@@ -49,7 +49,7 @@ use crate::base::time_slice::TimeSlice;
 use crate::daemon::locks::mailbox::Mailbox;
 use crate::daemon::locks::{LockInput, Source};
 use crate::daemon::shared::Shared;
-use acquire::replace::Consent;
+use acquire::replace::Preemptible;
 use agreement::Agreement;
 use budgets::Charged;
 use bye::Bye;
@@ -64,8 +64,8 @@ pub(crate) use hand_over::HandedSession;
 use held::Held;
 use job::Nesting;
 use pending::{Pending, PendingRequests, ReplyTo, RequestKind};
-pub(crate) use questions::listing::PartialListing;
-pub(crate) use questions::peek::Scope;
+pub(crate) use queries::listing::PartialListing;
+pub(crate) use queries::peek::Scope;
 use rights::is_about_held;
 pub(crate) use turn::{Next, WaitsFor, Wake};
 use watch::Watching;
@@ -114,7 +114,7 @@ pub(crate) struct Session {
     revoked: Option<Box<Revoked>>,
     /// The locks that it has asked for with `replace`, and so has agreed to give up to newer
     /// requests.
-    consents: BTreeMap<LockName, Consent>,
+    preemptibles: BTreeMap<LockName, Preemptible>,
 }
 
 /// Whether the session is in the middle of handling its notices. They must be handled in order, so
@@ -177,7 +177,7 @@ impl Session {
             nesting: Nesting::Unsaid,
             agreement: Agreement::New,
             revoked: None,
-            consents: BTreeMap::new(),
+            preemptibles: BTreeMap::new(),
         }
     }
 
@@ -302,12 +302,12 @@ impl Session {
 
     /// Records that the session no longer holds a lock, because it was released or lost. This does
     /// not tell the engine or the client. The session's record of the hold goes, and with it any
-    /// permission for newer requests to replace this holder (its *consent*).
+    /// permission for newer requests to replace this holder.
     fn forget(&mut self, name: &LockName) {
         if self.held.contains(name) {
             self.requests.no_longer_held(name);
             self.held.remove(name);
-            self.end_consent_of_holder(name);
+            self.remove_preemptible_hold(name);
         }
     }
 
@@ -316,8 +316,9 @@ impl Session {
     /// them up instead.
     fn submit(&mut self, name: &LockName, input: LockInput, out: &mut Vec<u8>) {
         // The history marks a request that takes the place of one that it replaces. Without a
-        // consent, an advance is only a batch that starts over and returns to its own place.
-        if matches!(input, Input::Advance { .. }) && !self.consents.is_empty() {
+        // preemptible request, an advance is only a batch that starts over and returns to its own
+        // place.
+        if matches!(input, Input::Advance { .. }) && !self.preemptibles.is_empty() {
             self.shared.telemetry.history.marks.inherits(name, self.id);
         }
         self.shared.locks.submit(name, input, Source::Session(self.id, &self.mailbox));
@@ -330,9 +331,9 @@ impl Session {
     }
 
     /// Sends the engine a request other than an acquire, and remembers where its answer goes.
-    /// `input` builds the engine's input once the request has a number. A release also ends the
-    /// holder's *consent* to be replaced, so that a newer request does not revoke the session for a
-    /// lock that it is giving up.
+    /// `input` builds the engine's input once the request has a number. After a release the holder
+    /// is no longer [`Preemptible`], so that a newer request does not revoke the session for a lock
+    /// that it is giving up.
     fn ask(
         &mut self,
         name: &LockName,
@@ -342,7 +343,7 @@ impl Session {
         input: impl FnOnce(Asked) -> LockInput,
     ) {
         if kind == RequestKind::Release {
-            self.end_consent_of_holder(name);
+            self.remove_preemptible_hold(name);
         }
         let asked = self.add_pending(name, kind, to);
         self.submit(name, input(asked), out);

@@ -11,7 +11,7 @@ use tungstenite::protocol::frame::coding::CloseCode;
 
 use super::acquire::machine::Input as AcquireInput;
 use super::pending::{Pending, ReplyTo, RequestKind};
-use super::questions::question::Question;
+use super::queries::query::Query;
 use super::{End, Reading, Session};
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::locks::mailbox::{Notice, SequenceVerdict};
@@ -96,7 +96,7 @@ impl Session {
             Notice::RulesChanged(after) => self.recheck_held_locks(after, out),
             Notice::HandOver => {
                 self.hands_over = true;
-                self.answer_all_questions(out);
+                self.answer_all_queries(out);
             }
             Notice::Stop => self.stop(out),
         }
@@ -139,8 +139,8 @@ impl Session {
         self.codec.send_v1(&event, out);
     }
 
-    /// Passes a *verdict*, the result of checking the lock directory's records for newer requests,
-    /// to the request that it is about: the op `sequence`, or an acquire.
+    /// Passes a [`SequenceVerdict`] to the request that it is about: the op `sequence`, or an
+    /// acquire.
     fn on_verdict(&mut self, request: RequestId, verdict: SequenceVerdict, out: &mut Vec<u8>) {
         let is_sequence_op = self.requests.get(request).is_some_and(|pending| pending.kind == RequestKind::Sequence);
         if is_sequence_op {
@@ -194,7 +194,7 @@ impl Session {
             ReplyTo::V0(form, command) => self.reply_v0(form, command, name, answer, out),
             ReplyTo::V1(id) => match answer {
                 Answer::Peeked(view) if kind == RequestKind::PeekAll => {
-                    self.answer_from_boards(Question::Peek { id, lock: name.clone(), view }, out);
+                    self.answer_from_boards(Query::Peek { id, lock: name.clone(), view }, out);
                 }
                 answer => self.reply_v1(id.as_ref(), name, answer, out),
             },

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::Session;
 use super::pending::{ReplyTo, RequestKind};
-use super::questions::question::Question;
-use super::questions::stamps;
+use super::queries::query::Query;
+use super::queries::stamps;
 use crate::daemon::scheduled::records::once::OnceCall;
 use distrilock_engine::{Answer, Input};
 use distrilock_protocol::v1::{ErrorWord, Id, OnceRequest, OnceStep, Reply};
@@ -21,7 +21,7 @@ impl Session {
         let lock = call.request.lock.clone();
         if let OnceStep::Look { .. } = call.request.step {
             return match stamps::start(self.caller(), &self.shared, &lock) {
-                Ok(runs) => self.answer_from_boards(Question::Once { id, call, runs }, out),
+                Ok(runs) => self.answer_from_boards(Query::Once { id, call, runs }, out),
                 Err(refused) => self.send_refused(id.as_ref(), refused, out),
             };
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use distrilock_engine::time::Millis;
 use proptest::prelude::*;
 
-use super::questions::question::Question;
+use super::queries::query::Query;
 use super::work::{NextWork, Outbox};
 use super::*;
 use crate::access::{Identity, Rules};
@@ -15,7 +15,7 @@ use crate::daemon::locks::mailbox::Notice;
 use crate::daemon::locks::mailbox::Ticket;
 use crate::daemon::sequence::records::SequenceFile;
 use crate::daemon::shared::Budgets;
-use crate::limits::{BOARD_QUESTIONS_MAX, FEW_REQUESTS_MAX, LOCKS_ALWAYS, OUTBOX_BYTES_PAUSE};
+use crate::limits::{BOARD_QUERIES_MAX, FEW_REQUESTS_MAX, LOCKS_ALWAYS, OUTBOX_BYTES_PAUSE};
 use distrilock_protocol::limits::LIST_SESSIONS_MAX;
 
 /// A daemon's lock table over a directory of its own.
@@ -433,14 +433,14 @@ fn losses_come_first() {
     assert_eq!(client.0.next_work(Outbox::Full), Some(NextWork { needs: Needs::TimeSlice, index: 0 }));
 }
 
-/// Answers to questions about other daemons may be as long as lists: they come one after the other,
+/// Answers to queries about other daemons may be as long as lists: they come one after the other,
 /// and only while the client reads, so that a session is not closed since it asked many at once. A
 /// goodbye comes after them.
 #[test]
-fn questions_are_answered_in_pieces() {
+fn queries_are_answered_in_pieces() {
     let table = Table::new();
     let mut asker = table.session();
-    for id in 0..BOARD_QUESTIONS_MAX {
+    for id in 0..BOARD_QUERIES_MAX {
         let request = format!(r#"{{"id":{id},"op":"list","all":true}}"#);
         assert_eq!(asker.ask(&request), [""; 0]);
     }
@@ -452,7 +452,7 @@ fn questions_are_answered_in_pieces() {
     asker.0.receive(b"{\"id\":\"bye\",\"op\":\"bye\"}\n", &mut full).unwrap();
     asker.work(&mut TimeSlice::endless(), &mut full);
     assert_eq!(full.len(), OUTBOX_BYTES_PAUSE);
-    for id in 0..BOARD_QUESTIONS_MAX {
+    for id in 0..BOARD_QUERIES_MAX {
         assert!(asker.can_answer() && asker.0.ended().is_none());
         let mut out = Vec::new();
         asker.work(&mut TimeSlice::over(), &mut out);
@@ -461,10 +461,10 @@ fn questions_are_answered_in_pieces() {
     assert_eq!((asker.can_answer(), asker.0.ended()), (false, Some(&End::Goodbye)));
 }
 
-/// Two questions wait for the boards. These are read for the second one first: it is answered, and
+/// Two queries wait for the boards. These are read for the second one first: it is answered, and
 /// the first one still waits.
 #[test]
-fn each_question_is_answered_when_it_can_be() {
+fn each_query_is_answered_when_it_can_be() {
     let table = Table::new();
     let mut asker = table.session();
     for id in 1..=2 {
@@ -482,7 +482,7 @@ fn each_question_is_answered_when_it_can_be() {
 
 /// Who is handed over is answered before.
 #[test]
-fn questions_are_answered_before_the_next_process() {
+fn queries_are_answered_before_the_next_process() {
     let table = Table::new();
     let mut asker = table.session();
     for _ in 0..3 {
@@ -569,14 +569,14 @@ fn locks_are_counted_in_pieces() {
     for hands_over in [false, true] {
         let mut out = Vec::new();
         let from = CountFrom::default();
-        let question = Question::Drained { id: None, draining: true, locks: 0, from };
-        admin.0.begin(Work::Answer { question: question.into(), awaited: None });
+        let query = Query::Drained { id: None, draining: true, locks: 0, from };
+        admin.0.begin(Work::Answer { query: query.into(), awaited: None });
         let mut pieces = 0;
         while !hands_over && admin.can_answer() {
             admin.work(&mut TimeSlice::over(), &mut out);
             pieces += 1;
         }
-        admin.0.answer_all_questions(&mut out);
+        admin.0.answer_all_queries(&mut out);
         assert!(hands_over || pieces > 10, "{pieces} pieces");
         assert_eq!(lines(&out), [r#"{"ok":true,"draining":true,"locks":40}"#]);
     }

@@ -8,11 +8,11 @@ use super::Session;
 use super::acquire::machine::Input as AcquireInput;
 use super::agreement::Agreement;
 use super::pending::{Pending, ReleaseAll, ReplyTo, RequestKind};
-use super::questions::admin;
-use super::questions::listing::{ListQuery, PartialListing};
-use super::questions::peek::{self, Scope};
-use super::questions::question::Question;
-use super::questions::{stamps, welcome};
+use super::queries::admin;
+use super::queries::listing::{ListQuery, PartialListing};
+use super::queries::peek::{self, Scope};
+use super::queries::query::Query;
+use super::queries::{stamps, welcome};
 use super::refused::Refused;
 use crate::access::{Demand, Right};
 use crate::base::time_slice::TimeSlice;
@@ -98,7 +98,7 @@ impl Session {
             Op::Cancel(request) => self.cancel(id.as_ref(), &request, out),
             Op::List { after, all, runs } => self.list(id, ListQuery { after, all, runs, of: RunsOf::All }, out),
             Op::ListRunsOf { after, patterns } => self.list(id, ListQuery::with_runs_of(after, patterns), out),
-            Op::ListOne(lock) => self.answer_from_boards(Question::List { id, page: PartialListing::of(lock) }, out),
+            Op::ListOne(lock) => self.answer_from_boards(Query::List { id, page: PartialListing::of(lock) }, out),
             Op::History(query) => self.history(id, *query, out),
             Op::Watch { all } => self.watch(id.as_ref(), Scope::of_flag(all), out),
             Op::Kick(kick) => self.reply(id.as_ref(), admin::kick(self.caller(), &self.shared, *kick), out),
@@ -110,7 +110,7 @@ impl Session {
             Op::Restrict => self.restrict(id.as_ref(), out),
             Op::Job(job) => self.job(id.as_ref(), *job, out),
             Op::Alias { lock, of } => self.alias(id.as_ref(), lock, of, out),
-            Op::Settings(query) => self.answer_now(Question::Settings { id, query: *query }, out),
+            Op::Settings(query) => self.answer_now(Query::Settings { id, query: *query }, out),
             Op::Configure(configure) => self.configure(id, *configure, out),
             Op::CheckHost(lock) => self.reply(id.as_ref(), peek::check_host(self.caller(), &self.shared, &lock), out),
             Op::Health => self.health(id, out),
@@ -119,7 +119,7 @@ impl Session {
                 self.codec.send_v1(&Reply::yes(id.as_ref(), Pong { valid_ms }), out);
             }
             Op::Bye => {
-                self.stop_awaiting(|question, _| !question.delays_bye());
+                self.stop_awaiting(|query, _| !query.delays_bye());
                 self.bye(id, out);
             }
         }
@@ -195,7 +195,7 @@ impl Session {
         };
         match self.shared.settings_store.report(lock, share, status) {
             None => self.codec.send_v1(&Reply::yes(id.as_ref(), Done {}), out),
-            Some(Ok(change)) => self.answer_with(change, |outcome| Question::Configured { id, outcome }),
+            Some(Ok(change)) => self.answer_with(change, |outcome| Query::Configured { id, outcome }),
             Some(Err((word, message))) => self.refuse(id.as_ref(), word, &message, out),
         }
     }

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use super::Session;
-use super::questions::peek::Scope;
+use super::queries::peek::Scope;
 use super::work::{Showing, Work};
 use crate::access::Allowed;
 use crate::base::time_slice::TimeSlice;

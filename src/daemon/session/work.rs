@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::Session;
 use super::pending::WaitCursor;
-use super::questions::question::Question;
+use super::queries::query::Query;
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::locks::Source;
 use crate::daemon::locks::mailbox::Ticket;
@@ -26,8 +26,8 @@ pub(super) enum Work {
     Leave(std::vec::IntoIter<LockName>),
     /// Tells the client that locks are lost, from the first one after this.
     TellLosses { after: Option<LockName> },
-    /// Answers a question, once the `awaited` ticket is ready.
-    Answer { question: Box<Question>, awaited: Option<Ticket> },
+    /// Answers a query, once the `awaited` ticket is ready.
+    Answer { query: Box<Query>, awaited: Option<Ticket> },
     /// Shows a client that watches what has changed.
     Show(Showing),
 }
@@ -191,9 +191,9 @@ impl Session {
 
         // The work is either done, or of a kind that handles no notices, so `index` stays valid.
         match self.work.remove(index) {
-            Some(Work::Answer { question, .. }) => {
-                if let Some(rest) = self.answer(*question, out) {
-                    self.work.insert(index, Work::Answer { question: rest.into(), awaited: None });
+            Some(Work::Answer { query, .. }) => {
+                if let Some(rest) = self.answer(*query, out) {
+                    self.work.insert(index, Work::Answer { query: rest.into(), awaited: None });
                 }
             }
             Some(Work::Show(showing)) => {

@@ -170,8 +170,7 @@ impl Session {
 
     /// Carries out one effect of an acquire's state machine: a request to the engine or to the lock
     /// directory, or the reply to the client. The machine does no I/O itself, so that its decisions
-    /// can be tested alone. The last four effects serve `replace` and `sequence`; a *verdict* says
-    /// whether a newer request outdates this one.
+    /// can be tested alone. The last four effects serve `replace` and `sequence`.
     fn run_effect(&mut self, acquire: &mut PendingAcquire, effect: Effect, out: &mut Vec<u8>) {
         let asker = (self.id, acquire.number);
         let asked = acquire.asked(self.id);
@@ -195,7 +194,7 @@ impl Session {
                     self.needs_deadlock_check = true;
                 }
                 for wanted in acquire.machine.locks() {
-                    self.end_consent(wanted, acquire.number);
+                    self.remove_preemptible(wanted, acquire.number);
                 }
                 self.reply_refused(acquire, &lock, reason, out);
             }
@@ -212,8 +211,8 @@ impl Session {
             (Effect::WatchSequence, Some(check)) => self.shared.newest.watch(asker, &check.candidate),
             (Effect::CheckGrant, Some(check)) => self.shared.newest.check_grant(asker, check.candidate.clone()),
             (Effect::ReplaceOlder, Some(check)) => {
-                let consents = self.consents_of(acquire.number, &check.candidate.own);
-                check.place = self.shared.locks.replace_by(asker, Some(asked), consents);
+                let preemptibles = self.preemptible_locks_of(acquire.number, &check.candidate.own);
+                check.place = self.shared.locks.replace_by(asker, Some(asked), preemptibles);
             }
             (effect, None) => unreachable!("only an acquire with a check has the effect {effect:?}"),
         }
@@ -253,8 +252,8 @@ impl Session {
 
     /// Completes an acquire that has all its locks (its *parts*): records them as held, and sends
     /// the grant. Until now they were only *reserved*, which keeps others out but lets the client
-    /// neither release nor verify them. A *consent* is the request's agreement to be replaced by
-    /// newer ones, and from here on it applies to the hold.
+    /// neither release nor verify them. From here on, it is the hold that newer requests may
+    /// replace.
     fn grant(&mut self, acquire: &mut PendingAcquire, out: &mut Vec<u8>) {
         acquire.multi_acquire = None;
         let machine = &acquire.machine;
@@ -263,14 +262,14 @@ impl Session {
             self.needs_deadlock_check = true;
         }
         if let Some(check) = &machine.check {
-            for (_, newer) in self.consents_of(acquire.number, &check.candidate.own) {
+            for (_, newer) in self.preemptible_locks_of(acquire.number, &check.candidate.own) {
                 self.shared.locks.replacements.granted(self.id, newer);
             }
         }
         for Part { lock, already, .. } in &machine.parts {
             if *already {
-                // This request did not start the hold, so its consent does not apply to it.
-                self.end_consent(lock, acquire.number);
+                // This request did not start the hold, so it does not make that preemptible.
+                self.remove_preemptible(lock, acquire.number);
                 continue;
             }
             self.held.insert(lock.clone());

@@ -1,5 +1,6 @@
-//! `replace`: a request replaces older ones, and consents to be replaced itself. The consent is for
-//! one lock, and ends when the request is refused or the lock is released or lost.
+//! `replace`: a request replaces older ones, and is [`Preemptible`] itself: newer ones may replace
+//! it. That applies to one lock, and ends when the request is refused or the lock is released or
+//! lost.
 
 use super::machine::{Acquire, Input, NewestCheck, Rules, Waiting};
 use crate::base::clock;
@@ -31,9 +32,9 @@ impl Precedence {
     }
 }
 
-/// An acquire's consent to be replaced for one of its locks.
+/// An acquire that newer requests may replace, for one of its locks.
 #[derive(Debug)]
-pub(crate) struct Consent {
+pub(crate) struct Preemptible {
     pub(crate) request: RequestId,
     pub(crate) newer: Supersede,
     /// How many milliseconds its holder needs to stop.
@@ -57,9 +58,9 @@ fn modes_that_may_disagree(acquire: &Acquire) -> Vec<(LockName, Mode)> {
 }
 
 impl Session {
-    /// Prepares a new acquire for `replace` and `sequence`. It records the request's consents to be
-    /// replaced, and returns the check that keeps it from being granted after a newer request.
-    /// Returns `None` if neither option applies to any of its locks.
+    /// Prepares a new acquire for `replace` and `sequence`. It records the request as preemptible,
+    /// and returns the check that keeps it from being granted after a newer request. Returns `None`
+    /// if neither option applies to any of its locks.
     pub(super) fn newest_check(
         &mut self,
         request: RequestId,
@@ -84,10 +85,10 @@ impl Session {
             let identity = self.shared.access.name_on_all_hosts(&self.mailbox.identity());
             replaced.extend(own.iter().filter(|lock| self.is_new_to_job(lock)).cloned());
             for lock in &replaced {
-                self.end_consent_of_holder(lock);
+                self.remove_preemptible_hold(lock);
                 let newer = Supersede::new(lock, &identity, *sequence, since, replaces, &by);
                 keys.push(newer.key);
-                self.consents.insert(lock.clone(), Consent { request, newer, stop_ms });
+                self.preemptibles.insert(lock.clone(), Preemptible { request, newer, stop_ms });
             }
         }
 
@@ -150,61 +151,59 @@ impl Session {
     /// Returns the agreement to give way to newer requests for a lock, which this request has made
     /// with `replace`, if it still stands. The request's number is compared so that late news about
     /// an earlier request cannot affect a later one for the same lock.
-    fn consent(&self, lock: &LockName, request: RequestId) -> Option<&Consent> {
-        let consent = self.consents.get(lock)?;
-        if consent.request == request { Some(consent) } else { None }
+    fn preemptible(&self, lock: &LockName, request: RequestId) -> Option<&Preemptible> {
+        let preemptible = self.preemptibles.get(lock)?;
+        if preemptible.request == request { Some(preemptible) } else { None }
     }
 
     /// Returns those of these locks for which a request has agreed to be replaced, each with the
     /// description by which requests replace each other.
-    pub(super) fn consents_of<'a>(
+    pub(super) fn preemptible_locks_of<'a>(
         &'a self,
         request: RequestId,
         locks: &'a [LockName],
     ) -> impl Iterator<Item = (&'a LockName, &'a Supersede)> + Clone {
-        locks.iter().filter_map(move |lock| Some((lock, &self.consent(lock, request)?.newer)))
+        locks.iter().filter_map(move |lock| Some((lock, &self.preemptible(lock, request)?.newer)))
     }
 
-    /// Ends the *consent* to be replaced, which a request with `replace` gives for a lock, if it
-    /// has given one. Newer requests then no longer find it.
-    pub(super) fn end_consent(&mut self, lock: &LockName, request: RequestId) {
-        if let Some(consent) = self.consent(lock, request) {
-            self.shared.locks.replacements.remove(self.id, &consent.newer);
-            self.consents.remove(lock);
+    /// Stops a request from being [`Preemptible`] for a lock, if it is. Newer requests then no
+    /// longer find it.
+    pub(super) fn remove_preemptible(&mut self, lock: &LockName, request: RequestId) {
+        if let Some(preemptible) = self.preemptible(lock, request) {
+            self.shared.locks.replacements.remove(self.id, &preemptible.newer);
+            self.preemptibles.remove(lock);
         }
     }
 
-    /// Ends the *consent* to be replaced by newer requests that belongs to the hold of a lock,
-    /// which the session gives up or has lost. A newer request would otherwise revoke the session
-    /// for a lock that it no longer has. The consent of an unfinished acquire for the same lock
-    /// stays.
-    pub(in crate::daemon::session) fn end_consent_of_holder(&mut self, lock: &LockName) {
-        let Some(consent) = self.consents.get(lock) else { return };
-        let is_unfinished = self.requests.get(consent.request).is_some();
+    /// Stops the hold of a lock from being [`Preemptible`], because the session gives it up or has
+    /// lost it. A newer request would otherwise revoke the session for a lock that it no longer
+    /// has. An unfinished acquire for the same lock stays preemptible.
+    pub(in crate::daemon::session) fn remove_preemptible_hold(&mut self, lock: &LockName) {
+        let Some(preemptible) = self.preemptibles.get(lock) else { return };
+        let is_unfinished = self.requests.get(preemptible.request).is_some();
         if !is_unfinished {
-            self.end_consent(lock, consent.request);
+            self.remove_preemptible(lock, preemptible.request);
         }
     }
 
-    /// Ends all *consents* of a session that is over: the agreements to be replaced that its
-    /// requests with `replace` have given. They are registered daemon-wide, where newer requests
-    /// would otherwise still find them.
-    pub(in crate::daemon::session) fn end_all_consents(&mut self) {
-        for consent in std::mem::take(&mut self.consents).values() {
-            self.shared.locks.replacements.remove(self.id, &consent.newer);
+    /// Leaves nothing [`Preemptible`] in a session that is over. They are registered daemon-wide,
+    /// where newer requests would otherwise still find them.
+    pub(in crate::daemon::session) fn remove_all_preemptible(&mut self) {
+        for preemptible in std::mem::take(&mut self.preemptibles).values() {
+            self.shared.locks.replacements.remove(self.id, &preemptible.newer);
         }
     }
 
     /// Gives way to a newer request for a lock that this session asked for with `replace`, unless
-    /// that agreement (its *consent*) has ended meanwhile. An unfinished acquire is refused. A
-    /// holder is *revoked*, which tells it to stop within the time that it named, but only if the
-    /// newer request replaces holders too.
+    /// it is no longer [`Preemptible`]. An unfinished acquire is refused. A holder is *revoked*,
+    /// which tells it to stop within the time that it named, but only if the newer request replaces
+    /// holders too.
     pub(in crate::daemon::session) fn on_replaced(
         &mut self,
         Replacement { lock, request, all: replaces_holders, by }: Replacement,
         out: &mut Vec<u8>,
     ) {
-        let Some(&Consent { stop_ms, .. }) = self.consent(&lock, request) else { return };
+        let Some(&Preemptible { stop_ms, .. }) = self.preemptible(&lock, request) else { return };
         if self.requests.get(request).is_some() {
             let message = format!("replaced by a newer request of {by}");
             return self.drive(request, Input::Replaced(lock, message), out);
@@ -226,7 +225,7 @@ impl Session {
     /// history would show what the engine sees, which is a cancellation or a short hold.
     pub(in crate::daemon::session) fn mark_if_replaced(&self, notice: &Notice) {
         let request = match notice {
-            Notice::Replaced(replacement) if self.consent(&replacement.lock, replacement.request).is_some() => {
+            Notice::Replaced(replacement) if self.preemptible(&replacement.lock, replacement.request).is_some() => {
                 replacement.request
             }
             Notice::Checked(request, verdict) => match &**verdict {

@@ -12,7 +12,7 @@ use tungstenite::protocol::frame::coding::CloseCode;
 
 use super::agreement::Agreement;
 use super::held::Held;
-use super::questions::peek::Scope;
+use super::queries::peek::Scope;
 use super::work::Needs;
 use super::{End, Pending, RequestKind, Session};
 use crate::base::time_slice::TimeSlice;
@@ -212,9 +212,9 @@ impl Session {
         let timing = self.mailbox.facts.timing();
         // A session that is over is handed over only because it keeps locks.
         let is_keeping = self.end.is_some();
-        let Self { id, codec, held, requests, next_request, consents, is_restricted, agreement, .. } = self;
+        let Self { id, codec, held, requests, next_request, preemptibles, is_restricted, agreement, .. } = self;
         let Packed { requests: pending, batches: several, precedence: replaceable } =
-            requests::pack(&requests, consents);
+            requests::pack(&requests, preemptibles);
         HandedSession {
             id,
             codec: HandedCodec::from(&codec),
@@ -253,8 +253,8 @@ impl Session {
             held.report(name);
         }
         let packed = Packed { requests: pending, batches: several, precedence: handed.replaceable };
-        let Unpacked { pending, consents } = requests::unpack(packed, &held);
-        let mut session = Self { held, consents, next_request, is_restricted: handed.is_restricted, ..session };
+        let Unpacked { pending, preemptibles } = requests::unpack(packed, &held);
+        let mut session = Self { held, preemptibles, next_request, is_restricted: handed.is_restricted, ..session };
         if handed.is_agreed {
             session.agreement = Agreement::Agreed;
         }
@@ -293,10 +293,10 @@ impl Session {
         session
     }
 
-    /// Registers the session's unfinished acquires from the previous process with this one, and the
-    /// requests that have agreed to be replaced by newer ones (its *consents*). The daemon-wide
-    /// tables start empty after a restart. Without this, listings would miss a waiting request for
-    /// several locks (a *batch*), and newer requests could not outdate or replace these.
+    /// Registers the session's unfinished acquires from the previous process with this one, and its
+    /// preemptible requests. The daemon-wide tables start empty after a restart. Without this,
+    /// listings would miss a waiting request for several locks (a *batch*), and newer requests
+    /// could not outdate or replace these.
     fn resume_requests(&mut self, requests: Vec<Pending>) {
         for mut pending in requests {
             if let Some(acquire) = &mut pending.acquire {
@@ -311,12 +311,12 @@ impl Session {
             }
             self.requests.add(pending);
         }
-        for (lock, consent) in &self.consents {
+        for (lock, preemptible) in &self.preemptibles {
             // Only a request that still waits has a place in the queue; a holder has none.
-            let waiting = self.requests.get(consent.request);
-            let place = waiting.map(|pending| inherited_place(pending).unwrap_or(consent.newer.since));
-            let consenting = PreemptibleRequest { lock: lock.clone(), request: consent.request, place };
-            self.shared.locks.keep_replaceable(self.id, consenting, &consent.newer);
+            let waiting = self.requests.get(preemptible.request);
+            let place = waiting.map(|pending| inherited_place(pending).unwrap_or(preemptible.newer.since));
+            let request = PreemptibleRequest { lock: lock.clone(), request: preemptible.request, place };
+            self.shared.locks.keep_replaceable(self.id, request, &preemptible.newer);
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::base::clock;
 use crate::daemon::locks::replacements::Supersede;
 use crate::daemon::sequence::Candidate;
 use crate::daemon::session::acquire::machine::{Acquire, NewestCheck, Part, Waiting};
-use crate::daemon::session::acquire::replace::Consent;
+use crate::daemon::session::acquire::replace::Preemptible;
 use crate::daemon::session::held::Held;
 use crate::daemon::session::pending::{Pending, PendingAcquire, PendingRequests, ReplyTo, RequestKind};
 use distrilock_engine::{RequestId, Taken, Want};
@@ -89,6 +89,7 @@ pub(super) struct HandedPrecedence {
     checks: HandedChecks,
 }
 
+/// A [`Preemptible`] in the hand-over's format, which calls it a consent.
 #[derive(Debug, Serialize, Deserialize)]
 struct HandedConsent {
     request: RequestId,
@@ -114,7 +115,7 @@ enum HandedStage {
     Waiting,
 }
 
-/// A session's requests and consents in the hand-over's format.
+/// A session's requests and preemptible locks in the hand-over's format.
 #[derive(Debug, Default)]
 pub(super) struct Packed {
     pub(super) requests: Vec<HandedRequest>,
@@ -123,19 +124,18 @@ pub(super) struct Packed {
     pub(super) precedence: Option<HandedPrecedence>,
 }
 
-/// A session's requests and consents as the session keeps them.
+/// A session's requests and preemptible locks as the session keeps them.
 #[derive(Debug)]
 pub(super) struct Unpacked {
     pub(super) pending: Vec<Pending>,
-    pub(super) consents: BTreeMap<LockName, Consent>,
+    pub(super) preemptibles: BTreeMap<LockName, Preemptible>,
 }
 
-/// Converts a session's unanswered acquires, and its agreements to be replaced by newer requests
-/// (*consents*), to the format in which the daemon's next process gets them at a restart. Other
-/// releases read that format, so it is separate from the session's own types. A request for several
-/// locks (a *batch*) is written twice: as a whole, and as the one request that the engine has yet
-/// to answer.
-pub(super) fn pack(requests: &PendingRequests, consents: BTreeMap<LockName, Consent>) -> Packed {
+/// Converts a session's unanswered acquires, and its [`Preemptible`] locks, to the format in which
+/// the daemon's next process gets them at a restart. Other releases read that format, so it is
+/// separate from the session's own types. A request for several locks (a *batch*) is written twice:
+/// as a whole, and as the one request that the engine has yet to answer.
+pub(super) fn pack(requests: &PendingRequests, preemptibles: BTreeMap<LockName, Preemptible>) -> Packed {
     let mut packed = Packed::default();
     for pending in requests.iter() {
         let to = match pending.to.clone() {
@@ -169,7 +169,7 @@ pub(super) fn pack(requests: &PendingRequests, consents: BTreeMap<LockName, Cons
         }
     }
     packed.requests.sort_unstable_by_key(|handed| handed.request);
-    for (lock, Consent { request, newer, stop_ms }) in consents {
+    for (lock, Preemptible { request, newer, stop_ms }) in preemptibles {
         packed.precedence.get_or_insert_default().consents.insert(lock, HandedConsent { request, newer, stop_ms });
     }
     packed
@@ -197,10 +197,9 @@ fn pack_batch(id: Option<Id>, acquire: &PendingAcquire) -> HandedBatch {
     }
 }
 
-/// Rebuilds the unanswered acquires and the agreements to be replaced (*consents*) that [`pack`]
-/// has converted in the daemon's previous process, so that clients keep waiting across a restart.
-/// `held` has the session's locks, which a request for several does not count against the limits
-/// again.
+/// Rebuilds the unanswered acquires and the preemptible locks that [`pack`] has converted in the
+/// daemon's previous process, so that clients keep waiting across a restart. `held` has the
+/// session's locks, which a request for several does not count against the limits again.
 pub(super) fn unpack(packed: Packed, held: &Held) -> Unpacked {
     let mut batches: BTreeMap<_, _> = packed.batches.into_iter().map(|batch| (batch.number, batch)).collect();
     let mut precedence = packed.precedence.unwrap_or_default();
@@ -208,11 +207,11 @@ pub(super) fn unpack(packed: Packed, held: &Held) -> Unpacked {
     for request in packed.requests {
         pending.push(unpack_request(request, &mut batches, &mut precedence.checks, held));
     }
-    let mut consents = BTreeMap::new();
+    let mut preemptibles = BTreeMap::new();
     for (lock, HandedConsent { request, newer, stop_ms }) in precedence.consents {
-        consents.insert(lock, Consent { request, newer, stop_ms });
+        preemptibles.insert(lock, Preemptible { request, newer, stop_ms });
     }
-    Unpacked { pending, consents }
+    Unpacked { pending, preemptibles }
 }
 
 /// Rebuilds one request from the daemon's previous process, so that the engine's answer still
@@ -326,11 +325,11 @@ mod tests {
             .split_whitespace()
             .collect();
         let (requests, batches, precedence) = serde_json::from_str(&text).unwrap();
-        let Unpacked { pending, consents } = unpack(Packed { requests, batches, precedence }, &Held::default());
+        let Unpacked { pending, preemptibles } = unpack(Packed { requests, batches, precedence }, &Held::default());
         let mut requests = PendingRequests::default();
         pending.into_iter().for_each(|pending| requests.add(pending));
         requests.check(|_| false);
-        let Packed { requests, batches, precedence } = pack(&requests, consents);
+        let Packed { requests, batches, precedence } = pack(&requests, preemptibles);
         assert_eq!(serde_json::to_string(&(requests, batches, precedence)).unwrap(), text);
     }
 }

@@ -13,8 +13,8 @@ impl Acquire {
     /// decided.
     ///
     /// A *batch* asks for several locks. `check` exists only with `replace` or `sequence`, by which
-    /// newer requests win over older ones; a *verdict* says whether this one is still the newest. A
-    /// request that replaces a waiter inherits its place in the queue.
+    /// newer requests win over older ones. A request that replaces a waiter inherits its place in
+    /// the queue.
     pub(crate) fn step(&mut self, input: Input, rules: &impl Rules, effects: &mut Vec<Effect>) {
         assert!(!self.is_done(), "an acquire that has replied gets no input (A1)");
         match input {
@@ -203,8 +203,8 @@ impl Acquire {
         self.refuse_and_release(lock, Reason::Engine(answer), effects);
     }
 
-    /// Handles a *verdict*: the result of checking the lock directory's records for a newer
-    /// request, which one with `replace` or `sequence` must not be granted after. The first
+    /// Handles a [`SequenceVerdict`]: the result of checking the lock directory's records for a
+    /// newer request, which one with `replace` or `sequence` must not be granted after. The first
     /// verdict, on arrival, lets it wait and replace older requests. The second, after the engine's
     /// last grant, lets it hold. Either can refuse it.
     fn on_verdict(&mut self, verdict: SequenceVerdict, rules: &impl Rules, effects: &mut Vec<Effect>) {
@@ -235,7 +235,7 @@ impl Acquire {
         }
     }
 
-    /// Completes a request that has all its locks (its *parts*), after the *verdict* of the lock
+    /// Completes a request that has all its locks (its *parts*), after the verdict of the lock
     /// directory's records has shown that no newer request outdates it.
     ///
     /// The verdict may have waited for a slow disk, so the settings may have changed since the

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::backlog::{Backlog, too_many_questions};
+use super::backlog::{Backlog, too_many_queries};
 use crate::access::Right;
 use crate::daemon::history::{HistoryAnswer, HistoryError, HistoryQuestion};
 use crate::daemon::session::caller::Caller;
@@ -26,7 +26,7 @@ pub(in crate::daemon::session) fn start(
     }
     match backlog {
         Backlog::HandingOver => Err(refusal_for(&HistoryError::Slow)),
-        Backlog::Full => Err(too_many_questions()),
+        Backlog::Full => Err(too_many_queries()),
         Backlog::HasRoom => {
             let question = HistoryQuestion { query, allowed: caller.sight(shared), bytes: LIST_BYTES_ENOUGH };
             Ok(shared.history.ask(question))

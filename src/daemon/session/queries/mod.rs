@@ -1,7 +1,7 @@
 //! Requests that read or configure the daemon, and do not concern the caller's own locks.
 //!
-//! Each is a plain function from a `Caller` and `Shared` to a reply or a refusal. A question that
-//! needs the disk has two: one starts the wait, and the other words the result. This folder does
+//! Each is a plain function from a `Caller` and `Shared` to a reply or a refusal. A query that
+//! needs the disk has two: one starts the wait, and the other words the result. This module does
 //! not know the session, which decides when each reply is sent (`answers`).
 
 pub(super) mod admin;
@@ -11,6 +11,6 @@ pub(super) mod health;
 pub(super) mod history;
 pub(super) mod listing;
 pub(super) mod peek;
-pub(super) mod question;
+pub(super) mod query;
 pub(super) mod stamps;
 pub(super) mod welcome;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use super::backlog::{Backlog, too_many_questions};
+use super::backlog::{Backlog, too_many_queries};
 use crate::access::Right;
 use crate::daemon::health::Diagnosis;
 use crate::daemon::monitors::storage_health::Health;
@@ -23,7 +23,7 @@ pub(in crate::daemon::session) fn start(
 ) -> Result<impl Future<Output = Health> + Send + use<>, Refused> {
     match backlog {
         Backlog::HandingOver => Err(not_checked()),
-        Backlog::Full => Err(too_many_questions()),
+        Backlog::Full => Err(too_many_queries()),
         Backlog::HasRoom => {
             let check = Arc::clone(&shared.health_check);
             Ok(async move { check.health().await })

@@ -1,4 +1,4 @@
-//! [`Question`]: a request that bypasses the engine, and whose answer may take more than one turn.
+//! [`Query`]: a request that bypasses the engine, and whose answer may take more than one turn.
 
 use std::sync::{Arc, OnceLock};
 
@@ -16,9 +16,9 @@ use distrilock_protocol::v1::{Id, SettingsQuery};
 /// Receives a result from the disk. It is still empty if the session has to answer early.
 pub(in crate::daemon::session) type Slot<T> = Arc<OnceLock<T>>;
 
-/// A request that has no reply yet.
+/// A request that reads or configures the daemon, and has no reply yet.
 #[derive(Debug)]
-pub(in crate::daemon::session) enum Question {
+pub(in crate::daemon::session) enum Query {
     /// Who holds a lock at any daemon. `view` is what this daemon's engine has answered.
     Peek { id: Option<Id>, lock: LockName, view: View },
     /// A page of locks, perhaps with the last run of the job under each name.
@@ -40,7 +40,7 @@ pub(in crate::daemon::session) enum Question {
     Configured { id: Option<Id>, outcome: Slot<Outcome> },
 }
 
-impl Question {
+impl Query {
     /// Whether a client's `bye` has to wait until this request has its result from the disk. A page
     /// of the history and a change of the settings have no useful answer before that. Other
     /// requests are answered with what is known.
@@ -49,7 +49,7 @@ impl Question {
     }
 
     /// Returns which records of job runs this request needs from the lock directory, if any. The
-    /// session has them read along with the other daemons' status files, before it replies.
+    /// session has them read along with the other daemons' boards, before it replies.
     pub(in crate::daemon::session) fn runs(&self) -> Option<&RunsQuestion> {
         match self {
             Self::List { page, .. } => page.runs(),
