@@ -193,8 +193,8 @@ impl Locks {
         if released.is_empty() && !chooses_members {
             return;
         }
-        let files = &self.storage.lock_dir;
-        let used = files.last_used.exchange(&files.dir, pool, &released);
+        let lock_dir = &self.storage.lock_dir;
+        let used = lock_dir.last_used.exchange(&lock_dir.dir, pool, &released);
         if !used.is_empty() {
             self.shards.of(pool).record_used_members(pool, &used);
         }

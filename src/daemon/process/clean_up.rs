@@ -39,27 +39,27 @@ pub(super) fn start(locks: &Arc<Locks>, crashed: Option<Crashed>) {
 /// Deletes the lock files that nobody holds. After a crash, the dead daemon's *keeper*, the process
 /// that keeps its locks until their holders have stopped, still holds some; this waits until it has
 /// ended, and then deletes those too.
-fn collect(files: &LockDirectory) {
+fn collect(lock_dir: &LockDirectory) {
     // This is checked first, so that a keeper which ends during the first pass is not missed.
-    let had_kept_locks = has_kept_locks(files);
-    delete_unheld(files);
+    let had_kept_locks = has_kept_locks(lock_dir);
+    delete_unheld(lock_dir);
     if had_kept_locks {
-        while has_kept_locks(files) {
+        while has_kept_locks(lock_dir) {
             std::thread::sleep(KEEPER_POLL);
         }
-        delete_unheld(files);
+        delete_unheld(lock_dir);
     }
 }
 
 /// Returns whether the keeper of a dead daemon still holds locks in the directory.
-fn has_kept_locks(files: &LockDirectory) -> bool {
-    !kept_locks(files).is_empty()
+fn has_kept_locks(lock_dir: &LockDirectory) -> bool {
+    !kept_locks(lock_dir).is_empty()
 }
 
 /// Makes one pass over the directory to delete the lock files that nobody holds, which killed
 /// daemons leave behind. A failure is only logged, since such a file keeps nobody from its lock.
-fn delete_unheld(files: &LockDirectory) {
-    match files.collect() {
+fn delete_unheld(lock_dir: &LockDirectory) {
+    match lock_dir.collect() {
         Ok(0) => {}
         Ok(count) => tracing::info!("deleted {count} lock files that nobody held"),
         Err(fault) => tracing::warn!(MESSAGE_ID = ids::STORAGE_FAULT, "{fault}: {}", fault.remedy()),

@@ -148,10 +148,10 @@ pub(super) fn start_roster_thread(locks: &Arc<Locks>, settings: &Settings) -> io
     }
     let locks = Arc::clone(locks);
     let work = move || {
-        let files = &locks.storage.lock_dir;
-        roster::maintain(files, || {
+        let lock_dir = &locks.storage.lock_dir;
+        roster::maintain(lock_dir, || {
             if let Some(keeper_file) = locks.keeper_file.get() {
-                keeper_file.sync_with_roster(files);
+                keeper_file.sync_with_roster(lock_dir);
             }
         });
     };
@@ -170,15 +170,15 @@ pub(super) fn start_roster_thread(locks: &Arc<Locks>, settings: &Settings) -> io
 /// free while their holders may still work. The shared *roster* and each daemon's *keeper file* say
 /// for how long.
 pub(super) fn prepare_directory(shared: &Shared) -> Option<Crashed> {
-    let files = &shared.locks.storage.lock_dir;
+    let lock_dir = &shared.locks.storage.lock_dir;
     let delay_max = Millis(shared.settings.inherited_delay_ms_max());
     // Joining comes first: the search relies on the roster only if this daemon is in it.
-    roster::join(files, Millis(shared.settings.default_delay_ms()), delay_max);
-    let crashed = Crashed::find(files);
+    roster::join(lock_dir, Millis(shared.settings.default_delay_ms()), delay_max);
+    let crashed = Crashed::find(lock_dir);
     if let Some(crashed) = &crashed {
         let delay = crashed.unlisted_delay.min(delay_max);
         if delay > Millis::ZERO {
-            crashed.withhold(files, delay);
+            crashed.withhold(lock_dir, delay);
             tracing::warn!(
                 MESSAGE_ID = ids::LOCKS_WITHHELD,
                 DELAY_MS = delay.0,

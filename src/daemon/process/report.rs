@@ -113,9 +113,9 @@ pub(super) async fn report_each_second(shared: Arc<Shared>, notifier: Arc<Notifi
         seconds_since_recount = (seconds_since_recount + 1) % RECOUNT_SECONDS;
         let is_recount_due = seconds_since_recount == 0 && checkup.survey.too_many_records().is_some();
         // A checkup also records new fences, and notices that fallen ones have been raised.
-        let files = &shared.locks.storage.lock_dir;
-        let are_fences_due = files.fence_check_due_in_ms() == Some(0)
-            || (seconds_since_recount == 0 && files.fences_fell_from().is_some());
+        let lock_dir = &shared.locks.storage.lock_dir;
+        let are_fences_due = lock_dir.fence_check_due_in_ms() == Some(0)
+            || (seconds_since_recount == 0 && lock_dir.fences_fell_from().is_some());
         if descriptors == Descriptors::Enough && (has_new_faults || was_unhealthy || is_recount_due || are_fences_due) {
             shared.health_check.refresh();
         }

@@ -90,8 +90,8 @@ fn start_and_serve(
     let telemetry = Arc::new(Telemetry::new(&settings));
     let strangers = if settings.open || access.has_rules() { Strangers::Expected } else { Strangers::Unexpected };
     let tls = listeners.secure(&settings, strangers, &telemetry.problems)?;
-    let files = directory.lock_dir()?;
-    if files.network().is_some() {
+    let lock_dir = directory.lock_dir()?;
+    if lock_dir.network().is_some() {
         // The modes of lock files follow the directory's mode: daemons on other hosts have to open
         // them.
         umask(Mode::empty());
@@ -99,7 +99,7 @@ fn start_and_serve(
 
     let threads = Arc::new(SessionThreads::start(Arc::clone(&telemetry))?);
     let node = host_name();
-    let storage = Storage::new(files, directory.mount.word(), directory.timing, &settings);
+    let storage = Storage::new(lock_dir, directory.mount.word(), directory.timing, &settings);
     let timers = runtime.handle().clone();
     if let Some(location) = log.place() {
         telemetry.log_place.set(location.to_owned()).expect("nobody else sets it");

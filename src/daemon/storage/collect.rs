@@ -289,12 +289,12 @@ mod tests {
     fn content_worth_keeping_stays_on_a_network() {
         let directory = tempfile::tempdir().unwrap();
         let network = Network::new(&Mount::Local, 0o700, None, None);
-        let files = LockDirectory::on(DaemonDir::new(directory.path(), &Mount::Local), Some(network));
-        fs::write(files.path("empty"), "").unwrap();
-        fs::write(files.path("fence"), text(7)).unwrap();
-        fs::write(files.path("foreign"), "my notes ".repeat(20)).unwrap();
-        fs::write(files.path("pid"), "4711\n").unwrap();
-        fs::File::create(files.path("dead")).unwrap().set_len(57_005).unwrap();
+        let lock_dir = LockDirectory::on(DaemonDir::new(directory.path(), &Mount::Local), Some(network));
+        fs::write(lock_dir.path("empty"), "").unwrap();
+        fs::write(lock_dir.path("fence"), text(7)).unwrap();
+        fs::write(lock_dir.path("foreign"), "my notes ".repeat(20)).unwrap();
+        fs::write(lock_dir.path("pid"), "4711\n").unwrap();
+        fs::File::create(lock_dir.path("dead")).unwrap().set_len(57_005).unwrap();
         let idle_names = || {
             let mut names = Vec::new();
             let report = |name: &LockName, collected| {
@@ -302,13 +302,13 @@ mod tests {
                     names.push(name.to_string());
                 }
             };
-            files.survey(Duration::ZERO, report).unwrap();
+            lock_dir.survey(Duration::ZERO, report).unwrap();
             names.sort();
             names
         };
         assert_eq!(idle_names(), ["dead", "empty"]);
-        files.dir.create().unwrap();
-        fs::write(files.dir.path.join(FENCE_MARK), text(7)).unwrap();
+        lock_dir.dir.create().unwrap();
+        fs::write(lock_dir.dir.path.join(FENCE_MARK), text(7)).unwrap();
         assert_eq!(idle_names(), ["dead", "empty", "fence"]);
     }
 }

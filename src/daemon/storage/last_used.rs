@@ -34,13 +34,13 @@ const PAGE_BYTES: usize = RELEASES_SHARED_MAX * ENTRY_BYTES;
 
 /// The last release of a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Entry {
+struct LastRelease {
     pool: u32,
     place: u32,
     count: u64,
 }
 
-impl Entry {
+impl LastRelease {
     fn from_bytes(bytes: [u8; ENTRY_BYTES]) -> Self {
         let [a, b, c, d, e, f, g, h, count @ ..] = bytes;
         Self {
@@ -69,7 +69,7 @@ struct State {
     file: Option<Arc<SharedFile>>,
     /// The entries that the caller has been given, by the offsets of their pages. Giving one again
     /// would undo what the engine has seen since, such as a holder at a daemon of 0.5.
-    reported: BTreeMap<u64, Vec<Entry>>,
+    reported: BTreeMap<u64, Vec<LastRelease>>,
 }
 
 impl LastUsed {
@@ -94,7 +94,7 @@ impl LastUsed {
 
     /// Updates a pool's page through the open file. It opens the file again if that was deleted, or
     /// if the descriptor fails, as it may after an outage of the file server.
-    fn open_and_update(&self, dir: &DaemonDir, pool: u32, released: &[ReleasedMember]) -> io::Result<Vec<Entry>> {
+    fn open_and_update(&self, dir: &DaemonDir, pool: u32, released: &[ReleasedMember]) -> io::Result<Vec<LastRelease>> {
         let open_file = locked(&self.state).file.clone();
         // Only a writer checks for a deletion, so that a waiter's poll costs a single call.
         if let Some(file) = &open_file
@@ -110,9 +110,10 @@ impl LastUsed {
     }
 
     /// Returns the places in a pool's entries that have changed since the last call, by their age.
-    fn unreported_places(&self, pool: u32, page: &[Entry]) -> Vec<u32> {
+    fn unreported_places(&self, pool: u32, page: &[LastRelease]) -> Vec<u32> {
         let mut state = locked(&self.state);
-        let reported = state.reported.entry(offset_of(pool)).or_insert_with(|| vec![Entry::default(); page.len()]);
+        let reported =
+            state.reported.entry(offset_of(pool)).or_insert_with(|| vec![LastRelease::default(); page.len()]);
         let mut changed = Vec::new();
         for (entry, known) in page.iter().zip(reported) {
             if entry.pool == pool && entry != known {
@@ -132,10 +133,10 @@ fn offset_of(pool: u32) -> u64 {
 
 /// Reads a pool's page, writes the entries of the `released` members, and returns the page with
 /// them. It makes one call for each of the two, however large the pool is.
-fn update_page(file: &SharedFile, pool: u32, released: &[ReleasedMember]) -> io::Result<Vec<Entry>> {
+fn update_page(file: &SharedFile, pool: u32, released: &[ReleasedMember]) -> io::Result<Vec<LastRelease>> {
     let mut bytes = file.read_record(offset_of(pool), PAGE_BYTES)?;
     bytes.resize(PAGE_BYTES, 0);
-    let mut page: Vec<Entry> = bytes.as_chunks().0.iter().copied().map(Entry::from_bytes).collect();
+    let mut page: Vec<LastRelease> = bytes.as_chunks().0.iter().copied().map(LastRelease::from_bytes).collect();
 
     // Pools that share a page begin at different entries.
     let index_of = |member: &ReleasedMember| ((pool / PAGES) as usize + member.position) % RELEASES_SHARED_MAX;
@@ -146,9 +147,9 @@ fn update_page(file: &SharedFile, pool: u32, released: &[ReleasedMember]) -> io:
     for member in released {
         // A damaged entry can have any count.
         count = count.wrapping_add(1);
-        page[index_of(member)] = Entry { pool, place: member.place, count };
+        page[index_of(member)] = LastRelease { pool, place: member.place, count };
     }
-    let changed: Vec<u8> = page[first..=last].iter().copied().flat_map(Entry::to_bytes).collect();
+    let changed: Vec<u8> = page[first..=last].iter().copied().flat_map(LastRelease::to_bytes).collect();
     file.write_all_at(&changed, offset_of(pool) + (first * ENTRY_BYTES) as u64)?;
     Ok(page)
 }

@@ -27,7 +27,7 @@ const PERMISSIONS: u32 = 0o664 | STICKY;
 
 /// Makes the system calls of one file operation on a local file system.
 pub(super) struct LocalExecutor<'a> {
-    files: &'a LockDirectory,
+    lock_dir: &'a LockDirectory,
     name: &'a LockName,
     /// The name's lock file, while it is open.
     file: Option<OpenFile>,
@@ -37,9 +37,9 @@ pub(super) struct LocalExecutor<'a> {
 
 impl<'a> LocalExecutor<'a> {
     /// Prepares an operation on `name`. `file` is its lock file, if that is open already.
-    pub(super) fn new(files: &'a LockDirectory, name: &'a LockName, file: Option<OpenFile>) -> Self {
+    pub(super) fn new(lock_dir: &'a LockDirectory, name: &'a LockName, file: Option<OpenFile>) -> Self {
         let deletion_watch = DeletionWatch::of(file.as_ref());
-        Self { files, name, file, deletion_watch }
+        Self { lock_dir, name, file, deletion_watch }
     }
 
     /// Carries out `op`: makes each system call that the engine's [`Steps`] ask for and passes the
@@ -95,10 +95,10 @@ impl<'a> LocalExecutor<'a> {
             Call::UnlockSlots(first, count) => self.file().unlock_slots(first, count),
             Call::Uses => self.file().mode_held_elsewhere(),
             Call::Fence(mode) => {
-                let mark = &self.files.mark;
+                let mark = &self.lock_dir.mark;
                 self.file().take_fence(mode, mark)
             }
-            Call::Stamp(run) => read_or_write_stamp(self.files, self.name, run),
+            Call::Stamp(run) => read_or_write_stamp(self.lock_dir, self.name, run),
             Call::Check => self.check_path(),
             Call::Linked => self.check_linked(),
             Call::Held(mode) => self.is_held_elsewhere(mode),
@@ -124,7 +124,7 @@ impl<'a> LocalExecutor<'a> {
     /// lock or query it. A failure is returned for the engine to act on; a file that was open
     /// before then stays open.
     pub(super) fn open(&mut self, flags: OFlag) -> CallResult {
-        match OpenFile::open(self.files.c_path(self.name), flags, PERMISSIONS) {
+        match OpenFile::open(self.lock_dir.c_path(self.name), flags, PERMISSIONS) {
             Ok(opened) => {
                 self.file = Some(opened);
                 CallResult::Yes

@@ -435,11 +435,11 @@ mod tests {
     #[test]
     fn at_once() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().into());
+        let lock_dir = LockDirectory::new(directory.path().into());
         let name = LockName::parse(b"n").unwrap();
         let opened = |file| {
-            let (file, outcome) = files.perform(&name, FileOp::Try(Mode::Exclusive), file);
-            let (file, unlocked) = files.perform(&name, FileOp::Unlock, file);
+            let (file, outcome) = lock_dir.perform(&name, FileOp::Try(Mode::Exclusive), file);
+            let (file, unlocked) = lock_dir.perform(&name, FileOp::Unlock, file);
             assert_eq!((outcome, unlocked), (Outcome::Locked, Outcome::Unlocked { file_gone: false }));
             file.unwrap()
         };
@@ -449,7 +449,7 @@ mod tests {
         assert!(one.try_fast_unlock(Moment::BOOT, DeletionCheck::Always) && !one.is_locked());
         assert!(other.try_fast_lock(Moment::BOOT));
 
-        std::fs::remove_file(files.path("n")).unwrap();
+        std::fs::remove_file(lock_dir.path("n")).unwrap();
         assert!(
             !other.try_fast_unlock(Moment::BOOT, DeletionCheck::Always) && other.is_locked(),
             "the client is to learn that the file is gone"

@@ -291,9 +291,9 @@ mod tests {
     #[test]
     fn gaps_are_found() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().into());
+        let lock_dir = LockDirectory::new(directory.path().into());
         let name = LockName::parse(b"n").unwrap();
-        let take = |of, take| files.perform(&name, FileOp::Take { of, take, joins: false, fence: false }, None);
+        let take = |of, take| lock_dir.perform(&name, FileOp::Take { of, take, joins: false, fence: false }, None);
         let taken = |(file, outcome): (Option<OpenFile>, Outcome)| match outcome {
             Outcome::Taken { slots, .. } => (file.unwrap(), slots.to_vec()),
             outcome => panic!("{outcome:?}"),
@@ -302,13 +302,13 @@ mod tests {
         assert_eq!(slots, [0, 1, 2]);
         let (b, slots) = taken(take(10, 3));
         assert_eq!(slots, [3, 4, 5]);
-        let (a, outcome) = files.perform(&name, FileOp::Give { of: 10, first: 1, count: 1 }, Some(a));
+        let (a, outcome) = lock_dir.perform(&name, FileOp::Give { of: 10, first: 1, count: 1 }, Some(a));
         assert_eq!(outcome, Outcome::Given);
         let (_c, slots) = taken(take(10, 4));
         assert_eq!(slots, [1, 6, 7, 8]);
         assert_eq!(take(10, 2).1, Outcome::Refused);
         let joined = FileOp::Take { of: 10, take: 1, joins: true, fence: false };
-        let (_a, slots) = taken(files.perform(&name, joined, a));
+        let (_a, slots) = taken(lock_dir.perform(&name, joined, a));
         assert_eq!(slots, [9]);
         assert_eq!(take(11, 1).1, Outcome::Disagrees(Mode::Slots(10)));
         assert_eq!(take(9, 1).1, Outcome::Disagrees(Mode::Slots(10)));

@@ -56,10 +56,10 @@ pub(crate) struct Announced {
 /// # Errors
 /// If the file cannot be created or locked, or the system is short of resources.
 pub(crate) fn prepare(locks: Arc<Locks>) -> std::io::Result<(Prepared, Announced)> {
-    let files = &locks.storage.lock_dir;
+    let lock_dir = &locks.storage.lock_dir;
     let network = watched_network(&locks);
-    let identity = DaemonInfo::of_this_process(files.directory(), network.server())?;
-    let presence = Presence::announce(&files.dir, network, &identity)?;
+    let identity = DaemonInfo::of_this_process(lock_dir.directory(), network.server())?;
+    let presence = Presence::announce(&lock_dir.dir, network, &identity)?;
     let presence_path = Arc::new(Mutex::new(presence.path().to_owned()));
 
     let (forgotten, forgotten_receiver) = sync_channel(1);

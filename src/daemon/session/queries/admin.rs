@@ -65,9 +65,9 @@ fn sessions_to_kick(shared: &Shared, whom: &Whom) -> Vec<SessionId> {
 /// case its holders still work. Returns false, and does nothing, if the lock has no such delay or a
 /// session of this daemon holds it exclusively. The kick is then aimed at the holders instead.
 fn end_crash_delay(caller: Caller<'_>, shared: &Shared, lock: &LockName, reason: &str) -> bool {
-    let files = &shared.locks.storage.lock_dir;
+    let lock_dir = &shared.locks.storage.lock_dir;
     let delay_on_boards = shared.boards.elsewhere().delay(lock);
-    let is_delayed_here = withheld_for(files, lock).is_some();
+    let is_delayed_here = withheld_for(lock_dir, lock).is_some();
     let is_delayed_elsewhere = delay_on_boards.is_some_and(|delay| delay.cause == DelayWord::Crash);
     if !is_delayed_here && !is_delayed_elsewhere {
         return false;
@@ -78,7 +78,7 @@ fn end_crash_delay(caller: Caller<'_>, shared: &Shared, lock: &LockName, reason:
         return false;
     }
     tracing::warn!("{:?} ends the lock delay of {lock} after a crash: {reason:?}", describe_kicker(caller));
-    roster::end_crash_delay(files, lock);
+    roster::end_crash_delay(lock_dir, lock);
     true
 }
 

@@ -170,9 +170,9 @@ impl OpenFile {
     /// Locks an unlocked file exclusively for the fast path, and returns the next of the fences
     /// (fencing tokens) that an earlier write has reserved.
     ///
-    /// Unlike [`try_fast_fence`](Self::try_fast_fence), this undoes its lock if it gets no fence. The
-    /// request may then be refused before any file operation begins, and nothing would unlock the
-    /// file.
+    /// Unlike [`try_fast_fence`](Self::try_fast_fence), this undoes its lock if it gets no fence.
+    /// The request may then be refused before any file operation begins, and nothing would unlock
+    /// the file.
     pub(crate) fn try_fast_lock_with_fence(&mut self, now: Moment) -> Option<u64> {
         if self.is_locked() {
             return None;
@@ -221,12 +221,12 @@ mod tests {
     #[test]
     fn at_once() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().into());
+        let lock_dir = LockDirectory::new(directory.path().into());
         let name = LockName::parse(b"n").unwrap();
         let fenced = |file| {
-            let (file, outcome) = files.perform(&name, FileOp::TryFence(Mode::Exclusive), file);
+            let (file, outcome) = lock_dir.perform(&name, FileOp::TryFence(Mode::Exclusive), file);
             let Outcome::Fenced(Ok(fence)) = outcome else { panic!("{outcome:?}") };
-            (files.perform(&name, FileOp::Unlock, file).0.unwrap(), fence)
+            (lock_dir.perform(&name, FileOp::Unlock, file).0.unwrap(), fence)
         };
         let with_block = |file| {
             (0..FENCES_BEFORE_BLOCKS).fold(fenced(file), |(mut file, _), _| {
@@ -251,7 +251,7 @@ mod tests {
         assert_eq!(one.try_fast_fence(Moment::BOOT), None, "another process has taken a fence");
         let (mut one, _) = with_block(Some(one));
         assert!(one.try_fast_fence(Moment::BOOT).is_some());
-        std::fs::remove_file(files.path("n")).unwrap();
+        std::fs::remove_file(lock_dir.path("n")).unwrap();
         assert_eq!(one.try_fast_fence(Moment::BOOT), None, "the file is deleted");
     }
 }

@@ -54,13 +54,13 @@ impl Crashed {
     /// lives, and is deleted at a clean end. So an unlocked one shows a crash. One that cannot be
     /// read may be unlocked, and counts as a crash too.
     #[must_use]
-    pub(crate) fn find(files: &LockDirectory) -> Option<Self> {
+    pub(crate) fn find(lock_dir: &LockDirectory) -> Option<Self> {
         let own = KeeperRecord::of_this_process(Millis::ZERO);
         let mut roster = RosterState::Unreliable;
         let mut orphaned_lists = Vec::new();
         // After an error the roster counts as unreliable, which only withholds more names.
-        if files.roster.shows_own_names()
-            && let Ok(lists) = orphaned_name_lists(files)
+        if lock_dir.roster.shows_own_names()
+            && let Ok(lists) = orphaned_name_lists(lock_dir)
         {
             if lists.is_empty() {
                 roster = RosterState::Complete;
@@ -73,16 +73,16 @@ impl Crashed {
         // A file that was listed before an error still counts: it may ask for a longer wait than
         // the one that we assume for the error.
         let mut names = Vec::new();
-        if let Err(error) = files.dir.collect_names(&[KEEPER_PREFIX, KEPT_PREFIX], &mut names) {
+        if let Err(error) = lock_dir.dir.collect_names(&[KEEPER_PREFIX, KEPT_PREFIX], &mut names) {
             crashed.add_unreadable(&error);
         }
         for name in names {
-            match OtherKeeperFile::read(&files.dir, &name) {
+            match OtherKeeperFile::read(&lock_dir.dir, &name) {
                 // Its daemon or keeper lives, or it is being created or removed.
                 Ok(found) if found.is_locked || found.bytes.is_empty() => {}
                 Ok(found) => {
-                    crashed.add(Crash::of(files, found, &own, roster));
-                    crashed.paths.push(files.dir.path.join(name));
+                    crashed.add(Crash::of(lock_dir, found, &own, roster));
+                    crashed.paths.push(lock_dir.dir.path.join(name));
                 }
                 Err(error) => crashed.add_unreadable(&error),
             }
@@ -94,7 +94,7 @@ impl Crashed {
             }
         } else {
             for list in orphaned_lists {
-                crashed.paths.push(files.dir.path.join(list));
+                crashed.paths.push(lock_dir.dir.path.join(list));
             }
         }
         Some(crashed)
@@ -135,11 +135,11 @@ impl Crashed {
     /// The replacement of a dead daemon holds back every name, since others may have deleted its
     /// lock files by now. Other hosts may find the crash weeks later, so they hold back only the
     /// names whose lock files exist, unless those cannot be listed.
-    pub(crate) fn withhold(&self, files: &LockDirectory, delay: Millis) {
-        let listed = files.lock_names().and_then(Iterator::collect);
+    pub(crate) fn withhold(&self, lock_dir: &LockDirectory, delay: Millis) {
+        let listed = lock_dir.lock_names().and_then(Iterator::collect);
         let all = self.is_of_this_host || listed.is_err();
         let names = WithheldNames { with_files: listed.unwrap_or_default(), all };
-        files.withheld.begin(names, clock::now() + delay);
+        lock_dir.withheld.begin(names, clock::now() + delay);
     }
 
     /// Sleeps until the dead daemons' clients have stopped, and then deletes the files that show
@@ -159,13 +159,13 @@ impl Crash {
     /// because the roster, the shared table of names in use, may lack them.
     ///
     /// `own` is the record of this process, with its host and boot ID.
-    fn of(files: &LockDirectory, found: OtherKeeperFile, own: &KeeperRecord, roster: RosterState) -> Self {
+    fn of(lock_dir: &LockDirectory, found: OtherKeeperFile, own: &KeeperRecord, roster: RosterState) -> Self {
         let mut record = match found.content {
             Some(record) => record,
             // The file is damaged, or was written on a full disk.
             None => KeeperRecord::of_this_process(Millis(CRASH_DELAY_UNKNOWN_MS)),
         };
-        let is_local = files.network().is_none();
+        let is_local = lock_dir.network().is_none();
         let is_of_this_host = is_local || record.host == own.host;
 
         let died_by = date_death(&mut record, &found.file, &own.boot);
@@ -216,18 +216,18 @@ mod tests {
     #[test]
     fn a_listing_that_is_cut_short_counts_as_a_crash() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().into());
-        files.dir.create().unwrap();
+        let lock_dir = LockDirectory::new(directory.path().into());
+        lock_dir.dir.create().unwrap();
         // Links are made much faster than files.
         let original = directory.path().join("original");
         File::create(&original).unwrap();
         for number in 0..FOLDER_ENTRIES_MAX {
-            std::fs::hard_link(&original, files.dir.path.join(number.to_string())).unwrap();
+            std::fs::hard_link(&original, lock_dir.dir.path.join(number.to_string())).unwrap();
         }
-        assert!(Crashed::find(&files).is_none());
+        assert!(Crashed::find(&lock_dir).is_none());
 
-        std::fs::hard_link(&original, files.dir.path.join("one-more")).unwrap();
-        let crashed = Crashed::find(&files).unwrap();
+        std::fs::hard_link(&original, lock_dir.dir.path.join("one-more")).unwrap();
+        let crashed = Crashed::find(&lock_dir).unwrap();
         assert_eq!(crashed.unlisted_delay, Millis(CRASH_DELAY_UNKNOWN_MS));
     }
 }

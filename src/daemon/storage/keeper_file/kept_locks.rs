@@ -20,9 +20,9 @@ use distrilock_protocol::name::LockName;
 /// since our start; the longer wait counts. This makes no file call, and so does not know of the
 /// locks that a dead daemon's keeper process still holds.
 #[must_use]
-pub(crate) fn withheld_for(files: &LockDirectory, name: &LockName) -> Option<Millis> {
-    let by_keeper_files = files.withheld.time_left(name);
-    let by_roster = files.roster.withheld_for(name);
+pub(crate) fn withheld_for(lock_dir: &LockDirectory, name: &LockName) -> Option<Millis> {
+    let by_keeper_files = lock_dir.withheld.time_left(name);
+    let by_roster = lock_dir.roster.withheld_for(name);
     // `None` is less than any number.
     by_keeper_files.max(by_roster)
 }
@@ -33,13 +33,13 @@ pub(crate) fn withheld_for(files: &LockDirectory, name: &LockName) -> Option<Mil
 ///
 /// Listings show these locks, and the clean-up of unused lock files waits for them to end.
 #[must_use]
-pub(crate) fn kept_locks(files: &LockDirectory) -> Vec<KeptLocks> {
-    let mut all = files.roster.kept_locks();
-    if let Some(withheld) = files.withheld.kept_locks() {
+pub(crate) fn kept_locks(lock_dir: &LockDirectory) -> Vec<KeptLocks> {
+    let mut all = lock_dir.roster.kept_locks();
+    if let Some(withheld) = lock_dir.withheld.kept_locks() {
         all.push(withheld);
     }
-    for file_name in kept_file_names(&files.dir) {
-        if let Some(kept) = read_kept_file(&files.dir, &file_name) {
+    for file_name in kept_file_names(&lock_dir.dir) {
+        if let Some(kept) = read_kept_file(&lock_dir.dir, &file_name) {
             all.push(kept);
         }
     }

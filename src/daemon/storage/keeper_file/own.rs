@@ -43,11 +43,11 @@ impl KeeperFile {
     /// Prepares the file that tells other daemons how long this one's clients may keep working
     /// after its death, which is `delay` at first. A daemon that starts and finds the file unlocked
     /// waits that long. The file exists only after [`create`](Self::create).
-    pub(crate) fn new(files: &LockDirectory, delay: Millis) -> Self {
+    pub(crate) fn new(lock_dir: &LockDirectory, delay: Millis) -> Self {
         Self {
             delay_ms: AtomicU64::new(delay.0),
-            in_roster: AtomicBool::new(files.roster.shows_own_names()),
-            unused: AtomicBool::new(is_unused(files)),
+            in_roster: AtomicBool::new(lock_dir.roster.shows_own_names()),
+            unused: AtomicBool::new(is_unused(lock_dir)),
             ..Self::default()
         }
     }
@@ -61,8 +61,8 @@ impl KeeperFile {
     ///
     /// # Errors
     /// If it cannot be created, locked or written.
-    pub(crate) fn create(&self, files: &LockDirectory) -> io::Result<()> {
-        let fresh = create_locked_file(files, self.record())?;
+    pub(crate) fn create(&self, lock_dir: &LockDirectory) -> io::Result<()> {
+        let fresh = create_locked_file(lock_dir, self.record())?;
         let mut current = locked(&self.file);
         let is_removed = self.is_removed.load(Ordering::SeqCst);
         // Another thread may have been faster, with a file of a later lease.
@@ -106,18 +106,18 @@ impl KeeperFile {
     ///
     /// The facts come from the roster, the shared table of daemons and their names in use. If any
     /// has changed, this writes and syncs the file, which may wait for the disk or a file server.
-    pub(crate) fn sync_with_roster(&self, files: &LockDirectory) {
+    pub(crate) fn sync_with_roster(&self, lock_dir: &LockDirectory) {
         // A holder may have been told that it keeps its locks for longer than usual, as by `kick
         // --after`. Others then have to wait until that moment.
-        let until = files.roster.promised_until().unwrap_or(Moment::BOOT);
+        let until = lock_dir.roster.promised_until().unwrap_or(Moment::BOOT);
         let has_promise_changed = self.promised_until_ms.swap(until.0, Ordering::Relaxed) != until.0;
 
         // If the roster has our names, others hold back only those.
-        let in_roster = files.roster.shows_own_names();
+        let in_roster = lock_dir.roster.shows_own_names();
         let has_roster_changed = self.in_roster.swap(in_roster, Ordering::Relaxed) != in_roster;
 
         // If nothing was ever granted, nobody has to wait after a loss of power.
-        let unused = is_unused(files);
+        let unused = is_unused(lock_dir);
         let has_use_changed = self.unused.swap(unused, Ordering::Relaxed) != unused;
 
         if has_promise_changed || has_roster_changed || has_use_changed {
@@ -257,8 +257,8 @@ impl KeeperFile {
 /// loss of power would leave no client working. After such a loss the next daemon cannot trust the
 /// local list of names in use, which is not synced, and would otherwise hold back all names. A file
 /// server's list needs no such hint, so there this is false.
-fn is_unused(files: &LockDirectory) -> bool {
-    files.network().is_none() && !files.roster.has_granted.load(Ordering::SeqCst)
+fn is_unused(lock_dir: &LockDirectory) -> bool {
+    lock_dir.network().is_none() && !lock_dir.roster.has_granted.load(Ordering::SeqCst)
 }
 
 /// Creates the file with the `record` that tells other daemons how long this one's clients may keep
@@ -267,11 +267,11 @@ fn is_unused(files: &LockDirectory) -> bool {
 ///
 /// It is then tagged for the keeper, the process that keeps this daemon's files locked after a
 /// crash.
-fn create_locked_file(files: &LockDirectory, mut record: KeeperRecord) -> io::Result<OwnedFile> {
-    let owned = OwnedFile::create(&files.dir, None, KEEPER_PREFIX, files.epoch())?;
+fn create_locked_file(lock_dir: &LockDirectory, mut record: KeeperRecord) -> io::Result<OwnedFile> {
+    let owned = OwnedFile::create(&lock_dir.dir, None, KEEPER_PREFIX, lock_dir.epoch())?;
     // The caller knows these two only from the last round of the roster's thread.
-    record.in_roster = files.roster.shows_own_names();
-    record.unused = is_unused(files);
+    record.in_roster = lock_dir.roster.shows_own_names();
+    record.unused = is_unused(lock_dir);
     if record.write(&owned.file).is_err() {
         // Even on a full disk the file can get a length. It is then not empty and has no record,
         // which makes the next daemon wait for a default delay.
@@ -304,11 +304,11 @@ mod tests {
     #[test]
     fn a_confirmation_that_failed_is_written_again() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().into());
-        let own = KeeperFile::new(&files, Millis::ZERO);
-        own.create(&files).unwrap();
-        let name = files.dir.names(&[KEEPER_PREFIX]).unwrap().remove(0);
-        let confirmed = || OtherKeeperFile::read(&files.dir, &name).unwrap().content.unwrap().settings;
+        let lock_dir = LockDirectory::new(directory.path().into());
+        let own = KeeperFile::new(&lock_dir, Millis::ZERO);
+        own.create(&lock_dir).unwrap();
+        let name = lock_dir.dir.names(&[KEEPER_PREFIX]).unwrap().remove(0);
+        let confirmed = || OtherKeeperFile::read(&lock_dir.dir, &name).unwrap().content.unwrap().settings;
         own.settings.store(7, Ordering::Relaxed);
         own.schedule_retry();
         own.confirm_settings(7);
@@ -323,17 +323,17 @@ mod tests {
     #[test]
     fn a_new_file_says_what_the_old_one_said() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().into());
-        let own = KeeperFile::new(&files, Millis::ZERO);
-        own.create(&files).unwrap();
+        let lock_dir = LockDirectory::new(directory.path().into());
+        let own = KeeperFile::new(&lock_dir, Millis::ZERO);
+        own.create(&lock_dir).unwrap();
         let promised_until = clock::now() + Millis(3_000_000);
         own.promised_until_ms.store(promised_until.0, Ordering::Relaxed);
         own.confirm_settings(7);
 
-        own.create(&files).unwrap();
-        let names = files.dir.names(&[KEEPER_PREFIX]).unwrap();
+        own.create(&lock_dir).unwrap();
+        let names = lock_dir.dir.names(&[KEEPER_PREFIX]).unwrap();
         assert_eq!(names.len(), 1);
-        let record = OtherKeeperFile::read(&files.dir, &names[0]).unwrap().content.unwrap();
+        let record = OtherKeeperFile::read(&lock_dir.dir, &names[0]).unwrap().content.unwrap();
         assert_eq!(record.settings, 7);
         assert!(clock::now() + record.delay() >= promised_until);
     }

@@ -15,7 +15,7 @@ pub(crate) struct FileSystem {
     /// The row applies only to mounts with one of these options. If it is empty, it applies to all.
     options: &'static [&'static str],
     /// Whether it may be under a lock directory.
-    pub verdict: Verdict,
+    pub support: Support,
     /// The reason for the verdict, for messages.
     pub why: &'static str,
     /// What to do about it; after `RefusedOption`, how to mount it instead.
@@ -24,7 +24,7 @@ pub(crate) struct FileSystem {
 
 /// Whether a file system may be under a lock directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Support {
     /// It belongs to this host alone.
     Local,
     /// It is an interface of the kernel, such as /proc, in which no lock file can be created.
@@ -109,7 +109,7 @@ static FILE_SYSTEMS: &[FileSystem] = &[
             "zfs",
         ],
         options: &[],
-        verdict: Verdict::Local,
+        support: Support::Local,
         why: "only this host can mount it, and its kernel keeps the locks",
         remedy: "",
     },
@@ -133,75 +133,75 @@ static FILE_SYSTEMS: &[FileSystem] = &[
             "tracefs",
         ],
         options: &[],
-        verdict: Verdict::NoFiles,
+        support: Support::NoFiles,
         why: "the kernel shows itself in it, and nobody can create a lock file",
         remedy: "choose a directory on a disk",
     },
     FileSystem {
         types: &["autofs"],
         options: &[],
-        verdict: Verdict::Refused,
+        support: Support::Refused,
         why: "nothing is mounted there yet",
         remedy: "mount it before the daemon starts",
     },
     FileSystem {
         types: NFS,
         options: &["vers=2", "vers=3"],
-        verdict: Verdict::OldNfs,
+        support: Support::OldNfs,
         why: "a lock outlives its host there until someone clears it",
         remedy: "with vers=4.2",
     },
     FileSystem {
         types: NFS,
         options: &["soft", "softerr"],
-        verdict: Verdict::RefusedOption,
+        support: Support::RefusedOption,
         why: "an unlock that times out counts as done, and a lock as granted",
         remedy: "hard",
     },
     FileSystem {
         types: NFS,
         options: &["ro"],
-        verdict: Verdict::RefusedOption,
+        support: Support::RefusedOption,
         why: "lock files cannot be created",
         remedy: "read-write",
     },
     FileSystem {
         types: NFS,
         options: &["nolock"],
-        verdict: Verdict::RefusedOption,
+        support: Support::RefusedOption,
         why: "locks would stay on this host",
         remedy: "without nolock",
     },
     FileSystem {
         types: NFS,
         options: &["local_lock=all", "local_lock=posix"],
-        verdict: Verdict::RefusedOption,
+        support: Support::RefusedOption,
         why: "locks would stay on this host",
         remedy: "with local_lock=none",
     },
     FileSystem {
         types: NFS,
         options: &[],
-        verdict: Verdict::Nfs4,
+        support: Support::Nfs4,
         why: "the server keeps the locks, and daemons notice when it drops one",
         remedy: "",
     },
-    FileSystem { types: &["ceph"], options: &["recover_session=clean"], verdict: Verdict::Ceph, why: CEPH, remedy: "" },
+    FileSystem { types: &["ceph"], options: &["recover_session=clean"], support: Support::Ceph, why: CEPH, remedy: "" },
     FileSystem {
         // Measured: once its session was ended, the mount refused everything until it was mounted
         // again.
         types: &["ceph"],
         options: &[],
-        verdict: Verdict::Refused,
+        support: Support::Refused,
         why: "a host that was cut off for a minute can never use the mount again",
         remedy: "mount it with recover_session=clean",
     },
-    FileSystem { types: &["ceph-fuse"], options: &[], verdict: Verdict::Ceph, why: CEPH, remedy: "" },
+    FileSystem { types: &["ceph-fuse"], options: &[], support: Support::Ceph, why: CEPH, remedy: "" },
     FileSystem {
         // ocfs2_fops_no_plocks in fs/ocfs2/file.c.
         types: &["ocfs2"],
         options: &["localflocks"],
-        verdict: Verdict::RefusedOption,
+        support: Support::RefusedOption,
         why: LOCKS_STAY_ON_HOST,
         remedy: "without localflocks",
     },
@@ -211,7 +211,7 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         // stack. Measured: locks were granted twice.
         types: &["ocfs2"],
         options: &["cluster_stack=o2cb", "heartbeat=local", "heartbeat=global"],
-        verdict: Verdict::Refused,
+        support: Support::Refused,
         why: "its cluster stack o2cb has no fcntl locks: they stay on each host, and two are granted the same one",
         remedy: "use the cluster stack pcmk, or NFSv4",
     },
@@ -219,14 +219,14 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         // gfs2_file_fops_nolock in fs/gfs2/file.c.
         types: &["gfs2"],
         options: &["localflocks"],
-        verdict: Verdict::RefusedOption,
+        support: Support::RefusedOption,
         why: LOCKS_STAY_ON_HOST,
         remedy: "without localflocks",
     },
     FileSystem {
         types: &["gfs2", "ocfs2"],
         options: &[],
-        verdict: Verdict::Unproven,
+        support: Support::Unproven,
         why: "a host that is cut off keeps working while another one is granted its lock, unless the cluster powers it off",
         remedy: "let the cluster power off such hosts, or use NFSv4",
     },
@@ -234,14 +234,14 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         // ll_sbi_flags in lustre/llite/llite_lib.c.
         types: &["lustre"],
         options: &["localflock"],
-        verdict: Verdict::RefusedOption,
+        support: Support::RefusedOption,
         why: LOCKS_STAY_ON_HOST,
         remedy: "with flock",
     },
     FileSystem {
         types: &["lustre"],
         options: &["noflock"],
-        verdict: Verdict::RefusedOption,
+        support: Support::RefusedOption,
         why: "nothing can be locked",
         remedy: "with flock",
     },
@@ -249,7 +249,7 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         // mount.cifs(8): "Do not send byte range lock requests to the server".
         types: &["cifs", "smb3", "smbfs"],
         options: &["nobrl"],
-        verdict: Verdict::RefusedOption,
+        support: Support::RefusedOption,
         why: LOCKS_STAY_ON_HOST,
         remedy: "without nobrl",
     },
@@ -257,7 +257,7 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         // orangefs_lock in fs/orangefs/file.c: it locks on this host, or not at all.
         types: &["pvfs2", "orangefs"],
         options: &[],
-        verdict: Verdict::Refused,
+        support: Support::Refused,
         why: "locks stay on this host, or nothing can be locked",
         remedy: USE_ANOTHER,
     },
@@ -266,7 +266,7 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         // (fs/vboxsf/file.c).
         types: &["coda", "vboxsf"],
         options: &[],
-        verdict: Verdict::Refused,
+        support: Support::Refused,
         why: LOCKS_STAY_ON_HOST,
         remedy: USE_ANOTHER,
     },
@@ -275,7 +275,7 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         // OpenAFS). The kernel's own client refuses them (fs/afs/flock.c). Ours are such locks.
         types: &["afs"],
         options: &[],
-        verdict: Verdict::Refused,
+        support: Support::Refused,
         why: "only whole files can be locked on the server: other locks stay on this host, or fail",
         remedy: USE_ANOTHER,
     },
@@ -283,7 +283,7 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         // v9fs_file_lock in fs/9p/vfs_file.c reports success and does nothing.
         types: &["9p"],
         options: &["version=9p2000.u", "noextend"],
-        verdict: Verdict::RefusedOption,
+        support: Support::RefusedOption,
         why: "every lock is granted, even while another program holds it",
         remedy: "with version=9p2000.L",
     },
@@ -293,7 +293,7 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         // Desktop use both.
         types: &["9p", "virtiofs", "drvfs", "fakeowner", "grpcfuse"],
         options: &[],
-        verdict: Verdict::Unproven,
+        support: Support::Unproven,
         why: "locks can stay in this virtual machine, and exclude nobody outside it",
         remedy: "use it only if no other machine takes these locks",
     },
@@ -302,14 +302,14 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         // another host.
         types: &["glusterfs"],
         options: &[],
-        verdict: Verdict::Unless(Setting::GlusterStrictLocks),
+        support: Support::Unless(Setting::GlusterStrictLocks),
         why: "a held lock can be granted to another host when the volume's servers restart, and no strict locks are seen",
         remedy: "run: gluster volume set VOLUME client.strict-locks on, and mount the whole volume again",
     },
     FileSystem {
         types: &["beegfs", "beegfs_nodev", "fhgfs"],
         options: &[],
-        verdict: Verdict::Unless(Setting::BeegfsGlobalLocks),
+        support: Support::Unless(Setting::BeegfsGlobalLocks),
         why: "locks stay on each host by default, so two hosts can be granted the same one",
         remedy: "set tuneUseGlobalFileLocks = true in beegfs-client.conf on every host, and mount it again",
     },
@@ -319,7 +319,7 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         // each other.
         types: &["sshfs", "s3fs", "gcsfuse", "rclone", "mountpoint-s3"],
         options: &[],
-        verdict: Verdict::Refused,
+        support: Support::Refused,
         why: LOCKS_STAY_ON_HOST,
         remedy: USE_ANOTHER,
     },
@@ -328,14 +328,14 @@ static FILE_SYSTEMS: &[FileSystem] = &[
         // deleted, and let it stay.
         types: &["fuseblk"],
         options: &[],
-        verdict: Verdict::Unproven,
+        support: Support::Unproven,
         why: "only this host can mount it, but nobody has tested the program that drives it",
         remedy: "use a file system of the kernel if you can",
     },
     FileSystem {
         types: &["davfs", "fuse", "gpfs", "lustre", "cifs", "smb3", "smbfs", "ncpfs"],
         options: &[],
-        verdict: Verdict::Unproven,
+        support: Support::Unproven,
         why: UNTESTED.why,
         remedy: UNTESTED.remedy,
     },
@@ -345,7 +345,7 @@ static FILE_SYSTEMS: &[FileSystem] = &[
 pub(super) static UNTESTED: FileSystem = FileSystem {
     types: &[],
     options: &[],
-    verdict: Verdict::Unproven,
+    support: Support::Unproven,
     why: "nobody has tested whether locks hold there when a host is cut off, and lost locks are not noticed",
     remedy: "use NFSv4 or a local file system if you can",
 };
@@ -354,7 +354,7 @@ pub(super) static UNTESTED: FileSystem = FileSystem {
 pub(super) static UNCONFIRMED: FileSystem = FileSystem {
     types: &[],
     options: &[],
-    verdict: Verdict::Unproven,
+    support: Support::Unproven,
     why: "/proc/fs/beegfs does not confirm that this mount has tuneUseGlobalFileLocks, without which two hosts can be \
           granted the same lock; lost locks are not noticed",
     remedy: "mount it again if the setting is newer than the mount, and run distrilock doctor DIR --peer HOST",
@@ -369,7 +369,7 @@ impl FileSystem {
         for row in FILE_SYSTEMS {
             let is_type_listed = match program {
                 // A FUSE program may call itself anything, even ext4, so it never counts as local.
-                Some(program) => row.verdict != Verdict::Local && row.types.contains(&program),
+                Some(program) => row.support != Support::Local && row.types.contains(&program),
                 None => row.types.contains(&kind),
             };
             if !is_type_listed {
@@ -392,10 +392,10 @@ impl FileSystem {
     /// Returns whether a type, as in a mount unit or in /etc/fstab, is known to belong to this host
     /// alone. Any other may be that of a mount helper, such as `efs` or `aznfs`.
     pub(super) fn is_local(kind: &str) -> bool {
-        matches!(Self::of(kind, "", &[]).verdict, Verdict::Local | Verdict::NoFiles)
+        matches!(Self::of(kind, "", &[]).support, Support::Local | Support::NoFiles)
     }
 
-    /// Returns whether a type of file system whose locks are [`Verdict::Unproven`] is made for
+    /// Returns whether a type of file system whose locks are [`Support::Unproven`] is made for
     /// several hosts. An eCryptfs on top of such a type is refused: it does not pass locks down, so
     /// two hosts could get the same lock.
     pub(super) fn is_shared(kind: &str) -> bool {
@@ -429,8 +429,8 @@ mod tests {
     /// Lines of /proc/self/mountinfo as the kernel writes them, after the dash.
     #[test]
     fn each_kind_of_mount() {
-        use Verdict::{Local, NoFiles, OldNfs, Refused, RefusedOption, Unless, Unproven};
-        for (line, verdict) in [
+        use Support::{Local, NoFiles, OldNfs, Refused, RefusedOption, Unless, Unproven};
+        for (line, support) in [
             ("ext4 /dev/vda1 rw,discard", Local),
             ("btrfs /dev/sda2 rw,ssd,subvolid=256,subvol=/@home", Local),
             ("overlay overlay rw,lowerdir=/l,upperdir=/u,workdir=/w", Local),
@@ -438,7 +438,7 @@ mod tests {
             ("bcachefs /dev/sda:/dev/sdb rw", Local),
             ("proc proc rw", NoFiles),
             ("autofs systemd-1 rw,fd=54,pgrp=1,timeout=0,minproto=5,maxproto=5,direct,pipe_ino=1", Refused),
-            ("nfs4 files:/x rw,vers=4.2,hard,proto=tcp,local_lock=none", Verdict::Nfs4),
+            ("nfs4 files:/x rw,vers=4.2,hard,proto=tcp,local_lock=none", Support::Nfs4),
             ("nfs files:/x rw,vers=3,hard,proto=tcp,local_lock=none", OldNfs),
             ("nfs4 files:/x rw,vers=4.2,softerr,proto=tcp,local_lock=none", RefusedOption),
             ("ocfs2 /dev/sdb rw,_netdev,heartbeat=local,nointr,data=ordered,errors=remount-ro", Refused),
@@ -460,8 +460,8 @@ mod tests {
             ("virtiofs share rw", Unproven),
             ("fakeowner /run/host_mark/Users rw,fakeowner", Unproven),
             ("ceph 10.0.0.1:6789:/ rw,name=admin,secret=<hidden>,acl", Refused),
-            ("ceph 10.0.0.1:6789:/ rw,name=admin,secret=<hidden>,recover_session=clean,acl", Verdict::Ceph),
-            ("fuse.ceph-fuse ceph-fuse rw,user_id=0,group_id=0,allow_other", Verdict::Ceph),
+            ("ceph 10.0.0.1:6789:/ rw,name=admin,secret=<hidden>,recover_session=clean,acl", Support::Ceph),
+            ("fuse.ceph-fuse ceph-fuse rw,user_id=0,group_id=0,allow_other", Support::Ceph),
             ("fuse.glusterfs 10.0.0.1:/locks rw,user_id=0,allow_other", Unless(Setting::GlusterStrictLocks)),
             ("beegfs beegfs_nodev rw,cfgFile=/etc/beegfs/beegfs-client.conf", Unless(Setting::BeegfsGlobalLocks)),
             ("fuse.sshfs host:/x rw,user_id=0,group_id=0", Refused),
@@ -476,7 +476,7 @@ mod tests {
             let mounts = entries(format!("30 22 0:40 / /srv/locks rw,relatime shared:1 - {line}").as_bytes());
             let [mount] = &*mounts else { panic!("{line} is not read") };
             let found = FileSystem::of(&mount.kind, &mount.source, &mount.options);
-            assert_eq!(found.verdict, verdict, "{line}");
+            assert_eq!(found.support, support, "{line}");
         }
     }
 
@@ -496,14 +496,14 @@ mod tests {
     }
 
     fn row(what: &str, known: &FileSystem) -> String {
-        let verdict = match known.verdict {
-            Verdict::Local | Verdict::Nfs4 | Verdict::Ceph => "served".to_owned(),
-            Verdict::Unproven => format!("served with a warning: {}", known.why),
+        let support = match known.support {
+            Support::Local | Support::Nfs4 | Support::Ceph => "served".to_owned(),
+            Support::Unproven => format!("served with a warning: {}", known.why),
             // The refusal itself gives the reason.
             _ => "refused".to_owned(),
         };
-        let mount_it = if matches!(known.verdict, Verdict::RefusedOption | Verdict::OldNfs) { "mount it " } else { "" };
-        format!("| {what} | {verdict} | {mount_it}{} |\n", known.remedy).replace("|  |", "| |")
+        let mount_it = if matches!(known.support, Support::RefusedOption | Support::OldNfs) { "mount it " } else { "" };
+        format!("| {what} | {support} | {mount_it}{} |\n", known.remedy).replace("|  |", "| |")
     }
 
     /// The manual has this table.

@@ -27,7 +27,7 @@ use entry::{MountEntry, entries, entry_of, reread_entries};
 pub(crate) use entry::{calls, lease_seconds};
 pub(crate) use error::{Doubt, MountError};
 pub(crate) use file_systems::FileSystem;
-use file_systems::{UNCONFIRMED, UNTESTED, Verdict};
+use file_systems::{Support, UNCONFIRMED, UNTESTED};
 use setting::IsSet;
 use unit::check_missing_mounts;
 
@@ -173,7 +173,7 @@ impl Mount {
         let mut mount = judge(entry, &stats)?;
         // Some types share their locks only with a setting that the mount table does not show.
         if let Self::Unknown { known, .. } = &mut mount
-            && let Verdict::Unless(setting) = known.verdict
+            && let Support::Unless(setting) = known.support
         {
             *known = match setting.is_set(entry)? {
                 IsSet::Yes => &UNTESTED,
@@ -317,21 +317,21 @@ fn entry_under<'a>(directory: &Path, entries: &'a [MountEntry]) -> Result<&'a Mo
 fn judge(entry: &MountEntry, stats: &[u8]) -> Result<Mount, MountError> {
     let known = FileSystem::of(&entry.kind, &entry.source, &entry.options);
     let mount_point = entry.mount_point.clone();
-    match known.verdict {
-        Verdict::Local => Ok(Mount::Local),
+    match known.support {
+        Support::Local => Ok(Mount::Local),
         // `parse_nfs4` refuses the old versions, with a message that names the version.
-        Verdict::Nfs4 | Verdict::OldNfs => parse_nfs4(entry, stats).map(Mount::Nfs4),
-        Verdict::Ceph => Ok(Mount::Ceph(Ceph {
+        Support::Nfs4 | Support::OldNfs => parse_nfs4(entry, stats).map(Mount::Nfs4),
+        Support::Ceph => Ok(Mount::Ceph(Ceph {
             source: entry.source.clone(),
             mount_point,
             options: entry.options.clone(),
             by_kernel: entry.kind == "ceph",
             device: entry.device,
         })),
-        Verdict::Unproven | Verdict::Unless(_) => Ok(Mount::Unknown { kind: entry.kind.clone(), known }),
-        Verdict::NoFiles => Err(MountError::NoFiles { mount_point, kind: entry.kind.clone() }),
-        Verdict::Refused => Err(refusal(entry, known)),
-        Verdict::RefusedOption => Err(MountError::Option_ {
+        Support::Unproven | Support::Unless(_) => Ok(Mount::Unknown { kind: entry.kind.clone(), known }),
+        Support::NoFiles => Err(MountError::NoFiles { mount_point, kind: entry.kind.clone() }),
+        Support::Refused => Err(refusal(entry, known)),
+        Support::RefusedOption => Err(MountError::Option_ {
             source_: entry.source.clone(),
             mount_point,
             option: known.matching_option(&entry.options).unwrap_or_default().to_owned(),

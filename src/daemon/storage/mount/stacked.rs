@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::entry::{MountEntry, deepest};
 use super::error::{Doubt, MountError};
-use super::file_systems::{FileSystem, USE_ANOTHER, Verdict};
+use super::file_systems::{FileSystem, Support, USE_ANOTHER};
 
 /// If `entry` is an eCryptfs, checks that the file system beneath it is local. Returns a doubt if
 /// that cannot be found out, and `None` if it is local or `entry` has another type.
@@ -22,9 +22,9 @@ pub(super) fn check_lower_file_system(entry: &MountEntry, entries: &[MountEntry]
         return Ok(None);
     }
     let Some(lower) = lower_mount(entry, entries) else { return Ok(Some(doubt_about(entry))) };
-    match FileSystem::of(&lower.kind, &lower.source, &lower.options).verdict {
-        Verdict::Local => Ok(None),
-        Verdict::Unproven if !FileSystem::is_shared(&lower.kind) => Ok(Some(doubt_about(entry))),
+    match FileSystem::of(&lower.kind, &lower.source, &lower.options).support {
+        Support::Local => Ok(None),
+        Support::Unproven if !FileSystem::is_shared(&lower.kind) => Ok(Some(doubt_about(entry))),
         _ => Err(MountError::Refused {
             source_: entry.source.clone(),
             mount_point: entry.mount_point.clone(),

@@ -59,7 +59,7 @@ const PEEK_RETRY_TIME_MAX: Millis = Millis(2 * UNLINK_MS_MAX);
 
 /// Makes the calls of one operation.
 pub(in crate::daemon::storage) struct NetworkExecutor<'a> {
-    files: &'a LockDirectory,
+    lock_dir: &'a LockDirectory,
     network: &'a Network,
     name: &'a LockName,
     file: Option<OpenFile>,
@@ -79,14 +79,14 @@ impl<'a> NetworkExecutor<'a> {
     /// operation starts without any confirmation of its own from the file server; its calls record
     /// those, and a deletion relies on them.
     pub(in crate::daemon::storage) fn new(
-        files: &'a LockDirectory,
+        lock_dir: &'a LockDirectory,
         network: &'a Network,
         name: &'a LockName,
         file: Option<OpenFile>,
     ) -> Self {
         let deletion_watch = DeletionWatch::of(file.as_ref());
         Self {
-            files,
+            lock_dir,
             network,
             name,
             file,
@@ -216,7 +216,7 @@ impl<'a> NetworkExecutor<'a> {
             Call::Gate(mode) => {
                 // The epoch is read first, so that a lease that expires during the call is noticed.
                 self.gate_epoch = network.epoch();
-                network.set_gate(&self.files.dir, self.name, mode)
+                network.set_gate(&self.lock_dir.dir, self.name, mode)
             }
             Call::Gated => self.unbroken_since(self.gate_epoch),
             Call::Open { again } => {
@@ -252,10 +252,10 @@ impl<'a> NetworkExecutor<'a> {
             Call::Unlock => self.unlock(),
             Call::Uses => lost_as_gone(network, self.file().mode_held_elsewhere()),
             Call::Fence(mode) => {
-                let mark = &self.files.mark;
+                let mark = &self.lock_dir.mark;
                 self.file().take_fence(mode, mark)
             }
-            Call::Stamp(run) => read_or_write_stamp(self.files, self.name, run),
+            Call::Stamp(run) => read_or_write_stamp(self.lock_dir, self.name, run),
             Call::LockTurn => lost_as_gone(network, self.file_for_slots().lock_turn()),
             Call::UnlockTurn => lost_as_gone(network, self.file_for_slots().unlock_turn()),
             Call::LockHeld => lost_as_gone(network, self.file_for_slots().lock_held()),
@@ -295,7 +295,7 @@ impl<'a> NetworkExecutor<'a> {
     /// it has cached if the directory has changed.
     fn refresh_directory(&self) {
         // If it fails, the next call fails as well.
-        let _ = refresh(CWD, self.files.directory());
+        let _ = refresh(CWD, self.lock_dir.directory());
     }
 
     /// Opens the name's file in order to lock and delete it, and so does not create it. Returns
@@ -315,8 +315,8 @@ impl<'a> NetworkExecutor<'a> {
     /// It notes the lease's epoch, which rises whenever the server may have dropped this host's
     /// locks. Until then, locks on the file are trusted without asking the server.
     fn open(&mut self, flags: OFlag) -> CallResult {
-        let flags = flags | self.files.dir.open_flags;
-        match OpenFile::open(self.files.c_path(self.name), flags, self.network.permissions()) {
+        let flags = flags | self.lock_dir.dir.open_flags;
+        match OpenFile::open(self.lock_dir.c_path(self.name), flags, self.network.permissions()) {
             Ok(file) => {
                 let file = self.file.insert(file);
                 file.epoch = self.network.epoch();
@@ -455,7 +455,7 @@ impl<'a> NetworkExecutor<'a> {
         let permissions = Permissions::from_bits_truncate(self.network.permissions());
         let flags = OFlag::O_RDWR | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW;
         // The file may be new, and a delegation on it would outlive this descriptor.
-        let flags = flags | self.files.dir.open_flags;
+        let flags = flags | self.lock_dir.dir.open_flags;
         let file = self.file();
         match open(&*file.path, flags, permissions) {
             // There was no file. The new one stays for the next process that opens it.
@@ -486,7 +486,7 @@ impl<'a> NetworkExecutor<'a> {
         // The kernel turns the deletion of an open file into a rename that outlives the helper.
         debug_assert!(self.file.is_none(), "the steps close a file before they delete it");
         let deadline = self.proven_at + self.network.unlink_time_max();
-        unlink_helper::unlink(&self.files.c_path(self.name), deadline, self.network.share_gate(self.name))
+        unlink_helper::unlink(&self.lock_dir.c_path(self.name), deadline, self.network.share_gate(self.name))
     }
 
     /// Returns `Yes` if another process holds the name in a way that conflicts with `mode`. This

@@ -13,8 +13,8 @@ use crate::daemon::storage::lock_directory::LockDirectory;
 /// The entry rests on a lock, which a file server drops if this host's lease expires. The lease's
 /// epoch rises whenever that may have happened, so a join counts only in its own epoch.
 #[inline]
-pub(super) fn is_join_current(files: &LockDirectory) -> bool {
-    files.roster.opened_in.load(Ordering::SeqCst) == files.epoch() + 1
+pub(super) fn is_join_current(lock_dir: &LockDirectory) -> bool {
+    lock_dir.roster.opened_in.load(Ordering::SeqCst) == lock_dir.epoch() + 1
 }
 
 /// Runs `calls` on the open roster file, the table in which daemons show that they live and which
@@ -23,14 +23,14 @@ pub(super) fn is_join_current(files: &LockDirectory) -> bool {
 /// In a directory that cannot have that file, this makes no call and returns the default. It fails
 /// if the file is merely not open at the moment.
 pub(super) fn with_table<T: Default>(
-    files: &LockDirectory,
+    lock_dir: &LockDirectory,
     calls: impl FnOnce(&OpenTable) -> io::Result<T>,
 ) -> io::Result<T> {
-    let guard = files.roster.table();
+    let guard = lock_dir.roster.table();
     if let Some(open) = &*guard {
         return calls(open);
     }
-    if !is_join_current(files) {
+    if !is_join_current(lock_dir) {
         // Another thread has just failed to open the table again. Other daemons may be in it, so
         // the default would be a wrong answer.
         return Err(rustix::io::Errno::IO.into());
@@ -41,8 +41,8 @@ pub(super) fn with_table<T: Default>(
 /// Returns whether an error from a call on the roster, the shared table of daemons, means that the
 /// file server has dropped the open file. The lock that shows this daemon as alive is then gone
 /// too, so this makes the next grant or periodic check join the roster again.
-pub(super) fn note_if_table_lost(files: &LockDirectory, error: &io::Error) -> bool {
-    let Some(network) = files.network() else {
+pub(super) fn note_if_table_lost(lock_dir: &LockDirectory, error: &io::Error) -> bool {
+    let Some(network) = lock_dir.network() else {
         return false;
     };
     let Some(errno) = error.raw_os_error() else {
@@ -50,7 +50,7 @@ pub(super) fn note_if_table_lost(files: &LockDirectory, error: &io::Error) -> bo
     };
     let is_lost = network.means_lost(nix::errno::Errno::from_raw(errno));
     if is_lost {
-        files.roster.request_rejoin();
+        lock_dir.roster.request_rejoin();
     }
     is_lost
 }

@@ -26,10 +26,10 @@ use distrilock_protocol::name::LockName;
 ///
 /// After false, the file is unlocked again, and the request takes the slow path.
 #[inline]
-pub(crate) fn try_fast_admit(files: &LockDirectory, name: &LockName, file: &mut OpenFile) -> bool {
+pub(crate) fn try_fast_admit(lock_dir: &LockDirectory, name: &LockName, file: &mut OpenFile) -> bool {
     debug_assert!(file.is_locked(), "I2: a name is granted through a locked file");
     // An error counts as a refusal. The slow path repeats the checks, and reports their error.
-    let is_admitted = admit(files, name, Some(file)).unwrap_or(false);
+    let is_admitted = admit(lock_dir, name, Some(file)).unwrap_or(false);
     if !is_admitted {
         file.listing = None;
         // If the unlock fails, `locked` stays set, and the slow path starts from that.
@@ -50,18 +50,18 @@ pub(crate) fn try_fast_admit(files: &LockDirectory, name: &LockName, file: &mut 
 /// error means that the roster could not be read, and the name must not be granted.
 #[inline]
 pub(in crate::daemon::storage) fn admit(
-    files: &LockDirectory,
+    lock_dir: &LockDirectory,
     name: &LockName,
     mut file: Option<&mut OpenFile>,
 ) -> io::Result<bool> {
-    if !files.roster.is_used() {
+    if !lock_dir.roster.is_used() {
         return Ok(true);
     }
     // If the file server has dropped the table, the steps are repeated once, after joining again.
     let mut is_retry = false;
     loop {
-        match run_crash_checks(files, name, file.as_deref_mut()) {
-            Err(error) if !is_retry && note_if_table_lost(files, &error) => is_retry = true,
+        match run_crash_checks(lock_dir, name, file.as_deref_mut()) {
+            Err(error) if !is_retry && note_if_table_lost(lock_dir, &error) => is_retry = true,
             result => return result,
         }
     }
@@ -75,8 +75,8 @@ pub(in crate::daemon::storage) fn admit(
 /// model checker can test it; this function makes the calls. `file` is the lock file if the caller
 /// has locked it in order to grant it, and `None` if the caller only asks.
 #[inline]
-fn run_crash_checks(files: &LockDirectory, name: &LockName, mut file: Option<&mut OpenFile>) -> io::Result<bool> {
-    ensure_joined(files)?;
+fn run_crash_checks(lock_dir: &LockDirectory, name: &LockName, mut file: Option<&mut OpenFile>) -> io::Result<bool> {
+    ensure_joined(lock_dir)?;
     let mut step = Step::FIRST;
     // The indexes of the peers that are still to be checked; `None` until the table has been read.
     let mut unchecked_peers = None;
@@ -87,16 +87,16 @@ fn run_crash_checks(files: &LockDirectory, name: &LockName, mut file: Option<&mu
             // The name is listed before it is granted, so that others find it if this daemon dies.
             Step::List => {
                 if let Some(file) = file.take() {
-                    list_name(files, name, file)?;
+                    list_name(lock_dir, name, file)?;
                 }
                 true
             }
             // Without other daemons there is no death to look for. `is_omitted` lets tests turn the
             // checks off, to show that jobs overlap without them.
-            Step::IsAlone => is_alone(files)? || is_omitted("held-names"),
+            Step::IsAlone => is_alone(lock_dir)? || is_omitted("held-names"),
             Step::NextPeer => {
                 if unchecked_peers.is_none() {
-                    unchecked_peers = Some(peers_that_may_use(files, name)?);
+                    unchecked_peers = Some(peers_that_may_use(lock_dir, name)?);
                 }
                 match unchecked_peers.as_mut().and_then(Vec::pop) {
                     Some(next) => {
@@ -106,12 +106,12 @@ fn run_crash_checks(files: &LockDirectory, name: &LockName, mut file: Option<&mu
                     None => false,
                 }
             }
-            Step::IsAlive => with_table(files, |open| open.table.is_alive(peer))?,
+            Step::IsAlive => with_table(lock_dir, |open| open.table.is_alive(peer))?,
             // The peer is dead. If it has listed the name, its clients need time to stop.
             Step::IsDelayed => {
                 // This grant may find the death before the background thread does.
-                with_table(files, |open| note_death(files, &open.table, peer))?;
-                is_delayed(files, name)
+                with_table(lock_dir, |open| note_death(lock_dir, &open.table, peer))?;
+                is_delayed(lock_dir, name)
             }
             Step::Grant => return Ok(true),
             Step::Withhold => return Ok(false),
@@ -124,6 +124,6 @@ fn run_crash_checks(files: &LockDirectory, name: &LockName, mut file: Option<&mu
 /// have a name in use, dead or alive. The table has only a bit for a whole class of names, so this
 /// can return too many. A grant has to test only these daemons for their death.
 #[inline]
-fn peers_that_may_use(files: &LockDirectory, name: &LockName) -> io::Result<Vec<usize>> {
-    with_table(files, |open| open.table.other_users(Key::of(name), open.index))
+fn peers_that_may_use(lock_dir: &LockDirectory, name: &LockName) -> io::Result<Vec<usize>> {
+    with_table(lock_dir, |open| open.table.other_users(Key::of(name), open.index))
 }

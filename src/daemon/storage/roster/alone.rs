@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use super::access::with_table;
 use super::state::{OpenTable, Roster};
-use super::table::Entry;
+use super::table::IndexedRecord;
 use crate::base::clock;
 use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::limits::{ALONE_MS, ALONE_NETWORK_MS};
@@ -26,41 +26,41 @@ const CLOCK_MARGIN: Millis = Millis(2);
 /// for a short time without reading it again. In return, a daemon that has just joined others
 /// sleeps here until that time is over.
 #[inline]
-pub(super) fn is_alone(files: &LockDirectory) -> io::Result<bool> {
-    let alone_until = Moment(files.roster.alone_until_ms.load(Ordering::SeqCst));
+pub(super) fn is_alone(lock_dir: &LockDirectory) -> io::Result<bool> {
+    let alone_until = Moment(lock_dir.roster.alone_until_ms.load(Ordering::SeqCst));
     // An earlier reading of the clock would not do: the daemon may have been frozen since then.
     let now = clock::now();
     if now < alone_until {
         return Ok(true);
     }
-    wait_until_known_to_peers(&files.roster, now);
+    wait_until_known_to_peers(&lock_dir.roster, now);
     if alone_until == Moment::BOOT {
         // There were others at the last reading. The roster's thread notices when they are gone.
         return Ok(false);
     }
-    with_table(files, |open| {
-        let entries = read_entries(files, open)?;
+    with_table(lock_dir, |open| {
+        let entries = read_entries(lock_dir, open)?;
         Ok(has_no_peer(open, &entries))
     })
 }
 
 /// Reads the records of all daemons from the roster, their shared table. If this daemon is the only
 /// one, it notes until when its grants may assume that without another read.
-pub(super) fn read_entries(files: &LockDirectory, open: &OpenTable) -> io::Result<Vec<Entry>> {
-    let duration = if files.network().is_some() { Millis(ALONE_NETWORK_MS) } else { Millis(ALONE_MS) };
+pub(super) fn read_entries(lock_dir: &LockDirectory, open: &OpenTable) -> io::Result<Vec<IndexedRecord>> {
+    let duration = if lock_dir.network().is_some() { Millis(ALONE_NETWORK_MS) } else { Millis(ALONE_MS) };
     // The time counts from before the read: a daemon that the read misses joins after this moment,
     // and waits for as long before it grants.
     let until = clock::now() + duration;
     let entries = open.table.entries()?;
     let alone_until = if has_no_peer(open, &entries) { until } else { Moment::BOOT };
-    files.roster.alone_until_ms.store(alone_until.0, Ordering::SeqCst);
+    lock_dir.roster.alone_until_ms.store(alone_until.0, Ordering::SeqCst);
     Ok(entries)
 }
 
 /// Returns whether this daemon is the only one in the shared table that runs or may have clients
 /// still working. A daemon without a record of its own never counts as alone: a new daemon would
 /// not see it, and so would not wait before its first grant.
-fn has_no_peer(open: &OpenTable, entries: &[Entry]) -> bool {
+fn has_no_peer(open: &OpenTable, entries: &[IndexedRecord]) -> bool {
     let Some(own_index) = open.index else {
         return false;
     };
@@ -72,7 +72,7 @@ fn has_no_peer(open: &OpenTable, entries: &[Entry]) -> bool {
 /// Holds back this daemon's grants for as long as any other daemon among `entries` may still
 /// believe that it is alone. Such a daemon does not look for dead ones, so it would overlap with
 /// our clients if we died. Call it after this daemon's record was written at `own_index`.
-pub(super) fn defer_grants_until_known(roster: &Roster, entries: &[Entry], own_index: usize) {
+pub(super) fn defer_grants_until_known(roster: &Roster, entries: &[IndexedRecord], own_index: usize) {
     let others = entries.iter().filter(|entry| entry.index != own_index && entry.record.is_active());
     let durations =
         others.map(|other| if other.record.is_remote { Millis(ALONE_NETWORK_MS) } else { Millis(ALONE_MS) });
@@ -84,8 +84,8 @@ pub(super) fn defer_grants_until_known(roster: &Roster, entries: &[Entry], own_i
 
 /// Sleeps until all other daemons would notice this one's death. A process that takes holders over
 /// needs that as much as one that grants.
-pub(crate) fn await_peers(files: &LockDirectory) {
-    wait_until_known_to_peers(&files.roster, clock::now());
+pub(crate) fn await_peers(lock_dir: &LockDirectory) {
+    wait_until_known_to_peers(&lock_dir.roster, clock::now());
 }
 
 /// Sleeps until no other daemon can still believe that it is the only one, and so skip the check

@@ -24,8 +24,8 @@ use distrilock_protocol::name::LockName;
 ///
 /// The caller has just found that nobody holds the lock by which that daemon shows that it lives.
 /// Nothing happens if the daemon has left in good order, or its death is known already.
-pub(super) fn note_death(files: &LockDirectory, table: &Table, index: usize) -> io::Result<()> {
-    let roster = &files.roster;
+pub(super) fn note_death(lock_dir: &LockDirectory, table: &Table, index: usize) -> io::Result<()> {
+    let roster = &lock_dir.roster;
     let suspect = table.record(index)?;
     if !suspect.is_active() {
         return Ok(());
@@ -39,7 +39,7 @@ pub(super) fn note_death(files: &LockDirectory, table: &Table, index: usize) -> 
         return Ok(());
     }
 
-    let listed_keys = read_name_list(&files.dir, suspect.id);
+    let listed_keys = read_name_list(&lock_dir.dir, suspect.id);
     // The record is read again: the daemon may have left, or another one may have counted its delay
     // down and removed the list.
     let record = table.record(index)?;
@@ -50,7 +50,7 @@ pub(super) fn note_death(files: &LockDirectory, table: &Table, index: usize) -> 
         Some(keys) if !record.lacks_list => NamesInUse::Listed(keys),
         _ => NamesInUse::Buckets(Box::new(table.buckets(index)?)),
     };
-    let stopped_by = if names.is_empty() { Moment::BOOT } else { holders_stopped_by(files, index, record) };
+    let stopped_by = if names.is_empty() { Moment::BOOT } else { holders_stopped_by(lock_dir, index, record) };
     let delay_max = Millis(roster.delay_max_ms.load(Ordering::SeqCst));
     let until = stopped_by.min(clock::now() + delay_max);
 
@@ -91,10 +91,10 @@ fn read_name_list(dir: &DaemonDir, id: u64) -> Option<HashSet<Key>> {
 /// record, the heartbeat. If that has stood still for as long as daemons tolerate a silent server,
 /// the daemon was cut off. Its clients then stop within a lease of its last heartbeat, by (B) and
 /// (C) of docs/internals/mechanisms.md.
-fn holders_stopped_by(files: &LockDirectory, index: usize, record: Record) -> Moment {
+fn holders_stopped_by(lock_dir: &LockDirectory, index: usize, record: Record) -> Moment {
     let now = clock::now();
-    let seen = locked(&files.roster.seen).get(&index).copied();
-    let timing = files.network().and_then(Network::timing);
+    let seen = locked(&lock_dir.roster.seen).get(&index).copied();
+    let timing = lock_dir.network().and_then(Network::timing);
     let after_full_delay = now + record.delay;
 
     if let Some(seen) = seen
@@ -114,15 +114,15 @@ fn holders_stopped_by(files: &LockDirectory, index: usize, record: Record) -> Mo
 ///
 /// An administrator can end that wait with `kick --after 0` at any daemon, which creates a marker
 /// file. So this looks for such markers, and remembers those that it finds.
-pub(in crate::daemon::storage) fn is_delayed(files: &LockDirectory, name: &LockName) -> bool {
-    for id in files.roster.ids_delaying(name) {
+pub(in crate::daemon::storage) fn is_delayed(lock_dir: &LockDirectory, name: &LockName) -> bool {
+    for id in lock_dir.roster.ids_delaying(name) {
         let marker = kick_marker::file_name(&name_list::file_name(id), name);
         // A marker that cannot be opened counts as missing, which keeps the delay.
-        let is_kicked = files.dir.open_to_read(&marker).is_ok();
+        let is_kicked = lock_dir.dir.open_to_read(&marker).is_ok();
         if !is_kicked {
             return true;
         }
-        files.roster.update_dead(id, |dead| {
+        lock_dir.roster.update_dead(id, |dead| {
             dead.kicked.insert(Key::of(name));
         });
     }
@@ -132,42 +132,42 @@ pub(in crate::daemon::storage) fn is_delayed(files: &LockDirectory, name: &LockN
 /// Returns the names of the `held-ID` files, in which daemons list the lock names that they use,
 /// whose daemons have no record in the roster, the shared table. That happens if somebody has
 /// deleted the table. If there are any, the table may lack a dead daemon, and cannot be relied on.
-pub(in crate::daemon::storage) fn orphaned_name_lists(files: &LockDirectory) -> io::Result<Vec<String>> {
-    let mut lists = files.dir.names(&[daemon_dir::HELD_PREFIX])?;
-    let entries = with_table(files, |open| open.table.entries())?;
+pub(in crate::daemon::storage) fn orphaned_name_lists(lock_dir: &LockDirectory) -> io::Result<Vec<String>> {
+    let mut lists = lock_dir.dir.names(&[daemon_dir::HELD_PREFIX])?;
+    let entries = with_table(lock_dir, |open| open.table.entries())?;
     for entry in entries {
         let list_with_record = name_list::file_name(entry.record.id);
         lists.retain(|list| *list != list_with_record);
     }
     // A list is removed before its record. So one that is gone by now was no orphan: its index was
     // vacated between the two reads above.
-    lists.retain(|list| files.dir.open_to_read(list).is_ok());
+    lists.retain(|list| lock_dir.dir.open_to_read(list).is_ok());
     Ok(lists)
 }
 
 /// Finds out which names are not granted because of newly dead daemons, to show them to clients. A
 /// daemon lists only hashes of its names, so this compares those with the names of the lock files.
 /// No grant relies on the result.
-pub(super) fn find_withheld_names(files: &LockDirectory) {
+pub(super) fn find_withheld_names(lock_dir: &LockDirectory) {
     let mut new_ids = Vec::new();
-    for dead in locked(&files.roster.dead).iter() {
+    for dead in locked(&lock_dir.roster.dead).iter() {
         if dead.shown.is_none() && dead.until > clock::now() {
             new_ids.push(dead.id);
         }
     }
     for id in new_ids {
-        let names = lock_names_delayed_by(files, id);
-        files.roster.update_dead(id, |dead| dead.shown = Some(names));
+        let names = lock_names_delayed_by(lock_dir, id);
+        lock_dir.roster.update_dead(id, |dead| dead.shown = Some(names));
     }
 }
 
 /// Returns the names that have lock files, and that are not granted while clients of the dead
 /// daemon with this ID may still work. They are only shown, so whatever cannot be read is left out.
-fn lock_names_delayed_by(files: &LockDirectory, id: u64) -> Vec<LockName> {
-    let Ok(names) = files.lock_names() else {
+fn lock_names_delayed_by(lock_dir: &LockDirectory, id: u64) -> Vec<LockName> {
+    let Ok(names) = lock_dir.lock_names() else {
         return Vec::new();
     };
-    names.flatten().filter(|name| files.roster.ids_delaying(name).contains(&id)).collect()
+    names.flatten().filter(|name| lock_dir.roster.ids_delaying(name).contains(&id)).collect()
 }
 
 /// A daemon that has died or left, and whose index has not been vacated yet.
@@ -185,16 +185,16 @@ pub(super) struct GoneDaemon {
 ///
 /// While the wait lasts, it also picks up the marker files by which an administrator has ended it
 /// for single names.
-pub(super) fn count_down(files: &LockDirectory, table: &Table, gone: GoneDaemon) -> io::Result<()> {
+pub(super) fn count_down(lock_dir: &LockDirectory, table: &Table, gone: GoneDaemon) -> io::Result<()> {
     if gone.stopped_by > clock::now() {
-        let kicked = kick_marker::keys(&files.dir.path, &name_list::file_name(gone.id));
-        files.roster.update_dead(gone.id, |dead| dead.kicked.extend(kicked));
+        let kicked = kick_marker::keys(&lock_dir.dir.path, &name_list::file_name(gone.id));
+        lock_dir.roster.update_dead(gone.id, |dead| dead.kicked.extend(kicked));
     }
     if !table.lock_record(gone.index)? {
         // Another process is writing the record, or has taken the index.
         return Ok(());
     }
-    let written = write_remaining_delay(&files.dir, table, gone);
+    let written = write_remaining_delay(&lock_dir.dir, table, gone);
     table.unlock(gone.index)?;
     written
 }

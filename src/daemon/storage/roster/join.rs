@@ -12,7 +12,7 @@ use super::alone::{defer_grants_until_known, wait_until_known_to_peers};
 use super::name_list;
 use super::registration::{Registration, Written};
 use super::state::OpenTable;
-use super::table::{Entry, Record, Table};
+use super::table::{IndexedRecord, Record, Table};
 use crate::base::clock;
 use crate::base::sync::locked;
 use crate::daemon::storage::daemon_dir::{self, ROSTER, SharedFile, is_no_file, is_one_of};
@@ -34,20 +34,20 @@ const HIGH_DESCRIPTORS: [i32; 3] = [16_383, 4095, 1023];
 /// This daemon's clients may keep working for `delay` after its death, and it waits for those of
 /// other daemons for up to `delay_max`. Nothing happens if lock delays are off, or on a file system
 /// whose caches are unknown.
-pub(crate) fn join(files: &LockDirectory, delay: Millis, delay_max: Millis) {
+pub(crate) fn join(lock_dir: &LockDirectory, delay: Millis, delay_max: Millis) {
     if delay_max == Millis::ZERO {
         return;
     }
-    if files.network().is_some_and(|network| network.backend() == Backend::Unknown) {
+    if lock_dir.network().is_some_and(|network| network.backend() == Backend::Unknown) {
         return;
     }
-    let roster = &files.roster;
+    let roster = &lock_dir.roster;
     // A record with a delay of 0 would say that the daemon has left.
     roster.delay_ms.fetch_max(delay.0.max(1), Ordering::SeqCst);
     roster.delay_max_ms.store(delay_max.0, Ordering::SeqCst);
     // A failure has been reported, and the first grant tries again.
-    let _ = ensure_joined(files);
-    if files.network().is_none() {
+    let _ = ensure_joined(lock_dir);
+    if lock_dir.network().is_none() {
         // Otherwise the first grant would sleep, and a local grant runs on a session's thread.
         wait_until_known_to_peers(roster, clock::now());
     }
@@ -61,11 +61,11 @@ pub(crate) fn join(files: &LockDirectory, delay: Millis, delay_max: Millis) {
 ///
 /// Fails if the table cannot be read although other daemons may be in it.
 #[inline]
-pub(super) fn ensure_joined(files: &LockDirectory) -> io::Result<()> {
-    if is_join_current(files) {
+pub(super) fn ensure_joined(lock_dir: &LockDirectory) -> io::Result<()> {
+    if is_join_current(lock_dir) {
         return Ok(());
     }
-    rejoin(files)
+    rejoin(lock_dir)
 }
 
 /// Opens the roster file, the shared table of daemons, and enters this daemon with all the names
@@ -75,12 +75,12 @@ pub(super) fn ensure_joined(files: &LockDirectory) -> io::Result<()> {
 /// Every failure is recorded for the health checks. It is returned only if the file could not be
 /// opened for a reason that may pass, since no grant can then be checked against dead daemons.
 #[cold]
-fn rejoin(files: &LockDirectory) -> io::Result<()> {
-    let roster = &files.roster;
+fn rejoin(lock_dir: &LockDirectory) -> io::Result<()> {
+    let roster = &lock_dir.roster;
     let mut open = roster.table_mut();
     // The epoch is read before the liveness lock is taken, so that a lease which breaks meanwhile
     // leads to another join.
-    let opened_in = files.epoch() + 1;
+    let opened_in = lock_dir.epoch() + 1;
     let has_other_thread_joined = roster.opened_in.load(Ordering::SeqCst) == opened_in;
     if has_other_thread_joined || !roster.is_used() {
         return Ok(());
@@ -100,8 +100,8 @@ fn rejoin(files: &LockDirectory) -> io::Result<()> {
     own.written = None;
     own.file = None;
 
-    let joined = match open_table(files) {
-        Ok(table) => register(files, open.insert(table), &mut own),
+    let joined = match open_table(lock_dir) {
+        Ok(table) => register(lock_dir, open.insert(table), &mut own),
         Err(error) => Err(error),
     };
     roster.report(&joined);
@@ -125,20 +125,20 @@ fn is_unavailable(error: &io::Error) -> bool {
 /// Opens the roster file, the shared table of daemons, and creates it if it is missing. A daemon
 /// that cannot open it for writing opens it for reading, so that it can still wait for the clients
 /// of other daemons that die.
-fn open_table(files: &LockDirectory) -> io::Result<OpenTable> {
-    files.dir.create()?;
+fn open_table(lock_dir: &LockDirectory) -> io::Result<OpenTable> {
+    lock_dir.dir.create()?;
     let mut is_writable = true;
-    let mut file = match files.dir.open_for_all(ROSTER) {
+    let mut file = match lock_dir.dir.open_for_all(ROSTER) {
         Ok(file) => file,
         Err(write_error) => {
-            let Ok(file) = files.dir.open_to_read(ROSTER) else {
+            let Ok(file) = lock_dir.dir.open_to_read(ROSTER) else {
                 return Err(write_error);
             };
             is_writable = false;
             file
         }
     };
-    if files.network().is_some_and(|network| network.backend() == Backend::Ceph) {
+    if lock_dir.network().is_some_and(|network| network.backend() == Backend::Ceph) {
         file = with_high_descriptor(file);
     }
     let kept = KeptUntilDropped(file.as_raw_fd());
@@ -165,20 +165,20 @@ fn with_high_descriptor(file: SharedFile) -> SharedFile {
 ///
 /// If the daemon is killed, the others find the record unlocked, and do not grant those names for
 /// that long. `own` has what is to be written, and is updated with what has been.
-fn register(files: &LockDirectory, open: &mut OpenTable, own: &mut Registration) -> io::Result<()> {
+fn register(lock_dir: &LockDirectory, open: &mut OpenTable, own: &mut Registration) -> io::Result<()> {
     if !open.is_writable {
         return Err(Errno::ACCESS.into());
     }
-    let roster = &files.roster;
+    let roster = &lock_dir.roster;
     let table = &open.table;
     debug_assert!(open.index.is_none() && own.written.is_none(), "a daemon has at most one record");
     let former_id = own.record.id;
 
     table.allocate()?;
-    let Entry { index, record: previous } = claim_index(table, former_id)?;
+    let IndexedRecord { index, record: previous } = claim_index(table, former_id)?;
     // The record's previous owner has no holders left, or is this daemon, which lists its names
     // anew below.
-    name_list::remove_file_of(&files.dir, previous.id);
+    name_list::remove_file_of(&lock_dir.dir, previous.id);
     // Writes change only what differs, so they must start from what the index's last user left.
     own.written = Some(Written { index, record: previous, buckets: table.buckets(index)? });
     open.index = Some(index);
@@ -190,9 +190,9 @@ fn register(files: &LockDirectory, open: &mut OpenTable, own: &mut Registration)
     let delay = Millis(roster.delay_ms.load(Ordering::SeqCst));
     // The ID is new, since other daemons may have recorded the former one as dead.
     let id = rand::random_range(1..=u64::MAX);
-    own.record = Record { id, is_remote: files.network().is_some(), ..Record::default() };
+    own.record = Record { id, is_remote: lock_dir.network().is_some(), ..Record::default() };
     own.set_delay(delay, roster.promises.time_left());
-    own.create_name_list(&files.dir);
+    own.create_name_list(&lock_dir.dir);
     let buckets = own.names.buckets();
     own.write(table, &buckets)?;
     roster.written_delay_ms.store(delay.0, Ordering::SeqCst);
@@ -201,7 +201,7 @@ fn register(files: &LockDirectory, open: &mut OpenTable, own: &mut Registration)
     // sees the other. A daemon that believes it is alone would not notice our death, so our grants
     // wait until it cannot believe that any more.
     defer_grants_until_known(roster, &table.entries()?, index);
-    name_list::remove_file_of(&files.dir, former_id);
+    name_list::remove_file_of(&lock_dir.dir, former_id);
     Ok(())
 }
 
@@ -210,7 +210,7 @@ fn register(files: &LockDirectory, open: &mut OpenTable, own: &mut Registration)
 /// other daemons that its owner runs. Returns the index, with the record that is there so far.
 ///
 /// The record of a dead daemon is not free while its clients may still work.
-fn claim_index(table: &Table, own_id: u64) -> io::Result<Entry> {
+fn claim_index(table: &Table, own_id: u64) -> io::Result<IndexedRecord> {
     let entries = table.entries()?;
     let former = entries.iter().filter(|entry| entry.record.id == own_id).map(|entry| entry.index);
     let free = (0..ROSTER_DAEMONS_MAX).filter(|index| !has_active_record(&entries, *index));
@@ -223,7 +223,7 @@ fn claim_index(table: &Table, own_id: u64) -> io::Result<Entry> {
         let record = table.record(index)?;
         let is_available = record.id == own_id || !record.is_active();
         if is_available && table.lock_as_alive(index)? {
-            return Ok(Entry { index, record });
+            return Ok(IndexedRecord { index, record });
         }
         table.unlock(index)?;
     }
@@ -232,15 +232,15 @@ fn claim_index(table: &Table, own_id: u64) -> io::Result<Entry> {
 
 /// Returns whether the record at `index` belongs to a daemon that runs, or whose clients may still
 /// work. No other daemon may take such a record.
-fn has_active_record(entries: &[Entry], index: usize) -> bool {
+fn has_active_record(entries: &[IndexedRecord], index: usize) -> bool {
     entries.iter().any(|entry| entry.index == index && entry.record.is_active())
 }
 
 /// Takes this daemon out of the roster, the shared table of daemons, for good. Others then do not
 /// treat its end as a crash, and grant its names at once. So call it only when no holder is left,
 /// or the next process has them all.
-pub(crate) fn leave(files: &LockDirectory) {
-    let roster = &files.roster;
+pub(crate) fn leave(lock_dir: &LockDirectory) {
+    let roster = &lock_dir.roster;
     // This comes first, so that no other thread joins again.
     roster.delay_max_ms.store(0, Ordering::SeqCst);
     let open = roster.table_mut().take();
@@ -250,7 +250,7 @@ pub(crate) fn leave(files: &LockDirectory) {
         && let Some(index) = open.index
         && let Ok(id) = write_departure(&open.table, index)
     {
-        name_list::remove_file_of(&files.dir, id);
+        name_list::remove_file_of(&lock_dir.dir, id);
     }
 }
 

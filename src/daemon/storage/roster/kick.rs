@@ -12,9 +12,9 @@ use distrilock_protocol::name::LockName;
 /// Ends, at all daemons, the wait for a dead daemon's clients under one name, because an
 /// administrator knows that they have stopped. This only queues the name for a background thread
 /// and makes no file call, so a session may call it.
-pub(crate) fn end_crash_delay(files: &LockDirectory, name: &LockName) {
-    locked(&files.roster.kicked).insert(name.clone());
-    files.roster.sweeper.wake();
+pub(crate) fn end_crash_delay(lock_dir: &LockDirectory, name: &LockName) {
+    locked(&lock_dir.roster.kicked).insert(name.clone());
+    lock_dir.roster.sweeper.wake();
 }
 
 /// Ends the waits that [`end_crash_delay`] has been asked to end: an administrator knows that the
@@ -23,18 +23,18 @@ pub(crate) fn end_crash_delay(files: &LockDirectory, name: &LockName) {
 /// For each name, it creates an empty marker file for every dead daemon that had the name in use,
 /// and for every keeper process that still has it locked for a dead daemon. Other daemons, and
 /// those keepers, look for the markers.
-pub(super) fn write_kicks(files: &LockDirectory) {
-    let kicked = std::mem::take(&mut *locked(&files.roster.kicked));
+pub(super) fn write_kicks(lock_dir: &LockDirectory) {
+    let kicked = std::mem::take(&mut *locked(&lock_dir.roster.kicked));
     for name in kicked {
-        files.withheld.exempt(&name);
-        let name_lists = files.roster.ids_delaying(&name).into_iter().map(name_list::file_name);
-        let kept_files = keepers_of(&files.dir, &name);
+        lock_dir.withheld.exempt(&name);
+        let name_lists = lock_dir.roster.ids_delaying(&name).into_iter().map(name_list::file_name);
+        let kept_files = keepers_of(&lock_dir.dir, &name);
         for owner in name_lists.chain(kept_files) {
-            if let Err(error) = files.dir.open_for_all(&kick_marker::file_name(&owner, &name)) {
+            if let Err(error) = lock_dir.dir.open_for_all(&kick_marker::file_name(&owner, &name)) {
                 tracing::warn!("cannot end the lock delay of {name}: {error}");
             }
         }
         // This finds the new markers and remembers them, so that the delay ends here at once.
-        is_delayed(files, &name);
+        is_delayed(lock_dir, &name);
     }
 }

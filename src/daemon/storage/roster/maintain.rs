@@ -14,7 +14,7 @@ use super::kick::write_kicks;
 use super::publish::write_registration;
 use super::registration::Registration;
 use super::state::{OpenTable, SeenRecord};
-use super::table::{self, Entry, Record, Table};
+use super::table::{self, IndexedRecord, Record, Table};
 use crate::base::clock::{self, millis};
 use crate::base::sync::locked;
 use crate::daemon::storage::daemon_dir::{self, DaemonDir, ROSTER};
@@ -33,15 +33,15 @@ const PROMISE_POLL_MS: u64 = 50;
 /// a round also advances the heartbeat and checks the whole table, so that the wait for a dead
 /// daemon's clients starts at its death rather than at the next request. `after_round` follows each
 /// round.
-pub(crate) fn maintain(files: &LockDirectory, after_round: impl Fn()) -> ! {
-    let roster = &files.roster;
+pub(crate) fn maintain(lock_dir: &LockDirectory, after_round: impl Fn()) -> ! {
+    let roster = &lock_dir.roster;
     roster.sweeper.thread.get_or_init(thread::current);
-    let sweep_interval = if files.network().is_some() { Millis(SWEEP_NETWORK_MS) } else { Millis(SWEEP_MS) };
+    let sweep_interval = if lock_dir.network().is_some() { Millis(SWEEP_NETWORK_MS) } else { Millis(SWEEP_MS) };
     let mut next_check_at = Moment::BOOT;
     let mut heartbeat = 0;
     loop {
         // Keepers delay names even where the roster is not used, so kicks come first.
-        write_kicks(files);
+        write_kicks(lock_dir);
         if !roster.is_used() {
             thread::park();
             continue;
@@ -60,25 +60,25 @@ pub(crate) fn maintain(files: &LockDirectory, after_round: impl Fn()) -> ! {
         drop(own);
         let promised_until = roster.promises.until();
         // If this fails, the next check finds the same failure.
-        let _ = write_registration(files, None);
+        let _ = write_registration(lock_dir, None);
 
         if is_check_due {
-            if let Err(error) = check_roster(files)
-                && !note_if_table_lost(files, &error)
+            if let Err(error) = check_roster(lock_dir)
+                && !note_if_table_lost(lock_dir, &error)
             {
                 roster.report(&Err(error));
             }
-            let interval = check_interval(files);
+            let interval = check_interval(lock_dir);
             next_check_at = clock::now() + interval;
         }
-        find_withheld_names(files);
+        find_withheld_names(lock_dir);
         after_round();
 
         let until_check = next_check_at.since(clock::now());
         if swept.is_some() {
             // Names are being released. A sleep ignores their wake-ups, which leaves a busy name
             // the time to be locked again before the next sweep.
-            sleep_unless_promised(files, sweep_interval.min(until_check), promised_until);
+            sleep_unless_promised(lock_dir, sweep_interval.min(until_check), promised_until);
         } else {
             thread::park_timeout(clock::duration(until_check));
         }
@@ -88,13 +88,13 @@ pub(crate) fn maintain(files: &LockDirectory, after_round: impl Fn()) -> ! {
 /// Sleeps for `duration`, or until a holder has been promised more time than `promised_until`,
 /// which the last round has written. On a file server only this thread writes a promise, and until
 /// it has, other daemons would not wait that long if this one died.
-fn sleep_unless_promised(files: &LockDirectory, duration: Millis, promised_until: Option<Moment>) {
-    if files.network().is_none() {
+fn sleep_unless_promised(lock_dir: &LockDirectory, duration: Millis, promised_until: Option<Moment>) {
+    if lock_dir.network().is_none() {
         thread::sleep(clock::duration(duration));
         return;
     }
     let mut left_ms = duration.0;
-    while left_ms > 0 && files.roster.promises.until() == promised_until {
+    while left_ms > 0 && lock_dir.roster.promises.until() == promised_until {
         let step_ms = left_ms.min(PROMISE_POLL_MS);
         thread::sleep(clock::duration(Millis(step_ms)));
         left_ms -= step_ms;
@@ -116,8 +116,8 @@ fn advance_heartbeat(own: &mut Registration, counter: &mut u16) {
 /// daemons, so that the wait for their clients starts before anybody asks for their names. On a
 /// file server, each check also advances the heartbeat, from which others measure this host's
 /// silence against the lease, so the interval is a fraction of the lease.
-fn check_interval(files: &LockDirectory) -> Millis {
-    match files.network().and_then(Network::timing) {
+fn check_interval(lock_dir: &LockDirectory) -> Millis {
+    match lock_dir.network().and_then(Network::timing) {
         Some(timing) => Millis(millis(timing.lease) / ROSTER_CHECKS_PER_LEASE),
         None => Millis(ROSTER_CHECK_MS),
     }
@@ -126,18 +126,18 @@ fn check_interval(files: &LockDirectory) -> Millis {
 /// Reads the roster, the shared table of daemons, repairs this daemon's part of it, and deals with
 /// daemons that have died or left. If this daemon is missing from the table, or has no table, it
 /// joins again: otherwise nobody would wait for its clients if it died.
-fn check_roster(files: &LockDirectory) -> io::Result<()> {
-    ensure_joined(files)?;
-    let is_registered = with_table(files, |open| {
-        let entries = read_entries(files, open)?;
-        let is_registered = refresh_registration(files, open, &entries)?;
-        watch_others(files, open, &entries)?;
+fn check_roster(lock_dir: &LockDirectory) -> io::Result<()> {
+    ensure_joined(lock_dir)?;
+    let is_registered = with_table(lock_dir, |open| {
+        let entries = read_entries(lock_dir, open)?;
+        let is_registered = refresh_registration(lock_dir, open, &entries)?;
+        watch_others(lock_dir, open, &entries)?;
         Ok(is_registered)
     })?;
     if !is_registered {
-        files.roster.request_rejoin();
+        lock_dir.roster.request_rejoin();
     }
-    ensure_joined(files)
+    ensure_joined(lock_dir)
 }
 
 /// Brings this daemon's part of the shared table up to date: clears the bits that stand for no name
@@ -145,12 +145,12 @@ fn check_roster(files: &LockDirectory) -> io::Result<()> {
 ///
 /// Returns false instead if other daemons cannot find its record, as when somebody has deleted the
 /// table. It then has to join again.
-fn refresh_registration(files: &LockDirectory, open: &OpenTable, entries: &[Entry]) -> io::Result<bool> {
+fn refresh_registration(lock_dir: &LockDirectory, open: &OpenTable, entries: &[IndexedRecord]) -> io::Result<bool> {
     // A file server reports a deleted file by itself.
-    if files.network().is_none() && is_table_replaced(&files.dir, &open.table)? {
+    if lock_dir.network().is_none() && is_table_replaced(&lock_dir.dir, &open.table)? {
         return Ok(false);
     }
-    let mut own = locked(&files.roster.own);
+    let mut own = locked(&lock_dir.roster.own);
     let Some(written) = &own.written else {
         return Ok(false);
     };
@@ -163,11 +163,11 @@ fn refresh_registration(files: &LockDirectory, open: &OpenTable, entries: &[Entr
     }
 
     if own.file.is_none() {
-        own.create_name_list(&files.dir);
+        own.create_name_list(&lock_dir.dir);
     }
     let buckets = own.names.buckets();
     own.write(&open.table, &buckets)?;
-    files.roster.report(&Ok(()));
+    lock_dir.roster.report(&Ok(()));
     Ok(true)
 }
 
@@ -192,22 +192,22 @@ fn is_table_replaced(dir: &DaemonDir, table: &Table) -> io::Result<bool> {
 /// records those that have died, so that their names are not granted while their clients may still
 /// work. It writes back how much of that time is left, and frees the records of daemons that have
 /// left or whose time is over.
-fn watch_others(files: &LockDirectory, open: &OpenTable, entries: &[Entry]) -> io::Result<()> {
+fn watch_others(lock_dir: &LockDirectory, open: &OpenTable, entries: &[IndexedRecord]) -> io::Result<()> {
     let table = &open.table;
     let mut to_count_down = Vec::new();
-    for &Entry { index, record } in entries {
+    for &IndexedRecord { index, record } in entries {
         if Some(index) == open.index {
             continue;
         }
         if !record.is_active() {
             to_count_down.push(GoneDaemon { index, id: record.id, stopped_by: Moment::BOOT });
-        } else if needs_liveness_test(files, index, record) && !table.is_alive(index)? {
-            note_death(files, table, index)?;
+        } else if needs_liveness_test(lock_dir, index, record) && !table.is_alive(index)? {
+            note_death(lock_dir, table, index)?;
         }
     }
 
     // This is a copy, since the mutex must not be held during file calls.
-    let known_dead: Vec<GoneDaemon> = locked(&files.roster.dead)
+    let known_dead: Vec<GoneDaemon> = locked(&lock_dir.roster.dead)
         .iter()
         .map(|dead| GoneDaemon { index: dead.index, id: dead.id, stopped_by: dead.stopped_by })
         .collect();
@@ -219,13 +219,13 @@ fn watch_others(files: &LockDirectory, open: &OpenTable, entries: &[Entry]) -> i
             to_count_down.push(gone);
         } else if gone.stopped_by <= clock::now() {
             // A death is remembered until its holders have stopped, even if its record is gone.
-            locked(&files.roster.dead).retain(|dead| !dead.is(gone.index, gone.id));
+            locked(&lock_dir.roster.dead).retain(|dead| !dead.is(gone.index, gone.id));
         }
     }
 
     if open.is_writable {
         for gone in to_count_down {
-            count_down(files, table, gone)?;
+            count_down(lock_dir, table, gone)?;
         }
     }
     Ok(())
@@ -237,11 +237,11 @@ fn watch_others(files: &LockDirectory, open: &OpenTable, entries: &[Entry]) -> i
 /// Locally, every daemon is tested. On a file server each test is a call. So only new daemons are,
 /// and those whose heartbeat, a counter in the record, has stopped less than the tolerated silence
 /// ago. That is safe because a grant tests the daemons that matter to it in any case.
-fn needs_liveness_test(files: &LockDirectory, index: usize, record: Record) -> bool {
-    let Some(timing) = files.network().and_then(Network::timing) else {
+fn needs_liveness_test(lock_dir: &LockDirectory, index: usize, record: Record) -> bool {
+    let Some(timing) = lock_dir.network().and_then(Network::timing) else {
         return true;
     };
-    let mut all_seen = locked(&files.roster.seen);
+    let mut all_seen = locked(&lock_dir.roster.seen);
     if let Some(seen) = all_seen.get(&index)
         && seen.record == record
     {
@@ -267,15 +267,15 @@ mod tests {
         const HOUR: Millis = Millis(3_600_000);
         let directory = tempfile::tempdir().unwrap();
         let network = Network::new(&Mount::Local, 0o700, None, None);
-        let files = Arc::new(LockDirectory::on(DaemonDir::new(directory.path(), &Mount::Local), Some(network)));
+        let lock_dir = Arc::new(LockDirectory::on(DaemonDir::new(directory.path(), &Mount::Local), Some(network)));
         let (woke, has_woken) = mpsc::channel();
-        let of_sleeper = Arc::clone(&files);
+        let of_sleeper = Arc::clone(&lock_dir);
         thread::spawn(move || {
             sleep_unless_promised(&of_sleeper, HOUR, None);
             woke.send(()).unwrap();
         });
 
-        let _promise = files.roster.promises.add(clock::now() + HOUR);
+        let _promise = lock_dir.roster.promises.add(clock::now() + HOUR);
         has_woken.recv_timeout(Duration::from_secs(60)).expect("the thread still sleeps");
     }
 }

@@ -21,20 +21,20 @@ use distrilock_protocol::name::LockName;
 /// before the grant, since a daemon that is killed writes nothing more. A name that is still listed
 /// from its last use costs no write.
 #[inline]
-pub(super) fn list_name(files: &LockDirectory, name: &LockName, file: &mut OpenFile) -> io::Result<()> {
+pub(super) fn list_name(lock_dir: &LockDirectory, name: &LockName, file: &mut OpenFile) -> io::Result<()> {
     if let Some(listing) = &file.listing
         && listing.renew()
     {
-        return write_delay(files);
+        return write_delay(lock_dir);
     }
-    list_unwritten(files, name, file);
-    write_registration(files, Some(Key::of(name)))
+    list_unwritten(lock_dir, name, file);
+    write_registration(lock_dir, Some(Key::of(name)))
 }
 
 /// Adds the name of a locked file to this daemon's list of names in use, in memory. Other daemons
 /// read that list if this one dies, but see the name only after the next write.
-pub(in crate::daemon::storage) fn list_unwritten(files: &LockDirectory, name: &LockName, file: &mut OpenFile) {
-    let roster = &files.roster;
+pub(in crate::daemon::storage) fn list_unwritten(lock_dir: &LockDirectory, name: &LockName, file: &mut OpenFile) {
+    let roster = &lock_dir.roster;
     let mut own = locked(&roster.own);
     let position = own.names.add(Key::of(name));
     file.listing = Some(Listing::new(position, &roster.sweeper));
@@ -51,10 +51,10 @@ pub(in crate::daemon::storage) fn list_unwritten(files: &LockDirectory, name: &L
 /// Records that a holder may keep working for `delay` after this daemon's death, so that other
 /// daemons wait that long before they grant its names. That time never falls, and is written into
 /// the shared table before the next grant.
-pub(crate) fn raise_delay(files: &LockDirectory, delay: Millis) {
-    let previous = Millis(files.roster.delay_ms.fetch_max(delay.0, Ordering::SeqCst));
+pub(crate) fn raise_delay(lock_dir: &LockDirectory, delay: Millis) {
+    let previous = Millis(lock_dir.roster.delay_ms.fetch_max(delay.0, Ordering::SeqCst));
     if delay > previous {
-        files.roster.sweeper.wake();
+        lock_dir.roster.sweeper.wake();
     }
 }
 
@@ -62,11 +62,11 @@ pub(crate) fn raise_delay(files: &LockDirectory, delay: Millis) {
 /// working after its death, if that has risen since the last write. Call it before a grant: other
 /// daemons wait only as long as the table says.
 #[inline]
-pub(crate) fn write_delay(files: &LockDirectory) -> io::Result<()> {
-    let roster = &files.roster;
+pub(crate) fn write_delay(lock_dir: &LockDirectory) -> io::Result<()> {
+    let roster = &lock_dir.roster;
     let has_risen = roster.delay_ms.load(Ordering::SeqCst) > roster.written_delay_ms.load(Ordering::SeqCst);
     if has_risen && roster.is_used() {
-        return write_registration(files, None);
+        return write_registration(lock_dir, None);
     }
     Ok(())
 }
@@ -75,11 +75,11 @@ pub(crate) fn write_delay(files: &LockDirectory) -> io::Result<()> {
 /// is told that it keeps its locks until then, and keep the result for as long as that applies.
 ///
 /// Returns `None` if the roster is not used, or other daemons would wait that long anyway.
-pub(crate) fn promise_until(files: &LockDirectory, until: Moment) -> Option<Promise> {
-    let roster = &files.roster;
+pub(crate) fn promise_until(lock_dir: &LockDirectory, until: Moment) -> Option<Promise> {
+    let roster = &lock_dir.roster;
     // The duration for which others would wait if this daemon died now.
     let mut covered = Millis(roster.written_delay_ms.load(Ordering::SeqCst));
-    if let Some(timing) = files.network().and_then(Network::timing) {
+    if let Some(timing) = lock_dir.network().and_then(Network::timing) {
         // After the death of a host, others wait only for a lease from its last heartbeat.
         covered = covered.min(Millis(millis(timing.lease) / 2));
     }
@@ -91,9 +91,9 @@ pub(crate) fn promise_until(files: &LockDirectory, until: Moment) -> Option<Prom
     // This makes the next grant write the delay, and also a process that takes sessions over.
     roster.written_delay_ms.store(0, Ordering::SeqCst);
     // A session must not wait for a file server. There, the roster's thread writes the delay.
-    if files.network().is_none() {
+    if lock_dir.network().is_none() {
         // A failure is reported as a problem, and the roster's thread tries again.
-        let _ = write_registration(files, None);
+        let _ = write_registration(lock_dir, None);
     }
     roster.sweeper.wake();
     Some(promise)
@@ -106,9 +106,9 @@ pub(crate) fn promise_until(files: &LockDirectory, until: Moment) -> Option<Prom
 ///
 /// Locks are granted even on a full disk. So this fails only if the file server has dropped the
 /// table, where joining again can help; any other failure is reported as a [`fault`].
-pub(super) fn write_registration(files: &LockDirectory, new_key: Option<Key>) -> io::Result<()> {
-    let roster = &files.roster;
-    with_table(files, |open| {
+pub(super) fn write_registration(lock_dir: &LockDirectory, new_key: Option<Key>) -> io::Result<()> {
+    let roster = &lock_dir.roster;
+    with_table(lock_dir, |open| {
         let mut own = locked(&roster.own);
         let usual = Millis(roster.delay_ms.load(Ordering::SeqCst));
         own.set_delay(usual, roster.promises.time_left());
@@ -118,7 +118,7 @@ pub(super) fn write_registration(files: &LockDirectory, new_key: Option<Key>) ->
             buckets[bucket.row] |= bucket.mask;
         }
         if let Err(error) = own.write(&open.table, &buckets) {
-            if note_if_table_lost(files, &error) {
+            if note_if_table_lost(lock_dir, &error) {
                 return Err(error);
             }
             // The roster's thread repeats the write at each of its checks.
@@ -136,6 +136,6 @@ pub(super) fn write_registration(files: &LockDirectory, new_key: Option<Key>) ->
 /// Returns why this daemon cannot keep its entry in the shared table of daemons, if it cannot.
 /// Other daemons might then not wait for its clients if it is killed.
 #[must_use]
-pub(crate) fn fault(files: &LockDirectory) -> Option<String> {
-    files.roster.current_fault()
+pub(crate) fn fault(lock_dir: &LockDirectory) -> Option<String> {
+    lock_dir.roster.current_fault()
 }

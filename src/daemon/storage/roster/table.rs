@@ -149,7 +149,7 @@ impl Record {
 
 /// A record and its place in the table.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Entry {
+pub(super) struct IndexedRecord {
     pub(super) index: usize,
     pub(super) record: Record,
 }
@@ -176,13 +176,13 @@ impl Table {
     /// Reads the records of all daemons in the table, in the order of their indexes. Records that
     /// are all zeros belong to nobody, and are left out. The callers look among them for a free
     /// index, for dead daemons, or for whether this daemon is alone.
-    pub(super) fn entries(&self) -> io::Result<Vec<Entry>> {
+    pub(super) fn entries(&self) -> io::Result<Vec<IndexedRecord>> {
         let mut records = [[0; RECORD_BYTES]; DAEMONS];
         self.0.fill(records.as_flattened_mut(), 0)?;
         let mut entries = Vec::new();
         for (index, bytes) in records.iter().enumerate() {
             if *bytes != [0; RECORD_BYTES] {
-                entries.push(Entry { index, record: Record::decode(bytes) });
+                entries.push(IndexedRecord { index, record: Record::decode(bytes) });
             }
         }
         Ok(entries)
