@@ -17,7 +17,7 @@ use crate::base::spawn;
 use crate::cli::error::CommandError;
 use crate::cli::lock::acquire::AcquiredLock;
 use crate::cli::lock::environment::{LockEnvironment, PERIOD};
-use crate::cli::lock::guard_socket::{self, GuardAddress, Verdict};
+use crate::cli::lock::guard_socket::{self, GuardAddress, VerifyAnswer};
 use crate::cli::lock::stop_time::StopClock;
 use crate::cli::process::process_list::is_descendant;
 use crate::cli::status;
@@ -29,8 +29,8 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// How long an answer may come after a revocation that has overtaken it.
 const ANSWER_AFTER_LOSS: Duration = Duration::from_millis(500);
 
-/// How many questions wait for the next answer: more than a command asks at once.
-const QUESTIONS_MAX: usize = 64;
+/// How many queries wait for the next answer: more than a command asks at once.
+const QUERIES_MAX: usize = 64;
 
 /// A held lock, and the task that answers for it.
 pub(super) struct GuardedLock {
@@ -41,6 +41,15 @@ pub(super) struct GuardedLock {
     pub(super) is_restricted: bool,
     /// The run of a scheduled job, whose end has to be recorded.
     pub(super) due_run: Option<DueRun>,
+}
+
+/// What a release does to the lock delay that follows a broken connection.
+#[derive(Clone, Copy)]
+pub(super) enum OwnDelay {
+    /// Let it run: some of the job may still be working.
+    Keep,
+    /// End it early: nothing of the job is left.
+    End,
 }
 
 /// Where processes ask whether the lock is real.
@@ -104,17 +113,20 @@ impl GuardedLock {
         if let Some(due_run) = &self.due_run {
             due_run.record_not_started(&self.acquired.client).await;
         }
-        self.release(false).await;
+        self.release(OwnDelay::Keep).await;
     }
 
-    /// Stops answering and releases the lock. If the job `has_stopped`, this ends a lock delay.
-    pub(super) async fn release(self, has_stopped: bool) {
+    /// Stops answering and releases the lock.
+    pub(super) async fn release(self, own_delay: OwnDelay) {
         if let Some(socket) = self.verify_socket {
             socket.task.abort();
             let _ = socket.task.await;
         }
         let Some(lock) = Arc::into_inner(self.acquired) else { return };
-        if has_stopped { lock.release_stopped(async |_| {}).await } else { lock.release().await }
+        match own_delay {
+            OwnDelay::Keep => lock.release().await,
+            OwnDelay::End => lock.release_stopped(async |_| {}).await,
+        }
     }
 }
 
@@ -127,7 +139,7 @@ fn listen() -> io::Result<(GuardAddress, UnixListener)> {
     Ok((address, UnixListener::from_std(listener)?))
 }
 
-/// Answers everyone who may ask. Questions that come while the daemon is asked share the next
+/// Answers everyone who may ask. Queries that come while the daemon is asked share the next
 /// answer, so that many of them cost no more round trips than two, and none of them waits longer.
 /// What is beyond the limit stays in the socket's queue.
 async fn answer_all(listener: UnixListener, lock: Arc<AcquiredLock>) {
@@ -135,25 +147,27 @@ async fn answer_all(listener: UnixListener, lock: Arc<AcquiredLock>) {
     let mut waiting: Vec<UnixStream> = Vec::new();
     loop {
         if waiting.is_empty() {
-            waiting.extend(next_question(&listener, owner).await);
+            waiting.extend(next_query(&listener, owner).await);
             continue;
         }
         // From here on, the daemon's answer is about all of these.
         let asked = std::mem::take(&mut waiting);
-        let mut verdict = pin!(verify(&lock));
-        let verdict = loop {
+        let mut answer = pin!(verify(&lock));
+        let answer = loop {
             tokio::select! {
-                verdict = &mut verdict => break verdict,
-                question = next_question(&listener, owner), if waiting.len() < QUESTIONS_MAX => waiting.extend(question),
+                answer = &mut answer => break answer,
+                query = next_query(&listener, owner), if waiting.len() < QUERIES_MAX => waiting.extend(query),
             }
         };
-        asked.into_iter().for_each(|stream| answer(&stream, &verdict));
+        for stream in asked {
+            send(&stream, &answer);
+        }
     }
 }
 
-/// Waits for a question. That of a process which may not ask is answered at once, without asking
-/// the daemon: another user's, unless CMD has started it, as with su(1).
-async fn next_question(listener: &UnixListener, owner: Uid) -> Option<UnixStream> {
+/// Waits for a query. Returns `None` if the accept fails, or if the caller may not ask. Another
+/// user's process may ask only if CMD has started it, as with su(1).
+async fn next_query(listener: &UnixListener, owner: Uid) -> Option<UnixStream> {
     let Ok((stream, _)) = listener.accept().await else {
         sleep(ACCEPT_RETRY).await;
         return None;
@@ -166,24 +180,24 @@ async fn next_question(listener: &UnixListener, owner: Uid) -> Option<UnixStream
     let message = format!(
         "only the command that holds the lock, user {owner}, who started it, and root may ask whether it is held"
     );
-    answer(&stream, &Verdict { status: status::DENIED, message });
+    send(&stream, &VerifyAnswer { status: status::DENIED, message });
     None
 }
 
-/// A line fits into the buffer of a new socket. A process that does not wait for it does not want
-/// it.
-fn answer(stream: &UnixStream, verdict: &Verdict) {
-    let line = serde_json::to_string(verdict).expect("a number and a text are JSON") + "\n";
+/// Sends an answer without waiting: a line fits into the buffer of a new socket.
+fn send(stream: &UnixStream, answer: &VerifyAnswer) {
+    let line = serde_json::to_string(answer).expect("a number and a text are JSON") + "\n";
     // A stream counts as writable for tokio only once that was asked for.
     let _ = nix::unistd::write(stream, line.as_bytes());
 }
 
-async fn verify(AcquiredLock { client, held }: &AcquiredLock) -> Verdict {
+/// Asks the daemon whether all locks are still held.
+async fn verify(AcquiredLock { client, held }: &AcquiredLock) -> VerifyAnswer {
     let server = client.server().clone();
     let error = match (held.verify().await, held.standing()) {
         (_, Standing::Lost(lost)) => CommandError::Lost { server, lost },
-        (Ok(()), _) => return Verdict { status: status::DONE, message: String::new() },
+        (Ok(()), _) => return VerifyAnswer { status: status::DONE, message: String::new() },
         (Err(error), _) => CommandError::Request { server, error },
     };
-    Verdict { status: error.status(status::BUSY), message: error.to_string() }
+    VerifyAnswer { status: error.status(status::BUSY), message: error.to_string() }
 }
