@@ -1,6 +1,6 @@
-//! Stopping the services that are bound to the lock. systemd begins to stop them when it is told
-//! that this unit stops, or when this process dies. What is added here is an end to it: when the
-//! lock is lost, nothing of them is left after `--kill-after`, whatever their own settings say.
+//! Stops the services that are bound to the lock. systemd begins to stop them when this unit stops
+//! or this process dies. This module adds a deadline: once the lock is lost, nothing of them is
+//! left after `--kill-after`, whatever their own settings say.
 
 use std::cell::OnceCell;
 use std::convert::Infallible;
@@ -22,11 +22,11 @@ use crate::cli::text::output::{escaped, message};
 use distrilock_client::shell;
 
 /// The pause before the service manager is asked again.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long the service manager is asked again if it fails: it may be starting itself anew, as
-/// `systemctl daemon-reexec` makes it do.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long the service manager is asked again if it fails: it may be restarting, as it does for
+/// `systemctl daemon-reexec`.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The service manager does not say that the bound services have ended.
 #[derive(Debug, thiserror::Error)]
@@ -49,11 +49,11 @@ pub(super) async fn stop_bound(
     options: &HoldOptions,
 ) -> Result<(), NotStoppedError> {
     let kill_after = stop_time::kill_after(options.kill_after, Some(lock.client.stop_within()));
-    let time = async {
+    let deadline = async {
         let lost = lock.held.lost().await;
         let _ = timeout(kill_after, clock.after(&lost).over(&lock.held)).await;
     };
-    end_bound(&options.unit, time).await
+    end_bound(&options.unit, deadline).await
 }
 
 /// Stops the bound services if this unit's process was killed. Otherwise it has done so itself.
@@ -65,40 +65,42 @@ pub(super) async fn after_kill(options: &HoldOptions) -> Result<(), NotStoppedEr
 }
 
 /// Stops what is bound to the unit, and kills what is left of it when the time is over.
-async fn end_bound(unit: &str, time: impl Future<Output = ()>) -> Result<(), NotStoppedError> {
+async fn end_bound(unit: &str, deadline: impl Future<Output = ()>) -> Result<(), NotStoppedError> {
+    // The bound units, once they are known, and only if there are any.
     let bound = OnceCell::new();
-    let stopped = tokio::select! {
-        stopped = stop(unit, &bound) => stopped,
-        never = kill_late(&bound, time) => match never {},
+    let is_stopped = tokio::select! {
+        is_stopped = stop(unit, &bound) => is_stopped,
+        never = kill_at_deadline(&bound, deadline) => match never {},
     };
     // Some units leave processes behind when they stop (KillMode=).
-    let killed = match bound.into_inner() {
-        Some(bound) => insist(&format!("kill {}", bound.join(", ")), move || units::kill(&bound)).await,
-        None => Some(()),
+    let is_killed = match bound.into_inner() {
+        Some(bound) => with_retries(&format!("kill {}", bound.join(", ")), move || units::kill(&bound)).await.is_some(),
+        None => true,
     };
-    stopped.and(killed).ok_or_else(|| NotStoppedError(shell::word(unit).into_owned()))
+    if is_stopped && is_killed { Ok(()) } else { Err(NotStoppedError(shell::word(unit).into_owned())) }
 }
 
-/// Stops the units that stop with this one, if there are any, and says which they are. `None` if
-/// the service manager has not done that.
-async fn stop(unit: &str, bound: &OnceCell<Vec<String>>) -> Option<()> {
+/// Finds the units that stop with this one, puts them into `bound`, and stops them. Returns false
+/// if the service manager has failed.
+async fn stop(unit: &str, bound: &OnceCell<Vec<String>>) -> bool {
     let unit = unit.to_owned();
-    let found = insist("see which services are bound to this unit", move || units::stopped_with(&unit)).await?;
+    let found = with_retries("see which services are bound to this unit", move || units::stopped_with(&unit)).await;
+    let Some(found) = found else { return false };
     if found.is_empty() {
-        return Some(());
+        return true;
     }
     let found = bound.get_or_init(|| found).clone();
-    insist(&format!("stop {}", found.join(", ")), move || units::stop(&found)).await
+    with_retries(&format!("stop {}", found.join(", ")), move || units::stop(&found)).await.is_some()
 }
 
 /// Kills the units when the time is over, as soon as it is known which they are. Since that may
 /// fail as well, it is repeated until they have stopped.
-async fn kill_late(bound: &OnceCell<Vec<String>>, time: impl Future<Output = ()>) -> Infallible {
-    time.await;
+async fn kill_at_deadline(bound: &OnceCell<Vec<String>>, deadline: impl Future<Output = ()>) -> Infallible {
+    deadline.await;
     let bound = loop {
         match bound.get() {
             Some(bound) => break bound,
-            None => sleep(PAUSE).await,
+            None => sleep(RETRY_INTERVAL).await,
         }
     };
     message(&escaped(&format!("killing {}: the lock is lost, and its time is over", bound.join(", "))));
@@ -106,35 +108,36 @@ async fn kill_late(bound: &OnceCell<Vec<String>>, time: impl Future<Output = ()>
     loop {
         let units = bound.clone();
         if let Ok(Err(error)) = spawn_blocking(move || units::kill(&units)).await
-            && !std::mem::replace(&mut has_complained, true)
+            && !has_complained
         {
+            has_complained = true;
             message(&escaped(&format!("cannot kill {}: {error}", bound.join(", "))));
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Asks the service manager for something, and again if that fails. It may be slow, and heartbeats
-/// have to go on, so a thread of its own does this.
-async fn insist<T: Send + 'static>(what: &str, ask: impl Fn() -> io::Result<T> + Send + 'static) -> Option<T> {
+/// have to go on, so a thread of its own does this. Returns `None` if it keeps failing.
+async fn with_retries<T: Send + 'static>(what: &str, ask: impl Fn() -> io::Result<T> + Send + 'static) -> Option<T> {
     let what = what.to_owned();
-    let insisting = spawn_blocking(move || {
+    let attempts = spawn_blocking(move || {
         let began = Instant::now();
-        let mut complaint = String::new();
+        let mut last_error = String::new();
         loop {
             let error = match ask() {
                 Ok(answer) => return Some(answer),
                 Err(error) => error.to_string(),
             };
-            if error != complaint {
+            if error != last_error {
                 message(&escaped(&format!("cannot {what}: {error}")));
-                complaint = error;
+                last_error = error;
             }
-            if began.elapsed() >= PATIENCE {
+            if began.elapsed() >= RETRY_TIME_MAX {
                 return None;
             }
-            thread::sleep(PAUSE);
+            thread::sleep(RETRY_INTERVAL);
         }
     });
-    insisting.await.ok().flatten()
+    attempts.await.ok().flatten()
 }

@@ -8,7 +8,7 @@
 //!     +------------------------- Restart= of the unit -----------------------+
 //! ```
 //!
-//! - `succession` keeps the time in which services of the last holder may still run.
+//! - `succession` waits while services of the last holder may still run.
 //! - `ending` stops the bound services, and keeps the connection until nothing of them is left.
 //! - `stored_connection` keeps the lock that long even if this process is killed.
 //!
@@ -73,7 +73,7 @@ pub(super) fn main(options: &HoldOptions, servers: &ServerOptions) -> Result<u8,
     block_on(hold.run())
 }
 
-/// See the module.
+/// The process of one unit, from its wait to its release.
 struct Hold<'a> {
     options: &'a HoldOptions,
     servers: &'a ServerOptions,
@@ -100,12 +100,14 @@ impl Hold<'_> {
         }
         write_environment(&lock).map_err(CommandError::system("write to $RUNTIME_DIRECTORY"))?;
         stored_connection::store(&self.notifier, &lock.client);
+        // Only now does systemd start the bound services.
         self.notifier.ready();
         let lost = self.guard(&lock, &mut stop).await;
         self.notifier.stopping();
         if let Some(lost) = &lost {
             self.status(&format!("{} is lost: {lost}; stopping the services that are bound to it", self.names));
         }
+        // The connection, and so the lock, stays until the services are gone.
         let stopped = ending::stop_bound(&lock, &clock, self.options).await;
         stored_connection::remove(&self.notifier);
         let server = lock.client.server().clone();
@@ -116,9 +118,12 @@ impl Hold<'_> {
             message(&escaped(&error.to_string()));
             return Err(CommandError::Lost { server, lost });
         }
-        // A kicked session still holds the lock, and says goodbye for the sake of the next one.
+        // Even a kicked session still holds the lock, so it can spare the next holder its wait.
         lock.release_stopped(async |lock| succession::end(lock, self.options).await).await;
-        lost.map_or(Ok(status::DONE), |lost| Err(CommandError::Lost { server, lost }))
+        match lost {
+            Some(lost) => Err(CommandError::Lost { server, lost }),
+            None => Ok(status::DONE),
+        }
     }
 
     /// Says on one line what `systemctl status` shows.
@@ -130,11 +135,11 @@ impl Hold<'_> {
     /// tried again.
     async fn wait(&self) -> Result<AcquiredLock, CommandError> {
         let status = |text: &str| self.status(text);
-        let builder = stop_time::tell(Client::builder(), self.options.kill_after);
+        let builder = stop_time::declare(Client::builder(), self.options.kill_after);
         let plan = LockPlan::new(&self.options.acquire, self.servers, builder, Some(&self.options.unit));
         let plan = LockPlan { audience: Audience::ServiceManager(&status), ..plan };
         let acquire = async |client, limit| acquire(client, &plan, &limit).await;
-        let mut complaint = String::new();
+        let mut last_error = String::new();
         let mut last = LastDaemon::default();
         loop {
             let error = match plan.attempt(&mut plan.start_limit(), &mut last, &acquire).await {
@@ -145,9 +150,9 @@ impl Hold<'_> {
             };
             let text = error.to_string();
             self.status(&format!("cannot wait for {}: {text}", self.names));
-            if text != complaint {
+            if text != last_error {
                 message(&escaped(&format!("{text}; trying again")));
-                complaint = text;
+                last_error = text;
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -189,6 +194,6 @@ impl Hold<'_> {
 
 /// Writes the variables of the lock into a file that bound services can have as `EnvironmentFile=`.
 fn write_environment(AcquiredLock { client, held }: &AcquiredLock) -> io::Result<()> {
-    let Some(folder) = std::env::var_os("RUNTIME_DIRECTORY") else { return Ok(()) };
-    fs::write(PathBuf::from(folder).join("environment"), LockEnvironment::held(client, held).to_file())
+    let Some(directory) = std::env::var_os("RUNTIME_DIRECTORY") else { return Ok(()) };
+    fs::write(PathBuf::from(directory).join("environment"), LockEnvironment::held(client, held).to_file())
 }

@@ -4,9 +4,8 @@
 //! takes back only at a proper end, and the next one that finds the mark first waits as long as
 //! stopping may take.
 //!
-//! The mark is the stamp of the name, which only a holder can write and which outlives daemons
-//! (docs/internals/decisions/0023). Its age says what it is: as old as a stamp can be means that
-//! somebody holds the lock, or vanished with it.
+//! The [`Mark`] is stored in the name's stamp, the record of its last run, because only a holder
+//! can write that and it outlives daemons (docs/internals/decisions/0023).
 
 use std::time::Duration;
 
@@ -19,13 +18,43 @@ use crate::cli::lock::stop_time;
 use crate::cli::options::HoldOptions;
 use crate::cli::text::output::{duration, message};
 
-/// The age of the mark of a holder that has not ended properly: the oldest that a stamp can be
-/// given.
-const HELD_AGE: Duration = Duration::from_millis(u32::MAX as u64);
+/// The greatest age that a stamp can be given: 49.7 days.
+const STAMP_AGE_MAX: Duration = Duration::from_millis(u32::MAX as u64);
 
-/// A mark that is younger was left by a proper end. Half of the age above, so that a clock may
-/// jump by weeks.
+/// A stamp up to this age reads as [`Mark::Ended`]. It lies halfway between the two ages that are
+/// written, so that a clock may jump by weeks.
 const ENDED_AGE_MAX: Duration = Duration::from_millis(u32::MAX as u64 / 2);
+
+/// What a holder leaves for the next one.
+///
+/// A stamp stores a time and no flag, so the mark is encoded as the stamp's age: zero for `Ended`,
+/// and the greatest possible age for `Held`. Stamps only get older, so `Held` never turns into
+/// `Ended`. After 25 days, `Ended` reads as `Held`, which costs the next holder one needless wait.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mark {
+    /// Somebody holds the lock, or has vanished with it.
+    Held,
+    /// Nothing of the last holder is left, or there has never been one.
+    Ended,
+}
+
+impl Mark {
+    /// Decodes the age of a stamp, which is `None` if the name has none.
+    fn from_age(age: Option<Duration>) -> Self {
+        match age {
+            Some(age) if age > ENDED_AGE_MAX => Self::Held,
+            Some(_) | None => Self::Ended,
+        }
+    }
+
+    /// The age to write into the stamp.
+    fn to_age(self) -> Duration {
+        match self {
+            Self::Held => STAMP_AGE_MAX,
+            Self::Ended => Duration::ZERO,
+        }
+    }
+}
 
 /// Marks the lock as held. If the last holder vanished, waits until its services must have ended.
 pub(super) async fn begin(
@@ -33,10 +62,13 @@ pub(super) async fn begin(
     options: &HoldOptions,
     status: impl Fn(&str),
 ) -> Result<(), CommandError> {
-    if ended_properly(lock, options).await? {
+    let last_age = lock.held.last_run().await.map_err(CommandError::record(&lock.client))?;
+    // The mark has to be there before any service starts, in case we vanish.
+    lock.held.record_run(Mark::Held.to_age(), None).await.map_err(CommandError::record(&lock.client))?;
+    if is_alone(options) && Mark::from_age(last_age) == Mark::Ended {
         return Ok(());
     }
-    let time = stop_time::most(options.kill_after);
+    let time = stop_time::longest(options.kill_after);
     let why = if is_alone(options) { "did not release it" } else { "may have vanished" };
     let time_text = duration(millis(time));
     let text = format!("the lock is ours, but the last holder {why}: its services may need {time_text} to end");
@@ -46,23 +78,16 @@ pub(super) async fn begin(
     Ok(())
 }
 
-/// Whether the last holder ended properly, as far as that is known; marks the lock as held.
-async fn ended_properly(lock: &AcquiredLock, options: &HoldOptions) -> Result<bool, CommandError> {
-    let last = lock.held.last_run().await.map_err(CommandError::record(&lock.client))?;
-    lock.held.record_run(HELD_AGE, None).await.map_err(CommandError::record(&lock.client))?;
-    Ok(is_alone(options) && last.is_none_or(|age| age <= ENDED_AGE_MAX))
-}
-
-/// Says that nothing of this holder is left.
+/// Tells the next holder that it need not wait. Call this only when all services have stopped.
 pub(super) async fn end(lock: &AcquiredLock, options: &HoldOptions) {
     if is_alone(options) {
-        // Without it, the next holder only waits for nothing.
-        let _ = lock.held.record_run(Duration::ZERO, None).await;
+        // If this fails, the next holder merely waits without need.
+        let _ = lock.held.record_run(Mark::Ended.to_age(), None).await;
     }
 }
 
-/// Whether no other holder writes over the mark. Where there are several at a time, or several
-/// marks, none of them is ever taken back, and each holder waits.
+/// Whether this is the only holder of a single name. Otherwise others could overwrite its mark, so
+/// no mark is ever taken back, and each holder waits.
 fn is_alone(options: &HoldOptions) -> bool {
     let acquire = &options.acquire;
     !acquire.shared
