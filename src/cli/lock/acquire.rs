@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 
-use super::any::one_of;
+use super::any::{RequestKind, one_of};
 use super::connect::connect;
 use super::plan::LockPlan;
 use super::suspension::JobState;
@@ -26,8 +26,11 @@ use crate::cli::text::sessions;
 use distrilock_client::{Acquire, AcquireError, Builder, Client, FirstAcquire, Held, LockName, Wanted};
 use distrilock_protocol::limits::LOCKS_PER_REQUEST_MAX;
 
-/// The first pause before a daemon is tried again, and the longest.
-const PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(2)];
+/// The pause before a daemon is tried again is this, doubled for each failed attempt.
+const RETRY_PAUSE_BASE: Duration = Duration::from_millis(50);
+
+/// The longest such pause.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// What is left of a limited wait for the last attempt.
 const LAST_ATTEMPT: Duration = Duration::from_millis(100);
@@ -62,9 +65,9 @@ impl AcquiredLock {
     }
 
     /// Releases the lock after a last request about it, within one time limit for both.
-    async fn release_after(self, last_word: impl AsyncFnOnce(&Self)) {
+    async fn release_after(self, last_request: impl AsyncFnOnce(&Self)) {
         let release = async move {
-            last_word(&self).await;
+            last_request(&self).await;
             // The client stays until then, since its end is the connection's.
             let Self { client: _client, held } = self;
             let _ = held.release().await;
@@ -74,9 +77,9 @@ impl AcquiredLock {
 
     /// Releases the lock once all work under this session has stopped. If the
     /// connection has broken, this also ends the lock delay.
-    pub(crate) async fn release_stopped(self, last_word: impl AsyncFnOnce(&Self)) {
+    pub(crate) async fn release_stopped(self, last_request: impl AsyncFnOnce(&Self)) {
         let client = self.client.clone();
-        self.release_after(last_word).await;
+        self.release_after(last_request).await;
         client.end_own_delay(stretched(RELEASE_TIME_MAX)).await;
     }
 }
@@ -93,7 +96,9 @@ impl LockPlan<'_> {
         &self,
         acquire: impl AsyncFn(Client, TimeLimit) -> Result<AcquiredLock, CommandError>,
     ) -> Result<AcquiredLock, CommandError> {
-        let (mut limit, mut outage, mut last) = (self.start_limit(), Outage::default(), LastDaemon::default());
+        let mut limit = self.start_limit();
+        let mut outage = Outage::default();
+        let mut last = LastDaemon::default();
         let is_repeatable = self.options.may_be_repeated();
         loop {
             let attempt = self.attempt(&mut limit, &mut last, &acquire);
@@ -110,6 +115,7 @@ impl LockPlan<'_> {
                 _ => attempt.await,
             };
             let error = match (attempted, self.suspension) {
+                // A suspended job cannot use the lock, so it must not keep others from it.
                 (Ok(lock), Some(job)) if job.is_suspended().await => {
                     if !is_repeatable {
                         return job.keep_while_unwanted(&lock.client, &lock.held).await.map(|()| lock);
@@ -119,6 +125,7 @@ impl LockPlan<'_> {
                     limit = self.start_limit();
                     continue;
                 }
+                // We were stopped and missed our heartbeats, so this is no outage of the daemon.
                 (Err(error), Some(job)) if error.is_outage() && is_repeatable && job.was_continued() => continue,
                 // `elect` stands by, since the hosts may change.
                 (Err(error), _) if error.is_wrong_host() && self.retry == Some(Duration::MAX) => error,
@@ -128,13 +135,7 @@ impl LockPlan<'_> {
             if last.connected.is_some_and(|connected| connected.elapsed() >= STEADY_FROM) {
                 outage = Outage::default();
             }
-            let Some(pause) = self.retry.and_then(|retry| outage.next_pause(retry)) else { return Err(error) };
-            // The last attempt comes shortly before the end of the wait.
-            let left = limit.left().filter(|_| self.waits()).map(|left| left.saturating_sub(LAST_ATTEMPT));
-            let pause = left.map_or(pause, |left| pause.min(left));
-            if pause.is_zero() {
-                return Err(error);
-            }
+            let Some(pause) = self.pause_before_retry(&mut outage, &limit) else { return Err(error) };
             if outage.attempts == 1 {
                 let what = if matches!(error, CommandError::Connect { .. }) { "cannot connect to " } else { "" };
                 output::message(&escaped(&format!("{what}{}; trying again", error.outage())));
@@ -145,6 +146,19 @@ impl LockPlan<'_> {
                 limit = self.start_limit();
             }
         }
+    }
+
+    /// Counts a failed attempt, and returns the pause before the next one. Returns `None` without
+    /// `--retry`, or if its time or that of the wait is over.
+    fn pause_before_retry(&self, outage: &mut Outage, limit: &TimeLimit) -> Option<Duration> {
+        let mut pause = outage.next_pause(self.retry?)?;
+        // The last attempt comes shortly before the end of the wait.
+        if let Some(left) = limit.left()
+            && self.waits()
+        {
+            pause = pause.min(left.saturating_sub(LAST_ATTEMPT));
+        }
+        if pause.is_zero() { None } else { Some(pause) }
     }
 
     /// Connects and acquires once. `last` is about the attempt before, and then about this one.
@@ -163,8 +177,10 @@ impl LockPlan<'_> {
             last.compare_directory(&client);
             silence::warn_if_shortened(&client);
             let names = &self.options.names;
-            names.all_former().for_each(|former| client.alias(former, names.present(former)));
-            let copy = needs_monitor.then(|| client.connection().try_clone_to_owned().ok()).flatten();
+            for former in names.all_former() {
+                client.alias(former, names.present(former));
+            }
+            let copy = if needs_monitor { client.connection().try_clone_to_owned().ok() } else { None };
             let Some(copy) = copy else { return acquire(client, *limit).await };
             match stop_monitor::unless_stopped(copy, Box::pin(acquire(client, *limit))).await {
                 Some(acquired) => return acquired,
@@ -193,8 +209,9 @@ impl Outage {
 
 /// The pause after so many failed attempts in so much time.
 fn pause_after(attempts: u32, elapsed: Duration, retry: Duration) -> Option<Duration> {
-    let pause = PAUSES[0].saturating_mul(1 << attempts.min(8)).min(PAUSES[1]);
-    Some(pause.min(retry.saturating_sub(elapsed))).filter(|pause| !pause.is_zero())
+    let pause = RETRY_PAUSE_BASE.saturating_mul(1 << attempts.min(8)).min(RETRY_PAUSE_MAX);
+    let left = retry.saturating_sub(elapsed);
+    if left.is_zero() { None } else { Some(pause.min(left)) }
 }
 
 /// The daemon that was asked last.
@@ -209,7 +226,8 @@ impl LastDaemon {
     /// Warns if this daemon has another lock directory.
     fn compare_directory(&mut self, client: &Client) {
         let Some(id) = &client.welcome().directory_id else { return };
-        if self.directory.replace(id.clone()).is_some_and(|last| last != *id) {
+        let previous = self.directory.replace(id.clone());
+        if previous.is_some_and(|last| last != *id) {
             output::message(&escaped(&format!(
                 "the daemon at {} has another lock directory than the daemon that was asked before, so others may hold the same lock \
                  there; name only servers of one directory",
@@ -225,12 +243,14 @@ pub(crate) async fn acquire(
     plan: &LockPlan<'_>,
     limit: &TimeLimit,
 ) -> Result<AcquiredLock, CommandError> {
-    let (options, began) = (plan.options, Instant::now());
+    let options = plan.options;
+    let began = Instant::now();
     let names: Vec<LockName> =
         options.names.0.iter().chain(options.resources()).chain(options.names.all_former()).cloned().collect();
     let request = async {
         misuse::check_exceptions(&client, options).await?;
-        Ok(tokio::join!(misuse::warn(&client, options), all_or_any(&client, plan, limit)).1)
+        let ((), acquired) = tokio::join!(misuse::warn(&client, options), all_or_any(&client, plan, limit));
+        Ok(acquired)
     };
     let acquired = limit.bound(async {
         tokio::select! {
@@ -249,26 +269,7 @@ pub(crate) async fn acquire(
     };
     let held = match acquired.await.ok_or_else(no_answer)?? {
         Ok(held) => held,
-        Err(error) => {
-            let mut error = nesting::expired_if_limited(error, plan);
-            if let Some(name) = nesting::own_lock(&error, options) {
-                return Err(CommandError::own_lock(name, options));
-            }
-            // The daemon names the lock only if it is one of several.
-            if let AcquireError::Busy { lock, .. } | AcquireError::Timeout { lock, .. } = &mut error
-                && let [name] = &options.names.0[..]
-            {
-                lock.get_or_insert_with(|| name.clone());
-            }
-            let error = refusal::explained(&client, plan, error).await;
-            if error.is_paused() {
-                reservation::explain(&client, options).await;
-            }
-            if options.verbose && error.is_busy() {
-                say_who_holds(&client, options).await;
-            }
-            return Err(error);
-        }
+        Err(error) => return Err(explain_refusal(&client, plan, error).await),
     };
     if options.verbose {
         output::message(&format!("the lock was granted after {:.3} s", began.elapsed().as_secs_f64()));
@@ -276,50 +277,95 @@ pub(crate) async fn acquire(
     Ok(AcquiredLock { client, held })
 }
 
+/// Turns the daemon's refusal into the command's error, and prints what else the user should know.
+async fn explain_refusal(client: &Client, plan: &LockPlan<'_>, error: AcquireError) -> CommandError {
+    let options = plan.options;
+    let mut error = nesting::expired_if_limited(error, plan);
+    if let Some(name) = nesting::own_lock(&error, options) {
+        return CommandError::own_lock(name, options);
+    }
+    // The daemon names the lock only if it is one of several.
+    if let AcquireError::Busy { lock, .. } | AcquireError::Timeout { lock, .. } = &mut error
+        && let [name] = &options.names.0[..]
+    {
+        lock.get_or_insert_with(|| name.clone());
+    }
+    let error = refusal::explained(client, plan, error).await;
+    if error.is_paused() {
+        reservation::explain(client, options).await;
+    }
+    if options.verbose && error.is_busy() {
+        say_who_holds(client, options).await;
+    }
+    error
+}
+
+/// Whether a request tells the daemon which of its locks are only resources of the job.
+#[derive(Clone, Copy)]
+enum Resources {
+    Marked,
+    /// For an old daemon, which refuses the mark.
+    Unmarked,
+}
+
+/// Acquires all the plan's locks, or with `--any` one of them.
 async fn all_or_any(client: &Client, plan: &LockPlan<'_>, limit: &TimeLimit) -> Result<Held, AcquireError> {
     if plan.options.any {
-        let one = |name: &LockName, waits: bool| {
+        let one = |name: &LockName, kind: RequestKind| {
+            let limit = match kind {
+                RequestKind::Wait => Some(limit),
+                RequestKind::Try => None,
+            };
+            // The present name comes first, and a former one may follow.
             let mut names = plan.options.names.both(name).map(|name| plan.wanted(name));
-            let with = |it| with_flags(it, plan, waits.then_some(limit));
-            UnderAllNames::new(client, names.next().into_iter(), names, with).acquire()
+            let present = names.next();
+            UnderAllNames::new(client, present.into_iter(), names, |it| with_flags(it, plan, limit)).acquire()
         };
         return one_of(client, plan, one).await;
     }
-    let try_with =
-        async |priority| all(client, plan, true, |it| with_flags(it, plan, None).priority(priority)).acquire().await;
+    let try_with = async |priority| {
+        request_for_all(client, plan, Resources::Marked, |it| with_flags(it, plan, None).priority(priority))
+            .acquire()
+            .await
+    };
     if let Some(held) = nesting_fallback::pass_waiters(client, plan, try_with).await {
         return Ok(held);
     }
-    let wait = |marks_resources| all(client, plan, marks_resources, |it| with_flags(it, plan, Some(limit))).acquire();
-    match wait(true).await {
+    let wait = |resources| request_for_all(client, plan, resources, |it| with_flags(it, plan, Some(limit))).acquire();
+    match wait(Resources::Marked).await {
         Err(AcquireError::TooOld { option: "resource" }) => {
             output::message(
                 "the daemon is too old to tell a --lease from NAME, so --replace also ends the runs of other names that \
                  have the same --lease; upgrade distrilockd",
             );
-            wait(false).await
+            wait(Resources::Unmarked).await
         }
         acquired => acquired,
     }
 }
 
-/// Has the request of [`acquire`] sent with the hello, unless something else has to come first, or
-/// it could do harm at a server that was given up for its silence.
+/// The builder for a connection. It sends the request of [`acquire`] along with the hello, unless
+/// another request has to come first, or this one could do harm at a server that we gave up on.
 fn pipelining(plan: &LockPlan<'_>, limit: &TimeLimit) -> Builder {
-    let (builder, options) = (plan.builder.clone(), plan.options);
+    let builder = plan.builder.clone();
+    let options = plan.options;
     let is_first = !options.any && options.names.all_former().next().is_none() && !nesting::may_reenter(options);
     if !plan.pipelines || !is_first || options.replace.is_some() || options.sequence.is_some() {
         return builder;
     }
-    let first = FirstAcquire::new(present_locks(plan, true)).priority(options.priority.unwrap_or_default());
+    let first =
+        FirstAcquire::new(present_locks(plan, Resources::Marked)).priority(options.priority.unwrap_or_default());
     let first = first.wait_at_most(plan.wait_left(limit));
     builder.pipelining(&if options.fence { first.fence() } else { first })
 }
 
-/// All locks of the request, under their present names. An old daemon refuses `marks_resources`.
-fn present_locks(plan: &LockPlan<'_>, marks_resources: bool) -> impl Iterator<Item = Wanted> {
+/// All locks of the request, under their present names.
+fn present_locks(plan: &LockPlan<'_>, resources: Resources) -> impl Iterator<Item = Wanted> {
     let options = plan.options;
-    let resource = move |wanted: Wanted| if marks_resources { wanted.resource() } else { wanted };
+    let resource = move |wanted: Wanted| match resources {
+        Resources::Marked => wanted.resource(),
+        Resources::Unmarked => wanted,
+    };
     let pools = options.pools_as_resources().map(|name| options.pool.wanted(name));
     let leased = options.leases.iter().map(SlotLease::wanted).chain(pools).map(resource);
     let named = options.names.0.iter().map(|name| plan.wanted(name));
@@ -328,10 +374,11 @@ fn present_locks(plan: &LockPlan<'_>, marks_resources: bool) -> impl Iterator<It
     named.chain(leased).chain(markers)
 }
 
-fn all(
+/// The request for all the plan's locks. `with` applies the flags to it.
+fn request_for_all(
     client: &Client,
     plan: &LockPlan<'_>,
-    marks_resources: bool,
+    resources: Resources,
     with: impl Fn(Acquire) -> Acquire,
 ) -> UnderAllNames {
     let options = plan.options;
@@ -340,7 +387,7 @@ fn all(
     let former = former.map(|name| plan.wanted(name));
     // A path has one number, however it is written.
     let former = former.map(|wanted| if options.sequence.is_some() { wanted.resource() } else { wanted });
-    let mut request = UnderAllNames::new(client, present_locks(plan, marks_resources), former, with);
+    let mut request = UnderAllNames::new(client, present_locks(plan, resources), former, with);
     request.count -= plan.markers.len();
     request
 }
@@ -348,6 +395,7 @@ fn all(
 /// A request for locks under all their names, present and former ones (see `names`).
 pub(crate) struct UnderAllNames {
     all: Acquire,
+    /// The fallback, without former names.
     present: Acquire,
     /// How many of the present ones CMD is told of.
     count: usize,
@@ -369,8 +417,8 @@ impl UnderAllNames {
 
     pub(crate) async fn acquire(self) -> Result<Held, AcquireError> {
         let acquired = match self.all.acquire().await {
-            // Access rules and limits may allow only the present names. If they allow none, that is
-            // said again.
+            // Access rules and limits may allow only the present names. If they allow none, the
+            // second request is refused in the same way.
             Err(AcquireError::Denied { .. } | AcquireError::Limit { .. }) => self.present.acquire().await,
             acquired => acquired,
         };
@@ -383,12 +431,21 @@ impl UnderAllNames {
 
 /// Applies the flags to a request, which is a try unless it has a `limit` to wait within.
 fn with_flags(acquire: Acquire, plan @ LockPlan { options, .. }: &LockPlan<'_>, limit: Option<&TimeLimit>) -> Acquire {
-    let acquire = acquire.priority(options.priority.unwrap_or_default());
-    let acquire = options.sequence.into_iter().fold(acquire, Acquire::sequence);
-    let acquire = if options.fence { acquire.fence() } else { acquire };
+    let mut acquire = acquire.priority(options.priority.unwrap_or_default());
+    if let Some(sequence) = options.sequence {
+        acquire = acquire.sequence(sequence);
+    }
+    if options.fence {
+        acquire = acquire.fence();
+    }
     let Some(limit) = limit else { return acquire };
-    let replace = options.replace.filter(|_| !nesting::is_held_by_own_job(options));
-    replace.into_iter().fold(acquire, Acquire::replace).wait_at_most(plan.wait_left(limit))
+    // An inner run must not replace the run that it belongs to.
+    if let Some(replace) = options.replace
+        && !nesting::is_held_by_own_job(options)
+    {
+        acquire = acquire.replace(replace);
+    }
+    acquire.wait_at_most(plan.wait_left(limit))
 }
 
 /// Says who holds the locks that were refused, as far as daemons know it. This has a time limit of
@@ -416,7 +473,7 @@ mod tests {
         for retry in [1, 50, 1500, 3000, 3001, 60_000].map(Duration::from_millis) {
             let (mut elapsed, mut attempts) = (Duration::ZERO, 1);
             while let Some(pause) = pause_after(attempts, elapsed, retry) {
-                assert!(pause <= PAUSES[1], "{pause:?}");
+                assert!(pause <= RETRY_PAUSE_MAX, "{pause:?}");
                 (elapsed, attempts) = (elapsed + pause, attempts + 1);
             }
             assert_eq!(elapsed, retry);

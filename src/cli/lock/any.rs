@@ -18,19 +18,29 @@ const JOINS_WITHIN: Duration = Duration::from_millis(250);
 
 type Acquired = Result<Held, AcquireError>;
 
-/// Acquires one of the names through `acquire`, which is told whether it may wait. A run that may
-/// wait avoids tries, since they pass the waiters at other daemons. It queues for one name after
-/// the other until it has one: dropping the other requests ends their waits, and releases what came
-/// at the same time.
+/// How to ask for one name.
+#[derive(Clone, Copy)]
+pub(super) enum RequestKind {
+    /// Wait as long as the plan allows, which may be not at all.
+    Wait,
+    Try,
+}
+
+/// Acquires one of the names through `acquire`. A run that may wait avoids tries, since they pass
+/// the waiters at other daemons. It queues for one name after the other until it has one: dropping
+/// the other requests ends their waits, and releases what came at the same time.
 pub(super) async fn one_of<F: Future<Output = Acquired>>(
     client: &Client,
     plan @ LockPlan { options, .. }: &LockPlan<'_>,
-    acquire: impl Fn(&LockName, bool) -> F,
+    acquire: impl Fn(&LockName, RequestKind) -> F,
 ) -> Acquired {
-    let (mut requests, mut refusal) = (Vec::new(), None);
+    let mut requests = Vec::new();
+    // What to report if no name can be acquired.
+    let mut refusal = None;
     let mut is_limited = false;
+    // Ask for the next name only when the last request has been refused, or has queued.
     'names: for name in &options.names.0 {
-        requests.push(Box::pin(acquire(name, true)));
+        requests.push(Box::pin(acquire(name, RequestKind::Wait)));
         // Requests are sent when they are first polled, so this one precedes the peek.
         let mut queued = std::pin::pin!(has_queued(client, options, name));
         while !requests.is_empty() {
@@ -40,6 +50,7 @@ pub(super) async fn one_of<F: Future<Output = Acquired>>(
                     Err(error @ (AcquireError::Busy { .. } | AcquireError::Timeout { .. } | AcquireError::Deadlock { .. })) => {
                         refusal = Some(error);
                     }
+                    // Any other refusal says more than this one.
                     Err(error @ AcquireError::WrongHost { .. }) => refusal = refusal.or(Some(error)),
                     Err(AcquireError::Limit { .. }) if plan.waits() => {
                         is_limited = true;
@@ -55,13 +66,14 @@ pub(super) async fn one_of<F: Future<Output = Acquired>>(
     if is_limited {
         requests.clear();
         for name in &options.names.0 {
-            match acquire(name, false).await {
+            match acquire(name, RequestKind::Try).await {
                 Err(AcquireError::Busy { .. } | AcquireError::WrongHost { .. }) => {}
                 done => return done,
             }
         }
-        requests.extend(options.names.0.iter().map(|name| Box::pin(acquire(name, true))));
+        requests.extend(options.names.0.iter().map(|name| Box::pin(acquire(name, RequestKind::Wait))));
     }
+    // Now we wait in all queues, and the first grant wins.
     while !requests.is_empty() {
         match next_ended(&mut requests).await {
             Ok(held) => return Ok(held),
@@ -74,9 +86,9 @@ pub(super) async fn one_of<F: Future<Output = Acquired>>(
 /// Takes out the first request that has ended, in their order.
 async fn next_ended(requests: &mut Vec<Pin<Box<impl Future<Output = Acquired>>>>) -> Acquired {
     poll_fn(|cx| {
-        for place in 0..requests.len() {
-            if let Poll::Ready(ended) = requests[place].as_mut().poll(cx) {
-                drop(requests.remove(place));
+        for index in 0..requests.len() {
+            if let Poll::Ready(ended) = requests[index].as_mut().poll(cx) {
+                drop(requests.remove(index));
                 return Poll::Ready(ended);
             }
         }

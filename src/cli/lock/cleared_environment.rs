@@ -36,7 +36,7 @@ const ANSWER_BYTES_MAX: u64 = 256 * 1024;
 /// Names and values of variables.
 pub(crate) type Variables = Vec<(String, String)>;
 
-/// Where a guard hands out its variables, as JSON. To connect is the whole question.
+/// Where a guard hands out its variables, as JSON. A caller only connects and reads.
 pub(crate) fn socket_name(guard: ProcessHandle) -> String {
     format!("distrilock-job/{}", guard.unique_name())
 }

@@ -22,7 +22,7 @@ use distrilock_protocol::limits::{HELLO_COMMAND_BYTES_MAX, HELLO_NAME_BYTES_MAX}
 /// The descriptors that the runtime and one connection need, with some to spare.
 const RUNTIME_DESCRIPTORS: usize = 10;
 
-/// How long a server may take that is asked beside the first one.
+/// How long a further server may take, when it is asked in addition to the first one.
 const BESIDE_WITHIN: Duration = Duration::from_secs(3);
 
 /// Runs one future on a runtime of this thread. The runtime is leaked: the process ends soon, and
@@ -88,6 +88,7 @@ pub(crate) async fn connect(
     let servers = options.list()?;
     let builder = with_credentials(builder, options)?.without_wait_checks();
     let began = Instant::now();
+    // Both attempts together get `--connect-timeout`, or what is left of the limit if that is less.
     let within_limit = |mut builder: Builder| {
         if let Some(time) = options.connect_timeout {
             builder = builder.connect_within(time);
@@ -103,6 +104,7 @@ pub(crate) async fn connect(
         Err(ConnectError::Unreachable(attempts)) if attempts.iter().any(|one| is_old_daemon(&one.failure)) => attempts,
         connected => return connected.map_err(|error| CommandError::Connect { error }),
     };
+    // Only the daemons that have refused the introduction are tried again.
     let shorter =
         Introduction { name: introduction.name.clone(), note: introduction.note.clone(), ..Introduction::default() };
     let old = refused.into_iter().filter(|one| is_old_daemon(&one.failure)).map(|one| one.server);

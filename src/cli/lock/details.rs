@@ -1,5 +1,6 @@
-//! Gathers the account of a name from a daemon. Each further fact is a request of its own, which
-//! an earlier daemon may not know.
+//! Gathers the details of a name that a peek does not give: its full settings, waiters, sequence
+//! number and last run, and the pools that have a member of that name. Each is a request of its
+//! own, which an earlier daemon may not know.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,6 +30,7 @@ const SKIPS_MAX: usize = 5;
 /// A lock with its own settings in full.
 pub(crate) struct LockDetails {
     pub(crate) lock: LockView,
+    /// The settings that are stored under this very name, if there are any.
     pub(crate) own: Option<NameSettings>,
 }
 
@@ -59,13 +61,18 @@ impl LockDetails {
         names: &Names,
         name: &LockName,
     ) -> Result<(), RequestError> {
-        let (lock, mut total) = (&mut self.lock, 0_usize);
+        let lock = &mut self.lock;
+        let mut total = 0_usize;
         lock.waiters_on_other_hosts = 0;
+        // A path may also have a former name, which has a queue of its own.
         for name in names.both(name) {
             let listed = client.look_with_details(name.as_str()).await.map(Vec::from_iter);
             let (mut listed, missing) = lists::known(listed)?;
             lists::warn(missing.as_deref());
-            let Some(listed) = listed.pop().filter(|listed| !listed.waiters.is_empty()) else { continue };
+            let Some(listed) = listed.pop() else { continue };
+            if listed.waiters.is_empty() {
+                continue;
+            }
             let is_second_queue = total > 0;
             total = total.saturating_add(listed.waiter_count());
             lock.waiters_total = Some(total);
@@ -73,7 +80,10 @@ impl LockDetails {
             lock.waiters = holders::each_once(std::mem::take(&mut lock.waiters), listed.waiters);
             if is_second_queue {
                 // The queues of two names have no common order.
-                lock.waiters.iter_mut().for_each(|waiter| (waiter.place, waiter.place_max) = (None, None));
+                for waiter in &mut lock.waiters {
+                    waiter.place = None;
+                    waiter.place_max = None;
+                }
             }
         }
         Ok(())
@@ -90,7 +100,8 @@ impl LockDetails {
     /// Adds the last run.
     pub(crate) async fn add_run(&mut self, client: &Client) {
         if let Some(listed) = optional("its last run", client.look_with_runs(&self.lock.lock)).await.flatten() {
-            (self.lock.run, self.lock.attempt) = (listed.run, listed.attempt);
+            self.lock.run = listed.run;
+            self.lock.attempt = listed.attempt;
             self.lock.keep_only_job_runs();
         }
     }
@@ -120,24 +131,33 @@ pub(crate) async fn warn_if_failing(client: &Client) {
 
 /// On which hosts runs were skipped because of the lock's list of hosts. Not escaped.
 pub(crate) async fn skipped_runs(client: &Client, lock: &LockView) -> Option<String> {
+    if lock.settings.hosts.is_empty() {
+        return None;
+    }
     let mut query = HistoryQuery::default();
-    let name = LockName::parse(lock.lock.as_bytes()).ok().filter(|_| !lock.settings.hosts.is_empty())?;
-    (query.lock, query.age_ms) = (Some(name), Some(SKIPS_WITHIN_MS));
+    query.lock = Some(LockName::parse(lock.lock.as_bytes()).ok()?);
+    query.age_ms = Some(SKIPS_WITHIN_MS);
     let page = optional("which runs were skipped", client.history(&query)).await?;
-    let (mut hosts, mut skips) = (BTreeSet::new(), Vec::new());
+    let mut hosts = BTreeSet::new();
+    let mut skips = Vec::new();
     for event in page.events.iter().filter(|event| event.is_skipped()) {
         let host = event.introduction.host.as_ref().unwrap_or(&event.node);
-        if hosts.insert(host) && skips.len() < SKIPS_MAX {
+        let is_new_host = hosts.insert(host);
+        if is_new_host && skips.len() < SKIPS_MAX {
             skips.push(format!("{host} ({} ago)", duration(page.now_ms.saturating_sub(event.asked_at_ms))));
         }
     }
+    if skips.is_empty() {
+        return None;
+    }
     let more = if hosts.len() > skips.len() { " and more" } else { "" };
-    (!skips.is_empty()).then(|| format!("skipped on {}{more}", skips.join(", ")))
+    Some(format!("skipped on {}{more}", skips.join(", ")))
 }
 
 /// Warns if a name that has no records of its own is that of a pool's member.
 pub(crate) async fn point_to_pools(client: &Client, name: &LockName) {
     let member = &member_named(name.as_str());
+    // A peek finds the pools only if the member's name needs no encoding as a lock name.
     let pools = if member == name.as_str() {
         let peeked = client.peek_with_delay(member, false).await.ok();
         peeked.and_then(|peeked| peeked.settings).unwrap_or_default().member_of
@@ -145,7 +165,8 @@ pub(crate) async fn point_to_pools(client: &Client, name: &LockName) {
         pools_with(client, member).await
     };
     for pool in pools {
-        let (shown, typed) = (shown(&pool), as_argument(&pool));
+        let shown = shown(&pool);
+        let typed = as_argument(&pool);
         let advice = format!("{DISTRILOCK} history {} | grep -wFe {}", shell::word(&typed), shell::word(member));
         message(&escaped(&format!("warning: {member} is a member of the pool {shown}; for its use, see: {advice}")));
     }
@@ -183,10 +204,13 @@ impl Membership {
     /// Which pool it is, and the state of the member there. Not escaped.
     pub(crate) fn describe(&self) -> String {
         let Self { member, pool } = self;
-        let pauses = pool.settings.pauses.iter().filter(|pause| pause.member.as_ref().is_none_or(|it| it == member));
-        let held = use_of_member(pool, member);
-        let describe = |it| pause::describe_to_asker(pool, it);
-        let states: Vec<String> = held.into_iter().chain(pauses.map(describe)).collect();
+        let mut states = Vec::from_iter(use_of_member(pool, member));
+        for pause in &pool.settings.pauses {
+            // A pause without a member is one of the whole pool.
+            if pause.member.as_ref().is_none_or(|paused| paused == member) {
+                states.push(pause::describe_to_asker(pool, pause));
+            }
+        }
         let state = if states.is_empty() { "not in use".to_owned() } else { states.join(", and ") };
         format!("{member} is a member of the pool {}, and is {state}", shown(&pool.lock))
     }

@@ -73,6 +73,7 @@ impl OuterRun {
         Self::of(|name| env::var(name).ok())
     }
 
+    /// Reads the runs from an environment, which `variable` looks up by name.
     fn of(variable: impl Fn(&str) -> Option<String>) -> Vec<Self> {
         let variable = |name| variable(name).unwrap_or_default();
         let verifier = match (variable(guard_socket::VARIABLE), variable(DESCRIPTOR)) {
@@ -81,12 +82,16 @@ impl OuterRun {
             _ => Verifier::Nobody,
         };
         let names = variable(LOCK).split(',').map(str::to_owned).collect();
-        let innermost = Self { names, session: variable(SESSION), verifier };
-        let innermost = Some(innermost).filter(|_| variable(HELD) == "1");
-        innermost.into_iter().chain(variable(OUTER).split(' ').filter_map(Self::from_text)).collect()
+        let mut runs = Vec::new();
+        // The innermost run has variables of its own, and counts only if it has a lock.
+        if variable(HELD) == "1" {
+            runs.push(Self { names, session: variable(SESSION), verifier });
+        }
+        runs.extend(variable(OUTER).split(' ').filter_map(Self::from_text));
+        runs
     }
 
-    /// Those that are known without a search behind a cleared environment.
+    /// The runs that the inherited environment describes, without those that were restored.
     pub(super) fn inherited() -> Vec<Self> {
         let restored = env::var(RESTORED).unwrap_or_default();
         let mut runs = Self::all();
@@ -94,7 +99,7 @@ impl OuterRun {
         runs
     }
 
-    /// The variable that keeps the runs which these ones describe out of [`Self::inherited`].
+    /// The variable that marks the runs in `variables` as restored, for [`Self::inherited`].
     pub(super) fn mark_as_restored(variables: &[(String, String)]) -> (&'static str, String) {
         let value_of = |wanted: &str| variables.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
         (RESTORED, texts(&Self::of(value_of)).unwrap_or_default())
@@ -104,11 +109,11 @@ impl OuterRun {
         self.names.iter().any(|held| held == name)
     }
 
-    /// For the variable. Its parts have no spaces, and all but the last no slash: a session that is
-    /// called otherwise by its daemon is not described.
+    /// Encodes the run as `NAMES/SESSION/VERIFIER`. A session with a space or a slash in its name
+    /// would break that format, and is left out.
     fn to_text(&self) -> String {
         let is_plain = |c: char| c.is_ascii_graphic() && c != '/';
-        let session = Some(&*self.session).filter(|session| session.chars().all(is_plain)).unwrap_or_default();
+        let session = if self.session.chars().all(is_plain) { self.session.as_str() } else { "" };
         let verifier = match &self.verifier {
             Verifier::Guard(address) => address.clone(),
             Verifier::Descriptor(number) => format!("#{number}"),
@@ -138,11 +143,19 @@ fn texts(runs: &[OuterRun]) -> Option<String> {
         }
         all = if all.is_empty() { text } else { format!("{all} {text}") };
     }
-    Some(all).filter(|all| !all.is_empty())
+    if all.is_empty() { None } else { Some(all) }
+}
+
+/// Leaves out the variables that have no value.
+fn only_set(values: impl IntoIterator<Item = (&'static str, Option<String>)>) -> Vec<(&'static str, String)> {
+    values.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
 }
 
 /// Values for some of the variables; the others are unset.
-pub(crate) struct LockEnvironment(Vec<(&'static str, String)>, PoolEnvironment);
+pub(crate) struct LockEnvironment {
+    values: Vec<(&'static str, String)>,
+    pools: PoolEnvironment,
+}
 
 impl LockEnvironment {
     /// Describes a held lock. Several locks are listed in the order in which they were asked for,
@@ -163,20 +176,20 @@ impl LockEnvironment {
             (LOCK, names),
             (SLOT, slots),
             // Libraries of release 0.3 take it for an access token, and prefer it to a token file.
-            (TOKEN, fences.clone().filter(|_| client.is_token_unused())),
+            (TOKEN, if fences.is_some() && client.is_token_unused() { fences.clone() } else { None }),
             (FENCE, fences),
             (SESSION, Some(client.welcome().session.clone())),
             (HELD, Some("1".to_owned())),
             (OUTER, texts(&OuterRun::all())),
             (job::VARIABLE, client.job_variable()),
         ];
-        Self(values.into_iter().filter_map(|(name, value)| Some((name, value?))).collect(), PoolEnvironment::of(held))
+        Self { values: only_set(values), pools: PoolEnvironment::of(held) }
     }
 
     /// Says that there is no lock.
     pub(crate) fn without_lock() -> Self {
-        let outer = texts(&OuterRun::all()).map(|outer| (OUTER, outer));
-        Self([(HELD, "0".to_owned())].into_iter().chain(outer).collect(), PoolEnvironment::default())
+        let values = [(HELD, Some("0".to_owned())), (OUTER, texts(&OuterRun::all()))];
+        Self { values: only_set(values), pools: PoolEnvironment::default() }
     }
 
     /// Describes locks that an outer run holds: how it does, as its daemon shows it.
@@ -200,18 +213,18 @@ impl LockEnvironment {
             (DESCRIPTOR, descriptor),
             (OUTER, texts(&others)),
         ];
-        Self(values.into_iter().filter_map(|(name, value)| Some((name, value?))).collect(), PoolEnvironment::default())
+        Self { values: only_set(values), pools: PoolEnvironment::default() }
     }
 
     /// Adds a variable.
     pub(crate) fn with(mut self, name: &'static str, value: String) -> Self {
-        self.0.push((name, value));
+        self.values.push((name, value));
         self
     }
 
     /// The variables that an inner run needs.
     pub(crate) fn for_inner_runs(&self) -> Vec<(String, String)> {
-        let needed = self.0.iter().filter(|(name, _)| OF_NESTING.contains(name));
+        let needed = self.values.iter().filter(|(name, _)| OF_NESTING.contains(name));
         needed.map(|(name, value)| ((*name).to_owned(), value.clone())).collect()
     }
 
@@ -220,9 +233,9 @@ impl LockEnvironment {
     pub(crate) fn to_file(&self) -> String {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "._,-".contains(c);
         // Release 0.2 wrote no such file.
-        let own = self.0.iter().filter(|(name, _)| *name != TOKEN);
+        let own = self.values.iter().filter(|(name, _)| *name != TOKEN);
         let plain = own.filter(|(_, value)| value.chars().all(is_plain));
-        plain.map(|(name, value)| format!("{name}={value}\n")).chain([self.1.to_file()]).collect()
+        plain.map(|(name, value)| format!("{name}={value}\n")).chain([self.pools.to_file()]).collect()
     }
 
     /// Sets the variables for this command, and unsets the rest of them.
@@ -230,12 +243,12 @@ impl LockEnvironment {
         for name in ALL {
             command.env_remove(name);
         }
-        // It is the fence of an outer run.
+        // A token that equals the fence was set by an outer run, and is no access token.
         if env::var(TOKEN).is_ok_and(|token| env::var(FENCE).is_ok_and(|fence| fence == token)) {
             command.env_remove(TOKEN);
         }
-        command.envs(self.0.iter().map(|(name, value)| (name, value)));
-        self.1.apply(command);
+        command.envs(self.values.iter().map(|(name, value)| (name, value)));
+        self.pools.apply(command);
     }
 }
 
@@ -246,7 +259,7 @@ mod tests {
     use super::*;
 
     fn read(environment: &LockEnvironment) -> Vec<OuterRun> {
-        let variables: HashMap<&str, &String> = environment.0.iter().map(|(name, value)| (*name, value)).collect();
+        let variables: HashMap<&str, &String> = environment.values.iter().map(|(name, value)| (*name, value)).collect();
         OuterRun::of(|name| variables.get(name).map(ToString::to_string))
     }
 
@@ -257,7 +270,7 @@ mod tests {
     /// Runs in runs in runs: the innermost process reads all of them, wherever the lock is held. A
     /// run without a lock is none of them.
     #[test]
-    fn runs_around_runs() {
+    fn the_innermost_process_reads_all_outer_runs() {
         let runs = [
             run("c", "s-3", Verifier::Guard("@distrilock-run/0/7-1f".to_owned())),
             run("a,b", "s-2", Verifier::Descriptor("5".to_owned())),
@@ -265,22 +278,22 @@ mod tests {
         ];
         let innermost =
             [(LOCK, "c"), (SESSION, "s-3"), (HELD, "1"), (guard_socket::VARIABLE, "@distrilock-run/0/7-1f")];
-        let mut environment = LockEnvironment(
-            innermost.map(|(name, value)| (name, value.to_owned())).to_vec(),
-            PoolEnvironment::default(),
-        );
-        environment.0.push((OUTER, texts(&runs[1..]).unwrap()));
+        let mut environment = LockEnvironment {
+            values: innermost.map(|(name, value)| (name, value.to_owned())).to_vec(),
+            pools: PoolEnvironment::default(),
+        };
+        environment.values.push((OUTER, texts(&runs[1..]).unwrap()));
         assert_eq!(read(&environment), runs);
-        environment.0.retain(|(name, _)| *name != HELD);
+        environment.values.retain(|(name, _)| *name != HELD);
         assert_eq!(read(&environment), runs[1..]);
-        assert_eq!(read(&LockEnvironment(Vec::new(), PoolEnvironment::default())), []);
+        assert_eq!(read(&LockEnvironment { values: Vec::new(), pools: PoolEnvironment::default() }), []);
         assert!(runs[1].holds("b") && !runs[1].holds("c"));
     }
 
     /// However many runs there are, a program can still be started; a session with a strange name
     /// does not confuse the others.
     #[test]
-    fn many_runs() {
+    fn the_variable_of_outer_runs_stays_short_and_parsable() {
         let long = run(&vec!["x".repeat(251); 64].join(","), "s-1", Verifier::Nobody);
         let text = texts(&vec![long.clone(); 20]).unwrap();
         assert!(text.len() <= OUTER_BYTES_MAX && OuterRun::from_text(text.split(' ').next().unwrap()) == Some(long));

@@ -1,4 +1,5 @@
-//! A path with a link in it is held under two names (see `names`). Lists show it once.
+//! Merges the two rows that a list may have for one lock. A path with a link in it is held under a
+//! present and a former name, which `options::names` explains. Lists show it under the present one.
 
 use std::collections::{HashMap, HashSet};
 use std::mem;
@@ -17,25 +18,20 @@ pub(crate) fn usual_present(name: &str) -> Option<String> {
 
 /// Leaves out what a lock's former name only repeats of its present one.
 pub(crate) fn leave_out(locks: &mut Vec<LockView>) {
-    let places: HashMap<&str, usize> = locks.iter().enumerate().map(|(at, lock)| (lock.lock.as_str(), at)).collect();
-    let pairs: Vec<(usize, usize)> = (0..locks.len())
-        .filter_map(|at| {
-            let present = locks[at].alias_of.clone().or_else(|| usual_present(&locks[at].lock))?;
-            Some((at, *places.get(present.as_str())?))
-        })
-        .collect();
+    let pairs = former_and_present(locks);
     let mut repeated = HashSet::new();
     for (former, present) in pairs {
         let Ok([former, present]) = locks.get_disjoint_mut([former, present]) else { continue };
         keep_others(&mut former.holders, &present.holders);
         keep_others(&mut former.last_known, &present.last_known);
         if former.alias_of.is_some() {
-            // It has gathered the alias, and waits for the lock.
+            // A session that has the alias and still waits for the lock is only a waiter.
             keep_others(&mut former.holders, &present.waiters);
             move_waiters(former, present);
         }
-        let facts = |lock: &LockView| [lock.contender, lock.delay.is_some(), lock.run.is_some()];
-        let says_more = facts(former).into_iter().zip(facts(present)).any(|(former, present)| former && !present);
+        let says_more = (former.contender && !present.contender)
+            || (former.delay.is_some() && present.delay.is_none())
+            || (former.run.is_some() && present.run.is_none());
         if !former.has_sessions() && !says_more {
             repeated.insert(former.lock.clone());
         }
@@ -43,21 +39,40 @@ pub(crate) fn leave_out(locks: &mut Vec<LockView>) {
     locks.retain(|lock| !repeated.contains(&lock.lock));
 }
 
+/// The indexes of each former name and its present one, if both are in the list.
+fn former_and_present(locks: &[LockView]) -> Vec<(usize, usize)> {
+    let indexes: HashMap<&str, usize> = locks.iter().enumerate().map(|(at, lock)| (lock.lock.as_str(), at)).collect();
+    let mut pairs = Vec::new();
+    for (former_index, lock) in locks.iter().enumerate() {
+        let Some(present) = lock.alias_of.clone().or_else(|| usual_present(&lock.lock)) else { continue };
+        if let Some(present_index) = indexes.get(present.as_str()) {
+            pairs.push((former_index, *present_index));
+        }
+    }
+    pairs
+}
+
+/// Removes the sessions that are `shown` elsewhere.
 fn keep_others(sessions: &mut Vec<Claimant>, shown: &[Claimant]) {
     let shown: HashSet<_> = shown.iter().map(|session| identity(session)).collect();
     sessions.retain(|session| !shown.contains(&identity(session)));
 }
 
-/// Places in one of two queues say nothing of the order among both.
+/// Shows the waiters for a former name as waiters for the present one.
 fn move_waiters(former: &mut LockView, present: &mut LockView) {
     let count = LockView::waiter_count;
     let total = count(former).saturating_add(count(present));
     let are_two_queues = count(former) > 0 && count(present) > 0;
     present.waiters.append(&mut former.waiters);
     if are_two_queues {
-        present.waiters.iter_mut().for_each(|waiter| (waiter.place, waiter.place_max) = (None, None));
+        // Places in one of two queues say nothing of the order among both.
+        for waiter in &mut present.waiters {
+            waiter.place = None;
+            waiter.place_max = None;
+        }
     }
-    (former.waiters_total, present.waiters_total) = (None, (total > present.waiters.len()).then_some(total));
+    former.waiters_total = None;
+    present.waiters_total = if total > present.waiters.len() { Some(total) } else { None };
     let elsewhere = mem::take(&mut former.waiters_on_other_hosts);
     present.waiters_on_other_hosts = present.waiters_on_other_hosts.saturating_add(elsewhere);
 }
@@ -89,7 +104,7 @@ mod tests {
 
     /// Whoever waits for an alias is shown as waiting for the lock.
     #[test]
-    fn waiters_of_an_alias() {
+    fn waiters_of_an_alias_are_shown_under_the_lock() {
         let session = |name: &str| json!({"session": name, "since_ms": 0});
         let locks = json!([
             {"lock": "__a", "alias_of": "__b", "holders": [session("s-1")], "waiters": [session("s-2")], "waiters_total": 70},

@@ -1,5 +1,5 @@
 //! The socket over which the guard of `distrilock run` says whether its lock is still real: the
-//! address, and the answer. To connect is the whole question. `run` answers, `verify` asks.
+//! address, and the answer. `verify` asks by connecting, and `run` answers with one line.
 
 use std::io::{self, BufRead, BufReader};
 use std::os::linux::net::SocketAddrExt;
@@ -19,7 +19,7 @@ pub(crate) const VARIABLE: &str = "DISTRILOCK_GUARD";
 /// How long to wait for the answer. The guard gives up on a silent daemon before that.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Why the guard, the process that holds the lock, cannot be asked.
+/// Why the guard cannot be asked.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AskGuardError {
     #[error(
@@ -58,7 +58,7 @@ impl VerbError for AskGuardError {
 
 /// What the guard says about its locks: one line of JSON.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Verdict {
+pub(crate) struct VerifyAnswer {
     /// The exit status that `verify` takes from it: 0 if all locks are real.
     pub(crate) status: u8,
     /// What is wrong.
@@ -96,8 +96,8 @@ impl GuardAddress {
     }
 }
 
-/// Connects, which is the question, and reads the answer.
-pub(crate) fn ask(address: &str) -> Result<Verdict, AskGuardError> {
+/// Asks the guard at this address whether its locks are still held.
+pub(crate) fn ask(address: &str) -> Result<VerifyAnswer, AskGuardError> {
     let bad_address = || AskGuardError::BadAddress(address.to_owned());
     let guard = GuardAddress::parse(address).ok_or_else(bad_address)?;
     let socket = SocketAddr::from_abstract_name(&guard.name).map_err(|_| bad_address())?;

@@ -29,7 +29,7 @@ pub(crate) async fn peek(client: &Client, names: &Names, name: &LockName) -> Res
     Ok(as_one(now, client.peek_with_delay(former.as_str(), true).await?.into()))
 }
 
-/// A lock that some know by a former name. Most sessions that have it have it under both.
+/// Merges what is known under a lock's present and former name. Most sessions hold both.
 fn as_one(mut now: LockView, former: LockView) -> LockView {
     if now.pause().is_none() {
         now.settings.pauses.splice(..0, former.pause().cloned());

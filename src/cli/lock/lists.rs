@@ -34,7 +34,9 @@ pub(crate) async fn restricted(client: &Client) -> Result<Vec<LockView>, Request
     let patterns: Vec<_> = all.iter().filter(|own| is_pattern(&own.name)).collect();
     let idle = |own: &NameSettings| {
         let mut lock = LockView::free(own.name.clone());
-        (lock.settings.pauses, lock.settings.hosts) = (own.pauses.clone(), own.hosts.clone());
+        lock.settings.pauses = own.pauses.clone();
+        lock.settings.hosts = own.hosts.clone();
+        // A name also has the pauses of the patterns that match it.
         for pattern in patterns.iter().filter(|it| !is_pattern(&own.name) && matches(&it.name, &own.name)) {
             for mut pause in pattern.pauses.iter().cloned() {
                 pause.pattern = Some(pattern.name.clone());
@@ -60,12 +62,14 @@ pub(crate) async fn missing_of(client: &Client, name: &LockName) -> Option<Strin
     }
 }
 
-/// The sentence that says so, escaped.
+/// The sentence that says why a list is incomplete, escaped.
 pub(crate) fn incomplete(why: &str) -> String {
     format!("the list is incomplete: {}", escaped(why))
 }
 
-/// Says so on stderr.
+/// Prints that sentence on stderr, if there is a reason.
 pub(crate) fn warn(why: Option<&str>) {
-    why.into_iter().for_each(|why| message(&incomplete(why)));
+    if let Some(why) = why {
+        message(&incomplete(why));
+    }
 }

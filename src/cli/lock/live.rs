@@ -1,5 +1,5 @@
-//! The locks as a daemon shows them live: what changes, for as long as somebody looks. A daemon
-//! that goes, for a restart or for good, is waited for.
+//! A live view of a daemon's locks, for `watch` and `ls --watch`: a task subscribes to the changes,
+//! and a [`Snapshot`] applies them. If the daemon goes away, the task connects again.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
@@ -34,8 +34,8 @@ pub(crate) struct Update {
     restricted: Option<Vec<LockView>>,
 }
 
-/// Follows what the daemon shows, in a task of its own. After an error it connects again and begins
-/// with all locks. `here` leaves out those of other daemons.
+/// Subscribes to the daemon's changes, in a task of its own. After an error it connects again and
+/// begins with all locks. `here` leaves out those of other daemons.
 pub(crate) fn subscribe(servers: &ServerOptions, here: bool) -> mpsc::Receiver<News> {
     let (to, news) = mpsc::channel(1);
     let servers = servers.clone();
@@ -56,7 +56,7 @@ async fn subscribe_once(servers: &ServerOptions, here: bool, to: &mpsc::Sender<N
     let watch = if here { client.watch().await } else { client.watch_everywhere().await };
     let mut watch = watch.map_err(CommandError::request(&client))?;
     let mut first = lists::restricted(&client).await.ok();
-    let follow_locks = async {
+    let send_changes = async {
         loop {
             let changes = watch.next_with_delays().await.map_err(CommandError::request(&client))?;
             if to.send(Ok(Update { changes: Some(changes), restricted: first.take() })).await.is_err() {
@@ -64,7 +64,7 @@ async fn subscribe_once(servers: &ServerOptions, here: bool, to: &mpsc::Sender<N
             }
         }
     };
-    let follow_settings = async {
+    let poll_settings = async {
         let mut pause = SETTINGS_DUTY_CYCLE.shortest;
         let mut known = None;
         loop {
@@ -79,8 +79,8 @@ async fn subscribe_once(servers: &ServerOptions, here: bool, to: &mpsc::Sender<N
         }
     };
     tokio::select! {
-        ended = follow_locks => ended,
-        never = follow_settings => never,
+        ended = send_changes => ended,
+        never = poll_settings => never,
     }
 }
 
@@ -111,17 +111,22 @@ impl Snapshot {
         let old = std::mem::replace(&mut self.idle, new);
         let different = self.idle.values().filter(|lock| old.get(&lock.lock) != Some(lock)).cloned();
         let lifted = old.keys().filter(|name| !self.idle.contains_key(*name)).cloned().map(LockView::free);
+        // A lock that is in use is shown as the daemon reports it.
         changed.extend(different.chain(lifted).filter(|lock| !self.seen.contains_key(&lock.lock)));
         changed
     }
 
+    /// Applies the daemon's changes, and returns the locks that they concern.
     fn change(&mut self, changes: ChangesWithDelays) -> Vec<LockView> {
         let at = Instant::now();
-        let unlisted =
-            || "there are more locks than daemons show live; ask each daemon with: distrilock ls --here".to_owned();
-        self.missing = changes.incomplete.or_else(|| (changes.unlisted > 0).then(unlisted));
+        self.missing = changes.incomplete;
+        if self.missing.is_none() && changes.unlisted > 0 {
+            let why = "there are more locks than daemons show live; ask each daemon with: distrilock ls --here";
+            self.missing = Some(why.to_owned());
+        }
         let mut gone = changes.gone;
         if changes.reset {
+            // The daemon lists all its locks, so those that it leaves out are gone.
             let there: HashSet<&str> = changes.locks.iter().map(|lock| lock.lock.as_str()).collect();
             gone.extend(std::mem::take(&mut self.seen).into_keys().filter(|name| !there.contains(name.as_str())));
         }
@@ -156,6 +161,7 @@ impl Snapshot {
 }
 
 impl Seen {
+    /// The lock, with its times advanced to the present.
     fn now(&self) -> LockView {
         let mut shown = self.lock.clone();
         shown.age(millis(self.at.elapsed()));
@@ -175,7 +181,7 @@ mod tests {
     /// A daemon that was restarted begins with all its locks: those that are not among them are
     /// gone, and that is said as well. Times go on.
     #[test]
-    fn a_snapshot() {
+    fn locks_that_a_reset_leaves_out_are_gone() {
         let lock = |name: &str| json!({"lock": name, "holders": [{"session": "s-1", "since_ms": 1000}]});
         let names = |locks: &[LockView]| locks.iter().map(|lock| lock.lock.clone()).collect::<Vec<_>>().join(" ");
         let mut snapshot = Snapshot::default();

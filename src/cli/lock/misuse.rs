@@ -74,14 +74,14 @@ pub(super) async fn warn(client: &Client, options: &AcquireOptions) {
     for name in options.names.0.iter().chain(options.resources()).filter(|name| !options.pool.is(name)) {
         warn_of_capitals(client, options, name).await;
         let settings = client.lock_settings(name).await;
-        warning(name, &settings, options)
-            .into_iter()
-            .for_each(|warning| message(&format!("warning: {}", escaped(&warning))));
+        if let Some(warning) = warning(name, &settings, options) {
+            message(&format!("warning: {}", escaped(&warning)));
+        }
     }
 }
 
-/// `Deploy` while `deploy` is held. Both may be meant, so cron is not told. A name without
-/// capitals costs no request.
+/// Warns of a request for `Deploy` while `deploy` is held. Both may be meant, so cron is not told.
+/// A name without capitals costs no request.
 async fn warn_of_capitals(client: &Client, options: &AcquireOptions, name: &LockName) {
     let lower = name.as_str().to_ascii_lowercase();
     let is_requested = options.names.0.iter().chain(options.resources()).any(|own| own.as_str() == lower);
@@ -123,21 +123,29 @@ async fn warn_of_unknown_members(client: &Client, options: &AcquireOptions, pool
     }
 }
 
+/// The warning for a plain lock whose name is that of a pool, or of a pool's member.
 fn warning(name: &LockName, settings: &LockSettings, options: &AcquireOptions) -> Option<String> {
     let option = |pool: &str| format!("--pool {}", shell::word(&as_argument(pool)));
     let lease = options.leases.iter().find(|lease| lease.name == *name);
     if settings.pool {
-        let effect = match options.shared || lease.map_or(options.slots, |lease| lease.slots).is_some() {
-            true => "ignores its size and members",
-            false if options.could_be_exclusive() => "takes all of it (add -x if you mean that)",
-            false => "takes all of it",
+        let slots = lease.map_or(options.slots, |lease| lease.slots);
+        let effect = if options.shared || slots.is_some() {
+            "ignores its size and members"
+        } else if options.could_be_exclusive() {
+            "takes all of it (add -x if you mean that)"
+        } else {
+            "takes all of it"
         };
-        let (pool, option) = (shown(name.as_str()), option(name.as_str()));
+        let pool = shown(name.as_str());
+        let option = option(name.as_str());
         return Some(format!("{pool} is a pool, and this request {effect}; to take one slot or member, use: {option}"));
     }
     // A job may lock the name of the member that it was given.
     let is_given = settings.member_of.iter().any(|pool| pool_environment::is_given(pool, name.as_str()));
-    let pool = settings.member_of.first().filter(|_| !is_given)?;
+    if is_given {
+        return None;
+    }
+    let pool = settings.member_of.first()?;
     if let Some(taken) = options.pool.names().find(|taken| taken.as_str() == pool) {
         if options.pool.kinds(taken).iter().any(|kind| kind.members == [name.as_str()]) {
             return None;

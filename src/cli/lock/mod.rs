@@ -3,17 +3,19 @@
 //!
 //! - `connect` finds the daemon, and `acquire` turns a `plan` into a held lock, within a
 //!   `time_limit`; `any` takes one of several names, and `waiting` shows the wait.
-//!   `suspension` deals with Ctrl-Z during it.
-//! - `account` gathers what is known of a name. `refusal` explains a busy lock with it, and
+//!   `suspension` deals with Ctrl-Z during it, and `stop_monitor` with SIGSTOP.
+//! - `details` gathers what is known of a name. `refusal` explains a busy lock with it, and
 //!   `misuse` warns of a pool or a member that is taken as a plain lock.
 //!   `reservation` says why somebody does not pass their own reservation.
 //! - `stop_time` is how long ending the work takes, which the client has to know. `silence`
 //!   warns if the daemon does not allow `--silence-max`.
 //! - `environment` and `guard_socket` are what a command that runs under a lock finds: variables,
 //!   and whom to ask. `nesting` deals with a lock under which this process already runs,
-//!   and `cleared_environment` finds such a lock without the variables.
-//! - `holders` asks who holds a lock, and `live` follows the locks as they change. `former_names`
-//!   leaves each path in a list once.
+//!   and `cleared_environment` finds such a lock without the variables. `nesting_fallback` stands
+//!   in for a daemon that does not know the outer run. `pool_environment` has a pool's variables.
+//! - `holders` asks who holds a lock, and `live` tracks the locks as they change. `former_names`
+//!   leaves each path in a list once, `lists` says if a list is incomplete, and `health` has the
+//!   daemon's problems.
 //! - `other_servers` is about the servers that are named beside the one that answers, and
 //!   `other_log` about the log of a daemon that does not log to the journal.
 

@@ -68,7 +68,7 @@ pub(crate) fn own_lock(error: &AcquireError, options: &AcquireOptions) -> Option
     let AcquireError::Deadlock { message, lock: Some(lock) } = error else { return None };
     // Runs of release 0.2 hold former names.
     let present = options.names.0.iter().find(|name| options.names.both(name).any(|name| name == lock));
-    is_held_around(message).then(|| present.unwrap_or(lock).clone())
+    if is_held_around(message) { Some(present.unwrap_or(lock).clone()) } else { None }
 }
 
 /// Whether an outer run holds one of the names. `--replace` would then end it, if it is at another
@@ -90,7 +90,7 @@ pub(super) fn is_of(run: &OuterRun, holder: &SessionInfo, name: &str) -> bool {
     run.holds(name) && run.session == holder.session && pid.is_some_and(is_above)
 }
 
-/// Whether an outer run may hold the names, so that [`reenter`] is worth a question.
+/// Whether an outer run may hold the names, so that [`reenter`] is worth a connection.
 pub(crate) fn may_reenter(options: &AcquireOptions) -> bool {
     run_holding_all(options).is_some()
 }
@@ -109,19 +109,22 @@ pub(crate) async fn reenter(
     // The lock may be lost although the daemon has not noticed.
     let is_real = match run.verifier.clone() {
         Verifier::Guard(address) => {
-            let verdict = spawn_blocking(move || guard_socket::ask(&address)).await;
-            matches!(verdict, Ok(Ok(verdict)) if verdict.status == status::DONE)
+            let answer = spawn_blocking(move || guard_socket::ask(&address)).await;
+            matches!(answer, Ok(Ok(answer)) if answer.status == status::DONE)
         }
-        // Nobody else watches over it.
+        // Under `run -F` there is no guard to ask, so the daemon's answer has to do.
         Verifier::Descriptor(_) => true,
         Verifier::Nobody => false,
     };
-    if is_real && options.fence && held.iter().any(|(_, holder)| holder.fence.is_none()) {
+    if !is_real {
+        return Ok(None);
+    }
+    if options.fence && held.iter().any(|(_, holder)| holder.fence.is_none()) {
         message(
             "warning: the lock was taken without a fence, so $DISTRILOCK_FENCE is not set; add --fence to the outer run",
         );
     }
-    Ok(is_real.then(|| LockEnvironment::of_outer(run, &held)))
+    Ok(Some(LockEnvironment::of_outer(run, &held)))
 }
 
 /// How this run holds each of the names; `None` if it does not, or otherwise than these options

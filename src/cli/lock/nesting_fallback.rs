@@ -25,7 +25,11 @@ pub(crate) async fn pass_waiters(
     // The outer run may be at another daemon, and `-w` may not leave time to find that out. But a
     // try would pass the waiters for a lease too, who do not wait for this job.
     let is_worth_a_try = || job::is_enclosed() && options.resources().next().is_none();
-    if !can_join || !may_reenter(options) || is_known() && !is_worth_a_try() {
+    if !can_join || !may_reenter(options) {
+        return None;
+    }
+    // A daemon that knows all outer runs lets the request pass by itself.
+    if is_known() && !is_worth_a_try() {
         return None;
     }
     for priority in [0, PRIORITY_MAX] {
@@ -57,10 +61,10 @@ pub(crate) async fn own_lock_in_the_way(client: &Client, plan @ LockPlan { optio
                 in_the_way.push(*name);
             }
         }
-        // Of a choice of names, another one can still come.
+        // With --any, we are stuck only if outer runs hold all the names.
         let stuck = if options.any { in_the_way.len() == options.names.0.len() } else { !in_the_way.is_empty() };
-        let found = in_the_way.first().filter(|_| stuck).copied();
-        // With run -o, the outer run may be about to release it.
+        let found = if stuck { in_the_way.first().copied() } else { None };
+        // It has to be found twice in a row: with -o, the outer run may be about to release it.
         if let Some(name) = found
             && suspect == found
         {
@@ -72,6 +76,7 @@ pub(crate) async fn own_lock_in_the_way(client: &Client, plan @ LockPlan { optio
     std::future::pending().await
 }
 
+/// Whether the outer runs alone hold so much of a lock that the request cannot be granted.
 fn is_in_the_way(peeked: &Peeked, runs: &[OuterRun], options: &AcquireOptions) -> bool {
     let is_own = |holder: &&SessionInfo| runs.iter().any(|run| is_of(run, holder, &peeked.lock));
     let mut own = peeked.holders.iter().filter(is_own);

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places() {
+    fn a_log_is_described_by_its_kind() {
         assert_eq!(described("/dev/pts/3"), "the terminal /dev/pts/3");
         assert_eq!(described("/srv/a\n.log"), "the file /srv/a\\n.log");
         assert!(described("pipe:[4711]").starts_with("its standard error"));

@@ -25,26 +25,29 @@ impl Other {
         let mut named = servers.list()?;
         named.retain(|server| server != client.server());
         let mut asked = JoinSet::new();
-        for (place, server) in named.iter().cloned().enumerate() {
+        for (index, server) in named.iter().cloned().enumerate() {
             let servers = servers.clone();
             asked.spawn(async move {
                 let answer = connect_beside(server, &servers).await;
                 let health = if let Ok(other) = &answer { Some(DaemonHealth::ask(other).await) } else { None };
-                (place, answer, health)
+                (index, answer, health)
             });
         }
         let mut answers = asked.join_all().await;
-        answers.sort_by_key(|(place, ..)| *place);
+        answers.sort_by_key(|(index, ..)| *index);
         let directory = client.welcome().directory_id.as_ref();
-        let unknown = || "it does not say which lock directory it uses: upgrade that daemon".to_owned();
-        let others = named.into_iter().zip(answers).map(|(server, (_, answer, health))| Self {
-            server,
-            health,
-            use_of_directory: answer.map_err(|error| error.outage()).and_then(|other| {
-                Ok(other.welcome().directory_id.as_ref().ok_or_else(unknown)? == directory.ok_or_else(unknown)?)
-            }),
-        });
-        Ok(others.collect())
+        let mut others = Vec::new();
+        for (server, (_, answer, health)) in named.into_iter().zip(answers) {
+            let use_of_directory = match answer {
+                Ok(other) => match (other.welcome().directory_id.as_ref(), directory) {
+                    (Some(its), Some(ours)) => Ok(its == ours),
+                    _ => Err("it does not say which lock directory it uses: upgrade that daemon".to_owned()),
+                },
+                Err(error) => Err(error.outage()),
+            };
+            others.push(Self { server, use_of_directory, health });
+        }
+        Ok(others)
     }
 
     pub(crate) fn to_text(&self) -> String {
@@ -65,7 +68,9 @@ impl Other {
             Ok(same) => json!({"server": server.to_string(), "same_directory": same}),
             Err(why) => json!({"server": server.to_string(), "error": why}),
         };
-        health.iter().for_each(|health| health.add_to(&mut object));
+        if let Some(health) = health {
+            health.add_to(&mut object);
+        }
         object
     }
 }

@@ -122,7 +122,7 @@ mod tests {
     use crate::cli::options::{CommandLine, Verb};
     use distrilock_client::Client;
 
-    /// `-n` and `-w 0` are tries, but a wait whose time has run out is still sent as a wait.
+    /// `-n` and `-w 0` are tries, but a wait whose time has expired is still sent as a wait.
     #[test]
     fn only_a_try_is_sent_without_a_wait() {
         let (zero, least) = (Duration::ZERO, Duration::from_millis(1));

@@ -24,7 +24,7 @@ const NUMBERED_MAX: usize = 64;
 #[derive(Default)]
 pub(super) struct PoolEnvironment {
     values: Vec<(String, String)>,
-    /// How the names of an outer run's variables begin that these replace.
+    /// Prefixes of the outer run's variables that have to be removed, since these replace them.
     replaced: Vec<String>,
 }
 
@@ -33,14 +33,19 @@ impl PoolEnvironment {
     pub(super) fn of(held: &Held) -> Self {
         let pools: Vec<_> = held.locks().iter().filter_map(|it| Some((it.name.as_str(), it.share.as_ref()?))).collect();
         let first_with_members = pools.iter().position(|(_, share)| !share.members.is_empty());
-        for (at, (name, Share { members, .. })) in pools.iter().enumerate() {
+        for (index, (name, Share { members, .. })) in pools.iter().enumerate() {
             let own = prefix(name);
-            let twin = pools[..at].iter().find(|other| prefix(other.0) == own).map(|(other, _)| {
-                format!("the pools {} and {} share the variables ${own}_*; rename one", shown(other), shown(name))
-            });
-            let stem = if first_with_members == Some(at) { MEMBER.to_owned() } else { format!("{own}_MEMBER") };
-            if let Some(collision) = twin.or_else(|| members.iter().find_map(|it| collision(&stem, it, members.len())))
-            {
+            let stem = if first_with_members == Some(index) { MEMBER.to_owned() } else { format!("{own}_MEMBER") };
+            // Each pool gets at most one warning.
+            let collision = match pools[..index].iter().find(|(other, _)| prefix(other) == own) {
+                Some((other, _)) => Some(format!(
+                    "the pools {} and {} share the variables ${own}_*; rename one",
+                    shown(other),
+                    shown(name)
+                )),
+                None => members.iter().find_map(|member| collision(&stem, member, members.len())),
+            };
+            if let Some(collision) = collision {
                 message(&escaped(&format!("warning: {collision}")));
             }
         }
@@ -126,7 +131,7 @@ fn prefix(pool: &str) -> String {
 /// Why a job with `member_count` members would misread a label of this one.
 fn collision(stem: &str, member: &Member, member_count: usize) -> Option<String> {
     let name = &member.name;
-    member.labels.iter().find_map(|(key, value)| {
+    for (key, value) in &member.labels {
         let variable = format!("${stem}_{}", word(key));
         let twin = member.labels.iter().find(|other| word(other.0) == word(key) && other.1 != value);
         if let Some((other, _)) = twin {
@@ -134,10 +139,14 @@ fn collision(stem: &str, member: &Member, member_count: usize) -> Option<String>
                 "{name} has the labels {key} and {other}, and {variable} has only the first; rename one"
             ));
         }
-        (member_count > 1 && value.contains(',')).then(|| {
-            format!("the label {key} of {name} contains a comma, so {variable} does not line up with ${stem}; use ${stem}_0_{} and so on", word(key))
-        })
-    })
+        if member_count > 1 && value.contains(',') {
+            return Some(format!(
+                "the label {key} of {name} contains a comma, so {variable} does not line up with ${stem}; use ${stem}_0_{} and so on",
+                word(key)
+            ));
+        }
+    }
+    None
 }
 
 /// A key, or the name of a pool, as a part of a variable's name.

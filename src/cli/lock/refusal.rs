@@ -23,27 +23,34 @@ const AFTER_LOSS: [DelayWord; 2] = [DelayWord::Crash, DelayWord::Connection];
 
 /// The command's error for a refusal of the daemon.
 pub(crate) async fn explained(client: &Client, plan: &LockPlan<'_>, mut error: AcquireError) -> CommandError {
-    let (options, mut closed) = (plan.options, None);
+    let mut closed = None;
     if !error.is_paused()
         && let AcquireError::Busy { message, lock } | AcquireError::Timeout { message, lock } = &mut error
     {
-        let mut names = lock.clone().map_or_else(|| options.names.0.clone(), |lock| vec![lock]);
-        // A busy NAME must not hide a paused member, except from a run that it skips anyway.
-        let pools = options.pool.names().filter(|pool| plan.tried.is_empty() && !names.contains(pool));
-        let pools: Vec<_> = pools.cloned().collect();
-        names.extend(pools);
-        let found = timeout(stretched(EXPLAINED_WITHIN), obstacles(client, options, &names)).await.unwrap_or_default();
-        let (of_closed, others): (Vec<_>, Vec<_>) = found.into_iter().partition(|(_, obstacle)| {
-            matches!(obstacle.cause, CauseWord::Paused | CauseWord::MemberPaused | CauseWord::Delay)
-        });
-        closed = of_closed.into_iter().next_back().or_else(|| Some((names.first()?.clone(), delay_in(message)?)));
-        // The daemon names a holder, which says little about a pool.
-        for (_, Obstacle { cause, why, .. }) in others.iter().filter(|(name, _)| Some(name) == lock.as_ref()) {
-            if matches!(cause, CauseWord::Full | CauseWord::Queue | CauseWord::Mismatch) {
-                *message = format!("{message} ({why})");
+        let names = names_to_examine(plan, lock.as_ref());
+        let search = obstacles(client, plan.options, &names);
+        let mut reasons = Vec::new();
+        for (name, obstacle) in timeout(stretched(EXPLAINED_WITHIN), search).await.unwrap_or_default() {
+            match obstacle.cause {
+                CauseWord::Paused | CauseWord::MemberPaused | CauseWord::Delay => closed = Some((name, obstacle)),
+                // The daemon names a holder, which says little about a pool.
+                CauseWord::Full | CauseWord::Queue | CauseWord::Mismatch if Some(&name) == lock.as_ref() => {
+                    reasons.push(obstacle.why);
+                }
+                _ => {}
             }
         }
+        if closed.is_none()
+            && let Some(name) = names.first()
+            && let Some(delay) = delay_in(message)
+        {
+            closed = Some((name.clone(), delay));
+        }
+        for why in reasons {
+            *message = format!("{message} ({why})");
+        }
     }
+    // The daemon names a field of the request, but the user knows the option.
     if let AcquireError::TooOld { option } = &mut error {
         *option = match *option {
             "pool" => "--pool",
@@ -63,11 +70,27 @@ pub(crate) async fn explained(client: &Client, plan: &LockPlan<'_>, mut error: A
     }
 }
 
+/// The lock that was `refused`, or all NAMEs if the daemon has named none, and the request's pools.
+fn names_to_examine(plan: &LockPlan<'_>, refused: Option<&LockName>) -> Vec<LockName> {
+    let mut names = match refused {
+        Some(lock) => vec![lock.clone()],
+        None => plan.options.names.0.clone(),
+    };
+    // A busy NAME must not hide a paused member, except from a run that it skips anyway.
+    if plan.tried.is_empty() {
+        let pools: Vec<_> = plan.options.pool.names().filter(|pool| !names.contains(pool)).cloned().collect();
+        names.extend(pools);
+    }
+    names
+}
+
 /// What is in the way of each name, except for delays whose holder still works.
 async fn obstacles(client: &Client, options: &AcquireOptions, names: &[LockName]) -> Vec<(LockName, Obstacle)> {
     let mut found = Vec::new();
     for name in names {
-        found.extend(obstacle(client, options, name).await.map(|obstacle| (name.clone(), obstacle)));
+        if let Some(obstacle) = obstacle(client, options, name).await {
+            found.push((name.clone(), obstacle));
+        }
     }
     found
 }
@@ -79,9 +102,10 @@ async fn obstacle(client: &Client, options: &AcquireOptions, name: &LockName) ->
         lock = client.peek_with_delay(name.as_str(), true).await.ok()?.into();
     }
     let delay = lock.delay.clone().filter(|delay| AFTER_LOSS.contains(&delay.cause));
-    let mut obstacle = match options.pool.is(name) {
-        true => LockDetails::of(client, lock).await.obstacle(&options.pool.request(name))?,
-        false => lock.obstacle_for(&LockRequest::new(Mode::Exclusive), None)?,
+    let mut obstacle = if options.pool.is(name) {
+        LockDetails::of(client, lock).await.obstacle(&options.pool.request(name))?
+    } else {
+        lock.obstacle_for(&LockRequest::new(Mode::Exclusive), None)?
     };
     if obstacle.cause == CauseWord::Delay {
         let delay = delay?;

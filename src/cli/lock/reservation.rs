@@ -37,10 +37,10 @@ pub(crate) async fn explain(client: &Client, options: &AcquireOptions) {
     if IS_EXPLAINED.load(Ordering::Relaxed) {
         return;
     }
+    let Ok(Some(why)) = timeout(stretched(ANSWERED_WITHIN), find_reason(client, options)).await else { return };
     // The wait and the check for pauses can both be asking at this point.
-    if let Ok(Some(why)) = timeout(stretched(ANSWERED_WITHIN), find_reason(client, options)).await
-        && !IS_EXPLAINED.swap(true, Ordering::Relaxed)
-    {
+    let was_explained = IS_EXPLAINED.swap(true, Ordering::Relaxed);
+    if !was_explained {
         message(&escaped(&why));
     }
 }

@@ -22,7 +22,7 @@ use crate::cli::process::signals::die_with;
 use crate::cli::status;
 
 /// The first argument that makes a process of our program the monitor. Users do not type it.
-pub(crate) const WORD: &str = "wait:monitor";
+pub(crate) const SUBCOMMAND: &str = "wait:monitor";
 
 /// A lock that is granted sooner costs no process.
 const START_AFTER: Duration = Duration::from_millis(50);
@@ -45,25 +45,29 @@ pub(super) async fn unless_stopped<T>(connection: OwnedFd, wait: impl Future<Out
         ended = wait => ended,
         never = start => match never {},
     };
-    (!monitor.end()).then_some(ended)
+    let has_ended_session = monitor.end();
+    if has_ended_session { None } else { Some(ended) }
 }
 
 /// The child has a process group of its own, since `kill -STOP %1` stops the whole job.
 fn spawn(connection: OwnedFd) -> io::Result<Child> {
-    let mut command = own_command(WORD);
+    let mut command = own_command(SUBCOMMAND);
     command.arg(Pid::this().to_string()).process_group(0);
     command.stdin(connection).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()
 }
 
+/// The monitor's process, once it has been started.
 struct Monitor(Option<Child>);
 
 impl Monitor {
-    /// Returns whether it has ended the session, or may have. It can do so no more afterwards.
+    /// Kills the monitor. Returns whether it has ended the session, or may have.
     fn end(&mut self) -> bool {
         let Some(mut child) = self.0.take() else { return false };
         // Neither fails for a child that is still there.
         let _ = child.kill().and_then(|()| child.wait());
-        child.stdout.take().is_some_and(|mut said| !matches!(said.read_to_end(&mut Vec::new()), Ok(0)))
+        // It writes a byte before it ends the session. Only an empty output proves that it has not.
+        let Some(mut output) = child.stdout.take() else { return false };
+        !matches!(output.read_to_end(&mut Vec::new()), Ok(0))
     }
 }
 
@@ -81,14 +85,15 @@ pub(crate) fn main(arguments: &[OsString]) -> u8 {
     let connection = io::stdin();
     loop {
         let has_arrived = poll(&mut [PollFd::new(connection.as_fd(), PollFlags::POLLIN)], PollTimeout::NONE).is_ok();
-        // The parent has to know before it happens.
+        // Tell the parent first, so that it never trusts a grant of a session that we have ended.
         if has_arrived && is_parent_stopped() && io::stdout().write_all(b"\n").is_ok() {
             let _ = shutdown(connection.as_raw_fd(), Shutdown::Write);
             break;
         }
         thread::sleep(READ_TIME);
     }
-    // If SIGCHLD is ignored, its number would be free for another process when the parent kills it.
+    // Stay until the parent kills us. If we ended and SIGCHLD is ignored, our number would be free,
+    // and the parent could kill another process.
     loop {
         thread::park();
     }

@@ -26,8 +26,8 @@ const AWAKE_INTERVAL: Duration = Duration::from_millis(500);
 /// into the margin.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 
-/// How often the time that is left is looked at after a loss: news can shorten it.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+/// How often the time that is left is polled after a loss: news can shorten it.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// `--kill-after` if it is not given and nothing requires less.
 const KILL_AFTER: Duration = Duration::from_secs(5);
@@ -38,24 +38,27 @@ const STILL_STOPPING_AFTER: Duration = Duration::from_millis(100);
 /// How often it hears that from then on.
 const STILL_STOPPING_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Tells the client how long it takes. A given time has to fit the daemon's times; the default is
-/// made to fit them.
-pub(crate) fn tell(builder: Builder, given: Option<Duration>) -> Builder {
+/// Tells the client the stop time. A `given` `--kill-after` has to fit the daemon's times; the
+/// default is made to fit them.
+pub(crate) fn declare(builder: Builder, given: Option<Duration>) -> Builder {
     match given {
         Some(time) => builder.stop_within(time.saturating_add(STOP_MARGIN)),
-        None => builder.stop_within_between(STOP_MARGIN, most(None)),
+        None => builder.stop_within_between(STOP_MARGIN, longest(None)),
     }
 }
 
 /// The time from the first signal to SIGKILL. `stop_within` is what the client has agreed on with
 /// the daemon, if there is a lock.
 pub(crate) fn kill_after(given: Option<Duration>, stop_within: Option<Duration>) -> Duration {
-    let fitted = || stop_within.map_or(KILL_AFTER, |time| time.saturating_sub(STOP_MARGIN));
-    given.unwrap_or_else(fitted)
+    match (given, stop_within) {
+        (Some(given), _) => given,
+        (None, Some(stop_within)) => stop_within.saturating_sub(STOP_MARGIN),
+        (None, None) => KILL_AFTER,
+    }
 }
 
 /// The longest time that it takes on any host with the same option, whatever its daemon's times.
-pub(crate) fn most(given: Option<Duration>) -> Duration {
+pub(crate) fn longest(given: Option<Duration>) -> Duration {
     given.unwrap_or(KILL_AFTER).saturating_add(STOP_MARGIN)
 }
 
@@ -94,7 +97,10 @@ impl StopClock {
         let awake = Arc::new(Mutex::new(Awake { last: BootTime::now(), pause: None }));
         let watched = Arc::downgrade(&awake);
         spawn::task(async move {
-            while watched.upgrade().map(|awake| locked(&awake).note(BootTime::now())).is_some() {
+            while let Some(awake) = watched.upgrade() {
+                locked(&awake).note(BootTime::now());
+                // The task must not keep the clock alive.
+                drop(awake);
                 sleep(AWAKE_INTERVAL).await;
             }
         });
@@ -116,7 +122,9 @@ impl StopClock {
 /// The time that is left after a loss.
 #[derive(Clone, Copy)]
 pub(crate) struct StopTime {
+    /// When the time ends that a revocation has left us.
     revoked_until: Option<BootTime>,
+    /// How long before the end the work is killed, since SIGKILL takes time too.
     margin: Duration,
 }
 
@@ -132,13 +140,19 @@ impl StopTime {
     /// The same, if the client has this deadline.
     fn left_before(self, deadline: Option<BootTime>) -> Duration {
         let stop_by = deadline.into_iter().chain(self.revoked_until).min();
-        stop_by.map_or(Duration::ZERO, |time| time.saturating_since(BootTime::now()).saturating_sub(self.margin))
+        // Without a deadline, nothing proves that the lock is still ours.
+        let Some(stop_by) = stop_by else { return Duration::ZERO };
+        stop_by.saturating_since(BootTime::now()).saturating_sub(self.margin)
     }
 
     /// Waits until nothing of that is left.
     pub(crate) async fn over(self, held: &Held) {
-        while let Some(left) = Some(self.left(held)).filter(|left| !left.is_zero()) {
-            sleep(left.min(LOOK_INTERVAL)).await;
+        loop {
+            let left = self.left(held);
+            if left.is_zero() {
+                return;
+            }
+            sleep(left.min(POLL_INTERVAL)).await;
         }
     }
 }
@@ -146,8 +160,15 @@ impl StopTime {
 /// When this process was running.
 struct Awake {
     last: BootTime,
-    /// The beginning and the end of the latest pause.
-    pause: Option<(BootTime, BootTime)>,
+    /// The latest pause.
+    pause: Option<Pause>,
+}
+
+/// A time in which this process did not run.
+#[derive(Clone, Copy)]
+struct Pause {
+    began: BootTime,
+    ended: BootTime,
 }
 
 impl Awake {
@@ -155,13 +176,19 @@ impl Awake {
     /// waited.
     fn note(&mut self, now: BootTime) -> BootTime {
         let last = std::mem::replace(&mut self.last, now);
-        let unread_at = |moment: BootTime, pause: Option<(BootTime, BootTime)>| {
-            pause.filter(|(_, end)| moment.saturating_since(*end) <= PAUSE_MIN).map_or(moment, |(began, _)| began)
-        };
         if now.saturating_since(last) > PAUSE_MIN {
-            self.pause = Some((unread_at(last, self.pause), now));
+            // A pause right after another one continues it: we may have read nothing in between.
+            self.pause = Some(Pause { began: self.unread_since(last), ended: now });
         }
-        unread_at(now, self.pause)
+        self.unread_since(now)
+    }
+
+    /// Since when a message may have waited that was read at this time.
+    fn unread_since(&self, read_at: BootTime) -> BootTime {
+        match self.pause {
+            Some(pause) if read_at.saturating_since(pause.ended) <= PAUSE_MIN => pause.began,
+            _ => read_at,
+        }
     }
 }
 

@@ -32,7 +32,7 @@ use distrilock_client::{AcquireError, Client, Held};
 /// How often a suspended job that keeps its lock asks whether others wait for it.
 const PEEK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often a wait that has to leave the queue looks for SIGSTOP, of which nothing tells it.
+/// How often a wait that has to leave the queue polls for SIGSTOP, which sends it no signal.
 const STOP_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Whether the user's job runs.
@@ -40,7 +40,7 @@ const STOP_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) enum JobState {
     Running,
     Suspended,
-    /// Somebody wants to know, and signals may still be on their way.
+    /// Unknown until the launcher has answered, since signals may still be on their way.
     Asked,
 }
 

@@ -13,11 +13,11 @@ use crate::base::timeout_scale::stretched;
 /// merely far away, or that lost the first packet (a second until it is sent again, RFC 6298).
 pub(super) const ANSWER_TIME_MIN: Duration = Duration::from_secs(2);
 
-/// How much later than at the end of the wait a daemon's answer may come: its own word that the
-/// time is over is better than ours.
+/// How much later than at the end of the wait a daemon's answer may come. Its own timeout says
+/// more than ours, which cannot tell a busy lock from a silent daemon.
 const ANSWER_MARGIN: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// A time limit that has started. Without a `time`, it never expires.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TimeLimit {
     began: Instant,

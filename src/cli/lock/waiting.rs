@@ -6,7 +6,7 @@
 //! The status line appears after a second, and is hidden while the job is in the background. A log
 //! gets its first line once the holder is known, after 1 to 4 s, and then one every minute.
 //!
-//! A question makes the daemon read the boards of all others. So a wait asks every second at first,
+//! A query makes the daemon read the boards of all others. So a wait asks every second at first,
 //! after 5 s every 5 s, after a minute every 15 s, and after ten minutes once a minute. The line
 //! shows the age of an old answer, as in `(checked 40 s ago)`. All waits of a host ask at the same
 //! ticks of its clock, so they share a reading.
@@ -49,7 +49,7 @@ const OLD_MS: u64 = 6000;
 /// Set by the usual CI systems for their jobs.
 const CI_VARIABLE: &str = "CI";
 
-/// Who looks at a wait.
+/// Who sees a wait.
 #[derive(Clone, Copy)]
 pub(crate) enum Audience<'a> {
     /// The terminal or the log of a job, which is this process group.
@@ -81,8 +81,12 @@ pub(super) async fn log_mismatches(client: &Client, options: &AcquireOptions, au
         sleep(STATUS_INTERVAL).await;
         for (pool, is_logged) in &mut pools {
             let peeked = client.peek_with_delay(pool.as_str(), false).await.ok().filter(is_mismatch);
-            let was_logged = std::mem::replace(is_logged, peeked.is_some());
-            if let Some(peeked) = peeked.filter(|_| !was_logged) {
+            // Each mismatch is logged once, when it begins.
+            let was_logged = *is_logged;
+            *is_logged = peeked.is_some();
+            if let Some(peeked) = peeked
+                && !was_logged
+            {
                 output::message(&escaped(&describe(peeked, began.elapsed(), 0)));
             }
         }
@@ -109,32 +113,36 @@ pub(crate) async fn show(
     if is_logged && !is_log_read(verbose) {
         return pending().await;
     }
-    let (mut asked_ms, mut answer) = (0, None);
+    // The last answer, and when it was asked for.
+    let mut answer = None;
+    let mut asked_ms = 0;
     show_with(audience, async |waited| {
         let now_ms = now_ms();
         let is_old = is_due(asked_ms, now_ms, millis(waited)) || has_delay_ended(answer.as_ref(), now_ms - asked_ms);
         if is_old || has_changed_here(client, answer.as_ref()).await {
-            (asked_ms, answer) = (now_ms, awaited(client, names).await);
+            answer = awaited(client, names).await;
+            asked_ms = now_ms;
         }
         let mut peeked = answer.clone()?;
         if let Ok(name) = LockName::parse(peeked.lock.as_bytes()) {
             peeked.lock = named.present(&name).to_string();
         }
         let is_early = is_logged && waited < SHOWN_WITHIN && !is_explained(&peeked);
-        (!is_early).then(|| describe(peeked, waited, now_ms - asked_ms))
+        if is_early { None } else { Some(describe(peeked, waited, now_ms - asked_ms)) }
     })
     .await
 }
 
-/// Shows a wait that is described like this after some time of it. The description is escaped here.
+/// Shows a wait until it is dropped. `describe` gets the time waited so far, and returns the line
+/// if there is one. The line is escaped here.
 pub(crate) async fn show_with(
     audience: Audience<'_>,
     mut describe: impl AsyncFnMut(Duration) -> Option<String>,
 ) -> Infallible {
     let began = Instant::now();
     let mut line = match audience {
-        Audience::Job(job) => (controls_from_stderr() && !is_dumb()).then(|| StatusLine::new(job)),
-        Audience::ServiceManager(_) => None,
+        Audience::Job(job) if controls_from_stderr() && !is_dumb() => Some(StatusLine::new(job)),
+        Audience::Job(_) | Audience::ServiceManager(_) => None,
     };
     let mut pause = SHOW_INTERVAL;
     loop {
@@ -188,10 +196,12 @@ fn has_delay_ended(known: Option<&WithDelay<Peeked>>, age_ms: u64) -> bool {
 
 /// Whether a lock that only sessions of our daemon use has changed, which takes no boards to see.
 async fn has_changed_here(client: &Client, known: Option<&WithDelay<Peeked>>) -> bool {
-    let is_here = |known: &&WithDelay<Peeked>| {
-        known.waiters_elsewhere == 0 && known.holders.first().is_some_and(|holder| holder.node.is_none())
-    };
-    let Some(known) = known.filter(is_here) else { return false };
+    let Some(known) = known else { return false };
+    let is_held_here = known.holders.first().is_some_and(|holder| holder.node.is_none());
+    if known.waiters_elsewhere > 0 || !is_held_here {
+        return false;
+    }
+    // The facts whose change is worth a full query.
     let state = |it: &WithDelay<Peeked>| {
         (
             it.place,
@@ -225,7 +235,7 @@ async fn awaited(client: &Client, names: &[LockName]) -> Option<WithDelay<Peeked
 fn describe(peeked: WithDelay<Peeked>, waited: Duration, age_ms: u64) -> String {
     let waited = output::duration(millis(waited));
     let why = peeked.details.iter().find_map(pools::further_reason).map(str::to_owned);
-    let place = place(&peeked);
+    let place = describe_place(&peeked);
     let mut lock = LockView::from(peeked);
     lock.age(age_ms);
     let obstacles = why.into_iter().chain(sessions::obstacle(&lock)).reduce(|why, held| format!("{why}; {held}"));
@@ -235,9 +245,13 @@ fn describe(peeked: WithDelay<Peeked>, waited: Duration, age_ms: u64) -> String 
 }
 
 /// The place in the whole queue or, if the daemon does not know that, in its own.
-fn place(peeked: &Peeked) -> String {
-    let (here, total) = (peeked.waiters, sessions::waiters(peeked));
-    let Some(place) = peeked.place.filter(|_| total > 1) else { return String::new() };
+fn describe_place(peeked: &Peeked) -> String {
+    let here = peeked.waiters;
+    let total = sessions::waiters(peeked);
+    let Some(place) = peeked.place else { return String::new() };
+    if total <= 1 {
+        return String::new();
+    }
     match (peeked.place_everywhere, peeked.waiters_elsewhere) {
         (Some(best), _) => {
             let place = sessions::place(best, peeked.place_everywhere_max, total);
@@ -259,7 +273,7 @@ mod tests {
 
     /// The place is that among the waiters of all hosts. The line admits doubt and age.
     #[test]
-    fn the_whole_queue() {
+    fn the_place_counts_the_waiters_of_all_hosts() {
         let mut peeked = json!({"lock": "a", "locked": false, "waiters": 4, "place": 1, "waiters_elsewhere": 3,
             "waiters_on_other_hosts": 2, "place_everywhere": 3});
         assert_eq!(text(peeked.clone()), "waiting for a for 1 min 12 s, place 3 of 7 in the queue, 2 on other hosts");
@@ -271,7 +285,7 @@ mod tests {
     /// The line says why a lock delay keeps the lock closed, counts its time down, and blames no
     /// other program. When the time is over, the daemon is asked again.
     #[test]
-    fn a_lock_delay() {
+    fn a_lock_delay_is_explained_and_counted_down() {
         let peeked =
             json!({"lock": "a", "locked": true, "contender": true, "delay": {"cause": "crash", "left_ms": 9500}});
         let peeked: WithDelay<Peeked> = serde_json::from_value(peeked).unwrap();
@@ -297,7 +311,7 @@ mod tests {
 
     /// The line says how long we wait, where in the queue, and who is in the way.
     #[test]
-    fn the_line() {
+    fn the_line_has_the_time_the_place_and_the_holder() {
         let holder = json!({"session": "s-1", "name": "backup@db1", "pid": 7, "since_ms": 61_000});
         assert_eq!(
             text(json!({"lock": "a", "locked": true, "holders": [holder], "waiters": 1, "place": 1})),

@@ -27,13 +27,13 @@ use crate::cli::text::{output, stderr};
 /// The program that this process runs, even if its file was moved or replaced.
 pub(crate) const OWN_PROGRAM: &str = "/proc/self/exe";
 
-/// stderr.
+/// The highest number of a standard stream, that of stderr.
 const STREAMS_MAX: RawFd = 2;
 
-/// This program, as the inner process that `word` names.
-pub(crate) fn own_command(word: &str) -> Command {
+/// This program, as the inner process that `subcommand` names.
+pub(crate) fn own_command(subcommand: &str) -> Command {
     let mut command = Command::new(OWN_PROGRAM);
-    command.arg0("distrilock").arg(word);
+    command.arg0("distrilock").arg(subcommand);
     command
 }
 
@@ -104,7 +104,7 @@ pub(crate) fn become_program(command: &mut Command, given: GivenSignals) -> io::
     error
 }
 
-/// execve(2) as it is.
+/// Calls execve(2) without the standard library, which would reset SIGPIPE.
 fn execute(command: &Command) -> io::Result<Infallible> {
     let mut environment: BTreeMap<OsString, OsString> = env::vars_os().collect();
     for (name, value) in command.get_envs() {

@@ -108,9 +108,8 @@ fn bit(signal: Signal) -> u64 {
 mod tests {
     use super::*;
 
-    /// The signals survive the command line unchanged.
     #[test]
-    fn as_text() {
+    fn the_signals_survive_the_command_line() {
         let all = Signal::iterator().map(bit).sum();
         for (blocked, ignored) in [(0, 0), (bit(Signal::SIGHUP), bit(Signal::SIGPIPE)), (all, 0), (0, u64::MAX)] {
             let given = GivenSignals { blocked, ignored };

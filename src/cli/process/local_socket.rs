@@ -19,12 +19,12 @@ pub(crate) fn listen(name: &str) -> io::Result<tokio::net::UnixListener> {
     tokio::net::UnixListener::from_std(listener)
 }
 
-/// Connects, and returns who listens. No step on the connection takes longer than `patience`.
-pub(crate) fn connect(name: &str, patience: Duration) -> io::Result<(UnixStream, UnixCredentials)> {
+/// Connects, and returns who listens. No step on the connection takes longer than `timeout`.
+pub(crate) fn connect(name: &str, timeout: Duration) -> io::Result<(UnixStream, UnixCredentials)> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     // This also limits connect(2), which waits while the listener's queue is full (socket(7)).
-    socket.set_write_timeout(Some(patience))?;
-    socket.set_read_timeout(Some(patience))?;
+    socket.set_write_timeout(Some(timeout))?;
+    socket.set_read_timeout(Some(timeout))?;
     socket.connect(&SockAddr::unix(format!("\0{name}"))?)?;
     let stream = UnixStream::from(OwnedFd::from(socket));
     let listener = getsockopt(&stream, PeerCredentials)?;

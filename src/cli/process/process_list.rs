@@ -20,7 +20,7 @@ pub(crate) const GUARD_NAME: &str = "lock-guard";
 pub(crate) const HOLDER_NAME: &str = "lock-holder";
 
 /// The first argument that makes a process of our program that holder. Users do not type it.
-pub(crate) const HOLDER_WORD: &str = "lock:holder";
+pub(crate) const HOLDER_SUBCOMMAND: &str = "lock:holder";
 
 /// No process has more ancestors than that.
 const GENERATIONS_MAX: usize = 4096;
@@ -132,7 +132,7 @@ pub(crate) fn is_called(listed: Pid, name: &str) -> bool {
     read_text(format!("/proc/{listed}/comm")).is_ok_and(|called| called.trim_end() == name)
 }
 
-/// Whether there is a way up from a process to another one.
+/// Whether `from` descends from `to`, both by their numbers in /proc. `None` if that is hidden.
 fn descends(mut from: i32, to: i32) -> Option<bool> {
     // A number that is used again meanwhile could close a circle.
     for _ in 0..GENERATIONS_MAX {
@@ -195,7 +195,9 @@ fn parse(stat: &str) -> Option<ListedProcess> {
 /// A process that was alive when it was found. A later one with its number is not mistaken for it.
 #[derive(Clone, Copy)]
 pub(crate) struct ProcessHandle {
+    /// Its number in /proc, which may differ from its number in our PID namespace.
     listed: i32,
+    /// Its state when it was found.
     found: ListedProcess,
 }
 
@@ -213,7 +215,7 @@ impl ProcessHandle {
         listed_numbers().unwrap_or_default().into_iter().filter_map(Self::find).collect()
     }
 
-    /// Like [`Self::all`], for those who must not take a failure to read for the end of a process.
+    /// Like [`Self::all`], but fails if /proc cannot be read: that must not count as an end.
     pub(crate) fn try_all() -> io::Result<Vec<Self>> {
         let mut all = Vec::new();
         for listed in listed_numbers()? {
@@ -290,7 +292,7 @@ impl PartialEq for ProcessHandle {
     }
 }
 
-/// What a process is and does, for those that look for their script or their run.
+/// What a process is and does. A command finds its script or its outer run with these.
 impl ProcessHandle {
     /// The process that has this number here.
     pub(crate) fn of(pid: Pid) -> Option<Self> {
@@ -364,7 +366,7 @@ impl ProcessHandle {
     }
 
     /// What /proc calls the files that it has open in this way. Only their links are read, since a
-    /// look at a file itself can wait for a file server.
+    /// stat(2) of a file itself can wait for a file server.
     pub(crate) fn files(self, access: Access) -> Vec<PathBuf> {
         let mut files = Vec::new();
         for descriptor in fs::read_dir(self.file("fd")).into_iter().flatten().flatten() {
@@ -412,22 +414,32 @@ pub(crate) fn descendants_without(others: &[Descendant]) -> Vec<Descendant> {
     let (Some(numbering), Ok(numbers)) = (Numbering::read(), listed_numbers()) else { return Vec::new() };
     let all: HashMap<i32, ListedProcess> =
         numbers.into_iter().filter_map(|listed| Some((listed, entry(listed)?))).collect();
-    let is_other = |listed: i32, process: &ListedProcess| {
-        others.iter().any(|other| (other.listed, other.started) == (listed, process.started))
-    };
-    let descends = |listed: &i32| {
-        // The list is no snapshot: a reused number could close a circle, so the number of steps is
-        // limited.
-        let find = |listed: i32| Some((listed, all.get(&listed)?));
-        let line = std::iter::successors(find(*listed), |(_, process)| find(process.parent)).take(all.len());
-        let mut line = line.take_while(|(listed, process)| !is_other(*listed, process));
-        line.any(|(_, process)| process.parent == numbering.us)
-    };
-    let living = all.iter().filter(|(listed, process)| process.alive && descends(listed));
-    let found = living.filter_map(|(listed, process)| {
-        Some(Descendant { pid: numbering.here(*listed)?, listed: *listed, started: process.started })
-    });
-    found.collect()
+    let mut found = Vec::new();
+    for (&listed, process) in &all {
+        if process.alive
+            && leads_up_to(numbering.us, listed, &all, others)
+            && let Some(pid) = numbering.here(listed)
+        {
+            found.push(Descendant { pid, listed, started: process.started });
+        }
+    }
+    found
+}
+
+/// Whether the chain of parents leads from `listed` to `ancestor` without passing one of `others`.
+fn leads_up_to(ancestor: i32, mut listed: i32, all: &HashMap<i32, ListedProcess>, others: &[Descendant]) -> bool {
+    // The list is no snapshot: a reused number could close a circle, so the steps are limited.
+    for _ in 0..all.len() {
+        let Some(process) = all.get(&listed) else { return false };
+        if others.iter().any(|other| other.listed == listed && other.started == process.started) {
+            return false;
+        }
+        if process.parent == ancestor {
+            return true;
+        }
+        listed = process.parent;
+    }
+    false
 }
 
 impl Descendant {
@@ -461,7 +473,7 @@ impl Descendant {
     /// Whether it catches, ignores or blocks a signal. `None` if it has ended.
     pub(crate) fn handles(&self, signal: Signal) -> Option<bool> {
         // During sigwait(3), /proc does not show the awaited signals as blocked. The process may
-        // begin or end such a wait at any moment, so we look before and after.
+        // begin or end such a wait at any moment, so we check before and after.
         let awaits_signals = || {
             let function = read_text(format!("/proc/{}/wchan", self.listed)).unwrap_or_default();
             function.contains("sigtimedwait")
@@ -487,7 +499,7 @@ mod tests {
     /// A process can give itself a name that looks like the fields after it, and one whose first
     /// thread has ended is alive.
     #[test]
-    fn fields_of_stat() {
+    fn stat_is_parsed_whatever_the_name() {
         let stat = |name: &str, state: &str, threads: u32| {
             format!("12 ({name}) {state} 7 12 12 0 -1 0 0 0 0 0 0 0 0 0 20 0 {threads} 0 4711 1 2 3\n")
         };
@@ -502,8 +514,8 @@ mod tests {
     /// The kernel cuts this name within a letter. The process is listed, and can be signalled.
     #[test]
     fn a_name_need_not_be_utf8() {
-        let folder = tempfile::tempdir().unwrap();
-        let program = folder.path().join("резервная-копия");
+        let directory = tempfile::tempdir().unwrap();
+        let program = directory.path().join("резервная-копия");
         std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
         let mut command = std::process::Command::new(program);
         let mut child = command.args(["-c", "read line"]).stdin(std::process::Stdio::piped()).spawn().unwrap();

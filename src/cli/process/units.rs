@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 /// The properties that name what systemd stops along with a unit.
 const STOPPED_WITH: &str = "BoundBy,RequiredBy,ConsistsOf";
 
-/// More units than this stop with no lock; the list of a broken manager ends here.
+/// A limit on the search, in case the manager is broken. No real lock has this many units.
 const UNITS_MAX: usize = 1000;
 
 /// What systemd stops when it stops this unit, directly or not: the units that are bound to it,
@@ -50,10 +50,10 @@ fn unquoted(word: &str) -> String {
 /// If the manager cannot be asked, or could not stop them.
 pub(crate) fn stop(units: &[String]) -> io::Result<()> {
     let running: Vec<String> = states(units)?.into_iter().filter(|unit| unit.is_running).map(|unit| unit.id).collect();
-    match running[..] {
-        [] => Ok(()),
-        _ => output(Command::new("systemctl").args(["stop", "--"]).args(running)).map(drop),
+    if running.is_empty() {
+        return Ok(());
     }
+    output(Command::new("systemctl").args(["stop", "--"]).args(running)).map(drop)
 }
 
 /// Sends SIGKILL to every process of the units, whatever their settings say. That there is none is
@@ -66,10 +66,8 @@ pub(crate) fn kill(units: &[String]) -> io::Result<()> {
         return Ok(());
     };
     // It also fails for a unit that is not loaded any more, or that cannot have processes.
-    match states(units)?.iter().any(|unit| unit.is_running || unit.has_processes) {
-        true => Err(error),
-        false => Ok(()),
-    }
+    let is_any_left = states(units)?.iter().any(|unit| unit.is_running || unit.has_processes);
+    if is_any_left { Err(error) } else { Ok(()) }
 }
 
 /// What is left of a unit.

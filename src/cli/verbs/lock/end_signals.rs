@@ -60,7 +60,8 @@ impl EndSignals {
     /// No signal that counts is taken unless it is returned.
     pub(super) async fn next(&self) -> u8 {
         while let Ok(received) = receive(&self.signals).await {
-            if !(self.outlasts_job && signals_whole_jobs(received.sender, self.job_session)) {
+            let is_ignored = self.outlasts_job && signals_whole_jobs(received.sender, self.job_session);
+            if !is_ignored {
                 return received.signal as u8;
             }
         }
@@ -74,8 +75,9 @@ impl EndSignals {
 fn signals_whole_jobs(sender: Pid, job_session: Pid) -> bool {
     let is_in_other_session = getsid(Some(sender)) != Ok(job_session);
     match sender.as_raw() {
+        // The kernel, or a process outside of our PID namespace.
         0 => true,
-        // /proc may hide it.
+        // Process 1 is an ancestor, even if /proc hides it.
         1 => is_in_other_session,
         _ => is_ancestor(sender) == Some(true) && (is_in_other_session || is_called(sender, GUARD_NAME)),
     }

@@ -50,7 +50,8 @@ impl GivenProcess {
 
     /// Sends it a signal, unless it has ended.
     pub(super) fn signal(&self, signal: Signal) {
-        if let Some((descriptor, signal)) = self.descriptor.as_ref().zip(process::Signal::from_named_raw(signal as i32))
+        if let Some(descriptor) = &self.descriptor
+            && let Some(signal) = process::Signal::from_named_raw(signal as i32)
         {
             let _ = process::pidfd_send_signal(descriptor, signal);
         } else {
@@ -59,29 +60,38 @@ impl GivenProcess {
     }
 }
 
-/// Waits until one of several things has happened.
+/// Whether a hold ends when nobody reads our output any more.
+#[derive(Clone, Copy)]
+pub(super) enum OutputWatch {
+    UntilClosed,
+    Ignored,
+}
+
+impl OutputWatch {
+    /// What `--until-closed` asks for.
+    pub(super) fn from_flag(until_closed: bool) -> Self {
+        if until_closed { Self::UntilClosed } else { Self::Ignored }
+    }
+}
+
+/// The end of a hold, as a thread reports it. `None` if nothing is watched.
 pub(super) struct HoldEnd(Option<oneshot::Receiver<()>>);
 
 impl HoldEnd {
     /// Watches for the end of a process, and for the end of all readers of our output. A thread
     /// does, since the runtime takes no descriptor of every kind.
-    pub(super) fn of(process: Option<Arc<GivenProcess>>, until_closed: bool) -> io::Result<Self> {
-        let output = until_closed.then(|| io::stdout().as_fd().try_clone_to_owned()).transpose()?;
+    pub(super) fn of(process: Option<Arc<GivenProcess>>, output_watch: OutputWatch) -> io::Result<Self> {
+        let output = match output_watch {
+            OutputWatch::UntilClosed => Some(io::stdout().as_fd().try_clone_to_owned()?),
+            OutputWatch::Ignored => None,
+        };
         if process.is_none() && output.is_none() {
             return Ok(Self(None));
         }
         let (sender, event) = oneshot::channel();
         let wait = move || {
-            let descriptor = process.as_ref().and_then(|process| process.descriptor.as_ref());
-            let timeout = PollTimeout::from((process.is_some() && descriptor.is_none()).then_some(CHECK_INTERVAL_MS));
-            // That a pipe has no readers is reported unasked (poll(2), POLLERR).
-            let asked = [(descriptor, PollFlags::POLLIN), (output.as_ref(), PollFlags::empty())];
-            let watched = asked.into_iter().filter_map(|(fd, flags)| Some(PollFd::new(fd?.as_fd(), flags)));
-            let mut watched: Vec<PollFd<'_>> = watched.collect();
-            while matches!(poll(&mut watched, timeout), Ok(0) | Err(Errno::EINTR))
-                && !process.as_deref().is_some_and(GivenProcess::has_ended)
-            {}
-            // The process may be ending.
+            block_until_end(process.as_deref(), output.as_ref());
+            // Nobody listens any more if this process is ending.
             let _ = sender.send(());
         };
         std::thread::Builder::new().spawn(wait)?;
@@ -96,6 +106,28 @@ impl HoldEnd {
         match &mut self.0 {
             Some(event) => drop(event.await),
             None => std::future::pending().await,
+        }
+    }
+}
+
+/// Blocks until the process has ended, or the output has no readers.
+fn block_until_end(process: Option<&GivenProcess>, output: Option<&OwnedFd>) {
+    let mut watched = Vec::new();
+    let mut timeout = PollTimeout::NONE;
+    if let Some(process) = process {
+        match &process.descriptor {
+            Some(descriptor) => watched.push(PollFd::new(descriptor.as_fd(), PollFlags::POLLIN)),
+            None => timeout = PollTimeout::from(CHECK_INTERVAL_MS),
+        }
+    }
+    if let Some(output) = output {
+        // That a pipe has no readers is reported unasked (poll(2), POLLERR).
+        watched.push(PollFd::new(output.as_fd(), PollFlags::empty()));
+    }
+    loop {
+        let has_no_event = matches!(poll(&mut watched, timeout), Ok(0) | Err(Errno::EINTR));
+        if !has_no_event || process.is_some_and(GivenProcess::has_ended) {
+            return;
         }
     }
 }
@@ -115,7 +147,8 @@ pub(super) fn why_input_ends_at_once() -> Option<&'static str> {
     let mut polled = [PollFd::new(input.as_fd(), PollFlags::POLLIN)];
     poll(&mut polled, PollTimeout::ZERO).ok()?;
     let has_ended = polled[0].revents() == Some(PollFlags::POLLHUP);
-    (has_ended && (own.dev(), own.ino()) == (parents.dev(), parents.ino())).then_some("the script's input has ended")
+    let is_inherited = own.dev() == parents.dev() && own.ino() == parents.ino();
+    if has_ended && is_inherited { Some("the script's input has ended") } else { None }
 }
 
 /// Whether this is a regular file or /dev/null, which have no reader who could close them.
@@ -129,6 +162,7 @@ fn metadata(descriptor: impl AsFd) -> io::Result<fs::Metadata> {
 
 /// Whether this is /dev/null.
 fn is_null(descriptor: impl AsFd) -> bool {
-    let device = |found: io::Result<fs::Metadata>| found.ok().map(|metadata| metadata.rdev()).filter(|rdev| *rdev != 0);
-    device(metadata(descriptor)).is_some_and(|open| Some(open) == device(fs::metadata("/dev/null")))
+    let Ok(open) = metadata(descriptor) else { return false };
+    // Only a device has a device number.
+    open.rdev() != 0 && fs::metadata("/dev/null").is_ok_and(|null| null.rdev() == open.rdev())
 }

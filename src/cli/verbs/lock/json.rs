@@ -20,13 +20,16 @@ fn one_held(lock: &HeldLock, options: &AcquireOptions) -> Value {
     if !lock.slots.is_empty() {
         let lease = options.leases.iter().find(|lease| lease.name == lock.name);
         let slots = lease.and_then(|lease| lease.slots).or(options.slots);
-        (object["slots"], object["taken"]) = (json!(slots), json!(lock.slots));
+        object["slots"] = json!(slots);
+        object["taken"] = json!(lock.slots);
     }
     if let Some(share) = &lock.share {
-        (object["mode"], object["take"]) = (json!(ModeWord::POOL), json!(share.take));
-        match share.members.is_empty() {
-            true => object["ranges"] = json!(share.ranges),
-            false => object["members"] = json!(share.members),
+        object["mode"] = json!(ModeWord::POOL);
+        object["take"] = json!(share.take);
+        if share.members.is_empty() {
+            object["ranges"] = json!(share.ranges);
+        } else {
+            object["members"] = json!(share.members);
         }
     }
     if let Some(fence) = lock.fence {
@@ -61,22 +64,23 @@ pub(super) fn not_understood() -> Value {
     json!({"error": ErrorWord::BadRequest, "message": "the only word that is understood here is verify"})
 }
 
-/// The answer to `verify`.
-pub(super) fn verified(error: Option<&RequestError>, is_held: bool) -> Value {
-    match error {
-        None => json!({"held": true}),
-        Some(error) => {
-            let word = match error {
-                RequestError::Refused { word, .. } => word.clone(),
-                _ => ErrorWord::from("failed"),
-            };
-            json!({"held": is_held, "error": word, "message": error.to_string()})
-        }
-    }
+/// The answer to `verify` if the daemon has confirmed the locks.
+pub(super) fn verified() -> Value {
+    json!({"held": true})
+}
+
+/// The answer to `verify` if the request has failed. `is_held` is what the client still believes.
+pub(super) fn not_verified(error: &RequestError, is_held: bool) -> Value {
+    let word = match error {
+        RequestError::Refused { word, .. } => word.clone(),
+        _ => ErrorWord::from("failed"),
+    };
+    json!({"held": is_held, "error": word, "message": error.to_string()})
 }
 
 /// A line for each lock that is lost.
 pub(super) fn lost(AcquiredLock { held, .. }: &AcquiredLock, names: &Names, lost: &LostError) -> Vec<Value> {
+    // The daemon may report the loss of a single lock. Any other loss is that of all.
     let names =
         held.names().filter(|name| !matches!(lost, LostError::Told { lock, .. } if names.present(lock) != *name));
     let line = |name: &LockName| {

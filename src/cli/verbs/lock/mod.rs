@@ -3,16 +3,16 @@
 //!
 //! - `hold_end` and `end_signals` say when a hold is over. `outcome` and `json` report on it.
 //! - `detached` has the forms that return, and leave the lock to a descriptor or a script.
-//! - `stuck_wait` notices a script that waits for our end while we wait for its end. An `heir` then
-//!   keeps the lock.
+//! - `stuck_wait` notices a script that waits for our end while we wait for its end. A
+//!   `cleanup_holder` then keeps the lock.
 //!
 //! If its deadline has passed, or the daemon has stopped or died, `lock` keeps the connection open
 //! while the work may be stopping: 10 s at most, and less if its input or the process of `--pid`
 //! ends. After a kick, it keeps the lock until its input ends or its time is over.
 
+mod cleanup_holder;
 mod detached;
 mod end_signals;
-mod heir;
 mod hold_end;
 mod json;
 mod outcome;
@@ -38,12 +38,12 @@ use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::values::OnLost;
 use crate::cli::options::{LockOptions, ServerOptions};
 use crate::cli::process::exec::{close_inherited, open_descriptors};
-use crate::cli::process::process_list::HOLDER_WORD;
+use crate::cli::process::process_list::HOLDER_SUBCOMMAND;
 use crate::cli::status;
 use crate::cli::text::output::{self, escaped};
 use distrilock_client::{Client, RequestError};
 use end_signals::EndSignals;
-use hold_end::{GivenProcess, HoldEnd, is_file_or_null, why_input_ends_at_once};
+use hold_end::{GivenProcess, HoldEnd, OutputWatch, is_file_or_null, why_input_ends_at_once};
 use outcome::{print, report, time_to_stop};
 use stuck_wait::StuckWait;
 
@@ -53,9 +53,9 @@ const LINE_BYTES_MAX: u64 = 64;
 /// Does the work of one of the inner processes if this is one, and returns its exit status.
 pub(super) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
     let status = match arguments.get(1)?.to_str()? {
-        heir::WORD => heir::main(&arguments[2..]),
-        stuck_wait::WORD => stuck_wait::witness(&arguments[2..]),
-        HOLDER_WORD => detached::holder::main(&arguments[2..]),
+        cleanup_holder::SUBCOMMAND => cleanup_holder::main(&arguments[2..]),
+        stuck_wait::SUBCOMMAND => stuck_wait::witness(&arguments[2..]),
+        HOLDER_SUBCOMMAND => detached::holder::main(&arguments[2..]),
         _ => return None,
     };
     status.or_else(|| {
@@ -74,8 +74,8 @@ pub(super) fn main(options: &LockOptions, servers: &ServerOptions, arguments: &[
     if options.fd.is_some() || options.until_exit {
         return detached::lock(options, arguments);
     }
-    // The lock may be held for long, and those who gave us their descriptors may wait for their
-    // end.
+    // The lock may be held for long, and whoever gave us our descriptors may wait until they are
+    // closed.
     close_inherited(&open_descriptors().unwrap_or_default());
     report(options, block_on(hold(options, servers)))
 }
@@ -102,21 +102,32 @@ fn typed(options: &LockOptions) -> String {
         (options.json, "--json "),
     ];
     let mut text: String = flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| *flag).collect();
-    text.extend(options.fd.map(|number| format!("--fd {number} ")));
-    text.extend(options.pid.map(|pid| format!("--pid {pid} ")));
+    if let Some(number) = options.fd {
+        text.push_str(&format!("--fd {number} "));
+    }
+    if let Some(pid) = options.pid {
+        text.push_str(&format!("--pid {pid} "));
+    }
     if let Some(OnLost::Signal(signal)) = options.on_lost {
         text.push_str(&format!("--on-lost signal:{signal} "));
     }
     (text + &options.acquire.typed()).trim_end().to_owned()
 }
 
+/// The forms of `lock` that stay in the foreground: acquires, reports, and holds until an end.
 async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     let mut signals = EndSignals::new().map_err(CommandError::system("wait for signals"))?;
-    let stop_signals = options.acquire.may_be_repeated().then(StopSignals::block).transpose();
-    let stop_signals = stop_signals.map_err(CommandError::system("wait for signals"))?;
-    let process = options.pid.map(GivenProcess::open).transpose()?.map(Arc::new);
+    let stop_signals = if options.acquire.may_be_repeated() {
+        Some(StopSignals::block().map_err(CommandError::system("wait for signals"))?)
+    } else {
+        None
+    };
+    let process = match options.pid {
+        Some(pid) => Some(Arc::new(GivenProcess::open(pid)?)),
+        None => None,
+    };
     let reads_input = !options.until_signal && !options.until_closed && process.is_none();
-    let mut hold_end = HoldEnd::of(process.clone(), options.until_closed)
+    let mut hold_end = HoldEnd::of(process.clone(), OutputWatch::from_flag(options.until_closed))
         .map_err(CommandError::system("start a thread that waits"))?;
     let plan = LockPlan::new(&options.acquire, servers, Client::builder(), None);
     let wait = async || plan.obtain().await;
@@ -137,9 +148,10 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
     if process.as_deref().is_some_and(GivenProcess::has_ended) {
         return release(lock).await;
     }
-    // Whoever reads the line may close the input in response, so look first.
-    let early_end = reads_input.then(why_input_ends_at_once).flatten();
-    let (is_typed, outlasts_job) = (is_typed(), is_for_own_job(options));
+    // Whoever reads the line may close the input in response, so check it first.
+    let early_end = if reads_input { why_input_ends_at_once() } else { None };
+    let is_typed = is_typed();
+    let outlasts_job = is_for_own_job(options);
     let mut stuck_wait = StuckWait::default();
     if outlasts_job {
         // Its witness has to stay in the process group that we leave next.
@@ -188,8 +200,8 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
             _ = signals.next() => break,
             () = hold_end.wait() => break,
             () = stuck_wait.happens(&lock.client) => {
-                if heir::start(&lock.client, options).is_ok() {
-                    // To drop it would end the session, which is the heir's now.
+                if cleanup_holder::start(&lock.client, options).is_ok() {
+                    // To drop it would end the session, which the clean-up holder has now.
                     std::mem::forget(lock);
                     return Ok(status::DONE);
                 }
@@ -198,7 +210,11 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
             }
             line = lines.recv(), if reads_input => match line.as_deref() {
                 // If the lock is lost, the next round says so.
-                Some("verify") => verify(&lock).await.as_ref().map_or(Ok(()), print)?,
+                Some("verify") => {
+                    if let Some(answer) = verify(&lock).await {
+                        print(&answer)?;
+                    }
+                }
                 Some("") => {}
                 Some(_) => print(&json::not_understood())?,
                 None => break,
@@ -220,12 +236,12 @@ fn is_for_own_job(options: &LockOptions) -> bool {
     !options.until_signal && (has_reader || shares_group)
 }
 
-/// Whether a person has typed this command, and looks at what it prints.
+/// Whether a person has typed this command, and reads what it prints.
 fn is_typed() -> bool {
     io::stdout().is_terminal() && tcgetpgrp(io::stderr()) == Ok(getpgrp())
 }
 
-/// What a person has to know who sees nothing happen.
+/// Tells a person at the terminal, who sees nothing happen, how the hold ends.
 fn how_to_release(lock: &AcquiredLock, options: &LockOptions, outlasts_job: bool) -> String {
     let names: Vec<String> = lock.held.locks().iter().map(|lock| shown(lock.name.as_str())).collect();
     let until = match options.pid {
@@ -241,9 +257,9 @@ fn how_to_release(lock: &AcquiredLock, options: &LockOptions, outlasts_job: bool
 /// What the daemon says of the lock; `None` if it is lost.
 async fn verify(AcquiredLock { held, .. }: &AcquiredLock) -> Option<Value> {
     match held.verify().await {
-        Ok(()) => Some(json::verified(None, true)),
+        Ok(()) => Some(json::verified()),
         Err(RequestError::Lost(_)) => None,
-        Err(error) => Some(json::verified(Some(&error), held.valid_until().is_some())),
+        Err(error) => Some(json::not_verified(&error, held.valid_until().is_some())),
     }
 }
 

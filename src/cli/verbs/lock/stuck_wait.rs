@@ -23,12 +23,12 @@ use crate::cli::status;
 use distrilock_client::Client;
 
 /// The first argument that makes a process of our program the witness. Users do not type it.
-pub(super) const WORD: &str = "lock:witness";
+pub(super) const SUBCOMMAND: &str = "lock:witness";
 
-/// How often the script is looked at after the signal.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the script is polled after the signal.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// See the module. The default watches nothing.
+/// Detects that the script waits for our end. The default watches nothing.
 #[derive(Default)]
 pub(super) struct StuckWait(Option<Watch>);
 
@@ -54,7 +54,7 @@ impl StuckWait {
         let _ = watch.witness_output.readable().await;
         until_stuck(watch.shell).await;
         while !client.is_settled() {
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -64,7 +64,7 @@ impl Watch {
         let shell = ProcessHandle::this()?.parent()?;
         let (witness_output, witness_end) = std::io::pipe().ok()?;
         let witness_output = Receiver::from_owned_fd(OwnedFd::from(witness_output)).ok()?;
-        let mut command = own_command(WORD);
+        let mut command = own_command(SUBCOMMAND);
         command.arg(Pid::this().to_string()).stdin(Stdio::null()).stdout(witness_end).stderr(Stdio::null());
         Some(Self { shell, witness: command.spawn().ok()?, witness_output })
     }
@@ -82,8 +82,8 @@ async fn until_stuck(shell: ProcessHandle) {
     let mut last_checked = None;
     loop {
         let before = shell.sleep_number();
-        sleep(LOOK_INTERVAL).await;
-        // Its children are worth a look only once in each sleep, since their end wakes it.
+        sleep(POLL_INTERVAL).await;
+        // Scan its children only once in each sleep, since their end would wake it.
         if before.is_none() || before == last_checked || before != shell.sleep_number() {
             continue;
         }

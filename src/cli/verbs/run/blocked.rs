@@ -1,5 +1,4 @@
-//! [`BlockedError`]: a job that is skipped says nothing, so one that was kept from running has to
-//! say something.
+//! [`BlockedError`]: a job was due, but could not run. Unlike a skip, that is never silent.
 
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::options::RunOptions;

@@ -36,7 +36,7 @@ pub(super) enum Ending {
 }
 
 impl Ending {
-    /// As a shell has it.
+    /// The status as a shell shows it: 128 plus the number for a signal.
     pub(super) fn status(self) -> u8 {
         match self {
             Self::Status(status) => status,
@@ -49,9 +49,10 @@ impl Ending {
     fn of(status: WaitStatus) -> Option<Self> {
         if let Some(number) = status.terminating_signal() {
             // A real-time signal is one that nix has no name for.
-            let number_alone =
-                || Self::Status(status::SIGNALLED.saturating_add(u8::try_from(number).unwrap_or(u8::MAX)));
-            return Some(Signal::try_from(number).map_or_else(|_| number_alone(), Self::Signal));
+            return Some(match Signal::try_from(number) {
+                Ok(signal) => Self::Signal(signal),
+                Err(_) => Self::Status(status::SIGNALLED.saturating_add(u8::try_from(number).unwrap_or(u8::MAX))),
+            });
         }
         Some(Self::Status(u8::try_from(status.exit_status()? & 0xff).expect("it is one byte")))
     }
@@ -104,8 +105,8 @@ pub(super) fn wait_for(child: Pid) -> Option<Ending> {
 /// Whether this is the number of a child that has not ended.
 pub(super) fn is_living_child(pid: Pid) -> bool {
     let Some(pid) = process::Pid::from_raw(pid.as_raw()) else { return false };
-    let looks = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-    matches!(process::waitid(WaitId::Pid(pid), looks), Ok(None))
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    matches!(process::waitid(WaitId::Pid(pid), options), Ok(None))
 }
 
 /// The children that have not ended, found without /proc, by trying every number. That takes up to
@@ -131,7 +132,7 @@ mod tests {
 
     /// A living child is found without /proc, and an ended one is not.
     #[test]
-    fn children_without_proc() {
+    fn only_living_children_are_found_without_proc() {
         let mut child = std::process::Command::new("sleep").arg("100").spawn().unwrap();
         let pid = Pid::from_raw(child.id().cast_signed());
         assert!(all_living().contains(&pid));

@@ -15,7 +15,7 @@ use crate::cli::process::signals::die_with;
 use crate::cli::status;
 
 /// The first argument that makes a process of our program an exec shim. Users do not type it.
-pub(super) const WORD: &str = "run:start";
+pub(super) const SUBCOMMAND: &str = "run:start";
 
 /// What the shim writes when it only waits for the gate.
 const READY: u8 = b'r';
@@ -26,7 +26,7 @@ pub(super) const FAILED: u8 = b'f';
 /// The command line of a shim, up to CMD's words. It inherits the ends of two pipes: it writes its
 /// progress to `ready`, and becomes CMD when the other end of `gate` is closed.
 pub(super) fn command(given_signals: GivenSignals, [ready, gate]: [RawFd; 2]) -> Command {
-    let mut command = own_command(WORD);
+    let mut command = own_command(SUBCOMMAND);
     command.arg(given_signals.to_text());
     command.args([ready, gate, Pid::this().as_raw()].map(|number| number.to_string()));
     command
@@ -40,7 +40,8 @@ pub(super) fn main(arguments: &[OsString]) -> Option<u8> {
     if !die_with(guard) {
         return Some(status::SYSTEM);
     }
-    let (ready, gate) = (ready.to_str()?.parse().ok()?, gate.to_str()?.parse().ok()?);
+    let ready = ready.to_str()?.parse().ok()?;
+    let gate = gate.to_str()?.parse().ok()?;
     let Ok(mut progress) = take_inherited(ready, File::options().write(true)) else { return Some(status::SYSTEM) };
     let status = match progress.write_all(&[READY]).and_then(|()| wait_for_end_of(gate)) {
         Ok(()) => report_not_run(program, &become_program(Command::new(program).args(rest), given_signals)),

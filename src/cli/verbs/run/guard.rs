@@ -52,7 +52,7 @@ use distrilock_client::job::HoldsUntil;
 use distrilock_client::{Client, Standing};
 
 /// The first argument that makes a process of our program a guard. Users do not type it.
-pub(super) const WORD: &str = "run:guard";
+pub(super) const SUBCOMMAND: &str = "run:guard";
 
 /// How long the launcher may take to answer before /proc is asked whether it is stopped.
 const ANSWER_INTERVAL: Duration = Duration::from_millis(20);
@@ -62,11 +62,17 @@ pub(super) fn main(arguments: &[OsString]) -> Option<u8> {
     let arguments = GuardArguments::parse(arguments)?;
     output::be_quiet(arguments.line.quiet);
     DISTRILOCK.set_options(arguments.line.servers.typed());
-    let ended = open_descriptors().map_err(CommandError::system("guard the command")).and_then(|mut inherited| {
-        inherited.retain(|descriptor| !arguments.descriptors.contains(descriptor));
-        block_on(async { guard(&arguments, &inherited).await.map_err(CommandError::system("guard the command")) })
-    });
-    Some(ended.map_or_else(|error| output::report(&error, status::BUSY), |()| status::DONE))
+    match run_to_end(&arguments) {
+        Ok(()) => Some(status::DONE),
+        Err(error) => Some(output::report(&error, status::BUSY)),
+    }
+}
+
+fn run_to_end(arguments: &GuardArguments) -> Result<(), CommandError> {
+    // All descriptors that do not lead to the launcher are the user's, and so CMD's.
+    let mut inherited = open_descriptors().map_err(CommandError::system("guard the command"))?;
+    inherited.retain(|descriptor| !arguments.descriptors.contains(descriptor));
+    block_on(async { guard(arguments, &inherited).await.map_err(CommandError::system("guard the command")) })
 }
 
 async fn guard(arguments: &GuardArguments, inherited: &[RawFd]) -> io::Result<()> {
@@ -88,7 +94,11 @@ async fn guard(arguments: &GuardArguments, inherited: &[RawFd]) -> io::Result<()
     let start_delay = Cell::new(start_delay);
     let mut guard =
         Guard { plan, given_signals, inherited, copy_sender, start_delay, link, suspension: Suspension::new() };
-    guard.run().await.inspect_err(|_| drop(guard.link.report(Ending::Status(status::SYSTEM), GuardAfterwards::Ends)))
+    let ended = guard.run().await;
+    if ended.is_err() {
+        let _ = guard.link.report(Ending::Status(status::SYSTEM), GuardAfterwards::Ends);
+    }
+    ended
 }
 
 /// What the launcher passes to the guard.
@@ -125,7 +135,7 @@ enum NotStarted {
     Error(CommandError),
 }
 
-/// See the module.
+/// The guard up to the start of CMD. The [`Supervisor`] takes over from there.
 struct Guard<'a> {
     plan: RunPlan<'a>,
     given_signals: GivenSignals,
@@ -144,12 +154,13 @@ impl Guard<'_> {
     /// Acquires the lock, runs CMD, and reports.
     async fn run(&mut self) -> io::Result<()> {
         let options = self.plan.options;
-        let (lock, environment) = match self.attend_signals_during(self.acquire()).await {
+        let (lock, environment) = match self.handle_signals_during(self.acquire()).await {
             Ok(acquired) => acquired,
             Err(NotStarted::LauncherDied) => return Ok(()),
             Err(NotStarted::Signal(signal)) => return self.link.report(Ending::Signal(signal), GuardAfterwards::Ends),
             Err(NotStarted::Error(error)) => {
                 let status = report_not_acquired(options, &error);
+                // These refusals are somebody's decision, which `--run-anyway` does not override.
                 if !options.run_anyway || error.is_replaced() || error.may_be_paused() || error.is_wrong_host() {
                     return self.link.report(Ending::Status(status), GuardAfterwards::Ends);
                 }
@@ -173,7 +184,7 @@ impl Guard<'_> {
         close_inherited(self.inherited);
         let _ = chdir("/");
         if let Err(not_started) = self.confirm_start(lock.as_ref()).await {
-            // The gate opens when the job is dropped.
+            // The gate opens when the job is dropped, so the shim has to be dead before that.
             job.kill();
             kill_all().await?;
             if let Some(lock) = lock {
@@ -182,10 +193,13 @@ impl Guard<'_> {
             let ending = match not_started {
                 NotStarted::LauncherDied => return Ok(()),
                 NotStarted::Signal(signal) => Ending::Signal(signal),
-                NotStarted::Error(error) => Ending::Status(match (report_not_acquired(options, &error), error) {
-                    (_, CommandError::Lost { lost, .. }) => options.lost_status(&lost),
-                    (status, _) => status,
-                }),
+                NotStarted::Error(error) => {
+                    let status = report_not_acquired(options, &error);
+                    match error {
+                        CommandError::Lost { lost, .. } => Ending::Status(options.lost_status(&lost)),
+                        _ => Ending::Status(status),
+                    }
+                }
             };
             return self.link.report(ending, GuardAfterwards::Ends);
         }
@@ -200,14 +214,16 @@ impl Guard<'_> {
         Supervisor::new(&self.plan, &mut self.link, job, lock, granted_at).run().await
     }
 
+    /// Starts the process that will become CMD. It waits at its gate.
     async fn prepare_job(&self, environment: &LockEnvironment, lock: Option<&GuardedLock>) -> io::Result<Job> {
-        // getent(1) may still look for a server that was given up. It must not count as CMD's.
+        // getent(1) may still be resolving a server we gave up on. It must not count as CMD's.
         if !children::reap()? {
             kill_all().await?;
         }
-        // CMD may unmount /proc.
+        // Read this now, since CMD may unmount /proc.
         children::pid_max();
         let lock = lock.filter(|lock| lock.is_restricted && !is_omitted("copy"));
+        // The job inherits this copy of the connection. Ours is closed when we return.
         let _inherited = lock.and_then(|lock| connection_copy::for_job(&lock.acquired.client));
         Job::prepare(self.link.user_job(), &self.plan, self.given_signals, environment).await
     }
@@ -218,7 +234,7 @@ impl Guard<'_> {
         let options = self.plan.options;
         self.plan.jitter().await;
         let until = if options.close { HoldsUntil::CommandHasEnded } else { HoldsUntil::AllHaveEnded };
-        let builder = stop_time::tell(Client::builder().enclosing(until), options.kill_after);
+        let builder = stop_time::declare(Client::builder().enclosing(until), options.kill_after);
         let audience = Audience::Job(self.link.user_job().group);
         let locks = LockPlan { audience, suspension: Some(&self.suspension), ..self.plan.locks(builder) };
         if options.reenter && nesting::may_reenter(&options.acquire) {
@@ -288,7 +304,9 @@ impl Guard<'_> {
         };
         let mut lost = std::pin::pin!(lost);
         let mut for_later = Vec::new();
-        let (start_at, mut is_delayed) = (Instant::now() + self.start_delay.get(), !self.start_delay.get().is_zero());
+        let start_at = Instant::now() + self.start_delay.get();
+        let mut is_delayed = !self.start_delay.get().is_zero();
+        // The launcher answers only after it has passed on all earlier signals, such as a Ctrl-C.
         if !is_delayed {
             self.link.catch_up();
         }
@@ -309,15 +327,16 @@ impl Guard<'_> {
                 let is_lost = lock.is_some_and(|lock| matches!(lock.held().standing(), Standing::Lost(_)));
                 return if is_lost { Err(NotStarted::Error(lost.await)) } else { Ok(()) };
             }
-            self.prevents_start(received)?;
+            self.check_start_allowed(received)?;
             if matches!(received.signal, Signal::SIGCHLD | Signal::SIGTSTP | Signal::SIGCONT) {
                 for_later.push(received);
             }
         }
     }
 
-    /// Does this work before CMD runs, and attends to signals meanwhile.
-    async fn attend_signals_during<T>(
+    /// Does this work before CMD runs, and handles signals meanwhile. It also tells the
+    /// [`Suspension`] whether the user's job is suspended.
+    async fn handle_signals_during<T>(
         &self,
         work: impl Future<Output = Result<T, CommandError>>,
     ) -> Result<T, NotStarted> {
@@ -343,7 +362,7 @@ impl Guard<'_> {
                 }
                 done = &mut work => return done.map_err(NotStarted::Error),
             };
-            self.prevents_start(received)?;
+            self.check_start_allowed(received)?;
             if received.is_caught_up() {
                 is_launcher_asked = false;
                 self.suspension.set(user_job);
@@ -359,7 +378,7 @@ impl Guard<'_> {
     }
 
     /// Returns an error if this signal means that CMD must not start.
-    fn prevents_start(&self, received: ArrivedSignal) -> Result<(), NotStarted> {
+    fn check_start_allowed(&self, received: ArrivedSignal) -> Result<(), NotStarted> {
         // Of signals that may have an echo, only the kernel's have none: the terminal is gone.
         let by_kernel = received.echo_time == EchoTime::None;
         match received.signal {

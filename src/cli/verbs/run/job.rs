@@ -40,6 +40,13 @@ pub(super) enum Reached {
     All,
 }
 
+/// How far a signal that asks CMD to end has come, and when it was last sent.
+#[derive(Clone, Copy)]
+struct EndRequest {
+    reached: Reached,
+    at: Instant,
+}
+
 /// What has stopped only because CMD has, and so has to continue with it.
 #[derive(Clone, Copy, Debug)]
 enum StoppedAlong {
@@ -61,10 +68,11 @@ pub(super) struct Job {
     gate: Option<OwnedFd>,
     /// What the exec shim reports until it has become CMD.
     shim_progress: Receiver,
+    /// Shows a Ctrl-C that goes straight to CMD's group.
     witness: Option<Witness>,
     sweep: Sweep,
-    /// The signals that have asked CMD to end, whom each has reached, and when it last came.
-    asked_to_end: BTreeMap<Signal, (Reached, Instant)>,
+    /// The signals that have asked CMD to end.
+    asked_to_end: BTreeMap<Signal, EndRequest>,
     /// The processes that [`Job::terminate`] has found.
     known: Vec<Descendant>,
 }
@@ -78,9 +86,11 @@ impl Job {
         given_signals: GivenSignals,
         environment: &LockEnvironment,
     ) -> io::Result<Self> {
-        let ((ready, ready_end), (gate_end, gate)) = (pipe2(OFlag::O_CLOEXEC)?, pipe2(OFlag::O_CLOEXEC)?);
+        let (ready, ready_end) = pipe2(OFlag::O_CLOEXEC)?;
+        let (gate_end, gate) = pipe2(OFlag::O_CLOEXEC)?;
         let ready = Receiver::from_owned_fd(ready)?;
-        [&ready_end, &gate_end].into_iter().try_for_each(make_inheritable)?;
+        make_inheritable(&ready_end)?;
+        make_inheritable(&gate_end)?;
         let mut command = exec_shim::command(given_signals, [ready_end.as_raw_fd(), gate_end.as_raw_fd()]);
         environment.apply(command.args(&plan.words).process_group(0));
         if plan.options.no_stdin {
@@ -147,36 +157,43 @@ impl Job {
     /// or ignores it. Another signal counts for as long as a stop may take, since shells and
     /// editors survive Ctrl-C.
     pub(super) fn stopping(&self, term_signal: Signal, kill_after: Duration) -> Reached {
-        self.asked_to_end
-            .iter()
-            .filter(|(signal, (_, at))| **signal == term_signal || at.elapsed() < kill_after)
-            .map(|(_, (reached, _))| *reached)
-            .max()
-            .unwrap_or(Reached::Nobody)
+        let mut reached = Reached::Nobody;
+        for (signal, request) in &self.asked_to_end {
+            if *signal == term_signal || request.at.elapsed() < kill_after {
+                reached = reached.max(request.reached);
+            }
+        }
+        reached
     }
 
     /// These processes have had a signal that asks them to end.
     pub(super) fn was_asked_to_end(&mut self, signal: Signal, reached: Reached) {
-        let before = self.asked_to_end.get(&signal).map_or(Reached::Nobody, |(before, _)| *before);
-        self.asked_to_end.insert(signal, (before.max(reached), Instant::now()));
+        let before = self.asked_to_end.get(&signal).map_or(Reached::Nobody, |request| request.reached);
+        self.asked_to_end.insert(signal, EndRequest { reached: before.max(reached), at: Instant::now() });
     }
 
     /// A child other than CMD has been reaped.
     pub(super) fn other_ended(&mut self, child: Pid, how: Ending) {
-        if self.witness.take_if(|witness| witness.is(child)).is_some() && how == Ending::Signal(Signal::SIGINT) {
-            self.was_asked_to_end(Signal::SIGINT, Reached::Group);
+        if self.witness.as_ref().is_some_and(|witness| witness.is(child)) {
+            self.witness = None;
+            if how == Ending::Signal(Signal::SIGINT) {
+                self.was_asked_to_end(Signal::SIGINT, Reached::Group);
+            }
         }
-        if self.sweep.child_ended(child, how) {
+        let is_sweep = self.sweep.child_ended(child, how);
+        if is_sweep {
             self.was_asked_to_end(Signal::SIGTERM, Reached::All);
         }
     }
 
     /// Ends the witnesses, which must not count as processes of CMD.
     fn end_witness(&mut self) {
-        if self.sweep.stop_watching() {
+        let is_sweep = self.sweep.stop_watching();
+        if is_sweep {
             self.was_asked_to_end(Signal::SIGTERM, Reached::All);
         }
-        if self.witness.take().and_then(Witness::end) == Some(Ending::Signal(Signal::SIGINT)) {
+        let witness_ending = self.witness.take().and_then(Witness::end);
+        if witness_ending == Some(Ending::Signal(Signal::SIGINT)) {
             self.was_asked_to_end(Signal::SIGINT, Reached::Group);
         }
     }
@@ -241,6 +258,7 @@ impl Job {
             Reached::Group => process_tree::signal_unreached(self.pid, signal),
             Reached::All => {}
         }
+        // A stopped process handles no signal until it is continued.
         self.signal(Signal::SIGCONT);
         process_tree::signal_outside(&self.known, self.pid, Signal::SIGCONT);
     }

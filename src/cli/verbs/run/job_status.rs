@@ -31,7 +31,7 @@ pub(super) async fn report(held: &Held, exit_status: u8) {
     let has_members = held.locks().iter().flat_map(|lock| &lock.share).any(|share| !share.members.is_empty());
     // A signal may have gone to CMD alone.
     let is_cancelled = CANCELLING.into_iter().any(|signal| Ending::Signal(signal).status() == exit_status);
-    if is_cancelled || has_members && NOT_STARTED.contains(&exit_status) {
+    if is_cancelled || (has_members && NOT_STARTED.contains(&exit_status)) {
         return;
     }
     if has_members && exit_status != status::DONE {

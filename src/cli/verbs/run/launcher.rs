@@ -26,7 +26,6 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getppid, getsid, pipe2};
 
 use super::children::{self, ChildEvent, Ending};
-use super::connection_copy::ConnectionCopy;
 use super::process_tree::{KillAll, SURVIVOR_INTERVAL};
 use super::report::{GuardAfterwards, Report};
 use super::signal_forwarding::{CATCH_UP, EchoTime};
@@ -42,17 +41,19 @@ use crate::cli::status;
 use crate::cli::text::output;
 
 /// The first argument of the launcher of `run --ci`. Users do not type it.
-pub(super) const WORD: &str = "run:launcher";
+pub(super) const SUBCOMMAND: &str = "run:launcher";
 
-/// The descriptors that the guard needs while it starts CMD and looks through /proc, with some to
+/// The descriptors that the guard needs while it starts CMD and scans /proc, with some to
 /// spare. It inherits those that this process has.
 const RUN_DESCRIPTORS: usize = 20;
 
-/// How long `elect` pauses after CMD has ended, before it queues again: at first, and at most if
-/// CMD ends soon each time.
-const ELECT_PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
+/// How long `elect` pauses after CMD has ended, before it queues again.
+const ELECT_PAUSE_MIN: Duration = Duration::from_secs(1);
 
-/// What CMD starts could not be found.
+/// The pause doubles up to this. A round that lasts this long resets it.
+const ELECT_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// Without /proc, the processes that CMD starts could not be found.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "/proc does not show this process, so what the command starts could not be ended; mount it (mount -t proc proc \
@@ -78,12 +79,15 @@ pub(super) fn detached(arguments: &[OsString]) -> Option<u8> {
     let (step, arguments) = StepArguments::parse(arguments)?;
     let _ = set_name(c"lock-launcher");
     let ended = run_guard(arguments, None, Some(step));
-    Some(ended.map_or_else(|error| output::report(&error, status::BUSY), |(_, ending)| ending.status()))
+    match ended {
+        Ok((_, ending)) => Some(ending.status()),
+        Err(error) => Some(output::report(&error, status::BUSY)),
+    }
 }
 
 /// `elect`: runs the guard again and again, until the user ends it.
 pub(super) fn elect(arguments: &[OsString]) -> Result<ExitCode, CommandError> {
-    let mut pause = ELECT_PAUSES[0];
+    let mut pause = ELECT_PAUSE_MIN;
     let shells = shells();
     loop {
         let began = Instant::now();
@@ -92,14 +96,14 @@ pub(super) fn elect(arguments: &[OsString]) -> Result<ExitCode, CommandError> {
         if launcher.asked_to_end {
             return Ok(end_as(ending));
         }
-        if began.elapsed() >= ELECT_PAUSES[1] {
-            pause = ELECT_PAUSES[0];
+        if began.elapsed() >= ELECT_PAUSE_MAX {
+            pause = ELECT_PAUSE_MIN;
         }
         output::message(&format!("ended with status {status}; waiting for the lock again in {} s", pause.as_secs()));
-        if let Some(signal) = launcher.rest(pause).map_err(CommandError::system("wait for signals"))? {
+        if let Some(signal) = launcher.sleep(pause).map_err(CommandError::system("wait for signals"))? {
             return Ok(end_as(Ending::Signal(signal)));
         }
-        pause = ELECT_PAUSES[1].min(2 * pause);
+        pause = ELECT_PAUSE_MAX.min(2 * pause);
     }
 }
 
@@ -147,6 +151,7 @@ fn run_guard(
     Ok((launcher, report.ending))
 }
 
+/// The launcher's state for one run of the guard.
 struct Launcher {
     guard: Pid,
     /// What descended from this process before the guard did, as after `sidecar & exec distrilock
@@ -159,7 +164,7 @@ struct Launcher {
     /// that the guard itself got at the same time would hide ours.
     passed_on: File,
     reports: File,
-    /// Those whose HUP may mean that the terminal is gone.
+    /// The shells whose HUP may mean that the terminal is gone.
     shells: Option<[Pid; 2]>,
     /// Whether a signal came that means the end, and not something to CMD alone.
     asked_to_end: bool,
@@ -174,14 +179,17 @@ enum CiStep {
 }
 
 impl Launcher {
-    /// Also returns the socket through which a copy of the guard's connection comes.
+    /// Starts the guard. Also returns the socket through which a copy of its connection comes.
     fn start(
         arguments: &[OsString],
         shells: Option<[Pid; 2]>,
         step: Option<StepArguments>,
     ) -> io::Result<(Self, UnixDatagram)> {
         let start_delay = step.map_or(Duration::ZERO, |step| step.cancel_delay);
-        let step = step.map(StepLink::open).transpose()?.map_or(CiStep::Absent, CiStep::Running);
+        let step = match step {
+            Some(arguments) => CiStep::Running(StepLink::open(arguments)?),
+            None => CiStep::Absent,
+        };
         // If the guard is killed, its children become ours, and we end them.
         set_child_subreaper(true)?;
         let others = if children::reap()? { Vec::new() } else { descendants() };
@@ -190,17 +198,25 @@ impl Launcher {
         let (signal_reader, passed_on) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
         let (copies, copy_sender) = UnixDatagram::pair()?;
         let guard = start_guard(arguments, &[report_writer, signal_reader, copy_sender.into()], start_delay)?;
-        let (passed_on, reports) = (passed_on.into(), reports.into());
-        Ok((
-            Self { guard, others, guard_reaped: None, signals, passed_on, reports, shells, asked_to_end: false, step },
-            copies,
-        ))
+        let launcher = Self {
+            guard,
+            others,
+            guard_reaped: None,
+            signals,
+            passed_on: passed_on.into(),
+            reports: reports.into(),
+            shells,
+            asked_to_end: false,
+            step,
+        };
+        Ok((launcher, copies))
     }
 
     /// Waits for the guard's report, and does meanwhile what signals ask for.
     fn wait_for_report(&mut self, copies: &UnixDatagram) -> io::Result<Report> {
         let mut connection = None;
         loop {
+            // Without a step, the signals stand in for it, and `read_step` does nothing.
             let step = if let CiStep::Running(step) = &self.step { step.as_fd() } else { self.signals.as_fd() };
             let watched = [self.signals.as_fd(), self.reports.as_fd(), copies.as_fd(), step];
             let [signalled, reported, copied, answered] = readable(watched, PollTimeout::NONE)?;
@@ -209,14 +225,16 @@ impl Launcher {
             }
             if reported {
                 let mut report = [0; Report::BYTES];
-                return match self.reports.read_exact(&mut report) {
-                    Ok(()) => Ok(Report::from_bytes(report)),
-                    Err(_) => {
-                        let report = self.replace_guard()?;
-                        connection.into_iter().for_each(ConnectionCopy::end);
-                        Ok(report)
-                    }
-                };
+                if self.reports.read_exact(&mut report).is_ok() {
+                    return Ok(Report::from_bytes(report));
+                }
+                // The guard has died. Our copy of its connection keeps the lock until the job is
+                // gone, so the session ends only afterwards.
+                let report = self.replace_guard()?;
+                if let Some(connection) = connection {
+                    connection.end();
+                }
+                return Ok(report);
             }
             while signalled && let Some(received) = self.next_signal()? {
                 self.handle(received)?;
@@ -245,13 +263,15 @@ impl Launcher {
     fn next_signal(&self) -> Result<Option<ReceivedSignal>, Errno> {
         let Some(mut received) = self.signals.next()? else { return Ok(None) };
         let from_shell = self.shells.is_some_and(|shells| shells.contains(&received.sender));
-        received.by_kernel |= received.signal == Signal::SIGHUP && from_shell && Terminal::open().is_none();
+        if received.signal == Signal::SIGHUP && from_shell && Terminal::open().is_none() {
+            received.by_kernel = true;
+        }
         Ok(Some(received))
     }
 
     fn handle(&mut self, received: ReceivedSignal) -> Result<(), Errno> {
         match received.signal {
-            // As process 1 of a container, this one inherits strangers.
+            // As process 1 of a container, we also inherit unrelated orphans.
             Signal::SIGCHLD => self.reap()?,
             // CMD has stopped.
             Signal::SIGTSTP if received.sender == self.guard => self.stop()?,
@@ -277,7 +297,7 @@ impl Launcher {
 
     /// Pauses, while no guard runs, or one that only keeps the lock for what CMD has left behind.
     /// Returns a signal that ends this process.
-    fn rest(&mut self, time: Duration) -> io::Result<Option<Signal>> {
+    fn sleep(&mut self, time: Duration) -> io::Result<Option<Signal>> {
         let end = Instant::now() + time;
         loop {
             while let Some(received) = self.next_signal()? {
@@ -348,7 +368,7 @@ impl Launcher {
     }
 
     /// The guard ended without a report. Everything that it guarded is now ours, and is ended.
-    /// Orphans of the others that are younger than the guard look the same, and are ended as well.
+    /// That includes new orphans of `others`, which cannot be told from those of CMD.
     fn replace_guard(&mut self) -> io::Result<Report> {
         let status = match self.wait_for_guard() {
             // It could not begin, and has said why.
@@ -379,7 +399,7 @@ fn start_guard(arguments: &[OsString], ends: &[OwnedFd; 3], start_delay: Duratio
     ends.iter().try_for_each(make_inheritable)?;
     let child = Command::new(OWN_PROGRAM)
         .arg0(GUARD_NAME)
-        .arg(guard::WORD)
+        .arg(guard::SUBCOMMAND)
         .args(ends.iter().map(|end| end.as_raw_fd().to_string()))
         .arg(GivenSignals::of_this_process().to_text())
         .arg(Pid::this().to_string())

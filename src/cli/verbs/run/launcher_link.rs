@@ -42,7 +42,7 @@ impl ArrivedSignal {
     }
 }
 
-/// See the module.
+/// The guard's pipes to the launcher, and the signals that the guard gets directly.
 pub(super) struct LauncherLink {
     signals: AsyncFd<SignalReader>,
     /// The signals that the launcher passes on.
@@ -99,7 +99,8 @@ impl LauncherLink {
             tokio::select! {
                 biased;
                 received = receive(&self.signals) => {
-                    let (received, source) = (received?, Source::Elsewhere);
+                    let received = received?;
+                    let source = Source::Elsewhere;
                     return Ok(ArrivedSignal { signal: received.signal, source, echo_time: EchoTime::of(received) });
                 }
                 ready = self.passed_on.readable(), if !self.passed_on_ended.get() => {
@@ -153,6 +154,7 @@ impl LauncherLink {
     /// Tells the launcher how to end. That ends the launcher, so everything else must be done
     /// before. Only the first report counts.
     pub(super) fn report(&mut self, ending: Ending, guard: GuardAfterwards) -> io::Result<()> {
-        self.reports.take().map_or(Ok(()), |mut reports| reports.write_all(&Report { ending, guard }.to_bytes()))
+        let Some(mut reports) = self.reports.take() else { return Ok(()) };
+        reports.write_all(&Report { ending, guard }.to_bytes())
     }
 }

@@ -11,10 +11,10 @@
 //!      v
 //!  guard       in its own process group; holds the connection and so the lock; a subreaper
 //!      |         down: signals to CMD's group
-//!      |         up: SIGCHLD when CMD has stopped or ended; questions of `distrilock verify`
+//!      |         up: SIGCHLD when CMD has stopped or ended; queries of `distrilock verify`
 //!      |         if the guard dies, the kernel kills CMD, too
 //!      v
-//!  exec shim   in CMD's process group; waits for the guard's word, becomes CMD
+//!  exec shim   in CMD's process group; waits until the guard opens its gate, becomes CMD
 //!      |
 //!      v
 //!  CMD's tree  all that CMD starts, whatever its process group, session or parent
@@ -84,13 +84,13 @@ use plan::RunPlan;
 /// Does the work of one of the inner processes if this is one, and returns its exit status.
 pub(in crate::cli) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
     let status = match arguments.get(1)?.to_str()? {
-        ci::relay::DETACH_WORD => ci::relay::detach(&arguments[2..]),
-        ci::relay::WORD => ci::relay::main(&arguments[2..]),
-        launcher::WORD => launcher::detached(&arguments[2..]),
-        exec_shim::WORD => exec_shim::main(&arguments[2..]),
-        guard::WORD => guard::main(&arguments[2..]),
-        stop_monitor::WORD => Some(stop_monitor::main(&arguments[2..])),
-        witness::WORD => Some(witness::main(&arguments[2..])),
+        ci::relay::DETACH_SUBCOMMAND => ci::relay::detach(&arguments[2..]),
+        ci::relay::SUBCOMMAND => ci::relay::main(&arguments[2..]),
+        launcher::SUBCOMMAND => launcher::detached(&arguments[2..]),
+        exec_shim::SUBCOMMAND => exec_shim::main(&arguments[2..]),
+        guard::SUBCOMMAND => guard::main(&arguments[2..]),
+        stop_monitor::SUBCOMMAND => Some(stop_monitor::main(&arguments[2..])),
+        witness::SUBCOMMAND => Some(witness::main(&arguments[2..])),
         _ => return None,
     };
     status.or_else(|| {
@@ -103,15 +103,15 @@ pub(in crate::cli) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
 /// If it `elects`, CMD runs whenever the lock can be acquired, until a signal ends that.
 pub(super) fn main(options: &RunOptions, servers: &ServerOptions, arguments: &[OsString], elects: bool) -> ExitCode {
     let verb = if elects { "elect" } else { "run" };
-    let plan = RunPlan::new(options, servers, elects).map_err(|error| format!("{error}; see distrilock {verb} --help"));
-    let plan = match plan.and_then(|plan| Ok(runs_here(options).map_err(|error| error.to_string())?.then_some(plan))) {
-        Ok(Some(plan)) => plan,
-        Ok(None) => return ExitCode::from(status::DONE),
-        Err(complaint) => {
-            output::complain(&complaint);
-            return ExitCode::from(status::USAGE);
-        }
+    let plan = match RunPlan::new(options, servers, elects) {
+        Ok(plan) => plan,
+        Err(error) => return usage_error(&format!("{error}; see distrilock {verb} --help")),
     };
+    match runs_here(options) {
+        Ok(true) => {}
+        Ok(false) => return ExitCode::from(status::DONE),
+        Err(error) => return usage_error(&error.to_string()),
+    }
     // Under the lock of an outer run, CMD has to stay where that run waits for it.
     let detaches = options.ci && !(options.reenter && nesting::may_reenter(&options.acquire));
     if detaches && distrilock_client::job::is_under_closing_run() {
@@ -119,16 +119,24 @@ pub(super) fn main(options: &RunOptions, servers: &ServerOptions, arguments: &[O
             "warning: at a cancel, the outer run with -o releases its lock before this command has stopped; remove -o",
         );
     }
-    let ended = match (elects, options.no_fork) {
-        (true, _) => launcher::elect(arguments),
-        (false, true) => return no_fork::main(&plan),
-        (false, false) if detaches => ci::step::main(arguments, options.term_signal()),
-        (false, false) => launcher::main(arguments),
+    let ended = if elects {
+        launcher::elect(arguments)
+    } else if options.no_fork {
+        return no_fork::main(&plan);
+    } else if detaches {
+        ci::step::main(arguments, options.term_signal())
+    } else {
+        launcher::main(arguments)
     };
     ended.unwrap_or_else(|error| ExitCode::from(output::report(&error, options.busy_status())))
 }
 
-/// Whether this host is one of those on which CMD runs.
+fn usage_error(text: &str) -> ExitCode {
+    output::complain(text);
+    ExitCode::from(status::USAGE)
+}
+
+/// Whether `--only-on` lets CMD run on this host. If it does not, this reports the skip.
 fn runs_here(options: &RunOptions) -> Result<bool, UsageError> {
     if options.only_on.is_empty() {
         return Ok(true);

@@ -32,7 +32,7 @@ use distrilock_client::{AcquireError, Client, Standing};
 /// How long the daemon may take to answer requests that are left over from the wait.
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// How often that is looked at.
+/// How often the client is polled for that.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Acquires the lock and becomes CMD. Returns only if that fails.
@@ -97,6 +97,7 @@ pub(super) fn report_not_acquired(options: &RunOptions, error: &CommandError) ->
     // Somebody who starts a scheduled job by hand would take silence for a run.
     let explains_skip = options.acquire.verbose || (options.once().is_some() && io::stderr().is_terminal());
     let status = if error.is_busy() && !explains_skip { busy } else { output::report(error, busy) };
+    // The user may have chosen the same number for a busy lock, which is not an outage.
     if status == status::UNREACHABLE && !error.is_busy() { options.unreachable_status() } else { status }
 }
 

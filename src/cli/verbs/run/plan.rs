@@ -29,7 +29,10 @@ pub(super) struct RunPlan<'a> {
 
 impl<'a> RunPlan<'a> {
     pub(super) fn new(options: &'a RunOptions, servers: &'a ServerOptions, elects: bool) -> Result<Self, UsageError> {
-        options.check().and(if elects { options.check_elect() } else { Ok(()) })?;
+        options.check()?;
+        if elects {
+            options.check_elect()?;
+        }
         Ok(Self {
             options,
             servers,
@@ -51,12 +54,15 @@ impl<'a> RunPlan<'a> {
     /// How the locks are acquired. `elect` never gives up on a daemon.
     pub(super) fn locks(&self, builder: Builder) -> LockPlan<'a> {
         let command = self.words.join(OsStr::new(" "));
-        let shown = (!self.options.no_argv).then(|| command.to_string_lossy());
+        let shown = if self.options.no_argv { None } else { Some(command.to_string_lossy()) };
         let builder = certificate_warning::add_to(builder, self.options);
         let mut plan = LockPlan::new(&self.options.acquire, self.servers, builder, shown.as_deref());
         if self.options.ci && self.options.acquire.note.is_none() {
             plan.introduction.note = build_note();
         }
-        LockPlan { retry: if self.elects { Some(Duration::MAX) } else { plan.retry }, ..plan }
+        if self.elects {
+            plan.retry = Some(Duration::MAX);
+        }
+        plan
     }
 }

@@ -34,9 +34,11 @@ pub(super) fn signal_group(group: Pid, signal: Signal) {
     signal_each(descendants().iter().filter(|process| is_in(process, group)), signal);
 }
 
-/// A process that we may not signal is reported when it is to be killed.
+/// Sends each a signal, and ignores errors: [`KillAll`] reports a process that we may not signal.
 pub(super) fn signal_each<'a>(processes: impl Iterator<Item = &'a Descendant>, signal: Signal) {
-    processes.for_each(|process| _ = process.signal(signal));
+    for process in processes {
+        let _ = process.signal(signal);
+    }
 }
 
 fn is_in(process: &Descendant, group: Pid) -> bool {
@@ -58,6 +60,7 @@ pub(super) struct KillAll {
     attempts: u32,
     /// The attempts in a row in which /proc showed nothing that could be killed.
     fruitless: u32,
+    /// The searches so far for children that /proc does not show.
     searches: u32,
     /// The children that /proc does not show, and that were killed.
     hidden: Vec<Pid>,
@@ -65,8 +68,11 @@ pub(super) struct KillAll {
     survivors: Vec<Pid>,
 }
 
-/// The pause between two attempts, at first and later.
-const PAUSES: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(50)];
+/// The pause between two attempts at first.
+const SHORT_PAUSE: Duration = Duration::from_millis(2);
+
+/// The pause between later attempts.
+const LONG_PAUSE: Duration = Duration::from_millis(50);
 
 /// The attempts with the short pause: a fifth of a second.
 const SHORT_PAUSES: u32 = 100;
@@ -77,11 +83,11 @@ const ATTEMPTS_SILENT: u32 = 300;
 /// A child that has just been killed, or has just ended, is reaped within these attempts.
 const FRUITLESS_MAX: u32 = 3;
 
-/// How often children that /proc does not show are looked for. Each search goes one generation
+/// How often children that /proc does not show are searched for. Each search goes one generation
 /// down, since the children of the killed become ours.
 const SEARCHES_MAX: u32 = 32;
 
-/// How often a process that cannot wait for SIGCHLD looks whether the survivors have ended.
+/// How often a process that cannot wait for SIGCHLD checks whether the survivors have ended.
 pub(super) const SURVIVOR_INTERVAL: Duration = Duration::from_millis(100);
 
 impl KillAll {
@@ -94,7 +100,8 @@ impl KillAll {
     /// before the next attempt, or `None` if only those are left that cannot be killed.
     pub(super) fn attempt(&mut self) -> Result<Option<Duration>, Errno> {
         self.attempts += 1;
-        let (mut killed, mut refused) = (Vec::new(), Vec::new());
+        let mut killed = Vec::new();
+        let mut refused = Vec::new();
         for process in descendants_without(&self.others) {
             match process.signal(Signal::SIGKILL) {
                 Ok(()) => killed.push(process.pid),
@@ -102,6 +109,7 @@ impl KillAll {
                 Err(_) => refused.push(process.pid),
             }
         }
+        // Only the kernel's "no children" proves that all are gone: /proc may miss some.
         if children::reap()? {
             return Ok(None);
         }
@@ -109,11 +117,11 @@ impl KillAll {
         killed.extend_from_slice(&self.hidden);
         if !killed.is_empty() {
             self.fruitless = 0;
-            return Ok(self.again(&killed));
+            return Ok(Some(self.next_pause(&killed)));
         }
         self.fruitless += 1;
         if self.fruitless < FRUITLESS_MAX {
-            return Ok(self.again(&killed));
+            return Ok(Some(self.next_pause(&killed)));
         }
         // /proc shows nothing that we may kill, and yet there are children. It hides them, or it
         // cannot be read, or they are those that we may not kill.
@@ -126,7 +134,7 @@ impl KillAll {
                 }
             }
             if !self.hidden.is_empty() {
-                return Ok(self.again(&[]));
+                return Ok(Some(self.next_pause(&[])));
             }
         } else if refused.is_empty() {
             refused = self.living_children();
@@ -163,7 +171,8 @@ impl KillAll {
         children::all_living().into_iter().filter(|pid| !is_other(pid) && !has_ended(*pid)).collect()
     }
 
-    fn again(&self, killed: &[Pid]) -> Option<Duration> {
+    /// The pause before the next attempt. Tells the user once if killed processes do not end.
+    fn next_pause(&self, killed: &[Pid]) -> Duration {
         if self.attempts == ATTEMPTS_SILENT && !killed.is_empty() {
             let pids: Vec<String> = killed.iter().map(ToString::to_string).collect();
             output::message(&format!(
@@ -171,7 +180,7 @@ impl KillAll {
                 pids.join(", ")
             ));
         }
-        Some(PAUSES[usize::from(self.attempts > SHORT_PAUSES)])
+        if self.attempts > SHORT_PAUSES { LONG_PAUSE } else { SHORT_PAUSE }
     }
 }
 

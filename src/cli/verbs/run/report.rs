@@ -47,9 +47,8 @@ impl Report {
 mod tests {
     use super::*;
 
-    /// A report survives the pipe unchanged.
     #[test]
-    fn through_the_pipe() {
+    fn a_report_survives_the_pipe() {
         for ending in [Ending::Status(0), Ending::Status(255), Ending::Signal(Signal::SIGINT)] {
             for guard in [GuardAfterwards::Ends, GuardAfterwards::Stays] {
                 let report = Report { ending, guard };

@@ -46,7 +46,8 @@ pub(super) enum Source {
 /// How long after a signal its echo may come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EchoTime {
-    /// There is none: a key at the terminal is for a single process group. Or it does no harm.
+    /// No echo is awaited: a key at the terminal reaches a single process group, and other signals
+    /// do no harm if CMD gets them twice.
     None,
     /// The sender has not started us, so it was told which processes it should signal, and signals
     /// them one right after the other: kill(1), or pkill(1).
@@ -63,10 +64,7 @@ impl EchoTime {
         }
         // A sender outside of this PID namespace has no number here, and may have started us.
         let outside = received.sender.as_raw() == 0;
-        match !outside && process_list::is_ancestor(received.sender) == Some(false) {
-            true => Self::Short,
-            false => Self::Long,
-        }
+        if !outside && process_list::is_ancestor(received.sender) == Some(false) { Self::Short } else { Self::Long }
     }
 
     fn duration(self) -> Duration {
@@ -107,6 +105,7 @@ pub(super) struct SignalForwarding(Vec<Waiting>);
 struct Waiting {
     signal: Signal,
     source: Source,
+    /// Whether the same signal has come from the other source too.
     echoed: bool,
     until: Instant,
 }
@@ -166,7 +165,7 @@ mod tests {
     /// A signal from both sides is not passed on, in whichever order it comes; one from a single
     /// side is, a moment later, which depends on its sender.
     #[test]
-    fn echoes() {
+    fn only_a_signal_without_an_echo_is_passed_on() {
         let now = Instant::now();
         let (soon, later) = (now + EchoTime::Short.duration(), now + EchoTime::Long.duration());
         for (first, second) in SOURCES {
@@ -186,7 +185,7 @@ mod tests {
     /// A signal that comes twice from the same side is passed on twice; those without an echo do
     /// not wait.
     #[test]
-    fn repeated_and_harmless_signals() {
+    fn repeated_and_harmless_signals_are_passed_on() {
         let now = Instant::now();
         let mut passing = SignalForwarding::default();
         let mut received = |signal, time| passing.received(signal, Source::Launcher, time, now);
@@ -199,7 +198,7 @@ mod tests {
     /// A key has no echo, nor has a signal that does no harm. An ancestor may take its time, and so
     /// may a sender that cannot be seen; any other does not.
     #[test]
-    fn senders() {
+    fn the_echo_time_depends_on_the_sender() {
         let time = |signal, sender, by_kernel| EchoTime::of(ReceivedSignal { signal, sender, by_kernel });
         assert_eq!(time(Signal::SIGINT, Pid::from_raw(0), true), EchoTime::None);
         assert_eq!(time(Signal::SIGWINCH, getppid(), false), EchoTime::None);
@@ -211,9 +210,8 @@ mod tests {
         child.wait().unwrap();
     }
 
-    /// Every signal and time survives the pipe.
     #[test]
-    fn bytes() {
+    fn every_signal_and_echo_time_survives_the_pipe() {
         for signal in Signal::iterator() {
             for time in [EchoTime::None, EchoTime::Short, EchoTime::Long] {
                 assert_eq!(EchoTime::from_byte(time.to_byte(signal)), Some((signal, time)));

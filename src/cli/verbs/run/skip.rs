@@ -38,23 +38,31 @@ pub(super) async fn obtain(plan: LockPlan<'_>, run: &RunOptions) -> Result<Acqui
     let names: &[_] = &Vec::from_iter(options.names.0.iter().chain(options.names.all_former()).cloned());
     let markers: &[_] = &Vec::from_iter(options.names.0.iter().map(marker));
     let plan = LockPlan { nonblock: options.resources().next().is_none(), pipelines: false, ..plan };
-    // Whichever of the two the request does not try has to be free all the same.
-    let (plan, others) = match options.resources().all(|resource| names.iter().all(|name| name < resource)) {
-        true => (LockPlan { tried: names, ..plan }, markers),
-        false => (LockPlan { tried: markers, markers, ..plan }, names),
+    // The request tries either the names or the markers. The `others` have to be free as well.
+    let names_come_first = options.resources().all(|resource| names.iter().all(|name| name < resource));
+    let (plan, others) = if names_come_first {
+        (LockPlan { tried: names, ..plan }, markers)
+    } else {
+        (LockPlan { tried: markers, markers, ..plan }, names)
     };
-    let (began, mut wait) = (Instant::now(), plan.wait);
+    let began = Instant::now();
+    let mut wait = plan.wait;
     loop {
-        let error = match attempt(&LockPlan { wait, ..plan.clone() }, others, run).await {
+        let in_delay = match attempt(&LockPlan { wait, ..plan.clone() }, others, run).await {
             Err(error) if error.is_closed() && !error.is_paused() => error,
             done => return done,
         };
-        let left = plan.wait.unwrap_or(DELAY_WAIT_MAX).checked_sub(began.elapsed() + DELAY_INTERVAL);
-        wait = wait.and(Some(left.ok_or(error)?));
+        let time_max = plan.wait.unwrap_or(DELAY_WAIT_MAX);
+        let Some(left) = time_max.checked_sub(began.elapsed() + DELAY_INTERVAL) else { return Err(in_delay) };
+        // `-w` is for all attempts together.
+        if wait.is_some() {
+            wait = Some(left);
+        }
         sleep(DELAY_INTERVAL).await;
     }
 }
 
+/// Acquires the locks once. A busy resource blocks the job, while a busy name or marker skips it.
 async fn attempt(plan: &LockPlan<'_>, others: &[LockName], run: &RunOptions) -> Result<AcquiredLock, CommandError> {
     let acquired = plan.obtain_by(async |client, limit| {
         check_free(&client, others, plan, &limit).await?;
@@ -102,15 +110,14 @@ async fn check_free(
     }
 }
 
+/// The marker of a name. If that would be too long, a hash replaces the end of the name.
 fn marker(name: &LockName) -> LockName {
     let name = name.as_str();
-    let text = match name.len() + MARKER_SUFFIX.len() > NAME_BYTES_MAX {
-        true => format!(
-            "{}{:08x}{MARKER_SUFFIX}",
-            &name[..NAME_BYTES_MAX - MARKER_SUFFIX.len() - 8],
-            fnv1a(name.as_bytes())
-        ),
-        false => format!("{name}{MARKER_SUFFIX}"),
+    let text = if name.len() + MARKER_SUFFIX.len() > NAME_BYTES_MAX {
+        let start = &name[..NAME_BYTES_MAX - MARKER_SUFFIX.len() - 8];
+        format!("{}{:08x}{MARKER_SUFFIX}", start, fnv1a(name.as_bytes()))
+    } else {
+        format!("{name}{MARKER_SUFFIX}")
     };
     LockName::parse(text.as_bytes()).expect("it has only bytes of names, and fits")
 }
@@ -121,7 +128,7 @@ mod tests {
 
     /// Commands of all releases have to agree on markers, and the longest names have their own.
     #[test]
-    fn markers() {
+    fn markers_are_stable_and_distinct() {
         let of = |name: &str| marker(&LockName::parse(name.as_bytes()).unwrap());
         assert_eq!(of("build").as_str(), "build.skip-if-busy");
         let long = "n".repeat(NAME_BYTES_MAX - 1);

@@ -22,7 +22,7 @@ use crate::cli::process::signals::die_with;
 use crate::cli::status;
 
 /// The first argument that makes a process of our program a witness. Users do not type it.
-pub(super) const WORD: &str = "run:witness";
+pub(super) const SUBCOMMAND: &str = "run:witness";
 
 /// Waits for a signal, or for the end of the guard. The arguments are the guard's number and the
 /// signal.
@@ -55,7 +55,7 @@ impl Witness {
     fn start_for(signal: Signal, group: Pid) -> Option<Self> {
         let mut command = Command::new(OWN_PROGRAM);
         command.arg0(OsStr::from_bytes(name_for(signal).to_bytes()));
-        command.arg(WORD).arg(Pid::this().to_string()).arg(signal.as_str());
+        command.arg(SUBCOMMAND).arg(Pid::this().to_string()).arg(signal.as_str());
         command.process_group(group.as_raw());
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok()?;
         Some(Self(Pid::from_raw(child.id().cast_signed())))
@@ -100,7 +100,7 @@ impl Sweep {
     /// A child of the guard has been reaped. Returns true if that shows a sweep.
     pub(super) fn child_ended(&mut self, child: Pid, how: Ending) -> bool {
         match self {
-            Self::Watched(witness) if witness.is(child) => self.judge(Some(how)),
+            Self::Watched(witness) if witness.is(child) => self.witness_ended(Some(how)),
             _ => false,
         }
     }
@@ -108,7 +108,7 @@ impl Sweep {
     /// Ends the witness. Returns true if a sweep had just reached it.
     pub(super) fn stop_watching(&mut self) -> bool {
         match std::mem::replace(self, Self::Unwatched) {
-            Self::Watched(witness) => self.judge(witness.end()),
+            Self::Watched(witness) => self.witness_ended(witness.end()),
             unchanged => {
                 *self = unchanged;
                 false
@@ -116,7 +116,8 @@ impl Sweep {
         }
     }
 
-    fn judge(&mut self, witness_ending: Option<Ending>) -> bool {
+    /// Concludes from the witness's end whether there was a sweep, and returns that.
+    fn witness_ended(&mut self, witness_ending: Option<Ending>) -> bool {
         let is_sweep = witness_ending == Some(Ending::Signal(Signal::SIGTERM));
         *self = if is_sweep { Self::Seen } else { Self::Unwatched };
         is_sweep

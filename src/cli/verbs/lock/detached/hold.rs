@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::super::json;
 use super::super::outcome::time_to_stop;
-use super::holder_socket::{Answer, Asker, EarlierHold, Question};
+use super::holder_socket::{Answer, Caller, EarlierHold, Query};
 use super::work::Work;
 use crate::base::duty_cycle::DutyCycle;
 use crate::cli::error::describe_loss;
@@ -46,8 +46,8 @@ impl<'a> Hold<'a> {
 
     /// Holds the lock until the work has ended, the script releases it, or it is lost.
     pub(super) async fn until_over(mut self, listener: Option<UnixListener>) {
-        let last_asker = loop {
-            let asker = tokio::select! {
+        let last_caller = loop {
+            let caller = tokio::select! {
                 biased;
                 lost = self.lock.held.lost() => {
                     // A script that survives this must not be told that it has the lock. Nor may
@@ -56,28 +56,28 @@ impl<'a> Hold<'a> {
                     return self.after_loss(&lost).await;
                 }
                 () = self.work.until_ended(&self.lock.client) => break None,
-                asker = Asker::next(listener.as_ref()) => asker,
+                caller = Caller::next(listener.as_ref()) => caller,
             };
-            let is_unlocked = asker.question == Question::Unlock && asker.is_trusted();
+            let is_unlocked = caller.query == Query::Unlock && caller.is_trusted();
             if is_unlocked || self.work.has_ended() {
-                break Some(asker);
+                break Some(caller);
             }
-            self.answer(asker);
+            self.answer(caller);
         };
-        // Those who ask meanwhile wait in the socket's queue, and so continue after the release.
+        // Callers wait in the socket's queue meanwhile, and so continue only after the release.
         self.lock.release_stopped(async |_| {}).await;
         drop(listener);
-        if let Some(asker) = last_asker {
-            asker.answer(&Answer::Released);
+        if let Some(caller) = last_caller {
+            caller.answer(&Answer::Released);
         }
     }
 
-    fn answer(&self, asker: Asker) {
-        if !asker.is_trusted() {
-            return asker.answer(&Answer::Denied);
+    fn answer(&self, caller: Caller) {
+        if !caller.is_trusted() {
+            return caller.answer(&Answer::Denied);
         }
         let acquire = &self.options.acquire;
-        asker.answer(&Answer::Held(EarlierHold { request: acquire.typed(), line: json::held(&self.lock, acquire) }));
+        caller.answer(&Answer::Held(EarlierHold { request: acquire.typed(), line: json::held(&self.lock, acquire) }));
     }
 
     /// Tells the script. The connection stays open meanwhile, so that nobody else gets the lock
@@ -110,6 +110,7 @@ impl<'a> Hold<'a> {
                 () = time.over(&self.lock.held) => {}
             }
         }
+        // The connection stays open until the work is gone, however long that takes.
         let more_time = MoreTime::ask_for(&self.lock);
         stderr::close();
         loop {

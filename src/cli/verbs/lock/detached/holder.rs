@@ -49,7 +49,7 @@ pub(in crate::cli::verbs::lock) fn main(arguments: &[OsString]) -> Option<u8> {
     let _ = set_name(c"lock-holder");
     output::be_quiet(line.quiet);
     DISTRILOCK.set_options(line.servers.typed());
-    // Those who gave the script its descriptors may wait for their end.
+    // Whoever gave the script its descriptors may wait until they are closed.
     close_inherited(&open_descriptors().unwrap_or_default());
     let link = UnixStream::from(io::stdin().as_fd().try_clone_to_owned().ok()?);
     let ended = block_on(acquire_and_hold(&mut options, &line.servers, &link));
@@ -78,7 +78,7 @@ async fn acquire_and_hold(
 
     let Some(mut work) = Work::find(options, servers, link)? else { return Ok(status::DONE) };
     let address = work.address(options, servers);
-    let builder = stop_time::tell(Client::builder(), options.kill_after);
+    let builder = stop_time::declare(Client::builder(), options.kill_after);
     let mut plan = LockPlan::new(&options.acquire, servers, builder, None);
     // Whoever wants to end the work has to find the script.
     plan.introduction.pid = Some(work.pid().as_raw().cast_unsigned());

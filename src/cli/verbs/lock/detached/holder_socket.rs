@@ -1,7 +1,7 @@
 //! The socket over which later commands reach the holder of a script's lock. It is named after the
 //! names, the server and the work, which is a shell or a descriptor, since a command cannot leave a
 //! variable in its shell. So a repeated line finds the holder only if all three are the same. A
-//! question is one byte, and the answer is JSON.
+//! query is one byte, and the answer is JSON.
 
 use std::env;
 use std::io::{self, Read, Write};
@@ -32,15 +32,17 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// How long a process that has connected may take to ask, and the pause after a failed accept.
-const QUESTION_TIME_MAX: Duration = Duration::from_secs(2);
+const QUERY_TIME_MAX: Duration = Duration::from_secs(2);
 
+/// What a command asks of the holder. The number is the byte that it sends.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Question {
+pub(super) enum Query {
     /// How is the lock held? If the work has ended, the holder releases before it answers.
     Status = 1,
     Unlock = 2,
 }
 
+/// The holder's answer to a [`Query`].
 #[derive(Serialize, Deserialize)]
 pub(super) enum Answer {
     Held(EarlierHold),
@@ -111,7 +113,7 @@ impl HolderAddress {
     }
 
     /// Asks the holder. `None` means that there is none.
-    pub(super) fn ask(&self, question: Question) -> io::Result<Option<Answer>> {
+    pub(super) fn ask(&self, query: Query) -> io::Result<Option<Answer>> {
         let (mut stream, listener) = match local_socket::connect(&self.name, stretched(ANSWER_TIME_MAX)) {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => return Ok(None),
             connected => connected?,
@@ -121,7 +123,7 @@ impl HolderAddress {
             return Ok(Some(Answer::Untrusted));
         }
         let mut answer = Vec::new();
-        match stream.write_all(&[question as u8]).and_then(|()| stream.read_to_end(&mut answer)) {
+        match stream.write_all(&[query as u8]).and_then(|()| stream.read_to_end(&mut answer)) {
             // It has just lost the lock.
             Err(error) if matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe) => {
                 Ok(None)
@@ -136,38 +138,39 @@ impl HolderAddress {
     pub(super) fn let_others_release(&self) {
         for name in local_socket::names_with(&self.of_lock) {
             if let Ok((mut stream, _)) = local_socket::connect(&name, stretched(SETTLE_TIME_MAX)) {
-                let _ = stream.write_all(&[Question::Status as u8]).and_then(|()| stream.read(&mut [0]));
+                let _ = stream.write_all(&[Query::Status as u8]).and_then(|()| stream.read(&mut [0]));
             }
         }
     }
 }
 
+/// Only root and our own user are believed, on either end of the socket.
 fn is_trusted(uid: u32) -> bool {
     let uid = Uid::from_raw(uid);
     uid.is_root() || uid == Uid::effective()
 }
 
 /// A command that waits for the holder's answer.
-pub(super) struct Asker {
+pub(super) struct Caller {
     stream: UnixStream,
-    pub(super) question: Question,
+    pub(super) query: Query,
 }
 
-impl Asker {
+impl Caller {
     /// Waits for the next one; for ever without a socket.
     pub(super) async fn next(listener: Option<&UnixListener>) -> Self {
         let Some(listener) = listener else { return std::future::pending().await };
         loop {
             let Ok((stream, _)) = listener.accept().await else {
-                sleep(QUESTION_TIME_MAX).await;
+                sleep(QUERY_TIME_MAX).await;
                 continue;
             };
             let mut byte = [0];
             let read = stream.async_io(Interest::READABLE, || stream.try_read(&mut byte));
-            let _ = timeout(stretched(QUESTION_TIME_MAX), read).await;
-            for question in [Question::Status, Question::Unlock] {
-                if byte[0] == question as u8 {
-                    return Self { stream, question };
+            let _ = timeout(stretched(QUERY_TIME_MAX), read).await;
+            for query in [Query::Status, Query::Unlock] {
+                if byte[0] == query as u8 {
+                    return Self { stream, query };
                 }
             }
         }

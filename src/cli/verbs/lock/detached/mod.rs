@@ -36,12 +36,12 @@ use crate::cli::error::CommandError;
 use crate::cli::options::{LockOptions, ServerOptions};
 use crate::cli::process::descriptor_passing;
 use crate::cli::process::exec::OWN_PROGRAM;
-use crate::cli::process::process_list::{HOLDER_NAME, HOLDER_WORD};
+use crate::cli::process::process_list::{HOLDER_NAME, HOLDER_SUBCOMMAND};
 use crate::cli::status;
 use error::HolderError;
 
-/// Starts the holder with these arguments of the command, and returns its verdict. A signal ends
-/// this process as it would end flock(1), and the holder then gives up its wait.
+/// Starts the holder with these arguments of the command, and returns the status that it sends. A
+/// signal ends this process as it would end flock(1), and the holder then gives up its wait.
 pub(super) fn lock(options: &LockOptions, arguments: &[OsString]) -> Result<u8, CommandError> {
     // This comes first, since a descriptor that we open could get that number.
     if let Some(number) = options.fd
@@ -55,19 +55,19 @@ pub(super) fn lock(options: &LockOptions, arguments: &[OsString]) -> Result<u8, 
             descriptor_passing::send(link.as_raw_fd(), number, 0)?;
         }
         let mut command = Command::new(OWN_PROGRAM);
-        command.arg0(HOLDER_NAME).arg(HOLDER_WORD).args(arguments).stdin(OwnedFd::from(holders_end));
+        command.arg0(HOLDER_NAME).arg(HOLDER_SUBCOMMAND).args(arguments).stdin(OwnedFd::from(holders_end));
         io::Result::Ok((link, command.spawn()?))
     };
     let (mut link, mut holder) = start().map_err(CommandError::system("start the process that holds the lock"))?;
-    let mut verdict = [0];
-    if link.read_exact(&mut verdict).is_err() {
+    let mut reported = [0];
+    if link.read_exact(&mut reported).is_err() {
         return Err(HolderError::Killed.into());
     }
-    if verdict[0] != status::DONE {
+    if reported[0] != status::DONE {
         // None of our processes is left when the script continues.
         let _ = holder.wait();
     }
-    Ok(verdict[0])
+    Ok(reported[0])
 }
 
 /// `--unlock`. The lock is free when this returns.

@@ -26,10 +26,10 @@ use crate::cli::verbs::run::no_fork::empty_stdin;
 use crate::cli::verbs::run::step_link::{ENDED, StepArguments, TerminalUse};
 
 /// The first argument of the process between step and relay. Users do not type it.
-pub(crate) const DETACH_WORD: &str = "run:detach";
+pub(crate) const DETACH_SUBCOMMAND: &str = "run:detach";
 
 /// The first argument of the relay.
-pub(crate) const WORD: &str = "run:relay";
+pub(crate) const SUBCOMMAND: &str = "run:relay";
 
 /// How often the size of a terminal is copied. SIGWINCH does not reach the relay's session.
 const SIZE_INTERVAL_MS: u16 = 500;
@@ -45,7 +45,7 @@ pub(crate) fn detach(arguments: &[OsString]) -> Option<u8> {
         for ignored in Signal::iterator().filter(|one| given.is_ignored(*one)) {
             let _ = signal(SignalKind::from_raw(ignored as i32));
         }
-        own_command(WORD).args(arguments).spawn().map(drop).map_err(CommandError::system("detach the run"))
+        own_command(SUBCOMMAND).args(arguments).spawn().map(drop).map_err(CommandError::system("detach the run"))
     })))
 }
 
@@ -57,9 +57,13 @@ pub(crate) fn main(arguments: &[OsString]) -> Option<u8> {
 }
 
 fn exit_status(result: Result<(), CommandError>) -> u8 {
-    result.map_or_else(|error| output::report(&error, status::BUSY), |()| status::DONE)
+    match result {
+        Ok(()) => status::DONE,
+        Err(error) => output::report(&error, status::BUSY),
+    }
 }
 
+/// Copies output until the launcher has ended, and no process has the streams open any more.
 fn relay(step: StepArguments, arguments: &[OsString]) -> io::Result<()> {
     setsid()?;
     let mut inherited = open_descriptors()?;
@@ -72,6 +76,7 @@ fn relay(step: StepArguments, arguments: &[OsString]) -> io::Result<()> {
     let _ = chdir("/");
     let mut buffer = vec![0; PIPE_BYTES_MAX];
     loop {
+        // Signals only wake us up.
         while signals.next()?.is_some() {}
         let event = children::next_event()?;
         // All that CMD wrote is in the log before the step ends.
@@ -80,6 +85,7 @@ fn relay(step: StepArguments, arguments: &[OsString]) -> io::Result<()> {
             ChildEvent::Ended(_, ending) => _ = to_step.write_all(&[ENDED, ending.status()]),
             ChildEvent::NoChildren if streams.is_empty() => return Ok(()),
             _ => {
+                // There are at most two streams. The signals stand in for a missing one.
                 let source = |index: usize| streams.get(index).map_or(signals.as_fd(), Stream::as_fd);
                 let has_terminal = streams.iter().any(Stream::is_terminal);
                 let timeout = if has_terminal { SIZE_INTERVAL_MS.into() } else { PollTimeout::NONE };
@@ -92,7 +98,7 @@ fn relay(step: StepArguments, arguments: &[OsString]) -> io::Result<()> {
 /// Returns the streams to copy. If stdout and stderr are one pipe or terminal, they stay one, and
 /// so in order.
 fn start_launcher(arguments: &[OsString], terminal_use: TerminalUse) -> io::Result<Vec<Stream>> {
-    let mut command = own_command(launcher::WORD);
+    let mut command = own_command(launcher::SUBCOMMAND);
     let mut streams = Vec::new();
     let is_one_stream = is_same_file(io::stdout().as_fd(), io::stderr().as_fd())?;
     if let Some((stream, writer)) = Stream::open(io::stdout().as_fd(), terminal_use)? {

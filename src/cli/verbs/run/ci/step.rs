@@ -42,9 +42,12 @@ pub(crate) fn main(arguments: &[OsString], signal: Signal) -> Result<ExitCode, C
     wait(messages, answers, &cancel).map(end_as).map_err(CommandError::system("wait for the detached run"))
 }
 
+/// Starts the detached processes. Returns the pipe for their messages, and the one for our answers.
 fn start(arguments: &[OsString], signal: Signal, cancel: &Cancel) -> io::Result<(PipeReader, PipeWriter)> {
-    let ((messages, to_step), (from_step, answers)) = (io::pipe()?, io::pipe()?);
-    [to_step.as_fd(), from_step.as_fd()].into_iter().try_for_each(make_inheritable)?;
+    let (messages, to_step) = io::pipe()?;
+    let (from_step, answers) = io::pipe()?;
+    make_inheritable(&to_step)?;
+    make_inheritable(&from_step)?;
     let step = StepArguments {
         to_step: to_step.as_raw_fd(),
         from_step: from_step.as_raw_fd(),
@@ -52,7 +55,7 @@ fn start(arguments: &[OsString], signal: Signal, cancel: &Cancel) -> io::Result<
         cancel_delay: cancel.delay(),
         terminal_use: terminal_use::of_this_step(),
     };
-    let mut command = own_command(relay::DETACH_WORD);
+    let mut command = own_command(relay::DETACH_SUBCOMMAND);
     for mark in MARKS {
         command.env_remove(mark);
     }
@@ -79,7 +82,7 @@ fn wait(mut messages: PipeReader, mut answers: PipeWriter, cancel: &Cancel) -> i
             messages.read_exact(&mut message).map_err(|_| io::Error::other("it ended without a status"))?;
             match message {
                 [ENDED, status] => return Ok(Ending::Status(status)),
-                // If the launcher has died, its status follows.
+                // The launcher asks whether the job is wanted. If it has died, its status follows.
                 _ => _ = answers.write_all(&[0]),
             }
         }

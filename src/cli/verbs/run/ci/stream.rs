@@ -33,7 +33,7 @@ enum Kind {
     Terminal,
 }
 
-/// See the module.
+/// One output stream: the relay reads `source`, which the run writes to, and writes to `target`.
 pub(super) struct Stream {
     source: File,
     target: File,

@@ -45,8 +45,8 @@ pub(super) fn local_zone() -> Result<TimeZone, UnknownZoneError> {
 fn resolve(name: &str) -> Option<TimeZone> {
     let mut bare = name.rsplit("zoneinfo/").next().unwrap_or(name);
     // The first two hold the same zones, the second with leap seconds. UTC needs no data at all.
-    for folder in ["posix/", "right/"] {
-        bare = bare.strip_prefix(folder).unwrap_or(bare);
+    for directory in ["posix/", "right/"] {
+        bare = bare.strip_prefix(directory).unwrap_or(bare);
     }
     if ["UTC", "GMT", "UCT", "Universal", "Zulu"].contains(&bare.strip_prefix("Etc/").unwrap_or(bare)) {
         return Some(TimeZone::UTC);

@@ -2,7 +2,7 @@
 //! which the daemon keeps in the lock directory (docs/internals/decisions/0023, 0036 and 0057).
 //!
 //! A job is skipped only if it has run or is running. A busy lock says neither, so the run waits
-//! for it, and meanwhile looks at the record. That CMD is due is decided only under the lock, so
+//! for it, and meanwhile polls the record. That CMD is due is decided only under the lock, so
 //! that of all hosts only one runs it.
 //!
 //! A run counts from the start of `distrilock run`, before `--jitter`. Its job is running for as
@@ -48,8 +48,11 @@ use distrilock_protocol::v1::{OnceReply, OnceStep, SkipWord};
 use record::{DueRun, NOT_RUN, RECORD_TIME_MAX, bounded};
 use schedule::{Schedule, since};
 
-/// The first pause before a run that waits looks at the record, and the longest.
-const PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(30)];
+/// The first pause before a waiting run polls the daemon. Each further one is longer.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// The longest such pause.
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// Why the job is skipped, which is no failure.
 #[derive(Debug, thiserror::Error)]
@@ -85,7 +88,7 @@ impl VerbError for NoKeysError {
 
 /// What the record says of the job, under all its names.
 #[derive(Default)]
-struct Finding {
+struct JobRecord {
     others: OtherRuns,
     /// The age of its last run that counts.
     last_run: Option<Duration>,
@@ -93,7 +96,7 @@ struct Finding {
     warning: Option<String>,
 }
 
-impl Finding {
+impl JobRecord {
     /// A run is recorded under each name of its job, so one under only some is another job's.
     fn of(replies: &[OnceReply]) -> Self {
         let others = OtherRuns {
@@ -150,7 +153,7 @@ struct Run<'a> {
     schedule: Schedule,
     /// When it began to wait, after `--jitter`.
     asked: BootTime,
-    /// Whether a look has found no run that had ended, so that any end comes from later on.
+    /// Whether a query has found no run that had ended, so that any end comes from later on.
     saw_no_end: Cell<bool>,
     /// Whether the user has been told that detached processes are in the way.
     has_warned: Cell<bool>,
@@ -170,20 +173,21 @@ impl Run<'_> {
                 Err(error) if is_in_the_way(&error) => error,
                 acquired => return acquired,
             },
-            not_due = self.watch(&client) => return Err(not_due.into()),
-            paused = self.paused(&client) => {
+            not_due = self.until_not_due(&client) => return Err(not_due.into()),
+            paused = self.until_paused(&client) => {
                 reservation::explain(&client, options).await;
                 paused
             }
         };
-        let last_look = async {
+        let last_query = async {
             // A run at another daemon is not known to be under way until that daemon shows it.
             if limit.elapsed() < SHOWN_WITHIN {
                 holders::peek_until_known(&client, &options.names, options.names.0.first()?).await.ok();
             }
-            self.look(&client).await.ok()?
+            self.query(&client).await.ok()?
         };
-        Err(match timeout(stretched(RECORD_TIME_MAX), last_look).await {
+        // The lock was in the way. That is a skip only if the record says so.
+        Err(match timeout(stretched(RECORD_TIME_MAX), last_query).await {
             Ok(Some(not_due)) => not_due.into(),
             _ if error.is_busy() && !error.is_paused() => BlockedError::new(self.options, &error).into(),
             _ => error,
@@ -192,55 +196,57 @@ impl Run<'_> {
 
     /// Returns once one of its locks is paused, unless the user has asked for a wait. The runs of a
     /// silenced job would otherwise pile up, and one of them start at the end of the pause.
-    async fn paused(&self, client: &Client) -> CommandError {
+    async fn until_paused(&self, client: &Client) -> CommandError {
         let asked = &self.options.acquire;
         if self.options.join || asked.wait().is_some() {
             return pending().await;
         }
-        let mut rest = PAUSES[0];
+        let mut interval = POLL_INTERVAL_MIN;
         loop {
-            sleep(rest).await;
+            sleep(interval).await;
             for name in asked.names.0.iter().chain(asked.resources()) {
                 if let Some(paused) = client.peek_with_delay(name.as_str(), false).await.ok().and_then(|it| it.pause) {
                     let error = AcquireError::Busy { message: pause::describe(&paused), lock: Some(name.clone()) };
                     return CommandError::Acquire { server: client.server().clone(), error };
                 }
             }
-            rest = (rest * 4).min(PAUSES[1]);
+            interval = (interval * 4).min(POLL_INTERVAL_MAX);
         }
     }
 
-    /// Looks at the record, less and less often, until the job is not due. If it cannot be read,
+    /// Polls the record, less and less often, until the job is not due. If it cannot be read,
     /// the run goes on waiting.
-    async fn watch(&self, client: &Client) -> NotDueError {
-        let mut pause = PAUSES[0];
+    async fn until_not_due(&self, client: &Client) -> NotDueError {
+        let mut pause = POLL_INTERVAL_MIN;
         loop {
             sleep(pause).await;
-            if let Ok(Some(not_due)) = self.look(client).await {
+            if let Ok(Some(not_due)) = self.query(client).await {
                 return not_due;
             }
-            pause = (pause * 2).min(PAUSES[1]);
+            pause = (pause * 2).min(POLL_INTERVAL_MAX);
         }
     }
 
     /// Why the job is not due, as far as that can be seen without its locks.
-    async fn look(&self, client: &Client) -> Result<Option<NotDueError>, RequestError> {
+    async fn query(&self, client: &Client) -> Result<Option<NotDueError>, RequestError> {
         let waited_ms = millis(since(self.asked));
-        let finding = match self.schedule.step(client, OnceStep::Look { waited_ms }).await? {
-            Some(replies) => Finding::of(&replies),
-            None => self.look_at_stamps(client).await?,
+        let found = match self.schedule.step(client, OnceStep::Look { waited_ms }).await? {
+            Some(replies) => JobRecord::of(&replies),
+            None => self.query_stamps(client).await?,
         };
-        Ok(self.reason_to_skip(client, &finding, waited_ms).await)
+        Ok(self.reason_to_skip(client, &found, waited_ms).await)
     }
 
     /// Judges what was found after a wait of this length.
-    async fn reason_to_skip(&self, client: &Client, finding: &Finding, waited_ms: u64) -> Option<NotDueError> {
-        let others = finding.others;
-        self.saw_no_end.set(self.saw_no_end.get() || others.ended.is_none());
+    async fn reason_to_skip(&self, client: &Client, found: &JobRecord, waited_ms: u64) -> Option<NotDueError> {
+        let others = found.others;
+        if others.ended.is_none() {
+            self.saw_no_end.set(true);
+        }
         let waiter = Waiter { joins: self.options.join, waited_ms, saw_no_end: self.saw_no_end.get() };
         let names = self.options.acquire.names.shown();
         let not_due = match waiter.reason_to_skip(others) {
-            Some(SkipWord::Served) => return Some(self.served(finding)),
+            Some(SkipWord::Served) => return Some(self.served(found)),
             Some(SkipWord::Ended) => return Some(NotDueError::Ended(names)),
             Some(_) => Some(NotDueError::Runs(names)),
             None => None,
@@ -252,26 +258,26 @@ impl Run<'_> {
     }
 
     /// Finds out what it can at a daemon that does not know the op `once`.
-    async fn look_at_stamps(&self, client: &Client) -> Result<Finding, RequestError> {
+    async fn query_stamps(&self, client: &Client) -> Result<JobRecord, RequestError> {
         let JobState { last_run, is_running, ended, .. } = self.schedule.runs(client).peek().await?;
-        let mut finding = self.by_stamp(last_run);
+        let mut found = self.by_stamp(last_run);
         // A run that could not start its command has left the job to this one, even if it still has
         // the lock for a moment.
         let has_left_the_job = matches!(ended, Some((_, status::NOT_RUN)))
-            && !finding.others.have_served
+            && !found.others.have_served
             && self.latest_never_started(client).await?;
         if !has_left_the_job {
-            finding.others.is_running = is_running;
-            finding.others.ended = ended.map(|(ago, status)| (millis(ago), status));
+            found.others.is_running = is_running;
+            found.others.ended = ended.map(|(ago, status)| (millis(ago), status));
         }
-        Ok(finding)
+        Ok(found)
     }
 
     /// Whether the latest run could not start its command. The status alone may be CMD's own.
     async fn latest_never_started(&self, client: &Client) -> Result<bool, RequestError> {
         let Some(name) = self.options.acquire.names.0.first() else { return Ok(false) };
         let attempt = client.look_with_runs(name.as_str()).await?.and_then(|lock| lock.attempt);
-        // If yet another run has begun meanwhile, the next look finds it.
+        // If yet another run has begun meanwhile, the next query finds it.
         Ok(attempt.is_some_and(|attempt| matches!(attempt.took_ms, Some(0) | None)))
     }
 
@@ -302,24 +308,24 @@ impl Run<'_> {
     }
 
     /// What follows from the age of the job's stamp alone.
-    fn by_stamp(&self, last_run: Option<Duration>) -> Finding {
-        let mut finding = Finding { last_run, ..Finding::default() };
+    fn by_stamp(&self, last_run: Option<Duration>) -> JobRecord {
+        let mut found = JobRecord { last_run, ..JobRecord::default() };
         if let Some(age) = last_run {
             let age_ms = millis(age.saturating_sub(self.schedule.age()));
             let stamp = Stamp { age_ms, period_ms: 0, is_of_calendar: false };
-            finding.others.have_served = self.schedule.serves.is_served_by(stamp);
+            found.others.have_served = self.schedule.serves.is_served_by(stamp);
         }
-        finding
+        found
     }
 
     /// Says why a job that has been served is skipped, and gives the record's warning.
-    fn served(&self, finding: &Finding) -> NotDueError {
+    fn served(&self, found: &JobRecord) -> NotDueError {
         let names = self.options.acquire.names.shown();
-        if let Some(warning) = &finding.warning {
+        if let Some(warning) = &found.warning {
             message(&escaped(&format!("warning: {names}: {warning}")));
         }
         match &self.schedule.serves {
-            Serves::Time(_) => NotDueError::Ran { names, ago: duration(millis(finding.last_run.unwrap_or_default())) },
+            Serves::Time(_) => NotDueError::Ran { names, ago: duration(millis(found.last_run.unwrap_or_default())) },
             Serves::Calendar(period) => {
                 let left_ms = period.length_ms.saturating_sub(period.elapsed_ms + millis(self.schedule.age()));
                 NotDueError::RanInPeriod { names, left: duration(left_ms) }
@@ -337,46 +343,48 @@ impl Run<'_> {
         }
         let waited_ms = millis(since(self.asked));
         let checked = bounded(client, NOT_RUN, self.schedule.step(client, OnceStep::Check { waited_ms })).await?;
-        let finding = match &checked {
-            Some(replies) => Finding::of(replies),
+        let found = match &checked {
+            Some(replies) => JobRecord::of(replies),
             None => self.by_stamp(bounded(client, NOT_RUN, self.schedule.runs(client).last()).await?),
         };
-        if finding.others.have_served {
-            return Err(self.served(&finding).into());
+        if found.others.have_served {
+            return Err(self.served(&found).into());
         }
-        let previous = finding.last_run.map(|age| age.saturating_sub(self.schedule.age()));
+        let previous = found.last_run.map(|age| age.saturating_sub(self.schedule.age()));
         let not_due = if checked.is_some() {
-            self.reason_to_skip(client, &finding, waited_ms).await
+            self.reason_to_skip(client, &found, waited_ms).await
         } else if self.saw_no_end.get() || waited_ms > CLOCK_ERROR_MS {
-            bounded(client, NOT_RUN, self.look_patiently(client)).await?
+            // An older daemon has given us only the stamp, and a run may have ended as we waited.
+            bounded(client, NOT_RUN, self.query_with_retries(client)).await?
         } else {
             None
         };
+        // We hold the locks, so no other run is under way. Only one that has ended skips this one.
         match not_due {
             Some(ended @ NotDueError::Ended(_)) => Err(ended.into()),
             _ => Ok(DueRun::new(self.schedule.clone(), previous)),
         }
     }
 
-    /// Looks again while the lock directory is slow, but not for so long that the job is lost.
-    async fn look_patiently(&self, client: &Client) -> Result<Option<NotDueError>, RequestError> {
+    /// Repeats the query while the lock directory is slow, for half of the time allowed.
+    async fn query_with_retries(&self, client: &Client) -> Result<Option<NotDueError>, RequestError> {
         let asked = BootTime::now();
         loop {
-            match self.look(client).await {
+            match self.query(client).await {
                 Err(RequestError::Refused { word: ErrorWord::Storage, .. })
                     if since(asked) < stretched(RECORD_TIME_MAX) / 2 =>
                 {
-                    sleep(PAUSES[0]).await;
+                    sleep(POLL_INTERVAL_MIN).await;
                 }
                 // Then the stamp alone decides, as it does at a daemon that keeps no more.
                 Err(RequestError::Refused { .. }) => return Ok(None),
-                looked => return looked,
+                answer => return answer,
             }
         }
     }
 }
 
-/// Whether somebody else has a lock, be it the run around this one.
+/// Whether the request failed because somebody else has a lock, even if that is an outer run.
 fn is_in_the_way(error: &CommandError) -> bool {
     error.is_busy()
         || matches!(

@@ -25,7 +25,7 @@ use distrilock_protocol::v1::OnceStep;
 /// How long a daemon may take to read a record or to write one.
 pub(super) const RECORD_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// How long it may take to record what only people look at.
+/// How long it may take to record what is only shown to people.
 const SHOW_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// What follows if the daemon does not say whether CMD is due.
@@ -151,7 +151,7 @@ impl DueRun {
         let stamp = record(self.schedule.age() + Duration::from_millis(serves.backdating_ms()));
         bounded(client, consequence, runs.record(stamp.every(self.schedule.length()))).await?;
         if let Serves::Calendar(_) = serves {
-            // Only people look at the true start.
+            // That stamp is backdated. This record shows people the true start.
             let shown = record(self.schedule.age()).every(self.schedule.length()).not_counted();
             let _ = timeout(stretched(SHOW_TIME_MAX), runs.record(shown)).await;
         }

@@ -82,6 +82,7 @@ impl Schedule {
         Ok(Some(replies))
     }
 
+    /// The job's stamps, which stand in for its record at an older daemon.
     pub(super) fn runs(&self, client: &Client) -> JobRuns {
         JobRuns::new(client, self.names.iter().cloned())
     }
@@ -97,6 +98,7 @@ impl Schedule {
     }
 }
 
+/// The time that has passed since then.
 pub(super) fn since(moment: BootTime) -> Duration {
     BootTime::now().saturating_since(moment)
 }

@@ -40,7 +40,7 @@ use crate::cli::options::values::OnLost;
 use crate::cli::status;
 use distrilock_client::LostError;
 
-/// See the module. An [`Ending`] says how the launcher has to end.
+/// A state of the diagram above. An [`Ending`] says how the launcher has to end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Phase {
     Running,
@@ -195,9 +195,10 @@ impl Phase {
             }
             // Any other event ends `--min-hold`. Kept then deals with a loss.
             (Self::Recording(end) | Self::MinHold(end), _) => {
-                match facts.holds_lock && facts.has_processes && !options.close {
-                    true => (Self::Kept, vec![Action::Detach, Action::Report(end, GuardAfterwards::Stays)]),
-                    false => (Self::Released, vec![Action::Release, Action::Report(end, GuardAfterwards::Ends)]),
+                if facts.holds_lock && facts.has_processes && !options.close {
+                    (Self::Kept, vec![Action::Detach, Action::Report(end, GuardAfterwards::Stays)])
+                } else {
+                    (Self::Released, vec![Action::Release, Action::Report(end, GuardAfterwards::Ends)])
                 }
             }
 
@@ -261,13 +262,18 @@ impl Outcome {
     /// A revoked session can still record a status. That of `--lost-exit-code 0` would look like a
     /// success.
     fn of(status: u8) -> Self {
-        Self { record: (status != status::DONE).then_some(status), report: Some(status) }
+        let record = if status == status::DONE { None } else { Some(status) };
+        Self { record, report: Some(status) }
     }
 
     fn kill(self) -> (Phase, Vec<Action>) {
         let mut actions = vec![Action::KillAndReap];
-        actions.extend(self.report.map(|_| Action::ReturnTerminal));
-        actions.extend(self.record.map(Action::Record));
+        if self.report.is_some() {
+            actions.push(Action::ReturnTerminal);
+        }
+        if let Some(status) = self.record {
+            actions.push(Action::Record(status));
+        }
         (Phase::Killed(self), actions)
     }
 

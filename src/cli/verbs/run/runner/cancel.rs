@@ -49,6 +49,7 @@ pub(crate) enum Cancel {
     ShellEnds {
         shells: Vec<ProcessHandle>,
         delay: Duration,
+        /// Whether `exec` in the step's last line would avoid the delay.
         is_exec_faster: bool,
     },
     /// The job's shell ended during an earlier line of its script.

@@ -19,7 +19,7 @@ use nix::unistd::Pid;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::HolderError;
-use super::holder_socket::{Answer, HolderAddress, Question};
+use super::holder_socket::{Answer, HolderAddress, Query};
 use crate::base::duty_cycle::DutyCycle;
 use crate::cli::error::CommandError;
 use crate::cli::options::names::Names;
@@ -61,7 +61,7 @@ pub(super) struct DescriptorWork {
     /// The outermost process above the command that has the descriptor.
     pid: Pid,
     sharers: Sharers,
-    /// Those that have been told to stop after a loss, in the order of their signals.
+    /// The processes that were told to stop after a loss, in the order of their signals.
     stopping: Vec<ProcessHandle>,
     has_stderr: bool,
     report_at: Instant,
@@ -177,8 +177,8 @@ impl DescriptorWork {
         self.marker.is_gone(&self.other) && !self.stopping.iter().any(|process| process.is_alive())
     }
 
-    /// Stops those that have the descriptor. One that closes it while it cleans up is still waited
-    /// for, and killed.
+    /// Signals the processes that have the descriptor. One that closes it while it cleans up is
+    /// still waited for, and killed.
     pub(super) fn signal(&mut self, signal: Signal) {
         self.stopping.retain(|process| process.is_alive());
         for process in &self.stopping {
@@ -269,7 +269,7 @@ pub(super) fn unlock(number: RawFd, acquire: &AcquireOptions, servers: &ServerOp
 /// Has a holder release its lock, and returns false if none listens at this address. The marker
 /// stays then: its line is still waiting, or needs it to stop the work after a loss.
 fn release(number: RawFd, copy: &File, marker: Marker, address: &HolderAddress) -> Result<bool, CommandError> {
-    match address.ask(Question::Unlock).map_err(HolderError::NoAnswer)? {
+    match address.ask(Query::Unlock).map_err(HolderError::NoAnswer)? {
         Some(Answer::Released) => {
             // A marker without a holder does no harm, but a loop would pile them up.
             let _ = marker.remove(copy);
@@ -293,7 +293,7 @@ fn holds_already(
     other_mode.shared = !other_mode.shared;
     for marker in markers {
         let address = HolderAddress::new(&options.acquire, servers, &marker.name());
-        let earlier = match address.ask(Question::Status).map_err(HolderError::NoAnswer)? {
+        let earlier = match address.ask(Query::Status).map_err(HolderError::NoAnswer)? {
             Some(Answer::Held(earlier)) => earlier,
             // Our request would wait for a lock that we keep ourselves.
             Some(Answer::Denied | Answer::Untrusted) => return Err(DescriptorError::OfOtherUser(number).into()),

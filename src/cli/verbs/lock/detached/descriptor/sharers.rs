@@ -5,7 +5,7 @@ use std::fs;
 use nix::sys::signal::Signal;
 
 use super::marker::Marker;
-use crate::cli::process::process_list::{Access, HOLDER_NAME, HOLDER_WORD, ProcessHandle};
+use crate::cli::process::process_list::{Access, HOLDER_NAME, HOLDER_SUBCOMMAND, ProcessHandle};
 use distrilock_client::BackgroundProcess;
 use distrilock_protocol::limits::BACKGROUND_PROCESSES_MAX;
 
@@ -87,5 +87,5 @@ fn has_open(process: ProcessHandle, marker: Marker) -> bool {
 }
 
 fn is_holder(process: ProcessHandle) -> bool {
-    process.arguments().starts_with(&[HOLDER_NAME.to_owned(), HOLDER_WORD.to_owned()])
+    process.arguments().starts_with(&[HOLDER_NAME.to_owned(), HOLDER_SUBCOMMAND.to_owned()])
 }

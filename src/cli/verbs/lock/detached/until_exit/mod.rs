@@ -1,6 +1,6 @@
 //! `lock --until-exit`: a lock for the rest of a script. The kernel does not know what a script is,
 //! so this form infers it, and docs/reference/distrilock.md has its limits. `--fd` needs no such
-//! inference, and this form is to learn no more of them.
+//! inference, so prefer it to more rules here.
 //!
 //! `script` finds the shell that the lock is for, and `processes` those that it starts. A lost lock
 //! ends an interactive shell too, if the line was typed there.
@@ -18,9 +18,9 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use tokio::time::{Instant, sleep};
 
-use super::super::hold_end::{GivenProcess, HoldEnd};
+use super::super::hold_end::{GivenProcess, HoldEnd, OutputWatch};
 use super::error::HolderError;
-use super::holder_socket::{Answer, HolderAddress, Question};
+use super::holder_socket::{Answer, HolderAddress, Query};
 use crate::base::duty_cycle::DutyCycle;
 use crate::cli::error::CommandError;
 use crate::cli::options::invocation::DISTRILOCK;
@@ -68,7 +68,8 @@ impl ScriptWork {
             )));
         }
         let process = Arc::new(GivenProcess::open(pid)?);
-        let shell_end = HoldEnd::of(Some(process), false).map_err(CommandError::system("start a thread that waits"))?;
+        let shell_end = HoldEnd::of(Some(process), OutputWatch::Ignored)
+            .map_err(CommandError::system("start a thread that waits"))?;
         Ok(Some(Self { script, pid, shell_end: Some(shell_end), processes: Processes::of(script) }))
     }
 
@@ -87,6 +88,7 @@ impl ScriptWork {
         }
     }
 
+    /// The lock is granted. Tells a person how to release it, and closes a stderr that is awaited.
     pub(super) fn begin(&self, options: &LockOptions) {
         let Script { shell, line } = self.script;
         // A shell gives a command its own process group only if a person types the commands.
@@ -129,7 +131,7 @@ impl ScriptWork {
 
 /// Releases the lock of the script that runs this command.
 pub(super) fn unlock(options: &LockOptions, servers: &ServerOptions) -> Result<(), CommandError> {
-    let ask = |shell| match address_of(shell, options, servers).ask(Question::Unlock) {
+    let ask = |shell| match address_of(shell, options, servers).ask(Query::Unlock) {
         Ok(Some(Answer::Untrusted)) => Ok(None),
         answer => answer.map_err(HolderError::NoAnswer),
     };
@@ -159,8 +161,9 @@ fn address_of(shell: ProcessHandle, options: &LockOptions, servers: &ServerOptio
     HolderAddress::new(&options.acquire, servers, &shell.unique_name())
 }
 
+/// Whether an earlier line of this shell has taken the lock.
 fn holds_already(shell: ProcessHandle, options: &LockOptions, servers: &ServerOptions) -> Result<bool, CommandError> {
-    let answer = address_of(shell, options, servers).ask(Question::Status).map_err(HolderError::NoAnswer)?;
+    let answer = address_of(shell, options, servers).ask(Query::Status).map_err(HolderError::NoAnswer)?;
     let Some(Answer::Held(earlier)) = answer else { return Ok(false) };
     earlier.accept(options, options.acquire.names.typed())?;
     Ok(true)
