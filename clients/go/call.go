@@ -158,7 +158,7 @@ func (k *call) mayCloseCycle(a *acquireParams) (may bool) {
 	return may
 }
 
-// lastTry ends a wait that has run out in the client's queue. The calls before it may only have
+// lastTry ends a wait that has expired in the client's queue. The calls before it may only have
 // been taking shared locks or slots, of which more are free.
 func (k *call) lastTry() (*Lock, error) {
 	try := *k.params
@@ -264,8 +264,9 @@ func (k *call) releaseUnseen(lock *Lock) {
 	}
 }
 
-// share exchanges a shared lock for a part in one that the client has already, if connections are
-// getting many. The daemon has granted this call's own request, so no waiter is overtaken.
+// share saves a connection if the client has many: it gives a new shared lock back, and joins a
+// hold that the client has already. The daemon has granted this call's own request, so no waiter is
+// overtaken.
 func (k *call) share(lock *Lock) *Lock {
 	if held := k.client.sharedHold(lock.hold); held != nil {
 		if part := held.join(k.parent); part != nil {

@@ -17,7 +17,7 @@ import (
 // A system's whole bundle of authorities has some 200 KiB.
 const certificateBytesMax = 4 << 20
 
-// tlsFor reads the files anew for each connection, since they may have been renewed.
+// tlsFor reads the files again for each connection, since they may have been renewed.
 func (config Config) tlsFor(to server) (*tls.Config, error) {
 	host, _, _ := net.SplitHostPort(to.address) // parseServer has joined them.
 	host, _, _ = strings.Cut(host, "%")

@@ -28,9 +28,9 @@ func configFilesOn(system string) []string {
 
 // placesOn returns where the user's file may be, and where the host's.
 func placesOn(system string) (users, hosts []string) {
-	under := func(variable string, folders ...string) []string {
+	under := func(variable string, parts ...string) []string {
 		if root := os.Getenv(variable); filepath.IsAbs(root) {
-			return []string{filepath.Join(root, filepath.Join(folders...), "distrilock", "client.toml")}
+			return []string{filepath.Join(root, filepath.Join(parts...), "distrilock", "client.toml")}
 		}
 		return nil
 	}
@@ -70,7 +70,8 @@ func firstThatExists(paths []string) []string {
 	return nil
 }
 
-// isAbsent includes a folder that is closed to this user: sudo and cron may keep another's HOME.
+// isAbsent includes a directory that this user may not search: sudo and cron may keep another
+// user's HOME.
 func isAbsent(err error) bool {
 	return errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) || errors.Is(err, os.ErrPermission)
 }
@@ -94,8 +95,8 @@ func readConfig(path string) (config Config, err error) {
 	return config, nil
 }
 
-// set takes a setting. Paths are relative to the file's folder, wherever the program is started.
-func (config *Config) set(s setting, folder string) (err error) {
+// set takes a setting. Paths are relative to the file's directory, wherever the program is started.
+func (config *Config) set(s setting, directory string) (err error) {
 	if s.name == "silence_max" {
 		config.SilenceMax, err = silenceOf(s)
 		return err
@@ -115,10 +116,10 @@ func (config *Config) set(s setting, folder string) (err error) {
 		return fmt.Errorf("%s contains a control character; write a path with backslashes in single quotes", s.name)
 	case text == "":
 	case len(text) > 1 && text[0] == '~' && os.IsPathSeparator(text[1]):
-		folder, err = homeFolder()
-		text = folder + text[1:]
+		directory, err = homeDirectory()
+		text = directory + text[1:]
 	case !filepath.IsAbs(text) && !os.IsPathSeparator(text[0]): // On Windows, \pki is neither.
-		text = folder + string(filepath.Separator) + text // Join would resolve ".." across links.
+		text = directory + string(filepath.Separator) + text // Join would resolve ".." across links.
 	}
 	*field = text
 	return err
@@ -145,7 +146,7 @@ func silenceOf(s setting) (time.Duration, error) {
 	return 0, errors.New(`silence_max needs whole seconds or minutes from 1s to 10m, in quotes, such as "90s" or "2m"`)
 }
 
-func homeFolder() (string, error) {
+func homeDirectory() (string, error) {
 	home, err := os.UserHomeDir()
 	if err == nil {
 		return home, nil

@@ -39,13 +39,13 @@ func (c lockContext) Err() error {
 	}
 	err := c.Context.Err()
 	if err != nil {
-		c.lock.tell()
+		c.lock.markAware()
 	}
 	return err
 }
 
 func (c lockContext) Done() <-chan struct{} {
-	c.lock.tell()
+	c.lock.markAware()
 	return c.Context.Done()
 }
 
@@ -55,7 +55,7 @@ func (c lockContext) Value(key any) any {
 	}
 	// context.Cause learns of a loss in this way.
 	if c.Context.Err() != nil {
-		c.lock.tell()
+		c.lock.markAware()
 	}
 	return c.Context.Value(key)
 }

@@ -27,14 +27,14 @@ const (
 	// A further connection takes new calls for this long after it was opened. That bounds how long a
 	// withdrawn credential, or a session id that somebody has read, can matter.
 	reuseTime = 2 * time.Second
-	// What ends a reused connection this soon after a request was on its way before the request.
+	// If a reused connection ends this soon after a request, the cause is older than the request.
 	crossingTime = 250 * time.Millisecond
 	// With more extra connections than this, shared holders of a name share one.
 	sharingThreshold = 8
 )
 
-// isStale reports whether a failure may concern only the past of a reused connection, and not the
-// call.
+// isStale reports whether a failure may come from an earlier use of a reused connection, and not
+// from this call.
 func isStale(err error, after time.Duration, wasAnswered bool) bool {
 	if errors.Is(err, ErrDisconnected) {
 		return !wasAnswered

@@ -69,7 +69,7 @@ func (h *hold) drop(s *session, l *Lock) {
 		return
 	}
 	hasSeenStop := s.stop.isSeen()
-	isComplete := h.claim.isKeptAtStop(s.now) && !l.mayBeTold.Load() && !hasSeenStop
+	isComplete := h.claim.isKeptAtStop(s.now) && !l.mayBeAware.Load() && !hasSeenStop
 	if len(h.locks) == 1 {
 		if h.claim.state == holding {
 			h.claim.isCutShort = hasSeenStop

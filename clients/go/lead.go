@@ -13,8 +13,8 @@ const (
 	leadPauseMax   = 8 * time.Second
 )
 
-// lastingKinds are mistakes of the program or of its settings, which no further attempt would fix.
-var lastingKinds = []error{ErrConfig, ErrBadName, ErrBadRequest, ErrDenied, ErrDeadlock, ErrMismatch, ErrTooSlow}
+// permanentKinds are mistakes of the program or of its settings, which no retry would fix.
+var permanentKinds = []error{ErrConfig, ErrBadName, ErrBadRequest, ErrDenied, ErrDeadlock, ErrMismatch, ErrTooSlow}
 
 // Lead is short for [Config.Lead] with no settings.
 func Lead(ctx context.Context, name string, work func(context.Context) error, options ...Option) error {
@@ -82,7 +82,7 @@ func (config Config) serveTerm(ctx context.Context, name string, work func(conte
 }
 
 func isLasting(err error) bool {
-	for _, kind := range lastingKinds {
+	for _, kind := range permanentKinds {
 		if errors.Is(err, kind) {
 			return true
 		}

@@ -25,21 +25,21 @@ func localSocket() string {
 	return ""
 }
 
-// ownSocket is that of a daemon which this user has started by hand. Its folder has to belong to
+// ownSocket is that of a daemon which this user has started by hand. Its directory has to belong to
 // this user alone, since anybody can create anything in /tmp.
 func ownSocket() string {
 	var found, network syscall.Stat_t
 	user, runtime := os.Geteuid(), os.Getenv("XDG_RUNTIME_DIR")
-	folder := fmt.Sprintf("/tmp/distrilock-%d", user)
+	directory := fmt.Sprintf("/tmp/distrilock-%d", user)
 	// After su, the variable may be that of the previous user.
 	if filepath.IsAbs(runtime) && syscall.Stat(runtime, &found) == nil && int(found.Uid) == user {
-		folder = filepath.Join(runtime, "distrilock")
+		directory = filepath.Join(runtime, "distrilock")
 	}
-	if syscall.Lstat(folder, &found) != nil || found.Mode&(syscall.S_IFMT|0o077) != syscall.S_IFDIR || int(found.Uid) != user {
+	if syscall.Lstat(directory, &found) != nil || found.Mode&(syscall.S_IFMT|0o077) != syscall.S_IFDIR || int(found.Uid) != user {
 		return ""
 	}
 	_ = syscall.Stat("/proc/self/ns/net", &network) // Without /proc, the daemon takes 0 too.
-	return filepath.Join(folder, fmt.Sprintf("distrilock-%d.sock", network.Ino))
+	return filepath.Join(directory, fmt.Sprintf("distrilock-%d.sock", network.Ino))
 }
 
 // socketFileAddress describes the file of a Unix socket. An abstract socket has none.

@@ -17,7 +17,7 @@ type Lock struct {
 	unlink      func() // from the parent context, after a release and without the mutex
 	gone        result // it is lost or released
 	// The program has seen a loss, or watches the lock's context, and so may stop its work early.
-	mayBeTold atomic.Bool
+	mayBeAware atomic.Bool
 
 	// Guarded by the connection.
 	index         int             // in hold.locks
@@ -51,14 +51,14 @@ func (l *Lock) attach(parent context.Context, h *hold) *Lock {
 	return l
 }
 
-// tell is called when the program sees a loss, or begins to watch for one.
-func (l *Lock) tell() {
-	l.mayBeTold.Store(true)
+// markAware is called when the program sees a loss, or begins to watch for one.
+func (l *Lock) markAware() {
+	l.mayBeAware.Store(true)
 	l.connection.session.stop.record()
 }
 
 func (l *Lock) cancel(cause error) {
-	if cause != errReleased && l.mayBeTold.Load() {
+	if cause != errReleased && l.mayBeAware.Load() {
 		l.connection.session.stop.record()
 	}
 	if l.ctx != nil {
@@ -119,7 +119,7 @@ func (l *Lock) Context() context.Context {
 func (l *Lock) Err() (err error) {
 	l.connection.with(func(*session) { err = l.err() })
 	if err != nil {
-		l.tell()
+		l.markAware()
 	}
 	return err
 }
@@ -130,7 +130,7 @@ func (l *Lock) ValidFor() (left time.Duration) {
 		if l.err() == nil {
 			left = minOf(s.deadline, l.claim.until()) - s.now
 		} else {
-			l.tell()
+			l.markAware()
 		}
 	})
 	return left

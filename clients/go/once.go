@@ -182,7 +182,7 @@ func (r *scheduledRun) obtain(ctx context.Context) (*Lock, error) {
 	if !errors.Is(err, ErrBusy) {
 		return lock, err
 	}
-	skipped, suggested := r.look(ctx)
+	skipped, suggested := r.precheck(ctx)
 	options := []Option{SameConnection()}
 	switch {
 	case skipped:
@@ -201,7 +201,7 @@ func (r *scheduledRun) obtain(ctx context.Context) (*Lock, error) {
 	return r.wait(ctx, options)
 }
 
-// wait waits with one request, which keeps its place in the queue, and looks meanwhile.
+// wait waits with one request, which keeps its position in the queue, and prechecks meanwhile.
 func (r *scheduledRun) wait(ctx context.Context, options []Option) (*Lock, error) {
 	waiting, stop := context.WithCancel(ctx)
 	watched := make(chan bool)
@@ -212,10 +212,10 @@ func (r *scheduledRun) wait(ctx context.Context, options []Option) (*Lock, error
 	}()
 	lock, err := r.client.acquire(waiting, ctx, r.wanted, options)
 	stop()
-	// The daemon takes one step at a time, so the last look has to be over.
+	// The daemon takes one step at a time, so the last precheck has to be over.
 	skipped := <-watched
 	if !skipped && errors.Is(err, ErrBusy) {
-		skipped, _ = r.look(ctx)
+		skipped, _ = r.precheck(ctx)
 	}
 	if !skipped {
 		return lock, err
@@ -226,7 +226,7 @@ func (r *scheduledRun) wait(ctx context.Context, options []Option) (*Lock, error
 	return nil, nil
 }
 
-// watch looks until the run is skipped, or the wait is over.
+// watch repeats the precheck until the run is skipped, or the wait is over.
 func (r *scheduledRun) watch(ctx context.Context, over <-chan struct{}) (skipped bool) {
 	for pause := lookPauseFirst; !skipped; pause = minOf(2*pause, lookPauseMax) {
 		timer := time.NewTimer(pause)
@@ -235,14 +235,15 @@ func (r *scheduledRun) watch(ctx context.Context, over <-chan struct{}) (skipped
 			timer.Stop()
 			return false
 		case <-timer.C:
-			skipped, _ = r.look(ctx)
+			skipped, _ = r.precheck(ctx)
 		}
 	}
 	return true
 }
 
-// look asks without the locks, which can only end a wait. After an error, that goes on.
-func (r *scheduledRun) look(ctx context.Context) (skipped bool, wait time.Duration) {
+// precheck asks whether the run is due, without the locks. The answer can only end a wait, never
+// start the job. After an error, the wait goes on.
+func (r *scheduledRun) precheck(ctx context.Context) (skipped bool, wait time.Duration) {
 	replies, err := r.ask(ctx, "look", object{"waited_ms": toMS(time.Since(r.asked))})
 	if err != nil {
 		return false, jobWaitDefault

@@ -195,8 +195,8 @@ func (q *callQueue) remove(t *queueEntry) {
 	heap.Remove(&q.behind, t.index)
 }
 
-// leave removes an entry from its queue. With an error, it also fails the queued calls that answers
-// selects.
+// leave removes an entry from its queue. With an error, it also fails each queued call for which
+// the function answers returns true.
 func (qs *queues) leave(t *queueEntry, err error, answers func(other *queueEntry) bool) {
 	qs.mutex.Lock()
 	defer qs.mutex.Unlock()
@@ -218,8 +218,8 @@ func (qs *queues) leave(t *queueEntry, err error, answers func(other *queueEntry
 	qs.advance(q)
 }
 
-// alsoBusy reports whether the refusal of a try answers another one. That has to be older than the
-// request, or its caller may have seen a release that the refusal does not know of.
+// alsoBusy reports whether the refusal of one try also answers a queued try. The queued one has to
+// be older than the refused request, or its caller may have seen a later release.
 func (t *queueEntry) alsoBusy(other *queueEntry) bool {
 	return other.number <= t.callsAtAdmission && other.params.priority <= t.params.priority &&
 		reflect.DeepEqual(other.params.wanted, t.params.wanted) && reflect.DeepEqual(other.params.sequence, t.params.sequence)

@@ -139,7 +139,7 @@ func (s *session) ping(then func()) {
 	})
 }
 
-// schedulePing makes the next heartbeat come well before the storage's confirmation runs out.
+// schedulePing makes the next heartbeat come well before the storage's confirmation expires.
 func (s *session) schedulePing() {
 	s.nextPing = minOf(s.nextPing, s.now+maxOf((s.earliest-s.now)/heartbeats, silenceMin))
 }
