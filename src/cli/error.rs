@@ -44,7 +44,7 @@ pub(super) enum CommandError {
     NoRecord { server: Server },
     #[error("nobody reads the output any more")]
     ReaderGone,
-    #[error("{}; server: {server}", said(.error))]
+    #[error("{}; server: {server}", with_shown_names(.error))]
     Request { server: Server, error: RequestError },
     #[error("{}; stop the work that it guards; server: {server}", describe_loss(.lost))]
     Lost { server: Server, lost: LostError },
@@ -71,7 +71,7 @@ pub(super) struct OwnLockError {
     remedy: &'static str,
 }
 
-/// Why a single verb ends early: it keeps such errors to itself.
+/// An error that only one verb has. Its type stays in that verb's module.
 pub(super) trait VerbError: std::error::Error + Send + Sync {
     /// The exit status. `None` is that of a lock that cannot be acquired, which is no failure.
     fn status(&self) -> Option<u8>;
@@ -145,14 +145,14 @@ impl CommandError {
     /// Whether a daemon could not be reached or went away before it granted the lock, so that it
     /// may be there again soon.
     pub(super) fn is_outage(&self) -> bool {
-        let is_passing = |failure: &ServerError| match failure {
+        let is_transient = |failure: &ServerError| match failure {
             ServerError::Io(_) | ServerError::TimedOut { .. } | ServerError::Ended(_) => true,
             ServerError::Refused { word, .. } => *word == ErrorWord::Closing,
             _ => false,
         };
         match self {
             Self::Connect { error: ConnectError::Unreachable(attempts) } => {
-                attempts.iter().any(|attempt| is_passing(&attempt.failure))
+                attempts.iter().any(|attempt| is_transient(&attempt.failure))
             }
             Self::NoAnswer { .. } => true,
             Self::Acquire { error, .. } => match error {
@@ -215,8 +215,7 @@ impl CommandError {
             || matches!(self, Self::Acquire { error: AcquireError::Storage { message, .. }, .. } if message.contains("may be paused"))
     }
 
-    /// Whether the lock is busy although nobody works under it, which is never passed over in
-    /// silence.
+    /// Whether the lock is busy although nobody works under it. The command always reports that.
     pub(super) fn is_closed(&self) -> bool {
         self.is_paused() || matches!(self, Self::Closed { .. })
     }
@@ -267,7 +266,7 @@ fn status_of_failure(failure: &ServerError) -> u8 {
     }
 }
 
-/// The status for an error word (docs/reference/protocol.md, chapter 5) that a good request should
+/// The status for an error word (docs/reference/protocol.md, section 5) that a good request should
 /// not meet.
 fn status_of_word(word: &str) -> u8 {
     match word {
@@ -337,7 +336,7 @@ fn describe_attempt(attempt: &AttemptError) -> String {
 fn describe_acquire(error: &AcquireError) -> String {
     match error {
         AcquireError::TooSlow { .. } => error.to_string().replace(STOP_TIME_METHOD, ""),
-        _ => said(error),
+        _ => with_shown_names(error),
     }
 }
 
@@ -389,7 +388,7 @@ fn who(lock: Option<&LockName>) -> String {
 }
 
 /// What a daemon says, with the names of locks as people write them. Not escaped.
-fn said(error: &impl std::fmt::Display) -> String {
+fn with_shown_names(error: &impl std::fmt::Display) -> String {
     with_paths(&error.to_string())
 }
 
