@@ -1,5 +1,9 @@
-//! The elements of a structure in DER (X.690). A strict parser of certificates, such as x509-cert,
-//! refuses a whole certificate for one name of an old type.
+//! Walks the elements of a structure in DER (X.690), without interpreting them.
+//!
+//! The crate `der` 0.7 cannot take its place: it refuses any tag that it does not know, such as
+//! `UniversalString`. RFC 5280 (section 4.1.2.4) allows that type for names, so a client with such
+//! a certificate would have no identity. This also keeps `der` out of the programs that use this
+//! library. The daemon uses that crate only to read times.
 
 /// A sequence.
 pub const SEQUENCE: u8 = 0x30;
@@ -15,13 +19,13 @@ pub const VERSION: u8 = 0xa0;
 pub struct Element<'a> {
     /// Its class, form and number, which are one byte in all that certificates have.
     pub tag: u8,
-    /// What it has.
+    /// Its content, without its tag and length.
     pub content: &'a [u8],
     /// The same with its tag and length.
     pub whole: &'a [u8],
 }
 
-/// Elements, one after the other, until the end or until there is none.
+/// An iterator over consecutive elements. It ends at the first one that is malformed.
 #[derive(Debug)]
 pub struct Elements<'a>(pub &'a [u8]);
 
@@ -30,12 +34,15 @@ impl<'a> Iterator for Elements<'a> {
 
     fn next(&mut self) -> Option<Element<'a>> {
         let [tag, first, after @ ..] = self.0 else { return None };
-        let (length, after) = match usize::from(*first) {
-            short @ ..0x80 => (short, after),
-            long => {
-                let (length, after) = after.split_at_checked(long - 0x80).filter(|(length, _)| length.len() <= 4)?;
-                (length.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)), after)
+        let (length, after) = if *first < 0x80 {
+            (usize::from(*first), after)
+        } else {
+            // In the long form, the first byte says how many bytes the length has.
+            let (length_bytes, after) = after.split_at_checked(usize::from(*first - 0x80))?;
+            if length_bytes.len() > 4 {
+                return None;
             }
+            (length_bytes.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)), after)
         };
         let (content, rest) = after.split_at_checked(length)?;
         let whole = &self.0[..self.0.len() - rest.len()];
@@ -45,7 +52,7 @@ impl<'a> Iterator for Elements<'a> {
 }
 
 impl<'a> Element<'a> {
-    /// Those in it.
+    /// The elements inside this one.
     #[must_use]
     pub fn elements(&self) -> Elements<'a> {
         Elements(self.content)
