@@ -38,7 +38,7 @@ use distrilock_protocol::v1::{Done, Drained, Introduction, Kicked, Op, Peeked, R
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) handle: Arc<Handle>,
-    pub(crate) about: Arc<About>,
+    pub(crate) info: Arc<ConnectionInfo>,
 }
 
 // Programs may use a client inside `catch_unwind`.
@@ -47,9 +47,9 @@ const _: () = {
     is_unwind_safe::<Client>();
 };
 
-/// The server, and what it said first.
+/// What is known of a connection once its hello is answered. It never changes.
 #[derive(Debug)]
-pub(crate) struct About {
+pub(crate) struct ConnectionInfo {
     pub(crate) server: Server,
     pub(crate) welcome: Welcome,
     pub(crate) lock_delay: Option<Duration>,
@@ -59,8 +59,8 @@ pub(crate) struct About {
 }
 
 impl Client {
-    pub(crate) fn new(handle: Arc<Handle>, about: About) -> Self {
-        Self { handle, about: Arc::new(about) }
+    pub(crate) fn new(handle: Arc<Handle>, info: ConnectionInfo) -> Self {
+        Self { handle, info: Arc::new(info) }
     }
 
     /// The connection itself, for a program that passes it on: the daemon keeps the locks as long
@@ -106,12 +106,13 @@ impl Client {
         self.shared().with(|session, _| session.is_settled())
     }
 
-    /// For the command: whether a client that mistakes a fence for its token comes to no harm here.
-    /// The daemon has no token that it would hide, and it would not cross a network in the clear.
+    /// For the command: whether an older client that takes a fence in `DISTRILOCK_TOKEN` for its
+    /// credential comes to no harm here. That holds if the daemon accepts no tokens, and the
+    /// connection does not cross a network in the clear.
     #[doc(hidden)]
     #[must_use]
     pub fn is_token_unused(&self) -> bool {
-        self.about.is_token_unused
+        self.info.is_token_unused
     }
 
     /// The value of `DISTRILOCK_JOB` for the command of a run that holds locks through this client.
@@ -119,7 +120,7 @@ impl Client {
     #[doc(hidden)]
     #[must_use]
     pub fn job_variable(&self) -> Option<String> {
-        self.about.key.as_ref()?.variable()
+        self.info.key.as_ref()?.variable()
     }
 
     /// Whether the daemon can tell which runs around this process are in a request's way. Not part
@@ -157,7 +158,7 @@ impl Client {
     /// ```
     #[must_use]
     pub fn server(&self) -> &Server {
-        &self.about.server
+        &self.info.server
     }
 
     /// What the daemon said of itself and of this session.
@@ -176,7 +177,7 @@ impl Client {
     /// ```
     #[must_use]
     pub fn welcome(&self) -> &Welcome {
-        &self.about.welcome
+        &self.info.welcome
     }
 
     /// How long this program may take to stop its work once a lock is lost: what the program asked
@@ -192,7 +193,7 @@ impl Client {
     /// [`Builder::without_lock_delay`](crate::Builder::without_lock_delay) for an example.
     #[must_use]
     pub fn lock_delay(&self) -> Option<Duration> {
-        self.about.lock_delay
+        self.info.lock_delay
     }
 
     /// Why the connection has ended; None if it has not.
@@ -341,13 +342,13 @@ impl Client {
 
     /// Watches all locks of the daemon: those that have been held or waited for longer than a
     /// second, and how that changes, once a second at most. A connection watches once: a second
-    /// call begins anew. See [`Watch`] for an example.
+    /// call restarts it. See [`Watch`] for an example.
     ///
     /// # Errors
     /// If the daemon refuses, for example because it is too old or too many watch, or the
     /// connection has ended.
     pub async fn watch(&self) -> Result<Watch, RequestError> {
-        self.watch_all_of(false).await
+        self.start_watch(&Op::Watch { all: false }).await
     }
 
     /// Watches the locks of all daemons of the lock directory; see [`Watch`] for an example.
@@ -355,11 +356,11 @@ impl Client {
     /// # Errors
     /// As for [`watch`](Self::watch).
     pub async fn watch_everywhere(&self) -> Result<Watch, RequestError> {
-        self.watch_all_of(true).await
+        self.start_watch(&Op::Watch { all: true }).await
     }
 
-    async fn watch_all_of(&self, all: bool) -> Result<Watch, RequestError> {
-        let (share, reply) = self.shared().with(|session, now| session.begin_to_watch(now, all));
+    async fn start_watch(&self, op: &Op) -> Result<Watch, RequestError> {
+        let (share, reply) = self.shared().with(|session, now| session.start_watch(now, op));
         reply.await.map_err(|_| DisconnectedError::Dropped)??;
         Ok(Watch::new(Arc::clone(&self.handle), share))
     }
@@ -459,7 +460,8 @@ impl Client {
         after: Option<Duration>,
     ) -> Result<KickOutcome, RequestError> {
         let pool = LockName::parse(pool.as_bytes())?;
-        let (lock, member) = (Some(pool.as_str().into()), Some(member.into()));
+        let lock = Some(pool.as_str().into());
+        let member = Some(member.into());
         self.ask(&RequestObject { lock, member, ..kick_request(reason, after) }).await.map(KickOutcome::new)
     }
 
@@ -545,7 +547,7 @@ impl Client {
     /// [`list`](Self::list).
     ///
     /// # Errors
-    /// If the daemon refuses it: see the limits in docs/reference/protocol.md, chapter 7.
+    /// If the daemon refuses it: see the limits in docs/reference/protocol.md, section 7.
     ///
     /// ```
     /// use distrilock_client::{Client, Introduction};

@@ -49,6 +49,7 @@ pub fn name_of_text(text: &str) -> Result<LockName, NameError> {
     if whole.len() <= NAME_BYTES_MAX {
         return LockName::parse(whole.as_bytes());
     }
+    // The text is too long: keep as many whole characters as fit, and add a digest of all of it.
     let mut name = TEXT_MARK.to_owned();
     for escape in text.split_inclusive(|_| true).map(|character| escaped(character.as_bytes())) {
         if name.len() + escape.len() + DIGEST_MARK.len() + DIGEST_DIGITS > NAME_BYTES_MAX {
@@ -83,11 +84,16 @@ pub fn shown_name(name: &str) -> Cow<'_, str> {
 pub fn text_of_name(name: &str) -> Option<String> {
     let body = name.strip_prefix(TEXT_MARK)?;
     if let Some(text) = unescaped(body) {
-        return name_of_text(&text).is_ok_and(|again| again.as_str() == name).then_some(text);
+        // A text has only one name, so any other spelling stands for no text.
+        let is_its_name = name_of_text(&text).is_ok_and(|again| again.as_str() == name);
+        return if is_its_name { Some(text) } else { None };
     }
     let (beginning, digest) = body.rsplit_once(DIGEST_MARK)?;
     let is_cut = name.len() + ESCAPE_BYTES_MAX > NAME_BYTES_MAX && is_hexadecimal(digest, DIGEST_DIGITS);
-    let beginning = unescaped(beginning).filter(|_| is_cut)?;
+    if !is_cut {
+        return None;
+    }
+    let beginning = unescaped(beginning)?;
     Some(format!("{beginning}\u{2026}{}", &digest[..DIGEST_DIGITS_SHOWN]))
 }
 
@@ -122,12 +128,17 @@ fn unescaped_bytes(name: &str) -> Option<Vec<u8>> {
     let mut rest = name;
     while let Some((plain, escape)) = rest.split_once('_') {
         bytes.extend(plain.bytes());
-        let (byte, length) = match escape.starts_with('_') {
-            true => (b'/', 1),
-            false => (u8::from_str_radix(escape.get(..2).filter(|digits| is_hexadecimal(digits, 2))?, 16).ok()?, 2),
-        };
-        bytes.push(byte);
-        rest = &escape[length..];
+        if let Some(after) = escape.strip_prefix('_') {
+            bytes.push(b'/');
+            rest = after;
+        } else {
+            let (digits, after) = escape.split_at_checked(2)?;
+            if !is_hexadecimal(digits, 2) {
+                return None;
+            }
+            bytes.push(u8::from_str_radix(digits, 16).ok()?);
+            rest = after;
+        }
     }
     bytes.extend(rest.bytes());
     Some(bytes)

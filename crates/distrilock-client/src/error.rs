@@ -111,7 +111,7 @@ pub enum ServerError {
     /// The daemon refuses.
     #[error("the daemon refuses: {message} ({word})")]
     Refused {
-        /// The word for programs (docs/reference/protocol.md, chapter 5).
+        /// The word for programs (docs/reference/protocol.md, section 5).
         word: ErrorWord,
         /// The sentence for people.
         message: String,
@@ -294,7 +294,7 @@ pub enum RequestError {
     /// The daemon refuses.
     #[error("{message} ({word})")]
     Refused {
-        /// The word for programs (docs/reference/protocol.md, chapter 5). A newer daemon may have
+        /// The word for programs (docs/reference/protocol.md, section 5). A newer daemon may have
         /// more of them.
         word: ErrorWord,
         /// The sentence for people.
@@ -459,8 +459,8 @@ impl AcquireError {
         }
     }
 
-    /// Whether the lock is busy, or the wait has run out, because somebody has paused the lock. See
-    /// [`Client::configure`](crate::Client::configure) for an example.
+    /// Whether the lock is busy, or the wait has timed out, because somebody has paused the lock.
+    /// See [`Client::configure`](crate::Client::configure) for an example.
     #[must_use]
     pub fn is_paused(&self) -> bool {
         matches!(self, Self::Busy { message, .. } | Self::Timeout { message, .. } if is_paused(message))

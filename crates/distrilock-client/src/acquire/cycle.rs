@@ -1,5 +1,8 @@
-//! Tells a deadlock from a cycle among independent tasks that share a client: the latter ends by
-//! itself (docs/internals/decisions/0046).
+//! Distinguishes a deadlock from a cycle among independent tasks that share a client.
+//!
+//! The daemon takes a session for one thread of work, so it refuses both as `deadlock`. A cycle
+//! among independent tasks ends by itself, so the acquire repeats its request, and fails only if
+//! the cycle lasts (docs/internals/decisions/0046).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,20 +15,22 @@ use distrilock_protocol::v1::{Op, Peeked, RequestObject};
 /// A cycle that lasts this long is a deadlock.
 const DEADLOCK_AFTER: Duration = Duration::from_secs(10);
 
-/// The first pause before a refused request is repeated, and the longest.
-const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
+/// The pause before a refused request is repeated starts at this, and doubles.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// What an acquire has noted at its first refusal for a cycle.
 pub(crate) struct Cycle {
     since: BootTime,
-    /// Later grants cannot be the caller's, since it has been waiting.
+    /// The key and the names of each grant that the session held then. Later grants cannot be the
+    /// caller's, since it has been waiting.
     grants: Vec<(u64, Vec<LockName>)>,
     pause: Duration,
 }
 
 impl Cycle {
     pub(crate) fn new(shared: &Arc<Shared>) -> Self {
-        shared.with(|session, since| Self { since, grants: session.grants(), pause: PAUSES[0] })
+        shared.with(|session, since| Self { since, grants: session.grants(), pause: PAUSE_MIN })
     }
 
     /// Whether the time is over, and somebody may be waiting for a lock that was held throughout.
@@ -47,7 +52,7 @@ impl Cycle {
     /// Waits before the next request, but not beyond `left` or the end of the connection.
     pub(crate) async fn pause(&mut self, shared: &Arc<Shared>, left: Option<Duration>) {
         let pause = self.pause.min(left.unwrap_or(Duration::MAX));
-        self.pause = (2 * self.pause).min(PAUSES[1]);
+        self.pause = (2 * self.pause).min(PAUSE_MAX);
         let changed = shared.changed.notified();
         if shared.with(|session, _| session.ended().is_none()) {
             tokio::select! {
@@ -58,10 +63,12 @@ impl Cycle {
     }
 }
 
-/// A daemon that knows jobs also finds cycles across daemons, so their waiters count.
+/// Counts the waiters of a name, or returns `None` if the daemon does not say. A daemon that knows
+/// jobs also finds cycles across daemons, so their waiters count.
 async fn waiters(handle: &Handle, name: &LockName) -> Option<usize> {
     let peek = Op::Peek { lock: name.clone(), all: handle.knows_jobs };
     let reply = handle.shared.with(|session, now| session.ask(now, &RequestObject::from(&peek)));
-    let peeked: Peeked = serde_json::from_slice(&reply.await.ok()?.ok()?).ok()?;
+    let Ok(Ok(text)) = reply.await else { return None };
+    let peeked: Peeked = serde_json::from_slice(&text).ok()?;
     Some(peeked.waiters.saturating_add(peeked.waiters_elsewhere))
 }

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::{fmt, iter};
 
-use super::wanted::{Asked, Wanted};
+use super::wanted::{AcquireRequest, Wanted};
 use crate::driver::plain;
 use crate::error::shown;
 use distrilock_protocol::name::LockName;
@@ -33,8 +33,7 @@ pub struct HeldLock {
     pub name: LockName,
     /// The slots that are held, counted from 0. None unless slots were asked for.
     pub slots: Vec<u16>,
-    /// The fence, if one was asked for: a number that only increases for its name (a fencing
-    /// token).
+    /// The [fence](crate::Acquire::fence), if one was asked for.
     pub fence: Option<u64>,
     /// The slots or members that are held, if it is a pool.
     pub share: Option<Share>,
@@ -45,7 +44,7 @@ pub struct HeldLock {
 ///
 /// # Errors
 /// What is wrong with it.
-pub(crate) fn read(text: &[u8], asked: &Asked) -> Result<Vec<HeldLock>, String> {
+pub(crate) fn read(text: &[u8], asked: &AcquireRequest) -> Result<Vec<HeldLock>, String> {
     if let Some(name) = asked.plain_lock()
         && plain::read_reply(text).is_some_and(|(_, lock)| lock == name.as_str().as_bytes())
     {
@@ -61,15 +60,22 @@ pub(crate) fn read(text: &[u8], asked: &Asked) -> Result<Vec<HeldLock>, String> 
     if grants.len() != wanted.len() {
         return Err(format!("a grant of {} locks, not of the {} that were asked for", grants.len(), wanted.len()));
     }
-    let lock = |(grant, (name, wanted)): (_, &(LockName, Wanted))| held_lock(grant, name, wanted, asked.fence());
-    grants.into_iter().zip(wanted).map(lock).collect()
+    let mut locks = Vec::with_capacity(wanted.len());
+    for (grant, (name, wanted)) in grants.into_iter().zip(wanted) {
+        locks.push(held_lock(grant, name, wanted, asked.fence())?);
+    }
+    Ok(locks)
 }
 
+/// Checks the grant of one name against what was wanted of it.
 fn held_lock(grant: v1::Grant<'_>, name: &LockName, wanted: &Wanted, fence: bool) -> Result<HeldLock, String> {
     if grant.lock != name.as_str() {
         return Err(format!("a grant of another lock than {name}"));
     }
-    let share = wanted.selection().map(|(take, labels)| share(&grant, Share::wanted(take, labels))).transpose()?;
+    let share = match wanted.selection() {
+        Some((take, labels)) => Some(share(&grant, Share::wanted(take, labels))?),
+        None => None,
+    };
     let taken = grant.taken.unwrap_or_default();
     let slots = if taken.is_empty() { grant.slot.into_iter().collect() } else { taken.into_owned() };
     if slots.iter().collect::<HashSet<_>>().len() != slots.len() {
@@ -108,12 +114,13 @@ fn share(grant: &v1::Grant<'_>, mut share: Share) -> Result<Share, String> {
     share.ranges = grant.ranges.as_deref().unwrap_or_default().to_vec();
     share.members = grant.members.as_deref().unwrap_or_default().to_vec();
     let slots: u64 = share.ranges.iter().map(|(_, count)| u64::from(*count)).sum();
+    // A grant lists its members kind by kind, in the order of the request.
     let in_order = kinds.iter().flat_map(|kind| iter::repeat_n(kind, kind.take as usize));
     let matching = in_order.zip(&share.members).filter(|(kind, member)| kind.matches(&member.name, &member.labels));
-    let members = matching.map(|(_, member)| &member.name).collect::<HashSet<_>>().len();
+    let distinct_matching = matching.map(|(_, member)| &member.name).collect::<HashSet<_>>().len();
     let fits = match share.members.len() {
         0 => slots == u64::from(take) && share.labels.is_empty(),
-        count => slots == 0 && count == members && u32::try_from(count) == Ok(take),
+        count => slots == 0 && count == distinct_matching && u32::try_from(count) == Ok(take),
     };
     if fits { Ok(share) } else { Err(format!("a grant of another part of the pool {} than was asked for", grant.lock)) }
 }

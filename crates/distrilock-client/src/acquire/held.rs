@@ -1,4 +1,4 @@
-//! Held locks.
+//! [`Held`]: a program's handle on granted locks. It reports their loss, and releases them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -178,7 +178,7 @@ impl Held {
     /// The present standing of the locks. See [`Standing`] for an example.
     #[must_use]
     pub fn standing(&self) -> Standing {
-        // This ends what is over.
+        // `with` checks the deadlines, so a lock never shows as held beyond its time.
         self.handle.shared.with(|_, _| ());
         let standing = self.standing.borrow().clone();
         self.note_loss();
@@ -397,8 +397,11 @@ impl Held {
     /// # Ok(()) }
     /// ```
     pub async fn record_run(&self, began_ago: Duration, period: Option<Duration>) -> Result<(), RequestError> {
-        let run = run(began_ago, period);
-        let run = if began_ago == Duration::MAX { Run { age_ms: u32::MAX, ..run } } else { run };
+        let mut run = run(began_ago, period);
+        if began_ago == Duration::MAX {
+            // The protocol's value for "forget earlier runs".
+            run.age_ms = u32::MAX;
+        }
         self.stamp(Some(run)).await.map(drop)
     }
 
@@ -410,12 +413,13 @@ impl Held {
     ///
     /// See [`RunRecord`] for an example.
     pub async fn record(&self, record: RunRecord) -> Result<(), RequestError> {
-        match (self.stamp(Some(record.run())).await, record.plain()) {
-            (Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }), Some(plain)) => {
-                self.stamp(Some(plain)).await.map(drop)
-            }
-            (Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }), None) => Ok(()),
-            (recorded, _) => recorded.map(drop),
+        match self.stamp(Some(record.run())).await {
+            // An older daemon knows no state of a run.
+            Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => match record.plain() {
+                Some(plain) => self.stamp(Some(plain)).await.map(drop),
+                None => Ok(()),
+            },
+            recorded => recorded.map(drop),
         }
     }
 
@@ -498,6 +502,8 @@ impl Held {
         let key = self.grant.key;
         let has_seen_stop = self.handle.stop_notice.is_seen();
         let is_told = has_seen_stop || self.is_told.load(Ordering::Relaxed);
+        // If the program knows nothing of the daemon's stop, its work has run to its end, and the
+        // daemon's reply decides. Any other loss fails the release at once.
         let unseen_stop = self.handle.shared.with(|session, now| match session.kept_at_stop(now, key) {
             Some(stop) if !is_told => {
                 session.release_kept(now, key, to);

@@ -16,13 +16,13 @@ use distrilock_protocol::v1::{Encloses, JobKey, JobReply};
 /// The variable that has an entry for each run around a process, the innermost first.
 pub const VARIABLE: &str = "DISTRILOCK_JOB";
 
-/// The word of an entry whose run waits only for its command itself.
+/// Marks an entry whose run waits only for its command itself (`run --close`).
 const CLOSE: &str = "close";
 
-/// The word of an entry of which other daemons cannot learn.
+/// Marks an entry that only the run's own daemon knows.
 const LOCAL: &str = "local";
 
-/// A process number that is used again could close a circle of parents.
+/// Bounds the walk up the process tree: a reused pid could make it a cycle.
 const GENERATIONS_MAX: usize = 4096;
 
 /// The bit of SIGINT in a mask of signals.
@@ -49,56 +49,74 @@ impl HoldsUntil {
     }
 }
 
-/// The key that a session has asked for.
+/// The key that this session has asked for. Child processes present it to say that this session
+/// encloses theirs.
 #[derive(Debug)]
 pub(crate) struct OwnKey {
     until: HoldsUntil,
-    reply: Mutex<(oneshot::Receiver<ReplyResult>, Option<JobReply>)>,
+    state: Mutex<KeyState>,
+}
+
+/// The daemon's reply to `job`, and the channel through which it comes.
+#[derive(Debug)]
+struct KeyState {
+    receiver: oneshot::Receiver<ReplyResult>,
+    reply: Option<JobReply>,
 }
 
 impl OwnKey {
-    pub(crate) fn new(until: HoldsUntil, reply: oneshot::Receiver<ReplyResult>) -> Self {
-        Self { until, reply: Mutex::new((reply, None)) }
+    pub(crate) fn new(until: HoldsUntil, receiver: oneshot::Receiver<ReplyResult>) -> Self {
+        Self { until, state: Mutex::new(KeyState { receiver, reply: None }) }
     }
 
     /// The value of [`VARIABLE`] for what this process starts, once the daemon has answered.
     pub(crate) fn variable(&self) -> Option<String> {
-        let (receiver, reply) = &mut *self.reply.lock().ok()?;
-        if let Ok(Ok(text)) = receiver.try_recv() {
-            *reply = serde_json::from_slice(&text).ok();
+        let mut state = self.state.lock().ok()?;
+        if let Ok(Ok(text)) = state.receiver.try_recv() {
+            state.reply = serde_json::from_slice(&text).ok();
         }
-        let JobReply { key, local } = reply.as_ref()?;
-        let mut own = format!("{}:{}", JobKey::parse(key.as_ref()?.secret())?.secret(), process::id());
-        for (word, applies) in [(CLOSE, self.until == HoldsUntil::CommandHasEnded), (LOCAL, *local)] {
-            if applies {
-                own = format!("{own}:{word}");
-            }
+        let JobReply { key, local } = state.reply.as_ref()?;
+        // A malformed key could break the variable's format.
+        let key = JobKey::parse(key.as_ref()?.secret())?;
+        let mut own = format!("{}:{}", key.secret(), process::id());
+        if self.until == HoldsUntil::CommandHasEnded {
+            own = format!("{own}:{CLOSE}");
+        }
+        if *local {
+            own = format!("{own}:{LOCAL}");
         }
         let outer = env::var(VARIABLE).unwrap_or_default();
         Some(iter::once(&*own).chain(outer.split_whitespace()).take(ENCLOSING_MAX).collect::<Vec<_>>().join(" "))
     }
 }
 
-/// An entry of [`VARIABLE`].
+/// An entry of [`VARIABLE`]: `KEY:PID`, followed by `:close` and `:local` if they apply.
 #[derive(Debug, PartialEq, Eq)]
-struct Entry {
+struct EnclosingRun {
     key: JobKey,
     pid: u32,
     closes: bool,
     is_local: bool,
 }
 
-fn entries(text: &str) -> Vec<Entry> {
-    let entry = |text: &str| {
-        let parts: Vec<&str> = text.split(':').collect();
+impl EnclosingRun {
+    fn parse(entry: &str) -> Option<Self> {
+        let parts: Vec<&str> = entry.split(':').collect();
         let [key, pid, words @ ..] = &parts[..] else { return None };
-        let (closes, is_local) = (words.contains(&CLOSE), words.contains(&LOCAL));
-        Some(Entry { key: JobKey::parse(key)?, pid: pid.parse().ok()?, closes, is_local })
-    };
-    text.split_whitespace().filter_map(entry).collect()
+        Some(Self {
+            key: JobKey::parse(key)?,
+            pid: pid.parse().ok()?,
+            closes: words.contains(&CLOSE),
+            is_local: words.contains(&LOCAL),
+        })
+    }
 }
 
-fn own_entries() -> Vec<Entry> {
+fn entries(text: &str) -> Vec<EnclosingRun> {
+    text.split_whitespace().filter_map(EnclosingRun::parse).collect()
+}
+
+fn own_entries() -> Vec<EnclosingRun> {
     entries(&env::var(VARIABLE).unwrap_or_default())
 }
 
@@ -139,6 +157,7 @@ struct Process {
     parent: u32,
     group: u32,
     session: u32,
+    /// The mask of the signals that it ignores.
     ignored: u64,
     /// Whether it is one of [`USER_SWITCHERS`].
     switches_user: bool,
@@ -161,17 +180,25 @@ impl Process {
     /// SIGINT ignored, as after `&` (POSIX, Shell Command Language, "Signals and Error Handling").
     fn is_detached_from(&self, parent: &Self) -> bool {
         let has_left_session = self.session != parent.session && !parent.switches_user;
-        has_left_session || self.ignored & !parent.ignored & INTERRUPT != 0
+        let newly_ignored = self.ignored & !parent.ignored;
+        has_left_session || newly_ignored & INTERRUPT != 0
     }
 }
 
 /// This process, its parent, and so on.
 fn ancestry() -> Vec<Process> {
-    // It may be missing, or that of another PID namespace (pid_namespaces(7)).
+    // /proc may be missing, or that of another PID namespace (pid_namespaces(7)).
     let has_proc = fs::read_link("/proc/self").is_ok_and(|own| own.as_os_str() == &*process::id().to_string());
-    let read = |pid| has_proc.then(|| Process::read(pid)).flatten().unwrap_or(Process { pid, ..Process::default() });
-    let parent = |child: &Process| (child.parent != 0).then(|| read(child.parent));
-    iter::successors(Some(read(process::id())), parent).take(GENERATIONS_MAX).collect()
+    let mut ancestors = Vec::new();
+    let mut pid = process::id();
+    while pid != 0 && ancestors.len() < GENERATIONS_MAX {
+        let found = if has_proc { Process::read(pid) } else { None };
+        // A process that cannot be read has no known parent, which ends the walk.
+        let ancestor = found.unwrap_or(Process { pid, ..Process::default() });
+        ancestors.push(ancestor);
+        pid = ancestor.parent;
+    }
+    ancestors
 }
 
 /// Whether a process is an ancestor of this one, or this one itself, as under `run -F`.
@@ -180,13 +207,18 @@ pub(crate) fn is_above(pid: u32) -> bool {
 }
 
 /// Whether a run waits for the first process of this line of ancestors.
-fn waits_for(run: &Entry, line: &[Process]) -> bool {
-    let Some(place) = line.iter().position(|above| above.pid == run.pid) else { return false };
+fn waits_for(run: &EnclosingRun, line: &[Process]) -> bool {
+    let Some(index) = line.iter().position(|above| above.pid == run.pid) else { return false };
+    if !run.closes {
+        return true;
+    }
+    // With `--close`, the run waits only for its command and that command's foreground.
+    let guard = &line[index];
+    let below = &line[..index];
+    let Some(child) = below.last() else { return true };
     // The command leads a process group in the guard's session; its other children are orphans.
-    let is_command = |process: &Process| process.group == process.pid && process.session == line[place].session;
-    let below = &line[..place];
-    !run.closes
-        || below.last().is_none_or(is_command) && !below.windows(2).any(|pair| pair[0].is_detached_from(&pair[1]))
+    let is_command = child.group == child.pid && child.session == guard.session;
+    is_command && !below.windows(2).any(|pair| pair[0].is_detached_from(&pair[1]))
 }
 
 #[cfg(test)]
@@ -198,7 +230,7 @@ mod tests {
     fn the_entries_of_a_variable() {
         let key = JobKey::new(7);
         let read = entries(&format!("{0}:5:later:close nonsense {0}:x {0} abc:5  {0}:6:local", key.secret()));
-        let entry = |pid, closes, is_local| Entry { key: key.clone(), pid, closes, is_local };
+        let entry = |pid, closes, is_local| EnclosingRun { key: key.clone(), pid, closes, is_local };
         assert_eq!(read, [entry(5, true, false), entry(6, false, true)]);
     }
 
@@ -216,7 +248,7 @@ mod tests {
             (vec![process(12, 11, 1, 0)], false),
             (vec![process(12, 12, 12, 0)], false),
         ] {
-            let run = |pid, closes| Entry { key: JobKey::new(0), pid, closes, is_local: false };
+            let run = |pid, closes| EnclosingRun { key: JobKey::new(0), pid, closes, is_local: false };
             let line = [below, vec![guard]].concat();
             assert_eq!(waits_for(&run(10, true), &line), is_foreground, "{line:?}");
             assert!(waits_for(&run(10, false), &line) && !waits_for(&run(9, false), &line));
@@ -225,7 +257,7 @@ mod tests {
 
     /// A child is not above its parent.
     #[test]
-    fn ancestors() {
+    fn a_child_is_not_above_its_parent() {
         assert!(is_above(process::id()) && !is_above(0));
         let mut child = process::Command::new("true").spawn().unwrap();
         assert!(!is_above(child.id()));

@@ -1,4 +1,7 @@
-//! Acquiring: the builder of an acquire, and the future that asks.
+//! [`Acquire`]: the builder of an acquire, and the future that sends it and waits for the grant.
+//!
+//! While it waits, the future also watches for what the daemon cannot report: that the daemon is
+//! frozen (`wait_limit`), or that a run around this program holds the lock (`outer_run`).
 
 mod cycle;
 pub(crate) mod grant;
@@ -21,7 +24,7 @@ use crate::time::boottime::BootTime;
 use cycle::Cycle;
 use grant::GrantGuard;
 use held::Held;
-use wanted::{Asked, Wanted, wait_of};
+use wanted::{AcquireRequest, Wanted, wait_of};
 
 use distrilock_protocol::limits::KICK_AFTER_MS_MAX;
 use distrilock_protocol::v1::{Replace, Replacing, Wait, is_about_job, is_held_around};
@@ -151,7 +154,8 @@ impl Acquire {
     /// Acquires only members that have this label with this value; call it once for each label. See
     /// [`pool`](Self::pool) for an example.
     pub fn matching(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         self.wanted = self.wanted.into_iter().map(|wanted| wanted.matching(&key, &value)).collect();
         self
     }
@@ -323,11 +327,8 @@ impl Acquire {
     /// ```
     pub async fn acquire(self) -> Result<Held, AcquireError> {
         let shared = &self.handle.shared;
-        let replacing = self.replace.filter(|_| !self.would_replace_own_job()).map(|whom| {
-            let stop_ms = shared.with(|session, _| session.stop_within()).as_millis();
-            Replacing { whom, stop_ms: u32::try_from(stop_ms).unwrap_or(u32::MAX).min(KICK_AFTER_MS_MAX) }
-        });
-        let asked = Asked::new(&self.wanted, self.wait, self.fence)?
+        let replacing = self.replacing();
+        let asked = AcquireRequest::new(&self.wanted, self.wait, self.fence)?
             .queued(self.priority, replacing)?
             .numbered(self.sequence)?;
         let given_up = async {
@@ -340,20 +341,31 @@ impl Acquire {
         };
         tokio::select! {
             biased;
-            answer = self.obtain(&asked) => answer.map_err(|error| self.as_documented(asked.explain(error))),
+            answer = self.obtain(&asked) => answer.map_err(|error| self.timeout_if_held_around(asked.explain(error))),
             error = given_up, if self.handle.checks_waits => Err(error),
         }
     }
 
-    /// The daemon knows that only if the run is one of its own sessions.
+    /// Whom the request replaces, and how long it needs to stop if it is replaced itself.
+    fn replacing(&self) -> Option<Replacing> {
+        let whom = self.replace?;
+        if self.would_replace_own_job() {
+            return None;
+        }
+        let stop_ms = self.handle.shared.with(|session, _| session.stop_within()).as_millis();
+        Some(Replacing { whom, stop_ms: u32::try_from(stop_ms).unwrap_or(u32::MAX).min(KICK_AFTER_MS_MAX) })
+    }
+
+    /// Whether a run around this program holds one of the names. Replacing that run would end this
+    /// program too. The daemon can prevent that only if the run is one of its own sessions.
     fn would_replace_own_job(&self) -> bool {
         let names = self.wanted.iter().map(|wanted| wanted.name.as_str());
         self.handle.checks_waits && self.handle.is_enclosed && outer_run::holds_any(names)
     }
 
-    /// A limited wait for the lock of a run around this program ends as it does at any daemon,
-    /// only sooner.
-    fn as_documented(&self, error: AcquireError) -> AcquireError {
+    /// Turns the refusal of a limited wait for the lock of a run around this program into the
+    /// timeout with which that wait would have ended at an older daemon.
+    fn timeout_if_held_around(&self, error: AcquireError) -> AcquireError {
         let is_limited = self.handle.checks_waits && matches!(self.wait, Wait::Millis(_));
         match error {
             AcquireError::Deadlock { message, lock } if is_limited && is_held_around(&message) => {
@@ -363,17 +375,19 @@ impl Acquire {
         }
     }
 
-    async fn obtain(&self, asked: &Asked) -> Result<Held, AcquireError> {
+    /// Sends the request, and repeats it while it is refused for a cycle that may end by itself.
+    async fn obtain(&self, asked: &AcquireRequest) -> Result<Held, AcquireError> {
         let began = BootTime::now();
-        let rest = || asked.after(BootTime::now().saturating_since(began));
+        let remaining = || asked.after(BootTime::now().saturating_since(began));
         let mut answer = match self.handle.take_pipelined() {
             None => self.request(asked).await,
             Some(pipelined) => match Box::pin(self.adopt(asked, pipelined)).await {
                 Some(answer) => answer,
-                None => self.request(&rest()).await,
+                None => self.request(&remaining()).await,
             },
         };
-        let (shared, mut cycle) = (&self.handle.shared, None);
+        let shared = &self.handle.shared;
+        let mut cycle = None;
         // A repeated request with `replace` might replace a newer one.
         while let Err(AcquireError::Deadlock { message, lock }) = &answer
             && self.is_independent
@@ -390,7 +404,7 @@ impl Acquire {
                 return Err(AcquireError::Timeout { message, lock: lock.clone() });
             }
             cycle.pause(shared, left).await;
-            answer = self.request(&rest()).await;
+            answer = self.request(&remaining()).await;
         }
         answer
     }
@@ -400,25 +414,34 @@ impl Acquire {
     }
 
     /// Waits for the acquire that went out with the hello. `None`: it has to be sent again.
-    async fn adopt(&self, asked: &Asked, pipelined: Pipelined) -> Option<Result<Held, AcquireError>> {
+    async fn adopt(&self, asked: &AcquireRequest, pipelined: Pipelined) -> Option<Result<Held, AcquireError>> {
         let shared = &self.handle.shared;
         let _waiting = Waiting { shared: Arc::clone(shared), id: pipelined.id };
         if !pipelined.asked.is_like(asked) {
             return None;
         }
-        let own_limit = self.limit().filter(|_| BootTime::now().saturating_since(pipelined.sent) > OVERRUN_MAX);
+        // If the daemon has read the request late, its limit ends late too. Keep the limit here.
+        let mut own_limit = None;
+        if let Some(limit) = self.limit()
+            && BootTime::now().saturating_since(pipelined.sent) > OVERRUN_MAX
+        {
+            own_limit = Some(limit.max(OVERRUN_MAX));
+        }
         tokio::select! {
             biased;
-            answer = self.held(asked, pipelined.answer) => {
-                Some(answer).filter(|answer| !matches!(answer, Err(AcquireError::BadRequest { .. })))
-            }
-            () = shared.sleep(own_limit.unwrap_or_default().max(OVERRUN_MAX)), if own_limit.is_some() => None,
+            answer = self.held(asked, pipelined.answer) => match answer {
+                // The daemon is too old for pipelining, or has not agreed to this client's times.
+                Err(AcquireError::BadRequest { .. }) => None,
+                answer => Some(answer),
+            },
+            () = shared.sleep(own_limit.unwrap_or_default()), if own_limit.is_some() => None,
         }
     }
 
+    /// Waits for the answer to a request that has been sent.
     async fn held(
         &self,
-        asked: &Asked,
+        asked: &AcquireRequest,
         answer: oneshot::Receiver<Result<GrantGuard, AcquireError>>,
     ) -> Result<Held, AcquireError> {
         let grant = answer.await.unwrap_or(Err(AcquireError::Disconnected(DisconnectedError::Dropped)))?;
@@ -427,7 +450,8 @@ impl Acquire {
         Held::new(grant, Arc::clone(&self.handle), resources)
     }
 
-    async fn request(&self, asked: &Asked) -> Result<Held, AcquireError> {
+    /// Sends the request once. If one of its names is still being released, it waits for that.
+    async fn request(&self, asked: &AcquireRequest) -> Result<Held, AcquireError> {
         let shared = &self.handle.shared;
         loop {
             let freed = shared.freed.notified();

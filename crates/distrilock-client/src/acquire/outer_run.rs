@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::job::{self, is_above};
-use super::wanted::{Asked, Wanted};
+use super::wanted::{AcquireRequest, Wanted};
 use crate::driver::shared::Shared;
 use crate::error::{AcquireError, RequestError};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{ErrorWord, ModeWord, Op, Peeked, RequestObject, SessionInfo};
 
-/// What is free is granted within this time, and nothing has to be found out.
+/// A free lock is granted within this time, so the check begins only afterwards.
 const GRANTED_WITHIN: Duration = Duration::from_millis(50);
 
 /// How often the daemon is asked.
@@ -43,7 +43,7 @@ fn own_variable(name: &str) -> String {
 }
 
 /// Ends when it is certain that a run around this program is in the way, and otherwise never.
-pub(crate) async fn in_the_way(shared: &Arc<Shared>, asked: &Asked) -> AcquireError {
+pub(crate) async fn in_the_way(shared: &Arc<Shared>, asked: &AcquireRequest) -> AcquireError {
     shared.sleep(GRANTED_WITHIN).await;
     for (name, wanted) in asked.locks() {
         let sessions = sessions_holding(name.as_str(), own_variable);
@@ -60,13 +60,22 @@ pub(crate) async fn in_the_way(shared: &Arc<Shared>, asked: &Asked) -> AcquireEr
 
 /// The sessions of the runs that hold a name, according to the environment.
 fn sessions_holding(name: &str, variable: impl Fn(&str) -> String) -> Vec<String> {
-    let (names, session, outer) =
-        (variable("DISTRILOCK_LOCK"), variable("DISTRILOCK_SESSION"), variable("DISTRILOCK_OUTER"));
-    let innermost = (variable("DISTRILOCK_HELD") == "1").then_some((&*names, &*session));
-    // Each is NAMES/SESSION/GUARD.
-    let others = outer.split(' ').filter_map(|run| run.split('/').next().zip(run.split('/').nth(1)));
-    let runs = innermost.into_iter().chain(others);
-    runs.filter(|(names, _)| names.split(',').any(|held| held == name)).map(|(_, session)| session.to_owned()).collect()
+    let has_name = |names: &str| names.split(',').any(|held| held == name);
+    let mut sessions = Vec::new();
+    if variable("DISTRILOCK_HELD") == "1" && has_name(&variable("DISTRILOCK_LOCK")) {
+        sessions.push(variable("DISTRILOCK_SESSION"));
+    }
+    // Each run further out is NAMES/SESSION/GUARD.
+    for run in variable("DISTRILOCK_OUTER").split(' ') {
+        let mut parts = run.split('/');
+        if let Some(names) = parts.next()
+            && let Some(session) = parts.next()
+            && has_name(names)
+        {
+            sessions.push(session.to_owned());
+        }
+    }
+    sessions
 }
 
 /// A run may be about to release its lock (`run --close`), so it has to be seen twice.
@@ -77,7 +86,7 @@ async fn stays_in_the_way(shared: &Arc<Shared>, name: &LockName, wanted: &Wanted
     for _ in 0..ASKS_MAX {
         let mut holders = holders_of(shared, name).await.unwrap_or_default();
         holders.retain(is_run);
-        let is_seen = exclude(&holders, wanted);
+        let is_seen = leave_no_room(&holders, wanted);
         if is_seen && was_seen {
             return true;
         }
@@ -89,17 +98,17 @@ async fn stays_in_the_way(shared: &Arc<Shared>, name: &LockName, wanted: &Wanted
 
 /// The holders at all daemons, or at this one if it is too old to know the others.
 async fn holders_of(shared: &Arc<Shared>, name: &LockName) -> Option<Vec<SessionInfo>> {
-    let peek =
-        |all| shared.with(|session, now| session.ask(now, &RequestObject::from(&Op::Peek { lock: name.clone(), all })));
-    let reply = match peek(true).await.ok()? {
-        Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => peek(false).await.ok()?,
-        reply => reply,
-    };
-    Some(serde_json::from_slice::<Peeked>(&reply.ok()?).ok()?.holders)
+    let ask = |op: Op| shared.with(|session, now| session.ask(now, &RequestObject::from(&op)));
+    let mut reply = ask(Op::Peek { lock: name.clone(), all: true }).await.ok()?;
+    if matches!(reply, Err(RequestError::Refused { word: ErrorWord::BadRequest, .. })) {
+        reply = ask(Op::Peek { lock: name.clone(), all: false }).await.ok()?;
+    }
+    let peeked: Peeked = serde_json::from_slice(&reply.ok()?).ok()?;
+    Some(peeked.holders)
 }
 
 /// Whether these holders alone leave no room for what is wanted.
-fn exclude(holders: &[SessionInfo], wanted: &Wanted) -> bool {
+fn leave_no_room(holders: &[SessionInfo], wanted: &Wanted) -> bool {
     if wanted.pool.is_some() {
         // The daemon knows what else the pool has.
         return holders.iter().any(|holder| holder.mode != ModeWord::POOL);

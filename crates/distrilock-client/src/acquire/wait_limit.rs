@@ -19,11 +19,13 @@ const SILENT_STEPS_MAX: u32 = 4;
 pub(crate) async fn exceeded(shared: &Arc<Shared>, limit: Duration) -> AcquireError {
     shared.sleep(limit.saturating_add(STEP)).await;
     let probe = || shared.with(|session, now| session.probe(now));
-    let (mut replies, mut silent_steps) = (probe(), 0);
+    let mut replies_before = probe();
+    let mut silent_steps = 0;
     while silent_steps < SILENT_STEPS_MAX {
         shared.sleep(STEP).await;
-        let before = std::mem::replace(&mut replies, probe());
-        silent_steps = if replies == before { silent_steps + 1 } else { 0 };
+        let replies = probe();
+        silent_steps = if replies == replies_before { silent_steps + 1 } else { 0 };
+        replies_before = replies;
     }
     let message = format!(
         "the lock was not granted within {} ms, and the daemon does not answer; look at it (systemctl status \

@@ -1,4 +1,5 @@
-//! What an acquire asks for.
+//! What an acquire asks for. A program describes each lock with a [`Wanted`]. An
+//! [`AcquireRequest`] is the checked whole, which can be written as a request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +35,8 @@ pub struct Wanted {
     pub(crate) take: Option<u16>,
     /// How much of it, if it is a pool.
     pub(crate) pool: Option<u32>,
-    /// The kinds of member, if it has any condition. `pool` says how many of the first.
+    /// The conditions on members, one entry for each kind; empty without any. The count of the
+    /// first kind is in `pool`.
     kinds: Vec<Selector>,
     no_wait: bool,
     is_resource: bool,
@@ -106,7 +108,9 @@ impl Wanted {
         let members = &mut self.last_kind().members;
         members.extend(names.into_iter().map(Into::into));
         // An empty list would allow every member; an empty name is refused.
-        members.resize(members.len().max(1), String::new());
+        if members.is_empty() {
+            members.push(String::new());
+        }
         self
     }
 
@@ -122,21 +126,28 @@ impl Wanted {
     /// [`Acquire::among`](crate::Acquire::among) for an example.
     #[must_use]
     pub fn plus(mut self, take: u32) -> Self {
+        // The first kind has to exist before the next one is added.
         self.last_kind();
         self.kinds.push(Selector::new(take));
         self
     }
 
+    /// The kind to which further conditions apply. It creates the first one if there is none.
     fn last_kind(&mut self) -> &mut Selector {
-        let last = self.kinds.len().saturating_sub(1);
-        self.kinds.resize(last + 1, Selector::new(1));
+        if self.kinds.is_empty() {
+            self.kinds.push(Selector::new(1));
+        }
+        let last = self.kinds.len() - 1;
         &mut self.kinds[last]
     }
 
     /// The `take` and the `where` of the request, if it is for a pool.
     pub(crate) fn selection(&self) -> Option<(u32, Labels)> {
-        let (take, mut kinds) = (self.pool?, self.kinds.clone());
-        kinds.resize(kinds.len().max(1), Selector::new(take));
+        let take = self.pool?;
+        let mut kinds = self.kinds.clone();
+        if kinds.is_empty() {
+            kinds.push(Selector::new(take));
+        }
         kinds[0].take = take;
         let (take, conditions) = Selector::encode(&kinds);
         // Kinds without conditions are one kind, which a pool with a size can serve too.
@@ -186,13 +197,20 @@ impl Wanted {
     /// How it is written in a request.
     fn object<'a>(&self, name: &'a LockName) -> LockObject<'a> {
         let (of_pool, labels) = self.selection().unzip();
+        let mode = if self.pool.is_some() {
+            Some(ModeWord::POOL.into())
+        } else if self.shared {
+            Some("shared".into())
+        } else {
+            None
+        };
         LockObject {
             lock: name.as_str().into(),
-            mode: self.pool.map(|_| ModeWord::POOL.into()).or(self.shared.then(|| "shared".into())),
+            mode,
             slots: self.slots.map(u64::from),
             take: of_pool.map(u64::from).or(self.take.map(u64::from)),
             labels: labels.filter(|labels| !labels.is_empty()),
-            wait: self.no_wait.then_some(false),
+            wait: if self.no_wait { Some(false) } else { None },
             resource: None,
         }
     }
@@ -207,15 +225,28 @@ pub(crate) fn wait_of(limit: Duration) -> Wait {
     }
 }
 
+/// A flag of a request. It is left out unless it is set, since older daemons refuse a member that
+/// they do not know.
+fn only_if_set(flag: bool) -> Option<bool> {
+    if flag { Some(true) } else { None }
+}
+
 impl<T: Into<String>> From<T> for Wanted {
     fn from(name: T) -> Self {
         Self::new(name)
     }
 }
 
-/// A valid acquire.
+/// The option that a daemon of 0.4 has refused with `message`, if any. It takes these keys of
+/// `where` for labels, and quotes them.
+fn unknown_selector(message: &str) -> Option<&'static str> {
+    let keys = [("1/@take=", "plus"), (" @member=", "among"), (" @except=", "except")];
+    keys.into_iter().find(|(key, _)| message.contains(key)).map(|(_, option)| option)
+}
+
+/// An acquire whose names and options have been checked.
 #[derive(Clone, Debug)]
-pub(crate) struct Asked {
+pub(crate) struct AcquireRequest {
     locks: Arc<[(LockName, Wanted)]>,
     wait: Wait,
     fence: bool,
@@ -226,7 +257,7 @@ pub(crate) struct Asked {
     pub(crate) is_pipelined: bool,
 }
 
-impl Asked {
+impl AcquireRequest {
     pub(crate) fn new(wanted: &[Wanted], wait: Wait, fence: bool) -> Result<Self, AcquireError> {
         let bad = |message: String, lock| AcquireError::BadRequest { message, lock };
         if !(1..=LOCKS_PER_REQUEST_MAX).contains(&wanted.len()) {
@@ -254,7 +285,7 @@ impl Asked {
         Ok(Self { locks: locks.into(), wait, fence, priority: 0, replacing: None, sequence: None, is_pipelined: false })
     }
 
-    /// Adds what it asks of the queue.
+    /// Adds its priority, and whom it replaces.
     pub(crate) fn queued(self, priority: i8, replacing: Option<Replacing>) -> Result<Self, AcquireError> {
         let bad = |message: String| Err(AcquireError::BadRequest { message, lock: None });
         if !(-PRIORITY_MAX..=PRIORITY_MAX).contains(&priority) {
@@ -284,35 +315,35 @@ impl Asked {
         wanted.is_resource && (self.replacing.is_some() || self.sequence.is_some())
     }
 
-    /// Older daemons do not say which member of an entry of `locks` they do not know.
+    /// Turns a refusal into [`AcquireError::TooOld`] if its cause is an option that the daemon does
+    /// not know. Only the message of such a daemon shows that.
     pub(crate) fn explain(&self, error: AcquireError) -> AcquireError {
-        let signs = ["untagged enum Entry", "unknown field `where`", r#""mode" is "pool""#];
-        // Release 0.4 takes these keys of `where` for labels, and quotes them.
-        let keys = [("1/@take=", "plus"), (" @member=", "among"), (" @except=", "except")];
-        if let AcquireError::Mismatch { message, .. } = &error
-            && let Some((_, option)) = keys.into_iter().find(|(key, _)| message.contains(key))
-        {
-            return AcquireError::TooOld { option };
+        let option = match &error {
+            AcquireError::Mismatch { message, .. } => unknown_selector(message),
+            AcquireError::BadRequest { message, .. } => self.unknown_option(message),
+            _ => None,
+        };
+        match option {
+            Some(option) => AcquireError::TooOld { option },
+            None => error,
         }
-        match error {
-            AcquireError::BadRequest { message, .. }
-                if signs.iter().any(|sign| message.contains(sign))
-                    && self.locks.iter().any(|(_, it)| it.pool.is_some()) =>
-            {
-                AcquireError::TooOld { option: "pool" }
-            }
-            AcquireError::BadRequest { message, .. }
-                if message.contains("untagged enum Entry") && self.locks.iter().any(|(_, it)| it.no_wait) =>
-            {
-                AcquireError::TooOld { option: "no_wait" }
-            }
-            AcquireError::BadRequest { message, .. }
-                if message.contains("untagged enum Entry") && self.locks.iter().any(|(_, it)| self.marks(it)) =>
-            {
-                AcquireError::TooOld { option: if self.sequence.is_some() { "sequence" } else { "resource" } }
-            }
-            error => error,
+    }
+
+    /// The option for which an older daemon has refused this request with `message`, if any.
+    fn unknown_option(&self, message: &str) -> Option<&'static str> {
+        // This does not say which member of an entry of `locks` is unknown, so the request has to.
+        let has_bad_entry = message.contains("untagged enum Entry");
+        let names_pool = message.contains("unknown field `where`") || message.contains(r#""mode" is "pool""#);
+        if (has_bad_entry || names_pool) && self.locks.iter().any(|(_, wanted)| wanted.pool.is_some()) {
+            return Some("pool");
         }
+        if has_bad_entry && self.locks.iter().any(|(_, wanted)| wanted.no_wait) {
+            return Some("no_wait");
+        }
+        if has_bad_entry && self.locks.iter().any(|(_, wanted)| self.marks(wanted)) {
+            return Some(if self.sequence.is_some() { "sequence" } else { "resource" });
+        }
+        None
     }
 
     #[cfg(test)]
@@ -351,6 +382,7 @@ impl Asked {
 
     /// Whether both ask for the same, apart from the length of a limited wait.
     pub(crate) fn is_like(&self, other: &Self) -> bool {
+        // After the longest time, all limited waits have the same rest.
         let [one, other] = [self, other].map(|asked| Self { is_pipelined: false, ..asked.after(Duration::MAX) });
         one.request() == other.request()
     }
@@ -365,9 +397,11 @@ impl Asked {
 
     /// Appends the line of [`request`](Self::request).
     pub(crate) fn append_line(&self, id: u64, out: &mut Vec<u8>) {
+        // All fields are named, so that the compiler points here when an option is added.
         let Self { locks: _, fence: _, wait, priority, replacing, sequence, is_pipelined } = self;
         let has_options = *priority != 0 || replacing.is_some() || sequence.is_some() || *is_pipelined;
-        match (self.plain_lock().filter(|_| !has_options), wait) {
+        let plain_lock = if has_options { None } else { self.plain_lock() };
+        match (plain_lock, wait) {
             (Some(lock), Wait::No) => plain::append_request(out, id, "acquire", lock, ""),
             (Some(lock), Wait::NoLimit) => plain::append_request(out, id, "acquire", lock, r#","wait_ms":null"#),
             _ => self.request().append_line(id, out),
@@ -376,8 +410,7 @@ impl Asked {
 
     pub(crate) fn request(&self) -> RequestObject<'_> {
         let request = RequestObject::new_acquire(self.fence, self.wait).queued(self.priority, self.replacing);
-        let request =
-            RequestObject { sequence: self.sequence, if_agreed: self.is_pipelined.then_some(true), ..request };
+        let request = RequestObject { sequence: self.sequence, if_agreed: only_if_set(self.is_pipelined), ..request };
         match &self.locks[..] {
             [(name, wanted)] => {
                 let LockObject { lock, mode, slots, take, labels, .. } = wanted.object(name);
@@ -385,7 +418,7 @@ impl Asked {
             }
             several => {
                 let entries = several.iter().map(|(name, wanted)| {
-                    LockObject { resource: self.marks(wanted).then_some(true), ..wanted.object(name) }.entry()
+                    LockObject { resource: only_if_set(self.marks(wanted)), ..wanted.object(name) }.entry()
                 });
                 RequestObject { locks: Some(entries.collect()), ..request }
             }
@@ -402,7 +435,7 @@ mod tests {
     fn no_selection_is_widened() {
         let rig = || Wanted::new("rig").pool(1);
         for wanted in [rig().among([""; 0]), rig().among(["a,b"]), rig().except([""]), Wanted::new("rig").plus(1)] {
-            assert!(matches!(Asked::of(&[wanted], false), Err(AcquireError::BadRequest { .. })));
+            assert!(matches!(AcquireRequest::of(&[wanted], false), Err(AcquireError::BadRequest { .. })));
         }
         assert_eq!(rig().except([""; 0]).plus(2).selection(), Some((3, Labels::new())));
     }
@@ -420,15 +453,15 @@ mod tests {
         for (wanted, wait) in
             modes.iter().flat_map(|wanted| [Wait::No, Wait::NoLimit, Wait::Millis(5)].map(|wait| (wanted, wait)))
         {
-            let base = || Asked::new(std::slice::from_ref(wanted), wait, false).unwrap();
+            let base = || AcquireRequest::new(std::slice::from_ref(wanted), wait, false).unwrap();
             let replacing = Some(Replacing { whom: distrilock_protocol::v1::Replace::All, stop_ms: 1 });
             for asked in [
                 base(),
-                Asked { fence: true, ..base() },
-                Asked { priority: 1, ..base() },
-                Asked { replacing, ..base() },
-                Asked { sequence: Some(1), ..base() },
-                Asked { is_pipelined: true, ..base() },
+                AcquireRequest { fence: true, ..base() },
+                AcquireRequest { priority: 1, ..base() },
+                AcquireRequest { replacing, ..base() },
+                AcquireRequest { sequence: Some(1), ..base() },
+                AcquireRequest { is_pipelined: true, ..base() },
             ] {
                 let mut line = Vec::new();
                 asked.append_line(7, &mut line);

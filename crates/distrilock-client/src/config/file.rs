@@ -46,10 +46,13 @@ impl Settings {
             let line = line_at(start(&error));
             return Err((line, syntax_error(error.message(), text.lines().nth(line - 1).unwrap_or_default())));
         }
-        let (mut settings, mut cert, mut key) = (Self::default(), None, None);
+        let mut settings = Self::default();
+        let mut cert = None;
+        let mut key = None;
         for (name, value) in table.get_ref() {
             let wrong = |what| (line_at(name.span().start), what);
-            let (name, value) = (&**name.get_ref(), value.get_ref());
+            let name = &**name.get_ref();
+            let value = value.get_ref();
             let path = || Ok(path_of(name, value).map_err(wrong)?.map(resolve));
             match name {
                 "server" => settings.servers = Some(servers_of(value).map_err(wrong)?),
@@ -92,7 +95,7 @@ fn path_of<'a>(name: &str, value: &'a DeValue<'_>) -> Result<Option<&'a str>, St
     if path.contains(|c: char| c.is_ascii_control()) {
         return Err(format!("{name} has a control character; write it on one line, and backslashes in single quotes"));
     }
-    Ok(Some(path).filter(|path| !path.is_empty()))
+    Ok(if path.is_empty() { None } else { Some(path) })
 }
 
 /// The time that `silence_max` names, unless it is empty.

@@ -86,8 +86,14 @@ impl Sources<'_> {
     /// Reads both files, and the variables that name files.
     pub(crate) fn settings(&self) -> Result<Settings, ConfigError> {
         let absolute = |variable| self.path(variable).filter(|path| path.is_absolute());
-        let directory = absolute("XDG_CONFIG_HOME").or_else(|| Some(absolute("HOME")?.join(".config")));
-        let of_user = directory.map(|directory| self.read(&directory.join(OF_USER))).transpose()?;
+        let directory = match absolute("XDG_CONFIG_HOME") {
+            Some(directory) => Some(directory),
+            None => absolute("HOME").map(|home| home.join(".config")),
+        };
+        let of_user = match directory {
+            Some(directory) => self.read(&directory.join(OF_USER))?,
+            None => Settings::default(),
+        };
         let of_variables = Settings {
             servers: None,
             ca: self.path("DISTRILOCK_CA"),
@@ -95,16 +101,18 @@ impl Sources<'_> {
             token_file: self.path("DISTRILOCK_TOKEN_FILE"),
             silence_max: None,
         };
-        Ok(of_variables.or(of_user.unwrap_or_default()).or(self.read(self.of_host)?))
+        Ok(of_variables.or(of_user).or(self.read(self.of_host)?))
     }
 
     /// The token of the variable, or of the file that the settings name.
     pub(crate) fn token(&self, settings: &Settings) -> Result<Option<Token>, ConfigError> {
         // `distrilock run --fence` may set both variables to the fence.
-        match self.text("DISTRILOCK_TOKEN").filter(|text| Some(text) != self.text("DISTRILOCK_FENCE").as_ref()) {
-            Some(text) => token(&text, Path::new("$DISTRILOCK_TOKEN")).map(Some),
-            None => settings.token_file.as_deref().map(token_in).transpose(),
+        if let Some(text) = self.text("DISTRILOCK_TOKEN")
+            && self.text("DISTRILOCK_FENCE").as_ref() != Some(&text)
+        {
+            return token(&text, Path::new("$DISTRILOCK_TOKEN")).map(Some);
         }
+        settings.token_file.as_deref().map(token_in).transpose()
     }
 
     fn path(&self, variable: &str) -> Option<PathBuf> {
@@ -114,7 +122,7 @@ impl Sources<'_> {
     /// A variable that is not blank. One that is not UTF-8 must not count as unset.
     fn text(&self, variable: &str) -> Option<String> {
         let text = (self.environment)(variable)?.to_string_lossy().into_owned();
-        (!unquoted(&text).is_empty()).then_some(text)
+        if unquoted(&text).is_empty() { None } else { Some(text) }
     }
 
     fn read(&self, path: &Path) -> Result<Settings, ConfigError> {
@@ -140,11 +148,12 @@ impl Sources<'_> {
 
     /// The path that a file in `directory` means, wherever the program is started.
     fn resolve(&self, named: &str, directory: &Path) -> PathBuf {
-        let in_home = |rest: &str| {
-            let home = self.path("HOME").or_else(names::own_home)?;
-            Some(home.join(rest.trim_start_matches('/')))
-        };
-        named.strip_prefix("~/").and_then(in_home).unwrap_or_else(|| directory.join(named))
+        if let Some(rest) = named.strip_prefix("~/")
+            && let Some(home) = self.path("HOME").or_else(names::own_home)
+        {
+            return home.join(rest.trim_start_matches('/'));
+        }
+        directory.join(named)
     }
 }
 

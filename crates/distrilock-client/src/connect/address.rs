@@ -1,4 +1,4 @@
-//! The addresses of daemons.
+//! [`Server`]: the address of a daemon. This file parses and prints it, and finds this host's own.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -121,7 +121,7 @@ impl FromStr for Server {
     fn from_str(text: &str) -> Result<Self, ParseServerError> {
         let bad = |what| ParseServerError { text: text.escape_debug().take(200).collect(), what };
         let text = text.trim();
-        let after = |scheme: &str| has_scheme(text, scheme).then(|| &text[scheme.len()..]);
+        let after = |scheme: &str| if has_scheme(text, scheme) { Some(&text[scheme.len()..]) } else { None };
         if let Some(path) = after("unix:") {
             let path = path.strip_prefix("//").unwrap_or(path);
             return if path.is_empty() { Err(bad("the path is missing")) } else { Ok(Self::Unix(path.into())) };
@@ -167,12 +167,12 @@ fn has_scheme(text: &str, scheme: &str) -> bool {
 fn is_usable(path: &Path) -> bool {
     use Errno::{EACCES, ECONNREFUSED, ELOOP, ENAMETOOLONG, ENOENT, ENOTDIR, EPERM, EPROTOTYPE};
     let unusable = [EACCES, ECONNREFUSED, ELOOP, ENAMETOOLONG, ENOENT, ENOTDIR, EPERM, EPROTOTYPE];
-    !connect_at_once(path).is_err_and(|errno| unusable.contains(&errno))
+    !connect_nonblocking(path).is_err_and(|errno| unusable.contains(&errno))
 }
 
 /// Connects without waiting for room in the listener's queue.
 #[cfg(not(target_vendor = "apple"))]
-fn connect_at_once(path: &Path) -> nix::Result<()> {
+fn connect_nonblocking(path: &Path) -> nix::Result<()> {
     use nix::sys::socket::{AddressFamily, SockFlag, SockType, UnixAddr, connect, socket};
     let socket = socket(AddressFamily::Unix, SockType::Stream, SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC, None)?;
     connect(std::os::fd::AsRawFd::as_raw_fd(&socket), &UnixAddr::new(path)?)
@@ -180,7 +180,7 @@ fn connect_at_once(path: &Path) -> nix::Result<()> {
 
 /// macOS lacks those flags, and refuses a connection that the queue has no room for (listen(2)).
 #[cfg(target_vendor = "apple")]
-fn connect_at_once(path: &Path) -> nix::Result<()> {
+fn connect_nonblocking(path: &Path) -> nix::Result<()> {
     let connected = std::os::unix::net::UnixStream::connect(path);
     connected.map(drop).map_err(|error| error.raw_os_error().map_or(Errno::ENAMETOOLONG, Errno::from_raw))
 }
@@ -204,9 +204,13 @@ fn host_and_port(text: &str, default_port: u16) -> Result<String, &'static str> 
         None => text.split_once(':').map_or((text, None), |(name, port)| (name, Some(port))),
     };
     let is_strange = |c: char| matches!(c, '/' | '@' | '[' | ']' | ' ') || c.is_control();
+    if name.is_empty() {
+        return Err("the host is missing");
+    }
+    if name.contains(is_strange) {
+        return Err("the host has a character that host names cannot have");
+    }
     match port {
-        _ if name.is_empty() => Err("the host is missing"),
-        _ if name.contains(is_strange) => Err("the host has a character that host names cannot have"),
         Some(port) if !port.parse::<u16>().is_ok_and(|port| port > 0) => {
             Err("the port is not a number from 1 to 65535")
         }
@@ -241,9 +245,9 @@ mod tests {
     /// A socket is usable while a process listens on it, even one that does not accept; a file that
     /// was left behind, no socket, and none at all are not.
     #[test]
-    fn usable_sockets() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("socket");
+    fn a_socket_is_usable_while_a_process_listens() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("socket");
         assert!(!is_usable(&path));
         let listener = std::os::unix::net::UnixListener::bind(&path).unwrap();
         for _ in 0..2000 {
@@ -256,16 +260,16 @@ mod tests {
             std::thread::yield_now();
         }
         assert!(path.exists() && !is_usable(&path), "nobody listens any more");
-        assert!(!is_usable(&folder.path().join("x".repeat(200))), "no socket can be there");
-        std::fs::write(folder.path().join("file"), "").unwrap();
-        assert!(!is_usable(&folder.path().join("file")));
+        assert!(!is_usable(&directory.path().join("x".repeat(200))), "no socket can be there");
+        std::fs::write(directory.path().join("file"), "").unwrap();
+        assert!(!is_usable(&directory.path().join("file")));
     }
 
     /// The first socket on which a daemon listens is the one, and without any the port.
     #[test]
     fn the_first_socket() {
-        let folder = tempfile::tempdir().unwrap();
-        let sockets = ["a", "b", "c"].map(|name| folder.path().join(name));
+        let directory = tempfile::tempdir().unwrap();
+        let sockets = ["a", "b", "c"].map(|name| directory.path().join(name));
         assert_eq!(Server::at_first(sockets.clone().into_iter()), "127.0.0.1:40800".parse().unwrap());
         let _listeners = [&sockets[1], &sockets[2]].map(|path| std::os::unix::net::UnixListener::bind(path).unwrap());
         assert_eq!(Server::at_first(sockets.clone().into_iter()), Server::Unix(sockets[1].clone()));

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::address::Server;
 use crate::acquire::held::Held;
-use crate::acquire::wanted::{Asked, Wanted, wait_of};
+use crate::acquire::wanted::{AcquireRequest, Wanted, wait_of};
 use crate::client::Client;
 use crate::connect::Builder;
 use crate::error::{AcquireError, ConnectError};
@@ -55,8 +55,11 @@ impl FirstAcquire {
             Wait::Millis(_) => self.limit.saturating_sub(elapsed).max(Duration::from_millis(1)),
             Wait::No | Wait::NoLimit => self.limit,
         };
-        let acquire = client.locks(self.wanted).priority(self.priority).wait_at_most(left);
-        if self.fence { acquire.fence() } else { acquire }.acquire().await
+        let mut acquire = client.locks(self.wanted).priority(self.priority).wait_at_most(left);
+        if self.fence {
+            acquire = acquire.fence();
+        }
+        acquire.acquire().await
     }
 }
 
@@ -96,7 +99,7 @@ impl Builder {
     #[doc(hidden)]
     pub fn pipelining(mut self, first: &FirstAcquire) -> Self {
         // If the request is invalid, that acquire says why.
-        let asked = Asked::new(&first.wanted, wait_of(first.limit), first.fence);
+        let asked = AcquireRequest::new(&first.wanted, wait_of(first.limit), first.fence);
         let asked = asked.and_then(|asked| asked.queued(first.priority, None));
         self.first_acquire = asked.ok().map(|asked| (asked, Instant::now()));
         self

@@ -22,7 +22,9 @@ pub fn normalized(name: &str) -> String {
 pub(crate) fn to_announce(said: Option<&str>) -> Option<Vec<String>> {
     let names = of_this_host();
     let own = names.first()?;
-    said.is_none_or(|said| names.len() > 1 && normalized(said) == *own).then_some(names)
+    let Some(said) = said else { return Some(names) };
+    let is_this_host = normalized(said) == *own;
+    if is_this_host && names.len() > 1 { Some(names) } else { None }
 }
 
 /// Only names with the host's own first label count: its line (hosts(5)) may also have names that

@@ -1,4 +1,5 @@
-//! Connecting: one server after another, until one answers the hello.
+//! [`Builder`]: the settings of a connection, and connecting itself. It tries one server after
+//! another until one answers the hello, and fits the client's times to those of that daemon.
 
 pub(crate) mod address;
 pub(crate) mod first_acquire;
@@ -26,8 +27,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::acquire::job::{HoldsUntil, OwnKey, enclosing_keys};
-use crate::acquire::wanted::Asked;
-use crate::client::{About, Client};
+use crate::acquire::wanted::AcquireRequest;
+use crate::client::{Client, ConnectionInfo};
 use crate::config::{ConfigError, Sources, token_in};
 use crate::driver::drive;
 use crate::driver::shared::{Handle, Pipelined, Shared};
@@ -104,19 +105,18 @@ pub struct Builder {
     checks_waits: bool,
     holds_until: Option<HoldsUntil>,
     /// The acquire that goes out with the hello, and when its wait began.
-    pub(crate) first_acquire: Option<(Asked, Instant)>,
+    pub(crate) first_acquire: Option<(AcquireRequest, Instant)>,
     #[cfg(feature = "tls")]
     tls: TlsFiles,
 }
 
 impl Default for Builder {
     fn default() -> Self {
-        let (introduction, timing) = (Introduction::default(), Timing::default());
         Self {
-            introduction,
+            introduction: Introduction::default(),
             connect_within: CONNECT_WITHIN,
             connect_within_in_all: None,
-            timing,
+            timing: Timing::default(),
             has_own_silence: false,
             token: None,
             token_in_clear: false,
@@ -495,6 +495,7 @@ impl Builder {
         Err(if attempts.is_empty() { ConnectError::NoServer } else { ConnectError::Unreachable(attempts) })
     }
 
+    /// Connects to one server, and exchanges the hello.
     async fn open_one(
         &self,
         server: &Server,
@@ -509,7 +510,7 @@ impl Builder {
         )
         .await?;
         let connection = link.descriptor().map_err(ServerError::Io)?;
-        let is_readable = !server.is_encrypted() && !stays_here(&connection);
+        let is_readable = !server.is_encrypted() && !is_on_this_host(&connection);
         if self.token.is_some() && !self.token_in_clear && is_readable {
             return Err(ServerError::TokenInClear);
         }
@@ -528,13 +529,17 @@ impl Builder {
         };
         let mut driver = Box::pin(drive(Arc::clone(&shared), alarm));
         let hello = shared.with(|session, now| session.hello(now, &self.hello()));
-        // A daemon that does not know one of these requests refuses the acquire too.
-        let pipelined_key = self.first_acquire.as_ref().filter(|_| self.asks_for_lock_delay).map(|(asked, began)| {
+        let mut key = None;
+        let mut is_pipelined = false;
+        if let Some((asked, began)) = &self.first_acquire
+            && self.asks_for_lock_delay
+        {
+            // A daemon that does not know one of these requests refuses the acquire too.
             self.announce_host(&shared);
-            let key = self.join_job(&mut handle);
+            key = self.join_job(&mut handle);
             handle.pipelined = Mutex::new(self.pipeline(server, &shared, asked.after(began.elapsed())));
-            key
-        });
+            is_pipelined = true;
+        }
         // The answer is polled first: the driver may end right after delivering it.
         let answer = tokio::select! {
             biased;
@@ -557,14 +562,15 @@ impl Builder {
         if welcome.version != VERSION {
             return Err(ServerError::Version { version: welcome.version });
         }
-        let (dead_after, stop_within) = (daemon.dead_after, self.timing.stop_within());
+        let dead_after = daemon.dead_after;
+        let stop_within = self.timing.stop_within();
         let timing = self.timing.fit(daemon).ok_or(ServerError::NoTime { dead_after, stop_within })?;
         let lock_delay = lock_delay_ms.filter(|ms| *ms > 0).map(Duration::from_millis);
         if lock_delay.is_some() && self.asks_for_lock_delay {
             let request = timing.request(own_address(server, &shared.connection, both_ends));
             shared.with(|session, _| session.ask_for_lock_delay(request));
         }
-        if host_names && pipelined_key.is_none() {
+        if host_names && !is_pipelined {
             self.announce_host(&shared);
         }
         // A daemon without `lock_delay_ms` is too old to say whether it has tokens.
@@ -572,11 +578,23 @@ impl Builder {
         handle.has_settings = settings;
         handle.knows_once = once;
         handle.stop_notice.set_daemon(&welcome);
-        let key = jobs.then(|| pipelined_key.unwrap_or_else(|| self.join_job(&mut handle))).flatten();
-        (handle.knows_jobs, handle.is_enclosed) = (jobs, jobs && handle.is_enclosed);
-        let about =
-            About { server: server.clone(), welcome, lock_delay, is_token_unused, key, redial: self.redial(server) };
-        Ok((Client::new(Arc::new(handle), about), driver))
+        handle.knows_jobs = jobs;
+        if !jobs {
+            // This daemon refuses a `job` that went out with the hello.
+            key = None;
+            handle.is_enclosed = false;
+        } else if !is_pipelined {
+            key = self.join_job(&mut handle);
+        }
+        let info = ConnectionInfo {
+            server: server.clone(),
+            welcome,
+            lock_delay,
+            is_token_unused,
+            key,
+            redial: self.redial(server),
+        };
+        Ok((Client::new(Arc::new(handle), info), driver))
     }
 
     /// Sends the names of this host. Nothing waits for the reply, which comes before that of any
@@ -588,9 +606,11 @@ impl Builder {
     }
 
     /// Sends the program's own times, and an acquire that counts only if the daemon agrees to them.
-    fn pipeline(&self, server: &Server, shared: &Arc<Shared>, mut asked: Asked) -> Option<Pipelined> {
+    fn pipeline(&self, server: &Server, shared: &Arc<Shared>, mut asked: AcquireRequest) -> Option<Pipelined> {
         asked.is_pipelined = true;
-        let timing = self.timing.request(own_address(server, &shared.connection, true));
+        // The reply to the hello has not come yet, so this assumes the newest form of the address.
+        let both_ends = true;
+        let timing = self.timing.request(own_address(server, &shared.connection, both_ends));
         let (to, answer) = oneshot::channel();
         shared.with(|session, sent| {
             session.ask_for_lock_delay(timing);
@@ -625,7 +645,8 @@ impl Builder {
     /// Says which runs enclose this session, and asks for its own key. Nothing waits for the reply,
     /// which comes before that of any acquire.
     fn join_job(&self, handle: &mut Handle) -> Option<OwnKey> {
-        let within = Some(enclosing_keys()).filter(|keys| !keys.is_empty());
+        let keys = enclosing_keys();
+        let within = if keys.is_empty() { None } else { Some(keys) };
         handle.is_enclosed = within.is_some();
         if within.is_none() && self.holds_until.is_none() {
             return None;
@@ -654,7 +675,7 @@ fn own_address(server: &Server, connection: &OwnedFd, both_ends: bool) -> Option
 }
 
 /// Whether what is sent stays on this host.
-fn stays_here(connection: &OwnedFd) -> bool {
+fn is_on_this_host(connection: &OwnedFd) -> bool {
     let peer = getpeername::<SockaddrStorage>(connection.as_raw_fd());
     peer.is_ok_and(|peer| match (peer.as_sockaddr_in(), peer.as_sockaddr_in6()) {
         (Some(peer), _) => peer.ip().is_loopback(),

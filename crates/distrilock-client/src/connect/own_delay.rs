@@ -15,15 +15,16 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 impl Client {
     /// Frees all locks of this session if its connection has broken, so **all work under them must
     /// have stopped**. It does nothing while the program has a [`Held`](crate::Held). If it fails
-    /// or takes too long, the delay runs out by itself. Not part of the library's interface.
+    /// or takes too long, the delay expires by itself. Not part of the library's interface.
     #[doc(hidden)]
     pub async fn end_own_delay(self, within: Duration) {
         let Some(keyed) = self.handle.shared.with(|session, _| session.stop_key()) else { return };
         #[cfg(feature = "tls")]
-        if self.server().is_encrypted() && !self.about.redial.has_regular_files() {
+        if self.server().is_encrypted() && !self.info.redial.has_regular_files() {
             return;
         }
-        let (is_direct, stopped) = (keyed.reply.direct, Op::Stopped(keyed.stop_key));
+        let is_direct = keyed.reply.direct;
+        let stopped = Op::Stopped(keyed.stop_key);
         let attempts = async {
             // Without a proxy, a failure means that the daemon itself is gone.
             while !self.send_on_new_connection(&stopped).await && !is_direct {
@@ -35,7 +36,7 @@ impl Client {
 
     /// Returns whether a daemon has answered.
     async fn send_on_new_connection(&self, op: &Op) -> bool {
-        let Ok(client) = Box::pin(Builder::connect_again(&self.about.redial)).await else { return false };
+        let Ok(client) = Box::pin(Builder::connect_again(&self.info.redial)).await else { return false };
         !matches!(client.ask::<Done>(&RequestObject::from(op)).await, Err(RequestError::Disconnected(_)))
     }
 }

@@ -1,9 +1,9 @@
-//! The Unix socket of a daemon that a user has started by hand. It is in a folder that nobody else
-//! can write to: the user's runtime folder
-//! (<https://specifications.freedesktop.org/basedir-spec/latest/>), or, where there is none, one in
-//! /tmp. Containers may share these folders with the host, and have a daemon of their own. So the
-//! name of the socket has the network of its daemon: the socket leads to the same daemon as
-//! 127.0.0.1 does.
+//! The Unix socket of a daemon that a user has started by hand.
+//!
+//! It is in a directory that nobody else can write to: the user's runtime directory
+//! (<https://specifications.freedesktop.org/basedir-spec/latest/>), or otherwise one in /tmp.
+//! Containers may share these directories with the host, and have a daemon of their own. So the
+//! socket's name includes the network namespace, and it leads to the same daemon as 127.0.0.1 does.
 
 use std::env;
 use std::fs::{DirBuilder, metadata, symlink_metadata};
@@ -13,56 +13,56 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::Uid;
 
-/// What others than the owner may not have: any permission.
+/// The permission bits of the group and of others.
 const OF_OTHERS: u32 = 0o077;
 
-/// The socket, if this user's folder for it is there. A folder of somebody else could have the
-/// socket of somebody else's daemon.
+/// The socket, if this user has a private directory for it. Another user's directory could contain
+/// the socket of that user's daemon.
 pub(crate) fn path() -> Option<PathBuf> {
-    let folder = folder();
-    is_private(&folder).then(|| folder.join(name()))
+    let directory = folder();
+    if is_private(&directory) { Some(directory.join(name())) } else { None }
 }
 
-/// Creates the folder if it is not there, and returns the place for the socket.
+/// Creates the directory if it is not there, and returns the place for the socket.
 ///
 /// # Errors
-/// If the folder cannot be created, or does not belong to this user alone.
+/// If the directory cannot be created, or does not belong to this user alone.
 pub fn prepare() -> io::Result<PathBuf> {
-    let folder = folder();
-    match DirBuilder::new().mode(0o700).create(&folder) {
+    let directory = folder();
+    match DirBuilder::new().mode(0o700).create(&directory) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-        _ if is_private(&folder) => Ok(folder.join(name())),
+        _ if is_private(&directory) => Ok(directory.join(name())),
         _ => Err(io::Error::other("others can use that folder")),
     }
 }
 
-/// Where the socket is. Who became another user with su(1) may still have the variable of the
-/// previous one.
+/// The socket's directory. After su(1), the variable may still be that of the previous user, so it
+/// counts only if it names a directory of this one.
 #[must_use]
 pub fn folder() -> PathBuf {
-    folder_in(env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from))
+    directory_in(env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from))
 }
 
-/// The socket's name in its folder, with the number of the network namespace (namespaces(7)).
+/// The socket's name in its directory, with the number of the network namespace (namespaces(7)).
 fn name() -> String {
     let network = metadata("/proc/self/ns/net").map_or(0, |found| found.ino());
     format!("distrilock-{network}.sock")
 }
 
-fn folder_in(runtime: Option<PathBuf>) -> PathBuf {
+fn directory_in(runtime: Option<PathBuf>) -> PathBuf {
     match runtime.filter(|runtime| runtime.is_absolute() && is_own(runtime)) {
         Some(runtime) => runtime.join("distrilock"),
         None => format!("/tmp/distrilock-{}", Uid::effective()).into(),
     }
 }
 
-fn is_own(folder: &Path) -> bool {
-    folder.metadata().is_ok_and(|found| found.is_dir() && found.uid() == Uid::effective().as_raw())
+fn is_own(directory: &Path) -> bool {
+    directory.metadata().is_ok_and(|found| found.is_dir() && found.uid() == Uid::effective().as_raw())
 }
 
-/// Whether it is a folder that only this user can use. In /tmp, anybody can create anything.
-fn is_private(folder: &Path) -> bool {
-    symlink_metadata(folder)
+/// Whether it is a directory that only this user can use. In /tmp, anybody can create anything.
+fn is_private(directory: &Path) -> bool {
+    symlink_metadata(directory)
         .is_ok_and(|found| found.is_dir() && found.uid() == Uid::effective().as_raw() && found.mode() & OF_OTHERS == 0)
 }
 
@@ -73,31 +73,31 @@ mod tests {
 
     use super::*;
 
-    /// Without a runtime folder of this user, the socket is in /tmp.
+    /// Without a runtime directory of this user, the socket is in /tmp.
     #[test]
-    fn places() {
+    fn the_socket_is_in_tmp_without_a_runtime_directory() {
         let runtime = tempfile::tempdir().unwrap().keep();
-        assert_eq!(folder_in(Some(runtime.clone())), runtime.join("distrilock"));
+        assert_eq!(directory_in(Some(runtime.clone())), runtime.join("distrilock"));
         fs::remove_dir(&runtime).unwrap();
         let elsewhere = PathBuf::from(format!("/tmp/distrilock-{}", Uid::effective()));
         for unfit in [None, Some(runtime), Some("".into()), Some("run".into())] {
-            assert_eq!(folder_in(unfit), elsewhere);
+            assert_eq!(directory_in(unfit), elsewhere);
         }
     }
 
-    /// A folder that others can use, or that a link leads to, is not trusted.
+    /// A directory that others can use, or that a link leads to, is not trusted.
     #[test]
-    fn private_folders() {
+    fn only_a_private_directory_is_trusted() {
         let base = tempfile::tempdir().unwrap();
-        let (folder, link) = (base.path().join("folder"), base.path().join("link"));
-        assert!(!is_private(&folder));
-        DirBuilder::new().mode(0o700).create(&folder).unwrap();
-        assert!(is_private(&folder));
-        symlink(&folder, &link).unwrap();
+        let (directory, link) = (base.path().join("directory"), base.path().join("link"));
+        assert!(!is_private(&directory));
+        DirBuilder::new().mode(0o700).create(&directory).unwrap();
+        assert!(is_private(&directory));
+        symlink(&directory, &link).unwrap();
         assert!(!is_private(&link));
         for mode in [0o710, 0o701, 0o755, 0o777] {
-            fs::set_permissions(&folder, Permissions::from_mode(mode)).unwrap();
-            assert!(!is_private(&folder), "{mode:o}");
+            fs::set_permissions(&directory, Permissions::from_mode(mode)).unwrap();
+            assert!(!is_private(&directory), "{mode:o}");
         }
     }
 }

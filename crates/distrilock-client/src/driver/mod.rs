@@ -37,15 +37,16 @@ pub(crate) async fn drive(shared: Arc<Shared>, mut alarm: Alarm) {
     close_after_stop_time(&shared, &mut alarm).await;
 }
 
-/// The keeper of a daemon that has died waits for this end of the connection. A program that never
-/// releases its lost locks does not keep it waiting beyond its time to stop.
+/// Closes the connection of an ended session once the program's time to stop is over. If the daemon
+/// has died, its keeper holds the locks until this end is closed. A program that never releases its
+/// lost locks must not keep it waiting for longer.
 async fn close_after_stop_time(shared: &Arc<Shared>, alarm: &mut Alarm) {
     let over = shared.with(|session, _| session.closes_at(BootTime::now()));
     while shared.with(|session, _| session.is_waited_for()) {
         tokio::select! {
             () = shared.wake.notified() => {}
-            rung = alarm.wait_until(Some(over)) => {
-                if rung.is_ok() {
+            fired = alarm.wait_until(Some(over)) => {
+                if fired.is_ok() {
                     shared.close(None);
                 }
                 return;
@@ -54,13 +55,17 @@ async fn close_after_stop_time(shared: &Arc<Shared>, alarm: &mut Alarm) {
     }
 }
 
-/// Keeps its futures from one request to the next, since registering a waker takes locks.
+/// Exchanges bytes until the session ends, and sleeps in between until the socket is ready, the
+/// session has changed, or the alarm fires.
+///
+/// It polls by hand to keep its futures from one request to the next, since registering a waker
+/// takes locks. The inner future ends only when the alarm has to be set again.
 async fn run(shared: &Arc<Shared>, alarm: &mut Alarm) -> Result<(), DisconnectedError> {
     let mut buffers = Buffers::default();
     let mut woken = pin!(shared.wake.notified());
     let mut alarm_at = None;
     loop {
-        let mut rung = pin!(alarm.wait_until(alarm_at));
+        let mut fired = pin!(alarm.wait_until(alarm_at));
         let new_alarm = poll_fn(|context| {
             // This comes first, so that no later change of the session is missed.
             while woken.as_mut().poll(context).is_ready() {
@@ -74,7 +79,7 @@ async fn run(shared: &Arc<Shared>, alarm: &mut Alarm) -> Result<(), Disconnected
             if next.is_some_and(|next| alarm_at.is_none_or(|at| next < at)) {
                 return Poll::Ready(Ok(ControlFlow::Continue(next)));
             }
-            ready!(rung.as_mut().poll(context))?;
+            ready!(fired.as_mut().poll(context))?;
             Poll::Ready(Ok::<_, DisconnectedError>(ControlFlow::Continue(None)))
         });
         let ControlFlow::Continue(next) = new_alarm.await? else { return Ok(()) };
@@ -100,19 +105,19 @@ fn exchange(
         let times = shared.with(|session, now| {
             session.tick(now);
             mem::swap(requests, &mut session.outbox);
-            session.ended().is_none().then(|| (now, session.next_tick()))
+            if session.ended().is_some() { None } else { Some((now, session.next_tick())) }
         });
         let Some((now, next_tick)) = times else { return Ok(ControlFlow::Break(())) };
-        let next_timer = shared.ring_timers(now);
-        let turn = shared.with_link(|link| {
+        let next_timer = shared.fire_timers(now);
+        let polled = shared.with_link(|link| {
             link.push(requests)?;
-            link.poll_turn(context, &mut |message| messages.push(message.to_vec()))
+            link.poll_io(context, &mut |message| messages.push(message.to_vec()))
         });
         // A message may end the connection, so the link has to be unlocked by now.
         for message in messages.drain(..) {
             shared.with(|session, now| session.receive(now, &message));
         }
-        match turn.ok_or(DisconnectedError::Dropped)?? {
+        match polled.ok_or(DisconnectedError::Dropped)?? {
             Poll::Ready(LinkState::Open) => {}
             Poll::Ready(LinkState::Closed) => return Err(DisconnectedError::Closed),
             Poll::Pending => return Ok(ControlFlow::Continue(next_tick.into_iter().chain(next_timer).min())),

@@ -20,7 +20,11 @@ pub(crate) fn read_reply(text: &[u8]) -> Option<(u64, &[u8])> {
     let lock = rest.strip_prefix(br#","ok":true,"lock":""#)?;
     let id = digits.iter().try_fold(0_u64, |id, digit| id.checked_mul(10)?.checked_add((digit - b'0').into()))?;
     let is_literal = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\');
-    (*digits.first()? != b'0' && lock.iter().all(is_literal)).then_some((id, lock))
+    // Leading zeros and escapes are left to serde.
+    if *digits.first()? == b'0' || !lock.iter().all(is_literal) {
+        return None;
+    }
+    Some((id, lock))
 }
 
 #[cfg(test)]

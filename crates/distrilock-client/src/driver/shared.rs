@@ -12,7 +12,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::stops::StopNotice;
 use crate::acquire::grant::{GrantGuard, Release};
-use crate::acquire::wanted::Asked;
+use crate::acquire::wanted::AcquireRequest;
 use crate::error::{AcquireError, DisconnectedError};
 use crate::link::Link;
 use crate::session::{ClientSession, Effect};
@@ -23,7 +23,8 @@ use crate::time::timing::Timing;
 /// How much is read and discarded at the end of a connection: more than a few late replies.
 const UNREAD_BYTES_MAX: usize = 16 * 1024;
 
-/// See the module.
+/// One connection: its session, its link and its timers. [`Shared::with`] is the only way to reach
+/// the session.
 #[derive(Debug)]
 pub(crate) struct Shared {
     session: Mutex<ClientSession>,
@@ -60,11 +61,12 @@ impl Shared {
         }
     }
 
-    /// Looks at the session or changes it. What is over ends first. The effects are carried out
-    /// last, with nothing locked.
+    /// Reads or changes the session. Its deadlines are checked first, so `act` never sees a lock as
+    /// held beyond its time. The effects are carried out last, with nothing locked.
     pub(crate) fn with<T>(self: &Arc<Self>, act: impl FnOnce(&mut ClientSession, BootTime) -> T) -> T {
         let mut session = locked(&self.session);
-        let (was_ended, was_over) = (session.ended().is_some(), session.is_over());
+        let was_ended = session.ended().is_some();
+        let was_over = session.is_over();
         // The clock is read while the session is locked: its moments never go back.
         let now = BootTime::now();
         session.check(now);
@@ -72,13 +74,11 @@ impl Shared {
         let effects = std::mem::take(&mut session.effects);
         let wake = !session.outbox.is_empty() || (session.ended().is_some() && !was_ended);
         let is_over_now = session.is_over() && !was_over;
-        let last_words = is_over_now.then(|| session.last_words());
+        let final_bye = if is_over_now { session.final_bye() } else { None };
         drop(session);
         // A child that was forked off shares the connection, which is its parent's.
-        if let Some(last_words) = last_words
-            && self.process == id()
-        {
-            self.close(last_words);
+        if is_over_now && self.process == id() {
+            self.close(final_bye);
         }
         if wake || is_over_now {
             self.wake.notify_one();
@@ -92,10 +92,12 @@ impl Shared {
         locked(&self.link).as_mut().map(act)
     }
 
-    /// Ends the connection for all who have a copy of it. Errors mean that the daemon has.
-    pub(crate) fn close(&self, last_words: Option<Vec<u8>>) {
-        let (link, socket) = (locked(&self.link).take(), self.connection.as_raw_fd());
-        let (Some(link), Some(line)) = (link, last_words) else {
+    /// Ends the connection for every process that has a copy of it. Errors are ignored: they mean
+    /// that the daemon has ended it already.
+    pub(crate) fn close(&self, final_bye: Option<Vec<u8>>) {
+        let link = locked(&self.link).take();
+        let socket = self.connection.as_raw_fd();
+        let (Some(link), Some(line)) = (link, final_bye) else {
             let _ = shutdown(socket, Shutdown::Both);
             return;
         };
@@ -108,17 +110,17 @@ impl Shared {
 
     /// Waits this long, or forever once the connection has ended.
     pub(crate) async fn sleep(&self, time: Duration) {
-        let (to, rung) = oneshot::channel();
+        let (to, fired) = oneshot::channel();
         let (key, is_first) = locked(&self.timers).set(BootTime::now() + time, to);
         let _timer = Timer { timers: &self.timers, key };
         if is_first {
             self.wake.notify_one();
         }
-        let _ = rung.await;
+        let _ = fired.await;
     }
 
     /// Ends the sleeps that are over, and says when to do that again.
-    pub(crate) fn ring_timers(&self, now: BootTime) -> Option<BootTime> {
+    pub(crate) fn fire_timers(&self, now: BootTime) -> Option<BootTime> {
         let (due, next) = locked(&self.timers).take_due(now);
         for to in due {
             let _ = to.send(());
@@ -175,7 +177,8 @@ pub(crate) struct Handle {
     pub(crate) is_enclosed: bool,
     /// Whether any name had settings when the session began.
     pub(crate) has_settings: bool,
-    /// A change in several parts has this alone: the daemon would mix it with any other.
+    /// A `configure` in several parts locks this exclusively, since the daemon would mix its parts
+    /// with any other `configure` of the session.
     pub(crate) configuring: AssertUnwindSafe<tokio::sync::RwLock<()>>,
     /// The acquire that went out with the hello, until the program asks for it.
     pub(crate) pipelined: Mutex<Option<Pipelined>>,
@@ -185,7 +188,7 @@ pub(crate) struct Handle {
 /// An acquire that went out with the hello.
 #[derive(Debug)]
 pub(crate) struct Pipelined {
-    pub(crate) asked: Asked,
+    pub(crate) asked: AcquireRequest,
     pub(crate) id: u64,
     pub(crate) sent: BootTime,
     pub(crate) answer: oneshot::Receiver<Result<GrantGuard, AcquireError>>,

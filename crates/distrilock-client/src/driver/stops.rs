@@ -2,6 +2,9 @@
 //!
 //! A stop takes all locks of that daemon, on every connection. A program that sees it on one lock
 //! may end the work of any other early, so none of their releases may then pass for a success.
+//!
+//! The knowledge is global to the process. A counter orders the stops and the connections, so that
+//! a stop counts only for connections that were opened before the program learnt of it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,8 +12,12 @@ use std::sync::{Mutex, PoisonError};
 
 use distrilock_protocol::v1::Welcome;
 
-/// A daemon's host name and the id of its lock directory, which are the same at all its addresses.
-type Daemon = (String, Option<String>);
+/// Identifies a daemon, at whichever of its addresses.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Daemon {
+    node: String,
+    directory_id: Option<String>,
+}
 
 /// How often a connection has shown a stop to the program.
 static COUNT: AtomicU64 = AtomicU64::new(0);
@@ -35,15 +42,17 @@ impl StopNotice {
     }
 
     pub(crate) fn set_daemon(&mut self, welcome: &Welcome) {
-        self.daemon = (welcome.node.clone(), welcome.directory_id.clone());
+        self.daemon = Daemon { node: welcome.node.clone(), directory_id: welcome.directory_id.clone() };
     }
 
     /// Records that the program learns of the daemon's stop through this connection.
     pub(crate) fn record(&self) {
         let mut latest = LATEST.lock().unwrap_or_else(PoisonError::into_inner);
         // An old lock that is read again says nothing about the daemon's next process.
-        if !self.is_recorded.swap(true, Ordering::SeqCst) {
-            latest.insert(self.daemon.clone(), COUNT.fetch_add(1, Ordering::SeqCst) + 1);
+        let was_recorded = self.is_recorded.swap(true, Ordering::SeqCst);
+        if !was_recorded {
+            let count = COUNT.fetch_add(1, Ordering::SeqCst) + 1;
+            latest.insert(self.daemon.clone(), count);
         }
     }
 

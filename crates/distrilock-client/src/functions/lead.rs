@@ -11,8 +11,9 @@ use crate::error::{AcquireError, ConnectError, ServerError};
 use crate::session::Standing;
 use distrilock_protocol::v1::ErrorWord;
 
-/// The first pause before a leader connects again, and the longest.
-const PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
+/// The pause before a leader connects again starts at this, and doubles.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(8);
 
 /// Why [`Builder::lead`] has given up: a mistake that no further attempt would fix.
 #[derive(Debug, thiserror::Error)]
@@ -27,7 +28,8 @@ pub enum LeadError {
 }
 
 impl LeadError {
-    fn is_lasting(&self) -> bool {
+    /// Whether another attempt would fail in the same way.
+    fn is_permanent(&self) -> bool {
         match self {
             Self::Connect(ConnectError::Unreachable(attempts)) => attempts.iter().all(|attempt| {
                 matches!(
@@ -121,15 +123,14 @@ pub(crate) struct Election {
 pub(crate) enum TermEnd<T> {
     /// The work has ended by itself.
     Finished(T),
-    Lost {
-        pause: Duration,
-    },
+    /// The locks are lost. Wait for them again after this pause.
+    Lost { pause: Duration },
 }
 
 impl Election {
     /// Returns the pause before the next attempt, or the error if there is to be none.
     pub(crate) fn pause_after_failure(&mut self, error: LeadError) -> Result<Duration, LeadError> {
-        if error.is_lasting() {
+        if error.is_permanent() {
             return Err(error);
         }
         Ok(self.pause_after(error.to_string()))
@@ -156,7 +157,7 @@ impl Election {
             warn(&format!("a leader waits for its lock again: {why}"));
             self.last_warning = why;
         }
-        self.last_pause = (2 * self.last_pause).clamp(PAUSES[0], PAUSES[1]);
+        self.last_pause = (2 * self.last_pause).clamp(PAUSE_MIN, PAUSE_MAX);
         self.last_pause
     }
 }

@@ -6,6 +6,9 @@
 //!            └──not due──> skipped <──┘
 //! ```
 //!
+//! `check`, `look`, `begin` and `end` are steps of the op `once`. `look` is a precheck without the
+//! locks.
+//!
 //! A busy lock is no reason to skip: its holder may be another job, or may fail to record its run.
 
 use std::pin::pin;
@@ -23,8 +26,9 @@ use crate::time::boottime::BootTime;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{OnceReply, OnceRequest, OnceRun, OnceStep};
 
-/// The first pause before a run that waits looks at the record, and the longest.
-const PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(30)];
+/// The pause between two prechecks of a waiting run starts at this, and doubles.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// How long a run waits for its locks if neither the program nor the daemon says.
 const WAIT_DEFAULT: Duration = Duration::from_secs(60);
@@ -108,7 +112,7 @@ impl Builder {
     }
 }
 
-/// See the module.
+/// One attempt to run a job, which takes the steps of the diagram above.
 pub(crate) struct ScheduledRun {
     names: Vec<LockName>,
     description: OnceRun,
@@ -116,8 +120,8 @@ pub(crate) struct ScheduledRun {
     began: BootTime,
 }
 
-/// What a look without the locks finds.
-enum Outlook {
+/// What the step `look` finds without the locks.
+enum Precheck {
     Skipped,
     /// The run may be due, and should wait this long.
     Wait(Duration),
@@ -169,6 +173,7 @@ impl ScheduledRun {
         let recorded = self.ask(client, OnceStep::End { status, took_ms: ms_since(work_began).max(1) }).await;
         let released = held.release().await;
         let result = outcome?;
+        // Such a run counts only once its success is recorded.
         if self.description.success || self.description.join {
             recorded?;
         }
@@ -183,7 +188,7 @@ impl ScheduledRun {
             Err(busy @ AcquireError::Busy { .. }) => busy,
             acquired => return acquired.map(Some),
         };
-        let Outlook::Wait(suggested) = self.look(client, asked).await else { return Ok(None) };
+        let Precheck::Wait(suggested) = self.precheck(client, asked).await else { return Ok(None) };
         let limit = match self.wait {
             Some(Duration::ZERO) => return Err(busy),
             Some(limit) => limit,
@@ -192,38 +197,39 @@ impl ScheduledRun {
             None if busy.is_paused() => return Err(busy),
             None => suggested,
         };
-        // One request keeps its place in the queue. A look is never dropped half-way, since the
-        // daemon takes one step at a time.
+        // One request keeps its position in the queue. A precheck is never dropped half-way, since
+        // the daemon takes one step at a time.
         let mut acquiring = pin!(request.wait_at_most(limit).acquire());
-        let mut pause = PAUSES[0];
+        let mut pause = PAUSE_MIN;
         let acquired = loop {
             tokio::select! {
                 biased;
                 acquired = &mut acquiring => break acquired,
                 () = client.handle.shared.sleep(pause) => {}
             }
-            if let Outlook::Skipped = self.look(client, asked).await {
+            if let Precheck::Skipped = self.precheck(client, asked).await {
                 return Ok(None);
             }
-            pause = (2 * pause).min(PAUSES[1]);
+            pause = (2 * pause).min(PAUSE_MAX);
         };
         if matches!(acquired, Err(AcquireError::Timeout { .. }))
-            && let Outlook::Skipped = self.look(client, asked).await
+            && let Precheck::Skipped = self.precheck(client, asked).await
         {
             return Ok(None);
         }
         acquired.map(Some)
     }
 
-    /// Asks without the locks, which can only end a wait. After an error, that goes on.
-    async fn look(&self, client: &Client, asked: BootTime) -> Outlook {
+    /// Asks whether the run is due, without the locks. The answer can only end a wait, never start
+    /// the job. After an error, the wait goes on.
+    async fn precheck(&self, client: &Client, asked: BootTime) -> Precheck {
         let Ok(replies) = self.ask(client, OnceStep::Look { waited_ms: ms_since(asked) }).await else {
-            return Outlook::Wait(WAIT_DEFAULT);
+            return Precheck::Wait(WAIT_DEFAULT);
         };
         if matches!(is_skipped(client, &replies), Ok(true)) {
-            return Outlook::Skipped;
+            return Precheck::Skipped;
         }
-        Outlook::Wait(replies.iter().find_map(|reply| reply.wait_ms).map_or(WAIT_DEFAULT, Duration::from_millis))
+        Precheck::Wait(replies.iter().find_map(|reply| reply.wait_ms).map_or(WAIT_DEFAULT, Duration::from_millis))
     }
 
     /// Takes one step for each name.

@@ -12,17 +12,17 @@ use super::socket::Socket;
 use super::state::{LinkState, MESSAGE_BYTES_MAX, READ_BYTES_MAX};
 use crate::error::{DisconnectedError, Excerpt};
 
-/// See the module.
+/// A connection on which each message is a line.
 #[derive(Debug)]
 pub(crate) struct Lines {
     stream: Socket,
-    /// What has come of a line.
+    /// The beginning of a line whose end has not come yet.
     input: Vec<u8>,
     /// How many bytes of `input` are known to have no end of a line.
     searched: usize,
     /// What the socket has not taken yet.
     out: Vec<u8>,
-    /// Whether something that is encrypted may wait to be sent.
+    /// Whether TLS may have buffered bytes that still have to be flushed.
     unsent: bool,
 }
 

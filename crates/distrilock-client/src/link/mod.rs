@@ -35,7 +35,7 @@ pub(crate) use state::LinkState;
 #[cfg(feature = "websocket")]
 use websocket::WebSocket;
 
-/// See the module.
+/// An open connection, over whichever transport.
 #[derive(Debug)]
 pub(crate) enum Link {
     Lines(Lines),
@@ -62,7 +62,7 @@ impl Link {
             }
             #[cfg(feature = "tls")]
             Server::Tls(host) => {
-                let stream = tls.shake_hands(connect(host, within).await?, host, "distrilock").await?;
+                let stream = tls.handshake(connect(host, within).await?, host, "distrilock").await?;
                 Ok(Self::Lines(Lines::new(Socket::Tls(stream))))
             }
             #[cfg(feature = "websocket")]
@@ -73,7 +73,7 @@ impl Link {
             #[cfg(all(feature = "websocket", feature = "tls"))]
             Server::SecureWebSocket(address) => {
                 let host = address.split('/').next().unwrap_or(address);
-                let socket = Socket::Tls(tls.shake_hands(connect(host, within).await?, host, "http/1.1").await?);
+                let socket = Socket::Tls(tls.handshake(connect(host, within).await?, host, "http/1.1").await?);
                 Ok(Self::WebSocket(WebSocket::open(socket, server).await?))
             }
             #[cfg(not(feature = "websocket"))]
@@ -94,7 +94,7 @@ impl Link {
         }
     }
 
-    /// Takes lines to be sent, and empties `lines`. [`poll_turn`](Self::poll_turn) sends them.
+    /// Takes lines to be sent, and empties `lines`. [`poll_io`](Self::poll_io) sends them.
     pub(crate) fn push(&mut self, lines: &mut Vec<u8>) -> Result<(), DisconnectedError> {
         match self {
             Self::Lines(link) => {
@@ -107,7 +107,7 @@ impl Link {
     }
 
     /// Sends what the socket takes, and hands each message that it gives to `take`.
-    pub(crate) fn poll_turn(
+    pub(crate) fn poll_io(
         &mut self,
         context: &mut Context<'_>,
         take: &mut (dyn FnMut(&[u8]) + Send),

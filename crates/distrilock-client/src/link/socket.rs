@@ -10,7 +10,7 @@ use tokio::net::{TcpStream, UnixStream};
 #[cfg(feature = "tls")]
 use tokio_rustls::client::TlsStream;
 
-/// See the module.
+/// A TCP, Unix or TLS stream.
 #[derive(Debug)]
 pub(super) enum Socket {
     Tcp(TcpStream),
@@ -19,8 +19,8 @@ pub(super) enum Socket {
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-/// Calls a method of what lies below.
-macro_rules! below {
+/// Calls a method of the inner stream.
+macro_rules! delegate {
     ($socket:expr, $method:ident($($argument:expr),*)) => {
         match $socket.get_mut() {
             Socket::Tcp(stream) => Pin::new(stream).$method($($argument),*),
@@ -33,21 +33,21 @@ macro_rules! below {
 
 impl AsyncRead for Socket {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        below!(self, poll_read(context, into))
+        delegate!(self, poll_read(context, into))
     }
 }
 
 impl AsyncWrite for Socket {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        below!(self, poll_write(context, bytes))
+        delegate!(self, poll_write(context, bytes))
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        below!(self, poll_flush(context))
+        delegate!(self, poll_flush(context))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        below!(self, poll_shutdown(context))
+        delegate!(self, poll_shutdown(context))
     }
 }
 

@@ -27,7 +27,7 @@ fn without_zone(address: &str) -> String {
     }
 }
 
-/// See the module.
+/// A connection on which each message is a text message of WebSocket.
 #[derive(Debug)]
 pub(crate) struct WebSocket {
     stream: Box<WebSocketStream<Socket>>,
@@ -97,7 +97,8 @@ impl WebSocket {
                     let what = format!("a binary message: {}", Excerpt(&bytes));
                     return Poll::Ready(Err(DisconnectedError::Garbage { what }));
                 }
-                // Only another read would answer it, and so tell the daemon that the work is over.
+                // Do not read on: that would answer the close frame, and so tell the daemon that
+                // the work is over.
                 None | Some(Ok(Message::Close(_))) => return Poll::Ready(Ok(LinkState::Closed)),
                 // The next read answers a ping.
                 Some(Ok(_)) => {}

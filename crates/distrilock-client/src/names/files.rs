@@ -21,13 +21,14 @@ pub(super) fn user_of(uid: u32) -> io::Result<Option<User>> {
 }
 
 pub(super) fn home_of(uid: u32) -> io::Result<Option<PathBuf>> {
-    let home =
-        |fields: &[&str]| parse_user(fields).filter(|user| user.uid == uid).and(fields.get(5).map(PathBuf::from));
-    find("passwd", &uid.to_string(), home)
+    find("passwd", &uid.to_string(), |fields| {
+        let user = parse_user(fields)?;
+        if user.uid == uid { fields.get(5).map(PathBuf::from) } else { None }
+    })
 }
 
 pub(super) fn group(name: &str) -> io::Result<Option<Group>> {
-    find("group", name, |fields| parse_group(fields).filter(|_| fields[0] == name))
+    find("group", name, |fields| if fields.first() == Some(&name) { parse_group(fields) } else { None })
 }
 
 pub(super) fn group_of(gid: u32) -> io::Result<Option<Group>> {
@@ -104,19 +105,22 @@ fn in_zone(address: &str, interface: &str, port: u16) -> io::Result<Vec<SocketAd
 
 /// The addresses of a host in the text of a hosts(5) file.
 fn in_hosts(text: &str, host: &str) -> Vec<IpAddr> {
-    let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default());
-    let matching = lines.filter_map(|line| {
-        let mut words = line.split_whitespace();
-        let address = words.next()?.parse().ok()?;
-        words.any(|name| name.eq_ignore_ascii_case(host)).then_some(address)
-    });
-    matching.collect()
+    let mut addresses = Vec::new();
+    for line in text.lines() {
+        let without_comment = line.split('#').next().unwrap_or_default();
+        let mut words = without_comment.split_whitespace();
+        let Some(Ok(address)) = words.next().map(str::parse::<IpAddr>) else { continue };
+        if words.any(|name| name.eq_ignore_ascii_case(host)) {
+            addresses.push(address);
+        }
+    }
+    addresses
 }
 
 /// What getent(1) says; nothing if there is no such program.
 fn getent(database: &str, key: &str) -> io::Result<Vec<u8>> {
     // glibc's getent would take such a key for an option, but Alpine's takes `--` for a key.
-    let end_of_options = key.starts_with('-').then_some("--");
+    let end_of_options = if key.starts_with('-') { Some("--") } else { None };
     // The daemon's units may not open /dev/null (DevicePolicy=strict).
     let output = Command::new("getent").arg(database).args(end_of_options).arg(key).stdin(Stdio::piped()).output();
     output.map(|output| output.stdout).or_else(nothing_if_absent)
@@ -147,7 +151,7 @@ mod tests {
 
     /// Comments, several names and several addresses in a file of hosts.
     #[test]
-    fn hosts() {
+    fn a_host_has_the_addresses_of_all_its_lines() {
         let text = "127.0.0.1 localhost # db1\n192.0.2.1\tdb1.example.com db1\n2001:db8::1 DB1\njunk db1\n";
         let expected: [IpAddr; 2] = ["192.0.2.1".parse().unwrap(), "2001:db8::1".parse().unwrap()];
         assert_eq!(in_hosts(text, "db1"), expected);

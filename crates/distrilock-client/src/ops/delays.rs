@@ -1,5 +1,7 @@
-//! Looking at locks together with their lock delays.
+//! Peeks and lists that also show lock delays. Each falls back to a simpler request if the daemon
+//! is too old for the full one.
 
+use super::list::ListScope;
 use crate::client::Client;
 use crate::error::RequestError;
 use distrilock_protocol::name::LockName;
@@ -29,10 +31,9 @@ impl Client {
     /// ```
     pub async fn peek_with_delay(&self, name: &str, everywhere: bool) -> Result<WithDelay<Peeked>, RequestError> {
         let lock = LockName::parse(name.as_bytes())?;
-        let peek = |all| Op::Peek { lock: lock.clone(), all };
-        match self.ask(&RequestObject::from(&peek(everywhere))).await {
+        match self.ask(&RequestObject::from(&Op::Peek { lock: lock.clone(), all: everywhere })).await {
             Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) if everywhere => {
-                self.ask(&RequestObject::from(&peek(false))).await
+                self.ask(&RequestObject::from(&Op::Peek { lock, all: false })).await
             }
             peeked => peeked,
         }
@@ -45,22 +46,23 @@ impl Client {
     /// # Errors
     /// As for [`list_everywhere`](Self::list_everywhere).
     pub async fn list_with_delays(&self, everywhere: bool) -> Result<Vec<WithDelay<Listed>>, RequestError> {
-        if everywhere {
-            match self.list_all_of(Some(true), Some(true)).await {
-                Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => {}
-                Err(RequestError::Refused { word: ErrorWord::Storage, message: why }) => {
-                    return match self.list_all_of(Some(true), None).await {
-                        Ok(locks) | Err(RequestError::IncompleteList { locks, .. }) => {
-                            Err(RequestError::IncompleteList { locks, why })
-                        }
-                        failed => failed,
-                    };
-                }
-                listed => return listed,
-            }
-            return self.list_everywhere_with_delays().await;
+        if !everywhere {
+            return self.list_in(ListScope::ThisDaemon).await;
         }
-        self.list_all_of(None, None).await
+        match self.list_in(ListScope::AllDaemonsWithRuns).await {
+            // The daemon is too old to keep runs.
+            Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => self.list_everywhere_with_delays().await,
+            // The runs cannot be read. The locks alone are an incomplete list.
+            Err(RequestError::Refused { word: ErrorWord::Storage, message: why }) => {
+                match self.list_in(ListScope::AllDaemons).await {
+                    Ok(locks) | Err(RequestError::IncompleteList { locks, .. }) => {
+                        Err(RequestError::IncompleteList { locks, why })
+                    }
+                    failed => failed,
+                }
+            }
+            listed => listed,
+        }
     }
 
     /// Lists like [`list_everywhere`](Self::list_everywhere), and each lock with its lock delay and
@@ -69,8 +71,8 @@ impl Client {
     /// # Errors
     /// As for [`list`](Self::list).
     pub async fn list_everywhere_with_delays(&self) -> Result<Vec<WithDelay<Listed>>, RequestError> {
-        match self.list_all_of(Some(true), None).await {
-            Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => self.list_all_of(None, None).await,
+        match self.list_in(ListScope::AllDaemons).await {
+            Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => self.list_in(ListScope::ThisDaemon).await,
             listed => listed,
         }
     }

@@ -1,4 +1,4 @@
-//! The runs of one job, which other jobs' runs under the same names do not count for.
+//! [`JobRuns`]: reads and records the runs of one job, apart from other jobs that share a name.
 
 use std::time::Duration;
 
@@ -76,10 +76,13 @@ impl JobRuns {
     /// # Errors
     /// Those of [`Held::last_run`](crate::Held::last_run).
     pub async fn record(&self, record: RunRecord) -> Result<(), RequestError> {
-        match (self.stamp(Some(record.run())).await, record.plain()) {
-            (Err(error), Some(plain)) if is_too_new(&error) => self.stamp(Some(plain)).await.map(drop),
-            (Err(error), None) if is_too_new(&error) => Ok(()),
-            (recorded, _) => recorded.map(drop),
+        match self.stamp(Some(record.run())).await {
+            // An older daemon knows no state of a run.
+            Err(error) if is_too_new(&error) => match record.plain() {
+                Some(plain) => self.stamp(Some(plain)).await.map(drop),
+                None => Ok(()),
+            },
+            recorded => recorded.map(drop),
         }
     }
 
@@ -122,18 +125,23 @@ impl JobRuns {
         let Some(lock) = listing.locks.first().filter(|lock| lock.lock == name.as_str()) else {
             return Ok(PeekedStamp::default());
         };
-        let holder = lock.holders.first().filter(|holder| holder.mode == ModeWord::Exclusive && lock.delay.is_none());
-        let open = lock.attempt.as_ref().filter(|run| run.status.is_none());
-        let ended = lock.attempt.as_ref().filter(|_| self.names.len() == 1);
-        Ok(PeekedStamp {
-            lock: name.to_string(),
-            age_ms: lock.run.map(|run| run.age_ms),
-            running: open
-                .zip(holder)
-                .is_some_and(|(run, holder)| run.host == holder.host && may_have_begun(holder.since_ms, run.age_ms)),
-            ended_ms: ended.and_then(|run| Some(run.age_ms.saturating_sub(run.took_ms?))),
-            status: ended.and_then(|run| run.status),
-        })
+        let mut stamp =
+            PeekedStamp { lock: name.to_string(), age_ms: lock.run.map(|run| run.age_ms), ..PeekedStamp::default() };
+        let Some(attempt) = &lock.attempt else { return Ok(stamp) };
+        // A run without an end is under way only if the lock's present holder can have begun it.
+        if attempt.status.is_none()
+            && lock.delay.is_none()
+            && let Some(holder) = lock.holders.first()
+            && holder.mode == ModeWord::Exclusive
+        {
+            stamp.running = attempt.host == holder.host && may_have_begun(holder.since_ms, attempt.age_ms);
+        }
+        // Under one of several names, the end may be that of another job.
+        if self.names.len() == 1 {
+            stamp.ended_ms = attempt.took_ms.map(|took_ms| attempt.age_ms.saturating_sub(took_ms));
+            stamp.status = attempt.status;
+        }
+        Ok(stamp)
     }
 
     /// Asks for the stamp of each name, or writes it.

@@ -14,10 +14,36 @@ const LIST_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 type Locks = Vec<WithDelay<Listed>>;
 
+/// What a list covers.
+#[derive(Clone, Copy)]
+pub(super) enum ListScope {
+    ThisDaemon,
+    AllDaemons,
+    /// Also the names under which a run is recorded.
+    AllDaemonsWithRuns,
+}
+
+impl ListScope {
+    /// The request for the first page.
+    fn request(self) -> RequestObject<'static> {
+        let list = RequestObject::new("list");
+        match self {
+            Self::ThisDaemon => list,
+            Self::AllDaemons => RequestObject { all: Some(true), ..list },
+            Self::AllDaemonsWithRuns => RequestObject { all: Some(true), runs: Some(true), ..list },
+        }
+    }
+}
+
 /// Why locks may be missing from a page.
 fn missing(page: &Listing) -> Option<String> {
-    let unlisted = || format!("other daemons have {} more locks than they show; ask those daemons", page.unlisted);
-    page.incomplete.clone().or_else(|| (page.unlisted > 0).then(unlisted))
+    if page.incomplete.is_some() {
+        return page.incomplete.clone();
+    }
+    if page.unlisted > 0 {
+        return Some(format!("other daemons have {} more locks than they show; ask those daemons", page.unlisted));
+    }
+    None
 }
 
 /// The locks, unless there is a reason why some may be missing.
@@ -49,7 +75,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn list(&self) -> Result<Vec<Listed>, RequestError> {
-        self.list_all_of(None, None).await.map(without_delays)
+        self.list_in(ListScope::ThisDaemon).await.map(without_delays)
     }
 
     /// Lists the locks of all daemons of the lock directory, in the order of their names: those of
@@ -236,23 +262,30 @@ impl Client {
         let mut names = names.iter().map(|name| LockName::parse(name.as_bytes())).collect::<Result<Vec<_>, _>>()?;
         names.sort_unstable();
         names.dedup();
-        let (mut locks, mut why) = (Vec::new(), None);
+        let mut locks = Vec::new();
+        let mut why = None;
         for name in &names {
             let page = match self.list_one(name).await {
-                // The whole list has whatever can be known then.
+                // The daemon is too old, or cannot read the runs. The whole list has whatever can
+                // be known then.
                 Err(RequestError::Refused { word: ErrorWord::BadRequest | ErrorWord::Storage, .. }) => {
-                    (locks, why) = match self.list_with_delays(true).await {
-                        Err(RequestError::IncompleteList { locks, why }) => (locks, Some(why)),
-                        listed => (listed?, None),
-                    };
-                    locks.retain(|lock| names.iter().any(|name| name.as_str() == lock.lock));
-                    break;
+                    return self.pick_from_whole_list(&names).await;
                 }
                 page => page?,
             };
             why = why.or(self.missing_of(name, &page).await);
             locks.extend(page.locks);
         }
+        complete(locks, why)
+    }
+
+    /// Lists all locks, and keeps those with these names.
+    async fn pick_from_whole_list(&self, names: &[LockName]) -> Result<Locks, RequestError> {
+        let (mut locks, why) = match self.list_with_delays(true).await {
+            Err(RequestError::IncompleteList { locks, why }) => (locks, Some(why)),
+            listed => (listed?, None),
+        };
+        locks.retain(|lock| names.iter().any(|name| name.as_str() == lock.lock));
         complete(locks, why)
     }
 
@@ -263,7 +296,7 @@ impl Client {
         let has_sole_holder = page.locks.iter().flat_map(|lock| &lock.holders).any(|it| it.mode == ModeWord::Exclusive);
         let is_whole = page.incomplete.is_none()
             && (has_sole_holder || self.peek(name.as_str()).await.is_ok_and(|peeked| !peeked.locked));
-        (!is_whole).then_some(why)
+        if is_whole { None } else { Some(why) }
     }
 
     /// A page with one name and its runs, or none. Daemons up to 0.3 cannot be asked for one name.
@@ -313,8 +346,8 @@ impl Client {
         }
     }
 
-    pub(crate) async fn list_all_of(&self, all: Option<bool>, runs: Option<bool>) -> Result<Locks, RequestError> {
-        self.list_pages(|| RequestObject { all, runs, ..RequestObject::new("list") }, missing).await
+    pub(super) async fn list_in(&self, scope: ListScope) -> Result<Locks, RequestError> {
+        self.list_pages(|| scope.request(), missing).await
     }
 
     /// Collects all pages of a list, given the request for its `first` one. `missing` says why a
@@ -325,7 +358,8 @@ impl Client {
         missing: fn(&Listing) -> Option<String>,
     ) -> Result<Locks, RequestError> {
         let mut locks: Locks = Vec::new();
-        let (mut bytes, mut why) = (0, None);
+        let mut bytes = 0;
+        let mut why = None;
         loop {
             let after = locks.last().map(|last| last.lock.as_str());
             let request = RequestObject { after: after.map(Text::from), ..first() };

@@ -1,4 +1,4 @@
-//! The requests that take no lock: they look at locks, change settings, or record runs.
+//! The requests that take no lock: they query locks, change settings, or record runs.
 
 mod background;
 mod delays;

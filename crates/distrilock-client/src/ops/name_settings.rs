@@ -15,7 +15,7 @@ use distrilock_protocol::v1::{
 /// How much of a request its changes may fill.
 const PART_BYTES_MAX: usize = FRAME_BYTES_MAX - 256;
 
-/// More pages than the settings of any daemon fill, with some new beginnings.
+/// More pages than the settings of any daemon fill, even if reading has to restart a few times.
 const PAGES_MAX: usize = 100_000;
 
 impl Client {
@@ -72,16 +72,21 @@ impl Client {
         self.ask(&RequestObject::from(&Op::CheckHost(lock.clone()))).await.unwrap_or_default()
     }
 
-    /// Begins again if the settings change between two pages.
+    /// Reads all pages, and returns their revision with their names. It restarts if the settings
+    /// change between two pages.
     async fn read_settings(&self, mut query: SettingsQuery) -> Result<(u64, Vec<NameSettings>), RequestError> {
-        let (mut names, mut revision) = (Vec::<NameSettings>::new(), None);
+        let mut names = Vec::<NameSettings>::new();
+        let mut revision = None;
         for _ in 0..PAGES_MAX {
             query.after = names.last().map(|last| last.name.clone());
             let Some(page) = self.whole_page(&query).await? else { continue };
-            if revision.replace(page.revision).is_some_and(|before| before != page.revision) && !names.is_empty() {
+            let has_changed = revision.is_some_and(|before| before != page.revision);
+            revision = Some(page.revision);
+            if has_changed && !names.is_empty() {
                 names.clear();
                 continue;
             }
+            // With a page that makes no progress, this would never end.
             if page.more && page.names.last().map(|last| &last.name) <= query.after.as_ref() {
                 break;
             }
@@ -112,7 +117,10 @@ impl Client {
         for part in 1..parts {
             let query = SettingsQuery { name: Some(whole.name.clone()), part: Some(part), ..SettingsQuery::default() };
             let mut next = self.settings_page(query).await?;
-            let Some(piece) = next.names.pop().filter(|_| next.revision == page.revision) else { return Ok(None) };
+            if next.revision != page.revision {
+                return Ok(None);
+            }
+            let Some(piece) = next.names.pop() else { return Ok(None) };
             whole.members.extend(piece.members);
             whole.pauses.extend(piece.pauses);
         }
@@ -149,20 +157,23 @@ impl Client {
     /// ```
     pub async fn configure(&self, changes: impl IntoIterator<Item = Change>) -> Result<Configured, RequestError> {
         let send = async |configure: Configure| self.ask(&RequestObject::from(&Op::Configure(configure.into()))).await;
-        let (mut next, mut bytes) = (Configure::default(), 0);
         let mut small = Vec::new();
         changes.into_iter().for_each(|change| split(change, &mut small));
+        // No other change may come between the parts of one that takes several requests.
         let (_alone, _beside_others);
         if small.iter().map(item_bytes).sum::<usize>() > PART_BYTES_MAX {
             _alone = self.handle.configuring.write().await;
         } else {
             _beside_others = self.handle.configuring.read().await;
         }
+        let mut next = Configure::default();
+        let mut bytes = 0;
         for change in small {
             let more_bytes = item_bytes(&change);
             if bytes + more_bytes > PART_BYTES_MAX && bytes > 0 {
                 let following = Configure { part: next.part + 1, ..Configure::default() };
-                send(Configure { more: true, ..std::mem::replace(&mut next, following) }).await?;
+                send(Configure { more: true, ..next }).await?;
+                next = following;
                 bytes = 0;
             }
             bytes += more_bytes;
@@ -194,7 +205,8 @@ fn split(change: Change, changes: &mut Vec<Change>) {
 
 /// Divides items into lists of which two fit into a request. None is empty.
 fn chunks<T: Serialize>(items: Vec<T>) -> Vec<Vec<T>> {
-    let (mut chunks, mut bytes) = (Vec::<Vec<T>>::new(), 0);
+    let mut chunks = Vec::<Vec<T>>::new();
+    let mut bytes = 0;
     for item in items {
         let more_bytes = item_bytes(&item);
         bytes += more_bytes;

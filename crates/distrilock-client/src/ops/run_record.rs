@@ -1,4 +1,4 @@
-//! What a program tells of a run of its job.
+//! [`RunRecord`]: what a program records of a run of its job.
 
 use std::time::Duration;
 
@@ -83,7 +83,7 @@ impl RunRecord {
 
     /// The same without what older daemons refuse; `None` if nothing is left.
     pub(crate) fn plain(&self) -> Option<Run> {
-        self.counts.then(|| run(self.began_ago, self.period))
+        if self.counts { Some(run(self.began_ago, self.period)) } else { None }
     }
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn run(began_ago: Duration, period: Option<Duration>) -> Run {
     Run::new(millis(began_ago), period.map_or(0, |period| u64::try_from(period.as_millis()).unwrap_or(u64::MAX)))
 }
 
-/// As many as can be told. One more means that runs are forgotten.
+/// Milliseconds for the protocol, capped below `u32::MAX`, which means "forget earlier runs".
 fn millis(time: Duration) -> u32 {
     u32::try_from(time.as_millis()).unwrap_or(u32::MAX).min(u32::MAX - 1)
 }

@@ -48,13 +48,16 @@ pub(super) struct HeldGrant {
 }
 
 impl HeldGrant {
+    /// When the storage may give the first of the locks away; `None` if it sets no deadline.
     pub(super) fn until(&self) -> Option<BootTime> {
         self.proven_until.into_iter().chain(self.suspects.values().copied()).min()
     }
 
-    /// The first reason stays, and the earliest time.
+    /// Marks the locks as lost. After several losses, the first reason and the earliest time to
+    /// stop apply.
     pub(super) fn lose(&self, lost: LostError, stop_by: BootTime) {
-        self.stop_by.set(self.stop_by.get().into_iter().chain([stop_by]).min());
+        let earliest = self.stop_by.get().map_or(stop_by, |before| before.min(stop_by));
+        self.stop_by.set(Some(earliest));
         self.standing.send_if_modified(|standing| {
             let holds = !matches!(standing, Standing::Lost(_));
             if holds {

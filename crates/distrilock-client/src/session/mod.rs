@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
 use crate::acquire::grant::{GrantGuard, HeldLock};
-use crate::acquire::wanted::Asked;
+use crate::acquire::wanted::AcquireRequest;
 use crate::driver::plain;
 use crate::error::{AcquireError, DisconnectedError, LostError, RequestError};
 use crate::time::boottime::BootTime;
@@ -66,11 +66,12 @@ pub(crate) enum Effect {
 #[derive(Debug)]
 struct Pending {
     sent: BootTime,
-    kind: Kind,
+    kind: RequestKind,
 }
 
+/// What a pending request is for, and where its reply goes.
 #[derive(Debug)]
-enum Kind {
+enum RequestKind {
     /// A heartbeat.
     Ping,
     /// Its answer is not needed, even if it is a refusal.
@@ -82,7 +83,7 @@ enum Kind {
     /// The request for a lock delay. A refusal is ignored.
     Timing,
     Acquire {
-        asked: Asked,
+        asked: AcquireRequest,
         to: GrantSender,
     },
     /// A heartbeat between a grant and its delivery: see `granted`.
@@ -112,7 +113,7 @@ enum Kind {
 
 /// What a session does with a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Use {
+enum NameState {
     /// It is being acquired, or held.
     Taken,
     /// It is being released, or its acquire was abandoned. It can be requested again soon.
@@ -124,16 +125,17 @@ enum Use {
 enum LockDelay {
     /// The daemon has no lock delay, the program wants none, or nothing was acquired yet.
     Off,
-    Asked,
+    /// The request `timing` has been sent.
+    Requested,
 }
 
-/// The daemon's word that it takes all locks away.
+/// What the event `revoke` has said: the daemon takes all locks away.
 #[derive(Debug)]
 struct Revocation {
     lost: LostError,
-    /// When the time to stop is over if the word came without delay.
+    /// When the time to stop is over if the event came without delay.
     stop_by: BootTime,
-    /// When it can be over at the earliest: the daemon sent the word after its last reply.
+    /// When it can be over at the earliest: the daemon sent the event after its last reply.
     stop_by_min: BootTime,
     /// Until when the program was told that it keeps its locks, which may be beyond its stop time.
     promised_until: BootTime,
@@ -147,33 +149,35 @@ pub(crate) enum StartError {
     Refused(AcquireError),
 }
 
-/// See the module.
+/// The state of one connection: its pending requests, its grants and their deadlines.
 #[derive(Debug)]
 pub(crate) struct ClientSession {
     timing: Timing,
-    last: u64,
+    /// The last number given to a request as its id, or to a grant as its key.
+    last_id: u64,
     pending: BTreeMap<u64, Pending>,
+    /// The grants that the program has not released, even lost ones, by their keys.
     held: BTreeMap<u64, HeldGrant>,
-    /// No held lock ends for the storage's silence before this, so until then nothing has to look
-    /// at each of them. After a release it may be earlier than necessary.
-    due: Option<BootTime>,
-    names: BTreeMap<LockName, Use>,
+    /// No grant reaches the storage's deadline before this, so until then nothing has to scan
+    /// them. After a release it may be earlier than necessary.
+    next_expiry: Option<BootTime>,
+    names: BTreeMap<LockName, NameState>,
     /// Lines to be sent.
     pub(crate) outbox: Vec<u8>,
     /// When the last answered request was sent, or when the session stopped being idle.
-    proof: BootTime,
+    confirmed_at: BootTime,
     /// Whether a heartbeat waits for its answer.
-    pinging: bool,
+    is_pinging: bool,
     next_ping: BootTime,
     /// How many replies have come.
     replies: u64,
     /// Whether bye has been sent. The daemon releases what it grants after that.
-    leaving: bool,
+    has_sent_bye: bool,
     /// Why everything that is granted counts as lost, if somebody ends the session.
     revoked: Option<Revocation>,
     lock_delay: LockDelay,
     /// The request for a lock delay. It goes out with the next acquire: most connections that only
-    /// look at locks never have one.
+    /// query locks never have one.
     unsent_timing: Option<Op>,
     /// The reply to `timing`, if it had a stop key.
     timing_reply: Option<KeyedTimingReply>,
@@ -191,17 +195,17 @@ impl ClientSession {
     pub(crate) fn new(timing: Timing, now: BootTime) -> Self {
         Self {
             timing,
-            last: 0,
+            last_id: 0,
             pending: BTreeMap::new(),
             held: BTreeMap::new(),
-            due: None,
+            next_expiry: None,
             names: BTreeMap::new(),
             outbox: Vec::new(),
-            proof: now,
-            pinging: false,
+            confirmed_at: now,
+            is_pinging: false,
             next_ping: now,
             replies: 0,
-            leaving: false,
+            has_sent_bye: false,
             revoked: None,
             lock_delay: LockDelay::Off,
             unsent_timing: None,
@@ -220,12 +224,14 @@ impl ClientSession {
 
     /// Whether the session has ended and the program relies on nothing that was granted to it.
     pub(crate) fn is_over(&self) -> bool {
-        self.ended.is_some() && (self.held.is_empty() || self.leaving)
+        self.ended.is_some() && (self.held.is_empty() || self.has_sent_bye)
     }
 
     /// Whether the daemon has ended its side, and waits for the client's end to free the locks.
     pub(crate) fn is_waited_for(&self) -> bool {
-        matches!(self.lock_delay, LockDelay::Asked) && self.ended == Some(DisconnectedError::Closed) && !self.is_over()
+        matches!(self.lock_delay, LockDelay::Requested)
+            && self.ended == Some(DisconnectedError::Closed)
+            && !self.is_over()
     }
 
     /// When to close a connection that has ended just `now`, if the program keeps its locks. That
@@ -240,22 +246,29 @@ impl ClientSession {
 
     /// What to send before the connection is closed, once the session is over. Without it, a daemon
     /// behind a proxy cannot tell this end from a broken connection, and delays the locks.
-    pub(crate) fn last_words(&self) -> Option<Vec<u8>> {
-        let is_owed = matches!(self.lock_delay, LockDelay::Asked) && self.ended != Some(DisconnectedError::Bye);
-        is_owed.then(|| RequestObject::from(&Op::Bye).line(self.last + 1))
+    pub(crate) fn final_bye(&self) -> Option<Vec<u8>> {
+        let is_owed = matches!(self.lock_delay, LockDelay::Requested) && self.ended != Some(DisconnectedError::Bye);
+        if is_owed { Some(RequestObject::from(&Op::Bye).line(self.last_id + 1)) } else { None }
     }
 
     /// The stop key, if the program has released everything and the daemon may not have learned so.
     pub(crate) fn stop_key(&self) -> Option<KeyedTimingReply> {
+        let keyed = self.timing_reply.as_ref()?;
+        // The key frees all locks of the session, so no work may still depend on one.
+        if !self.held.is_empty() {
+            return None;
+        }
         // A revoking daemon may be shutting down, and socket activation would start it again.
-        let keyed = self.timing_reply.as_ref().filter(|_| self.held.is_empty() && self.revoked.is_none())?;
+        if self.revoked.is_some() {
+            return None;
+        }
         let may_be_delayed = match self.ended.as_ref()? {
             DisconnectedError::Broken { .. } => true,
             // Without a proxy, closing the old connection tells the daemon.
             DisconnectedError::Closed | DisconnectedError::Silent { .. } => !keyed.reply.direct,
             _ => false,
         };
-        may_be_delayed.then(|| keyed.clone())
+        if may_be_delayed { Some(keyed.clone()) } else { None }
     }
 
     /// Whether no answer is under way, and no grant that nobody takes.
@@ -266,7 +279,7 @@ impl ClientSession {
     /// Sends the first hello. The caller has checked its length.
     pub(crate) fn hello(&mut self, now: BootTime, hello: &RequestObject<'_>) -> oneshot::Receiver<ReplyResult> {
         let (to, answer) = oneshot::channel();
-        self.send(now, hello, Kind::Hello { to });
+        self.send(now, hello, RequestKind::Hello { to });
         answer
     }
 
@@ -292,9 +305,14 @@ impl ClientSession {
 
     /// Why nothing new can be requested; None if something can.
     fn unusable(&self) -> Option<DisconnectedError> {
-        self.ended.clone().or_else(|| self.leaving.then_some(DisconnectedError::Bye))
+        match &self.ended {
+            Some(why) => Some(why.clone()),
+            None if self.has_sent_bye => Some(DisconnectedError::Bye),
+            None => None,
+        }
     }
 
+    /// Whether anything is at stake, so that the session needs heartbeats and has a deadline.
     fn is_busy(&self) -> bool {
         !self.pending.is_empty() || !self.held.is_empty() || self.is_watched()
     }
@@ -303,8 +321,9 @@ impl ClientSession {
         Arc::strong_count(&self.watchers) > 1
     }
 
+    /// When the session ends if no further reply comes.
     fn deadline(&self) -> BootTime {
-        self.proof + self.timing.silence_max
+        self.confirmed_at + self.timing.silence_max
     }
 
     /// When the work has to have stopped if a lock is lost at this moment. A process that was
@@ -318,30 +337,39 @@ impl ClientSession {
         if !self.is_busy() || self.ended.is_some() {
             return None;
         }
-        let ping = (!self.pinging).then_some(self.next_ping);
-        self.due.into_iter().chain(ping).chain([self.deadline()]).min()
+        let mut next = self.deadline();
+        if let Some(expiry) = self.next_expiry {
+            next = next.min(expiry);
+        }
+        if !self.is_pinging {
+            next = next.min(self.next_ping);
+        }
+        Some(next)
     }
 
-    /// Ends what is over. Everything that looks at the session or changes it calls this first. So
-    /// nothing counts as held after its deadline, even if the task that drives the connection has
-    /// not run.
+    /// Ends the session and its grants if their deadlines have passed. Everything that reads or
+    /// changes the session calls this first. So nothing counts as held after its deadline, even if
+    /// the task that drives the connection has not run.
     pub(crate) fn check(&mut self, now: BootTime) {
         self.now = now;
         if self.ended.is_none() && self.is_busy() && now >= self.deadline() {
             self.end(&DisconnectedError::Silent { silence: self.timing.silence_max });
         }
-        if self.due.is_some_and(|due| now >= due) {
-            self.sweep(now);
+        if self.next_expiry.is_some_and(|due| now >= due) {
+            self.expire_grants(now);
         }
     }
 
-    /// Looks at the time of each held lock. It follows every change of such a time.
-    fn sweep(&mut self, now: BootTime) {
-        self.due = None;
+    /// Marks the grants as lost whose storage deadline has passed, and finds the next such
+    /// deadline. Call it after every change of one.
+    fn expire_grants(&mut self, now: BootTime) {
+        self.next_expiry = None;
         for held in self.held.values() {
             match held.until() {
                 Some(until) if now >= until => held.lose(LostError::Unproven, until + self.timing.stop_within()),
-                Some(until) if !held.is_lost() => self.due = Some(self.due.map_or(until, |due| due.min(until))),
+                Some(until) if !held.is_lost() => {
+                    self.next_expiry = Some(self.next_expiry.map_or(until, |due| due.min(until)))
+                }
                 _ => {}
             }
         }
@@ -349,9 +377,9 @@ impl ClientSession {
 
     /// Sends the heartbeat that is due. An idle session needs none: it has nothing to lose.
     pub(crate) fn tick(&mut self, now: BootTime) {
-        if self.ended.is_none() && self.is_busy() && !self.pinging && now >= self.next_ping {
-            self.ping(now, Kind::Ping);
-            self.pinging = true;
+        if self.ended.is_none() && self.is_busy() && !self.is_pinging && now >= self.next_ping {
+            self.ping(now, RequestKind::Ping);
+            self.is_pinging = true;
             self.next_ping = now + self.timing.heartbeat;
         }
     }
@@ -359,7 +387,7 @@ impl ClientSession {
     /// Sends a heartbeat unless one is under way. Returns the number of replies so far, which grows
     /// if the daemon is alive.
     pub(crate) fn probe(&mut self, now: BootTime) -> u64 {
-        if !self.pinging {
+        if !self.is_pinging {
             self.next_ping = now;
             self.tick(now);
         }
@@ -368,16 +396,16 @@ impl ClientSession {
 
     /// For how long everything held is certain to stay so. Locks that are lost or need no
     /// confirmation do not count.
-    fn certain(&self, now: BootTime) -> Duration {
-        self.due.map_or(Duration::MAX, |until| until.saturating_since(now))
+    fn certain_for(&self, now: BootTime) -> Duration {
+        self.next_expiry.map_or(Duration::MAX, |until| until.saturating_since(now))
     }
 
     /// Makes the next heartbeat come in time: the storage has just confirmed what is held.
-    fn hasten(&mut self, now: BootTime) {
-        self.next_ping = self.next_ping.min(now + self.timing.heartbeat_within(self.certain(now)));
+    fn schedule_ping(&mut self, now: BootTime) {
+        self.next_ping = self.next_ping.min(now + self.timing.heartbeat_within(self.certain_for(now)));
     }
 
-    fn ping(&mut self, now: BootTime, kind: Kind) {
+    fn ping(&mut self, now: BootTime, kind: RequestKind) {
         self.send(now, &RequestObject::from(&Op::Ping), kind);
     }
 
@@ -387,43 +415,38 @@ impl ClientSession {
             return;
         }
         self.ended = Some(why.clone());
-        // The daemon closes the connection of a revoked session when its time is over. An end that
-        // comes too early for that has another cause, and a lock delay covers it.
-        let revoked = self.revoked.as_ref();
-        let is_covered =
-            |revoked: &Revocation| matches!(self.lock_delay, LockDelay::Asked) && self.now < revoked.stop_by_min;
-        let over = revoked.map(|revoked| if is_covered(revoked) { revoked.stop_by } else { revoked.stop_by_min });
-        let stop_by = over.map_or(self.stop_by_now(), |over| over.min(self.stop_by_now()));
+        let stop_by = self.stop_by_after_end();
         for held in self.held.values() {
+            // The storage may give the lock away even sooner.
             let unproven = held.until().map(|until| until + self.stop_within());
             held.lose(LostError::Disconnected(why.clone()), unproven.map_or(stop_by, |time| time.min(stop_by)));
         }
-        let revoked = revoked.map(|revoked| revoked.lost.clone());
+        let revoked = self.revoked.as_ref().map(|revoked| revoked.lost.clone());
         for (_, Pending { kind, .. }) in std::mem::take(&mut self.pending) {
             match kind {
-                Kind::Ping | Kind::Notice | Kind::Timing => {}
-                Kind::Acquire { to, .. } => self.not_granted(to, why),
-                Kind::Confirm { key, to, .. } => {
+                RequestKind::Ping | RequestKind::Notice | RequestKind::Timing => {}
+                RequestKind::Acquire { to, .. } => self.not_granted(to, why),
+                RequestKind::Confirm { key, to, .. } => {
                     self.held.remove(&key);
                     self.not_granted(to, why);
                 }
-                Kind::Bye { to } if *why == DisconnectedError::Closed && self.held.is_empty() => {
+                RequestKind::Bye { to } if *why == DisconnectedError::Closed && self.held.is_empty() => {
                     // What bye asks for has happened, and no work depends on its confirmation.
                     self.effects.push(Effect::Replied { to, reply: Ok(Vec::new()) });
                 }
                 // The daemon has not confirmed it, so others may have had the lock before it.
-                Kind::Release { to: Some(to), .. } => {
+                RequestKind::Release { to: Some(to), .. } => {
                     let error = revoked.clone().map_or(RequestError::Disconnected(why.clone()), RequestError::Lost);
                     self.reply_to(to, Err(error));
                 }
-                Kind::Hello { to }
-                | Kind::Verify { to, .. }
-                | Kind::Bye { to }
-                | Kind::Watch { to }
-                | Kind::Ask { to } => {
+                RequestKind::Hello { to }
+                | RequestKind::Verify { to, .. }
+                | RequestKind::Bye { to }
+                | RequestKind::Watch { to }
+                | RequestKind::Ask { to } => {
                     self.effects.push(Effect::Replied { to, reply: Err(RequestError::Disconnected(why.clone())) });
                 }
-                Kind::Release { to: None, .. } => {}
+                RequestKind::Release { to: None, .. } => {}
             }
         }
         self.names.clear();
@@ -431,16 +454,26 @@ impl ClientSession {
         self.effects.extend([Effect::Freed, Effect::Changed]);
     }
 
+    /// When the work has to have stopped if the connection ends at this moment.
+    fn stop_by_after_end(&self) -> BootTime {
+        let stop_by = self.stop_by_now();
+        let Some(revoked) = &self.revoked else { return stop_by };
+        // The daemon closes the connection of a revoked session when its time is over. An end that
+        // comes too early for that has another cause, and a lock delay covers it.
+        let is_covered = matches!(self.lock_delay, LockDelay::Requested) && self.now < revoked.stop_by_min;
+        if is_covered { stop_by.min(revoked.stop_by) } else { stop_by.min(revoked.stop_by_min) }
+    }
+
     fn not_granted(&mut self, to: GrantSender, why: &DisconnectedError) {
         self.effects.push(Effect::NotGranted { to, error: AcquireError::Disconnected(why.clone()) });
     }
 
     /// Asks to watch the locks. The program watches them until it drops the share that it gets.
-    pub(crate) fn begin_to_watch(&mut self, now: BootTime, all: bool) -> (Arc<()>, oneshot::Receiver<ReplyResult>) {
+    pub(crate) fn start_watch(&mut self, now: BootTime, op: &Op) -> (Arc<()>, oneshot::Receiver<ReplyResult>) {
         let (to, answer) = oneshot::channel();
         match self.unusable() {
             Some(why) => self.reply_to(to, Err(RequestError::Disconnected(why))),
-            None => drop(self.send(now, &RequestObject::from(&Op::Watch { all }), Kind::Watch { to })),
+            None => drop(self.send(now, &RequestObject::from(op), RequestKind::Watch { to })),
         }
         (Arc::clone(&self.watchers), answer)
     }
@@ -451,33 +484,33 @@ impl ClientSession {
     }
 
     /// Writes a request. The caller has checked its length.
-    fn send(&mut self, now: BootTime, request: &RequestObject<'_>, kind: Kind) -> u64 {
+    fn send(&mut self, now: BootTime, request: &RequestObject<'_>, kind: RequestKind) -> u64 {
         let id = self.expect_reply(now, kind);
         request.append_line(id, &mut self.outbox);
         id
     }
 
     /// Records a request that the caller appends to the outbox, and returns its id.
-    fn expect_reply(&mut self, now: BootTime, kind: Kind) -> u64 {
+    fn expect_reply(&mut self, now: BootTime, kind: RequestKind) -> u64 {
         if !self.is_busy() {
             // Nothing was at stake, so no heartbeat was sent. From now on, something is.
-            self.proof = now;
+            self.confirmed_at = now;
             self.next_ping = now + self.timing.heartbeat;
         }
-        self.last += 1;
-        let id = self.last;
+        self.last_id += 1;
+        let id = self.last_id;
         self.pending.insert(id, Pending { sent: now, kind });
         id
     }
 
-    /// Asks something that the session keeps no account of.
+    /// Sends a request whose reply changes nothing in the session.
     pub(crate) fn ask(&mut self, now: BootTime, request: &RequestObject<'_>) -> oneshot::Receiver<ReplyResult> {
         let (to, answer) = oneshot::channel();
         let bytes = request.line(u64::MAX).len();
         match self.unusable() {
             Some(why) => self.reply_to(to, Err(RequestError::Disconnected(why))),
             None if bytes > FRAME_BYTES_MAX => self.reply_to(to, Err(RequestError::TooLong { bytes })),
-            None => drop(self.send(now, request, Kind::Ask { to })),
+            None => drop(self.send(now, request, RequestKind::Ask { to })),
         }
         answer
     }
@@ -491,7 +524,12 @@ impl ClientSession {
     /// # Errors
     /// If the session has ended or already uses one of the names, or the program could not stop in
     /// time.
-    pub(crate) fn acquire(&mut self, now: BootTime, asked: &Asked, to: GrantSender) -> Result<u64, StartError> {
+    pub(crate) fn acquire(
+        &mut self,
+        now: BootTime,
+        asked: &AcquireRequest,
+        to: GrantSender,
+    ) -> Result<u64, StartError> {
         if let Some(why) = self.unusable() {
             return Err(StartError::Refused(AcquireError::Disconnected(why)));
         }
@@ -499,19 +537,19 @@ impl ClientSession {
             return Err(StartError::Refused(slow.into()));
         }
         let names = asked.names();
-        let taken = |name: &&LockName| self.names.get(*name) == Some(&Use::Taken) && !self.is_unwanted(name);
+        let taken = |name: &&LockName| self.names.get(*name) == Some(&NameState::Taken) && !self.is_unwanted(name);
         if let Some(lock) = names.iter().find(taken) {
             return Err(StartError::Refused(AcquireError::AlreadyHeld { lock: lock.clone() }));
         }
         if names.iter().any(|name| self.names.contains_key(name)) {
             return Err(StartError::Leaving);
         }
-        self.names.extend(names.iter().map(|name| (name.clone(), Use::Taken)));
+        self.names.extend(names.iter().map(|name| (name.clone(), NameState::Taken)));
         if let Some(timing) = self.unsent_timing.take() {
-            self.send(now, &RequestObject::from(&timing), Kind::Timing);
-            self.lock_delay = LockDelay::Asked;
+            self.send(now, &RequestObject::from(&timing), RequestKind::Timing);
+            self.lock_delay = LockDelay::Requested;
         }
-        let id = self.expect_reply(now, Kind::Acquire { asked: asked.clone(), to });
+        let id = self.expect_reply(now, RequestKind::Acquire { asked: asked.clone(), to });
         asked.append_line(id, &mut self.outbox);
         Ok(id)
     }
@@ -520,7 +558,7 @@ impl ClientSession {
     /// It is released once that has happened.
     fn is_unwanted(&self, name: &LockName) -> bool {
         self.pending.values().any(|pending| match &pending.kind {
-            Kind::Confirm { key, to, .. } if to.is_closed() => {
+            RequestKind::Confirm { key, to, .. } if to.is_closed() => {
                 self.held.get(key).is_some_and(|held| held.names.contains(name))
             }
             _ => false,
@@ -529,30 +567,27 @@ impl ClientSession {
 
     /// Abandons an acquire. A grant that is on its way has no receiver any more, and is released.
     pub(crate) fn abandon(&mut self, now: BootTime, id: u64) {
-        let Some(Pending { kind: Kind::Acquire { asked, .. }, .. }) = self.pending.get(&id) else { return };
+        let Some(Pending { kind: RequestKind::Acquire { asked, .. }, .. }) = self.pending.get(&id) else { return };
         for name in asked.names() {
-            self.names.insert(name, Use::Leaving);
+            self.names.insert(name, NameState::Leaving);
         }
         if asked.waits() {
-            self.send(now, &RequestObject::from(&Op::Cancel(Id::Number(id))), Kind::Notice);
+            self.send(now, &RequestObject::from(&Op::Cancel(Id::Number(id))), RequestKind::Notice);
         }
     }
 
     /// Releases what was granted under `key`. Without `to`, nobody waits for the answer.
-    pub(crate) fn release(&mut self, now: BootTime, key: u64, to: Option<oneshot::Sender<ReplyResult>>) {
+    pub(crate) fn release(&mut self, now: BootTime, key: u64, mut to: Option<oneshot::Sender<ReplyResult>>) {
         let Some(held) = self.held.get(&key) else { return };
-        let lost = match &*held.standing.borrow() {
-            Standing::Lost(lost) => Some(lost.clone()),
-            Standing::Held | Standing::Suspect(_) => None,
-        };
+        let standing = held.standing.borrow().clone();
         let names = held.names.clone();
-        let to = match (to, lost) {
-            (Some(to), Some(lost)) => {
+        if let Standing::Lost(lost) = standing {
+            // No reply of the daemon can undo the loss, so the caller learns of it at once.
+            if let Some(to) = to {
                 self.reply_to(to, Err(RequestError::Lost(lost)));
-                None
             }
-            (to, _) => to,
-        };
+            to = None;
+        }
         if self.ended.is_none() && !names.is_empty() {
             self.send_release(now, &names, to);
         } else if let Some(to) = to {
@@ -561,11 +596,12 @@ impl ClientSession {
         self.held.remove(&key);
     }
 
-    /// The loss of a grant, if that is only a stop of the daemon, which waits for its release.
+    /// Returns the loss of a grant if its only cause is that the daemon stops. The daemon then
+    /// still keeps the locks, and waits for their release.
     pub(crate) fn kept_at_stop(&self, now: BootTime, key: u64) -> Option<LostError> {
         let held = self.held.get(&key)?;
         let has_expired = held.until().is_some_and(|until| until <= now);
-        if self.ended.is_some() || self.leaving || held.names.is_empty() || has_expired {
+        if self.ended.is_some() || self.has_sent_bye || held.names.is_empty() || has_expired {
             return None;
         }
         match &*held.standing.borrow() {
@@ -579,7 +615,8 @@ impl ClientSession {
         self.revoked.as_ref().map(|revoked| revoked.lost.clone()).filter(LostError::is_stop)
     }
 
-    /// Releases such a grant. The answer is the daemon's.
+    /// Releases a grant that is [kept at a stop](Self::kept_at_stop). Unlike `release`, it passes
+    /// the daemon's answer on, although the grant counts as lost.
     pub(crate) fn release_kept(&mut self, now: BootTime, key: u64, to: oneshot::Sender<ReplyResult>) {
         if let Some(names) = self.held.get(&key).map(|held| held.names.clone()) {
             self.send_release(now, &names, Some(to));
@@ -588,8 +625,8 @@ impl ClientSession {
     }
 
     fn send_release(&mut self, now: BootTime, names: &[LockName], to: Option<oneshot::Sender<ReplyResult>>) {
-        self.names.extend(names.iter().map(|name| (name.clone(), Use::Leaving)));
-        let id = self.expect_reply(now, Kind::Release { names: names.to_vec(), to });
+        self.names.extend(names.iter().map(|name| (name.clone(), NameState::Leaving)));
+        let id = self.expect_reply(now, RequestKind::Release { names: names.to_vec(), to });
         if let [lock] = names {
             return plain::append_request(&mut self.outbox, id, "release", lock, "");
         }
@@ -606,14 +643,16 @@ impl ClientSession {
             Some(held) if !held.is_lost() => held.names.clone(),
             _ => return Err(self.lost(key)),
         };
-        let ask = |name: &LockName| {
+        let mut answers = Vec::new();
+        for name in names {
             let (to, answer) = oneshot::channel();
-            self.send(now, &RequestObject::from(&Op::Verify(name.clone())), Kind::Verify { key, to });
-            answer
-        };
-        Ok(names.iter().map(ask).collect())
+            self.send(now, &RequestObject::from(&Op::Verify(name)), RequestKind::Verify { key, to });
+            answers.push(answer);
+        }
+        Ok(answers)
     }
 
+    /// Why a grant is no longer held.
     fn lost(&self, key: u64) -> LostError {
         let standing = self.held.get(&key).map(|held| held.standing.borrow().clone());
         match (standing, &self.ended) {
@@ -631,9 +670,9 @@ impl ClientSession {
             self.reply_to(to, Err(RequestError::Disconnected(why)));
         } else {
             self.held.values().for_each(|held| held.lose(LostError::Disconnected(DisconnectedError::Bye), now));
-            self.send(now, &RequestObject::from(&Op::Bye), Kind::Bye { to });
+            self.send(now, &RequestObject::from(&Op::Bye), RequestKind::Bye { to });
         }
-        self.leaving = true;
+        self.has_sent_bye = true;
         answer
     }
 

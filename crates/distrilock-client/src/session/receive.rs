@@ -1,6 +1,5 @@
 //! Messages of the daemon, and what they mean for the session.
 
-use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::slice;
@@ -10,9 +9,9 @@ use tokio::sync::{oneshot, watch};
 
 use super::held::{HeldGrant, Standing};
 use super::watched::Watched;
-use super::{ClientSession, Effect, GrantSender, Kind, LockDelay, Pending, ReplyResult, Revocation};
+use super::{ClientSession, Effect, GrantSender, LockDelay, Pending, ReplyResult, RequestKind, Revocation};
 use crate::acquire::grant;
-use crate::acquire::wanted::Asked;
+use crate::acquire::wanted::AcquireRequest;
 use crate::driver::plain;
 use crate::error::{AcquireError, DisconnectedError, Excerpt, LostError, Refused, RequestError, shown};
 use crate::time::boottime::BootTime;
@@ -23,7 +22,7 @@ use distrilock_protocol::v1::{
 };
 
 /// What a reply says: yes, with these bytes, or no.
-type Verdict<'a> = Result<&'a [u8], Refused>;
+type ReplyBody<'a> = Result<&'a [u8], Refused>;
 
 impl ClientSession {
     /// Takes a message of the daemon.
@@ -31,12 +30,12 @@ impl ClientSession {
         if self.ended.is_some() {
             return;
         }
-        if let Err(error) = self.understand(now, text) {
+        if let Err(error) = self.parse_and_handle(now, text) {
             self.garbage(format!("{error}: {}", Excerpt(text)));
         }
     }
 
-    fn understand(&mut self, now: BootTime, text: &[u8]) -> Result<(), serde_json::Error> {
+    fn parse_and_handle(&mut self, now: BootTime, text: &[u8]) -> Result<(), serde_json::Error> {
         let refusal = || serde_json::from_slice::<Refusal<'_>>(text).map(Refused::from);
         let head = match plain::read_reply(text) {
             Some((id, _)) => Head { event: None, id: Some(Id::Number(id)), ok: Some(true), valid_ms: None },
@@ -45,14 +44,14 @@ impl ClientSession {
         match (head.event, head.id, head.ok) {
             (Some(_), None, None) => self.event(now, serde_json::from_slice(text)?),
             (None, Some(id), Some(ok)) => {
-                let verdict = if ok { Ok(text) } else { Err(with_job_cause(refusal()?, text)) };
+                let body = if ok { Ok(text) } else { Err(with_job_cause(refusal()?, text)) };
                 let pending = if let Id::Number(id) = id { self.pending.remove(&id) } else { None };
                 match pending {
-                    Some(pending) => self.reply(now, pending, verdict, head.valid_ms),
+                    Some(pending) => self.reply(now, pending, body, head.valid_ms),
                     None => self.garbage(format!("a reply to no request: {}", Excerpt(text))),
                 }
             }
-            // The daemon's last words.
+            // A refusal without an id says why the daemon closes the connection.
             (None, None, Some(false)) => {
                 let Refused { word, message, .. } = refusal()?;
                 self.end(&DisconnectedError::Told { word, message });
@@ -71,12 +70,12 @@ impl ClientSession {
         match event {
             Event::Locks(changes) => self.changed(changes),
             Event::Revoke { after_ms, reason, by, replaced } => {
-                let said = |text: Option<Cow<'_, str>>, none: &str| text.as_deref().map_or_else(|| none.into(), shown);
                 let after = Duration::from_millis(after_ms);
-                let by = said(by, "somebody");
-                let revoked = match replaced {
-                    true => LostError::Replaced { by, after },
-                    false => LostError::Revoked { by, reason: said(reason, "no reason given"), after },
+                let by = shown(by.as_deref().unwrap_or("somebody"));
+                let revoked = if replaced {
+                    LostError::Replaced { by, after }
+                } else {
+                    LostError::Revoked { by, reason: shown(reason.as_deref().unwrap_or("no reason given")), after }
                 };
                 self.revoke(now, revoked, after);
             }
@@ -92,10 +91,11 @@ impl ClientSession {
         let stop_by = self.stop_by_now().min(now + after);
         self.held.values().for_each(|held| held.lose(lost.clone(), stop_by));
         let before = self.revoked.take();
-        if before.is_none() && matches!(self.lock_delay, LockDelay::Asked) && !self.leaving {
-            self.send(now, &RequestObject::from(&Op::Stopping), Kind::Notice);
+        if before.is_none() && matches!(self.lock_delay, LockDelay::Requested) && !self.has_sent_bye {
+            self.send(now, &RequestObject::from(&Op::Stopping), RequestKind::Notice);
         }
-        let stop_by_min = before.map_or(stop_by, |before| before.stop_by_min).min(self.proof + after);
+        // The daemon counts from when it sent the event, which was after its last reply.
+        let stop_by_min = before.map_or(stop_by, |before| before.stop_by_min).min(self.confirmed_at + after);
         self.revoked = Some(Revocation { lost, stop_by, stop_by_min, promised_until: now + after });
     }
 
@@ -104,7 +104,10 @@ impl ClientSession {
         if !self.is_watched() {
             // The daemon shows them until the connection ends.
             self.watched = Watched::default();
-        } else if !self.watched.add(changes) {
+            return;
+        }
+        let has_room = self.watched.add(changes);
+        if !has_room {
             self.garbage("more locks than a daemon can have".into());
         } else if self.watched.is_complete() {
             self.effects.push(Effect::Changed);
@@ -114,7 +117,7 @@ impl ClientSession {
     fn event_of_lock(&mut self, now: BootTime, event: &Event<'_>) {
         let (Event::Lost { lock, .. } | Event::Suspect { lock, .. } | Event::Held { lock }) = event else { return };
         let Ok(lock) = LockName::parse(lock.as_bytes()) else { return };
-        let (timing, stop_by) = (self.timing, self.stop_by_now());
+        let stop_by = self.stop_by_now();
         for held in self.held.values_mut().filter(|held| held.names.contains(&lock)) {
             match event {
                 Event::Lost { reason, .. } => {
@@ -126,7 +129,7 @@ impl ClientSession {
                     held.lose(LostError::Told { lock: lock.clone(), reason }, stop_by);
                 }
                 Event::Suspect { valid_ms, .. } => {
-                    held.suspects.insert(lock.clone(), now + timing.valid(*valid_ms));
+                    held.suspects.insert(lock.clone(), now + self.timing.valid(*valid_ms));
                     held.update_standing();
                 }
                 Event::Held { .. } => {
@@ -136,62 +139,68 @@ impl ClientSession {
                 Event::Revoke { .. } | Event::Locks(_) | Event::Unknown => {}
             }
         }
-        self.sweep(now);
+        self.expire_grants(now);
     }
 
-    fn reply(&mut self, now: BootTime, pending: Pending, verdict: Verdict<'_>, valid_ms: Option<u64>) {
+    fn reply(&mut self, now: BootTime, pending: Pending, body: ReplyBody<'_>, valid_ms: Option<u64>) {
         let Pending { sent, kind } = pending;
-        self.proof = self.proof.max(sent);
+        // The daemon cannot have heard from this client before the request was sent, so the
+        // deadline counts from then, and not from now.
+        self.confirmed_at = self.confirmed_at.max(sent);
         self.replies += 1;
         let valid_until = valid_ms.map(|valid_ms| sent + self.timing.valid(valid_ms));
         match kind {
-            Kind::Ping => {
-                self.pinging = false;
-                self.prove(now, valid_until);
+            RequestKind::Ping => {
+                self.is_pinging = false;
+                self.extend_validity(now, valid_until);
             }
-            Kind::Notice => {}
-            Kind::Hello { to } => {
-                if let Some(hello) = verdict.as_ref().ok().and_then(|text| serde_json::from_slice(text).ok()) {
+            RequestKind::Notice => {}
+            RequestKind::Hello { to } => {
+                if let Ok(text) = &body
+                    && let Ok(hello) = serde_json::from_slice::<HelloReply>(text)
+                {
                     self.welcomed(sent, &hello);
                 }
-                self.reply_to(to, verdict.map(<[u8]>::to_vec).map_err(RequestError::from));
+                self.reply_to(to, body.map(<[u8]>::to_vec).map_err(RequestError::from));
             }
-            Kind::Timing if matches!(self.lock_delay, LockDelay::Off) => {}
-            Kind::Timing => self.timing_reply = verdict.ok().and_then(|text| serde_json::from_slice(text).ok()),
-            Kind::Acquire { asked, to } => match verdict {
+            RequestKind::Timing if matches!(self.lock_delay, LockDelay::Off) => {}
+            RequestKind::Timing => self.timing_reply = body.ok().and_then(|text| serde_json::from_slice(text).ok()),
+            RequestKind::Acquire { asked, to } => match body {
                 Ok(text) => self.granted(now, sent, &asked, valid_until, to, text),
                 Err(refused) => {
                     self.free(&asked.names());
                     self.effects.push(Effect::NotGranted { to, error: AcquireError::refused(refused) });
                 }
             },
-            Kind::Confirm { key, locks, to } => {
-                self.prove(now, valid_until);
+            RequestKind::Confirm { key, locks, to } => {
+                self.extend_validity(now, valid_until);
                 self.effects.push(Effect::Granted { to, key, locks });
             }
-            Kind::Verify { key, to } => self.verified(key, verdict, to),
-            Kind::Release { names, to } => {
-                if verdict.is_err() && names.len() > 1 {
+            RequestKind::Verify { key, to } => self.verified(key, body, to),
+            RequestKind::Release { names, to } => {
+                if body.is_err() && names.len() > 1 {
                     // One of them was lost meanwhile, so the daemon has released none.
                     names.iter().for_each(|name| self.send_release(now, slice::from_ref(name), None));
                 } else {
                     self.free(&names);
                 }
-                let reply = verdict.map(<[u8]>::to_vec).map_err(|refused| refused_release(&names, refused));
-                self.effects.extend(to.map(|to| Effect::Replied { to, reply }));
+                let reply = body.map(<[u8]>::to_vec).map_err(|refused| refused_release(&names, refused));
+                if let Some(to) = to {
+                    self.reply_to(to, reply);
+                }
             }
-            Kind::Bye { to } => {
+            RequestKind::Bye { to } => {
                 self.reply_to(to, Ok(Vec::new()));
                 self.end(&DisconnectedError::Bye);
             }
-            Kind::Watch { to } => {
-                if verdict.is_ok() {
-                    // The daemon begins anew. What came before this was for an earlier watch.
+            RequestKind::Watch { to } => {
+                if body.is_ok() {
+                    // The daemon starts over. What came before this was for an earlier watch.
                     self.watched = Watched::default();
                 }
-                self.reply_to(to, verdict.map(<[u8]>::to_vec).map_err(RequestError::from));
+                self.reply_to(to, body.map(<[u8]>::to_vec).map_err(RequestError::from));
             }
-            Kind::Ask { to } => self.reply_to(to, verdict.map(<[u8]>::to_vec).map_err(RequestError::from)),
+            RequestKind::Ask { to } => self.reply_to(to, body.map(<[u8]>::to_vec).map_err(RequestError::from)),
         }
     }
 
@@ -206,12 +215,12 @@ impl ClientSession {
 
     /// A heartbeat's answer says until when the storage keeps what is held. That can only be later
     /// than what was known.
-    fn prove(&mut self, now: BootTime, valid_until: Option<BootTime>) {
+    fn extend_validity(&mut self, now: BootTime, valid_until: Option<BootTime>) {
         for held in self.held.values_mut() {
             held.proven_until = held.proven_until.max(valid_until);
         }
-        self.sweep(now);
-        self.hasten(now);
+        self.expire_grants(now);
+        self.schedule_ping(now);
     }
 
     fn free(&mut self, names: &[LockName]) {
@@ -228,13 +237,13 @@ impl ClientSession {
         &mut self,
         now: BootTime,
         sent: BootTime,
-        asked: &Asked,
+        asked: &AcquireRequest,
         valid_until: Option<BootTime>,
         to: GrantSender,
         text: &[u8],
     ) {
         let locks = match grant::read(text, asked) {
-            Ok(_) if self.leaving => {
+            Ok(_) if self.has_sent_bye => {
                 let error = AcquireError::Disconnected(DisconnectedError::Bye);
                 return self.effects.push(Effect::NotGranted { to, error });
             }
@@ -245,40 +254,47 @@ impl ClientSession {
                 return self.garbage(what);
             }
         };
-        self.last += 1;
-        let key = self.last;
-        let is_fresh = |until: BootTime| now.saturating_since(sent) < until.saturating_since(sent) / 4;
-        let confirm = asked.waits() && valid_until.is_some_and(|until| !(asked.is_pipelined && is_fresh(until)));
-        let proven_until = valid_until.filter(|_| !confirm);
-        let (names, suspects) = (asked.names(), BTreeMap::new());
+        self.last_id += 1;
+        let key = self.last_id;
+        let mut needs_confirmation = false;
+        if let Some(until) = valid_until
+            && asked.waits()
+        {
+            // A pipelined acquire is meant to take one round trip. It needs no second one while
+            // three quarters of its time are left.
+            let is_fresh = now.saturating_since(sent) < until.saturating_since(sent) / 4;
+            needs_confirmation = !(asked.is_pipelined && is_fresh);
+        }
+        let proven_until = if needs_confirmation { None } else { valid_until };
+        let names = asked.names();
         // The daemon may have granted it just before it refused what waits.
         let revoked = self.revoked.as_ref();
         let standing = watch::Sender::new(revoked.map_or(Standing::Held, |it| Standing::Lost(it.lost.clone())));
         let stop_by = Cell::new(revoked.map(|revoked| revoked.stop_by));
-        self.held.insert(key, HeldGrant { names, proven_until, suspects, standing, stop_by });
-        self.due = self.due.into_iter().chain(proven_until).min();
-        if confirm {
-            self.ping(now, Kind::Confirm { key, locks, to });
+        self.held.insert(key, HeldGrant { names, proven_until, suspects: BTreeMap::new(), standing, stop_by });
+        self.next_expiry = self.next_expiry.into_iter().chain(proven_until).min();
+        if needs_confirmation {
+            self.ping(now, RequestKind::Confirm { key, locks, to });
         } else {
             self.effects.push(Effect::Granted { to, key, locks });
         }
-        self.hasten(now);
+        self.schedule_ping(now);
         self.check(now);
     }
 
-    fn verified(&mut self, key: u64, verdict: Verdict<'_>, to: oneshot::Sender<ReplyResult>) {
-        let Err(refused) = verdict else { return self.reply_to(to, Ok(Vec::new())) };
-        match self.held.get(&key).filter(|_| is_gone(&refused)) {
-            Some(held) => {
-                let lock = refused.lock.or_else(|| held.names.first().cloned());
-                if let Some(lock) = lock {
-                    held.lose(told(lock, refused.message), self.stop_by_now());
-                }
-                let lost = self.lost(key);
-                self.reply_to(to, Err(lost.into()));
-            }
-            None => self.reply_to(to, Err(refused.into())),
+    fn verified(&mut self, key: u64, body: ReplyBody<'_>, to: oneshot::Sender<ReplyResult>) {
+        let Err(refused) = body else { return self.reply_to(to, Ok(Vec::new())) };
+        let held = match self.held.get(&key) {
+            Some(held) if is_gone(&refused) => held,
+            _ => return self.reply_to(to, Err(refused.into())),
+        };
+        // The daemon denies the lock, so the holder has to learn of the loss, not only the caller.
+        let lock = refused.lock.or_else(|| held.names.first().cloned());
+        if let Some(lock) = lock {
+            held.lose(told(lock, refused.message), self.stop_by_now());
         }
+        let lost = self.lost(key);
+        self.reply_to(to, Err(lost.into()));
     }
 }
 

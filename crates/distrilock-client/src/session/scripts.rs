@@ -16,7 +16,7 @@ use crate::acquire::wanted::Wanted;
 const SCRIPTS: &str = include_str!("../../../../clients/conformance/sessions.json");
 
 #[test]
-fn shared_scripts() {
+fn the_session_follows_the_shared_scripts() {
     let scripts: Map<String, Value> = serde_json::from_str(SCRIPTS).unwrap();
     for (title, steps) in &scripts {
         let (acquires, dropped) = (BTreeMap::new(), Arc::default());
@@ -31,6 +31,7 @@ fn shared_scripts() {
     }
 }
 
+/// A session with a simulated clock, program and daemon.
 struct Stage {
     session: ClientSession,
     now: BootTime,
@@ -42,7 +43,7 @@ struct Stage {
 
 /// An acquire, as the future of one has it.
 struct Acquire {
-    asked: Asked,
+    asked: AcquireRequest,
     /// None until its names are free.
     request: Option<u64>,
     answer: oneshot::Receiver<Result<GrantGuard, AcquireError>>,
@@ -50,7 +51,7 @@ struct Acquire {
 }
 
 impl Acquire {
-    fn start(asked: Asked, session: &mut ClientSession, now: BootTime) -> Self {
+    fn start(asked: AcquireRequest, session: &mut ClientSession, now: BootTime) -> Self {
         let (to, answer) = oneshot::channel();
         let (request, outcome) = match session.acquire(now, &asked, to) {
             Ok(id) => (Some(id), None),
@@ -87,7 +88,7 @@ impl Stage {
         } else if let Some(names) = step.get("acquire") {
             let names = names.as_array().map_or(slice::from_ref(names), Vec::as_slice);
             let wanted: Vec<_> = names.iter().map(|name| Wanted::new(name.as_str().unwrap())).collect();
-            let asked = Asked::of(&wanted, step["wait"] == true).unwrap();
+            let asked = AcquireRequest::of(&wanted, step["wait"] == true).unwrap();
             let acquire = Acquire::start(asked, &mut self.session, self.now);
             self.acquires.insert(word("as").or(word("acquire")).unwrap().to_owned(), acquire);
         } else if let Some(name) = word("release") {

@@ -43,7 +43,7 @@ impl Play {
         waits: bool,
     ) -> (u64, oneshot::Receiver<Result<GrantGuard, AcquireError>>) {
         let (to, answer) = oneshot::channel();
-        let asked = Asked::of(&[Wanted::new(lock)], waits).unwrap();
+        let asked = AcquireRequest::of(&[Wanted::new(lock)], waits).unwrap();
         let id = self.session.acquire(at(ms), &asked, to).unwrap();
         (id, answer)
     }
@@ -110,7 +110,7 @@ fn an_unconfirmed_grant_ends_with_the_session() {
 fn an_abandoned_grant_is_not_in_the_way() {
     for lost in [false, true] {
         let mut play = Play::new();
-        let asked = Asked::of(&[Wanted::new("a")], true).unwrap();
+        let asked = AcquireRequest::of(&[Wanted::new("a")], true).unwrap();
         let again = |play: &mut Play| play.session.acquire(at(20), &asked, oneshot::channel().0);
         let (id, answer) = play.acquire(0, "a", true);
         play.hear(10, &format!(r#"{{"id":{id},"ok":true,"lock":"a","valid_ms":9000}}"#));
@@ -180,7 +180,7 @@ fn a_lock_delay_covers_an_early_end() {
     for (closed_ms, stop_by) in [(3500, 7000), (4500, 4000)] {
         let mut play = Play::new();
         let (id, _answer) = play.acquire(0, "a", false);
-        play.session.lock_delay = LockDelay::Asked;
+        play.session.lock_delay = LockDelay::Requested;
         play.hear(1, &format!(r#"{{"id":{id},"ok":true,"lock":"a"}}"#));
         let key = play.granted().unwrap();
         play.hear(3000, r#"{"event":"revoke","after_ms":4000,"reason":"the daemon stops","by":"the daemon"}"#);
@@ -194,7 +194,7 @@ fn a_lock_delay_covers_an_early_end() {
 #[test]
 fn an_idle_session_begins_to_watch() {
     let mut play = Play::new();
-    let _watch = play.session.begin_to_watch(at(60_000), false);
+    let _watch = play.session.start_watch(at(60_000), &Op::Watch { all: false });
     play.tick(60_000);
     assert_eq!(play.session.ended(), None);
     assert_eq!(play.session.next_tick(), Some(at(65_000)));
@@ -204,11 +204,14 @@ fn an_idle_session_begins_to_watch() {
 #[test]
 fn nobody_watches_any_more() {
     let mut play = Play::new();
-    let refused = play.session.begin_to_watch(at(0), false);
+    let refused = play.session.start_watch(at(0), &Op::Watch { all: false });
     play.hear(1, r#"{"id":1,"ok":false,"error":"limit","message":""}"#);
     drop(refused);
     assert_eq!(play.session.next_tick(), None);
-    let watches = [play.session.begin_to_watch(at(2), false), play.session.begin_to_watch(at(2), false)];
+    let watches = [
+        play.session.start_watch(at(2), &Op::Watch { all: false }),
+        play.session.start_watch(at(2), &Op::Watch { all: false }),
+    ];
     play.hear(3, r#"{"id":2,"ok":true}"#);
     play.hear(3, r#"{"id":3,"ok":true}"#);
     for watch in watches {
@@ -220,13 +223,13 @@ fn nobody_watches_any_more() {
 
 /// A second watch begins with all locks, even if a change for the first one is under way.
 #[test]
-fn a_second_watch_begins_anew() {
+fn a_second_watch_starts_over() {
     let mut play = Play::new();
-    let _first = play.session.begin_to_watch(at(0), false);
+    let _first = play.session.start_watch(at(0), &Op::Watch { all: false });
     play.hear(1, r#"{"id":1,"ok":true}"#);
     play.hear(1, r#"{"event":"locks","reset":true,"locks":[]}"#);
     assert!(play.session.take_changes().unwrap().reset);
-    let _second = play.session.begin_to_watch(at(2), false);
+    let _second = play.session.start_watch(at(2), &Op::Watch { all: false });
     play.hear(3, r#"{"event":"locks","locks":[{"lock":"a"}]}"#);
     play.hear(4, r#"{"id":2,"ok":true}"#);
     assert_eq!(play.session.take_changes(), None);
@@ -239,7 +242,7 @@ fn a_second_watch_begins_anew() {
 fn a_grant_that_nobody_takes() {
     let no_connection = std::fs::File::open("/dev/null").unwrap();
     let shared = Arc::new(crate::driver::shared::Shared::new(Timing::default(), None, no_connection.into()));
-    let asked = Asked::of(&[Wanted::new("a")], true).unwrap();
+    let asked = AcquireRequest::of(&[Wanted::new("a")], true).unwrap();
     for late in [false, true] {
         let (to, answer) = oneshot::channel();
         let mut answer = Some(answer);
@@ -307,14 +310,14 @@ proptest! {
     /// and counts as held at most for the longest silence. Once the session has ended, nothing is
     /// held.
     #[test]
-    fn whatever_comes(moves in proptest::collection::vec(any_move(), 0..60)) {
+    fn whatever_comes_no_lock_outlasts_its_time(moves in proptest::collection::vec(any_move(), 0..60)) {
         let (mut play, mut ms, mut keys) = (Play::new(), 0, Vec::new());
         for next in moves {
             play.session.check(at(ms));
             match next {
                 Move::Hear(line) => play.hear(ms, &line),
                 Move::Acquire(lock, waits) => {
-                    let asked = Asked::of(&[Wanted::new(lock)], waits).unwrap();
+                    let asked = AcquireRequest::of(&[Wanted::new(lock)], waits).unwrap();
                     let _ = play.session.acquire(at(ms), &asked, oneshot::channel().0);
                 }
                 Move::Abandon(id) => play.session.abandon(at(ms), id),
@@ -364,7 +367,7 @@ fn hold_on_a_lease(lease_ms: u64, stop: StopTime, latency_ms: u64, late: &[u64])
     };
     let timing = (Timing { stop, ..Timing::default() }).fit(times).expect("45 s are enough");
     let mut play = Play { session: ClientSession::new(timing, at(0)) };
-    let asked = Asked::of(&[Wanted::new("a")], false).unwrap();
+    let asked = AcquireRequest::of(&[Wanted::new("a")], false).unwrap();
     let acquired = play.session.acquire(at(0), &asked, oneshot::channel().0);
     if timing.too_slow.is_some() {
         prop_assert!(matches!(acquired, Err(StartError::Refused(AcquireError::TooSlow { .. }))), "{acquired:?}");
@@ -454,7 +457,7 @@ fn a_grant_is_what_was_asked_for() {
     ] {
         let mut play = Play::new();
         let (to, _answer) = oneshot::channel();
-        let asked = Asked::new(&[wanted], Wait::No, fence).unwrap();
+        let asked = AcquireRequest::new(&[wanted], Wait::No, fence).unwrap();
         let id = play.session.acquire(at(0), &asked, to).unwrap();
         play.hear(10, &format!(r#"{{"id":{id},"ok":true,{grant}}}"#));
         assert_eq!(play.granted().is_some(), good, "{grant}");

@@ -33,12 +33,13 @@ impl Watched {
         }
         changes.gone.into_iter().for_each(|name| self.put(name, None));
         changes.locks.into_iter().for_each(|lock| self.put(lock.lock.clone(), Some(lock)));
-        (self.unlisted, self.incomplete) = (changes.unlisted, changes.incomplete);
+        self.unlisted = changes.unlisted;
+        self.incomplete = changes.incomplete;
         self.is_complete = !changes.more;
         self.bytes <= SHOWN_BYTES_MAX
     }
 
-    /// What a name has become takes the place of what it was.
+    /// Records the latest state of a name, in place of any earlier one.
     fn put(&mut self, name: String, lock: Option<WithDelay<Listed>>) {
         let gone = GONE_BYTES + name.len();
         let bytes = |lock: Option<&WithDelay<Listed>>| lock.map_or(gone, |lock| lock.bytes());
@@ -59,7 +60,9 @@ impl Watched {
         }
         let Self { reset, locks, unlisted, incomplete, .. } = std::mem::take(self);
         let mut changes = ChangesWithDelays::default();
-        (changes.reset, changes.unlisted, changes.incomplete) = (reset, unlisted, incomplete);
+        changes.reset = reset;
+        changes.unlisted = unlisted;
+        changes.incomplete = incomplete;
         for (name, lock) in locks {
             match lock {
                 Some(lock) => changes.locks.push(lock),

@@ -58,7 +58,7 @@ mod tests {
 
     /// Only a whole pair of quotes goes.
     #[test]
-    fn quotes() {
+    fn only_a_pair_of_quotes_is_removed() {
         for (text, expected) in [(" \"a\" ", "a"), ("'a'", "a"), ("\"a", "\"a"), ("\"", "\""), ("a b\n", "a b")] {
             assert_eq!(unquoted(text), expected, "{text}");
         }

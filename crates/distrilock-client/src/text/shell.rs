@@ -6,10 +6,10 @@ use std::borrow::Cow;
 #[must_use]
 pub fn word(text: &str) -> Cow<'_, str> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "%+,-./:=@_".contains(c);
-    match !text.is_empty() && text.chars().all(is_plain) {
-        true => text.into(),
-        false => format!("'{}'", text.replace('\'', r"'\''")).into(),
+    if !text.is_empty() && text.chars().all(is_plain) {
+        return text.into();
     }
+    format!("'{}'", text.replace('\'', r"'\''")).into()
 }
 
 #[cfg(test)]
@@ -20,7 +20,7 @@ mod tests {
 
     /// A shell reads each word as it was meant.
     #[test]
-    fn words() {
+    fn a_shell_reads_each_word_as_it_was_meant() {
         for plain in ["nightly", "/tmp/a_b.lock", "a,b", "user@host", "--wait=5"] {
             assert_eq!(word(plain), plain);
         }

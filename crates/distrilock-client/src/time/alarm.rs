@@ -56,7 +56,8 @@ mod timerfd {
                     self.armed = Some(at);
                 }
                 self.expired().await?;
-                if self.armed.take() == Some(at) {
+                let fired_at = self.armed.take();
+                if fired_at == Some(at) {
                     return Ok(());
                 }
             }

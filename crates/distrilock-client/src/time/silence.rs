@@ -42,7 +42,7 @@ pub(crate) fn parse(text: &str) -> Option<Duration> {
         _ => return None,
     };
     let silence = Duration::from_secs(number.parse::<u64>().ok()?.checked_mul(unit_s)?);
-    RANGE.contains(&silence).then_some(silence)
+    if RANGE.contains(&silence) { Some(silence) } else { None }
 }
 
 #[cfg(test)]

@@ -10,12 +10,12 @@ use super::boottime::BootTime;
 /// When a timer rings, and a number that tells it from others of that moment.
 pub(crate) type TimerKey = (BootTime, u64);
 
-/// See the module.
+/// The timers of one connection, in the order in which they are due.
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
     set: BTreeMap<TimerKey, oneshot::Sender<()>>,
     last: u64,
-    /// When the driver looks next. It stays when its timer is cancelled, so that a series of short
+    /// When the driver next wakes. It stays when its timer is cancelled, so that a series of short
     /// calls does not wake the driver for each timer.
     next: Option<BootTime>,
 }
@@ -36,7 +36,7 @@ impl Timers {
         self.set.remove(&key);
     }
 
-    /// Takes the timers that are due, and says when to look again.
+    /// Takes the timers that are due, and says when the next one is.
     pub(crate) fn take_due(&mut self, now: BootTime) -> (Vec<oneshot::Sender<()>>, Option<BootTime>) {
         if self.next.is_none_or(|next| now < next) {
             return (Vec::new(), self.next);

@@ -1,4 +1,7 @@
 //! How long a client relies on its locks without hearing from the daemon.
+//!
+//! The client has to notice a silence and stop its work before the daemon or a file server gives
+//! its locks away. [`Timing::fit`] shortens the program's times until that holds.
 
 use std::time::Duration;
 
@@ -118,17 +121,22 @@ impl Timing {
     /// (silence_max + stop_within)(1 + rho) < dead_after (1 - rho). At least three heartbeats fit
     /// into the silence. None if there is no time left to notice anything.
     pub(crate) fn fit(self, daemon: DaemonTimes) -> Option<Self> {
-        let stop_and_certain = daemon.stop.zip(daemon.valid_min);
-        let stop_within = match (self.stop, stop_and_certain) {
-            // A time that nobody has asked for leaves half of what is certain.
-            (StopTime::Between(least, most), Some((stop, valid_min))) => most.min(stop + valid_min / 2).max(least),
-            _ => self.stop_within(),
-        };
-        let stop_within_max =
-            stop_and_certain.map(|(stop, valid_min)| stop + valid_min - CERTAIN_MIN.min(valid_min / 2));
-        let too_slow = stop_within_max
-            .filter(|most| stop_within > *most)
-            .map(|stop_within_max| TooSlow { stop_within, stop_within_max });
+        let mut stop_within = self.stop_within();
+        let mut too_slow = None;
+        // Only a file server with a lease limits the time to stop.
+        if let Some(assumed_stop) = daemon.stop
+            && let Some(valid_min) = daemon.valid_min
+        {
+            if let StopTime::Between(least, most) = self.stop {
+                // A time that nobody has asked for leaves half of what is certain.
+                stop_within = most.min(assumed_stop + valid_min / 2).max(least);
+            }
+            let stop_within_max = assumed_stop + valid_min - CERTAIN_MIN.min(valid_min / 2);
+            if stop_within > stop_within_max {
+                too_slow = Some(TooSlow { stop_within, stop_within_max });
+            }
+        }
+        // The part of one of the daemon's times that is certain even if the clocks drift apart.
         let usable = |time: Duration| time.saturating_mul(CLOCK_RATE - 1) / (CLOCK_RATE + 1);
         let reserved = stop_within.saturating_add(Duration::from_millis(1));
         let mut silence_max = usable(daemon.dead_after).checked_sub(reserved)?.min(self.silence_max);
@@ -137,10 +145,13 @@ impl Timing {
             let covered = usable(daemon.lock_delay).saturating_sub(reserved);
             silence_max = silence_max.min(covered.max(DEADLINE_DEFAULT));
         }
+        if silence_max < SILENCE_MIN {
+            return None;
+        }
         let heartbeat = self.heartbeat.min(silence_max / HEARTBEATS);
         let slower = daemon.stop.map_or(Duration::ZERO, |stop| stop_within.saturating_sub(stop));
         let stop = StopTime::Exactly(stop_within);
-        (silence_max >= SILENCE_MIN).then_some(Self { silence_max, stop, heartbeat, slower, too_slow, ..self })
+        Some(Self { silence_max, stop, heartbeat, slower, too_slow, ..self })
     }
 
     /// The request that tells a daemon these times, rounded up, and the client's own address.

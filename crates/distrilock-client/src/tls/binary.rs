@@ -1,15 +1,17 @@
-//! Certificates and keys that are not text: what a file is, by its structure.
+//! Recognises binary files of certificates and keys by their structure. DER can be used as it is;
+//! for other formats, the error message says how to convert them.
 
 use super::der::{Element, Elements, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, VERSION};
 
 const INTEGER: u8 = 0x02;
 const BIT_STRING: u8 = 0x03;
+/// The tags of `UTCTime` and `GeneralizedTime`.
 const TIMES: [u8; 2] = [0x17, 0x18];
 
-/// What a file has that is no text.
+/// The format of a binary file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
-    /// What a block in PEM form with this label has.
+    /// DER, with the label that the same content has in PEM form.
     Der(&'static str),
     /// Something else. The text says what it is, and how to make something useful of it.
     Other(&'static str),
@@ -28,17 +30,21 @@ pub(crate) fn form_of(file: &[u8]) -> Option<Form> {
         // In BER, a length may be left open (X.690, section 8.1.3.6).
         [SEQUENCE, 0x80, INTEGER, ..] => return Some(Form::Other(PKCS_12)),
         [SEQUENCE, 0x80, ..] => return Some(Form::Other(PKCS_7)),
-        // No text goes on like this after a zero, which is this byte in ASCII.
+        // The tag of a sequence is also the digit 0 in ASCII, but no text goes on like this.
         [SEQUENCE, 0x81..=0xff, ..] | [SEQUENCE, _, INTEGER, ..] => {}
         _ => return None,
     }
     let unknown = Some(Form::Other("binary data that is damaged, or neither a certificate nor a key"));
     let Some(whole) = Elements(file).next() else { return unknown };
     let mut parts = whole.elements();
-    let (first, second, third) = (parts.next(), parts.next(), parts.next());
+    let first = parts.next();
+    let second = parts.next();
+    let third = parts.next();
     let tag = |part: Option<Element<'_>>| part.map(|part| part.tag);
     Some(match (tag(first), tag(second), tag(third)) {
         (Some(SEQUENCE), Some(SEQUENCE), Some(BIT_STRING)) => {
+            // Something signed. After its numbers, the third field is the validity of a
+            // certificate, or the date of a revocation list (RFC 5280, sections 4.1 and 5.1).
             let fields = first?.elements().filter(|field| ![VERSION, INTEGER].contains(&field.tag));
             match fields.map(|field| field.tag).nth(2) {
                 Some(SEQUENCE) => Form::Der("CERTIFICATE"),
@@ -46,6 +52,7 @@ pub(crate) fn form_of(file: &[u8]) -> Option<Form> {
                 _ => Form::Der("CERTIFICATE REQUEST"),
             }
         }
+        // Keys begin with a version. So does PKCS #12, where it is 3 (RFC 7292, section 4).
         (Some(INTEGER), Some(SEQUENCE), _) if first?.content == [3] => Form::Other(PKCS_12),
         (Some(INTEGER), Some(SEQUENCE), Some(OCTET_STRING)) => Form::Der("PRIVATE KEY"),
         (Some(INTEGER), Some(OCTET_STRING), _) => Form::Der("EC PRIVATE KEY"),

@@ -2,7 +2,8 @@
 
 use rustls::{CertificateError, Error, InconsistentKeys};
 
-/// What webpki calls that; its type is not a part of rustls.
+/// webpki's error for an authority's certificate that is used as a server's or a client's. rustls
+/// does not export its type, so it is recognised by its name.
 const OF_AUTHORITY: &str = "CaUsedAsEndEntity";
 
 const NEW_KEY: &str = "openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out KEY makes another one";
@@ -11,6 +12,7 @@ const NEW_KEY: &str = "openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:
 /// most people use. `der` is a key or a certificate.
 #[must_use]
 pub fn unsupported_key(der: &[u8]) -> Option<&'static str> {
+    // The object identifiers in DER, each with its tag and length.
     const KINDS: [(&[u8], &str); 5] = [
         (&[6, 5, 0x2b, 0x81, 4, 0, 0x23], "on the curve P-521"),
         (&[6, 5, 0x2b, 0x81, 4, 0, 0x0a], "on the curve secp256k1"),
@@ -43,7 +45,7 @@ pub fn about_key(key: &[u8], error: &Error) -> String {
     }
 }
 
-/// What is wrong with a certificate, where the words of rustls say it to nobody else. The text goes
+/// Explains the errors of a certificate for which rustls has only an internal name. The text goes
 /// on after "the certificate".
 #[must_use]
 pub fn about(error: &CertificateError) -> Option<String> {

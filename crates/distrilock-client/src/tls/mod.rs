@@ -46,7 +46,7 @@ pub(crate) struct TlsFiles {
 impl TlsFiles {
     /// Does the handshake with the server at `HOST:PORT`. `protocol` is what is spoken afterwards
     /// (RFC 7301).
-    pub(crate) async fn shake_hands(
+    pub(crate) async fn handshake(
         &self,
         socket: TcpStream,
         host: &str,
@@ -77,7 +77,8 @@ impl TlsFiles {
 
     fn config(&self, protocol: &str) -> Result<ClientConfig, ServerError> {
         let unusable = |error: String| failed(format!("cannot use the authorities: {error}"));
-        let (provider, (roots, trusted)) = (Arc::new(provider()), self.roots()?);
+        let provider = Arc::new(provider());
+        let (roots, trusted) = self.roots()?;
         let inner = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider)).build();
         let verifier = Verifier { inner: inner.map_err(|error| unusable(error.to_string()))?, trusted };
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
@@ -86,7 +87,8 @@ impl TlsFiles {
         let mut config = match &self.own {
             None => config.with_no_client_auth(),
             Some((certificate, path)) => {
-                let (chain, key) = (certificates(certificate)?, from_file(path, pem::key)?);
+                let chain = certificates(certificate)?;
+                let key = from_file(path, pem::key)?;
                 let der = key.secret_der().to_vec();
                 config.with_client_auth_cert(chain, key).map_err(|error| {
                     failed(format!("cannot use the key {}: {}", path.display(), certificate::about_key(&der, &error)))

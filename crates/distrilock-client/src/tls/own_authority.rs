@@ -12,7 +12,7 @@ use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
 use super::certificate::is_of_authority;
 
-/// See the module.
+/// The verifier of rustls, with an exception for an authority's certificate that is itself trusted.
 #[derive(Debug)]
 pub(crate) struct Verifier {
     pub(crate) inner: Arc<WebPkiServerVerifier>,

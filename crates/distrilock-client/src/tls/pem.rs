@@ -14,7 +14,7 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKey
 
 use super::binary::{Form, form_of};
 use super::der::Elements;
-use super::pem_comments::switched_on;
+use super::pem_comments::without_disabled_blocks;
 use crate::text::shell;
 
 const BEGIN: &[u8] = b"-----BEGIN ";
@@ -85,6 +85,12 @@ struct Block<'a> {
     at: usize,
 }
 
+/// What is wrong in a text, and at which byte.
+struct Flaw {
+    at: usize,
+    why: String,
+}
+
 /// The certificates in a file.
 ///
 /// # Errors
@@ -120,14 +126,15 @@ impl Contents {
         }
         // PEM is ASCII, and UTF-16 puts a zero beside each of its characters.
         let text: Vec<u8> = file.iter().copied().filter(|byte| *byte != 0).collect();
-        let text = switched_on(&text);
+        let text = without_disabled_blocks(&text);
         let mut contents = Self::default();
         let mut at = 0;
-        let failed = |contents: &Self, (at, why): (usize, String)| {
+        let failed = |contents: &Self, Flaw { at, why }: Flaw| {
             let line = line_of(&text, at);
-            match contents.is_empty() {
-                true => PemError::Missing { wanted, why: format!(": line {line}: {why}") },
-                false => PemError::Part { line, why },
+            if contents.is_empty() {
+                PemError::Missing { wanted, why: format!(": line {line}: {why}") }
+            } else {
+                PemError::Part { line, why }
             }
         };
         loop {
@@ -178,19 +185,26 @@ impl Contents {
     /// The error if it has nothing of the wanted kind: it says what there is.
     #[must_use]
     pub fn without(&self, wanted: &'static str, file: &[u8]) -> PemError {
-        let why = match self {
-            _ if file.is_empty() => ": it is empty".to_owned(),
-            Self { others, .. } if !others.is_empty() => format!(", but {}", others[0]),
-            Self { certificates, .. } if !certificates.is_empty() => ", but a certificate".to_owned(),
-            Self { revocation_lists, .. } if !revocation_lists.is_empty() => ", but a revocation list".to_owned(),
-            Self { keys, .. } if !keys.is_empty() => ", but a key".to_owned(),
-            _ => String::new(),
+        let why = if file.is_empty() {
+            ": it is empty".to_owned()
+        } else if let Some(other) = self.others.first() {
+            format!(", but {other}")
+        } else if !self.certificates.is_empty() {
+            ", but a certificate".to_owned()
+        } else if !self.revocation_lists.is_empty() {
+            ", but a revocation list".to_owned()
+        } else if !self.keys.is_empty() {
+            ", but a key".to_owned()
+        } else {
+            String::new()
         };
         PemError::Missing { wanted, why }
     }
 
-    fn take(&mut self, block: &Block<'_>) -> Result<(), (usize, String)> {
-        let refused = |why: &str| Err((block.at, why.to_owned()));
+    /// Decodes a block and adds it. One that looks like a certificate or a revocation list is never
+    /// skipped.
+    fn take(&mut self, block: &Block<'_>) -> Result<(), Flaw> {
+        let refused = |why: &str| Err(Flaw { at: block.at, why: why.to_owned() });
         match block.label.as_str() {
             "CERTIFICATE" | "X509 CERTIFICATE" => self.add("CERTIFICATE", whole(block, SectionKind::Certificate)?),
             "X509 CRL" => self.add("X509 CRL", whole(block, SectionKind::Crl)?),
@@ -225,22 +239,25 @@ impl Contents {
     }
 }
 
-/// The next block from `at` on, which goes on behind it.
-fn next_block<'a>(text: &'a [u8], at: &mut usize) -> Result<Option<Block<'a>>, (usize, String)> {
+/// Returns the next block from `at` on, and moves `at` behind it.
+fn next_block<'a>(text: &'a [u8], at: &mut usize) -> Result<Option<Block<'a>>, Flaw> {
     let Some(begin) = find(&text[*at..], BEGIN).map(|found| *at + found) else {
         return no_stray_line(text, *at, text.len()).map(|()| None);
     };
     no_stray_line(text, *at, begin)?;
-    let unended = |why: &str| (begin, format!("what begins here {why}; copy the file anew"));
+    let unterminated = |why: &str| Flaw { at: begin, why: format!("what begins here {why}; copy the file anew") };
     let (label, body_at) =
-        label(text, begin + BEGIN.len()).ok_or_else(|| unended("has no ----- at the end of its line"))?;
-    let body_bytes = find(&text[body_at..], DASHES).ok_or_else(|| unended("has no -----END"))?;
-    let (body, end) = (&text[body_at..body_at + body_bytes], body_at + body_bytes);
+        label(text, begin + BEGIN.len()).ok_or_else(|| unterminated("has no ----- at the end of its line"))?;
+    let body_bytes = find(&text[body_at..], DASHES).ok_or_else(|| unterminated("has no -----END"))?;
+    let end = body_at + body_bytes;
+    let body = &text[body_at..end];
     if !text[end..].starts_with(END) {
-        return Err(unended("has no -----END"));
+        return Err(unterminated("has no -----END"));
     }
-    let ended = self::label(text, end + END.len()).filter(|(ended, _)| *ended == label);
-    *at = ended.ok_or_else(|| unended("has no -----END of its own"))?.1;
+    match self::label(text, end + END.len()) {
+        Some((end_label, after)) if end_label == label => *at = after,
+        _ => return Err(unterminated("has no -----END of its own")),
+    }
     Ok(Some(Block { label, body, at: body_at }))
 }
 
@@ -251,15 +268,16 @@ fn label(text: &[u8], at: usize) -> Option<(String, usize)> {
     Some((label.trim().to_ascii_uppercase(), at + bytes + DASHES.len()))
 }
 
-/// Text around blocks says nothing, unless its own markers are damaged.
-fn no_stray_line(text: &[u8], from: usize, to: usize) -> Result<(), (usize, String)> {
+/// Refuses base64 between blocks: it belongs to a block whose markers are damaged. Any other text
+/// there is ignored.
+fn no_stray_line(text: &[u8], from: usize, to: usize) -> Result<(), Flaw> {
     let mut at = from;
     for line in text[from..to].split(|byte| matches!(byte, b'\r' | b'\n')) {
         let bare = line.trim_ascii();
         if bare.len() >= LINE_BYTES_MIN && bare.starts_with(BASE64_OF_DER) && bare.iter().all(|byte| is_base64(*byte)) {
             let why =
                 "this line belongs to nothing, since no line before it is -----BEGIN ...----- with five dashes each";
-            return Err((at, why.to_owned()));
+            return Err(Flaw { at, why: why.to_owned() });
         }
         at += line.len() + 1;
     }
@@ -267,15 +285,19 @@ fn no_stray_line(text: &[u8], from: usize, to: usize) -> Result<(), (usize, Stri
 }
 
 /// What a block has, if that is one whole structure.
-fn whole(block: &Block<'_>, kind: SectionKind) -> Result<Vec<u8>, (usize, String)> {
+fn whole(block: &Block<'_>, kind: SectionKind) -> Result<Vec<u8>, Flaw> {
     let der = decoded(block, kind)?;
     if Elements(&der).next().is_none_or(|whole| whole.whole.len() != der.len()) {
-        return Err((block.at, "what begins here is damaged: its length is wrong; copy the file anew".to_owned()));
+        return Err(Flaw {
+            at: block.at,
+            why: "what begins here is damaged: its length is wrong; copy the file anew".to_owned(),
+        });
     }
     Ok(der)
 }
 
-fn decoded(block: &Block<'_>, kind: SectionKind) -> Result<Vec<u8>, (usize, String)> {
+/// Decodes the base64 of a block.
+fn decoded(block: &Block<'_>, kind: SectionKind) -> Result<Vec<u8>, Flaw> {
     let mut body = Vec::with_capacity(block.body.len());
     let mut rest = block.body;
     while let [byte, after @ ..] = rest {
@@ -288,7 +310,7 @@ fn decoded(block: &Block<'_>, kind: SectionKind) -> Result<Vec<u8>, (usize, Stri
             _ => {
                 let at = block.at + block.body.len() - after.len() - 1;
                 let shown = char::from(*byte).escape_debug();
-                return Err((at, format!("\"{shown}\" is no character of base64; copy the file anew")));
+                return Err(Flaw { at, why: format!("\"{shown}\" is no character of base64; copy the file anew") });
             }
         }
     }
@@ -301,7 +323,9 @@ fn decoded(block: &Block<'_>, kind: SectionKind) -> Result<Vec<u8>, (usize, Stri
     let clean = [BEGIN, label, DASHES, b"\n", &body, b"\n", END, label, DASHES, b"\n"].concat();
     match <(SectionKind, Vec<u8>)>::from_pem_slice(&clean) {
         Ok((_, der)) if !der.is_empty() => Ok(der),
-        _ => Err((block.at, "what begins here is incomplete or damaged; copy the file anew".to_owned())),
+        _ => {
+            Err(Flaw { at: block.at, why: "what begins here is incomplete or damaged; copy the file anew".to_owned() })
+        }
     }
 }
 

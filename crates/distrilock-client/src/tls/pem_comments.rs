@@ -13,28 +13,37 @@ const BYTE_ORDER_MARKS: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"]
 
 /// The text with empty lines in place of the blocks that are switched off, and with LF at the end
 /// of each line.
-pub(crate) fn switched_on(text: &[u8]) -> Vec<u8> {
+pub(crate) fn without_disabled_blocks(text: &[u8]) -> Vec<u8> {
     let text = plain(text);
     let mut lines: Vec<&[u8]> = text.split(|byte| *byte == b'\n').collect();
     let unindented: HashSet<Vec<u8>> = lines.iter().filter_map(|line| line.strip_prefix(BEGIN)).map(kind).collect();
+    // Whether the current line is inside a block that is switched off.
     let mut is_off = false;
     for number in 0..lines.len() {
         let line = lines[number];
-        let Some(begin) = places(line, BEGIN).next() else {
+        let Some(begin) = offsets_of(line, BEGIN).next() else {
             if is_off {
-                (lines[number], is_off) = (b"", places(line, END).next().is_none());
+                lines[number] = b"";
+                is_off = offsets_of(line, END).next().is_none();
             }
             continue;
         };
-        let (lead, kind) = (&line[..begin], kind(&line[begin + BEGIN.len()..]));
-        let is_joined = line.starts_with(END) || !is_off && places(lead, END).next().is_some();
-        // A revocation list that is left out lets somebody in, so only a comment does that.
+        // What stands before the marker decides whether the block counts.
+        let lead = &line[..begin];
+        let kind = kind(&line[begin + BEGIN.len()..]);
+        // The previous block ends on this line, because its file had no final newline.
+        let is_joined = line.starts_with(END) || !is_off && offsets_of(lead, END).next().is_some();
+        // Indentation switches a block off only beside an unindented one of its kind. A revocation
+        // list that is left out lets somebody in, so only a comment does that.
         let is_pasted = is_pasted(lead) && (kind == b"CRL" || !unindented.contains(&kind));
         // A block that is quoted from a mail is refused for its body.
         let is_quoted = lead.starts_with(b">") && lines.get(number + 1).is_some_and(|next| next.starts_with(b">"));
-        is_off = !(lead.is_empty() || is_joined || is_pasted || is_quoted);
-        if is_off {
-            (lines[number], is_off) = (b"", places(line, END).last() < places(line, BEGIN).last());
+        if lead.is_empty() || is_joined || is_pasted || is_quoted {
+            is_off = false;
+        } else {
+            lines[number] = b"";
+            // The block goes on unless it also ends on this line.
+            is_off = offsets_of(line, END).last() < offsets_of(line, BEGIN).last();
         }
     }
     lines.join(&b'\n')
@@ -71,7 +80,7 @@ fn kind(label: &[u8]) -> Vec<u8> {
     label.rsplit(|byte| *byte == b' ').next().unwrap_or_default().to_ascii_uppercase()
 }
 
-fn places<'a>(line: &'a [u8], marker: &'a [u8]) -> impl Iterator<Item = usize> + 'a {
+fn offsets_of<'a>(line: &'a [u8], marker: &'a [u8]) -> impl Iterator<Item = usize> + 'a {
     line.windows(marker.len()).enumerate().filter(move |(_, window)| *window == marker).map(|(at, _)| at)
 }
 
@@ -84,7 +93,7 @@ mod tests {
     fn an_indented_revocation_list_counts() {
         for (label, lead, counts) in [("CERTIFICATE", " ", false), ("X509 CRL", " ", true), ("X509 CRL", "#", false)] {
             let block = |body| format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n");
-            let text = switched_on(format!("{}{lead}{}", block("one"), block("two")).as_bytes());
+            let text = without_disabled_blocks(format!("{}{lead}{}", block("one"), block("two")).as_bytes());
             let text = String::from_utf8(text).unwrap();
             assert_eq!((text.contains("one"), text.contains("two")), (true, counts), "{text}");
             assert_eq!(text.matches('\n').count(), 6, "messages name lines by their number");
