@@ -35,24 +35,35 @@ pub(super) fn pools_of<'a>(all: &'a [NameSettings], member: &str) -> Vec<&'a Nam
 /// The end of a message, if a name is unknown and looks like a typo of a known name or member.
 pub(super) fn suggestion(all: &[NameSettings], name: &str) -> Option<String> {
     let known = || all.iter().flat_map(|it| [&it.name].into_iter().chain(it.members.iter().map(|it| &it.name)));
-    let meant = known().find(|known| is_typo(name, known)).filter(|_| known().all(|known| known != name))?;
+    let meant = known().find(|known| is_typo(name, known))?;
+    if known().any(|known| known == name) {
+        return None;
+    }
     Some(format!("; did you mean {}?", shown(meant)))
 }
 
 /// Whether two names differ only in case, by one character, or by two that are swapped. Names of a
 /// series, such as `db1` and `db2` or `env.a` and `env.b`, are not typos of each other.
 pub(super) fn is_typo(typed: &str, known: &str) -> bool {
-    let [one, other] = [typed, known].map(|name| name.to_ascii_lowercase().into_bytes());
-    let start = one.iter().zip(&other).take_while(|(a, b)| a == b).count();
-    let end = one[start..].iter().rev().zip(other[start..].iter().rev()).take_while(|(a, b)| a == b).count();
-    let letter = |byte: &&u8| byte.is_ascii_alphabetic();
-    let letters = one[..start].iter().rev().take_while(letter).chain(one[one.len() - end..].iter().take_while(letter));
-    let is_in_word = letters.count() >= 2;
-    let is_slip = |byte: &u8| is_in_word && !byte.is_ascii_digit() && !b"*?".contains(byte);
-    match (&one[start..one.len() - end], &other[start..other.len() - end]) {
+    let one = typed.to_ascii_lowercase().into_bytes();
+    let other = known.to_ascii_lowercase().into_bytes();
+    // Only what lies between their common prefix and their common suffix differs.
+    let prefix_bytes = one.iter().zip(&other).take_while(|(a, b)| a == b).count();
+    let (prefix, one) = one.split_at(prefix_bytes);
+    let other = &other[prefix_bytes..];
+    let suffix_bytes = one.iter().rev().zip(other.iter().rev()).take_while(|(a, b)| a == b).count();
+    let (one, suffix) = one.split_at(one.len() - suffix_bytes);
+    let other = &other[..other.len() - suffix_bytes];
+
+    // A letter that stands alone, or a digit, numbers a series.
+    let letters_before = prefix.iter().rev().take_while(|byte| byte.is_ascii_alphabetic()).count();
+    let letters_after = suffix.iter().take_while(|byte| byte.is_ascii_alphabetic()).count();
+    let is_in_word = letters_before + letters_after >= 2;
+    let may_be_mistyped = |byte: &u8| is_in_word && !byte.is_ascii_digit() && !b"*?".contains(byte);
+    match (one, other) {
         ([], []) => typed != known,
-        ([a], []) | ([], [a]) => is_slip(a),
-        ([a], [b]) => is_slip(a) && is_slip(b),
+        ([a], []) | ([], [a]) => may_be_mistyped(a),
+        ([a], [b]) => may_be_mistyped(a) && may_be_mistyped(b),
         ([a, b], [c, d]) => a == d && b == c && !a.is_ascii_digit(),
         _ => false,
     }
@@ -64,7 +75,7 @@ mod tests {
 
     /// Slips of the finger are typos; neighbours in a series are not.
     #[test]
-    fn typos() {
+    fn neighbours_in_a_series_are_not_typos() {
         for (typed, known) in [("deplyo", "deploy"), ("rigs", "rig"), ("license", "licence"), ("GPU", "gpu")] {
             assert!(is_typo(typed, known) && is_typo(known, typed), "{typed}");
         }

@@ -48,21 +48,21 @@ pub(super) async fn apply(
         let first = [Change::clear()].into_iter().chain(revision.map(Change::if_revision));
         client.configure(first.chain(wanted.iter().flat_map(file::changes))).await
     };
-    let mut retries = 0..RETRIES_MAX;
+    let mut retries = 0;
     loop {
         let (revision, present) = match client.settings_with_revision().await {
-            // Applying a file is the remedy for that.
+            // The stored settings cannot be read, and applying a file is the remedy for that.
             Err(RequestError::Refused { word: ErrorWord::Storage, .. }) if !dry_run => {
-                let said =
+                let text =
                     format!("the settings are written anew; check which pauses are left: {DISTRILOCK} pool ls\n");
-                return report(&send(None).await.map_err(failure(client))?, reply, said);
+                return report(&send(None).await.map_err(failure(client))?, reply, text);
             }
             read => read.map_err(failure(client))?,
         };
         let additions = Additions::new(&present, wanted);
-        let said = differences(&present, wanted, &additions);
+        let text = differences(&present, wanted, &additions);
         if dry_run {
-            print(&said)?;
+            print(&text)?;
             match additions.refuse_moves_in_use(client).await {
                 Ok(()) => additions.warn(client, Stage::DryRun).await,
                 Err(refusal) => warn(&format!("this would be refused now: {refusal}")),
@@ -71,44 +71,69 @@ pub(super) async fn apply(
         }
         additions.refuse_moves_in_use(client).await?;
         let done = match send(Some(revision)).await {
-            Err(RequestError::Refused { word: ErrorWord::Busy, .. }) if retries.next().is_some() => continue,
+            Err(RequestError::Refused { word: ErrorWord::Busy, .. }) if retries < RETRIES_MAX => {
+                retries += 1;
+                continue;
+            }
+            // An older daemon cannot make a change depend on the revision.
             Err(error) if is_unknown_change(&error) => send(None).await,
             done => done,
         };
-        let status = report(&done.map_err(failure_of_pools(client))?, reply, said)?;
+        let status = report(&done.map_err(failure_of_pools(client))?, reply, text)?;
         additions.warn(client, Stage::Done).await;
         return Ok(status);
     }
 }
 
+/// What one key has before and after the change.
+struct OldAndNew<V> {
+    old: Option<V>,
+    new: Option<V>,
+}
+
 /// Pairs the old and the new values that have the same key.
-fn paired<K: Ord, V>(sides: [impl IntoIterator<Item = (K, V)>; 2]) -> BTreeMap<K, [Option<V>; 2]> {
-    let mut both: BTreeMap<K, [Option<V>; 2]> = BTreeMap::new();
-    for (side, entries) in sides.into_iter().enumerate() {
-        entries.into_iter().for_each(|(key, value)| both.entry(key).or_default()[side] = Some(value));
+fn paired<K: Ord, V>(
+    old: impl IntoIterator<Item = (K, V)>,
+    new: impl IntoIterator<Item = (K, V)>,
+) -> BTreeMap<K, OldAndNew<V>> {
+    let mut pairs = BTreeMap::new();
+    for (key, value) in old {
+        pairs.insert(key, OldAndNew { old: Some(value), new: None });
     }
-    both
+    for (key, value) in new {
+        let pair = pairs.entry(key).or_insert(OldAndNew { old: None, new: None });
+        pair.new = Some(value);
+    }
+    pairs
+}
+
+/// The names that have a size, members or hosts, each with its settings.
+fn defined_names(all: &[NameSettings]) -> impl Iterator<Item = (&String, &NameSettings)> {
+    all.iter().filter(|settings| settings.is_defined()).map(|settings| (&settings.name, settings))
+}
+
+fn members_by_name(settings: Option<&NameSettings>) -> impl Iterator<Item = (&String, &PoolMember)> {
+    settings.into_iter().flat_map(|settings| &settings.members).map(|member| (&member.name, member))
 }
 
 /// A line for each name and each member that differs, and for each pause.
 fn differences(present: &[NameSettings], wanted: &[NameSettings], additions: &Additions<'_>) -> String {
-    let defined = [present, wanted].map(|names| names.iter().filter(|it| it.is_defined()).map(|it| (&it.name, it)));
     let mut lines = Vec::new();
-    for (name, sides) in paired(defined) {
+    for (name, OldAndNew { old, new }) in paired(defined_names(present), defined_names(wanted)) {
         let name = shown(name);
-        lines.push(match sides.map(|side| side.map(table::summary)) {
-            [None, Some(new)] => format!("add {name}: {new}"),
-            [Some(old), None] => format!("remove {name}: {old}"),
-            [Some(old), Some(new)] if old != new => format!("change {name}: {new} (was {old})"),
-            [_, Some(new)] if sides[0].map(|it| &it.members) != sides[1].map(|it| &it.members) => {
-                format!("change {name}: {new}")
-            }
+        let members_differ = old.map(|old| &old.members) != new.map(|new| &new.members);
+        lines.push(match (old.map(table::summary), new.map(table::summary)) {
+            (None, Some(new)) => format!("add {name}: {new}"),
+            (Some(old), None) => format!("remove {name}: {old}"),
+            (Some(old), Some(new)) if old != new => format!("change {name}: {new} (was {old})"),
+            (Some(_), Some(new)) if members_differ => format!("change {name}: {new}"),
             _ => continue,
         });
-        let members = sides.map(|side| side.into_iter().flat_map(|it| &it.members).map(|it| (&it.name, it)));
-        let mut members = Vec::from_iter(paired(members));
-        members.sort_by(|one, other| natural_order(one.0, other.0));
-        lines.extend(members.into_iter().filter_map(|(_, sides)| member_line(sides)));
+        let mut members = Vec::from_iter(paired(members_by_name(old), members_by_name(new)));
+        members.sort_by(|(one, _), (other, _)| natural_order(one, other));
+        for (_, member) in members {
+            lines.extend(member_line(member.old, member.new));
+        }
     }
     if lines.is_empty() {
         lines.push("nothing to change".to_owned());
@@ -131,21 +156,26 @@ fn differences(present: &[NameSettings], wanted: &[NameSettings], additions: &Ad
     lines.iter().map(|line| escaped(line) + "\n").collect()
 }
 
-fn member_line(sides: [Option<&PoolMember>; 2]) -> Option<String> {
-    let label = |(key, values): (&String, [Option<&String>; 2])| match values {
-        [None, Some(new)] => Some(format!("{key}={new} (new)")),
-        [Some(old), None] => Some(format!("no {key} (was {old})")),
-        [Some(old), Some(new)] if old != new => Some(format!("{key}={new} (was {old})")),
-        _ => None,
-    };
-    let (verb, member, labels) = match sides {
-        [None, Some(new)] => ("add", new, table::labels(new)),
-        [Some(old), None] => ("remove", old, table::labels(old)),
-        [Some(old), Some(new)] if old != new => {
-            let labels: Vec<_> = paired([&old.labels, &new.labels]).into_iter().filter_map(label).collect();
-            ("change", new, labels.join(", "))
-        }
+/// The line about a member, unless it stays as it is.
+fn member_line(old: Option<&PoolMember>, new: Option<&PoolMember>) -> Option<String> {
+    let (verb, member, labels) = match (old, new) {
+        (None, Some(new)) => ("add", new, table::labels(new)),
+        (Some(old), None) => ("remove", old, table::labels(old)),
+        (Some(old), Some(new)) if old != new => ("change", new, label_changes(old, new)),
         _ => return None,
     };
     Some(format!("  {verb} member {}{}{labels}", member.name, if labels.is_empty() { "" } else { ": " }))
+}
+
+fn label_changes(old: &PoolMember, new: &PoolMember) -> String {
+    let mut changes = Vec::new();
+    for (key, values) in paired(&old.labels, &new.labels) {
+        match (values.old, values.new) {
+            (None, Some(new)) => changes.push(format!("{key}={new} (new)")),
+            (Some(old), None) => changes.push(format!("no {key} (was {old})")),
+            (Some(old), Some(new)) if old != new => changes.push(format!("{key}={new} (was {old})")),
+            _ => {}
+        }
+    }
+    changes.join(", ")
 }

@@ -72,10 +72,11 @@ pub(super) fn is_unknown_change(error: &RequestError) -> bool {
 /// Wraps the failure of valid changes of pools, which a daemon of 0.4 may not know, for `map_err`.
 pub(super) fn failure_of_pools(client: &Client) -> impl Fn(RequestError) -> CommandError {
     |error| {
-        let says = |part: &str| is_unknown_change(&error) && error.to_string().contains(part);
-        let lacks = if says("'s name") {
+        // Such a daemon has no error word for these cases, so only its text shows what it lacks.
+        let mentions = |part: &str| is_unknown_change(&error) && error.to_string().contains(part);
+        let lacks = if mentions("'s name") {
             "knows only plain names of members and labels"
-        } else if says("policy") {
+        } else if mentions("policy") {
             "knows no order of members, nor pauses after failures"
         } else {
             return failure(client)(error);
@@ -84,22 +85,28 @@ pub(super) fn failure_of_pools(client: &Client) -> impl Fn(RequestError) -> Comm
     }
 }
 
-/// Prints the outcome of a change, for people as the escaped text `said`. Returns the exit status.
-pub(super) fn report(done: &Configured, reply: ReplyOptions, said: String) -> Result<u8, CommandError> {
-    let text = match reply.json {
-        true => json_line(&json!({"changed": done.changed, "unconfirmed": done.unconfirmed})),
-        false => said,
+/// Prints the outcome of a change: as JSON, or else `escaped_text`. Then names the daemons that
+/// have not confirmed it, which also decide the exit status that is returned.
+pub(super) fn report(done: &Configured, reply: ReplyOptions, escaped_text: String) -> Result<u8, CommandError> {
+    let text = if reply.json {
+        json_line(&json!({"changed": done.changed, "unconfirmed": done.unconfirmed}))
+    } else {
+        escaped_text
     };
     match print(&text) {
         Ok(()) | Err(CommandError::ReaderGone) => {}
         Err(error) => return Err(error),
     }
-    done.unconfirmed.iter().for_each(|daemon| message(&escaped(&describe(daemon))));
-    Ok(match done.unconfirmed.iter().map(|daemon| daemon.cause == Unconfirmed::EARLIER_RELEASE).max() {
-        Some(true) => status::PROTOCOL,
-        Some(false) => status::UNREACHABLE,
-        None => status::DONE,
-    })
+    for daemon in &done.unconfirmed {
+        message(&escaped(&describe(daemon)));
+    }
+    if done.unconfirmed.is_empty() {
+        Ok(status::DONE)
+    } else if done.unconfirmed.iter().any(|daemon| daemon.cause == Unconfirmed::EARLIER_RELEASE) {
+        Ok(status::PROTOCOL)
+    } else {
+        Ok(status::UNREACHABLE)
+    }
 }
 
 fn describe(Unconfirmed { node, pid, cause, .. }: &Unconfirmed) -> String {

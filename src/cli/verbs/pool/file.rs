@@ -49,16 +49,15 @@ pub(super) enum FileError {
 pub(super) fn write(names: &[NameSettings]) -> String {
     let mut text = format!("{BEGIN}{HEADER}");
     // Writing to memory cannot fail.
-    for NameSettings { name, size, members, hosts, fixed_order, pause_after, .. } in
-        names.iter().filter(|it| it.is_defined())
-    {
+    for settings in names.iter().filter(|settings| settings.is_defined()) {
+        let NameSettings { name, size, members, hosts, fixed_order, pause_after, .. } = settings;
         let _ = writeln!(text, "\n[{}]", key(name));
         if let Some(size) = size {
             let _ = writeln!(text, "size = {size}");
         }
         if !hosts.is_empty() {
-            let _ =
-                writeln!(text, "hosts = [{}]", hosts.iter().map(|host| quoted(host)).collect::<Vec<_>>().join(", "));
+            let hosts: Vec<_> = hosts.iter().map(|host| quoted(host)).collect();
+            let _ = writeln!(text, "hosts = [{}]", hosts.join(", "));
         }
         if *fixed_order {
             text.push_str("order = \"fixed\"\n");
@@ -76,6 +75,7 @@ pub(super) fn write(names: &[NameSettings]) -> String {
     text + "\n" + END
 }
 
+/// A name as a TOML key, which needs quotes unless it is plain.
 fn key(name: &str) -> String {
     let is_bare = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
     if is_bare { name.to_owned() } else { quoted(name) }
@@ -106,7 +106,7 @@ pub(super) fn read(text: &str) -> Result<Vec<NameSettings>, FileError> {
         check_pieces(text)?;
         check_memory(text)?;
     }
-    names(text, Part::Whole).map_err(|Mistake(at, what)| mistake_at(text, at, what))
+    parse(text, Part::Whole).map_err(|Mistake { offset, what }| mistake_at(text, offset, what))
 }
 
 /// Refuses a file that is wrong or past the limits, with little memory, and without reading on.
@@ -117,52 +117,65 @@ fn check_pieces(text: &str) -> Result<(), FileError> {
         if piece.text.len() > 2 * PIECE_BYTES {
             check_memory(&piece.text)?;
         }
-        let names =
-            names(&piece.text, Part::Piece).map_err(|Mistake(at, what)| mistake_at(text, piece.in_file(at), what))?;
+        let names = parse(&piece.text, Part::Piece)
+            .map_err(|Mistake { offset, what }| mistake_at(text, piece.in_file(offset), what))?;
         names.iter().try_for_each(|settings| totals.add(settings))?;
     }
     Ok(())
 }
 
 /// Names the line of a mistake, and adds what that line shows of its cause.
-fn mistake_at(text: &str, at: usize, mut what: String) -> FileError {
-    let before = text.bytes().take(at).filter(|byte| *byte == b'\n').count();
+fn mistake_at(text: &str, offset: usize, mut what: String) -> FileError {
+    let lines_before = text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
+    let line = text.lines().nth(lines_before).unwrap_or_default();
     // It comes with text that is copied from a web page, and cannot be seen.
-    if text.lines().nth(before).is_some_and(|line| line.contains('\u{a0}')) {
+    if line.contains('\u{a0}') {
         what.push_str("; the line has a no-break space");
     }
-    if let Some(member) = text.lines().nth(before).and_then(unquoted_member) {
+    if let Some(member) = unquoted_member(line) {
         let _ = write!(what, "; this name needs quotes: members.{}", quoted(member));
     }
-    if text.lines().nth(before).is_some_and(|line| line.starts_with("```")) {
+    if line.starts_with("```") {
         what = "``` belongs to Markdown; remove this line and the one that closes it".to_owned();
     }
-    FileError::Line { line: before + 1, what }
+    FileError::Line { line: lines_before + 1, what }
 }
 
 /// The name in a line such as `members.Pixel 7 = {}`, which TOML takes only in quotes.
 fn unquoted_member(line: &str) -> Option<&str> {
-    let name = line.trim_start().strip_prefix("members.")?.split_once('=')?.0.split('.').next()?.trim();
-    (!name.is_empty() && !name.contains(['"', '\'', '{']) && key(name) != name).then_some(name)
+    let (dotted_key, _) = line.trim_start().strip_prefix("members.")?.split_once('=')?;
+    let name = dotted_key.split('.').next()?.trim();
+    if name.is_empty() || name.contains(['"', '\'', '{']) {
+        return None;
+    }
+    let needs_quotes = key(name) != name;
+    if needs_quotes { Some(name) } else { None }
 }
 
+/// Whether the text is an export that lacks its end. Applying it would remove the missing names.
 fn is_cut(text: &str) -> bool {
-    let has = |wanted: &str| text.lines().any(|line| line.split_whitespace().eq(wanted.split_whitespace()));
+    let has_line = |wanted: &str| text.lines().any(|line| line.split_whitespace().eq(wanted.split_whitespace()));
+    if has_line(END) {
+        return false;
+    }
     // A shell may have added a line break to what was left, but a lone # is a comment.
-    let start = if text.trim() == "#" { text } else { text.trim_end() };
-    let ends_in = |header: &str| header.trim_end().strip_prefix(start).is_some_and(|rest| !rest.is_empty());
-    !has(END) && (has(BEGIN) || ends_in(BEGIN) || ends_in(HEADER))
+    let remnant = if text.trim() == "#" { text } else { text.trim_end() };
+    let is_cut_within = |header: &str| header.trim_end().strip_prefix(remnant).is_some_and(|rest| !rest.is_empty());
+    has_line(BEGIN) || is_cut_within(BEGIN) || is_cut_within(HEADER)
 }
 
-fn names(text: &str, part: Part) -> Result<Vec<NameSettings>, Mistake> {
-    let root = DeTable::parse(text)
-        .map_err(|error| Mistake(error.span().map_or(0, |span| span.start), error.message().to_owned()))?;
+/// Parses a file, or a piece of one, and checks it as a daemon would.
+fn parse(text: &str, part: Part) -> Result<Vec<NameSettings>, Mistake> {
+    let root = DeTable::parse(text).map_err(|error| Mistake {
+        offset: error.span().map_or(0, |span| span.start),
+        what: error.message().to_owned(),
+    })?;
     let mut names = BTreeMap::new();
     for (written, value) in root.get_ref() {
         let name = one_name(written.get_ref()).map_err(|error| mistake(written, error))?;
-        let table = value.get_ref().as_table();
-        let table =
-            table.ok_or_else(|| mistake(written, "each name is a table, as in [licence], with its settings below"))?;
+        let Some(table) = value.get_ref().as_table() else {
+            return Err(mistake(written, "each name is a table, as in [licence], with its settings below"));
+        };
         let settings = settings(&name, table, part)?;
         changes(&settings).iter().try_for_each(Change::check).map_err(|error| mistake(written, error))?;
         if settings.size.is_some() && settings.has_policy() {
@@ -175,29 +188,35 @@ fn names(text: &str, part: Part) -> Result<Vec<NameSettings>, Mistake> {
             return Err(mistake(written, "this name is in the file twice"));
         }
     }
-    for (written, settings) in names.values() {
+    // A piece may refer to a group that another piece defines.
+    if part == Part::Whole {
         let is_missing = |group: &&str| names.get(*group).is_none_or(|(_, group)| group.hosts.is_empty());
-        if part == Part::Whole
-            && let Some(group) = settings.hosts.iter().filter_map(|host| host.strip_prefix('@')).find(is_missing)
-        {
-            return Err(mistake(
-                written,
-                format!("the hosts include @{group}, but [{group}] has no hosts in this file"),
-            ));
+        for (written, settings) in names.values() {
+            let mut groups = settings.hosts.iter().filter_map(|host| host.strip_prefix('@'));
+            if let Some(group) = groups.find(is_missing) {
+                let what = format!("the hosts include @{group}, but [{group}] has no hosts in this file");
+                return Err(mistake(written, what));
+            }
         }
     }
     Ok(names.into_values().map(|(_, settings)| settings).filter(NameSettings::is_defined).collect())
 }
 
-/// What gives a name without settings these ones.
+/// The changes that give these settings to a name that has none.
 pub(super) fn changes(settings: &NameSettings) -> Vec<Change> {
     let NameSettings { name, size, members, hosts, fixed_order, pause_after, .. } = settings.clone();
-    let policy =
-        [fixed_order.then(|| Change::fixed_order(&name, true)), pause_after.map(|it| Change::pause_after(&name, it))];
-    let set = Change::Set { name, size, members, hosts: (!hosts.is_empty()).then_some(hosts) };
-    [set].into_iter().chain(policy.into_iter().flatten()).collect()
+    let hosts = if hosts.is_empty() { None } else { Some(hosts) };
+    let mut changes = vec![Change::Set { name, size, members, hosts }];
+    if fixed_order {
+        changes.push(Change::fixed_order(&settings.name, true));
+    }
+    if let Some(count) = pause_after {
+        changes.push(Change::pause_after(&settings.name, count));
+    }
+    changes
 }
 
+/// Reads the table of one name.
 fn settings(name: &str, table: &DeTable<'_>, part: Part) -> Result<NameSettings, Mistake> {
     let mut settings = NameSettings::new(name);
     for (key, value) in table {
@@ -219,7 +238,7 @@ fn settings(name: &str, table: &DeTable<'_>, part: Part) -> Result<NameSettings,
                 let count = scalar(value).and_then(|count| count.trim().parse::<u32>().ok());
                 let count =
                     count.ok_or_else(|| mistake(value, "this is a number of failed jobs, as in pause_after = 3"))?;
-                settings.pause_after = (count > 0).then_some(count);
+                settings.pause_after = if count > 0 { Some(count) } else { None };
             }
             other => {
                 let other = String::from_iter(other.chars().take(KEY_SHOWN_CHARS_MAX));
@@ -234,6 +253,7 @@ fn settings(name: &str, table: &DeTable<'_>, part: Part) -> Result<NameSettings,
     Ok(settings)
 }
 
+/// Reads the hosts of a name, and normalizes them as a daemon does.
 fn hosts(name: &str, value: &Value<'_>, part: Part) -> Result<Vec<String>, Mistake> {
     let mut hosts = Vec::new();
     for entry in each(value) {
@@ -245,10 +265,10 @@ fn hosts(name: &str, value: &Value<'_>, part: Part) -> Result<Vec<String>, Mista
                 "{list:?} is taken as several hosts; give each its own quotes, as in [\"db1\", \"db2\"]"
             ));
         }
-        let kept = |host: &str| {
-            if host.starts_with('@') { host.to_owned() } else { host.trim_end_matches('.').to_lowercase() }
-        };
-        hosts.extend(words(&list).map(kept));
+        for host in words(&list) {
+            let is_group = host.starts_with('@');
+            hosts.push(if is_group { host.to_owned() } else { host.trim_end_matches('.').to_lowercase() });
+        }
     }
     if hosts.is_empty() && part == Part::Whole {
         return Err(mistake(
@@ -265,7 +285,7 @@ mod tests {
 
     /// The ways in which people write members and hosts mean the same, and an export is read back.
     #[test]
-    fn ordinary_forms() {
+    fn all_forms_of_members_and_hosts_mean_the_same() {
         let exported = "\n[\"backup.db\"]\nsize = 1000\nhosts = [\"db1\", \"web*\"]\n\n[gpu]\nmembers.0 = {}\nmembers.1 = {}\n\n\
                         [rig]\nmembers.\"rig.1\" = { os = \"3.10\", tty = \"C:\\\\ \\\"x\\\"\" }\n";
         for text in [
@@ -298,7 +318,7 @@ mod tests {
 
     /// A space does not split a member's name where it belongs to it.
     #[test]
-    fn names_with_spaces() {
+    fn a_space_may_belong_to_a_members_name() {
         for (list, first) in [("['Pixel 7']", "Pixel 7"), ("'Pixel 7'", "Pixel 7"), ("'iPad Air, iPhone'", "iPad Air")]
         {
             assert_eq!(read(&format!("a.members = {list}")).unwrap()[0].members[0].name, first);
@@ -328,7 +348,7 @@ mod tests {
 
     /// A mistake is named with its line.
     #[test]
-    fn mistakes() {
+    fn a_mistake_is_named_with_its_line() {
         for (text, expected) in [
             (" \n", "it is empty"),
             ("[a]\nsize = 8\n[b", "line 3: "),

@@ -14,55 +14,24 @@ const LABELS: &str = "labels";
 /// Keys that a misplaced line or a missing bracket would turn into members.
 const KEYWORDS: [&str; 8] = ["name", LABELS, "members", "size", "hosts", "order", "pause_after", "pause-after"];
 
-/// Members are a table of their labels, an array of their names, or an array of tables that have a
-/// `name`.
-pub(super) fn members(name: &str, value: &Value<'_>, part: Part) -> Result<Vec<PoolMember>, Mistake> {
-    const FORM: &str = "a member is written as in: members.rig1 = { board = \"rpi4\" }";
-    let mut found = Vec::new();
-    match value.get_ref() {
-        DeValue::Table(table) => {
-            for (member, labels) in table {
-                let member: &str = member.get_ref();
-                let member = match labels.get_ref() {
-                    DeValue::Table(table) => labelled(member, table, part)?,
-                    DeValue::String(_) | DeValue::Array(_) if !KEYWORDS.contains(&member) => {
-                        with_list(PoolMember::new(member), labels)?
-                    }
-                    _ => return Err(mistake(labels, FORM)),
-                };
-                found.push((labels, member));
-            }
-        }
-        _ => {
-            for (place, entry) in each(value).iter().enumerate() {
-                let Some(table) = entry.get_ref().as_table() else {
-                    let list = scalar(entry).ok_or_else(|| mistake(entry, FORM))?;
-                    let names = if value.get_ref().is_array() { vec![list.trim()] } else { member_names(&list) };
-                    found.extend(
-                        names
-                            .into_iter()
-                            .filter(|name| !name.is_empty())
-                            .map(|member| (entry, PoolMember::new(member))),
-                    );
-                    continue;
-                };
-                let may_be_cut = part == Part::Piece && (place == 0 || place == each(value).len() - 1);
-                if may_be_cut && !table.contains_key("name") {
-                    // Its labels are checked all the same.
-                    check(name, entry, &labelled("m", table, part)?)?;
-                    continue;
-                }
-                let member =
-                    table.get("name").and_then(scalar).ok_or_else(|| mistake(entry, "this member has no name"))?;
-                let mut member = labelled(&member, table, part)?;
-                member.labels.remove("name");
-                found.push((entry, member));
-            }
-        }
-    }
+const FORM: &str = "a member is written as in: members.rig1 = { board = \"rpi4\" }";
+
+/// A member that has not been checked yet, and the value to blame if it is wrong.
+struct WrittenMember<'a, 'i> {
+    at: &'a Value<'i>,
+    member: PoolMember,
+}
+
+/// Reads and checks the members of a pool. They are written as a table of their labels, as a text
+/// or an array with their names, or as an array of tables that have a `name`.
+pub(super) fn members(pool: &str, value: &Value<'_>, part: Part) -> Result<Vec<PoolMember>, Mistake> {
+    let found = match value.get_ref() {
+        DeValue::Table(table) => members_of_table(table, part)?,
+        _ => members_of_list(pool, value, part)?,
+    };
     let mut members = BTreeMap::new();
-    for (at, member) in found {
-        check(name, at, &member)?;
+    for WrittenMember { at, member } in found {
+        check(pool, at, &member)?;
         if let Some(twice) = members.insert(member.name.clone(), member) {
             return Err(mistake(at, format!("the member {} is listed twice", twice.name)));
         }
@@ -70,6 +39,52 @@ pub(super) fn members(name: &str, value: &Value<'_>, part: Part) -> Result<Vec<P
     Ok(members.into_values().collect())
 }
 
+/// Reads `members.rig1 = { board = "rpi4" }`, or `members.rig1 = ["linux", "ram=8"]`.
+fn members_of_table<'a, 'i>(table: &'a DeTable<'i>, part: Part) -> Result<Vec<WrittenMember<'a, 'i>>, Mistake> {
+    let mut found = Vec::new();
+    for (name, labels) in table {
+        let name: &str = name.get_ref();
+        let member = match labels.get_ref() {
+            DeValue::Table(table) => labelled(name, table, part)?,
+            DeValue::String(_) | DeValue::Array(_) if !KEYWORDS.contains(&name) => {
+                with_list(PoolMember::new(name), labels)?
+            }
+            _ => return Err(mistake(labels, FORM)),
+        };
+        found.push(WrittenMember { at: labels, member });
+    }
+    Ok(found)
+}
+
+/// Reads `members = "a, b"`, `members = ["a", "b"]`, or `members = [{ name = "a", ram = 8 }]`.
+fn members_of_list<'a, 'i>(pool: &str, list: &'a Value<'i>, part: Part) -> Result<Vec<WrittenMember<'a, 'i>>, Mistake> {
+    let entries = each(list);
+    let mut found = Vec::new();
+    for (index, entry) in entries.iter().enumerate() {
+        let Some(table) = entry.get_ref().as_table() else {
+            let text = scalar(entry).ok_or_else(|| mistake(entry, FORM))?;
+            let names = if list.get_ref().is_array() { vec![text.trim()] } else { member_names(&text) };
+            for name in names.into_iter().filter(|name| !name.is_empty()) {
+                found.push(WrittenMember { at: entry, member: PoolMember::new(name) });
+            }
+            continue;
+        };
+        // The first and the last table of a piece may have their name in another piece.
+        let may_be_cut = part == Part::Piece && (index == 0 || index == entries.len() - 1);
+        if may_be_cut && !table.contains_key("name") {
+            // Its labels are checked all the same, under any valid name.
+            check(pool, entry, &labelled("m", table, part)?)?;
+            continue;
+        }
+        let name = table.get("name").and_then(scalar).ok_or_else(|| mistake(entry, "this member has no name"))?;
+        let mut member = labelled(&name, table, part)?;
+        member.labels.remove("name");
+        found.push(WrittenMember { at: entry, member });
+    }
+    Ok(found)
+}
+
+/// Refuses a member that a daemon would refuse.
 fn check(pool: &str, at: &Value<'_>, member: &PoolMember) -> Result<(), Mistake> {
     Change::members(pool, [member.clone()]).check().map_err(|error| mistake(at, error))?;
     if serde_json::to_vec(member).is_ok_and(|text| text.len() > NAME_SETTINGS_BYTES_MAX) {
@@ -86,8 +101,7 @@ fn has_too_many_labels(member: &PoolMember) -> bool {
 /// The members in one text. Spaces separate them only if nothing else does, and if the words are
 /// alike: "Pixel 7" is one name. One more than a pool can have is enough to be refused.
 fn member_names(list: &str) -> Vec<&str> {
-    let numbers = || words(list).filter(|word| word.starts_with(|c: char| c.is_ascii_digit())).count();
-    if list.trim().contains([',', ';', '\n']) || (1..words(list).count()).contains(&numbers()) {
+    if list.trim().contains([',', ';', '\n']) || mixes_numbers_and_words(list) {
         return list
             .split([',', ';', '\n'])
             .map(str::trim)
@@ -98,19 +112,27 @@ fn member_names(list: &str) -> Vec<&str> {
     words(list).take(MEMBERS_MAX + 1).collect()
 }
 
+/// Whether some words of a text begin with a digit, and others do not.
+fn mixes_numbers_and_words(text: &str) -> bool {
+    let is_number = |word: &str| word.starts_with(|c: char| c.is_ascii_digit());
+    words(text).any(is_number) && !words(text).all(is_number)
+}
+
+/// A member with the labels in a table. Its key [`LABELS`] may hold a list of further ones.
 fn labelled(name: &str, labels: &DeTable<'_>, part: Part) -> Result<PoolMember, Mistake> {
     let mut member = PoolMember::new(name);
     for (key, value) in labels {
-        match value.get_ref() {
-            _ if key.get_ref() != LABELS => {}
-            DeValue::Array(_) => {
-                member = with_list(member, value)?;
-                continue;
+        if key.get_ref() == LABELS {
+            match value.get_ref() {
+                DeValue::Array(_) => {
+                    member = with_list(member, value)?;
+                    continue;
+                }
+                // The text is a label as well: jobs may read it, and select by it.
+                // One that is too long for a label is refused later.
+                DeValue::String(list) if list.len() <= LABEL_VALUE_BYTES_MAX => add_valid(&mut member, list, part),
+                _ => {}
             }
-            // The text is a label as well: jobs may read it, and select by it.
-            // One that is too long for a label is refused below.
-            DeValue::String(list) if list.len() <= LABEL_VALUE_BYTES_MAX => add_valid(&mut member, list, part),
-            _ => {}
         }
         let wrong = || mistake(key, format!("the value of a label is one text or number; {QUOTE_DOTS}"));
         let value = scalar(value).ok_or_else(wrong)?;
@@ -136,7 +158,8 @@ fn with_list(mut member: PoolMember, list: &Value<'_>) -> Result<PoolMember, Mis
             if has_too_many_labels(&member) {
                 break;
             }
-            if member.labels.insert(key.into(), value.into()).is_some_and(|other| other != value) {
+            let previous = member.labels.insert(key.into(), value.into());
+            if previous.is_some_and(|other| other != value) {
                 return Err(mistake(entry, format!("the label {key:?} has two values")));
             }
         }
@@ -148,7 +171,9 @@ fn with_list(mut member: PoolMember, list: &Value<'_>) -> Result<PoolMember, Mis
 fn add_valid(member: &mut PoolMember, list: &str, part: Part) {
     for (key, value) in words(list).map(label_of).filter(|(_, value)| !value.is_empty()) {
         match Change::members("pool", [PoolMember::new("member").label(key, value)]).check() {
-            Ok(()) => _ = member.labels.entry(key.into()).or_insert_with(|| value.into()),
+            Ok(()) => {
+                member.labels.entry(key.into()).or_insert_with(|| value.into());
+            }
             Err(error) => part.warn(&format!("{} does not get one of its labels: {error}", member.name)),
         }
     }

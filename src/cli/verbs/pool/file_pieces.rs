@@ -14,6 +14,7 @@ pub(super) const PIECE_BYTES: usize = 64 * 1024;
 /// No key with its value has this many tokens. A text that does is cut anywhere, and then refused.
 const ENTRY_TOKENS_MAX: usize = 1024;
 
+/// A part of the file, completed so that it can be parsed by itself.
 pub(super) struct Piece {
     pub(super) text: String,
     /// How much of the text is repeated from earlier pieces.
@@ -29,6 +30,14 @@ impl Piece {
     }
 }
 
+/// A bracket of an array or an inline table that has not been closed yet.
+struct OpenBracket {
+    /// The bracket with its key, such as `members=[`.
+    opening: String,
+    closing: char,
+}
+
+/// Iterates over the pieces of a text.
 pub(super) struct Pieces<'a> {
     text: &'a str,
     tokens: Lexer<'a>,
@@ -36,8 +45,8 @@ pub(super) struct Pieces<'a> {
     start: usize,
     /// The last heading, such as `[rig]`.
     heading: String,
-    /// Each open bracket with its key, such as `members=[`, and what closes it.
-    open: Vec<(String, char)>,
+    /// The brackets that are open at `start`, the outermost first.
+    open: Vec<OpenBracket>,
 }
 
 impl<'a> Pieces<'a> {
@@ -45,8 +54,8 @@ impl<'a> Pieces<'a> {
         Self { text, tokens: Source::new(text).lex(), start: 0, heading: String::new(), open: Vec::new() }
     }
 
-    /// Reads up to the next place at which a piece can end, and returns that. Returns `None` at the
-    /// end of the text.
+    /// Reads up to the next offset at which a piece can end, and returns that. Returns `None` at
+    /// the end of the text.
     fn next_boundary(&mut self) -> Option<usize> {
         // The tokens since the last bracket of a value, without spaces and comments.
         let mut entry = String::new();
@@ -64,10 +73,16 @@ impl<'a> Pieces<'a> {
                 TokenKind::Comma if !self.open.is_empty() => return Some(span.end()),
                 TokenKind::Whitespace | TokenKind::Comment | TokenKind::Newline => continue,
                 TokenKind::LeftSquareBracket if !is_in_heading => {
-                    self.open.push((std::mem::take(&mut entry) + "[", ']'))
+                    let opening = std::mem::take(&mut entry) + "[";
+                    self.open.push(OpenBracket { opening, closing: ']' });
                 }
-                TokenKind::LeftCurlyBracket => self.open.push((std::mem::take(&mut entry) + "{", '}')),
-                TokenKind::RightSquareBracket | TokenKind::RightCurlyBracket if !is_in_heading => drop(self.open.pop()),
+                TokenKind::LeftCurlyBracket => {
+                    let opening = std::mem::take(&mut entry) + "{";
+                    self.open.push(OpenBracket { opening, closing: '}' });
+                }
+                TokenKind::RightSquareBracket | TokenKind::RightCurlyBracket if !is_in_heading => {
+                    self.open.pop();
+                }
                 _ => entry.push_str(&self.text[span.start()..span.end()]),
             }
             token_count += 1;
@@ -88,7 +103,7 @@ impl Iterator for Pieces<'_> {
             return None;
         }
         let mut text = if self.heading.is_empty() { String::new() } else { format!("{}\n", self.heading) };
-        text.extend(self.open.iter().map(|(opening, _)| opening.as_str()));
+        text.extend(self.open.iter().map(|bracket| bracket.opening.as_str()));
         let repeated_bytes = text.len();
         while self.start < self.text.len().min(start + PIECE_BYTES) {
             self.start = self.next_boundary().unwrap_or(self.text.len());
@@ -96,7 +111,7 @@ impl Iterator for Pieces<'_> {
         text.push_str(&self.text[start..self.start]);
         // A bracket that the file itself leaves open is a mistake.
         if self.start < self.text.len() {
-            text.extend(self.open.iter().rev().map(|(_, closing)| *closing));
+            text.extend(self.open.iter().rev().map(|bracket| bracket.closing));
         }
         Some(Piece { text, repeated_bytes, start })
     }

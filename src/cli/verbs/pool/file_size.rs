@@ -43,6 +43,7 @@ pub(super) struct Totals {
 }
 
 impl Totals {
+    /// Adds the settings that one piece has for a name, and fails as soon as a limit is passed.
     pub(super) fn add(&mut self, settings: &NameSettings) -> Result<(), TooLarge> {
         let NameSettings { name, members, hosts, .. } = settings;
         if !self.names.contains_key(name) {
@@ -79,13 +80,14 @@ impl Totals {
     }
 }
 
+/// Records `what` as seen, and returns whether that is the first time.
 fn is_new(seen: &mut HashSet<u64>, what: impl Hash) -> bool {
     let hash = seen.hasher().hash_one(what);
     seen.insert(hash)
 }
 
-/// Checks that this process can get the memory with which the parser begins, and without which it
-/// would abort. No limit of the settings covers a flood of empty lines or comments.
+/// Checks that this process can get the memory that the parser allocates first, and without which
+/// it would abort. No limit of the settings covers a flood of empty lines or comments.
 pub(super) fn check_memory(text: &str) -> Result<(), TooLarge> {
     let tokens = Source::new(text).lex().count();
     // This is how `Lexer::into_vec` sizes its list.

@@ -1,4 +1,5 @@
-//! The values in a file of settings, and mistakes in them.
+//! What `file` and `file_members` share to read a file of settings: access to its TOML values, and
+//! [`Mistake`], which says where one is wrong.
 
 use std::fmt::Display;
 
@@ -26,16 +27,21 @@ impl Part {
     }
 }
 
-/// A mistake, at a byte of the file.
-pub(super) struct Mistake(pub(super) usize, pub(super) String);
+/// Something that is wrong in the text that was parsed.
+pub(super) struct Mistake {
+    /// Where it is, in bytes from the start of that text.
+    pub(super) offset: usize,
+    pub(super) what: String,
+}
 
 pub(super) type Value<'a> = Spanned<DeValue<'a>>;
 
 pub(super) fn mistake<T>(at: &Spanned<T>, what: impl Display) -> Mistake {
-    Mistake(at.span().start, what.to_string())
+    Mistake { offset: at.span().start, what: what.to_string() }
 }
 
-/// A number stays as it is written, so that a version 3.10 does not become 3.1.
+/// A value as text, unless it is an array or a table. A number stays as it is written, so that a
+/// version 3.10 does not become 3.1.
 pub(super) fn scalar(value: &Value<'_>) -> Option<String> {
     match value.get_ref() {
         DeValue::String(text) => Some(text.to_string()),
@@ -47,7 +53,7 @@ pub(super) fn scalar(value: &Value<'_>) -> Option<String> {
     }
 }
 
-/// The values of an array, or the one value.
+/// The items of an array. Any other value counts as an array with one item.
 pub(super) fn each<'a, 'i>(value: &'a Value<'i>) -> &'a [Value<'i>] {
     value.get_ref().as_array().map_or(std::slice::from_ref(value), |array| &array[..])
 }

@@ -54,15 +54,15 @@ pub(super) async fn describe(
     Ok(lines)
 }
 
-/// The pool from which a job may still have this member, or without one any member of the pool. The
+/// The former pool from which a job may still have `member`, or any member if none is given. The
 /// daemons pause a member that has moved until they find it free there.
 fn awaited_pool<'a>(pool: &'a LockView, member: Option<&str>) -> Option<&'a str> {
     let pauses = pool.settings.pauses.iter();
     pauses.filter(|pause| member.is_none() || pause.member.as_deref() == member).find_map(former_pool)
 }
 
-/// Waits until no target is in use, for `time_max` or as long as it takes to be sure.
-/// Returns the exit status.
+/// Polls until no target is in use, and returns the exit status. It gives up after `time_max`, but
+/// not before the jobs of other daemons have had time to show.
 pub(super) async fn wait(
     client: &Client,
     targets: &[Target<'_>],
@@ -70,10 +70,10 @@ pub(super) async fn wait(
     time_max: Duration,
 ) -> Result<u8, CommandError> {
     loop {
-        let is_last_look = paused_at.elapsed() >= time_max.max(SHOWN_WITHIN);
+        let is_last_poll = paused_at.elapsed() >= time_max.max(SHOWN_WITHIN);
         let lines = describe(client, targets, paused_at).await.map_err(CommandError::request(client))?;
         let Some(line) = lines.first() else { return Ok(status::DONE) };
-        if is_last_look {
+        if is_last_poll {
             message(&escaped(&format!("{line}; the pause stays in force")));
             return Ok(status::BUSY);
         }

@@ -36,6 +36,21 @@ struct Move<'a> {
     to: &'a NameSettings,
 }
 
+/// The result of a search for members that move while they are in use.
+#[derive(Default)]
+struct MovesInUse<'a> {
+    moves: Vec<Move<'a>>,
+    /// Why some may be missing.
+    incomplete: Option<String>,
+}
+
+/// A device that one pool lists, and another one gains.
+struct Namesake<'a> {
+    member: &'a str,
+    listed_in: &'a NameSettings,
+    added_to: &'a NameSettings,
+}
+
 /// Whether the change that is warned of has been made.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
@@ -45,7 +60,8 @@ pub(super) enum Stage {
 
 impl<'a> Additions<'a> {
     pub(super) fn new(before: &'a [NameSettings], after: &'a [NameSettings]) -> Self {
-        let [before, after] = [before, after].map(|all| all.iter().map(|it| (&*it.name, it)).collect::<ByName<'_>>());
+        let before = by_name(before);
+        let after = by_name(after);
         let mut added = BTreeMap::<_, Vec<_>>::new();
         for pool in after.values() {
             for member in pool.members.iter().filter(|it| !is_listed(&before, &pool.name, &it.name)) {
@@ -58,15 +74,12 @@ impl<'a> Additions<'a> {
     /// Refuses to move a member to another pool while a job has it.
     pub(super) async fn refuse_moves_in_use(&self, client: &Client) -> Result<(), SettingsError> {
         // A job keeps its device when the member moves, whatever the hosts of the new pool are.
-        let found = self.moves_in_use(client).await.0.into_iter().find(|it| !is_local(&it.member));
+        let found = self.moves_in_use(client).await.moves.into_iter().find(|it| !is_local(&it.member));
         let Some(Move { member, from, to }) = found else { return Ok(()) };
-        let advice = match is_listed(&self.before, &from, &member) {
-            true => format!(
-                "; to keep further jobs off it: {DISTRILOCK} pool rm {} {}",
-                argument(&from),
-                shell::word(&member)
-            ),
-            false => String::new(),
+        let advice = if is_listed(&self.before, &from, &member) {
+            format!("; to keep further jobs off it: {DISTRILOCK} pool rm {} {}", argument(&from), shell::word(&member))
+        } else {
+            String::new()
         };
         Err(SettingsError::InUse { member, from: shown(&from), to: shown(&to.name), advice })
     }
@@ -85,9 +98,8 @@ impl<'a> Additions<'a> {
             let is_new = |member: &str| !is_listed(&self.before, &pool.name, member);
             let mut by_hash = BTreeMap::new();
             for member in pool.members.iter().map(|member| member.name.as_str()) {
-                if let Some(other) = by_hash.insert(member_hash(member), member)
-                    && (is_new(member) || is_new(other))
-                {
+                let Some(other) = by_hash.insert(member_hash(member), member) else { continue };
+                if is_new(member) || is_new(other) {
                     warn(&format!(
                         "{other} and {member} of {} cannot be in use at the same time, since their names have the same \
                          checksum; rename one of them",
@@ -100,63 +112,79 @@ impl<'a> Additions<'a> {
 
     /// Prints all warnings. It asks for the holders again, since one may have come meanwhile.
     pub(super) async fn warn(&self, client: &Client, stage: Stage) {
-        let (moves, unknown) = self.moves_in_use(client).await;
+        let MovesInUse { moves, incomplete } = self.moves_in_use(client).await;
         self.warn_of_shared_bytes();
         // Without an answer, the warnings assume a daemon that does nothing for a moved member.
         let paused = if self.added.is_empty() { Vec::new() } else { client.pauses().await.unwrap_or_default() };
-        let paused: ByName<'_> = paused.iter().map(|it| (&*it.name, it)).collect();
-        let pauses_in = |pool: &NameSettings, member: &str| match paused.get(&*pool.name) {
-            Some(now) => now.pauses_of(Some(member)),
-            None => &[],
-        };
-        for Move { member, from, to } in moves {
-            if !pauses_in(to, &member).iter().any(|pause| former_pool(pause) == Some(&from)) {
-                let (from, to) = (shown(&from), shown(&to.name));
-                warn(&format!("{member} is still in use in {from}, and {to} does not wait for that job"));
+        let paused = by_name(&paused);
+        warn_of_unprotected_moves(moves, &paused);
+        self.warn_of_new_pauses(&paused);
+        // It may have left its old pool by an earlier change.
+        if let Some(why) = incomplete
+            && let Some(member) = self.added.keys().next()
+        {
+            let others = if self.added.len() > 1 { " or another new member" } else { "" };
+            warn(&format!("cannot tell whether {member}{others} is still in use in another pool: {why}"));
+        }
+        self.warn_of_pauses_left_behind(&paused, stage);
+        self.warn_of_devices_in_two_pools();
+        if let Some(member) = self.added.keys().find(|member| looks_like_several(member)) {
+            warn(&format!("{member:?} is taken as the name of one member; to add several, name each by itself"));
+        }
+        for pool in self.after.values() {
+            if self.before.get(&*pool.name).is_none_or(|old| old.members != pool.members) {
+                warn_of_labels(pool);
             }
         }
+        let hosts: BTreeSet<_> = self.after.values().flat_map(|it| self.new_hosts(it)).map(String::as_str).collect();
+        for warning in never_matching(hosts) {
+            warn(&warning);
+        }
+    }
+
+    /// Warns of each pause with which a new member has arrived in its pool.
+    fn warn_of_new_pauses(&self, paused: &ByName<'_>) {
         for (member, pools) in &self.added {
             for to in pools {
-                let before = self.before.get(&*to.name).map(|it| it.pauses_of(Some(member))).unwrap_or_default();
-                for pause in pauses_in(to, member).iter().filter(|pause| !before.contains(pause)) {
+                let before = pauses_in(&self.before, to, member);
+                for pause in pauses_in(paused, to, member).iter().filter(|pause| !before.contains(pause)) {
                     warn_of_new_pause(to, member, pause);
                 }
             }
         }
-        // It may have left its old pool by an earlier change.
-        if let Some((why, member)) = unknown.zip(self.added.keys().next()) {
-            let others = if self.added.len() > 1 { " or another new member" } else { "" };
-            warn(&format!("cannot tell whether {member}{others} is still in use in another pool: {why}"));
-        }
-        for (from, member, to) in self.namesakes(&self.before) {
-            let (old, new) = (shown(&from.name), shown(&to.name));
+    }
+
+    /// Warns if a device was paused in one pool, and another pool now grants it without that pause.
+    fn warn_of_pauses_left_behind(&self, paused: &ByName<'_>, stage: Stage) {
+        for Namesake { member, listed_in: from, added_to: to } in self.namesakes(&self.before) {
             let is_carried = |pause: &Pause| match stage {
                 Stage::DryRun => pause.member.is_some() && self.destination(from, member).is_some(),
-                Stage::Done => pauses_in(to, member).contains(pause),
+                Stage::Done => pauses_in(paused, to, member).contains(pause),
             };
             let mut pauses = from.pauses_of(Some(member)).iter().chain(from.pauses_of(None));
             if let Some(pause) = pauses.find(|pause| former_pool(pause).is_none() && !is_carried(pause)) {
+                let old = shown(&from.name);
+                let new = shown(&to.name);
                 let command = Target::new(&to.name, Some(member)).command("pause", Some(&pause.reason));
                 warn(&format!("the pause of {member} in {old} does not apply in {new}; to pause it there: {command}"));
             }
         }
-        let mut told = BTreeSet::new();
-        for (other, member, to) in self.namesakes(&self.after).filter(|(_, member, _)| told.insert(*member)) {
-            warn(&format!(
-                "{member} is a member of both {} and {}, so two jobs can have it at once; if it is one device, keep it in \
-                 one pool, and choose it by a label with --where",
-                shown(&other.name),
-                shown(&to.name)
-            ));
+    }
+
+    /// Warns once of each new member that another pool lists as well.
+    fn warn_of_devices_in_two_pools(&self) {
+        let mut warned = BTreeSet::new();
+        for Namesake { member, listed_in, added_to } in self.namesakes(&self.after) {
+            let is_first = warned.insert(member);
+            if is_first {
+                warn(&format!(
+                    "{member} is a member of both {} and {}, so two jobs can have it at once; if it is one device, keep it in \
+                     one pool, and choose it by a label with --where",
+                    shown(&listed_in.name),
+                    shown(&added_to.name)
+                ));
+            }
         }
-        if let Some(member) = self.added.keys().find(|member| looks_like_several(member)) {
-            warn(&format!("{member:?} is taken as the name of one member; to add several, name each by itself"));
-        }
-        let is_changed =
-            |pool: &&NameSettings| self.before.get(&*pool.name).is_none_or(|it| it.members != pool.members);
-        self.after.values().copied().filter(is_changed).for_each(warn_of_labels);
-        let hosts: BTreeSet<_> = self.after.values().flat_map(|it| self.new_hosts(it)).map(String::as_str).collect();
-        never_matching(hosts).iter().for_each(|warning| warn(warning));
     }
 
     /// The hosts of a name, if they change.
@@ -165,31 +193,33 @@ impl<'a> Additions<'a> {
         if is_same { &[] } else { &settings.hosts }
     }
 
-    /// Each of these pools that lists a device which another pool gains: that pool, the member, and
-    /// the other one.
-    fn namesakes(&self, pools: &ByName<'a>) -> impl Iterator<Item = (&'a NameSettings, &'a str, &'a NameSettings)> {
-        let members = pools.values().flat_map(|&pool| pool.members.iter().map(move |it| (pool, &*it.name)));
-        members.filter_map(|(pool, member)| {
-            let to = self
-                .added
-                .get(member)?
-                .iter()
-                .find(|to| to.name != pool.name && is_one_device(member, &pool.hosts, &to.hosts))?;
-            Some((pool, member, *to))
-        })
+    /// The devices that one of these `pools` lists, and another pool gains.
+    fn namesakes(&self, pools: &ByName<'a>) -> Vec<Namesake<'a>> {
+        let mut namesakes = Vec::new();
+        for &pool in pools.values() {
+            for member in pool.members.iter().map(|member| member.name.as_str()) {
+                let Some(gaining) = self.added.get(member) else { continue };
+                let added_to =
+                    gaining.iter().find(|to| to.name != pool.name && is_one_device(member, &pool.hosts, &to.hosts));
+                if let Some(&added_to) = added_to {
+                    namesakes.push(Namesake { member, listed_in: pool, added_to });
+                }
+            }
+        }
+        namesakes
     }
 
-    /// The members that move while they are in use, and why some may be missing.
-    async fn moves_in_use(&self, client: &Client) -> (Vec<Move<'a>>, Option<String>) {
+    /// Asks the daemons which of the new members a job still has from another pool.
+    async fn moves_in_use(&self, client: &Client) -> MovesInUse<'a> {
         if self.added.is_empty() {
-            return (Vec::new(), None);
+            return MovesInUse::default();
         }
         let listed = lists::known(client.list_with_delays(true).await);
-        let (locks, mut unknown) = listed.unwrap_or_else(|error| (Vec::new(), Some(error.to_string())));
+        let (locks, mut incomplete) = listed.unwrap_or_else(|error| (Vec::new(), Some(error.to_string())));
         let mut moves = Vec::new();
         for lock in &locks {
             if lock.unnamed_in_use() > 0 && self.before.get(&*lock.lock).is_some_and(|it| !it.members.is_empty()) {
-                unknown = Some(format!("too many members of {} are in use to list them", shown(&lock.lock)));
+                incomplete = Some(format!("too many members of {} are in use to list them", shown(&lock.lock)));
             }
             let in_use = lock.pool.iter().flat_map(|pool| &pool.members_in_use);
             for member in in_use.filter(|member| !is_listed(&self.after, &lock.lock, member)) {
@@ -197,7 +227,30 @@ impl<'a> Additions<'a> {
                 moves.extend(gaining.map(|to| Move { member: member.clone(), from: lock.lock.clone(), to }));
             }
         }
-        (moves, unknown)
+        MovesInUse { moves, incomplete }
+    }
+}
+
+fn by_name(all: &[NameSettings]) -> ByName<'_> {
+    all.iter().map(|settings| (settings.name.as_str(), settings)).collect()
+}
+
+/// The pauses that a member of `pool` has according to these `settings`.
+fn pauses_in<'a>(settings: &ByName<'a>, pool: &NameSettings, member: &str) -> &'a [Pause] {
+    match settings.get(pool.name.as_str()) {
+        Some(&found) => found.pauses_of(Some(member)),
+        None => &[],
+    }
+}
+
+/// Warns of each move for which the daemon has not paused the member in its new pool.
+fn warn_of_unprotected_moves(moves: Vec<Move<'_>>, paused: &ByName<'_>) {
+    for Move { member, from, to } in moves {
+        if !pauses_in(paused, to, &member).iter().any(|pause| former_pool(pause) == Some(&from)) {
+            let from = shown(&from);
+            let to = shown(&to.name);
+            warn(&format!("{member} is still in use in {from}, and {to} does not wait for that job"));
+        }
     }
 }
 
@@ -228,7 +281,8 @@ fn looks_like_several(member: &str) -> bool {
     is_series || member.contains(['*', '?', '{', ';', '$']) || member.ends_with(']')
 }
 
-/// A job's environment has the keys of labels in capitals and with `_` for punctuation.
+/// Warns of labels that become the same variable. A job's environment has their keys in capitals,
+/// and with `_` for punctuation.
 fn warn_of_labels(pool: &NameSettings) {
     let mut variables = BTreeMap::new();
     for key in pool.members.iter().flat_map(|member| member.labels.keys()).collect::<BTreeSet<_>>() {

@@ -1,4 +1,10 @@
 //! `distrilock pool`, `pause` and `resume`: the settings of names in the lock directory.
+//!
+//! - `set`, `apply`, `pause` and `resume` are the verbs that change them, and `change` reports the
+//!   outcome. `table` is `pool ls`.
+//! - `file` and the `file_*` modules write and read the settings as TOML.
+//! - `target` is what `pause` and `resume` act on, and `in_use` finds out whether a job has it.
+//! - `members`, `unknown_name` and `advice` warn of probable mistakes.
 
 mod advice;
 mod apply;
@@ -36,7 +42,7 @@ use set::{change_one, members_of};
 
 /// Does what the verb after `pool` says.
 pub(super) fn main(options: &PoolOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
-    let change = |change: Change, policy: Vec<Change>, reply| {
+    let check_and_send = |change: Change, policy: Vec<Change>, reply| {
         change.check().map_err(SettingsError::from)?;
         ask(servers, async |client| change_one(client, change, policy, reply).await)
     };
@@ -47,25 +53,39 @@ pub(super) fn main(options: &PoolOptions, servers: &ServerOptions) -> Result<u8,
             if hosts.is_empty() && !lists.is_empty() {
                 return Err(SettingsError::NoHosts(argument(configured)).into());
             }
-            let (name, hosts) = (configured.clone(), (!hosts.is_empty()).then_some(hosts));
-            let order = order.map(|order| Change::fixed_order(&name, order == MemberOrder::Fixed));
-            let policy = order.into_iter().chain(pause_after.map(|count| Change::pause_after(&name, count))).collect();
-            change(Change::Set { name, size: *size, members: members_of(members)?, hosts }, policy, *reply)
+            let hosts = if hosts.is_empty() { None } else { Some(hosts) };
+            let name = configured.clone();
+            let mut policy = Vec::new();
+            if let Some(order) = order {
+                policy.push(Change::fixed_order(&name, *order == MemberOrder::Fixed));
+            }
+            if let Some(count) = pause_after {
+                policy.push(Change::pause_after(&name, *count));
+            }
+            check_and_send(Change::Set { name, size: *size, members: members_of(members)?, hosts }, policy, *reply)
         }
         PoolVerb::Rm { hosts: true, reply, configured, .. } => {
-            change(Change::hosts(configured, [""; 0]), Vec::new(), *reply)
+            let no_hosts: [&str; 0] = [];
+            check_and_send(Change::hosts(configured, no_hosts), Vec::new(), *reply)
         }
         PoolVerb::Rm { reply, configured, members, .. } => {
-            change(Change::Remove { name: configured.clone(), members: members.clone() }, Vec::new(), *reply)
+            check_and_send(Change::Remove { name: configured.clone(), members: members.clone() }, Vec::new(), *reply)
         }
         PoolVerb::Ls { json, configured } => ask(servers, async |client| {
-            let names = chosen(client, configured).await?;
-            let lines = || names.iter().map(|settings| json_line(&json!(settings))).collect();
-            print(&if *json { lines() } else { table::table(&names) }).map(|()| status::DONE)
+            let names = chosen_settings(client, configured).await?;
+            let text = if *json {
+                names.iter().map(|settings| json_line(&json!(settings))).collect()
+            } else {
+                table::table(&names)
+            };
+            print(&text)?;
+            Ok(status::DONE)
         }),
-        PoolVerb::Export => {
-            ask(servers, async |client| print(&file::write(&chosen(client, &[]).await?)).map(|()| status::DONE))
-        }
+        PoolVerb::Export => ask(servers, async |client| {
+            let names = chosen_settings(client, &[]).await?;
+            print(&file::write(&names))?;
+            Ok(status::DONE)
+        }),
         PoolVerb::Apply { dry_run, reply, file } => {
             let wanted = read(file).map_err(|error| SettingsError::File { path: file.display().to_string(), error })?;
             ask(servers, async |client| apply(client, &wanted, *dry_run, *reply).await)
@@ -73,14 +93,16 @@ pub(super) fn main(options: &PoolOptions, servers: &ServerOptions) -> Result<u8,
     }
 }
 
-async fn chosen(client: &Client, patterns: &[NamePattern]) -> Result<Vec<NameSettings>, CommandError> {
-    let mut names = match exact_names(patterns).as_deref() {
+/// The settings of the names that match. Warns of an exact name that has none.
+async fn chosen_settings(client: &Client, patterns: &[NamePattern]) -> Result<Vec<NameSettings>, CommandError> {
+    let answer = match exact_names(patterns).as_deref() {
+        // For a single name, the daemon need not send everything.
         Some([first, rest @ ..]) if rest.iter().all(|name| name == first) => {
             client.settings_of(first.as_str()).await.map(Vec::from_iter)
         }
         _ => client.settings().await,
-    }
-    .map_err(failure(client))?;
+    };
+    let mut names = answer.map_err(failure(client))?;
     names.retain(|settings| is_chosen(patterns, &settings.name));
     let mut missing = exact_names(patterns).unwrap_or_default();
     missing.dedup();

@@ -1,4 +1,8 @@
-//! `distrilock pause`.
+//! `distrilock pause`: stops the daemons from granting a name, a pattern or a member. With
+//! `--allow`, the pause is a *reservation*, which some identities may pass.
+//!
+//! Most of this module finds out whether the pause has the effect that the user expects, and warns
+//! if it does not.
 
 use std::path::Path;
 
@@ -21,21 +25,31 @@ use crate::cli::text::pause;
 use distrilock_client::{Change, Client, Configured, NameSettings, Pause, TEXT_PREFIX, names, shell};
 use distrilock_protocol::v1::is_pattern;
 
+/// What a daemon does with a target's earlier pauses that have other reasons.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EarlierPauses {
+    Stay,
+    /// A daemon of 0.4 keeps only one pause.
+    Replaced,
+}
+
 /// Pauses a name, a pattern or a member.
 pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions) -> Result<u8, CommandError> {
     if options.wait.is_some() && options.what.configured.keys.iter().any(|key| is_pattern(key)) {
         return Err(SettingsError::WaitsForPattern.into());
     }
     let all = client.settings().await.map_err(failure(client))?;
-    let (targets, reason) = (targets(options, &all)?, &options.reason);
-    let (done, stacks) = match options.allow.is_empty() {
-        true => send_pauses(client, &targets, options, &all).await?,
-        false => (send_reservations(client, &targets, options).await?, true),
+    let targets = targets(options, &all)?;
+    let reason = &options.reason;
+    let is_reservation = !options.allow.is_empty();
+    let (done, earlier_pauses) = if is_reservation {
+        (send_reservations(client, &targets, options).await?, EarlierPauses::Stay)
+    } else {
+        send_pauses(client, &targets, options, &all).await?
     };
-    let mut paused = Vec::new();
-    if !options.allow.is_empty() {
-        paused = client.pauses().await.unwrap_or_default();
-    }
+
+    // Other pauses may keep out the people whom a reservation allows.
+    let paused = if is_reservation { client.pauses().await.unwrap_or_default() } else { Vec::new() };
     let whole_name = pauses_of_whole_name(targets[0], &paused);
     let until = options.until.map_or_else(|| "it is resumed".to_owned(), pause::moment);
     let lacks_right = lacks_right_to_lock(client, targets[0], options).await;
@@ -47,20 +61,24 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions)
             let kept_out = kept_out(*target, reason, &paused, &whole_name);
             lines.push(describe(*target, options, &until, &kept_out));
         }
-        lines.extend(target.pauses(&all).iter().map(|old| match stacks && old.reason != *reason {
-            true => format!("it also stays {}", pause::describe(old)),
-            false => format!("before, it was {}", pause::describe(old)),
-        }));
+        for old in target.pauses(&all) {
+            if earlier_pauses == EarlierPauses::Stay && old.reason != *reason {
+                lines.push(format!("it also stays {}", pause::describe(old)));
+            } else {
+                lines.push(format!("before, it was {}", pause::describe(old)));
+            }
+        }
     }
     let paused_at = Instant::now();
-    if !options.allow.is_empty() || options.wait.is_some() {
+    if is_reservation || options.wait.is_some() {
         match in_use::describe(client, &targets, paused_at).await {
             Ok(in_use) => lines.extend(in_use),
             Err(error) => lines.push(format!("cannot tell whether it is still in use: {error}")),
         }
     }
-    let said = lines.iter().map(|line| escaped(line) + "\n").collect();
-    let status = report(&done, options.what.reply, said)?;
+    let text = lines.iter().map(|line| escaped(line) + "\n").collect();
+    let status = report(&done, options.what.reply, text)?;
+
     warn_of_name(&options.what.configured.typed, &all);
     warn_of_members(targets[0], reason, &all);
     unknown_name::warn_if_unused(client, targets[0], options, &all).await;
@@ -69,7 +87,7 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions)
         let text = escaped(&format!("only the lock {member} is paused, since several pools have such a member"));
         message(&format!("warning: {text}; to pause one of those:\n{}", commands.trim_end()));
     }
-    if !options.allow.is_empty() {
+    if is_reservation {
         options.allow.iter().for_each(|who| warn_of_identity(who));
         warn_of_other_pauses(&targets, reason, &paused, &whole_name);
     }
@@ -80,24 +98,24 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions)
     }
 }
 
-/// Returns the outcome, and whether the daemon's pauses stack.
+/// Sends plain pauses. A daemon of 0.4 gets them only if that does no harm.
 async fn send_pauses(
     client: &Client,
     targets: &[Target<'_>],
     options: &PauseOptions,
     all: &[NameSettings],
-) -> Result<(Configured, bool), CommandError> {
+) -> Result<(Configured, EarlierPauses), CommandError> {
     let pauses = || targets.iter().map(|it| Change::pause(it.name, it.member, &options.reason, options.until));
     // This changes nothing, but reveals a daemon of 0.4, whose pauses do not stack.
     let probe = Change::lift(targets[0].name, targets[0].member, &options.reason);
     match client.configure([probe].into_iter().chain(pauses())).await {
         Err(error) if is_unknown_change(&error) => {}
-        done => return Ok((done.map_err(failure(client))?, true)),
+        done => return Ok((done.map_err(failure(client))?, EarlierPauses::Stay)),
     }
     if let Some(harm) = targets.iter().find_map(|it| harm_at_old_daemon(*it, options, all)) {
         return Err(SettingsError::Unsupported(client.server().clone(), harm).into());
     }
-    Ok((client.configure(pauses()).await.map_err(failure_of_pools(client))?, false))
+    Ok((client.configure(pauses()).await.map_err(failure_of_pools(client))?, EarlierPauses::Replaced))
 }
 
 async fn send_reservations(
@@ -251,18 +269,21 @@ fn commands_for_members(member: &str, options: &PauseOptions, all: &[NameSetting
 
 /// Why a daemon of 0.4 must not make this pause, if it must not.
 fn harm_at_old_daemon(target: Target<'_>, options: &PauseOptions, all: &[NameSettings]) -> Option<&'static str> {
-    let (pauses, end) = (target.pauses(all), |until_ms: Option<u64>| until_ms.unwrap_or(u64::MAX));
-    let is_cut_short = |old: &Pause| old.reason != options.reason && end(old.until_unix_ms) > end(options.until);
+    let pauses = target.pauses(all);
+    let new_end_ms = options.until.unwrap_or(u64::MAX);
+    let is_cut_short = |old: &Pause| old.reason != options.reason && old.until_unix_ms.unwrap_or(u64::MAX) > new_end_ms;
     if pauses.len() > 1 || pauses.iter().any(is_cut_short) {
         return Some("would replace a pause that has another reason");
     }
-    let is_path = target.name.starts_with('/') && options.what.configured.typed.starts_with(['/', '.']);
-    is_path.then_some("knows no patterns of paths")
+    if target.name.starts_with('/') && options.what.configured.typed.starts_with(['/', '.']) {
+        return Some("knows no patterns of paths");
+    }
+    None
 }
 
 /// Warns of a name or a pattern that probably matches nothing.
 fn warn_of_name(typed: &str, all: &[NameSettings]) {
-    let folder = split_pattern(typed).0;
+    let (directory, _) = split_pattern(typed);
     if typed.starts_with(TEXT_PREFIX) {
         return;
     }
@@ -272,21 +293,30 @@ fn warn_of_name(typed: &str, all: &[NameSettings]) {
         }
     } else if typed.starts_with('~') || typed.contains(['$', '[', '{', ',']) {
         warn(&format!("only * and ? are special in {typed}; all other characters match themselves"));
-    } else if typed.starts_with(['/', '.']) && !folder.is_empty() && !Path::new(folder).is_dir() {
-        warn(&format!("this host has no folder {folder}; the pause applies on hosts that have one"));
+    } else if typed.starts_with(['/', '.']) && !directory.is_empty() && !Path::new(directory).is_dir() {
+        warn(&format!("this host has no folder {directory}; the pause applies on hosts that have one"));
     }
 }
 
 /// Warns if a pattern, or a name like `rig.rig2`, seems to mean members, which it does not pause.
 fn warn_of_members(Target { name, member, .. }: Target<'_>, reason: &str, all: &[NameSettings]) {
+    if member.is_some() {
+        return;
+    }
     let text = member_named(name);
-    if let Some(pool) = pools_of(all, &text).first().filter(|_| member.is_none() && text != name) {
+    if text != name
+        && let Some(pool) = pools_of(all, &text).first()
+    {
         let command = Target::new(&pool.name, Some(&text)).command("pause", Some(reason));
         return warn(&format!("only the lock {text} is paused; to pause the member: {command}"));
     }
-    for pool in all.iter().filter(|pool| member.is_none() && !matches(name, &pool.name)) {
+    for pool in all.iter().filter(|pool| !matches(name, &pool.name)) {
         let after_pool = name.strip_prefix(pool.name.as_str()).and_then(|rest| rest.strip_prefix('.'));
-        let Some(pattern) = after_pool.or(is_pattern(name).then_some(name)) else { continue };
+        let pattern = match after_pool {
+            Some(rest) => rest,
+            None if is_pattern(name) => name,
+            None => continue,
+        };
         if let Some(member) = pool.members.iter().find(|member| matches(pattern, &member.name)) {
             let command = Target::new(&pool.name, Some(&member.name)).command("pause", Some(reason));
             return warn(&format!("{name} pauses no member of a pool; pause each by itself, as in: {command}"));

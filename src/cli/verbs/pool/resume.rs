@@ -1,4 +1,12 @@
-//! `distrilock resume`.
+//! `distrilock resume`: ends pauses, and names those that still apply afterwards.
+//!
+//! One word can stand for both a lock and a pool's member, and `pause rig2` pauses both. `resume`
+//! therefore acts on three kinds of [`Target`]:
+//!
+//! - The *named* targets are literally on the command line.
+//! - An *implied* target is the other half of such a pair. It is resumed like a named one.
+//! - A *namesake* is a member that has the name of the resumed lock, but was also paused
+//!   separately. It loses only the pauses that it got together with the lock.
 
 use std::collections::BTreeSet;
 
@@ -15,100 +23,130 @@ use crate::pool_rules::moved_member::former_pool;
 use distrilock_client::{Change, Client, Configured, NameSettings, Pause};
 use distrilock_protocol::v1::is_pattern;
 
-/// How many pauses are named that the user may have meant.
+/// The most pauses that are suggested as what the user may have meant.
 const RELATED_MAX: usize = 10;
 
 /// Ends pauses. The status says whether another one still applies.
 pub(in crate::cli::verbs) async fn main(client: &Client, options: &ResumeOptions) -> Result<u8, CommandError> {
     let reason = options.reason.as_deref();
-    let all = client.settings().await.map_err(failure(client))?;
-    let named = Target::named(&options.what, &all)?;
-    let namesakes = namesakes(&options.what, named[0], reason, &all);
-    let implied = named.iter().filter_map(|it| implied(&options.what, *it, &all));
-    let implied = implied.filter(|it| !namesakes.contains(it));
-    let mut seen = BTreeSet::new();
-    let targets: Vec<_> = named.iter().copied().chain(implied).filter(|it| seen.insert(*it)).collect();
-    let mut said = outcome(&targets, reason, &all);
+    let before = client.settings().await.map_err(failure(client))?;
+    let named = Target::named(&options.what, &before)?;
+    let namesakes = namesakes(&options.what, named[0], reason, &before);
+    let targets = named_and_implied(&options.what, &named, &namesakes, &before);
+
+    let mut text = describe_ended(&targets, reason, &before);
     let mut lifts = Vec::new();
     for member in &namesakes {
-        for pause in member.pauses(&all) {
-            let ends = named[0].shares(pause, &all) && reason.is_none_or(|reason| reason == pause.reason);
+        for pause in member.pauses(&before) {
+            let ends = named[0].shares(pause, &before) && matches_reason(pause, reason);
             if ends {
                 lifts.push(Change::lift(member.name, member.member, &pause.reason));
             }
             let verb = if ends { "is no longer" } else { "stays" };
-            said += &(escaped(&format!("{member} {verb} {}", describe(pause))) + "\n");
+            text += &escaped(&format!("{member} {verb} {}", describe(pause)));
+            text.push('\n');
         }
     }
-    let done = send(client, &targets, reason, lifts, &all).await?;
-    let status = report(&done, options.what.reply, said)?;
+    let done = send(client, &targets, reason, lifts, &before).await?;
+    let status = report(&done, options.what.reply, text)?;
+
     let left = client.pauses().await.map_err(failure(client))?;
-    let is_paused = say_what_applies(client, &targets, &left).await;
-    // From another directory, a relative pattern misses the paths that it has paused.
-    let elsewhere = format!("/{}", options.what.configured.typed);
-    let is_meant = |other: Target<'_>| {
-        (done.changed == 0 && !is_paused && named.iter().take(RELATED_MAX).any(|it| is_related(*it, other)))
-            || (elsewhere[1..].contains('/') && other.name.ends_with(&elsewhere))
-    };
-    for (other, pause) in each_pause(&left).filter(|(other, _)| is_meant(*other)).take(RELATED_MAX) {
-        warn(&format!("{other} stays {pause}; to end that: {}", command(other, pause, &left)));
-    }
-    for target in named.iter().filter(|it| done.changed == 0 || it.pauses(&all).is_empty()) {
-        if let Some(member) = target.member.filter(|it| !target.settings(&all).is_some_and(|pool| has_member(pool, it)))
-        {
-            warn(&format!("{} has no member {member}", Target::new(target.name, None)));
+    let is_paused = report_remaining_pauses(client, &targets, &left).await;
+    // A name that had no pause, and has none now, may be mistyped.
+    let doubtful: &[Target<'_>] = if done.changed == 0 && !is_paused { &named } else { &[] };
+    warn_of_related_pauses(&options.what.configured.typed, doubtful, &left);
+    for target in &named {
+        if done.changed == 0 || target.pauses(&before).is_empty() {
+            warn_of_unknown_member(*target, &before);
         }
     }
-    // Whoever resumes a pattern does not ask whether one lock is free of pauses.
+    // A user who resumes a whole pattern does not ask whether some lock is still paused.
     let is_busy = is_paused && (reason.is_some() || !is_pattern(named[0].name));
     Ok(if is_busy { status.max(status::BUSY) } else { status })
 }
 
+/// Whether `--reason` selects this pause. Without that option, every pause matches.
+fn matches_reason(pause: &Pause, reason: Option<&str>) -> bool {
+    reason.is_none_or(|reason| reason == pause.reason)
+}
+
+/// Every pause in the settings, with the target that has it.
 fn each_pause(all: &[NameSettings]) -> impl Iterator<Item = (Target<'_>, &Pause)> {
     all.iter().flat_map(|it| it.pauses.iter().map(|pause| (Target::new(&it.name, pause.member.as_deref()), pause)))
 }
 
-/// The members that are called like a paused lock, and have a pause that was made separately.
-/// Resuming the lock ends only those of their pauses that were made together with its own.
+/// The members that have the name of the paused `lock`, and must not simply be resumed with it.
 fn namesakes<'a>(
     what: &'a PausedOptions,
     lock: Target<'a>,
     reason: Option<&str>,
     all: &'a [NameSettings],
 ) -> Vec<Target<'a>> {
-    let is_meant = |pause: &Pause| reason.is_none_or(|reason| reason == pause.reason);
     let Some(name) = bare_name(what, all) else { return Vec::new() };
-    if !lock.pauses(all).iter().any(is_meant) {
+    if !lock.pauses(all).iter().any(|pause| matches_reason(pause, reason)) {
         return Vec::new();
     }
     let mut members: Vec<_> = all.iter().map(|pool| Target::new(&pool.name, Some(name))).collect();
-    let paused_count = members.iter().filter(|member| !member.pauses(all).is_empty()).count();
-    members.retain(|member| {
-        let pauses = member.pauses(all);
-        let has_own = pauses.iter().any(|pause| is_meant(pause) && !lock.shares(pause, all));
-        // Of several members, none is found by its name.
-        has_own || (paused_count > 1 && !pauses.is_empty())
-    });
+    members.retain(|member| !member.pauses(all).is_empty());
+    // If several pools have such a paused member, the name implies none of them.
+    if members.len() > 1 {
+        return members;
+    }
+    let is_separate = |pause: &Pause| matches_reason(pause, reason) && !lock.shares(pause, all);
+    members.retain(|member| member.pauses(all).iter().any(is_separate));
     members
 }
 
-/// What is resumed with a name on the command line. `pause rig2` pauses a member and the
-/// lock of its name, and either way to resume the member ends both.
-fn implied<'a>(what: &'a PausedOptions, named: Target<'a>, all: &'a [NameSettings]) -> Option<Target<'a>> {
-    if let Some(member) = named.member {
-        let lock = Target::new(&Target::new(&one_name(member).ok()?, None).settings(all)?.name, None);
-        let is_joint = |pause: &Pause| named.pauses(all).iter().any(|it| it.since_unix_ms == pause.since_unix_ms);
-        return (!lock.pauses(all).is_empty() && lock.pauses(all).iter().all(is_joint)).then_some(lock);
+/// The targets to resume, each once: the named ones, and then those that they imply.
+fn named_and_implied<'a>(
+    what: &'a PausedOptions,
+    named: &[Target<'a>],
+    namesakes: &[Target<'a>],
+    all: &'a [NameSettings],
+) -> Vec<Target<'a>> {
+    let mut targets = named.to_vec();
+    for target in named {
+        if let Some(implied) = implied(what, *target, all)
+            && !namesakes.contains(&implied)
+        {
+            targets.push(implied);
+        }
     }
-    if is_pattern(named.name) {
-        // A daemon of 0.4 shows the twin that a pattern of paths has for it.
-        return each_pause(all).find(|(_, pause)| pause.pattern.as_deref() == Some(named.name)).map(|(twin, _)| twin);
-    }
-    let member = bare_name(what, all)?;
-    let mut pools = all.iter().filter(|pool| pool.member_pause(member).is_some());
-    pools.next().filter(|_| pools.next().is_none()).map(|pool| Target::new(&pool.name, Some(member)))
+    let mut seen = BTreeSet::new();
+    targets.retain(|target| seen.insert(*target));
+    targets
 }
 
+/// The target that `pause` has paused together with the `named` one, if there is any.
+fn implied<'a>(what: &'a PausedOptions, named: Target<'a>, all: &'a [NameSettings]) -> Option<Target<'a>> {
+    if named.member.is_some() {
+        return lock_paused_with(named, all);
+    }
+    if is_pattern(named.name) {
+        // A pattern of paths has a second entry for daemons of 0.4, and those show it.
+        let (entry, _) = each_pause(all).find(|(_, pause)| pause.pattern.as_deref() == Some(named.name))?;
+        return Some(entry);
+    }
+    let member = bare_name(what, all)?;
+    let pools: Vec<_> = all.iter().filter(|pool| pool.member_pause(member).is_some()).collect();
+    match pools[..] {
+        [pool] => Some(Target::new(&pool.name, Some(member))),
+        _ => None,
+    }
+}
+
+/// The lock that has a member's name, if it is paused, and got each pause together with the member.
+fn lock_paused_with<'a>(member: Target<'_>, all: &'a [NameSettings]) -> Option<Target<'a>> {
+    let lock_name = one_name(member.member?).ok()?;
+    let settings = Target::new(&lock_name, None).settings(all)?;
+    let lock = Target::new(&settings.name, None);
+    let pauses = lock.pauses(all);
+    let is_joint = |pause: &Pause| member.pauses(all).iter().any(|own| own.since_unix_ms == pause.since_unix_ms);
+    if !pauses.is_empty() && pauses.iter().all(is_joint) { Some(lock) } else { None }
+}
+
+/// Ends the pauses of the `targets`, or only those with this `reason`, and makes the changes in
+/// `lifts`. A daemon of 0.4 cannot end single pauses, and is not allowed to end too many instead.
 async fn send(
     client: &Client,
     targets: &[Target<'_>],
@@ -116,21 +154,24 @@ async fn send(
     lifts: Vec<Change>,
     all: &[NameSettings],
 ) -> Result<Configured, CommandError> {
-    // The right `reserve` does not cover the lock that is called like a member.
-    let has_members = targets.iter().any(|it| it.member.is_some());
-    let targets: Vec<_> =
-        targets.iter().filter(|it| !has_members || it.member.is_some() || !it.pauses(all).is_empty()).collect();
+    let mut targets = targets.to_vec();
+    // The right `reserve` covers a member, but not the lock of the same name. So that lock is in
+    // the request only if it is paused.
+    if targets.iter().any(|target| target.member.is_some()) {
+        targets.retain(|target| target.member.is_some() || !target.pauses(all).is_empty());
+    }
     if let Some(reason) = reason {
-        let own = targets.iter().map(|it| Change::lift(it.name, it.member, reason));
+        let own = targets.iter().map(|target| Change::lift(target.name, target.member, reason));
         match client.configure(own.chain(lifts.clone())).await {
             Err(error) if is_unknown_change(&error) => {}
             done => return done.map_err(failure(client)),
         }
-        if targets.iter().flat_map(|it| it.pauses(all)).any(|pause| pause.reason != reason) {
+        // Ending all pauses has the same effect, unless one has another reason.
+        if targets.iter().flat_map(|target| target.pauses(all)).any(|pause| pause.reason != reason) {
             return Err(SettingsError::Unsupported(client.server().clone(), "would end the other pauses too").into());
         }
     }
-    let resumes = targets.iter().map(|it| Change::resume(it.name, it.member));
+    let resumes = targets.iter().map(|target| Change::resume(target.name, target.member));
     match client.configure(resumes.chain(lifts)).await {
         Err(error) if is_unknown_change(&error) => {
             Err(SettingsError::Unsupported(client.server().clone(), "would end the other pauses too").into())
@@ -140,8 +181,8 @@ async fn send(
 }
 
 /// A line for each pause that has ended. Escaped.
-fn outcome(targets: &[Target<'_>], reason: Option<&str>, all: &[NameSettings]) -> String {
-    // The pause of a move ends only by its reason.
+fn describe_ended(targets: &[Target<'_>], reason: Option<&str>, all: &[NameSettings]) -> String {
+    // A member that has moved between pools has a pause which ends only if its reason is given.
     let ends = |pause: &Pause| match reason {
         Some(reason) => reason == pause.reason,
         None => former_pool(pause).is_none(),
@@ -150,28 +191,36 @@ fn outcome(targets: &[Target<'_>], reason: Option<&str>, all: &[NameSettings]) -
     for target in targets {
         let pauses = target.pauses(all);
         let verb = if pauses.iter().all(ends) { "is resumed; it was" } else { "is no longer" };
-        lines.extend(pauses.iter().filter(|it| ends(it)).map(|old| format!("{target} {verb} {}", describe(old))));
+        for pause in pauses {
+            if ends(pause) {
+                lines.push(format!("{target} {verb} {}", describe(pause)));
+            }
+        }
     }
     if lines.is_empty() {
-        lines.push(format!("{} had no pause {}", targets[0], reason.map_or("of its own", |_| "with that reason")));
+        let which = if reason.is_some() { "with that reason" } else { "of its own" };
+        lines.push(format!("{} had no pause {which}", targets[0]));
     }
     lines.iter().map(|line| escaped(line) + "\n").collect()
 }
 
-/// Names each pause that still applies to one of the targets. Returns whether there is any.
-async fn say_what_applies(client: &Client, targets: &[Target<'_>], left: &[NameSettings]) -> bool {
+/// Prints each pause that still applies to one of the targets. Returns whether there is any.
+async fn report_remaining_pauses(client: &Client, targets: &[Target<'_>], left: &[NameSettings]) -> bool {
+    let target_set = BTreeSet::from_iter(targets.iter().copied());
+    let mut one_per_name = targets.to_vec();
+    one_per_name.dedup_by_key(|target| target.name);
     let mut is_paused = false;
-    let (all, mut names) = (BTreeSet::from_iter(targets.iter().copied()), targets.to_vec());
-    names.dedup_by_key(|it| it.name);
     for (owner, pause) in each_pause(left) {
-        let target = match owner.member {
-            Some(_) => all.get(&owner),
-            None => names.iter().find(|it| owner.name == it.name || matches(owner.name, it.name)),
+        // A member's pause applies only to it. That of a name or a pattern covers members too.
+        let affected = match owner.member {
+            Some(_) => target_set.get(&owner),
+            None => one_per_name.iter().find(|target| owner.name == target.name || matches(owner.name, target.name)),
         };
-        let Some(target) = target else { continue };
+        let Some(affected) = affected else { continue };
         let mut pause = pause.clone();
-        pause.pattern = (owner.name != target.name).then(|| owner.name.to_owned());
-        let (who, command) = (Target::new(target.name, owner.member), command(owner, &pause, left));
+        pause.pattern = if owner.name == affected.name { None } else { Some(owner.name.to_owned()) };
+        let who = Target::new(affected.name, owner.member);
+        let command = resume_command(owner, &pause, left);
         let advice = match former_pool(&pause) {
             Some(_) => "that ends with the job; if that has another device of this name",
             None => "to end that",
@@ -179,22 +228,45 @@ async fn say_what_applies(client: &Client, targets: &[Target<'_>], left: &[NameS
         message(&escaped(&format!("{who} is still {}; {advice}: {command}", describe(&pause))));
         is_paused = true;
     }
-    // Access rules may hide patterns from the list.
-    let lock = Target::new(targets[0].name, None);
-    if !is_paused && let Some(pause) = client.peek_with_delay(lock.name, false).await.ok().and_then(|it| it.pause) {
-        message(&escaped(&format!("{lock} is still {}", describe(&pause))));
+    if is_paused {
         return true;
     }
-    is_paused
+    // Access rules may hide patterns from the list, but a peek shows their effect.
+    let lock = Target::new(targets[0].name, None);
+    let Ok(peeked) = client.peek_with_delay(lock.name, false).await else { return false };
+    let Some(pause) = peeked.pause else { return false };
+    message(&escaped(&format!("{lock} is still {}", describe(&pause))));
+    true
+}
+
+/// Warns of remaining pauses that the user may have meant by `typed`, or by a `doubtful` target.
+fn warn_of_related_pauses(typed: &str, doubtful: &[Target<'_>], left: &[NameSettings]) {
+    let path_ending = format!("/{typed}");
+    let may_be_meant = |paused: Target<'_>| {
+        // From another directory, a relative pattern misses the paths that it has paused.
+        let is_in_other_directory = typed.contains('/') && paused.name.ends_with(&path_ending);
+        is_in_other_directory || doubtful.iter().take(RELATED_MAX).any(|named| is_related(*named, paused))
+    };
+    for (other, pause) in each_pause(left).filter(|(other, _)| may_be_meant(*other)).take(RELATED_MAX) {
+        warn(&format!("{other} stays {pause}; to end that: {}", resume_command(other, pause, left)));
+    }
+}
+
+fn warn_of_unknown_member(target: Target<'_>, all: &[NameSettings]) {
+    let Some(member) = target.member else { return };
+    let is_listed = target.settings(all).is_some_and(|pool| has_member(pool, member));
+    if !is_listed {
+        warn(&format!("{} has no member {member}", Target::new(target.name, None)));
+    }
 }
 
 /// The command line that ends one pause and no other.
-fn command(owner: Target<'_>, pause: &Pause, all: &[NameSettings]) -> String {
+fn resume_command(owner: Target<'_>, pause: &Pause, all: &[NameSettings]) -> String {
     let needs_reason = owner.pauses(all).len() > 1 || former_pool(pause).is_some();
     owner.command("resume", if needs_reason { Some(&pause.reason) } else { None })
 }
 
-/// Whether somebody who has named a target without pauses may have meant one that is paused.
+/// Whether `named`, which had no pause, may be a typo or a shortened form of `paused`.
 fn is_related(named: Target<'_>, paused: Target<'_>) -> bool {
     let is_near = |one: &str, other: &str| one == other || is_typo(one, other);
     if let Some(member) = named.member {

@@ -14,19 +14,18 @@ use crate::cli::options::pool::ReplyOptions;
 use crate::cli::text::output::{escaped, print};
 use distrilock_client::{Change, Client, NameSettings, PoolMember, shell};
 
-/// Labels belong to the members in the word before them, which may be several with commas.
+/// Parses words such as `rig1,rig2 board=rpi4 rig3`. A label belongs to all members in the last
+/// word that has any.
 pub(super) fn members_of(words: &[String]) -> Result<Vec<PoolMember>, SettingsError> {
-    let (mut members, mut first) = (Vec::<PoolMember>::new(), 0);
+    let mut members = Vec::<PoolMember>::new();
+    // Where the members begin that the next label belongs to.
+    let mut group_start = 0;
     for word in words {
         let Some((key, value)) = word.split_once('=') else {
-            let is_number = |name: &str| name.parse::<u32>().is_ok();
-            if is_number(word) && members.last().is_some_and(|last| !last.labels.is_empty() && !is_number(&last.name)) {
-                warn(&format!("{word} is taken as a member; quote a label whose value has a space"));
+            if let Some(previous) = members.last() {
+                warn_if_like_label(word, previous);
             }
-            if word.contains(':') && members.last().is_some_and(|last| !last.name.contains(':')) {
-                warn(&format!("{word} is taken as a member; a label without a value is written {word}=true"));
-            }
-            first = members.len();
+            group_start = members.len();
             members.extend(word.split(',').map(PoolMember::new));
             continue;
         };
@@ -34,12 +33,26 @@ pub(super) fn members_of(words: &[String]) -> Result<Vec<PoolMember>, SettingsEr
         if let Some(lost) = last.labels.get(key).filter(|lost| *lost != value) {
             warn(&format!("a label has one value, so {word} replaces {key}={lost} of {}", last.name));
         }
-        members[first..].iter_mut().for_each(|member| drop(member.labels.insert(key.into(), value.into())));
+        for member in &mut members[group_start..] {
+            member.labels.insert(key.into(), value.into());
+        }
     }
     Ok(members)
 }
 
-/// Makes a valid change of one name, and prints what the name has then.
+/// Warns if a word that is taken as a member may be meant for a label of the `previous` one.
+fn warn_if_like_label(word: &str, previous: &PoolMember) {
+    let is_number = |name: &str| name.parse::<u32>().is_ok();
+    if is_number(word) && !previous.labels.is_empty() && !is_number(&previous.name) {
+        warn(&format!("{word} is taken as a member; quote a label whose value has a space"));
+    }
+    if word.contains(':') && !previous.name.contains(':') {
+        warn(&format!("{word} is taken as a member; a label without a value is written {word}=true"));
+    }
+}
+
+/// Makes a valid change of one name, and prints the settings that the name has then. `policy` has
+/// the further changes for `--order` and `--pause-after`.
 pub(super) async fn change_one(
     client: &Client,
     change: Change,
@@ -108,9 +121,11 @@ fn warn_of_name(name: &str, change: &Change, has_changed: bool, all: &[NameSetti
         }
     }
     if pools.is_empty() && !has_changed {
-        let advice = match all.iter().any(|it| it.name == name && it.pause().is_some()) {
-            true => format!("; to end its pause: {DISTRILOCK} resume {}", argument(name)),
-            false => suggestion(all, name).unwrap_or_default(),
+        let is_paused = all.iter().any(|settings| settings.name == name && settings.pause().is_some());
+        let advice = if is_paused {
+            format!("; to end its pause: {DISTRILOCK} resume {}", argument(name))
+        } else {
+            suggestion(all, name).unwrap_or_default()
         };
         warn(&format!("nothing was removed, because {} has no size, members or hosts{advice}", shown(name)));
     }
@@ -135,15 +150,15 @@ fn warn_of_members(old: &NameSettings, members: &[PoolMember], hosts: &[String])
                 shell::word(name)
             ));
         }
-        let is_first = old.members.is_empty() && labels.is_empty();
+        let is_bare_in_new_pool = old.members.is_empty() && labels.is_empty();
         let is_size = name.parse().is_ok_and(|size| Change::size(&old.name, size).check().is_ok());
-        let is_like = |host: &String| !stem(name).is_empty() && stem(host) == stem(name);
-        if is_first && members.len() == 1 && is_size {
+        let is_like_host = |host: &String| !stem(name).is_empty() && stem(host) == stem(name);
+        if is_bare_in_new_pool && members.len() == 1 && is_size {
             warn(&format!(
                 "{name} is taken as the name of one member; for a size: {}{DISTRILOCK} pool set --size {name} {pool}",
                 undo(name)
             ));
-        } else if is_first && !hosts.contains(name) && hosts.iter().any(is_like) {
+        } else if is_bare_in_new_pool && !hosts.contains(name) && hosts.iter().any(is_like_host) {
             let names = members.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(",");
             let list = shell::word(&format!("{},{names}", hosts.join(","))).into_owned();
             return warn(&format!(
@@ -152,11 +167,13 @@ fn warn_of_members(old: &NameSettings, members: &[PoolMember], hosts: &[String])
             ));
         }
         for (key, value) in labels {
+            // As in `board=rpi4,ram=8`.
+            let has_second_label = value.split(',').map(|part| part.contains('=')).take(2).eq([false, true]);
             if value.is_empty() && !has_member(old, name) {
                 warn(&format!("{name} gets no label {key}, because the value is empty"));
             } else if key == "hosts" && !value.is_empty() {
                 warn(&format!("hosts={value} is only a label of {name}; --hosts limits a pool to some hosts"));
-            } else if value.split(',').map(|part| part.contains('=')).take(2).eq([false, true]) {
+            } else if has_second_label {
                 warn(&format!("{key}={value} is one label of {name}; spaces separate labels"));
             }
         }

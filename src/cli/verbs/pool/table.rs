@@ -15,7 +15,8 @@ pub(super) fn table(names: &[NameSettings]) -> String {
     let mut rows = vec![HEADINGS.map(str::to_owned)];
     for settings in names {
         let mut add = |member: &str, what: String, pauses: &[Pause]| {
-            let (name, mut pauses) = (shown(&settings.name), pauses.iter().map(pause::describe));
+            let name = shown(&settings.name);
+            let mut pauses = pauses.iter().map(pause::describe);
             rows.push([&*name, member, &what, &pauses.next().unwrap_or_default()].map(escaped));
             rows.extend(pauses.map(|pause| [&*name, member, "", &pause].map(escaped)));
         };
@@ -43,17 +44,25 @@ pub(super) fn in_order(members: &[PoolMember]) -> Vec<&PoolMember> {
 
 /// The size, the number of members, the policy and the hosts. Not escaped.
 pub(super) fn summary(settings: &NameSettings) -> String {
-    let members = match settings.members.len() {
-        0 => None,
-        1 => Some("1 member".to_owned()),
-        count => Some(format!("{count} members")),
-    };
-    let hosts = (!settings.hosts.is_empty()).then(|| format!("hosts {}", settings.hosts.join(",")));
-    let order = settings.fixed_order.then(|| "fixed order".to_owned());
-    let pause_after =
-        settings.pause_after.map(|it| format!("pause after {it} failure{}", if it == 1 { "" } else { "s" }));
-    let parts = [settings.size.map(|size| format!("size {size}")), members, order, pause_after, hosts];
-    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    let mut parts = Vec::new();
+    if let Some(size) = settings.size {
+        parts.push(format!("size {size}"));
+    }
+    match settings.members.len() {
+        0 => {}
+        1 => parts.push("1 member".to_owned()),
+        count => parts.push(format!("{count} members")),
+    }
+    if settings.fixed_order {
+        parts.push("fixed order".to_owned());
+    }
+    if let Some(count) = settings.pause_after {
+        parts.push(format!("pause after {count} failure{}", if count == 1 { "" } else { "s" }));
+    }
+    if !settings.hosts.is_empty() {
+        parts.push(format!("hosts {}", settings.hosts.join(",")));
+    }
+    parts.join(", ")
 }
 
 /// The labels as `pool set` takes them. Not escaped.

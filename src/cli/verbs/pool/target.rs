@@ -28,13 +28,21 @@ impl<'a> Target<'a> {
 
     /// What a command line names literally; at least one.
     pub(super) fn named(what: &'a PausedOptions, all: &[NameSettings]) -> Result<Vec<Self>, SettingsError> {
-        let (typed, member) = (&what.configured.typed, what.member.as_deref());
-        let members: Vec<_> = member.map_or_else(|| vec![None], |list| list.split(',').map(Some).collect());
-        let keys = what.configured.keys.iter();
-        let targets: Vec<_> =
-            keys.flat_map(|name| members.iter().map(move |member| Self::new(name, *member))).collect();
-        // A lock is often called like its script or folder, but seldom with the extension.
-        let is_doubtful = member.map_or(typed.contains('.') && !typed.contains('/'), |it| Path::new(it).exists());
+        let typed = &what.configured.typed;
+        let members = match &what.member {
+            Some(list) => list.split(',').map(Some).collect(),
+            None => vec![None],
+        };
+        let mut targets = Vec::new();
+        for name in &what.configured.keys {
+            targets.extend(members.iter().map(|member| Self::new(name, *member)));
+        }
+        // The shell may have expanded a pattern to the names of files.
+        let is_doubtful = match &what.member {
+            Some(member) => Path::new(member).exists(),
+            // A lock is often called like its script or directory, but seldom with the extension.
+            None => typed.contains('.') && !typed.contains('/'),
+        };
         if is_doubtful && Path::new(typed).exists() && targets[0].settings(all).is_none() {
             warn(&format!(
                 "{typed} is also a file here; if the shell has expanded a pattern, put the pattern in quotes"
@@ -46,7 +54,7 @@ impl<'a> Target<'a> {
 
     /// The settings of its name.
     pub(super) fn settings(self, all: &[NameSettings]) -> Option<&NameSettings> {
-        all.binary_search_by(|settings| settings.name.as_str().cmp(self.name)).ok().map(|place| &all[place])
+        all.binary_search_by(|settings| settings.name.as_str().cmp(self.name)).ok().map(|index| &all[index])
     }
 
     /// Its own pauses, the one that ends last first.
@@ -54,7 +62,7 @@ impl<'a> Target<'a> {
         self.settings(all).map(|settings| settings.pauses_of(self.member)).unwrap_or_default()
     }
 
-    /// Whether one command has made this pause of another target together with one of its own.
+    /// Whether `pause`, which another target has, was made by the same command as one of its own.
     pub(super) fn shares(self, pause: &Pause, all: &[NameSettings]) -> bool {
         self.pauses(all).iter().any(|own| own.since_unix_ms == pause.since_unix_ms && own.reason == pause.reason)
     }
@@ -76,7 +84,9 @@ impl<'a> Target<'a> {
 /// Not escaped.
 impl fmt::Display for Target<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.member.iter().try_for_each(|member| write!(f, "{member} of "))?;
+        if let Some(member) = self.member {
+            write!(f, "{member} of ")?;
+        }
         f.write_str(&shown(self.name))
     }
 }
@@ -84,8 +94,12 @@ impl fmt::Display for Target<'_> {
 /// The name on a command line, if it may be that of a member. `name:rig2` is only the lock, and so
 /// is a name with a size, members or hosts of its own.
 pub(super) fn bare_name<'a>(what: &'a PausedOptions, all: &[NameSettings]) -> Option<&'a str> {
-    let typed = what.configured.typed.as_str();
-    let is_defined =
-        Target::new(what.configured.keys.first()?, None).settings(all).is_some_and(NameSettings::is_defined);
-    (what.member.is_none() && !is_defined).then_some(typed)
+    if what.member.is_some() {
+        return None;
+    }
+    let lock = Target::new(what.configured.keys.first()?, None);
+    if lock.settings(all).is_some_and(NameSettings::is_defined) {
+        return None;
+    }
+    Some(what.configured.typed.as_str())
 }
