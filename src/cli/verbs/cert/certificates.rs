@@ -1,5 +1,5 @@
-//! An authority for those who have none, and what it signs. The files are where daemons look for
-//! them, and as they want them (docs/operating/tls.md).
+//! A small certificate authority: it makes, renews and revokes certificates. The files have the
+//! names and the modes that daemons expect (docs/operating/tls.md).
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -32,7 +32,7 @@ const AUTHORITY_DAYS: u32 = 3652;
 const SIGNED_DAYS: u32 = 825;
 
 /// Clocks of hosts differ: certificates are valid from this long ago.
-const BEFORE: Duration = Duration::from_secs(3600);
+const BACKDATED_BY: Duration = Duration::from_secs(3600);
 
 /// How the name of an authority of ours begins.
 const AUTHORITY_PREFIX: &str = "distrilock authority ";
@@ -68,8 +68,10 @@ impl PublicKeyData for PublicKey<'_> {
     }
 }
 
+/// Makes `ca.pem` and `ca.key`. It never replaces an authority.
 pub(super) fn make_authority(directory: &Path) -> Result<(), CertError> {
-    let (certificate, key_file) = (directory.join("ca.pem"), directory.join("ca.key"));
+    let certificate = directory.join("ca.pem");
+    let key_file = directory.join("ca.key");
     if let Some(old) = [&certificate, &key_file].into_iter().find(|path| path.exists()) {
         return Err(CertError::Exists(old.clone()));
     }
@@ -112,7 +114,8 @@ pub(super) fn renew_authority(directory: &Path) -> Result<Validity, CertError> {
 /// Makes the daemon's certificate. Returns until when it is valid.
 pub(super) fn sign_host(directory: &Path, names: &[String]) -> Result<Validity, CertError> {
     let params = params_of_host(names)?;
-    let (certificate, key_file) = (directory.join("cert.pem"), directory.join("key.pem"));
+    let certificate = directory.join("cert.pem");
+    let key_file = directory.join("key.pem");
     let hosts = || read_certificate(&certificate).map(|found| tls::hosts_of(&found)).unwrap_or_default();
     let mut dropped = hosts();
     let key = KeyPair::generate()?;
@@ -264,15 +267,15 @@ fn keep_replaced(certificate: &Path) -> Result<(), CertError> {
     update_public(&replaced_file(certificate), all.map(|it| pem_of("CERTIFICATE", &it)).collect::<String>())
 }
 
-/// Adds a client's certificates, also those from before a renewal, to
-/// the list of those that daemons refuse.
+/// Adds a client's certificates, including those that renewals have replaced, to `crl.pem`.
 pub(super) fn revoke(directory: &Path, name: &str) -> Result<(), CertError> {
     let (certificate, _) = files_of_client(directory, name)?;
     let list = directory.join("crl.pem");
     let (own, issuer) = authority(directory)?;
     let serial = tls::serial_of(&read_certificate(&certificate)?);
     let serial = serial.ok_or_else(|| CertError::Authority(certificate.clone()))?;
-    let (mut revoked, mut others) = (Vec::new(), String::new());
+    let mut revoked = Vec::new();
+    let mut others = String::new();
     if list.exists() {
         let file = read(&list)?;
         let pem = |error| CertError::Pem { path: list.clone(), error };
@@ -287,6 +290,7 @@ pub(super) fn revoke(directory: &Path, name: &str) -> Result<(), CertError> {
                 None => others.push_str(&pem_of("X509 CRL", one)),
             }
         }
+        // Of several entries for one serial number, the earliest stays.
         revoked.sort();
         revoked.dedup_by(|later, earlier| later.0 == earlier.0);
     }
@@ -315,22 +319,26 @@ fn pem_of(label: &str, der: &[u8]) -> String {
 }
 
 fn revoked_since((serial, since): (Vec<u8>, SystemTime)) -> RevokedCertParams {
-    let (serial_number, revocation_time) = (serial.into(), since.into());
-    RevokedCertParams { serial_number, revocation_time, reason_code: None, invalidity_date: None }
+    RevokedCertParams {
+        serial_number: serial.into(),
+        revocation_time: since.into(),
+        reason_code: None,
+        invalidity_date: None,
+    }
 }
 
-/// What all certificates have: a name, and an end.
+/// The parameters that all certificates have: a name, a serial number and dates.
 fn valid_for(days: u32, name: &str) -> CertificateParams {
     let now = SystemTime::now();
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
-    // rcgen would derive it from the key, which a renewal keeps. Its first byte makes the number
-    // positive, and its length fixed.
+    // rcgen would derive the serial number from the key, which a renewal keeps. The first byte
+    // makes the number positive, and its length fixed.
     let mut serial: [u8; 16] = rand::random();
     serial[0] = (serial[0] & 0x3f) | 0x40;
     params.serial_number = Some(SerialNumber::from_slice(&serial));
-    params.not_before = (now - BEFORE).into();
+    params.not_before = (now - BACKDATED_BY).into();
     params.not_after = (now + days * DAY).into();
     params.use_authority_key_identifier_extension = true;
     params
@@ -376,7 +384,8 @@ pub(super) fn check_authority(directory: &Path, own: &CertificateDer<'_>) -> Res
 
 /// The authority in a directory: its own certificate, and what signs others.
 fn authority(directory: &Path) -> Result<(CertificateDer<'static>, Issuer<'static, KeyPair>), CertError> {
-    let (certificate, key_file) = (directory.join("ca.pem"), directory.join("ca.key"));
+    let certificate = directory.join("ca.pem");
+    let key_file = directory.join("ca.key");
     let own = read_certificate(&certificate)?;
     let key = pem::key(&read(&key_file)?).map_err(|error| CertError::Pem { path: key_file, error })?;
     let name = tls::name_of(&own).ok_or(CertError::Authority(certificate))?.text;

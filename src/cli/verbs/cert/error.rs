@@ -57,9 +57,9 @@ pub(super) enum CertError {
     OnlyToken { directory: String, name: String },
     #[error(
         "{} has no certificate of {name:?}, and {} no such token; to see the names: distrilock cert list {directory}",
-        folder.display(), rules.display()
+        authority.display(), rules.display()
     )]
-    NoHost { name: String, folder: PathBuf, rules: PathBuf, directory: String },
+    NoHost { name: String, authority: PathBuf, rules: PathBuf, directory: String },
     #[error("{} is of another authority, and only that can revoke it; nothing was changed", .0.display())]
     Foreign(PathBuf),
     #[error("{} has no token {name:?}", rules.display())]

@@ -18,10 +18,10 @@ use distrilock_client::{names, shell};
 /// The group that the daemon's key belongs to.
 pub(super) const GROUP: &str = "distrilock";
 
-/// The folder, below the authority's, with a folder for each host that `--daemon` has set up.
+/// The authority's subdirectory, with a directory for each host that `--daemon` has set up.
 pub(super) const CLIENTS: &str = "clients";
 
-/// The file with a token, in a client's folder.
+/// The file with a token, in a client's directory.
 pub(super) const TOKEN_FILE: &str = "token";
 
 /// The longest extended attribute, and the longest list of their names (xattr(7)).
@@ -65,12 +65,12 @@ pub(super) fn lock_clients(directory: &Path) -> Result<Option<File>, CertError> 
     if clients.exists() { lock_private_directory(&clients).map(Some) } else { Ok(None) }
 }
 
-/// The folder that the host `name` gets.
-pub(super) fn folder_of_client(directory: &Path, name: &str) -> PathBuf {
+/// The directory that the host `name` gets.
+pub(super) fn directory_of_client(directory: &Path, name: &str) -> PathBuf {
     directory.join(CLIENTS).join(name).join("distrilock")
 }
 
-/// Removes a file, or a folder with its contents, if it exists.
+/// Removes a file, or a directory with its contents, if it exists.
 pub(super) fn remove(path: &Path) -> Result<(), CertError> {
     let removed = match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -186,7 +186,8 @@ fn attributes(path: &Path) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
     Ok(all)
 }
 
-/// Replaces a file at once: a daemon that reads it finds the old one or the new one.
+/// Replaces a file atomically: a daemon that reads it finds the old one or the new one. `prepare`
+/// gets the path of the new file before it is renamed.
 fn replace(path: &Path, contents: &[u8], prepare: impl FnOnce(&Path) -> io::Result<()>) -> Result<(), CertError> {
     let mut new = path.as_os_str().to_owned();
     new.push(".new");

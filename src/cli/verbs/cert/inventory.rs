@@ -1,4 +1,4 @@
-//! [`Inventory`]: the certificates in an authority's folder, and which of them are revoked.
+//! [`Inventory`]: the certificates in an authority's directory, and which of them are revoked.
 
 use std::fs;
 use std::io;
@@ -12,7 +12,7 @@ use super::files::{self, CLIENTS, TOKEN_FILE};
 use crate::tls::pem::{self, Contents};
 use crate::tls::{self, Validity};
 
-/// The files in the folder that are not a client's certificate.
+/// The files in the directory that are not a client's certificate.
 const OTHER_FILES: [&str; 4] = ["ca", "cert", "crl", "key"];
 
 /// What the authorities in `ca.pem` say of a certificate, whatever its dates.
@@ -27,7 +27,7 @@ pub(super) enum Standing {
     Unknown,
 }
 
-/// A certificate in the folder.
+/// A certificate in the directory.
 pub(super) struct Issued {
     /// The name of its file, without `.pem`.
     pub(super) name: String,
@@ -37,7 +37,7 @@ pub(super) struct Issued {
     pub(super) validity: Validity,
 }
 
-/// What an authority's folder has.
+/// What an authority's directory has.
 #[derive(Default)]
 pub(super) struct Inventory {
     /// The certificates in `ca.pem`.
@@ -48,7 +48,7 @@ pub(super) struct Inventory {
 }
 
 impl Inventory {
-    /// Reads the folder. One that does not exist has nothing.
+    /// Reads the directory. One that does not exist has nothing.
     pub(super) fn read(directory: &Path) -> Result<Self, CertError> {
         let names = names_in(directory)?;
         let has = |file: &str| names.iter().any(|name| name == file);
@@ -83,7 +83,8 @@ impl Inventory {
         Ok(inventory)
     }
 
-    /// `revoked` has the revoked serial numbers of each authority.
+    /// Finds out who has signed a certificate, and whether it is revoked. `revoked` has the revoked
+    /// serial numbers of each authority. Returns `None` if the certificate is damaged.
     fn judge(&self, name: &str, certificate: CertificateDer<'static>, revoked: &[Vec<Vec<u8>>]) -> Option<Issued> {
         let own = Validity::of(&certificate)?;
         let validity = own.within(tls::validity_of_authority(std::slice::from_ref(&certificate), &self.authorities));
@@ -99,10 +100,10 @@ impl Inventory {
     }
 }
 
-/// The hosts for which `--daemon` has made a folder with a token.
+/// The hosts for which `--daemon` has made a directory with a token.
 pub(super) fn hosts_with_token(directory: &Path) -> Result<Vec<String>, CertError> {
     let mut hosts = names_in(&directory.join(CLIENTS))?;
-    hosts.retain(|host| files::folder_of_client(directory, host).join(TOKEN_FILE).exists());
+    hosts.retain(|host| files::directory_of_client(directory, host).join(TOKEN_FILE).exists());
     Ok(hosts)
 }
 

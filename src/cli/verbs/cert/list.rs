@@ -15,7 +15,7 @@ use crate::tls::{self, Validity, WARN_BEFORE};
 pub(super) fn table(directory: &Path) -> Result<String, CertError> {
     let rules = RulesFile::read(directory)?;
     if !rules.exists() {
-        // An empty table would hide a mistyped folder.
+        // An empty table would hide a mistyped directory.
         fs::metadata(directory).map_err(CertError::file("read", directory))?;
     }
     let inventory = Inventory::read(directory)?;

@@ -2,7 +2,7 @@
 //!
 //! - `new_client` is `--daemon` of both verbs: all that another host needs.
 //! - `list`, `renewal` and `retirement` are the verbs for later years, and `inventory` is what they
-//!   find in the authority's folder.
+//!   find in the authority's directory.
 //! - `next_steps` is what it tells the user to do, and `service` what it knows of the daemon.
 //! - `rules_file` adds clients to the access rules.
 //! - `certificates` is the authority, and what it signs.

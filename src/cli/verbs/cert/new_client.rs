@@ -27,7 +27,7 @@ pub(super) enum Credential<'a> {
 }
 
 impl Credential<'_> {
-    /// The name of the secret file in the client's folder.
+    /// The name of the secret file in the client's directory.
     fn file(self) -> &'static str {
         match self {
             Self::Certificate => "client.key",
@@ -114,8 +114,8 @@ pub(super) fn set_up(
         report += &make_daemon_certificate(directory, &address.host)?;
     }
     report += &rules.write()?;
-    let folder = files::folder_of_client(directory, name);
-    report += &make_folder(directory, &folder, name, &address.server, credential)?;
+    let client_directory = files::directory_of_client(directory, name);
+    report += &write_client_files(directory, &client_directory, name, &address.server, credential)?;
 
     let needs = DaemonNeeds { directory, port: &address.port, rules: &rules, client_certificates };
     report += &match &service {
@@ -126,7 +126,7 @@ pub(super) fn set_up(
         // With that client.toml, root could no longer administer, nor other users connect.
         report += &format!("{name} is the daemon's own host. Copy nothing: its programs need no credentials.\n");
     } else {
-        report += &next_steps::for_client(&folder, name, credential.file());
+        report += &next_steps::for_client(&client_directory, name, credential.file());
     }
     Ok(report)
 }
@@ -145,11 +145,11 @@ fn make_daemon_certificate(directory: &Path, host: &str) -> Result<String, CertE
     Ok(format!("{report}Made the daemon's certificate for {host}, valid until {until}.\n"))
 }
 
-/// Makes the folder that the client's host gets. Its modes are those that it needs there; here,
+/// Fills the directory that the client's host gets. Its modes are those that it needs there; here,
 /// the private directory above it protects it.
-fn make_folder(
+fn write_client_files(
     directory: &Path,
-    folder: &Path,
+    client_directory: &Path,
     name: &str,
     server: &Server,
     credential: Credential<'_>,
@@ -158,21 +158,21 @@ fn make_folder(
         Credential::Certificate => &[TOKEN_FILE],
         Credential::Token(_) => &["client.pem", "client.key"],
     };
-    for path in of_other_kind.iter().map(|file| folder.join(file)) {
+    for path in of_other_kind.iter().map(|file| client_directory.join(file)) {
         files::remove(&path)?;
     }
     // Every user has to see client.toml, or their jobs would ask a local daemon instead.
-    files::create_public_directory(folder)?;
-    files::update_public(&folder.join("ca.pem"), files::read(&directory.join("ca.pem"))?)?;
+    files::create_public_directory(client_directory)?;
+    files::update_public(&client_directory.join("ca.pem"), files::read(&directory.join("ca.pem"))?)?;
     // Root's copy gets the group root, so chgrp alone shares it. A user's group may be everybody's.
     let secret_mode = if Uid::effective().is_root() { 0o640 } else { 0o600 };
-    let secret = folder.join(credential.file());
+    let secret = client_directory.join(credential.file());
     let mut settings = format!("server = \"{server}\"\nca = \"ca.pem\"\n");
     let report = match credential {
         Credential::Certificate => {
             let until = certificates::sign_client(directory, name)?;
             let (certificate, key) = certificates::files_of_client(directory, name)?;
-            files::update_public(&folder.join("client.pem"), files::read(&certificate)?)?;
+            files::update_public(&client_directory.join("client.pem"), files::read(&certificate)?)?;
             files::update_secret(&secret, files::read(&key)?, secret_mode)?;
             settings += "cert = \"client.pem\"\nkey = \"client.key\"\n";
             format!("Made client.toml and a certificate for {name}, valid until {until}.\n")
@@ -183,6 +183,6 @@ fn make_folder(
             format!("Made client.toml and a token for {name}.\n")
         }
     };
-    files::update_public(&folder.join("client.toml"), settings)?;
+    files::update_public(&client_directory.join("client.toml"), settings)?;
     Ok(report)
 }

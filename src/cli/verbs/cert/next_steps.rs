@@ -21,6 +21,7 @@ pub(super) struct DaemonNeeds<'a> {
     pub(super) client_certificates: ClientCertificates,
 }
 
+/// What the packaged service needs for the new client: another option, its TLS ports, or a reload.
 pub(super) fn for_service(service: &Service, needs: &DaemonNeeds<'_>) -> String {
     if needs.client_certificates != service.client_certificates() {
         if service.has_option("--tls-client-auth") {
@@ -62,27 +63,28 @@ pub(super) fn copy_of_renewed(host: &str, files: &[PathBuf]) -> String {
     let files: Vec<String> = files.iter().map(|file| typed(file)).collect();
     let files = files.join(" ");
     let host = typed(Path::new(host));
-    let (login, folder) = if Uid::effective().is_root() {
+    let (login, directory) = if Uid::effective().is_root() {
         (format!("root@{host}"), "/etc/distrilock/")
     } else {
         (host, ".config/distrilock/")
     };
-    format!("scp {files} {login}:{folder} && ssh {login} distrilock ping")
+    format!("scp {files} {login}:{directory} && ssh {login} distrilock ping")
 }
 
+/// The command line that starts a daemon without systemd.
 pub(super) fn for_daemon_by_hand(needs: &DaemonNeeds<'_>) -> String {
     // With --tls alone, the daemon would no longer listen where this host's programs look for it.
     let mut line = format!("distrilockd --tls :{} --tcp 127.0.0.1:40800 --ws 127.0.0.1:40801", needs.port);
     let locks = typed(&lock_directory(needs.directory));
     let mut prepare = format!("mkdir -p {locks}");
-    let is_default_folder = needs.directory == Path::new(DEFAULT_FOLDER);
-    if is_default_folder && Uid::effective().is_root() {
+    let is_default_directory = needs.directory == Path::new(DEFAULT_FOLDER);
+    if is_default_directory && Uid::effective().is_root() {
         prepare += " /run/distrilock";
         line += " --tcp unix:/run/distrilock/distrilock.sock";
     } else {
         line += &format!(" --tcp unix:{}", typed(&needs.directory.join("distrilock.sock")));
     }
-    if !is_default_folder {
+    if !is_default_directory {
         for (option, file) in [("--tls-cert", "cert.pem"), ("--tls-key", "key.pem"), ("--tls-client-ca", "ca.pem")] {
             line += &format!(" {option} {}", typed(&needs.directory.join(file)));
         }
@@ -111,18 +113,19 @@ fn lock_directory(tls_directory: &Path) -> PathBuf {
 }
 
 /// Root sets up the whole host, and another user their own account there.
-pub(super) fn for_client(folder: &Path, host: &str, secret: &str) -> String {
-    let folder = typed(folder);
+pub(super) fn for_client(directory: &Path, host: &str, secret: &str) -> String {
+    let directory = typed(directory);
     let copy = format!("Copy the files to {host}");
     if !Uid::effective().is_root() {
-        return step(&copy, &[&format!("ssh {host} mkdir -p .config && scp -rp {folder} {host}:.config/")]);
+        return step(&copy, &[&format!("ssh {host} mkdir -p .config && scp -rp {directory} {host}:.config/")]);
     }
-    let mut steps = step(&copy, &[&format!("scp -rp {folder} root@{host}:/etc/")]);
+    let mut steps = step(&copy, &[&format!("scp -rp {directory} root@{host}:/etc/")]);
     let share = format!("ssh root@{host} chown USER /etc/distrilock/{secret}");
     steps += &step("If jobs there run as USER, not as root", &[&share]);
     steps
 }
 
+/// A sentence, with its commands indented below it.
 pub(super) fn step(sentence: &str, commands: &[&str]) -> String {
     format!("{sentence}:\n    {}\n", commands.join("\n    "))
 }

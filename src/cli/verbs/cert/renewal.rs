@@ -26,7 +26,7 @@ struct Renewal<'a> {
     by_hand: String,
 }
 
-/// Renews everything in the folder. Returns what was done, and what to do next.
+/// Renews everything in the directory. Returns what was done, and what to do next.
 pub(super) fn renew(directory: &Path) -> Result<String, CertError> {
     let _lock = files::lock_clients(directory)?;
     let inventory = Inventory::read(directory)?;
@@ -80,20 +80,20 @@ impl Renewal<'_> {
             self.warn_of_foreign(old);
             return Ok(());
         }
-        let folder = files::folder_of_client(self.directory, name);
-        // A certificate that was made later without --daemon has another key than that folder.
-        let is_in_folder = read_certificate(&folder.join("client.pem"))
+        let client_directory = files::directory_of_client(self.directory, name);
+        // A certificate that was made later without --daemon has another key than the one there.
+        let has_same_key = read_certificate(&client_directory.join("client.pem"))
             .is_ok_and(|found| tls::public_key_of(&found) == tls::public_key_of(&old.certificate));
-        if !is_in_folder {
-            let [certificate, authority] =
-                [&format!("{name}.pem"), "ca.pem"].map(|file| shown(&self.directory.join(file)));
+        if !has_same_key {
+            let certificate = shown(&self.directory.join(format!("{name}.pem")));
+            let authority = shown(&self.directory.join("ca.pem"));
             self.by_hand += &format!("Give {} its new {certificate} and {authority}. Its key stays.\n", escaped(name));
             return Ok(());
         }
         let mut new =
             vec![self.update("ca.pem", name, "ca.pem")?, self.update(&format!("{name}.pem"), name, "client.pem")?];
         // The host may have missed an earlier change of its key.
-        let key = folder.join("client.key");
+        let key = client_directory.join("client.key");
         if key.exists() {
             new.push(key);
         }
@@ -101,9 +101,9 @@ impl Renewal<'_> {
         Ok(())
     }
 
-    /// Copies a file of the authority's folder into that of a host. Returns the copy's path.
+    /// Copies a file of the authority's directory into that of a host. Returns the copy's path.
     fn update(&self, file: &str, host: &str, copy: &str) -> Result<PathBuf, CertError> {
-        let copy = files::folder_of_client(self.directory, host).join(copy);
+        let copy = files::directory_of_client(self.directory, host).join(copy);
         files::update_public(&copy, files::read(&self.directory.join(file))?)?;
         Ok(copy)
     }

@@ -15,13 +15,12 @@ pub(super) fn retire(directory: &Path, name: &str) -> Result<String, CertError> 
     let _lock = files::lock_clients(directory)?;
     let mut rules = RulesFile::read(directory)?;
     let inventory = Inventory::read(directory)?;
-    let own: Vec<&Issued> = inventory.clients.iter().filter(|client| is_of(client, name)).collect();
+    let own: Vec<&Issued> = inventory.clients.iter().filter(|client| belongs_to_host(client, name)).collect();
     let has_token = rules.revoke_token(name)?;
     if own.is_empty() && !has_token {
-        let folder = directory.to_owned();
         return Err(CertError::NoHost {
             name: name.to_owned(),
-            folder,
+            authority: directory.to_owned(),
             rules: rules.path,
             directory: files::typed(directory),
         });
@@ -41,7 +40,7 @@ pub(super) fn retire(directory: &Path, name: &str) -> Result<String, CertError> 
         report += &format!("Revoked the certificates of {} in {list}.\n", escaped(&client.name));
     }
     report += &rules.write()?;
-    remove_folder_with_token(directory, name)?;
+    remove_directory_with_token(directory, name)?;
     report += &next_steps::for_reload(directory);
     if !own.is_empty() {
         report += "Sessions that are connected with its certificate continue until they end, or you kick them.\n";
@@ -54,9 +53,10 @@ pub(super) fn revoke_token(directory: &Path, access: Option<&Path>, name: &str) 
     let Some(path) = access else {
         let _lock = files::lock_clients(directory)?;
         let mut report = revoke_in(RulesFile::read(directory)?, name)?;
-        remove_folder_with_token(directory, name)?;
+        remove_directory_with_token(directory, name)?;
         let inventory = Inventory::read(directory)?;
-        if inventory.clients.iter().any(|client| is_of(client, name) && client.standing != Standing::Revoked) {
+        if inventory.clients.iter().any(|client| belongs_to_host(client, name) && client.standing != Standing::Revoked)
+        {
             report += &format!("{} also has a certificate, which stays valid.\n", escaped(name));
         }
         return Ok(report + &next_steps::for_reload(directory));
@@ -77,12 +77,12 @@ pub(super) fn has_token(directory: &Path, name: &str) -> bool {
 }
 
 /// Letter case means nothing in the name of a host, which daemons show in lower case.
-fn is_of(client: &Issued, name: &str) -> bool {
+fn belongs_to_host(client: &Issued, name: &str) -> bool {
     client.name == name || (!name.contains('@') && client.name.eq_ignore_ascii_case(name))
 }
 
 /// Removes what `--daemon` has made for a host, so that no renewal copies anything to it.
-fn remove_folder_with_token(directory: &Path, name: &str) -> Result<(), CertError> {
+fn remove_directory_with_token(directory: &Path, name: &str) -> Result<(), CertError> {
     // A token's name may be any text, so it becomes a path only if the listing has it.
     if inventory::hosts_with_token(directory)?.iter().any(|host| host == name) {
         files::remove(&directory.join(CLIENTS).join(name))?;

@@ -61,7 +61,8 @@ impl RulesFile {
         self.path.exists()
     }
 
-    /// Once certificates are optional, `anyone` is everybody who can reach the port.
+    /// Refuses rules that give rights to `anyone`. Once certificates are optional, that is
+    /// everybody who can reach the port.
     pub(super) fn check_closed_to_strangers(&self) -> Result<(), CertError> {
         let Some(rules) = &self.old else { return Ok(()) };
         match rules.lines_for(&Identity::default()).first() {
@@ -93,7 +94,7 @@ impl RulesFile {
         if self.old.is_none() {
             return Ok(());
         }
-        let rules = self.checked()?;
+        let rules = self.parse_changed()?;
         let picked = rules.picked(&identity(who)?);
         let file = shown(&self.path);
         if !rules.gives_anywhere(&picked, Right::Lock) {
@@ -130,7 +131,7 @@ impl RulesFile {
     pub(super) fn revoke_token(&mut self, name: &str) -> Result<bool, CertError> {
         let Some(list) = self.token_lists()?.remove(name) else { return Ok(false) };
         self.text.replace_range(list.span(), "[]");
-        self.checked()?;
+        self.parse_changed()?;
         self.changes += &format!("Revoked token:{} in {}.\n", escaped(name), shown(&self.path));
         Ok(true)
     }
@@ -157,13 +158,15 @@ impl RulesFile {
                 None => self.text += &format!("\n[tokens]\n{line}"),
             }
             // Rules may be left from a token of this name that was deleted.
-            if self.checked()?.lines_for(&identity(&who)?) == self.checked()?.lines_for(&Identity::default()) {
+            if self.parse_changed()?.lines_for(&identity(&who)?)
+                == self.parse_changed()?.lines_for(&Identity::default())
+            {
                 self.add_rule(&who);
             } else {
                 self.changes += &format!("Added {who} to {file}, which has rules for it already.\n");
             }
         }
-        self.checked()?;
+        self.parse_changed()?;
         self.check_may_lock(&who)
     }
 
@@ -174,7 +177,7 @@ impl RulesFile {
 
     /// The rules with the changes. They are invalid if the file has inline tables, which cannot be
     /// extended.
-    fn checked(&self) -> Result<Rules, CertError> {
+    fn parse_changed(&self) -> Result<Rules, CertError> {
         Rules::parse(&self.text).map_err(|_| CertError::Layout(self.path.clone()))
     }
 
@@ -189,7 +192,7 @@ impl RulesFile {
     }
 }
 
-/// Who the daemon takes the client for. Its certificate names a host, in any letter case.
+/// The identity that the daemon gives this client. A certificate names a host, in any letter case.
 fn identity(who: &str) -> Result<Identity, CertError> {
     let mut identity = Identity::parse(who).map_err(CertError::Name)?;
     if let Some(name) = &mut identity.certificate {

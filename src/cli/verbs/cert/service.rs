@@ -63,7 +63,7 @@ impl Service {
     }
 }
 
-/// Whether the value of a `LoadCredential=` overrides a certificate in the default folder.
+/// Whether the value of a `LoadCredential=` overrides a certificate in the default directory.
 fn is_credential_from_elsewhere(value: &str) -> bool {
     match value.split_once(':') {
         Some(("tls-cert" | "tls-client-ca", file)) => !Path::new(file).starts_with(DEFAULT_FOLDER),
@@ -83,7 +83,7 @@ mod tests {
 
     /// The shipped drop-in passes the default files, which is as good as none.
     #[test]
-    fn only_credentials_from_other_folders_count() {
+    fn only_credentials_from_other_directories_count() {
         assert!(is_credential_from_elsewhere("tls-cert:/etc/ssl/locks.pem"));
         assert!(!is_credential_from_elsewhere("tls-cert:/etc/distrilock/tls/cert.pem"));
     }
