@@ -76,11 +76,13 @@ fn act() -> ExitCode {
 fn print_help_or_error(mut error: clap::Error, arguments: &[OsString]) -> ExitCode {
     let hint = hint::hint(&mut error, arguments);
     // Nobody may be there to read it.
-    let _ = match (is_dumb(), error.use_stderr()) {
-        (false, _) => error.print(),
+    let _ = if !is_dumb() {
+        error.print()
+    } else if error.use_stderr() {
         // clap would use colours all the same, if CI is set or TERM is empty.
-        (true, true) => write!(io::stderr(), "{}", error.render()),
-        (true, false) => output::write(&error.render().to_string()),
+        write!(io::stderr(), "{}", error.render())
+    } else {
+        output::write(&error.render().to_string())
     };
     if let Some(hint) = hint {
         output::complain(&hint);

@@ -4,7 +4,7 @@
 /// All is well. `run` exits with CMD's own status.
 pub(super) const DONE: u8 = 0;
 
-/// Others hold the lock, or the wait for it ran out: the same as flock(1), and `-E` changes it.
+/// Others hold the lock, or the wait for it timed out. This is flock(1)'s, and `-E` changes it.
 pub(super) const BUSY: u8 = 1;
 
 /// The command line cannot be understood (EX_USAGE).
@@ -35,7 +35,7 @@ pub(super) const DENIED: u8 = 77;
 /// A newer run has replaced this one (`--replace`): the first number after those of sysexits(3).
 pub(super) const REPLACED: u8 = 79;
 
-/// `--max-hold` ran out: the same as timeout(1).
+/// `--max-hold` expired: the same as timeout(1).
 pub(super) const TOO_LONG: u8 = 124;
 
 /// A shell adds this to the number of the signal that ended a command.

@@ -1,4 +1,4 @@
-//! `distrilock access`: for those who write access rules.
+//! `distrilock access test`: evaluates a file of access rules for one request, without a daemon.
 
 use std::path::PathBuf;
 
@@ -10,12 +10,12 @@ use crate::cli::status;
 use crate::cli::text::output::{escaped, message, print};
 use distrilock_protocol::want::{Extent, Want};
 
-/// What cannot be understood of a question about access rules.
+/// Why the request on the command line cannot be understood.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct QuestionError(String);
+struct QueryError(String);
 
-impl VerbError for QuestionError {
+impl VerbError for QueryError {
     fn status(&self) -> Option<u8> {
         Some(status::USAGE)
     }
@@ -37,15 +37,15 @@ pub(super) fn main(options: &AccessOptions) -> Result<u8, CommandError> {
     if what == "lock" && RIGHTS.iter().any(|(word, _)| word == name) {
         message(&format!("{name} is taken as the name of a lock; to test that right, put a lock's name before it"));
     }
-    let identity = Identity::parse(who).map_err(QuestionError)?;
+    let identity = Identity::parse(who).map_err(QueryError)?;
     if let Some(token) = identity.token.as_ref().filter(|token| !rules.has_token(token)) {
-        return Err(QuestionError(format!("the rules have no token {token:?}")).into());
+        return Err(QueryError(format!("the rules have no token {token:?}")).into());
     }
-    let lock = Names::one(name).map_err(|error| QuestionError(error.to_string()))?.0.remove(0);
+    let lock = Names::one(name).map_err(|error| QueryError(error.to_string()))?.0.remove(0);
     let name = escaped(&shown(lock.as_str()));
-    let right = RIGHTS.iter().find(|(word, _)| word == what).map(|(_, right)| *right);
-    let right = right
-        .ok_or_else(|| QuestionError(format!("{what:?} is none of look, lock, kick, admin, configure, reserve")))?;
+    let Some(&(_, right)) = RIGHTS.iter().find(|(word, _)| word == what) else {
+        return Err(QueryError(format!("{what:?} is none of look, lock, kick, admin, configure, reserve")).into());
+    };
     let (extent, how) = match slots {
         _ if right != Right::Lock => (None, ""),
         Some(take) => (Some(Extent::Slots { of: *take, take: *take }), " with that many slots"),
@@ -53,10 +53,14 @@ pub(super) fn main(options: &AccessOptions) -> Result<u8, CommandError> {
         None => (Some(Extent::Exclusive), " in exclusive mode"),
     };
     let want = extent.map(|extent| Want { extent, priority: priority.unwrap_or_default(), ..Want::PLAIN });
-    let how = want.and(*priority).map_or_else(|| how.to_owned(), |priority| format!("{how} at priority {priority}"));
-    let (file, who) = (escaped(&path.display().to_string()), escaped(who));
+    let how = match priority {
+        Some(priority) if want.is_some() => format!("{how} at priority {priority}"),
+        _ => how.to_owned(),
+    };
+    let file = escaped(&path.display().to_string());
+    let who = escaped(who);
     // The daemon asks for this right without a name, so a rule with names never gives it.
-    let lock = (right != Right::Admin).then_some(&lock);
+    let lock = if right == Right::Admin { None } else { Some(&lock) };
     match rules.allows(&rules.picked(&identity), Demand { right, lock, want }) {
         Some(line) => {
             print(&format!("{who} may {right} {name}{how}: the rule in line {line} of {file} says so\n"))?;

@@ -116,7 +116,8 @@ pub(super) fn main(options: &BenchOptions, servers: &ServerOptions) -> Result<u8
         (0..options.connections).map(|_| BenchConnection::connect(server)).collect();
     let connections = connections.map_err(failed)?;
     let pid = std::process::id();
-    // Locked until all threads are there.
+    // The threads wait for this mutex, so that all start together. A barrier would hang if a thread
+    // cannot be started.
     let begin = Mutex::new(());
     let results: io::Result<Vec<io::Result<Vec<Duration>>>> = thread::scope(|scope| {
         let waiting = locked(&begin);
@@ -144,9 +145,9 @@ pub(super) fn main(options: &BenchOptions, servers: &ServerOptions) -> Result<u8
 
 fn summary(options: &BenchOptions, took: &mut [Duration]) -> String {
     took.sort_unstable();
-    let at = |per_mille: usize| {
-        let place = took.len().saturating_sub(1) * per_mille / 1000;
-        took.get(place).map_or(0.0, |time| time.as_secs_f64() * 1e6)
+    let percentile_us = |per_mille: usize| {
+        let index = took.len().saturating_sub(1) * per_mille / 1000;
+        took.get(index).map_or(0.0, |time| time.as_secs_f64() * 1e6)
     };
     let seconds = options.seconds.as_secs_f64();
     let count = u32::try_from(took.len()).map_or(f64::NAN, f64::from);
@@ -155,9 +156,9 @@ fn summary(options: &BenchOptions, took: &mut [Duration]) -> String {
         options.connections,
         if options.contended { "one lock" } else { "a lock each" },
         count / seconds,
-        at(500),
-        at(900),
-        at(990),
-        at(1000),
+        percentile_us(500),
+        percentile_us(900),
+        percentile_us(990),
+        percentile_us(1000),
     )
 }

@@ -1,5 +1,5 @@
-//! `distrilock status`: a daemon at a glance, as far as it tells it to anybody; and whether the
-//! other servers that are named can stand in for it.
+//! `distrilock status`: a daemon at a glance, and whether the other servers that are named can
+//! stand in for it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -35,14 +35,16 @@ pub(super) async fn main(
 ) -> Result<u8, CommandError> {
     let known = DaemonStatus::ask(client, servers).await?;
     print(&if options.json { known.to_json(client) } else { known.to_text(client) })?;
-    Ok(match &known {
-        DaemonStatus { storage: Err(_), .. } => status::SYSTEM,
-        DaemonStatus { health, .. } if health.is_failing() => status::SYSTEM,
-        DaemonStatus { others, .. } if others.iter().any(|other| other.use_of_directory == Ok(false)) => status::USAGE,
-        _ => status::DONE,
-    })
+    if known.storage.is_err() || known.health.is_failing() {
+        Ok(status::SYSTEM)
+    } else if known.others.iter().any(|other| other.use_of_directory == Ok(false)) {
+        Ok(status::USAGE)
+    } else {
+        Ok(status::DONE)
+    }
 }
 
+/// The answers of the daemon.
 struct DaemonStatus {
     answered_us: u64,
     /// How long the file system took to answer, or why it did not.
@@ -94,8 +96,9 @@ impl DaemonStatus {
         self.locks.iter().flat_map(|lock| &lock.holders).filter_map(|holder| holder.node.as_deref()).collect()
     }
 
-    fn held(&self, is_one: impl Fn(&SessionInfo) -> bool) -> usize {
-        self.locks.iter().filter(|lock| lock.working().any(|holder| is_one(holder))).count()
+    /// Counts the locks that have a working holder for which `counts` is true.
+    fn held(&self, counts: impl Fn(&SessionInfo) -> bool) -> usize {
+        self.locks.iter().filter(|lock| lock.working().any(|holder| counts(holder))).count()
     }
 
     fn waiters(&self) -> usize {

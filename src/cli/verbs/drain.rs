@@ -1,5 +1,5 @@
-//! `distrilock drain`: a daemon grants nothing new, so that it can be stopped without harm once
-//! nothing is held any more.
+//! `distrilock drain`: makes a daemon grant nothing new, so that it can be stopped without harm
+//! once nothing is held any more.
 //!
 //! It affects the first server that answers, and exits with status 1 if granting resumes while it
 //! waits.
@@ -20,8 +20,8 @@ use crate::cli::text::sessions;
 use distrilock_client::{Client, Listed};
 use distrilock_protocol::v1::Impact;
 
-/// How often the daemon is asked what is left. (To ask only with `drain` would undo a `--end` of
-/// somebody else.)
+/// How often the daemon is asked what is left. The poll is a list: to repeat `drain` each time
+/// would undo somebody else's `--end`.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How many locks are listed at the beginning.

@@ -97,8 +97,9 @@ impl FenceRecord {
         let locked = Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| errno)?;
         if is_new {
             // The name has to survive a crash, not only the content.
-            let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-            File::open(folder)?.sync_all()?;
+            let directory =
+                path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
+            File::open(directory)?.sync_all()?;
         }
         Ok(Self(locked))
     }
@@ -156,8 +157,8 @@ mod tests {
     /// Numbers increase, and a line that a crash has torn is always the one that did not count.
     #[test]
     fn a_torn_line_does_not_count() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("data.fence");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("data.fence");
         assert_eq!(highest(&path), None);
         put(&path, 7);
         put(&path, 9);
@@ -178,8 +179,8 @@ mod tests {
     /// A file that serves another purpose is left alone.
     #[test]
     fn another_file_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("data.fence");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("data.fence");
         fs::write(&path, "something that somebody needs, and that is no record").unwrap();
         assert!(FenceRecord::lock(&path).unwrap().highest().is_err());
     }

@@ -60,13 +60,13 @@ fn verb(root: &mut Command, name: &str) -> Option<String> {
     Some(root.find_subcommand_mut(name)?.render_long_help().to_string())
 }
 
-/// The manual's section under this heading, up to the next heading of any kind.
+/// The text of the manual's section with this heading, up to the next heading of any level.
 fn section(heading: &str) -> &'static str {
-    let begins = |line: &str| line.trim_start_matches('#').trim() == heading;
-    let headings = MANUAL.match_indices("\n#").map(|(at, _)| at + 1);
-    let from = headings.clone().find(|at| MANUAL[*at..].lines().next().is_some_and(begins));
+    let is_wanted = |line: &str| line.trim_start_matches('#').trim() == heading;
+    let mut heading_offsets = MANUAL.match_indices("\n#").map(|(at, _)| at + 1);
+    let from = heading_offsets.find(|at| MANUAL[*at..].lines().next().is_some_and(is_wanted));
     let from = from.expect("each topic has its section, as a test shows");
-    let until = headings.into_iter().find(|at| *at > from).unwrap_or(MANUAL.len());
+    let until = heading_offsets.next().unwrap_or(MANUAL.len());
     MANUAL[from..until].split_once('\n').map_or("", |(_, text)| text.trim_matches('\n'))
 }
 
@@ -115,7 +115,7 @@ fn without_marks(text: &str) -> String {
     while let Some((before, link)) = rest.split_once('[') {
         plain.push_str(before);
         match link.split_once("](").and_then(|(words, after)| Some((words, after.split_once(')')?.1))) {
-            // Brackets in what a link leads to are none of ours.
+            // If the words contain a bracket, the first one began no link.
             Some((words, after)) if !words.contains(['[', ']']) => {
                 plain.push_str(words);
                 rest = after;
@@ -153,7 +153,7 @@ mod tests {
     /// Each topic has a section of the manual with something in it, and no marks of Markdown are
     /// left in the text.
     #[test]
-    fn topics_of_the_manual() {
+    fn each_topic_has_a_section_in_plain_text() {
         for (topic, heading) in TOPICS {
             let text = plain(section(heading));
             assert!(text.lines().count() > 2, "{topic}: {text}");
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn markdown_as_text() {
+    fn markdown_loses_its_marks() {
         let markdown = "See [there](a.md#b), or\n`x[1]`, **now**.\n\n| `-a` | |\n|---|---|\n| `-a` | all \\| none |\n\n    code `x`\n\n1. one\n   more\n2. two";
         assert_eq!(
             plain(markdown),

@@ -1,5 +1,8 @@
-//! `distrilock kick`: ends the session of a holder, who is told and has time to stop. Only the
-//! daemon of that session can do that; the boards say on which host it is.
+//! `distrilock kick`: ends the session of a holder, who is told and has time to stop.
+//!
+//! The user names a session, a lock or a pool's member. Only the daemon of a session can end it.
+//! For a holder at another daemon, this tries the other servers that the user has named, and
+//! otherwise fails with the command to run on that host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -44,14 +47,14 @@ pub(super) async fn main(client: &Client, options: &KickOptions, servers: &Serve
             let name = names.0.first().expect("it is a single name");
             match &options.member {
                 Some(member) => kick_member(client, name, member, options, servers).await,
-                None => kick_both(client, names, name, options, servers).await,
+                None => kick_under_both_names(client, names, name, options, servers).await,
             }
         }
     }
 }
 
 /// Tells the holders of a lock, under each name that it has. Most holders have it under both.
-async fn kick_both(
+async fn kick_under_both_names(
     client: &Client,
     names: &Names,
     name: &LockName,
@@ -59,13 +62,14 @@ async fn kick_both(
     servers: &ServerOptions,
 ) -> Result<u8, CommandError> {
     let Some(former) = names.former(name) else { return kick_holders(client, name, options, servers).await };
-    let peek = async |name: &LockName| peek(client, name, true).await.map_err(CommandError::request(client));
-    let (now, before) = (peek(name).await?, peek(former).await?);
-    let has_others = holders::each_once(now.holders.clone(), before.holders.clone()).len() > now.holders.len();
-    if now.is_locked() || !before.is_locked() {
-        let told = kick_holders(client, name, options, servers).await?;
-        if !has_others {
-            return Ok(told);
+    let under_present = peek_everywhere(client, name).await.map_err(CommandError::request(client))?;
+    let under_former = peek_everywhere(client, former).await.map_err(CommandError::request(client))?;
+    let all_holders = holders::each_once(under_present.holders.clone(), under_former.holders.clone());
+    let some_have_only_former = all_holders.len() > under_present.holders.len();
+    if under_present.is_locked() || !under_former.is_locked() {
+        let status = kick_holders(client, name, options, servers).await?;
+        if !some_have_only_former {
+            return Ok(status);
         }
     }
     kick_holders(client, former, options, servers).await
@@ -81,9 +85,9 @@ async fn kick_member(
     servers: &ServerOptions,
 ) -> Result<u8, CommandError> {
     let kick_at = async |daemon: &Client| {
-        let peeked = peek(daemon, pool, false).await?;
+        let peeked = peek_here(daemon, pool).await?;
         let kicked = daemon.kick_member(pool.as_str(), member, &options.reason, options.after).await?;
-        Ok::<_, RequestError>(told(&peeked, &kicked))
+        Ok::<_, RequestError>(describe_kicked(&peeked, &kicked))
     };
     match kick_at(client).await {
         Ok(told) => return print(&told).map(|()| status::DONE),
@@ -99,7 +103,7 @@ async fn kick_member(
             return print(&told).map(|()| status::DONE);
         }
     }
-    let peeked = peek(client, pool, true).await.map_err(CommandError::request(client))?;
+    let peeked = peek_everywhere(client, pool).await.map_err(CommandError::request(client))?;
     Err(member_not_kicked(&LockDetails::of(client, peeked).await, pool, member, &options.reason).into())
 }
 
@@ -110,7 +114,8 @@ fn member_not_kicked(
     member: &str,
     reason: &str,
 ) -> KickError {
-    let (name, typed) = (shown(pool.as_str()), as_argument(pool.as_str()));
+    let name = shown(pool.as_str());
+    let typed = as_argument(pool.as_str());
     let what = format!("the member {member} of {name}");
     let is_listed = own.iter().flat_map(|own| &own.members).any(|it| it.name == member);
     let is_in_use = lock.pool.iter().flat_map(|used| &used.members_in_use).any(|it| it == member);
@@ -124,13 +129,14 @@ fn member_not_kicked(
         )),
         (Some(holder), _) if holder.mode != ModeWord::POOL => KickError::WholePool(pool.clone()),
         (_, Some(left)) if has_crash_delay(lock) => KickError::Delayed(pool.clone(), delay::describe(left)),
-        _ if is_in_use || lock.unnamed_in_use() > 0 || lock.is_locked() && lock.holders.is_empty() => {
+        _ if is_in_use || lock.unnamed_in_use() > 0 || (lock.is_locked() && lock.holders.is_empty()) => {
             KickError::Unshown(what)
         }
         _ => KickError::Nobody(format!("nobody holds {what}")),
     }
 }
 
+/// Ends one session. `node` is the host of its daemon, if the user has named it.
 async fn kick_session(
     client: &Client,
     session: &str,
@@ -143,7 +149,7 @@ async fn kick_session(
     let (listed, missing) = lists::known(listed).map_err(CommandError::request(client))?;
     let Some(seen) = session_elsewhere(client, &listed, session, node)? else {
         return match client.kick_with(session, &options.reason, options.after).await {
-            Ok(kicked) => say_told(session, &kicked),
+            Ok(kicked) => print_kicked_session(session, &kicked),
             Err(RequestError::Refused { word: ErrorWord::NoSession, message }) => {
                 lists::warn(missing.as_deref());
                 Err(KickError::Nobody(message).into())
@@ -151,7 +157,8 @@ async fn kick_session(
             Err(error) => Err(CommandError::request(client)(error)),
         };
     };
-    // Without its node, it may have been a session here that has just ended.
+    // If no node was named, the user may have meant a session here that has just ended. Another
+    // daemon's session with the same number must not be ended for it.
     let others = if node.is_some() { servers.list()? } else { Vec::new() };
     for server in others.into_iter().filter(|server| server != client.server()) {
         let Ok(other) = connect_beside(server, servers).await else { continue };
@@ -159,10 +166,10 @@ async fn kick_session(
             continue;
         }
         let (own, _) = lists::known(other.list().await).unwrap_or_default();
-        if sessions_of(&own).any(|own| is_same(&other, own, seen))
+        if sessions_of(&own).any(|own| is_same_session(&other, own, seen))
             && let Ok(kicked) = other.kick_with(session, &options.reason, options.after).await
         {
-            return say_told(session, &kicked);
+            return print_kicked_session(session, &kicked);
         }
     }
     let whom = format!("{session}@{}", seen.node.as_deref().unwrap_or_default());
@@ -180,7 +187,7 @@ fn session_elsewhere<'a>(
     let own = client.welcome().node.as_str();
     let node_of = |it: &'a SessionInfo| it.node.as_deref().unwrap_or(own);
     let is_meant = |it: &&'a SessionInfo| it.session == session && node.is_none_or(|node| node == node_of(it));
-    // The daemon that was asked comes first.
+    // This lists each session once, and that of the daemon that was asked first.
     let found: BTreeMap<_, _> = sessions_of(listed).filter(is_meant).map(|it| (holders::identity(it), it)).collect();
     let found: Vec<&SessionInfo> = found.into_values().collect();
     match (node, &found[..]) {
@@ -203,7 +210,7 @@ fn sessions_of(locks: &[LockView]) -> impl Iterator<Item = &SessionInfo> {
 }
 
 /// Whether a daemon's own session is the one that another daemon has shown.
-fn is_same(daemon: &Client, own: &SessionInfo, seen: &SessionInfo) -> bool {
+fn is_same_session(daemon: &Client, own: &SessionInfo, seen: &SessionInfo) -> bool {
     seen.node.as_ref() == Some(&daemon.welcome().node)
         && (&own.session, &own.introduction) == (&seen.session, &seen.introduction)
 }
@@ -214,23 +221,24 @@ fn uses_same_directory(client: &Client, other: &Client) -> bool {
 }
 
 /// Tells the holders of a lock: those at the daemon that was asked, and those at the other servers
-/// that the user names. Nobody else's word leads there: the boards are written by whoever may write
-/// the lock directory, and this client may show its token.
+/// that the user names. It never connects to an address from a board: anyone who may write to the
+/// lock directory can forge one, and this client would show its token there.
 async fn kick_holders(
     client: &Client,
     name: &LockName,
     options: &KickOptions,
     servers: &ServerOptions,
 ) -> Result<u8, CommandError> {
-    let peeked = peek(client, name, true).await.map_err(CommandError::request(client))?;
+    let peeked = peek_everywhere(client, name).await.map_err(CommandError::request(client))?;
     let (mut elsewhere, here): (Vec<_>, Vec<_>) =
         peeked.holders.iter().map(|it| &it.info).partition(|holder| holder.node.is_some());
-    if !here.is_empty() || options.after == Some(Duration::ZERO) && has_crash_delay(&peeked) {
+    let ends_delay = options.after == Some(Duration::ZERO) && has_crash_delay(&peeked);
+    if !here.is_empty() || ends_delay {
         match client.kick_holders_with(name.as_str(), &options.reason, options.after).await {
             Ok(kicked) if kicked.told.sessions.is_empty() => return confirm_end_of_delay(client, name, peeked).await,
             // A daemon of release 0.4 cannot end a delay.
             Err(RequestError::Refused { word: ErrorWord::NotHeld, .. }) if here.is_empty() => {}
-            kicked => print(&told(&peeked, &kicked.map_err(CommandError::request(client))?))?,
+            kicked => print(&describe_kicked(&peeked, &kicked.map_err(CommandError::request(client))?))?,
         }
     }
     // After the kick: a lock directory that hangs must not delay it.
@@ -245,9 +253,9 @@ async fn kick_holders(
             break;
         }
         let Ok(other) = connect_beside(server, servers).await else { continue };
-        if let Some((peeked, kicked)) = kick_beside(client, &other, name, options).await {
-            elsewhere.retain(|holder| !peeked.holders.iter().any(|told| is_same(&other, told, holder)));
-            print(&told(&peeked, &kicked))?;
+        if let Some((peeked, kicked)) = kick_at_other_daemon(client, &other, name, options).await {
+            elsewhere.retain(|holder| !peeked.holders.iter().any(|told| is_same_session(&other, told, holder)));
+            print(&describe_kicked(&peeked, &kicked))?;
         }
     }
     if elsewhere.is_empty() {
@@ -265,14 +273,15 @@ fn has_crash_delay(lock: &LockView) -> bool {
 async fn confirm_end_of_delay(client: &Client, name: &LockName, before: LockView) -> Result<u8, CommandError> {
     let deadline = Instant::now() + stretched(ENDED_WITHIN);
     loop {
-        let lock = peek(client, name, true).await.map_err(CommandError::request(client))?;
-        match lock.delay.as_ref().filter(|_| has_crash_delay(&lock)) {
-            Some(left) if Instant::now() > deadline => {
-                return Err(KickError::Delayed(name.clone(), delay::describe(left)).into());
-            }
-            Some(_) => sleep(ENDED_POLL).await,
-            None => break,
+        let lock = peek_everywhere(client, name).await.map_err(CommandError::request(client))?;
+        let Some(left) = &lock.delay else { break };
+        if left.cause != DelayWord::Crash {
+            break;
         }
+        if Instant::now() > deadline {
+            return Err(KickError::Delayed(name.clone(), delay::describe(left)).into());
+        }
+        sleep(ENDED_POLL).await;
     }
     let name = shown(name.as_str());
     print(&format!(
@@ -285,8 +294,14 @@ async fn confirm_end_of_delay(client: &Client, name: &LockName, before: LockView
     Ok(status::DONE)
 }
 
-async fn peek(client: &Client, name: &LockName, everywhere: bool) -> Result<LockView, RequestError> {
-    client.peek_with_delay(name.as_str(), everywhere).await.map(LockView::from)
+/// The lock with its holders at all daemons.
+async fn peek_everywhere(client: &Client, name: &LockName) -> Result<LockView, RequestError> {
+    client.peek_with_delay(name.as_str(), true).await.map(LockView::from)
+}
+
+/// The lock with its holders at this daemon.
+async fn peek_here(client: &Client, name: &LockName) -> Result<LockView, RequestError> {
+    client.peek_with_delay(name.as_str(), false).await.map(LockView::from)
 }
 
 /// What keeps a lock without a known holder closed, or whom the user may have meant.
@@ -321,7 +336,7 @@ async fn nobody_to_kick(client: &Client, name: &LockName, lock: LockView, reason
 
 /// Tells the holders at another daemon of the same lock directory. `None` if there are none, or it
 /// does not let us.
-async fn kick_beside(
+async fn kick_at_other_daemon(
     client: &Client,
     other: &Client,
     name: &LockName,
@@ -330,13 +345,13 @@ async fn kick_beside(
     if !uses_same_directory(client, other) {
         return None;
     }
-    let peeked = peek(other, name, false).await.ok()?;
+    let peeked = peek_here(other, name).await.ok()?;
     let kicked = other.kick_holders_with(name.as_str(), &options.reason, options.after).await.ok()?;
     Some((peeked, kicked))
 }
 
 /// Who was told, with what is known about them.
-fn told(peeked: &LockView, kicked: &KickOutcome) -> String {
+fn describe_kicked(peeked: &LockView, kicked: &KickOutcome) -> String {
     let mut text = String::new();
     for session in &kicked.told.sessions {
         let holder = peeked.holders.iter().find(|holder| holder.node.is_none() && holder.session == *session);
@@ -346,16 +361,17 @@ fn told(peeked: &LockView, kicked: &KickOutcome) -> String {
     if let Some(total) = kicked.told.sessions_total {
         text.push_str(&format!("told {total} sessions in all\n"));
     }
-    text + &what_follows(kicked) + "\n"
+    text + &describe_when_free(kicked) + "\n"
 }
 
-fn say_told(session: &str, kicked: &KickOutcome) -> Result<u8, CommandError> {
-    print(&format!("told session {session}; {}\n", what_follows(kicked)))?;
+fn print_kicked_session(session: &str, kicked: &KickOutcome) -> Result<u8, CommandError> {
+    print(&format!("told session {session}; {}\n", describe_when_free(kicked)))?;
     Ok(status::DONE)
 }
 
-fn what_follows(kicked: &KickOutcome) -> String {
-    let (given, latest) = (output::duration(kicked.told.after_ms), output::duration(millis(kicked.free_within)));
+fn describe_when_free(kicked: &KickOutcome) -> String {
+    let given = output::duration(kicked.told.after_ms);
+    let latest = output::duration(millis(kicked.free_within));
     let free = format!("what it holds is free as soon as it has stopped, and in {latest} at the latest");
     if kicked.may_overlap {
         format!(
@@ -418,7 +434,8 @@ impl KickError {
         reason: &str,
         sessions: impl IntoIterator<Item = &'a SessionInfo>,
     ) -> Self {
-        let (mut nodes, mut servers): (BTreeSet<&str>, BTreeSet<&str>) = Default::default();
+        let mut nodes = BTreeSet::new();
+        let mut servers = BTreeSet::new();
         for session in sessions {
             nodes.extend(session.node.as_deref());
             servers.extend(session.node_server.as_deref());

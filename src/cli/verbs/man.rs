@@ -21,7 +21,10 @@ const SEE_ALSO: &str =
 pub(super) fn main(directory: &Path) -> Result<u8, CommandError> {
     let mut line = CommandLine::command();
     line.build();
-    if let Some(verb) = line.find_subcommand(directory).filter(|_| !directory.is_dir()) {
+    // `distrilock man run` is probably meant to show a page.
+    if let Some(verb) = line.find_subcommand(directory)
+        && !directory.is_dir()
+    {
         return Err(UsageError::ManOfVerb(verb.get_name().to_owned()).into());
     }
     for verb in line.get_subcommands().filter(|verb| !verb.is_hide_set()) {

@@ -26,11 +26,20 @@ use distrilock_protocol::want::Mode;
 /// How many free members `who` names.
 const MEMBERS_NAMED_MAX: usize = 32;
 
-/// Reports on each name, for `who` in full. The status says whether any of them is held.
-pub(super) async fn main(client: &Client, options: &PeekOptions, in_full: bool) -> Result<u8, CommandError> {
+/// How much is reported.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Depth {
+    /// `peek`.
+    Brief,
+    /// `who`.
+    Full,
+}
+
+/// Reports on each name. The status says whether any of them is held.
+pub(super) async fn main(client: &Client, options: &PeekOptions, depth: Depth) -> Result<u8, CommandError> {
     let mut status = status::DONE;
     for name in &options.names.0 {
-        let (text, own) = report_on(client, name, options, in_full).await.map_err(CommandError::request(client))?;
+        let (text, own) = report_on(client, name, options, depth).await.map_err(CommandError::request(client))?;
         status = status.max(own);
         match print(&text) {
             // The status still says whether it is held.
@@ -38,7 +47,7 @@ pub(super) async fn main(client: &Client, options: &PeekOptions, in_full: bool) 
             Err(error) => return Err(error),
         }
     }
-    if in_full {
+    if depth == Depth::Full {
         warn_if_failing(client).await;
     }
     Ok(status)
@@ -49,42 +58,48 @@ async fn report_on(
     client: &Client,
     name: &LockName,
     options: &PeekOptions,
-    in_full: bool,
+    depth: Depth,
 ) -> Result<(String, u8), RequestError> {
-    let lock = match in_full {
-        true => holders::peek_until_known(client, &options.names, name).await?,
-        false => holders::peek(client, &options.names, name).await?,
+    let in_full = depth == Depth::Full;
+    let lock = match depth {
+        Depth::Full => holders::peek_until_known(client, &options.names, name).await?,
+        Depth::Brief => holders::peek(client, &options.names, name).await?,
     };
-    let mut account = LockDetails::of(client, lock).await;
+    let mut known = LockDetails::of(client, lock).await;
     // Even if nobody seems to wait: only a list says whether something may be missing.
-    if in_full || options.json || account.lock.is_locked() {
-        account.add_waiters(client, &options.names, name).await?;
+    if in_full || options.json || known.lock.is_locked() {
+        known.add_waiters(client, &options.names, name).await?;
     }
-    let knows_sequence = (in_full || options.sequence.is_some()) && account.add_sequence(client).await;
+    let mut knows_sequence = false;
+    if in_full || options.sequence.is_some() {
+        knows_sequence = known.add_sequence(client).await;
+    }
     if in_full {
-        account.add_run(client).await;
+        known.add_run(client).await;
     }
-    account.lock.obstacle = account.obstacle(&request(options, &account.lock)).map(Box::new);
-    let status = match is_taken(options, &account) {
-        true => status::BUSY,
-        false if options.sequence.is_some() && !knows_sequence => status::SYSTEM,
-        false => status::DONE,
+    known.lock.obstacle = known.obstacle(&request(options, &known.lock)).map(Box::new);
+    let status = if is_taken(options, &known) {
+        status::BUSY
+    } else if options.sequence.is_some() && !knows_sequence {
+        status::SYSTEM
+    } else {
+        status::DONE
     };
     if options.json {
-        return Ok((json_line(&sessions::lock_to_json(&account.lock)), status));
+        return Ok((json_line(&sessions::lock_to_json(&known.lock)), status));
     }
-    let mut memberships = Membership::all(client, &account.lock.lock, &account.lock.settings.member_of).await?;
+    let mut memberships = Membership::all(client, &known.lock.lock, &known.lock.settings.member_of).await?;
     if in_full {
         for member in options.names.as_members(name) {
             let pools = pools_with(client, &member).await;
             memberships.extend(Membership::all(client, &member, &pools).await?);
-            account.lock.settings.member_of.extend(pools);
+            known.lock.settings.member_of.extend(pools);
         }
     }
-    let lock = &account.lock;
+    let lock = &known.lock;
     let membership = |it: &Membership| format!("{}; see: {DISTRILOCK} who {}", it.describe(), it.pool_argument());
     let mut lines: Vec<String> = memberships.iter().map(membership).collect();
-    lines.extend(if in_full { everything(&account) } else { briefly(lock) });
+    lines.extend(if in_full { everything(&known) } else { briefly(lock) });
     lines.extend(delay::remedy(lock, &client.welcome().node));
     if in_full {
         lines.extend(skipped_runs(client, lock).await.map(|skipped| format!("{} was {skipped}", shown(&lock.lock))));
@@ -110,10 +125,12 @@ fn is_taken(options: &PeekOptions, LockDetails { lock, own }: &LockDetails) -> b
     if options.selection().is_some() || options.sequence.is_some() {
         return lock.obstacle_for(&request, own.as_ref()).is_some();
     }
-    // Scripts ask about the lock itself, from any host and through any daemon.
+    // Scripts ask about the lock itself, from any host and through any daemon. So a refusal that
+    // concerns only this host or this daemon does not count, unless the storage has failed.
     let refusal = lock.refusal.clone().filter(|refusal| refusal.cause == CauseWord::Storage);
     let may_join = (options.shared || options.slots.is_some()) && !lock.holders.is_empty();
-    match (LockView { refusal, ..lock.clone() }).obstacle_for(&request, own.as_ref()).map(|it| it.cause) {
+    let for_any_host = LockView { refusal, ..lock.clone() };
+    match for_any_host.obstacle_for(&request, own.as_ref()).map(|obstacle| obstacle.cause) {
         Some(CauseWord::Storage | CauseWord::Paused | CauseWord::MemberPaused) => true,
         cause => lock.is_locked() && (cause.is_some() || !may_join),
     }
@@ -121,17 +138,17 @@ fn is_taken(options: &PeekOptions, LockDetails { lock, own }: &LockDetails) -> b
 
 /// The lines of `peek`. Not escaped.
 fn briefly(lock: &LockView) -> Vec<String> {
-    let mut lines = state(lock, "through another daemon, or by another program that locks its file", |_| None);
+    let mut lines = state(lock, Depth::Brief);
     lines.extend(count_of_waiters(lock.waiter_count(), ""));
-    lines.extend(last_known(lock).filter(|_| lock.holders.is_empty()));
+    if lock.holders.is_empty() {
+        lines.extend(last_known(lock));
+    }
     lines
 }
 
 /// The lines of `who`. Not escaped.
 fn everything(LockDetails { lock, own }: &LockDetails) -> Vec<String> {
-    let unknown =
-        "by a program that locks its file and is no daemon, or by a daemon that does not show it (--no-board)";
-    let mut lines = state(lock, unknown, |holder| Some(format!("  {}", details(holder))));
+    let mut lines = state(lock, Depth::Full);
     if lock.holders.iter().any(|holder| holder.seen_ms.is_some()) {
         lines.push("a silent daemon may be frozen, and then keeps the locks of ended jobs; check its process".into());
     }
@@ -151,11 +168,11 @@ fn everything(LockDetails { lock, own }: &LockDetails) -> Vec<String> {
     lines
 }
 
-/// What keeps the lock from others, with a further line about each holder; `unknown` is who may
-/// hold it if nobody says so.
-fn state(lock: &LockView, unknown: &str, more: impl Fn(&SessionInfo) -> Option<String>) -> Vec<String> {
+/// Says that the lock is free, or who holds it and what else is in the way. Not escaped.
+fn state(lock: &LockView, depth: Depth) -> Vec<String> {
     let which = if lock.settings.member_of.is_empty() { "" } else { "the separate lock " };
-    let (name, mut lines) = (format!("{which}{}", shown(&lock.lock)), Vec::new());
+    let name = format!("{which}{}", shown(&lock.lock));
+    let mut lines = Vec::new();
     let cause = lock.obstacle.as_ref().map(|obstacle| &obstacle.cause);
     let is_closed = lock.pause().is_some() || matches!(cause, Some(CauseWord::MemberPaused | CauseWord::Storage));
     if !lock.is_locked() && !is_closed {
@@ -166,7 +183,9 @@ fn state(lock: &LockView, unknown: &str, more: impl Fn(&SessionInfo) -> Option<S
         let mode = sessions::mode_of_holder(holder).or_else(|| pools::part_of(holder));
         let mode = mode.map(|mode| format!(", {mode}")).unwrap_or_default();
         lines.push(format!("{name} is {}{mode}", sessions::held_by(holder)));
-        lines.extend(more(holder));
+        if depth == Depth::Full {
+            lines.push(format!("  {}", details(holder)));
+        }
         if let Some(processes) = sessions::background_of(holder) {
             // A holder with `lock --fd` lists its script too, for as long as that runs.
             if holder.background.iter().any(|process| Some(process.pid) == holder.pid) {
@@ -182,19 +201,30 @@ fn state(lock: &LockView, unknown: &str, more: impl Fn(&SessionInfo) -> Option<S
     lines.extend(lock.delay.as_ref().map(|delay| format!("{name} is in a {}", delay::describe(delay))));
     lines.extend(lock.delay.as_ref().and_then(delay::proxy));
     if lock.has_unknown_holder() {
+        let unknown = match depth {
+            Depth::Brief => "through another daemon, or by another program that locks its file",
+            Depth::Full => {
+                "by a program that locks its file and is no daemon, or by a daemon that does not show it (--no-board)"
+            }
+        };
         lines.push(format!("{name} is held {unknown}"));
     }
-    // The other causes have their own lines.
-    if let Some(obstacle) = &lock.obstacle
-        && matches!(
-            obstacle.cause,
-            CauseWord::Mismatch | CauseWord::Outdated | CauseWord::MemberPaused | CauseWord::Full | CauseWord::Queue
-        )
-    {
-        lines.push(format!("a request would not be granted now: {}", obstacle.why));
+    if let Some(obstacle) = &lock.obstacle {
+        match obstacle.cause {
+            CauseWord::Mismatch
+            | CauseWord::Outdated
+            | CauseWord::MemberPaused
+            | CauseWord::Full
+            | CauseWord::Queue => {
+                lines.push(format!("a request would not be granted now: {}", obstacle.why));
+            }
+            CauseWord::Elsewhere if !lock.has_unknown_holder() => {
+                lines.push(format!("a request may not be granted now: {}", obstacle.why));
+            }
+            // The other causes have their own lines.
+            _ => {}
+        }
     }
-    let doubt = lock.obstacle.as_ref().filter(|it| it.cause == CauseWord::Elsewhere && !lock.has_unknown_holder());
-    lines.extend(doubt.map(|doubt| format!("a request may not be granted now: {}", doubt.why)));
     lines
 }
 
@@ -202,14 +232,20 @@ fn state(lock: &LockView, unknown: &str, more: impl Fn(&SessionInfo) -> Option<S
 fn free_members(lock: &LockView, own: &NameSettings) -> Option<String> {
     let used = lock.pool.as_ref()?;
     let is_known = lock.unnamed_in_use() == 0 && (used.in_use > 0 || !lock.is_locked());
+    if !is_known {
+        return None;
+    }
     let is_paused = |name: &str| own.pauses_of(Some(name)).iter().any(|pause| lock.is_stopped_by(pause));
     let is_free = |name: &&String| used.members_in_use.binary_search(name).is_err() && !is_paused(name);
     let mut free: Vec<&str> =
         own.members.iter().map(|member| &member.name).filter(is_free).map(String::as_str).collect();
+    if free.is_empty() {
+        return None;
+    }
     free.sort_by(|one, other| natural_order(one, other));
     let (named, others) = free.split_at(free.len().min(MEMBERS_NAMED_MAX));
     let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-    (is_known && !free.is_empty()).then(|| format!("its free members are {}{more}", named.join(",")))
+    Some(format!("its free members are {}{more}", named.join(",")))
 }
 
 fn count_of_waiters(count: usize, more: &str) -> Option<String> {
@@ -248,7 +284,7 @@ mod tests {
     /// Whoever asks for a slot, or shares, is told whether that is possible, not whether anybody
     /// holds the lock.
     #[test]
-    fn what_is_taken() {
+    fn busy_means_that_this_request_would_not_be_granted() {
         let names = Names::parse("a".as_ref()).unwrap();
         let plain = PeekOptions {
             shared: false,

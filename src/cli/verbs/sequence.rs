@@ -10,18 +10,23 @@ use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::{Names, shown};
 use crate::cli::status;
 use crate::cli::text::output::{escaped, message, print};
-use distrilock_client::{AcquireError, Client, ErrorWord, LockName, RecordedSequence, RequestError, shell};
+use distrilock_client::{AcquireError, Client, ErrorWord, LockName, RequestError, shell};
 
 /// Prints a line for each name.
 pub(super) async fn main(client: &Client, options: &SequenceOptions) -> Result<u8, CommandError> {
     for name in &options.names.0 {
-        let highest = ask(client, name, options.reset).await.map_err(|error| failure(client, error))?;
-        let said = match (highest.sequence.zip(highest.by), options.reset) {
+        let answer = if options.reset {
+            client.reset_sequence(name.as_str()).await
+        } else {
+            client.sequence(name.as_str()).await
+        };
+        let highest = answer.map_err(|error| failure(client, error))?;
+        let text = match (highest.sequence.zip(highest.by), options.reset) {
             (Some((sequence, by)), false) => format!("{sequence}, by {by}"),
             (Some((sequence, _)), true) => format!("reset; the number was {sequence}"),
             (None, _) => "no sequence number is recorded".to_owned(),
         };
-        print(&format!("{}\n", escaped(&format!("{}: {said}", shown(name.as_str())))))?;
+        print(&format!("{}\n", escaped(&format!("{}: {text}", shown(name.as_str())))))?;
         if highest.sequence.is_none() {
             warn_of_no_record(options, name);
         }
@@ -46,10 +51,7 @@ fn warn_of_no_record(options: &SequenceOptions, name: &LockName) {
     message(&escaped(&format!("warning: {warning}")));
 }
 
-async fn ask(client: &Client, name: &LockName, reset: bool) -> Result<RecordedSequence, RequestError> {
-    if reset { client.reset_sequence(name.as_str()).await } else { client.sequence(name.as_str()).await }
-}
-
+/// A daemon that does not know the request is too old for sequence numbers.
 fn failure(client: &Client, error: RequestError) -> CommandError {
     match error {
         RequestError::Refused { word: ErrorWord::UnknownOp | ErrorWord::BadRequest, .. } => CommandError::Acquire {

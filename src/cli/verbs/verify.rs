@@ -33,19 +33,21 @@ impl VerbError for NotHeldError {
 /// Says nothing if the locks are real.
 pub(super) fn main(options: &VerifyOptions) -> Result<u8, CommandError> {
     let runs = OuterRun::all();
-    // Each lock is its run's to prove. Without a name, the innermost run counts, with a lock or
-    // not.
-    let asked = match (&options.names, env::var(HELD).ok().as_deref()) {
-        (None, Some("0")) => return Err(NotHeldError::RunAnyway.into()),
-        (None, _) => vec![runs.first().ok_or(NotHeldError::NoRun)?],
-        (Some(names), held) => runs_of(names, &runs).map_err(|name| match (&runs[..], held) {
-            ([], Some("0")) => NotHeldError::RunAnyway,
-            ([], _) => NotHeldError::NoRun,
-            (runs, _) => {
+    let runs_without_lock = env::var(HELD).is_ok_and(|held| held == "0");
+    // Only the run that holds a lock can verify it. Without a name, the innermost run counts, even
+    // if it has no lock.
+    let asked = match &options.names {
+        None if runs_without_lock => return Err(NotHeldError::RunAnyway.into()),
+        None => vec![runs.first().ok_or(NotHeldError::NoRun)?],
+        Some(names) => match runs_of(names, &runs) {
+            Ok(asked) => asked,
+            Err(_) if runs.is_empty() && runs_without_lock => return Err(NotHeldError::RunAnyway.into()),
+            Err(_) if runs.is_empty() => return Err(NotHeldError::NoRun.into()),
+            Err(name) => {
                 let all: Vec<String> = runs.iter().flat_map(|run| &run.names).map(|name| shown(name)).collect();
-                NotHeldError::OtherName { name: shown(name), held: all.join(",") }
+                return Err(NotHeldError::OtherName { name: shown(name), held: all.join(",") }.into());
             }
-        })?,
+        },
     };
     for run in asked {
         let verdict = match &run.verifier {

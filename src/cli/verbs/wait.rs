@@ -16,7 +16,7 @@ use crate::cli::options::{ServerOptions, WaitOptions};
 use crate::cli::status;
 use crate::cli::text::output::{escaped, message};
 use crate::explain::LockView;
-use distrilock_client::{LockName, shell};
+use distrilock_client::{Client, LockName, shell};
 
 /// How often the daemon is asked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -28,36 +28,8 @@ pub(super) fn main(options: &WaitOptions, servers: &ServerOptions) -> Result<u8,
         let client = connect(only_asking(), &introduction(None, None), servers, &limit).await?;
         let names: Vec<LockName> = options.names.0.iter().chain(options.names.all_former()).cloned().collect();
         let free = async {
-            for name in &names {
-                let mut is_first = true;
-                loop {
-                    let peeked =
-                        client.peek_with_delay(name.as_str(), false).await.map_err(CommandError::request(&client))?;
-                    if !peeked.locked {
-                        warn_if_member(&peeked.into());
-                        break;
-                    }
-                    if std::mem::take(&mut is_first)
-                        && options.wait.is_none()
-                        && includes_outer_run(&peeked.holders, name.as_str())
-                    {
-                        message(&escaped(&format!(
-                            "warning: the distrilock run around this command holds {}, so this wait may never end",
-                            shown(name.as_str())
-                        )));
-                    }
-                    let left = options.wait.map_or(POLL_INTERVAL, |time| time.saturating_sub(limit.elapsed()));
-                    if left.is_zero() {
-                        return Ok(options.conflict_exit_code);
-                    }
-                    sleep(left.min(POLL_INTERVAL)).await;
-                }
-            }
-            Ok(status::DONE)
-        };
-        let free = async {
             tokio::select! {
-                free = free => free,
+                free = poll_until_free(&client, &names, options, &limit) => free,
                 never = waiting::show(&client, &names, &options.names, Audience::Job(getpgrp()), false) => match never {},
             }
         };
@@ -66,6 +38,38 @@ pub(super) fn main(options: &WaitOptions, servers: &ServerOptions) -> Result<u8,
             Err(CommandError::NoAnswer { server: client.server().clone(), after: limit.elapsed(), so })
         })
     })
+}
+
+/// Returns the exit status, once each name has been seen free or the time of `-w` is over.
+async fn poll_until_free(
+    client: &Client,
+    names: &[LockName],
+    options: &WaitOptions,
+    limit: &TimeLimit,
+) -> Result<u8, CommandError> {
+    for name in names {
+        let mut is_first_poll = true;
+        loop {
+            let peeked = client.peek_with_delay(name.as_str(), false).await.map_err(CommandError::request(client))?;
+            if !peeked.locked {
+                warn_if_member(&peeked.into());
+                break;
+            }
+            if is_first_poll && options.wait.is_none() && includes_outer_run(&peeked.holders, name.as_str()) {
+                message(&escaped(&format!(
+                    "warning: the distrilock run around this command holds {}, so this wait may never end",
+                    shown(name.as_str())
+                )));
+            }
+            is_first_poll = false;
+            let left = options.wait.map_or(POLL_INTERVAL, |time| time.saturating_sub(limit.elapsed()));
+            if left.is_zero() {
+                return Ok(options.conflict_exit_code);
+            }
+            sleep(left.min(POLL_INTERVAL)).await;
+        }
+    }
+    Ok(status::DONE)
 }
 
 /// Warns if the name is a member's, whose holder was not waited for. A pause gets no warning:

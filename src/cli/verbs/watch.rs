@@ -20,21 +20,24 @@ pub(super) fn main(options: &WatchOptions, servers: &ServerOptions) -> Result<u8
         let mut news = live::subscribe(servers, options.here);
         let mut snapshot = Snapshot::default();
         let mut has_begun = false;
-        // Nobody else is told that a daemon does not answer, so that is said once.
+        // An outage is reported once, however many attempts to reconnect fail.
         let mut has_failed = false;
         while let Some(news) = news.recv().await {
             match news {
                 Ok(update) => {
                     let was_complete = snapshot.missing.is_none();
                     let mut changed = snapshot.update(update);
-                    lists::warn(snapshot.missing.as_deref().filter(|_| was_complete));
+                    if was_complete {
+                        lists::warn(snapshot.missing.as_deref());
+                    }
                     if !options.json {
                         snapshot.add_aliased(&mut changed);
                         former_names::leave_out(&mut changed);
                     }
                     let is_wanted = |lock: &&LockView| is_chosen(&options.patterns, &lock.lock);
                     print(&changed.iter().filter(is_wanted).map(|lock| line(options, lock)).collect::<String>())?;
-                    (has_begun, has_failed) = (true, false);
+                    has_begun = true;
+                    has_failed = false;
                 }
                 Err(error) if !has_begun => return Err(error),
                 Err(error) => {

@@ -9,134 +9,149 @@ pub(super) enum CursorContext<'a> {
     Verb(&'a Command),
     /// An option of this verb.
     Option(&'a Command),
-    /// A value of this option or argument. So much of the word comes before it.
-    Value(&'a Arg, usize),
-    /// A word of another program's command line, which begins with this word.
+    /// A value of this option or argument, which begins at the byte `start` of the word.
+    Value { arg: &'a Arg, start: usize },
+    /// A word of another program's command line, which begins at the word with this index.
     OtherCommand(usize),
     /// Nothing that we know.
     Nowhere,
 }
 
-/// What is known after the words before the cursor.
-struct Walk<'a> {
+/// A lenient parser of the words before the cursor. clap would refuse an unfinished line.
+struct PartialParse<'a> {
     command: &'a Command,
-    /// How many arguments the verb has that are no options.
-    given: usize,
+    /// How many positional arguments the verb has so far.
+    positional_count: usize,
     /// Whether `--` has ended the options.
     options_ended: bool,
     /// The option that takes the next word.
-    awaits: Option<&'a Arg>,
+    pending_option: Option<&'a Arg>,
     /// Each value of `--server`.
     servers: Vec<String>,
 }
 
-/// The place of the last word, and the servers that the words before it name. The first word is the
-/// program.
+/// Returns what the last word can be, and the servers that the words before it name. The first word
+/// is the program.
 pub(super) fn find<'a>(root: &'a Command, words: &[String]) -> (CursorContext<'a>, Vec<String>) {
-    let mut walk = Walk { command: root, given: 0, options_ended: false, awaits: None, servers: Vec::new() };
+    let mut parse = PartialParse {
+        command: root,
+        positional_count: 0,
+        options_ended: false,
+        pending_option: None,
+        servers: Vec::new(),
+    };
     let Some((current, before)) = words.split_last() else { return (CursorContext::Nowhere, Vec::new()) };
     for (n, word) in before.iter().enumerate().skip(1) {
-        if walk.is_other_command(word) {
-            return (CursorContext::OtherCommand(n), walk.servers);
+        if parse.is_other_command(word) {
+            return (CursorContext::OtherCommand(n), parse.servers);
         }
-        if !walk.pass(word) {
-            return (CursorContext::Nowhere, walk.servers);
+        if !parse.consume(word) {
+            return (CursorContext::Nowhere, parse.servers);
         }
     }
-    let context = if walk.is_other_command(current) {
+    let context = if parse.is_other_command(current) {
         CursorContext::OtherCommand(words.len() - 1)
     } else {
-        walk.context(current)
+        parse.context(current)
     };
-    (context, walk.servers)
+    (context, parse.servers)
 }
 
-impl<'a> Walk<'a> {
+impl<'a> PartialParse<'a> {
+    /// The positional argument that comes next. The last one may take any number of words.
     fn positional(&self) -> Option<&'a Arg> {
-        let positionals: Vec<&Arg> = self.command.get_positionals().collect();
-        let repeats = |arg: &&&Arg| arg.get_num_args().is_some_and(|count| count.max_values() > 1);
-        positionals.get(self.given).or(positionals.last().filter(repeats)).copied()
+        if let Some(next) = self.command.get_positionals().nth(self.positional_count) {
+            return Some(next);
+        }
+        let last = self.command.get_positionals().last()?;
+        let repeats = last.get_num_args().is_some_and(|count| count.max_values() > 1);
+        if repeats { Some(last) } else { None }
     }
 
     /// Whether the command line of another program begins here.
     fn is_other_command(&self, word: &str) -> bool {
         let is_option = !self.options_ended && word == "--";
-        self.awaits.is_none() && !is_option && self.positional().is_some_and(Arg::is_trailing_var_arg_set)
+        self.pending_option.is_none() && !is_option && self.positional().is_some_and(Arg::is_trailing_var_arg_set)
     }
 
-    /// Goes on after this word. Returns whether the command line makes sense so far.
-    fn pass(&mut self, word: &str) -> bool {
-        if let Some(option) = self.awaits.take() {
-            self.note(option, word);
+    /// Takes in the next word. Returns whether the command line makes sense so far.
+    fn consume(&mut self, word: &str) -> bool {
+        if let Some(option) = self.pending_option.take() {
+            self.record_value(option, word);
         } else if self.options_ended || !word.starts_with('-') || word == "-" {
-            return self.pass_argument(word);
+            return self.consume_positional(word);
         } else if word == "--" {
             self.options_ended = true;
         } else if let Some(long) = word.strip_prefix("--") {
-            let (name, value) = long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value)));
-            match (self.long(name), value) {
-                (Some(option), Some(value)) => self.note(option, value),
-                (Some(option), None) => self.awaits = Some(option).filter(|option| takes_value(option)),
-                (None, _) => {}
+            match long.split_once('=') {
+                Some((name, value)) => {
+                    if let Some(option) = self.long(name) {
+                        self.record_value(option, value);
+                    }
+                }
+                None => self.pending_option = self.long(long).filter(|option| takes_value(option)),
             }
         } else {
-            self.pass_letters(&word[1..]);
+            self.consume_short_options(&word[1..]);
         }
         true
     }
 
-    fn pass_argument(&mut self, word: &str) -> bool {
+    fn consume_positional(&mut self, word: &str) -> bool {
         if self.command.has_subcommands() {
             let verb = self.command.find_subcommand(word);
             self.command = verb.unwrap_or(self.command);
             return verb.is_some();
         }
-        self.given += 1;
+        self.positional_count += 1;
         true
     }
 
     /// Options of one letter; the first one that takes a value has the rest of the word, or the
     /// next word.
-    fn pass_letters(&mut self, letters: &str) {
+    fn consume_short_options(&mut self, letters: &str) {
         for (at, letter) in letters.char_indices() {
-            let is_it = |arg: &&Arg| arg.get_short_and_visible_aliases().is_some_and(|all| all.contains(&letter));
-            let Some(option) = self.command.get_arguments().find(is_it).filter(|option| takes_value(option)) else {
+            let has_this_name =
+                |arg: &&Arg| arg.get_short_and_visible_aliases().is_some_and(|all| all.contains(&letter));
+            let Some(option) = self.command.get_arguments().find(has_this_name).filter(|option| takes_value(option))
+            else {
                 continue;
             };
             if at + letter.len_utf8() == letters.len() {
-                self.awaits = Some(option);
+                self.pending_option = Some(option);
             }
             return;
         }
     }
 
     fn long(&self, name: &str) -> Option<&'a Arg> {
-        let is_it = |arg: &&Arg| arg.get_long_and_visible_aliases().is_some_and(|all| all.contains(&name));
-        self.command.get_arguments().find(is_it)
+        let has_this_name = |arg: &&Arg| arg.get_long_and_visible_aliases().is_some_and(|all| all.contains(&name));
+        self.command.get_arguments().find(has_this_name)
     }
 
-    fn note(&mut self, option: &Arg, value: &str) {
+    fn record_value(&mut self, option: &Arg, value: &str) {
         if option.get_long() == Some("server") {
             self.servers.push(value.to_owned());
         }
     }
 
     fn context(&self, current: &str) -> CursorContext<'a> {
-        if let Some(option) = self.awaits {
-            return CursorContext::Value(option, 0);
+        if let Some(option) = self.pending_option {
+            return CursorContext::Value { arg: option, start: 0 };
         }
         if !self.options_ended && current.starts_with('-') {
-            let value = current.strip_prefix("--").and_then(|long| long.split_once('='));
-            return match value.map(|(name, _)| (self.long(name), name.len() + 3)) {
-                Some((Some(option), before)) => CursorContext::Value(option, before),
-                Some((None, _)) => CursorContext::Nowhere,
-                None => CursorContext::Option(self.command),
+            let Some((name, _)) = current.strip_prefix("--").and_then(|long| long.split_once('=')) else {
+                return CursorContext::Option(self.command);
+            };
+            return match self.long(name) {
+                Some(option) => CursorContext::Value { arg: option, start: "--".len() + name.len() + "=".len() },
+                None => CursorContext::Nowhere,
             };
         }
         if self.command.has_subcommands() {
             return CursorContext::Verb(self.command);
         }
-        self.positional().map_or(CursorContext::Nowhere, |argument| CursorContext::Value(argument, 0))
+        self.positional().map_or(CursorContext::Nowhere, |arg| CursorContext::Value { arg, start: 0 })
     }
 }
 
@@ -158,7 +173,7 @@ mod tests {
         match find(&root, &words) {
             (CursorContext::Verb(_), _) => "verb".into(),
             (CursorContext::Option(verb), _) => format!("option of {}", verb.get_name()),
-            (CursorContext::Value(arg, before), _) => format!("{} after {before}", arg.get_id()),
+            (CursorContext::Value { arg, start }, _) => format!("{} after {start}", arg.get_id()),
             (CursorContext::OtherCommand(first), _) => format!("command from {first}"),
             (CursorContext::Nowhere, _) => "nowhere".into(),
         }
@@ -166,7 +181,7 @@ mod tests {
 
     /// Options take the values that they take, and what comes after the name is another program's.
     #[test]
-    fn contexts() {
+    fn earlier_words_decide_what_the_last_can_be() {
         for (line, expected) in [
             ("d ", "verb"),
             ("d --server x ", "verb"),

@@ -19,7 +19,7 @@ use crate::cli::status;
 use crate::cli::text::output::print;
 use cursor::CursorContext;
 use values::{Candidate, Values};
-use words::{Words, kept};
+use words::{Words, unreplaced_bytes};
 
 pub(super) use scripts::main_of_completions;
 
@@ -33,42 +33,54 @@ pub(super) fn main(options: &CompleteOptions) -> Result<u8, CommandError> {
     let mut root = CommandLine::command();
     root.build();
     let current = words.current();
-    let kept = options.breaks.as_ref().map_or(0, |breaks| kept(current, breaks));
+    let unreplaced = options.breaks.as_ref().map_or(0, |breaks| unreplaced_bytes(current, breaks));
     let (context, servers) = cursor::find(&root, &words.words);
     let candidates = match context {
         CursorContext::Verb(command) => verbs(command, current),
         CursorContext::Option(command) => long_options(command, current),
-        CursorContext::Value(arg, before) => match values::of(arg, &current[before..], &servers) {
-            Values::Files => vec![(":files".to_owned(), None)],
-            Values::Folders => vec![(":folders".to_owned(), None)],
-            Values::These(values) => values
-                .into_iter()
-                .map(|(value, help)| (format!("{}{value}", &current[..before])[kept..].to_owned(), help))
-                .collect(),
+        CursorContext::Value { arg, start } => match values::of(arg, &current[start..], &servers) {
+            Values::Files => vec![Candidate::without_help(":files".to_owned())],
+            Values::Directories => vec![Candidate::without_help(":folders".to_owned())],
+            Values::Candidates(mut candidates) => {
+                for candidate in &mut candidates {
+                    let whole_word = format!("{}{}", &current[..start], candidate.word);
+                    candidate.word = whole_word[unreplaced..].to_owned();
+                }
+                candidates
+            }
         },
-        CursorContext::OtherCommand(first) => vec![(format!(":command {}", words.number(first)), None)],
+        CursorContext::OtherCommand(first) => {
+            vec![Candidate::without_help(format!(":command {}", words.number(first)))]
+        }
         CursorContext::Nowhere => Vec::new(),
     };
     print(&candidates.into_iter().map(line).collect::<String>())?;
     Ok(status::DONE)
 }
 
-fn line((value, help): Candidate) -> String {
-    // The first sentence is enough.
+fn line(Candidate { word, help }: Candidate) -> String {
+    // The first line of the help is enough.
     match help.as_deref().and_then(|help| help.lines().next()) {
-        Some(help) => format!("{value}\t{help}\n"),
-        None => format!("{value}\n"),
+        Some(help) => format!("{word}\t{help}\n"),
+        None => format!("{word}\n"),
     }
 }
 
-fn verbs(command: &Command, begun: &str) -> Vec<Candidate> {
-    let verbs = command.get_subcommands().filter(|verb| !verb.is_hide_set() && verb.get_name().starts_with(begun));
-    verbs.map(|verb| (verb.get_name().to_owned(), verb.get_about().map(ToString::to_string))).collect()
+fn verbs(command: &Command, prefix: &str) -> Vec<Candidate> {
+    let verbs = command.get_subcommands().filter(|verb| !verb.is_hide_set() && verb.get_name().starts_with(prefix));
+    verbs
+        .map(|verb| Candidate { word: verb.get_name().to_owned(), help: verb.get_about().map(ToString::to_string) })
+        .collect()
 }
 
-fn long_options(command: &Command, begun: &str) -> Vec<Candidate> {
-    let options = command.get_arguments().filter(|option| !option.is_hide_set());
-    let named = options.filter_map(|option| Some((format!("--{}", option.get_long()?), option)));
-    let named = named.filter(|(name, _)| name.starts_with(begun));
-    named.map(|(name, option)| (name, option.get_help().map(ToString::to_string))).collect()
+fn long_options(command: &Command, prefix: &str) -> Vec<Candidate> {
+    let mut candidates = Vec::new();
+    for option in command.get_arguments().filter(|option| !option.is_hide_set()) {
+        let Some(long) = option.get_long() else { continue };
+        let word = format!("--{long}");
+        if word.starts_with(prefix) {
+            candidates.push(Candidate { word, help: option.get_help().map(ToString::to_string) });
+        }
+    }
+    candidates
 }

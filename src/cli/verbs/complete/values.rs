@@ -20,42 +20,58 @@ use distrilock_protocol::name::LockName;
 /// How long the daemon may take in all.
 const ANSWER_WITHIN: Duration = Duration::from_millis(150);
 
-/// A word, and what it means if that is known.
-pub(super) type Candidate = (String, Option<String>);
+/// A word that the shell can offer.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Candidate {
+    pub(super) word: String,
+    /// What it means, if that is known.
+    pub(super) help: Option<String>,
+}
 
-/// What a shell knows better than we do, or candidates.
+impl Candidate {
+    pub(super) fn without_help(word: String) -> Self {
+        Self { word, help: None }
+    }
+}
+
+/// What a value can be. The shell finds files and directories better than we do.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Values {
     Files,
-    Folders,
-    These(Vec<Candidate>),
+    Directories,
+    Candidates(Vec<Candidate>),
 }
 
-/// The values of this option or argument that begin like this.
-pub(super) fn of(arg: &Arg, begun: &str, servers: &[String]) -> Values {
+/// The values of this option or argument that begin with `prefix`.
+pub(super) fn of(arg: &Arg, prefix: &str, servers: &[String]) -> Values {
     let plain = |words: Vec<String>| {
-        Values::These(words.into_iter().filter(|word| word.starts_with(begun)).map(|word| (word, None)).collect())
+        Values::Candidates(
+            words.into_iter().filter(|word| word.starts_with(prefix)).map(Candidate::without_help).collect(),
+        )
     };
     match arg.get_id().as_str() {
         // Names can be written as paths.
-        "names" | "whom" | "patterns" if begun.contains('/') && !begun.contains(TEXT_PREFIX) => Values::Files,
-        "names" | "whom" | "patterns" => Values::These(names(begun, servers)),
-        "configured" => Values::These(configured(begun, servers)),
+        "names" | "whom" | "patterns" if prefix.contains('/') && !prefix.contains(TEXT_PREFIX) => Values::Files,
+        "names" | "whom" | "patterns" => Values::Candidates(names(prefix, servers)),
+        "configured" => Values::Candidates(configured(prefix, servers)),
         "term_signal" => plain(signals().collect()),
         "on_lost" => {
             let signals = signals().map(|signal| format!("signal:{signal}"));
             plain(["kill", "warn"].into_iter().map(str::to_owned).chain(signals).collect())
         }
         _ if arg.get_value_names().is_some_and(|names| names.iter().any(|name| name.as_str() == "DIR")) => {
-            Values::Folders
+            Values::Directories
         }
         _ if arg.get_value_hint() == ValueHint::AnyPath => Values::Files,
         _ => {
-            let values = arg.get_possible_values();
-            let values = values.iter().filter(|value| !value.is_hide_set() && value.get_name().starts_with(begun));
-            Values::These(
-                values.map(|value| (value.get_name().to_owned(), value.get_help().map(ToString::to_string))).collect(),
-            )
+            let mut candidates = Vec::new();
+            for value in arg.get_possible_values() {
+                if !value.is_hide_set() && value.get_name().starts_with(prefix) {
+                    let help = value.get_help().map(ToString::to_string);
+                    candidates.push(Candidate { word: value.get_name().to_owned(), help });
+                }
+            }
+            Values::Candidates(candidates)
         }
     }
 }
@@ -64,27 +80,32 @@ fn signals() -> impl Iterator<Item = String> {
     Signal::iterator().map(|signal| signal.as_str().trim_start_matches("SIG").to_owned())
 }
 
-/// The names of locks. In a list with commas, that is about the last one.
-fn names(begun: &str, servers: &[String]) -> Vec<Candidate> {
-    let (before, last) = begun.rfind(',').map_or(("", begun), |at| begun.split_at(at + 1));
+/// The names of locks that are in use. In a list with commas, only the last name is completed.
+fn names(prefix: &str, servers: &[String]) -> Vec<Candidate> {
+    let (before, last) = prefix.split_at(prefix.rfind(',').map_or(0, |comma| comma + 1));
     let given: Vec<&str> = before.split(',').collect();
-    let locks = locks(last, servers);
-    let new = locks.into_iter().filter(|(name, _)| !given.contains(&name.as_str()));
-    new.map(|(name, lock)| (format!("{before}{name}"), Some(escaped(&sessions::state(&lock.into()))))).collect()
+    let mut candidates = Vec::new();
+    for (name, lock) in locks(last, servers) {
+        if !given.contains(&name.as_str()) {
+            let state = escaped(&sessions::state(&lock.into()));
+            candidates.push(Candidate { word: format!("{before}{name}"), help: Some(state) });
+        }
+    }
+    candidates
 }
 
 /// The locks that are held or waited for, and whose names begin like this, as far as the daemon
 /// says so in time.
-fn locks(begun: &str, servers: &[String]) -> BTreeMap<String, Listed> {
+fn locks(prefix: &str, servers: &[String]) -> BTreeMap<String, Listed> {
     let mut locks = BTreeMap::new();
-    let servers = options_of(servers);
+    let servers = server_options(servers);
     let until = Instant::now() + stretched(ANSWER_WITHIN);
     let _ = block_on(async {
         let Ok(client) = timeout_at(until, connect_to_ask(&servers)).await else { return Ok(()) };
         let client = client?;
         // What the daemon itself knows is there at once. To ask the others can take longer.
         for everywhere in [false, true] {
-            let listed = timeout_at(until, list(&client, begun, everywhere)).await.unwrap_or_default();
+            let listed = timeout_at(until, list(&client, prefix, everywhere)).await.unwrap_or_default();
             locks.extend(listed.into_iter().map(|lock| (lock.lock.clone(), lock)));
         }
         Ok(())
@@ -92,7 +113,7 @@ fn locks(begun: &str, servers: &[String]) -> BTreeMap<String, Listed> {
     locks
 }
 
-fn options_of(servers: &[String]) -> ServerOptions {
+fn server_options(servers: &[String]) -> ServerOptions {
     let named = servers.iter().filter_map(|server| server.parse().ok()).collect();
     ServerOptions {
         named,
@@ -105,20 +126,27 @@ fn options_of(servers: &[String]) -> ServerOptions {
 }
 
 /// The names that have settings, and those that are in use.
-fn configured(begun: &str, servers: &[String]) -> Vec<Candidate> {
-    let options = options_of(servers);
+fn configured(prefix: &str, servers: &[String]) -> Vec<Candidate> {
+    let options = server_options(servers);
     let asked = async { connect_to_ask(&options).await.ok()?.settings().await.ok() };
-    let known =
-        block_on(async { Ok(timeout_at(Instant::now() + stretched(ANSWER_WITHIN), asked).await.ok().flatten()) });
-    let known = known.ok().flatten().into_iter().flatten().map(|settings| settings.name);
-    let known = known.filter(|name| name.starts_with(begun) && LockName::parse(name.as_bytes()).is_ok());
-    let all: BTreeMap<_, _> = known.map(|name| (name, None)).chain(names(begun, servers)).collect();
-    all.into_iter().collect()
+    let answer = block_on(async { Ok(timeout_at(Instant::now() + stretched(ANSWER_WITHIN), asked).await) });
+    let mut help_by_name = BTreeMap::new();
+    if let Ok(Ok(Some(all))) = answer {
+        for settings in all {
+            if settings.name.starts_with(prefix) && LockName::parse(settings.name.as_bytes()).is_ok() {
+                help_by_name.insert(settings.name, None);
+            }
+        }
+    }
+    for Candidate { word, help } in names(prefix, servers) {
+        help_by_name.insert(word, help);
+    }
+    help_by_name.into_iter().map(|(word, help)| Candidate { word, help }).collect()
 }
 
-async fn list(client: &Client, begun: &str, everywhere: bool) -> Vec<Listed> {
-    let mut listed = client.list_beginning_with(begun, everywhere).await.unwrap_or_default();
-    // A name can be pasted into a command line as it is; anything else comes from a stranger.
+async fn list(client: &Client, prefix: &str, everywhere: bool) -> Vec<Listed> {
+    let mut listed = client.list_beginning_with(prefix, everywhere).await.unwrap_or_default();
+    // A valid name is safe to paste into a command line. A hostile server could send any text.
     listed.retain(|lock| LockName::parse(lock.lock.as_bytes()).is_ok());
     listed
 }

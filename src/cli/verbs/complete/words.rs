@@ -18,10 +18,11 @@ impl Words {
 
     /// Joins the words between which the line has no blank.
     pub(super) fn joined(words: &[String], cursor: usize, line: &str) -> Self {
-        let (mut rest, mut joined) = (line, Self { words: Vec::new(), numbers: Vec::new() });
+        let mut joined = Self { words: Vec::new(), numbers: Vec::new() };
+        let mut rest = line;
         for (number, word) in words.iter().take(cursor + 1).enumerate() {
-            let begins = rest.trim_start();
-            let is_apart = begins.len() < rest.len() || number == 0;
+            let trimmed = rest.trim_start();
+            let is_apart = trimmed.len() < rest.len() || number == 0;
             match joined.words.last_mut() {
                 Some(last) if !is_apart => last.push_str(word),
                 _ => {
@@ -29,7 +30,7 @@ impl Words {
                     joined.numbers.push(number);
                 }
             }
-            rest = begins.strip_prefix(word.as_str()).unwrap_or(begins);
+            rest = trimmed.strip_prefix(word.as_str()).unwrap_or(trimmed);
         }
         joined
     }
@@ -45,8 +46,8 @@ impl Words {
     }
 }
 
-/// How much of a word bash does not replace.
-pub(super) fn kept(word: &str, breaks: &str) -> usize {
+/// How much of a word's beginning bash leaves in place. `breaks` is COMP_WORDBREAKS.
+pub(super) fn unreplaced_bytes(word: &str, breaks: &str) -> usize {
     let is_break = |c: char| matches!(c, ':' | '=') && breaks.contains(c);
     word.rfind(is_break).map_or(0, |at| at + 1)
 }
@@ -57,13 +58,20 @@ mod tests {
 
     /// bash splits an option from its value, and an address into its parts.
     #[test]
-    fn joining() {
+    fn what_bash_has_split_is_joined_again() {
         let words = ["d", "--server", "=", "unix", ":", "/x", "run", ""].map(str::to_owned);
         let joined = Words::joined(&words, 7, "d --server=unix:/x  run ");
         assert_eq!(joined.words, ["d", "--server=unix:/x", "run", ""]);
         assert_eq!((joined.number(2), joined.number(3)), (6, 7));
         let joined = Words::joined(&words, 2, "d --server=");
         assert_eq!(joined.current(), "--server=");
-        assert_eq!((kept("--server=", "=:"), kept("signal:TE", "=:"), kept("signal:TE", "=")), (9, 7, 0));
+        assert_eq!(
+            (
+                unreplaced_bytes("--server=", "=:"),
+                unreplaced_bytes("signal:TE", "=:"),
+                unreplaced_bytes("signal:TE", "=")
+            ),
+            (9, 7, 0)
+        );
     }
 }

@@ -34,14 +34,14 @@ enum NoDirectoryError {
         "the daemon on the host {node} does not say where its lock directory is; on that host, name it: \
          distrilock doctor DIR (the daemon's log has it); server: {server}"
     )]
-    Untold { server: Server, node: String },
+    PathUnknown { server: Server, node: String },
 }
 
 impl VerbError for NoDirectoryError {
     fn status(&self) -> Option<u8> {
         Some(match self {
             Self::Daemon { error } => status_of_connect(error),
-            Self::Untold { .. } => status::UNREACHABLE,
+            Self::PathUnknown { .. } => status::UNREACHABLE,
         })
     }
 }
@@ -84,30 +84,32 @@ fn findings_of(server: &Server, health: &DaemonHealth) -> Vec<Finding> {
     }
 }
 
-/// Asks this host's daemon, if one runs on the directory. Only on a Unix socket does a daemon say
-/// where its directory is; of one that the user names otherwise, only its id can be compared.
+/// Returns the problems of the daemon that uses this directory, or a note if a daemon answers that
+/// uses another one. Only on a Unix socket does a daemon say where its directory is. Otherwise,
+/// only the directory's id can be compared.
 fn ask_daemon_of(directory: &Path, servers: &ServerOptions) -> Vec<Finding> {
     let Ok(directory) = directory.canonicalize() else { return Vec::new() };
     let asked = block_on(async {
-        let mut elsewhere = None;
-        for server in
-            servers.list()?.into_iter().filter(|server| servers.is_named() || matches!(server, Server::Unix(_)))
-        {
+        let mut mismatch = None;
+        for server in servers.list()? {
+            if !servers.is_named() && !matches!(server, Server::Unix(_)) {
+                continue;
+            }
             let Ok(client) = connect_beside(server, servers).await else { continue };
             let Some(path) = &client.welcome().path else {
                 if let Some(id) = &client.welcome().directory_id
                     && doctor::id_of(&directory).is_some_and(|own| own != *id)
                 {
-                    elsewhere = Some(not_used(&directory, client.server(), None));
+                    mismatch = Some(not_used(&directory, client.server(), None));
                 }
                 continue;
             };
             if Path::new(path) == directory {
                 return Ok(findings_of(client.server(), &DaemonHealth::ask(&client).await));
             }
-            elsewhere = Some(not_used(&directory, client.server(), Some(path.as_str())));
+            mismatch = Some(not_used(&directory, client.server(), Some(path.as_str())));
         }
-        Ok(elsewhere.into_iter().collect())
+        Ok(mismatch.into_iter().collect())
     });
     asked.unwrap_or_default()
 }
@@ -163,9 +165,12 @@ fn directory_of_daemon(servers: &ServerOptions) -> Result<(PathBuf, Vec<Finding>
         Server::Tcp(address) => doctor::default_directory_of(address),
         _ => None,
     };
-    if found.is_none() {
-        health.problems().iter().for_each(|problem| output::message(&output::escaped(&problem.to_string())));
+    if let Some(directory) = found {
+        return Ok((directory, findings));
     }
-    let (server, node) = (client.server().clone(), client.welcome().node.clone());
-    found.map(|directory| (directory, findings)).ok_or_else(|| NoDirectoryError::Untold { server, node }.into())
+    // There will be no report, but the daemon's own problems are worth knowing.
+    for problem in health.problems() {
+        output::message(&output::escaped(&problem.to_string()));
+    }
+    Err(NoDirectoryError::PathUnknown { server: client.server().clone(), node: client.welcome().node.clone() }.into())
 }

@@ -1,5 +1,8 @@
 //! `distrilock doctor --unit`: whether a service that is bound to a lock starts where the lock is
 //! held, and stops in time where it is lost.
+//!
+//! Three units take part: the service, the lock's unit `distrilock-hold@NAME.service`, and the
+//! timer that starts the latter. Each `check_*` function makes one finding about them.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -29,6 +32,14 @@ const ASK_INTERVAL: Duration = Duration::from_millis(100);
 
 type Properties = BTreeMap<String, String>;
 
+/// What systemd and /proc say of a lock's unit.
+struct LockUnit {
+    hold: Properties,
+    timer: Properties,
+    /// See [`kill_after`].
+    kill_after: Option<Duration>,
+}
+
 /// Examines a service and the unit of its lock.
 ///
 /// # Errors
@@ -39,37 +50,36 @@ pub(super) fn examine(service: &str) -> io::Result<Vec<Finding>> {
     let unit = properties(&service, &names)?;
     let words = |name: &str| list(&unit, name);
     let bound: Vec<&str> = words("BindsTo").into_iter().filter(|name| name.starts_with(HOLD_PREFIX)).collect();
-    let mut findings = vec![binding(&service, &unit, &bound)];
+    let mut findings = vec![check_binding(&service, &unit, &bound)];
     for lock in bound {
         let timer = lock.replace(".service", ".timer");
-        let (hold, timer_state, kill_after) = ask_about(lock, &timer)?;
+        let lock_unit = query_lock_unit(lock, &timer)?;
         findings.extend([
-            order(&service, lock, words("After").contains(&lock)),
-            start(&service, lock, &words("WantedBy")),
-            boot(&timer, value(&timer_state, "UnitFileState") == "enabled"),
-            state(lock, &hold, value(&timer_state, "SubState") == "waiting"),
-            stop(&service, lock, &unit, kill_after),
-            rest(&service, value(&unit, "KillMode")),
+            check_order(&service, lock, &words("After")),
+            check_start(&service, lock, &words("WantedBy")),
+            check_boot(&timer, &lock_unit.timer),
+            check_lock_state(lock, &lock_unit),
+            check_stop_time(&service, lock, &unit, lock_unit.kill_after),
+            check_kill_mode(&service, value(&unit, "KillMode")),
         ]);
     }
     Ok(findings)
 }
 
-/// The states of a lock's unit and of its timer, and the time after which the unit kills services.
-/// That time is on the command line of the unit's process: right after `systemctl enable --now` of
-/// the timer, this waits until there is one.
-fn ask_about(lock: &str, timer: &str) -> io::Result<(Properties, Properties, Option<Duration>)> {
+/// Asks about a lock's unit and its timer. Right after `systemctl enable --now` of the timer, the
+/// unit has no process yet whose command line could be read, so this waits for one.
+fn query_lock_unit(lock: &str, timer: &str) -> io::Result<LockUnit> {
     let begun = Instant::now();
     let mut is_due = false;
     loop {
-        // In this order: a timer that has run out just now has started the unit.
+        // In this order: a timer that has expired just now has started the unit.
         let timer_state = properties(timer, &["UnitFileState", "SubState"])?;
         let hold = properties(lock, &["ActiveState", "StatusText", "MainPID"])?;
         is_due |= value(&timer_state, "SubState") == "waiting";
         let kill_after = kill_after(value(&hold, "MainPID"));
         let starts = is_due || value(&hold, "ActiveState") == "activating";
         if kill_after.is_some() || !starts || begun.elapsed() >= stretched(START_TIME_MAX) {
-            return Ok((hold, timer_state, kill_after));
+            return Ok(LockUnit { hold, timer: timer_state, kill_after });
         }
         sleep(ASK_INTERVAL);
     }
@@ -83,7 +93,7 @@ fn list<'a>(properties: &'a Properties, name: &str) -> Vec<&'a str> {
     value(properties, name).split_whitespace().collect()
 }
 
-fn binding(service: &str, unit: &Properties, bound: &[&str]) -> Finding {
+fn check_binding(service: &str, unit: &Properties, bound: &[&str]) -> Finding {
     const WHY: &str = "a service that is not bound to a lock runs on every host";
     if value(unit, "LoadState") != "loaded" {
         let found = format!("{service} is {}", value(unit, "LoadState"));
@@ -99,16 +109,16 @@ fn binding(service: &str, unit: &Properties, bound: &[&str]) -> Finding {
     }
 }
 
-fn order(service: &str, lock: &str, is_after: bool) -> Finding {
+fn check_order(service: &str, lock: &str, after: &[&str]) -> Finding {
     const WHY: &str =
         "without an order, the service starts before the lock is held, and the lock is released before it has stopped";
-    if is_after {
+    if after.contains(&lock) {
         return Finding::ok("order", WHY, format!("it runs only while {lock} is active"));
     }
     Finding::wrong("order", WHY, format!("{service} is not ordered"), format!("add After={lock} to [Unit]"))
 }
 
-fn start(service: &str, lock: &str, wanted_by: &[&str]) -> Finding {
+fn check_start(service: &str, lock: &str, wanted_by: &[&str]) -> Finding {
     const WHY: &str = "when this host gets the lock, the service has to start by itself";
     let remedy = format!("set WantedBy={lock} in [Install], and run systemctl reenable {service}");
     if !wanted_by.contains(&lock) {
@@ -121,25 +131,24 @@ fn start(service: &str, lock: &str, wanted_by: &[&str]) -> Finding {
     Finding::ok("start", WHY, "by the lock")
 }
 
-fn boot(timer: &str, enabled: bool) -> Finding {
+fn check_boot(timer: &str, timer_state: &Properties) -> Finding {
     const WHY: &str = "a host that does not wait for the lock cannot take over";
-    match enabled {
-        true => Finding::ok("boot", WHY, "this host waits for the lock after it has booted"),
-        false => {
-            let remedy = format!("run systemctl enable --now {timer}");
-            Finding::warning("boot", WHY, "this host does not wait for the lock after it has booted", remedy)
-        }
+    if value(timer_state, "UnitFileState") == "enabled" {
+        return Finding::ok("boot", WHY, "this host waits for the lock after it has booted");
     }
+    let remedy = format!("run systemctl enable --now {timer}");
+    Finding::warning("boot", WHY, "this host does not wait for the lock after it has booted", remedy)
 }
 
-/// `is_next`: whether the timer is about to start the unit.
-fn state(lock: &str, hold: &Properties, is_next: bool) -> Finding {
+fn check_lock_state(lock: &str, unit: &LockUnit) -> Finding {
     const WHY: &str = "the lock is waited for or held only while its unit runs";
-    let (state, text) = (value(hold, "ActiveState"), value(hold, "StatusText"));
+    let state = value(&unit.hold, "ActiveState");
+    let text = value(&unit.hold, "StatusText");
+    let is_about_to_start = value(&unit.timer, "SubState") == "waiting";
     let found = if text.is_empty() { format!("{lock} is {state}") } else { format!("{lock} is {state}: {text}") };
     match state {
         "active" | "activating" => Finding::ok("lock", WHY, found),
-        _ if is_next => Finding::ok("lock", WHY, format!("{lock} starts in a moment")),
+        _ if is_about_to_start => Finding::ok("lock", WHY, format!("{lock} starts in a moment")),
         _ => Finding::warning("lock", WHY, found, format!("run systemctl start --no-block {lock}")),
     }
 }
@@ -156,7 +165,7 @@ fn kill_after(pid: &str) -> Option<Duration> {
     }
 }
 
-fn stop(service: &str, lock: &str, unit: &Properties, kill_after: Option<Duration>) -> Finding {
+fn check_stop_time(service: &str, lock: &str, unit: &Properties, kill_after: Option<Duration>) -> Finding {
     const WHY: &str = "when the lock is lost, whatever of the service has not ended by itself is killed";
     let kill_after = kill_after.unwrap_or_else(|| stop_time::kill_after(None, None));
     let timeout = value(unit, "TimeoutStopUSec");
@@ -173,7 +182,7 @@ fn stop(service: &str, lock: &str, unit: &Properties, kill_after: Option<Duratio
     Finding::warning("time to stop", WHY, format!("{service} may take {timeout}, but has {time}"), remedy)
 }
 
-fn rest(service: &str, kill_mode: &str) -> Finding {
+fn check_kill_mode(service: &str, kill_mode: &str) -> Finding {
     const WHY: &str = "processes that outlive the service would run beside those of the next host";
     if ["control-group", "mixed"].contains(&kill_mode) {
         return Finding::ok("processes", WHY, "all of them end with the service");
@@ -194,7 +203,7 @@ mod tests {
 
     /// The times that systemctl shows for common settings, and for none.
     #[test]
-    fn time_spans() {
+    fn times_are_read_as_systemctl_shows_them() {
         for (text, ms) in
             [("5s", 5000), ("1min 30s", 90_000), ("2h 500ms", 7_200_500), ("1.500000s", 1500), ("1w 1d", 691_200_000)]
         {

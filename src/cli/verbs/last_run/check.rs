@@ -75,11 +75,12 @@ pub(super) fn main(options: &LastRunOptions, servers: &ServerOptions) -> u8 {
             _ => text += &format!("{}\n", finding.text),
         }
     }
-    // The status still tells, if nobody reads this.
+    // The status has to be returned even if nobody reads this.
     let _ = print(&text);
     findings.first().map_or(0, |finding| finding.severity.status())
 }
 
+/// The finding that the check itself has failed.
 fn unchecked(why: &str) -> Finding {
     Finding::new(Severity::Unknown, &format!("cannot check the scheduled jobs: {}", why.replace('\n', "; ")))
 }

@@ -1,5 +1,5 @@
 //! `distrilock last-run`: how scheduled jobs are doing. `survey` reads and judges them, `list` and
-//! `check` print that for people and for monitors, and `named` tells of single names or forgets
+//! `check` print that for people and for monitors, and `named` describes single names or forgets
 //! their runs.
 
 mod check;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::survey::patiently;
+use super::survey::retry_while_storage_is_slow;
 use crate::cli::error::CommandError;
 use crate::cli::lock::acquire::UnderAllNames;
 use crate::cli::lock::details::{LockDetails, point_to_pools, skipped_runs};
@@ -25,48 +25,65 @@ use distrilock_client::{AcquireError, Client, ErrorWord, LockName, RequestError,
 pub(super) async fn main(client: &Client, options: &LastRunOptions, names: &Names) -> Result<u8, CommandError> {
     let mut status = status::DONE;
     for name in &names.0 {
-        let (said, is_held, reasons) = match options.forget {
-            true => forget(client, names, name).await.map(|(said, is_held)| (Some(said), is_held, String::new()))?,
-            false => tell(client, names, name).await?,
-        };
-        if is_held {
+        let Outcome { text, is_busy, obstacles } =
+            if options.forget { forget(client, names, name).await? } else { describe(client, names, name).await? };
+        if is_busy {
             status = status::BUSY;
-        } else if said.is_none() && status == status::DONE {
+        } else if text.is_none() && status == status::DONE {
             status = options.no_run_exit_code.unwrap_or(status::DONE);
         }
-        let said = said.as_deref().unwrap_or("no run is recorded");
-        print(&format!("{}: {said}{reasons}\n", escaped(&shown(name.as_str()))))?;
+        let text = text.as_deref().unwrap_or("no run is recorded");
+        print(&format!("{}: {text}{obstacles}\n", escaped(&shown(name.as_str()))))?;
     }
     Ok(status)
 }
 
-/// What is recorded under a name, whether somebody holds it, and what may keep runs from starting.
-async fn tell(client: &Client, names: &Names, name: &LockName) -> Result<(Option<String>, bool, String), CommandError> {
-    // It also says whether this client may look at the name at all.
+/// What to report of one name. The texts are escaped.
+struct Outcome {
+    /// `None` if no run is recorded.
+    text: Option<String>,
+    is_busy: bool,
+    /// What may keep runs from starting, each after a semicolon.
+    obstacles: String,
+}
+
+impl Outcome {
+    fn busy(text: String) -> Self {
+        Self { text: Some(text), is_busy: true, obstacles: String::new() }
+    }
+}
+
+/// Describes the last run of a name.
+async fn describe(client: &Client, names: &Names, name: &LockName) -> Result<Outcome, CommandError> {
+    // A peek also fails if this client may not look at the name at all.
     let peeked = holders::peek(client, names, name).await.map_err(CommandError::request(client))?;
     let LockDetails { lock, .. } = LockDetails::of(client, peeked).await;
-    let listed = patiently(async || client.look_at_job(name.as_str()).await).await;
+    let listed = retry_while_storage_is_slow(async || client.look_at_job(name.as_str()).await).await;
     let listed = listed.map_err(CommandError::record(client))?.map(LockView::from).unwrap_or_default();
     let lock = LockView { run: listed.run, attempt: listed.attempt, schedule: listed.schedule, ..lock };
-    let said = Job::of(&lock, lock.is_worked_under()).map(|job| escaped(&job.sentence()));
-    if said.is_none() {
+    let text = Job::of(&lock, lock.is_worked_under()).map(|job| escaped(&job.sentence()));
+    if text.is_none() {
         point_to_pools(client, name).await;
     }
     let mut reasons = restrictions::each(&lock);
     reasons.extend(lock.delay.as_ref().map(|it| format!("is in a {}", delay::describe(it))));
     reasons.extend(skipped_runs(client, &lock).await.map(|skipped| format!("was {skipped}")));
-    Ok((said, lock.is_locked(), reasons.iter().map(|reason| format!("; it {}", escaped(reason))).collect()))
+    let obstacles = reasons.iter().map(|reason| format!("; it {}", escaped(reason))).collect();
+    Ok(Outcome { text, is_busy: lock.is_locked(), obstacles })
 }
 
 /// Makes the next run due at once, unless others hold the name.
-async fn forget(client: &Client, names: &Names, name: &LockName) -> Result<(String, bool), CommandError> {
+async fn forget(client: &Client, names: &Names, name: &LockName) -> Result<Outcome, CommandError> {
     let mut both = names.both(name).map(|name| Wanted::new(name.as_str()));
     let held = match UnderAllNames::new(client, both.next().into_iter(), both, |acquire| acquire).acquire().await {
         Ok(held) => held,
-        Err(error) if error.is_paused() => return Ok((escaped(&format!("nothing is forgotten: {error}")), true)),
+        Err(error) if error.is_paused() => {
+            return Ok(Outcome::busy(escaped(&format!("nothing is forgotten: {error}"))));
+        }
         Err(AcquireError::Busy { .. }) => {
             let name = escaped(&shell::word(&as_argument(name.as_str())));
-            return Ok((format!("the lock is held, perhaps by a run; to see by whom: {DISTRILOCK} who {name}"), true));
+            let text = format!("the lock is held, perhaps by a run; to see by whom: {DISTRILOCK} who {name}");
+            return Ok(Outcome::busy(text));
         }
         // As a refused acquire, these two would recommend `--retry`, which this verb lacks.
         Err(AcquireError::Closing { message, .. }) => {
@@ -83,7 +100,8 @@ async fn forget(client: &Client, names: &Names, name: &LockName) -> Result<(Stri
             shown(name.as_str())
         )));
     }
+    // A run of the greatest possible age is outside of every period.
     held.record_run(Duration::MAX, None).await.map_err(CommandError::record(client))?;
     held.release().await.map_err(CommandError::request(client))?;
-    Ok(("the next run is due at once".to_owned(), false))
+    Ok(Outcome { text: Some("the next run is due at once".to_owned()), is_busy: false, obstacles: String::new() })
 }

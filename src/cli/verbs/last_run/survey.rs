@@ -1,5 +1,5 @@
-//! [`Survey`]: scheduled jobs with their states. It takes no lock, and works with daemons that know
-//! no states.
+//! [`Survey`]: scheduled jobs with their states. It takes no lock. It computes the states from the
+//! recorded runs, and so works with daemons that do not report any.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,6 +37,7 @@ impl Survey {
     /// Reads and judges the jobs. One of the `names` that has no record is in an unknown state.
     pub(super) async fn take(client: &Client, names: Option<&Names>) -> Result<Self, CommandError> {
         let (mut locks, mut incomplete) = read(client, names).await?;
+        // A run without a recorded end either goes on or was cut off. Only its lock shows which.
         let mut queried = BTreeMap::new();
         for lock in &locks {
             if let Some(attempt) = &lock.attempt
@@ -102,7 +103,7 @@ async fn read(client: &Client, names: Option<&Names>) -> Result<(Vec<LockView>, 
     wanted.sort_unstable();
     let listed = match names {
         Some(_) => client.list_named(&wanted).await,
-        None => patiently(async || client.list_jobs().await).await,
+        None => retry_while_storage_is_slow(async || client.list_jobs().await).await,
     };
     let (mut locks, incomplete) = lists::known(listed).map_err(CommandError::record(client))?;
     locks.iter_mut().for_each(LockView::keep_only_job_runs);
@@ -110,8 +111,8 @@ async fn read(client: &Client, names: Option<&Names>) -> Result<(Vec<LockView>, 
         locks.retain(has_run);
     }
     for name in wanted {
-        if let Err(place) = locks.binary_search_by(|lock| lock.lock.as_str().cmp(name)) {
-            locks.insert(place, LockView::free(name.to_owned()));
+        if let Err(index) = locks.binary_search_by(|lock| lock.lock.as_str().cmp(name)) {
+            locks.insert(index, LockView::free(name.to_owned()));
         }
     }
     Ok((locks, incomplete))
@@ -126,8 +127,10 @@ async fn query(client: &Client, name: &str) -> LockUse {
     }
 }
 
-/// Asks again while the lock directory is slow.
-pub(super) async fn patiently<T>(ask: impl AsyncFn() -> Result<T, RequestError>) -> Result<T, RequestError> {
+/// Repeats a request while the daemon refuses it because of its storage, up to a time limit.
+pub(super) async fn retry_while_storage_is_slow<T>(
+    ask: impl AsyncFn() -> Result<T, RequestError>,
+) -> Result<T, RequestError> {
     let end = Instant::now() + stretched(ANSWERED_WITHIN);
     loop {
         match ask().await {

@@ -1,5 +1,5 @@
-//! A daemon lists only locks that are in use. Those that are paused or limited to some hosts often
-//! are not, and this adds them.
+//! Adds the idle locks that `ls` shows. A daemon lists only locks that are in use, and a lock that
+//! is paused or limited to some hosts often is not.
 
 use crate::cli::lock::lists;
 use crate::cli::options::names::{NamePattern, exact_names};
@@ -10,11 +10,13 @@ use distrilock_client::{Client, ErrorWord, RequestError};
 pub(super) async fn add(client: &Client, patterns: &[NamePattern], locks: &mut Vec<LockView>) -> Option<String> {
     // Only the daemon knows which patterns, pools and delays concern a name.
     for name in exact_names(patterns).unwrap_or_default() {
-        if locks.iter().all(|lock| lock.lock != name.as_str()) {
-            let lock = client.peek_with_delay(name.as_str(), false).await.ok().map(LockView::from);
-            locks.extend(
-                lock.filter(|it| it.is_restricted() || it.delay.is_some() || !it.settings.member_of.is_empty()),
-            );
+        if locks.iter().any(|lock| lock.lock == name.as_str()) {
+            continue;
+        }
+        let Ok(peeked) = client.peek_with_delay(name.as_str(), false).await else { continue };
+        let lock = LockView::from(peeked);
+        if lock.is_restricted() || lock.delay.is_some() || !lock.settings.member_of.is_empty() {
+            locks.push(lock);
         }
     }
     match lists::restricted(client).await {

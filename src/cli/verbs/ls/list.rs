@@ -25,10 +25,12 @@ pub(super) async fn list(
     client: &Client,
     options: &LsOptions,
 ) -> Result<(Vec<LockView>, Option<String>), CommandError> {
-    let listed = match exact_names(&options.patterns).filter(|names| !options.here && names.len() <= NAMED_MAX) {
-        Some(names) => client.list_named(&Vec::from_iter(names.iter().map(LockName::as_str))).await,
-        None if options.here || options.patterns.is_empty() => client.list_with_delays(!options.here).await,
-        None => client.list_with_runs_of(&Vec::from_iter(options.patterns.iter().flat_map(NamePattern::texts))).await,
+    let listed = match exact_names(&options.patterns) {
+        Some(names) if !options.here && names.len() <= NAMED_MAX => {
+            client.list_named(&Vec::from_iter(names.iter().map(LockName::as_str))).await
+        }
+        _ if options.here || options.patterns.is_empty() => client.list_with_delays(!options.here).await,
+        _ => client.list_with_runs_of(&Vec::from_iter(options.patterns.iter().flat_map(NamePattern::texts))).await,
     };
     let (mut locks, missing) = lists::known(listed).map_err(CommandError::request(client))?;
     locks.iter_mut().for_each(LockView::keep_only_job_runs);
@@ -46,10 +48,13 @@ fn is_idle(lock: &LockView) -> bool {
     !lock.has_sessions() && !lock.is_locked() && lock.delay.is_none() && !lock.is_restricted()
 }
 
-/// What is printed of them.
+/// The locks as JSON, or as a table that fits the terminal.
 pub(super) fn text(options: &LsOptions, locks: &[LockView]) -> String {
-    let columns_max = (io::stdout().is_terminal() && !options.wide).then(|| size(io::stdout()).columns);
-    if options.json { to_json(locks) } else { rows::table(locks, columns_max) }
+    if options.json {
+        return to_json(locks);
+    }
+    let columns_max = if io::stdout().is_terminal() && !options.wide { Some(size(io::stdout()).columns) } else { None };
+    rows::table(locks, columns_max)
 }
 
 /// Leaves what was asked for, in the order that was asked for.
@@ -63,7 +68,7 @@ pub(super) fn select(options: &LsOptions, locks: &mut Vec<LockView>) {
         None if is_for_a_person && locks.iter().filter(|lock| is_idle(lock)).count() > IDLE_JOBS_MANY => {
             locks.sort_by_key(is_idle);
         }
-        // So they came.
+        // The daemon lists them by name.
         None | Some(SortBy::Name) => {}
         Some(SortBy::Age) => locks.sort_by_key(|lock| Reverse(age(lock))),
         Some(SortBy::Waiters) => locks.sort_by_key(|lock| Reverse(lock.waiter_count())),

@@ -25,21 +25,25 @@ type Row = [String; HEADINGS.len()];
 /// The table as lines, the first one with headings. `columns_max` is the width of the terminal.
 pub(super) fn table(locks: &[LockView], columns_max: Option<usize>) -> String {
     let mut rows = vec![HEADINGS.map(str::to_owned)];
-    locks.iter().for_each(|lock| add(lock, &mut rows));
+    for lock in locks {
+        add_lock(lock, &mut rows);
+    }
     let Some(columns_max) = columns_max else { return columns(&rows, None) };
     for [_, state, ..] in &mut rows {
-        *state = jobs::failure_first(state).unwrap_or_else(|| std::mem::take(state));
+        if let Some(reordered) = jobs::failure_first(state) {
+            *state = reordered;
+        }
     }
-    // What others say of themselves may be long.
+    // Commands and notes may be long, so they are cut first.
     let lines = aligned_rows(&rows, Some(Limit { columns_max, cut_first: 2 }));
     let shows_commands = rows.iter().zip(&lines).skip(1).all(|([.., command, _], line)| {
         line.contains(command.chars().take(COMMAND_CHARS_MIN).collect::<String>().trim_end())
     });
-    if shows_commands { lines.concat() } else { folded(&rows, columns_max) }
+    if shows_commands { lines.concat() } else { folded_table(&rows, columns_max) }
 }
 
 /// The table with each command and note on a line of its own, below the rest of its row.
-fn folded(rows: &[Row], columns_max: usize) -> String {
+fn folded_table(rows: &[Row], columns_max: usize) -> String {
     let starts: Vec<[String; 5]> = rows.iter().map(|[start @ .., _, _]| start.clone()).collect();
     let mut lines = aligned_rows(&starts, Some(Limit { columns_max, cut_first: 0 }));
     for ([.., command, note], line) in rows.iter().zip(&mut lines).skip(1) {
@@ -51,37 +55,39 @@ fn folded(rows: &[Row], columns_max: usize) -> String {
     lines.concat()
 }
 
-fn add(lock: &LockView, rows: &mut Vec<Row>) {
+/// Adds all rows of a lock: its settings, holders, delay, waiters, last run and last known holders.
+fn add_lock(lock: &LockView, rows: &mut Vec<Row>) {
     let name = escaped(&shown(&lock.lock));
     let used = SlotUse::of(lock);
     add_settings(lock, &name, rows);
     rows.extend(lock.holders.iter().map(|holder| row(&name, state(holder, used, lock), holder)));
-    rows.extend(more(&name, "held", lock.holders_total, lock.holders.len()));
+    rows.extend(row_for_unlisted(&name, "held", lock.holders_total, lock.holders.len()));
     if let Some(delay) = &lock.delay {
-        let [name, state, age, holder, pid, command, _] = words(&name, delay::length(delay), String::new());
+        let [name, state, age, holder, pid, command, _] =
+            row_without_session(&name, delay::length(delay), String::new());
         rows.push([name, state, age, holder, pid, command, delay.reason().to_owned()]);
     } else if lock.contender && lock.holders.iter().all(|holder| holder.node.is_none()) {
-        rows.push(words(&name, "elsewhere".to_owned(), String::new()));
+        rows.push(row_without_session(&name, "elsewhere".to_owned(), String::new()));
     }
     let total = lock.waiter_count();
     for waiter in sessions::in_order(&lock.waiters) {
         let wanted = escaped(&pools::wanted_by(waiter));
         rows.push(row(&name, format!("waits{wanted}{}", sessions::how_it_waits(waiter, total)), waiter));
     }
-    rows.extend(more(&name, "waits", lock.waiters_total, lock.waiters.len()));
+    rows.extend(row_for_unlisted(&name, "waits", lock.waiters_total, lock.waiters.len()));
     // What began just now at another daemon is not shown yet.
     let is_new = lock.attempt.as_ref().is_some_and(|attempt| u128::from(attempt.age_ms) < SHOWN_WITHIN.as_millis());
     let is_held = is_new || lock.contender || lock.is_worked_under();
-    rows.extend(Job::of(lock, is_held).map(|job| {
+    if let Some(job) = Job::of(lock, is_held) {
         let jobs::Row { state, host, note } = job.row();
-        let [name, state, age, _, pid, command, _] = words(&name, state, String::new());
-        [name, state, age, escaped(&host), pid, command, note]
-    }));
-    rows.extend(lock.last_known.iter().map(|holder| {
-        // Its daemon does not run any more.
+        let [name, state, age, holder, pid, command, _] = row_without_session(&name, state, escaped(&host));
+        rows.push([name, state, age, holder, pid, command, note]);
+    }
+    // The daemons of these holders do not run any more.
+    for holder in &lock.last_known {
         let ago = duration(holder.seen_ms.unwrap_or_default());
-        row(&name, format!("last known, {ago} ago"), holder)
-    }));
+        rows.push(row(&name, format!("last known, {ago} ago"), holder));
+    }
 }
 
 /// Adds a row for each pause, for the hosts, and for each pool that has a member of this name.
@@ -98,13 +104,21 @@ fn add_settings(lock: &LockView, name: &str, rows: &mut Vec<Row>) {
         ]);
     };
     for paused in &lock.settings.pauses {
-        let state = paused.member.as_ref().map_or_else(|| "paused".to_owned(), |member| format!("{member} paused"));
-        let state =
-            if paused.allow.is_empty() { state } else { format!("{state} except for {}", paused.allow.join(",")) };
+        let mut state = match &paused.member {
+            Some(member) => format!("{member} paused"),
+            None => "paused".to_owned(),
+        };
+        if !paused.allow.is_empty() {
+            state = format!("{state} except for {}", paused.allow.join(","));
+        }
         add(&state, &pause::age(paused), &paused.by, &format!("{}{}", paused.reason, pause::until(paused)));
     }
-    restrictions::hosts(lock).into_iter().for_each(|hosts| add("only on hosts", "", "", &hosts));
-    lock.settings.member_of.iter().for_each(|pool| add("member", "", "", &format!("of the pool {}", shown(pool))));
+    if let Some(hosts) = restrictions::hosts(lock) {
+        add("only on hosts", "", "", &hosts);
+    }
+    for pool in &lock.settings.member_of {
+        add("member", "", "", &format!("of the pool {}", shown(pool)));
+    }
     if lock.settings.more {
         add("and more", "", "", &escaped(&format!("see: {DISTRILOCK} pool ls")));
     }
@@ -128,12 +142,12 @@ fn state(holder: &Claimant, used: Option<SlotUse>, lock: &LockView) -> String {
 }
 
 /// A row for sessions that are not listed.
-fn more(name: &str, state: &str, total: Option<usize>, listed: usize) -> Option<Row> {
+fn row_for_unlisted(name: &str, state: &str, total: Option<usize>, listed: usize) -> Option<Row> {
     let more = total?.checked_sub(listed).filter(|more| *more > 0)?;
-    Some(words(name, state.to_owned(), format!("and {more} more")))
+    Some(row_without_session(name, state.to_owned(), format!("and {more} more")))
 }
 
-fn words(name: &str, state: String, holder: String) -> Row {
+fn row_without_session(name: &str, state: String, holder: String) -> Row {
     [name.to_owned(), state, String::new(), holder, String::new(), String::new(), String::new()]
 }
 
@@ -169,7 +183,7 @@ mod tests {
     /// The table shows what sessions say about themselves, in columns, without anything that a
     /// terminal obeys.
     #[test]
-    fn a_table() {
+    fn the_table_is_aligned_and_escaped() {
         let text = table(&locks(), None);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(
@@ -189,7 +203,7 @@ mod tests {
 
     /// A job that is to run only so often shows when it ran, and when the next run is due.
     #[test]
-    fn runs() {
+    fn a_job_shows_its_last_run_and_the_next() {
         let locks = json!([
             {"lock": "nightly", "run": {"age_ms": 27_000, "period_ms": 600_000}},
             {"lock": "weekly", "run": {"age_ms": 27_000, "period_ms": 20_000}},
@@ -236,7 +250,7 @@ mod tests {
 
     /// On a narrow terminal each row keeps to its line.
     #[test]
-    fn a_narrow_table() {
+    fn rows_fit_a_narrow_terminal() {
         let text = table(&locks(), Some(60));
         assert!(text.lines().all(|line| line.chars().count() <= 60), "{text}");
         assert!(text.contains("\ngpu   slot 0,2 \u{2026}  0 s        s-3\n"), "{text}");

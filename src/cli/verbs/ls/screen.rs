@@ -1,5 +1,5 @@
-//! The whole terminal, while a list is shown on it: its own screen, which leaves the one of the
-//! shell as it was, and signals that have their effect only after it is left.
+//! [`Screen`]: the terminal's alternate screen, on which `ls --watch` draws. It blocks signals, and
+//! lets each take effect only after the shell's screen is restored.
 
 use std::io::{self, IsTerminal};
 
@@ -14,11 +14,11 @@ use crate::cli::text::output::print;
 use crate::cli::text::terminal::{is_dumb, size};
 use distrilock_client::readiness::watched;
 
-/// The alternate screen, without a cursor, and without a next line for what is too long.
+/// Switches to the alternate screen, hides the cursor, and turns line wrapping off.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
 const LEAVE: &str = "\x1b[?7h\x1b[?25h\x1b[?1049l";
 
-/// See the module.
+/// The alternate screen of the terminal at stdout. Dropping it restores the shell's screen.
 pub(super) struct Screen {
     signals: AsyncFd<SignalReader>,
     is_shown: bool,
@@ -84,7 +84,11 @@ impl Screen {
     }
 
     fn leave(&mut self) -> Result<(), CommandError> {
-        if std::mem::take(&mut self.is_shown) { print(LEAVE) } else { Ok(()) }
+        if !self.is_shown {
+            return Ok(());
+        }
+        self.is_shown = false;
+        print(LEAVE)
     }
 }
 

@@ -1,4 +1,4 @@
-//! `ls --watch`: the list again and again, for as long as anybody looks.
+//! `ls --watch`: shows the list again at each interval, on a [`Screen`] if stdout is a terminal.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -36,8 +36,12 @@ pub(super) async fn main(options: &LsOptions, servers: &ServerOptions) -> Result
         }
         is_first = false;
         let had_failed = shown.failure.is_some();
-        shown.keep_up(options.interval, &mut news, &mut screen).await?;
-        if let (None, false, Some(failure)) = (&screen, had_failed, &shown.failure) {
+        shown.receive_for(options.interval, &mut news, &mut screen).await?;
+        // A screen shows the failure itself. Without one, it is reported once.
+        if screen.is_none()
+            && !had_failed
+            && let Some(failure) = &shown.failure
+        {
             report(failure, status::BUSY);
         }
     }
@@ -47,7 +51,7 @@ async fn next(news: &mut mpsc::Receiver<News>) -> News {
     news.recv().await.expect("it is sent for as long as it is received")
 }
 
-/// What is shown.
+/// The latest state of the locks, which is shown even while the daemon is away.
 struct Shown<'a> {
     options: &'a LsOptions,
     snapshot: Snapshot,
@@ -66,8 +70,8 @@ impl Shown<'_> {
         }
     }
 
-    /// Takes in what changes in this time.
-    async fn keep_up(
+    /// Applies the updates that arrive within `time`. A signal ends the wait early.
+    async fn receive_for(
         &mut self,
         time: Duration,
         news: &mut mpsc::Receiver<News>,
@@ -96,12 +100,16 @@ impl Shown<'_> {
         text(self.options, &locks)
     }
 
+    /// The list, below a notice if it is stale or incomplete.
     fn on_screen(&self) -> String {
-        let failure = self.failure.as_ref().map(|failure| {
+        let notice = if let Some(failure) = &self.failure {
             let lines: String = failure.to_string().lines().map(|line| format!("{}\n", escaped(line))).collect();
             format!("{lines}trying again; this was the list before:\n\n")
-        });
-        let missing = self.snapshot.missing.as_deref().map(|why| format!("{}\n\n", lists::incomplete(why)));
-        failure.or(missing).unwrap_or_default() + &self.list()
+        } else if let Some(why) = &self.snapshot.missing {
+            format!("{}\n\n", lists::incomplete(why))
+        } else {
+            String::new()
+        };
+        notice + &self.list()
     }
 }
