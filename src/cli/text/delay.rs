@@ -30,7 +30,9 @@ pub(crate) fn proxy(delay: &LockDelay) -> Option<String> {
 /// How to end the delay of a broken connection; `node` is that of the daemon that was asked. The
 /// command names the session, since the lock may have a new holder by the time it is typed.
 pub(crate) fn remedy(lock: &LockView, node: &str) -> Option<String> {
-    lock.delay.as_ref().filter(|delay| delay.cause == DelayWord::Connection)?;
+    if lock.delay.as_ref()?.cause != DelayWord::Connection {
+        return None;
+    }
     let how = match &lock.holders[..] {
         [holder] if holder.node.is_none() && !lock.contender => {
             let session = format!("{}@{node}", holder.session);

@@ -46,6 +46,7 @@ pub(crate) fn hint(error: &mut Error, arguments: &[OsString]) -> Option<String> 
     keep_only_completions(error);
     let words: Vec<&str> = arguments.iter().skip(1).map(|word| word.to_str()).collect::<Option<_>>()?;
     let fails_alike = |at: &usize| parse(&words[..=*at]).is_err_and(|other| other.kind() == error.kind());
+    // The wrong word is the first one with which the line fails in the same way.
     let culprit = || (0..words.len()).find(fails_alike);
     let hint = match error.kind() {
         ErrorKind::InvalidSubcommand => for_unknown_verb(&words, culprit()?),
@@ -87,15 +88,18 @@ fn keep_only_completions(error: &mut Error) {
     }
 }
 
+/// The hint if `words[at]` should be a verb, and is none.
 fn for_unknown_verb(words: &[&str], at: usize) -> Option<String> {
-    let (before, word, after) = (&words[..at], words[at], &words[at + 1..]);
+    let before = &words[..at];
+    let word = words[at];
+    let after = &words[at + 1..];
     if word == "reserve" {
         let pause = [before.strip_suffix(&["pool"]).unwrap_or(before), &["pause", "--allow", "me"], after].concat();
-        let line = valid(&[&pause]).or_else(|| valid(&[&pause, &["--reason", "reserved"]]));
-        return Some(line.map_or_else(
-            || "you may mean pause --allow me; see: distrilock help pause".to_owned(),
-            |line| format!("you may mean: {line}"),
-        ));
+        let line = if_valid(&[&pause]).or_else(|| if_valid(&[&pause, &["--reason", "reserved"]]));
+        return Some(match line {
+            Some(line) => format!("you may mean: {line}"),
+            None => "you may mean pause --allow me; see: distrilock help pause".to_owned(),
+        });
     }
     let root = CommandLine::command();
     let parent = verb_of(before);
@@ -104,38 +108,53 @@ fn for_unknown_verb(words: &[&str], at: usize) -> Option<String> {
         return Some(how_to_release(before, after));
     }
     if ["undrain", "uncordon"].contains(&word) {
-        return valid(&[before, &["drain", "--end"], after]).map(|line| format!("you may mean: {line}"));
+        return if_valid(&[before, &["drain", "--end"], after]).map(|line| format!("you may mean: {line}"));
     }
-    let similar = similar_verb(parent.as_ref().map_or(Some(&root), |parent| root.find_subcommand(parent))?, word);
-    // `check ./job` lacks its verb, and `pool pause` has one too many.
+    let parent_command = match &parent {
+        Some(parent) => root.find_subcommand(parent)?,
+        None => &root,
+    };
+    let similar = similar_verb(parent_command, word);
+    // In `check ./job`, the word is a name, and what is missing is the verb `run`.
     let has_script = parent.is_none() && after.first().is_some_and(|next| next.contains('/') && is_program(next));
-    let corrected =
-        similar.filter(|verb| *verb == "run" || !has_script).and_then(|verb| valid(&[before, &[verb], after]));
-    let without_pool =
-        || valid(&[before.strip_suffix(&["pool"]).filter(|_| ["pause", "resume"].contains(&word))?, &words[at..]]);
-    if let Some(line) = corrected.or_else(without_pool) {
+    if let Some(verb) = similar
+        && (verb == "run" || !has_script)
+        && let Some(line) = if_valid(&[before, &[verb], after])
+    {
+        return Some(format!("you may mean: {line}"));
+    }
+    // `pool pause` has one verb too many.
+    if ["pause", "resume"].contains(&word)
+        && let Some(before_pool) = before.strip_suffix(&["pool"])
+        && let Some(line) = if_valid(&[before_pool, &words[at..]])
+    {
         return Some(format!("you may mean: {line}"));
     }
     if let Some(parent) = parent {
         return Some(format!("to see what {parent} can do: distrilock help {parent}"));
     }
-    match (word, valid(&[before, &["run", word], after]), similar) {
-        ("version", ..) => Some("you may mean: distrilock --version".to_owned()),
-        (_, None, Some(verb)) => Some(format!("you may mean {verb}; see: distrilock help {verb}")),
-        (_, line, _) => {
-            // A bare word may be a name, unless it is the beginning of a verb.
-            let is_name = after.is_empty() && !root.get_subcommands().any(|verb| verb.get_name().starts_with(word));
-            let line = line.or_else(|| valid(&[before, &["run", word, "./backup.sh"]]).filter(|_| is_name))?;
-            Some(format!("to run a command under a lock with this name: {line}"))
+    if word == "version" {
+        return Some("you may mean: distrilock --version".to_owned());
+    }
+    let mut as_run = if_valid(&[before, &["run", word], after]);
+    if as_run.is_none() {
+        if let Some(verb) = similar {
+            return Some(format!("you may mean {verb}; see: distrilock help {verb}"));
+        }
+        // A bare word may be a name, unless it is the beginning of a verb.
+        if after.is_empty() && !root.get_subcommands().any(|verb| verb.get_name().starts_with(word)) {
+            as_run = if_valid(&[before, &["run", word, "./backup.sh"]]);
         }
     }
+    let line = as_run?;
+    Some(format!("to run a command under a lock with this name: {line}"))
 }
 
+/// The hint if `words[at]` is an option or an argument that its verb does not take.
 fn for_unknown_argument(words: &[&str], at: usize) -> Option<String> {
     if words == ["-v"] {
         return Some("you may mean: distrilock --version".to_owned());
     }
-    let as_run = |line| format!("to run a command under a lock: {line}");
     let verb = verb_of(&words[..at]);
     if ["-u", "--unlock"].contains(&words[at]) && matches!(verb.as_deref(), None | Some("run" | "lock")) {
         return Some(how_to_release(&[], &words[at + 1..]));
@@ -154,17 +173,23 @@ fn for_unknown_argument(words: &[&str], at: usize) -> Option<String> {
     let Some(verb) = verb else {
         // The verb comes after its options, or there is none, as with flock(1).
         let root = CommandLine::command();
-        let mut verbs = (at..words.len()).filter(|at| root.find_subcommand(words[*at]).is_some());
-        let moved = verbs.next().and_then(|at| valid(&[&[words[at]], &words[..at], &words[at + 1..]]));
-        return moved
-            .map(|line| format!("the verb comes first: {line}"))
-            .or_else(|| valid(&[&["run"], words]).map(as_run));
+        if let Some(verb_at) = (at..words.len()).find(|index| root.find_subcommand(words[*index]).is_some())
+            && let Some(line) = if_valid(&[&[words[verb_at]], &words[..verb_at], &words[verb_at + 1..]])
+        {
+            return Some(format!("the verb comes first: {line}"));
+        }
+        return suggest_run(&[&["run"], words]);
     };
     if let ["help", verbs @ ..] = words {
         let is_known = parse(&[verbs, &["--help"]].concat()).is_err_and(|error| error.kind() == ErrorKind::DisplayHelp);
-        return is_known.then(|| format!("you may mean: {} --help", quoted(verbs)));
+        return if is_known { Some(format!("you may mean: {} --help", quoted(verbs))) } else { None };
     }
-    let run: &[&str] = match verb.as_str() {
+    for_verb_without_command(words, at, &verb)
+}
+
+/// The hint if a verb that takes no command, such as `lock`, seems to be given one at `words[at]`.
+fn for_verb_without_command(words: &[&str], at: usize, verb: &str) -> Option<String> {
+    let run: &[&str] = match verb {
         "lock" | "hold" | "wait" => &["run"],
         "try" => &["run", "-n"],
         _ => return None,
@@ -175,28 +200,39 @@ fn for_unknown_argument(words: &[&str], at: usize) -> Option<String> {
     {
         return Some(hint);
     }
-    let at = words.iter().position(|word| *word == verb)?;
-    let line = valid(&[&words[..at], run, &words[at + 1..]]).map(as_run);
-    line.or_else(|| {
-        let is_option = words.iter().any(|word| word.starts_with('-'));
-        (!is_option).then(|| format!("{verb} takes no command, unlike run; separate several names with commas"))
-    })
+    let verb_at = words.iter().position(|word| *word == verb)?;
+    if let Some(hint) = suggest_run(&[&words[..verb_at], run, &words[verb_at + 1..]]) {
+        return Some(hint);
+    }
+    if words.iter().any(|word| word.starts_with('-')) {
+        return None;
+    }
+    Some(format!("{verb} takes no command, unlike run; separate several names with commas"))
+}
+
+/// Recommends the `run` that these parts make, if it is valid.
+fn suggest_run(parts: &[&[&str]]) -> Option<String> {
+    let line = if_valid(parts)?;
+    Some(format!("to run a command under a lock: {line}"))
 }
 
 /// Messages show the lock `name:shop/main` as `shop/main`, and people type what they see.
 fn for_text_as_name(words: &[&str], value: &str) -> Option<String> {
     let is_text = value.contains('/') && !value.starts_with(['/', '.', '~', '$']) && !value.contains([',', '=']);
-    let at = words.iter().position(|word| is_text && *word == value)?;
-    let line = valid(&[&words[..at], &[&format!("name:{value}")], &words[at + 1..]])?;
+    if !is_text {
+        return None;
+    }
+    let at = words.iter().position(|word| *word == value)?;
+    let line = if_valid(&[&words[..at], &[&format!("name:{value}")], &words[at + 1..]])?;
     Some(format!("if {value} is a name: {line}"))
 }
 
 fn how_to_release(global_options: &[&str], words: &[&str]) -> String {
     let mut names = words.to_vec();
     names.retain(|word| !["--force", "-f", "--unlock", "-u"].contains(word));
-    let who = valid(&[global_options, &["who"], &names]).or_else(|| valid(&[global_options, &["ls"]]));
+    let who = if_valid(&[global_options, &["who"], &names]).or_else(|| if_valid(&[global_options, &["ls"]]));
     let who = who.unwrap_or_else(|| "distrilock ls".to_owned());
-    let kick = valid(&[global_options, &["kick"], &names, &["--reason", "stuck"]]);
+    let kick = if_valid(&[global_options, &["kick"], &names, &["--reason", "stuck"]]);
     let kick = kick.unwrap_or_else(|| "see distrilock help kick".to_owned());
     format!(
         "a lock is released when the distrilock run or lock that holds it ends; to see which one that is: {who}; to stop \
@@ -225,11 +261,14 @@ fn parse(words: &[&str]) -> Result<CommandLine, Error> {
 }
 
 /// The command line made of these parts, quoted for a shell, unless it would be refused.
-fn valid(parts: &[&[&str]]) -> Option<String> {
+fn if_valid(parts: &[&[&str]]) -> Option<String> {
     let words = parts.concat();
     if let Verb::Run(options) = parse(&words).ok()?.verb {
         let command = options.check().and_then(|()| options.words()).ok()?;
-        command.first()?.to_str().filter(|program| program.contains('/') || is_program(program))?;
+        let program = command.first()?.to_str()?;
+        if !program.contains('/') && !is_program(program) {
+            return None;
+        }
     }
     Some(quoted(&words))
 }

@@ -1,5 +1,5 @@
-//! What is said of a job that runs only so often: when its latest run began, how it went, and when
-//! the next one is due. `ls` and `last-run` use the same words, and so does the page.
+//! Describes a scheduled job: when its latest run began, how it went, and when the next one is due.
+//! `ls` and `last-run` use the same words, and so does the page.
 
 use nix::sys::signal::Signal;
 
@@ -15,7 +15,7 @@ const FAILED: &str = " and failed";
 pub(crate) struct Job<'a> {
     /// The last run that counts.
     run: Option<LastRun>,
-    /// How the latest one went, if it has told that.
+    /// The latest run, whether it counts or not, if it has recorded its start.
     attempt: Option<&'a Attempt>,
     /// The key of the latest run, if the user has chosen it. That of a calendar period adds nothing
     /// to the run's age.
@@ -104,8 +104,9 @@ impl<'a> Job<'a> {
     /// `None` if the job has no period.
     fn due_in_ms(&self) -> Option<u64> {
         let period_ms = self.run.and_then(|run| run.period_ms).or(self.attempt.and_then(|attempt| attempt.period_ms));
-        let left_ms = |period_ms: u64| self.run.map_or(0, |run| period_ms.saturating_sub(run.age_ms));
-        period_ms.map(left_ms)
+        let period_ms = period_ms?;
+        // Without a run that counts, the next one is due now.
+        Some(self.run.map_or(0, |run| period_ms.saturating_sub(run.age_ms)))
     }
 
     /// When the next run is due, to follow what is said of the last one.
@@ -145,7 +146,7 @@ mod tests {
 
     /// Each way in which a run can go is told from the others, in the table and in the sentence.
     #[test]
-    fn how_runs_go() {
+    fn each_outcome_of_a_run_has_its_own_words() {
         let hour = 3_600_000;
         let run = json!({"age_ms": 3 * hour, "period_ms": 24 * hour});
         let attempt = |more: Value| {
@@ -197,7 +198,7 @@ mod tests {
 
     /// Only runs that succeed count: the next one is due by the last of those, if there is any.
     #[test]
-    fn runs_that_do_not_count() {
+    fn a_run_that_does_not_count_postpones_nothing() {
         let attempt = json!({"age_ms": 60_000, "period_ms": 600_000, "took_ms": 1000, "status": 1});
         let (sentence, _) = said(json!({"lock": "n", "attempt": attempt}), false);
         assert_eq!(

@@ -1,6 +1,6 @@
 //! What people read.
 //!
-//! - `sessions`, `delay`, `restrictions` and `jobs` put into words what a daemon tells.
+//! - `sessions`, `delay`, `pause`, `pools`, `restrictions` and `jobs` describe a daemon's answers.
 //! - `table` and `terminal` lay text out.
 //! - `hint` guesses what a wrong command line meant, and `warnings` what a valid one did not;
 //!   both recognize `programs`.

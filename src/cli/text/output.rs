@@ -128,7 +128,7 @@ mod tests {
 
     /// A duration has at most two units.
     #[test]
-    fn durations() {
+    fn a_duration_has_at_most_two_units() {
         assert_eq!(duration(59_999), "59 s");
         // Each can be typed as it is printed.
         for seconds in [0, 59, 750, 4000, 200_000] {

@@ -13,20 +13,28 @@ const PAUSES_SHOWN_MAX: usize = 128;
 
 /// Each restriction, as the end of a sentence that begins with the lock's name.
 pub(crate) fn each(lock: &LockView) -> Vec<String> {
-    let pauses = lock.settings.pauses.iter().take(PAUSES_SHOWN_MAX).map(|paused| {
+    let mut restrictions = Vec::new();
+    for paused in lock.settings.pauses.iter().take(PAUSES_SHOWN_MAX) {
         let state = pause::describe_to_asker(lock, paused);
-        paused
-            .member
-            .as_ref()
-            .map_or_else(|| format!("is {state}"), |member| format!("has its member {member} {state}"))
-    });
+        restrictions.push(match &paused.member {
+            Some(member) => format!("has its member {member} {state}"),
+            None => format!("is {state}"),
+        });
+    }
     let more = lock.settings.pauses.len().saturating_sub(PAUSES_SHOWN_MAX);
-    let pauses = pauses.chain((more > 0).then(|| format!("has {more} more pauses; see: {DISTRILOCK} pool ls")));
-    let refusal = lock.refusal.iter().map(|refusal| match refusal.cause {
-        CauseWord::WrongHost => format!("is not granted to this host: {}", refusal.why),
-        _ => format!("is not granted now: {}", refusal.why),
-    });
-    pauses.chain(hosts(lock).map(|hosts| format!("is only for the hosts {hosts}"))).chain(refusal).collect()
+    if more > 0 {
+        restrictions.push(format!("has {more} more pauses; see: {DISTRILOCK} pool ls"));
+    }
+    if let Some(hosts) = hosts(lock) {
+        restrictions.push(format!("is only for the hosts {hosts}"));
+    }
+    if let Some(refusal) = &lock.refusal {
+        restrictions.push(match refusal.cause {
+            CauseWord::WrongHost => format!("is not granted to this host: {}", refusal.why),
+            _ => format!("is not granted now: {}", refusal.why),
+        });
+    }
+    restrictions
 }
 
 /// The paused members, the hosts and the daemon's refusal, each after a semicolon.
@@ -35,14 +43,15 @@ pub(crate) fn briefly(lock: &LockView) -> String {
     let refusal = lock.refusal.as_ref().map(|refusal| format!("; {}", refusal.why)).unwrap_or_default();
     let pauses = lock.settings.pauses.iter().filter(|pause| pause.member.is_some() && lock.is_stopped_by(pause));
     // A list that is cut short does not say how many there are.
-    let paused = match lock.settings.more && pauses.clone().count() > NAMED_MAX {
-        true => paused_members(pauses.take(NAMED_MAX), NAMED_MAX) + " (and more pauses)",
-        false => paused_members(pauses, NAMED_MAX),
+    let paused = if lock.settings.more && pauses.clone().count() > NAMED_MAX {
+        paused_members(pauses.take(NAMED_MAX), NAMED_MAX) + " (and more pauses)"
+    } else {
+        paused_members(pauses, NAMED_MAX)
     };
     paused + &hosts + &refusal
 }
 
 /// Its list of hosts, if it has one.
 pub(crate) fn hosts(lock: &LockView) -> Option<String> {
-    (!lock.settings.hosts.is_empty()).then(|| lock.settings.hosts.join(","))
+    if lock.settings.hosts.is_empty() { None } else { Some(lock.settings.hosts.join(",")) }
 }

@@ -49,7 +49,7 @@ pub(crate) fn obstacle(lock: &LockView) -> Option<String> {
     let delay = lock.delay.as_ref().map(|delay| format!("in a {}", delay::describe(delay)));
     // The holder comes last, since a terminal cuts the end of a line off.
     let parts: Vec<String> = [lock.pause().map(pause::describe), delay, holders(lock)].into_iter().flatten().collect();
-    (!parts.is_empty()).then(|| parts.join("; "))
+    if parts.is_empty() { None } else { Some(parts.join("; ")) }
 }
 
 /// What there is to say about a lock in one line. Not escaped.
@@ -91,8 +91,10 @@ pub(crate) fn waits_for(reservation: &Reserved) -> String {
 
 fn holders(lock: &LockView) -> Option<String> {
     let Some(first) = lock.first_holder().map(held_by) else {
-        let is_unknown = lock.contender && lock.delay.is_none();
-        return is_unknown.then(|| "held by another daemon, or a program that locks its file".to_owned());
+        if lock.contender && lock.delay.is_none() {
+            return Some("held by another daemon, or a program that locks its file".to_owned());
+        }
+        return None;
     };
     Some(match lock.holder_count() {
         0 | 1 => first,
@@ -101,7 +103,7 @@ fn holders(lock: &LockView) -> Option<String> {
     })
 }
 
-/// The sessions that wait for a lock, in the order of the queue: they come daemon by daemon.
+/// The waiters of a lock in the order of its queue. A list has them grouped by daemon instead.
 pub(crate) fn in_order(waiters: &[Claimant]) -> Vec<&Claimant> {
     let mut waiters: Vec<&Claimant> = waiters.iter().collect();
     waiters.sort_by_key(|waiter| rank(0, waiter.priority).saturating_sub_unsigned(waiter.since_ms));
@@ -132,9 +134,16 @@ pub(crate) fn on_other_hosts(count: usize) -> String {
 
 /// The mode, place and priority of one of `total` waiters, each after a comma, where they matter.
 pub(crate) fn how_it_waits(waiter: &SessionInfo, total: usize) -> String {
-    let place = waiter.place.filter(|_| total > 1).map(|best| place(best, waiter.place_max, total));
-    let priority = (waiter.priority != 0).then(|| format!("priority {}", waiter.priority));
-    [mode_of_waiter(waiter), place, priority].into_iter().flatten().map(|part| format!(", {part}")).collect()
+    let mut parts = Vec::from_iter(mode_of_waiter(waiter));
+    if total > 1
+        && let Some(best) = waiter.place
+    {
+        parts.push(place(best, waiter.place_max, total));
+    }
+    if waiter.priority != 0 {
+        parts.push(format!("priority {}", waiter.priority));
+    }
+    parts.iter().map(|part| format!(", {part}")).collect()
 }
 
 /// How a session holds a lock, if that is not the usual way.
@@ -188,10 +197,13 @@ pub(crate) fn lock_to_json(lock: &LockView) -> Value {
         }
     }
     object["waiters"] = in_order(&lock.waiters).into_iter().map(|waiter| json!(waiter.info)).collect();
-    (object["locked"], object["contender"]) = (json!(lock.is_locked()), json!(lock.contender));
-    (object["holders_total"], object["waiters_total"]) = (json!(lock.holder_count()), json!(lock.waiter_count()));
+    object["locked"] = json!(lock.is_locked());
+    object["contender"] = json!(lock.contender);
+    object["holders_total"] = json!(lock.holder_count());
+    object["waiters_total"] = json!(lock.waiter_count());
     if let Some(SlotUse { taken, slots }) = SlotUse::of(lock) {
-        (object["slots"], object["slots_taken"]) = (json!(slots), json!(taken));
+        object["slots"] = json!(slots);
+        object["slots_taken"] = json!(taken);
     }
     if let Some(recorded) = &lock.sequence {
         object["sequence"] = json!(recorded.sequence);

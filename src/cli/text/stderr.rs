@@ -26,7 +26,7 @@ const TEXTS_MAX: usize = 64;
 
 static UNWRITTEN: Mutex<Unwritten> = Mutex::new(Unwritten { texts: VecDeque::new(), dropped: 0 });
 
-/// Tells that [`UNWRITTEN`] has changed.
+/// Signals that [`UNWRITTEN`] has changed.
 static CHANGED: Condvar = Condvar::new();
 
 /// What has not been written yet.

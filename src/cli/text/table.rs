@@ -33,9 +33,9 @@ pub(crate) fn aligned_rows<const N: usize>(rows: &[[String; N]], limit: Option<L
     let mut widths: [usize; N] = std::array::from_fn(widest);
     if let Some(Limit { columns_max, cut_first }) = limit {
         let room = columns_max.saturating_sub(GAP * N.saturating_sub(1));
-        let (others, first) = widths.split_at_mut(N - cut_first);
-        fit(first, room.saturating_sub(others.iter().sum()));
-        // It gets a third of the line, or what the other columns leave.
+        let (leading, trailing) = widths.split_at_mut(N - cut_first);
+        fit(trailing, room.saturating_sub(leading.iter().sum()));
+        // The first column may take a third of the line, or what the others leave if that is more.
         let share = (columns_max / 3).max(room.saturating_sub(widths[1..].iter().sum()));
         widths[0] = rows.iter().map(|row| row[0].width()).filter(|width| *width <= share).max().unwrap_or(0);
         let rest = room.saturating_sub(widths[0]);
@@ -63,7 +63,8 @@ pub(crate) fn aligned_row<const N: usize>(row: &[String; N], widths: &[usize; N]
 
 /// All of the text, in lines that fit.
 fn wrapped(text: &str, columns_max: usize) -> String {
-    let (mut lines, mut taken) = (String::new(), 0);
+    let mut lines = String::new();
+    let mut taken = 0;
     for c in text.chars() {
         let width = c.width().unwrap_or(0);
         if taken > 0 && taken + width > columns_max {
@@ -76,18 +77,22 @@ fn wrapped(text: &str, columns_max: usize) -> String {
     lines + "\n"
 }
 
-/// Lowers the highest widths until they add up to no more than this, or are all low.
+/// Narrows the widest columns until all add up to at most `sum_max`, but none below [`WIDTH_MIN`].
 fn fit(widths: &mut [usize], sum_max: usize) {
-    while let Some(excess) = widths.iter().sum::<usize>().checked_sub(sum_max).filter(|excess| *excess > 0) {
-        let highest = widths.iter().copied().max().unwrap_or(0);
-        if highest <= WIDTH_MIN {
+    loop {
+        let excess = widths.iter().sum::<usize>().saturating_sub(sum_max);
+        let widest = widths.iter().copied().max().unwrap_or(0);
+        if excess == 0 || widest <= WIDTH_MIN {
             return;
         }
-        let highest_ones = widths.iter().filter(|width| **width == highest).count();
-        let next = widths.iter().copied().filter(|width| *width < highest).max().unwrap_or(0);
-        let enough = highest.saturating_sub(excess.div_ceil(highest_ones));
-        let lower = enough.max(next).max(WIDTH_MIN);
-        widths.iter_mut().filter(|width| **width == highest).for_each(|width| *width = lower);
+        // The widest columns share the excess, but shrink only as far as the next widest one. That
+        // takes part in the next round.
+        let widest_count = widths.iter().filter(|width| **width == widest).count();
+        let next_widest = widths.iter().copied().filter(|width| *width < widest).max().unwrap_or(0);
+        let narrowed = widest.saturating_sub(excess.div_ceil(widest_count)).max(next_widest).max(WIDTH_MIN);
+        for width in widths.iter_mut().filter(|width| **width == widest) {
+            *width = narrowed;
+        }
     }
 }
 
@@ -139,7 +144,7 @@ mod tests {
 
     /// Letters that take two cells, or none, leave the next column where it is.
     #[test]
-    fn wide_letters() {
+    fn wide_letters_keep_the_columns_aligned() {
         let rows = [["\u{5099}\u{4efd}", "a", ""], ["e\u{301}", "b", ""], ["four", "c", ""]];
         assert_eq!(lines(&rows, None), ["\u{5099}\u{4efd}  a", "e\u{301}     b", "four  c"]);
         assert_eq!(cut("\u{5099}\u{4efd}\u{5099}", 4), "\u{5099}\u{2026}");

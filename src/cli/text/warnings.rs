@@ -17,6 +17,9 @@
 //! Other modules warn of what the command line does not show: a wait that moves to a server with
 //! another lock directory, a pool or a member that is locked by name without `-x`, and labels whose
 //! variables are ambiguous because of commas or similar keys.
+//!
+//! Each check is a function that returns its warning, if it has one. Its comment shows a command
+//! line that it catches.
 
 use std::env;
 use std::ffi::OsString;
@@ -97,9 +100,15 @@ pub(crate) fn warn(line: &CommandLine, arguments: &[OsString]) {
         mistakes.push(ignored_server_variable(&line.servers));
     }
     let warning = |text: String| escaped(&format!("warning: {text}"));
-    mistakes.into_iter().flatten().for_each(|text| complain(&warning(text)));
+    for text in mistakes.into_iter().flatten() {
+        complain(&warning(text));
+    }
     let is_verbose = acquire.is_some_and(|options| options.verbose);
-    doubts.into_iter().flatten().filter(|_| is_verbose || has_reader()).for_each(|text| message(&warning(text)));
+    for text in doubts.into_iter().flatten() {
+        if is_verbose || has_reader() {
+            message(&warning(text));
+        }
+    }
 }
 
 /// Whether stderr is a terminal or the log of a CI job.
@@ -133,9 +142,10 @@ fn empty_pattern(verb: &Verb) -> Option<String> {
         },
         _ => return None,
     };
-    patterns
-        .contains(&NamePattern::parse("").ok()?)
-        .then(|| "an empty pattern matches no lock: is a variable empty?".to_owned())
+    if !patterns.contains(&NamePattern::parse("").ok()?) {
+        return None;
+    }
+    Some("an empty pattern matches no lock: is a variable empty?".to_owned())
 }
 
 /// `deploy-$STAGE` with an empty variable.
@@ -148,8 +158,10 @@ fn unfinished_name(options: &AcquireOptions, words: &[String]) -> Option<String>
 /// `DISTRILOCK_SERVER=$HOST` with an empty variable: the default daemon may have other locks.
 fn empty_server(servers: &ServerOptions) -> Option<String> {
     let is_empty = servers.named.is_empty() && env::var("DISTRILOCK_SERVER").is_ok_and(|text| text.trim().is_empty());
-    is_empty
-        .then(|| "$DISTRILOCK_SERVER is empty, so the default server is used; if you mean that, unset it".to_owned())
+    if !is_empty {
+        return None;
+    }
+    Some("$DISTRILOCK_SERVER is empty, so the default server is used; if you mean that, unset it".to_owned())
 }
 
 /// `DISTRILOCK_HOST=db1`, while the daemon of this host would grant the lock. A script may well
@@ -197,10 +209,17 @@ pub(super) fn number_after_nonblock(words: &[&str]) -> Option<String> {
 
 /// `--ca FILE --server HOST`, without `tls://`.
 fn unused_tls_files(options: &ServerOptions) -> Option<String> {
-    let option = options.ca.as_ref().map(|_| "--ca").or(options.cert.as_ref().map(|_| "--cert"))?;
+    let option = match (&options.ca, &options.cert) {
+        (Some(_), _) => "--ca",
+        (None, Some(_)) => "--cert",
+        (None, None) => return None,
+    };
     let servers = options.list().ok()?;
     let is_plain = |server: &Server| matches!(server, Server::Tcp(_) | Server::WebSocket { .. });
-    let server = servers.first().filter(|_| servers.iter().all(is_plain))?;
+    if !servers.iter().all(is_plain) {
+        return None;
+    }
+    let server = servers.first()?;
     Some(format!("{option} has no effect, since {server} is not encrypted; for TLS, write tls://HOST or wss://HOST"))
 }
 
@@ -245,12 +264,13 @@ impl<'a> RunLine<'a> {
     fn missing_value(&self) -> Option<String> {
         let [.., option, value] = self.own else { return None };
         let takes_any_word = ["--lease", "--note", "--only-on"].contains(&option.as_str());
-        (takes_any_word && launches(value, self.command.first()?)).then(|| {
-            format!(
-                "{value} is taken as the value of {option}, not as the command: is a variable empty? If you mean this \
-                 value, put -- after it"
-            )
-        })
+        if !takes_any_word || !launches(value, self.command.first()?) {
+            return None;
+        }
+        Some(format!(
+            "{value} is taken as the value of {option}, not as the command: is a variable empty? If you mean this \
+             value, put -- after it"
+        ))
     }
 
     /// `run -n 3 licence CMD`. A lock may be called 3, but then a program follows.
@@ -266,19 +286,26 @@ impl<'a> RunLine<'a> {
 
     /// `run db cache -- CMD`, or a pattern that the shell has expanded.
     fn second_name(&self) -> Option<String> {
-        let more = &self.command[..self.command.iter().position(|word| word == "--")?];
-        let first = more.first().filter(|_| !self.is_delimited() && !self.options.acquire.name_is_pool())?;
-        let are_names = more.iter().all(|word| !word.starts_with('-') && !word.contains('/'));
-        (are_names && !is_program(first)).then(|| {
-            format!("{first} is taken as the command; to take several locks, separate their names with commas")
-        })
+        if self.is_delimited() || self.options.acquire.name_is_pool() {
+            return None;
+        }
+        let before_dashes = &self.command[..self.command.iter().position(|word| word == "--")?];
+        let first = before_dashes.first()?;
+        let are_names = before_dashes.iter().all(|word| !word.starts_with('-') && !word.contains('/'));
+        if !are_names || is_program(first) {
+            return None;
+        }
+        Some(format!("{first} is taken as the command; to take several locks, separate their names with commas"))
     }
 
     /// `run NAME ./backup.sh --once-per 1d`, unless CMD is another run.
     fn late_option(&self) -> Option<String> {
+        if self.is_delimited() {
+            return None;
+        }
         let outer = self.command.iter().take_while(|word| !word.ends_with("run") && *word != "elect");
         let mut options = outer.skip(1).filter_map(|word| word.split('=').next());
-        let option = options.find(|word| !self.is_delimited() && DISTINCTIVE_OPTIONS.contains(word))?;
+        let option = options.find(|word| DISTINCTIVE_OPTIONS.contains(word))?;
         let program = self.command.first()?;
         Some(format!("{option} is passed to {program}; move it before {program}, or put -- there if you mean that"))
     }
@@ -311,7 +338,11 @@ impl<'a> RunLine<'a> {
     /// `-c 'write $DISTRILOCK_FENCE'` without the option that sets the variable.
     fn unset_variable(&self) -> Option<String> {
         let acquire = &self.options.acquire;
-        let string = self.string().filter(|string| !self.options.reenter && !string.contains("distrilock run"))?;
+        let string = self.string()?;
+        // An outer or an inner run may set the variable.
+        if self.options.reenter || string.contains("distrilock run") {
+            return None;
+        }
         let has_slots = acquire.slots.is_some() || acquire.resources().next().is_some() || acquire.name_is_pool();
         let variables =
             [("$DISTRILOCK_FENCE", acquire.fence, "--fence"), ("$DISTRILOCK_SLOT", has_slots, "--slots or --pool")];
