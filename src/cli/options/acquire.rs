@@ -106,7 +106,7 @@ pub(crate) struct AcquireOptions {
     pub(super) reentry_of_verb: Reentry,
 }
 
-/// How a command line stands to `--reenter`.
+/// Whether `--reenter` could be added to a command line. A refusal recommends it only then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reentry {
     /// With that option, it would use an outer run's exclusive lock.
@@ -200,8 +200,10 @@ impl AcquireOptions {
     pub(crate) fn check(&self) -> Result<(), UsageError> {
         let names = &self.names;
         let all: Vec<_> = names.0.iter().chain(self.resources()).collect();
-        if let Some(twice) = all.iter().enumerate().find_map(|(n, name)| all[..n].contains(name).then_some(*name)) {
-            return Err(ValueError::Twice(twice.clone()).into());
+        for (index, &name) in all.iter().enumerate() {
+            if all[..index].contains(&name) {
+                return Err(ValueError::Twice(name.clone()).into());
+            }
         }
         if all.len() > LOCKS_PER_REQUEST_MAX {
             return Err(ValueError::TooMany(all.len()).into());
@@ -236,7 +238,10 @@ fn note(text: &str) -> Result<String, UsageError> {
 
 /// A text that the protocol takes: of at most so many bytes, and without control characters.
 pub(super) fn text_of_at_most(text: &str, bytes_max: usize) -> Option<String> {
-    (text.len() <= bytes_max && !text.contains(char::is_control)).then(|| text.to_owned())
+    if text.len() > bytes_max || text.contains(char::is_control) {
+        return None;
+    }
+    Some(text.to_owned())
 }
 
 /// The default of NAME where it may be left out. No command line can contain it.

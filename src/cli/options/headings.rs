@@ -1,9 +1,9 @@
-//! The headings of --help and the man pages, under which options stand that several verbs have.
-//! What has none comes first, and the connection last.
+//! The headings that group the options of several verbs in --help and the man pages. Options
+//! without a heading come first, and those of the connection last.
 
 pub(super) const OF_LOCK: &str = "Lock options";
 pub(super) const OF_COMMAND: &str = "Command options";
 pub(super) const OF_CONNECTION: &str = "Connection options";
 
-/// No heading, for options after others that have one: it lasts until the next.
+/// clap applies a heading to all later options too. This ends that.
 pub(super) const NO_HEADING: Option<&str> = None;

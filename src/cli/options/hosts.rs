@@ -1,7 +1,5 @@
-//! Lists of hosts, as people write them (`--only-on`). Whoever is left out by a mistake does
-//! nothing, without a word, so that a list that cannot be understood is refused.
-//!
-//! Commas, spaces and semicolons separate the hosts. An empty list is refused too (status 64).
+//! [`HostList`]: the value of `--only-on`. A host that is left out by mistake skips its job
+//! silently, so a list that is empty or cannot be understood is refused (status 64).
 
 use std::str::FromStr;
 
@@ -57,7 +55,8 @@ pub(crate) fn is_listed(host: &Host, lists: &[HostList]) -> Result<bool, UsageEr
 
 /// A warning for each entry of a list of hosts that can never match, with what to write instead.
 pub(crate) fn never_matching<'a>(entries: impl IntoIterator<Item = &'a str>) -> Vec<String> {
-    let (here, aliases) = (Host::local(), own_names());
+    let here = Host::local();
+    let aliases = own_names();
     let warning = |entry: &str| {
         let why = why_no_match(&normalized(entry), &here, &aliases)?;
         Some(format!("{entry:?} matches no host: {why}"))
@@ -83,8 +82,10 @@ fn why_no_match(entry: &str, here: &Host, aliases: &[String]) -> Option<String> 
         Some(format!("no name begins with a dot; for a whole domain, write '*{entry}'"))
     } else if entry.starts_with('-') {
         Some("no name begins with a hyphen, and a list cannot exclude hosts".into())
+    } else if matches!(entry, "all" | "any") {
+        Some("it is taken as a name; for every host, write '*'".into())
     } else {
-        matches!(entry, "all" | "any").then(|| "it is taken as a name; for every host, write '*'".into())
+        None
     }
 }
 
@@ -98,7 +99,7 @@ mod tests {
 
     /// Hosts match with their whole name or their short one, however the list is written.
     #[test]
-    fn hosts() {
+    fn a_host_matches_by_its_whole_or_short_name() {
         let matches = |host: &str, pattern: &str| is_on(&[host], pattern).unwrap();
         assert!(matches("db1.example.org", "db1") && matches("db1.example.org", "DB?") && matches("db1", "*"));
         assert!(matches("db1.example.org", "*.example.org") && !matches("web1", "db*") && !matches("db12", "db?"));
@@ -112,7 +113,7 @@ mod tests {
     /// A host without a domain in its name may know its domain from /etc/hosts. If it does not, a
     /// list that names it with one is in doubt, and other lists are not.
     #[test]
-    fn domains() {
+    fn an_unknown_domain_leaves_a_list_in_doubt() {
         let known = &["db1", "db1.example.org"];
         assert!(is_on(known, "db1.example.org").unwrap() && is_on(known, "*.example.org").unwrap());
         assert!(!is_on(known, "db1.example.com").unwrap() && !is_on(known, "localhost").unwrap());
@@ -146,7 +147,7 @@ mod tests {
 
     /// What names no host is refused, since the job would run nowhere.
     #[test]
-    fn no_hosts() {
+    fn a_list_that_names_no_host_is_refused() {
         for empty in ["", " ", ",", " ; \n"] {
             assert_eq!(empty.parse::<HostList>(), Err(ValueError::NoHost), "{empty:?}");
         }

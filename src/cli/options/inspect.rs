@@ -56,7 +56,7 @@ impl PeekOptions {
     pub(crate) fn selection(&self) -> Option<(u32, Labels)> {
         let Self { take, labels, members, except, .. } = self.clone();
         let selection = Selection { takes: Vec::from_iter(take), labels, members, except };
-        (!selection.is_empty()).then(|| Selector::encode(&[selection.selector()]))
+        if selection.is_empty() { None } else { Some(Selector::encode(&[selection.selector()])) }
     }
 }
 

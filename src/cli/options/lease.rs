@@ -46,7 +46,8 @@ impl FromStr for SlotLease {
         let (name, numbers) = counted.unwrap_or((text, "1:1"));
         let (take, slots) = numbers.split_once(':').ok_or(ValueError::Lease)?;
         let number = |text: &str| text.parse::<u16>().ok().filter(|number| (1..=SLOTS_MAX).contains(number));
-        let (take, slots) = (number(take).ok_or(ValueError::Lease)?, number(slots).ok_or(ValueError::Lease)?);
+        let take = number(take).ok_or(ValueError::Lease)?;
+        let slots = number(slots).ok_or(ValueError::Lease)?;
         if take > slots {
             return Err(ValueError::Lease);
         }
@@ -57,7 +58,8 @@ impl FromStr for SlotLease {
             error => error,
         })?;
         let doubtful_path = names.doubtful_path().map(str::to_owned);
-        Ok(Self { name: names.0[0].clone(), take, slots: counted.map(|_| slots), doubtful_path })
+        let slots = if counted.is_some() { Some(slots) } else { None };
+        Ok(Self { name: names.0[0].clone(), take, slots, doubtful_path })
     }
 }
 
@@ -72,7 +74,7 @@ mod tests {
 
     /// A lease has no numbers or both, in range and in order.
     #[test]
-    fn leases() {
+    fn a_lease_has_both_numbers_or_none() {
         let lease: SlotLease = "cpu=2:8".parse().unwrap();
         assert_eq!((lease.name.as_str(), lease.take, lease.slots), ("cpu", 2, Some(8)));
         assert_eq!("tape".parse::<SlotLease>().unwrap().slots, None);

@@ -1,8 +1,10 @@
 //! The command line of `distrilock`, as clap parses it and as --help and the man pages print it.
+//! The doc comments on clap's items are that help text.
 //!
-//! Most verbs have their options here, and the others a module. `values` has the types of values,
-//! and so have `names` for locks, with the `paths` that stand for some, and `hosts`. `usage_error`
-//! is about options that make no sense together.
+//! - Verbs with few options have them here, and the others in a module.
+//! - `values`, `names`, `paths`, `hosts`, `lease`, `period` and `selection` parse values.
+//! - `usage_error` has the errors of options that make no sense together.
+//! - `short_help`, `verb_groups` and `headings` lay out the help.
 
 mod acquire;
 mod admin;

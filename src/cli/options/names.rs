@@ -14,7 +14,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use super::paths::{looks_like_a_name, patterns_of, resolve, without_looking};
+use super::paths::{looks_like_a_name, patterns_of, resolve, resolve_lexically};
 use super::values::ValueError;
 use crate::base::name_pattern;
 use distrilock_client::{TEXT_PREFIX, escaped, text_of_name};
@@ -22,10 +22,20 @@ use distrilock_client::{name_of_text, shell, shown_name};
 use distrilock_protocol::limits::LOCKS_PER_REQUEST_MAX;
 use distrilock_protocol::name::LockName;
 
-/// The names in `NAME[,NAME...]`, the former names of those that have one, the first path that may
-/// have been meant as a name, and the [spelling](Self::spelling).
+/// The lock names in `NAME[,NAME...]`, and what is known of how they were written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Names(pub(crate) Vec<LockName>, BTreeMap<LockName, LockName>, Option<String>, Option<String>);
+pub(crate) struct Names(pub(crate) Vec<LockName>, Origins);
+
+/// What the command line shows beyond the lock names themselves.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Origins {
+    /// The former name of each name that has one.
+    former: BTreeMap<LockName, LockName>,
+    /// The first path that was probably meant as a name.
+    doubtful_path: Option<String>,
+    /// See [`Names::spelling`].
+    spelling: Option<String>,
+}
 
 /// Splits `NAME[,NAME...]` into the names and paths at its beginning, if there are any, and the
 /// texts. A text may contain commas, so it ends only where the next one begins.
@@ -34,7 +44,9 @@ fn split_texts(list: &[u8]) -> Result<(Option<&[u8]>, Vec<&str>), ValueError> {
         |at: &usize| (*at == 0 || list[at - 1] == b',') && list[*at..].starts_with(TEXT_PREFIX.as_bytes());
     let Some(at) = (0..list.len()).find(begins_text) else { return Ok((Some(list), Vec::new())) };
     let texts = std::str::from_utf8(&list[at + TEXT_PREFIX.len()..]).map_err(|_| ValueError::NoUnicode)?;
-    Ok((at.checked_sub(1).map(|comma| &list[..comma]), texts.split(&format!(",{TEXT_PREFIX}")).collect()))
+    // A comma stands between the two parts.
+    let others = if at == 0 { None } else { Some(&list[..at - 1]) };
+    Ok((others, texts.split(&format!(",{TEXT_PREFIX}")).collect()))
 }
 
 /// The text with the escapes of systemd-escape(1) undone, as in `web\x2dleader`: names of units may
@@ -53,25 +65,24 @@ fn unescaped(text: &[u8]) -> Vec<u8> {
 }
 
 impl Names {
+    /// Parses `NAME[,NAME...]`, where each is a name, a path or a text.
     pub(crate) fn parse(text: &OsStr) -> Result<Self, ValueError> {
         let mut names = Self::default();
         let (others, texts) = split_texts(text.as_bytes())?;
-        let is_path = others.is_some_and(|others| others.contains(&b'/'));
-        let others = others.map(|others| if is_path { others.to_owned() } else { unescaped(others) });
-        let others = others.iter().flat_map(|others| others.split(|byte| *byte == b',')).map(|part| {
-            match is_path && part.contains(&b'/') {
-                true => Self::of_path(Path::new(OsStr::from_bytes(part))),
-                false => Ok(Self::of_name(LockName::parse(part)?)),
+        if let Some(others) = others {
+            // A path may contain a backslash, so a list with a path keeps its escapes.
+            let has_path = others.contains(&b'/');
+            let others = if has_path { others.to_owned() } else { unescaped(others) };
+            for part in others.split(|byte| *byte == b',') {
+                if has_path && part.contains(&b'/') {
+                    names.append(Self::of_path(Path::new(OsStr::from_bytes(part)))?)?;
+                } else {
+                    names.append(Self::of_name(LockName::parse(part)?))?;
+                }
             }
-        });
-        for one in others.chain(texts.into_iter().map(|text| Ok(Self::of_name(name_of_text(text)?)))) {
-            let one = one?;
-            if let Some(twice) = one.0.iter().find(|name| names.0.contains(name)) {
-                return Err(ValueError::Twice(twice.clone()));
-            }
-            names.0.extend(one.0);
-            names.1.extend(one.1);
-            names.2 = names.2.or(one.2);
+        }
+        for text in texts {
+            names.append(Self::of_name(name_of_text(text)?))?;
         }
         if names.0.len() > LOCKS_PER_REQUEST_MAX {
             return Err(ValueError::TooMany(names.0.len()));
@@ -79,19 +90,32 @@ impl Names {
         Ok(names)
     }
 
+    /// Adds further names, and refuses one that is there already.
+    fn append(&mut self, Self(names, origins): Self) -> Result<(), ValueError> {
+        if let Some(twice) = names.iter().find(|name| self.0.contains(name)) {
+            return Err(ValueError::Twice(twice.clone()));
+        }
+        self.0.extend(names);
+        self.1.former.extend(origins.former);
+        if self.1.doubtful_path.is_none() {
+            self.1.doubtful_path = origins.doubtful_path;
+        }
+        Ok(())
+    }
+
     /// Parses names, and keeps the spelling of a single one. A pool may have a member of exactly
     /// that name, whereas a lock's name has its path resolved and a long text cut.
     pub(crate) fn parse_with_spelling(text: &OsStr) -> Result<Self, ValueError> {
         let mut names = Self::parse(text)?;
         if names.0.len() == 1 {
-            names.3 = text.to_str().map(str::to_owned);
+            names.1.spelling = text.to_str().map(str::to_owned);
         }
         Ok(names)
     }
 
     /// The word on the command line, if [`Self::parse_with_spelling`] has kept it.
     pub(crate) fn spelling(&self) -> Option<&str> {
-        self.3.as_deref()
+        self.1.spelling.as_deref()
     }
 
     /// The names of members that one of these may stand for, apart from the lock's name itself: as
@@ -116,22 +140,31 @@ impl Names {
     }
 
     fn of_name(name: LockName) -> Self {
-        Self(vec![name], BTreeMap::new(), None, None)
+        Self(vec![name], Origins::default())
     }
 
     /// A path among these that was probably meant as a name.
     pub(crate) fn doubtful_path(&self) -> Option<&str> {
-        self.2.as_deref()
+        self.1.doubtful_path.as_deref()
     }
 
     /// The name of a path, and its former one if a link leads to the file.
     pub(crate) fn of_path(path: &Path) -> Result<Self, ValueError> {
         let name = name_of_path(path)?;
-        // Where that name is too long, commands of release 0.2 refused the path.
-        let former = without_looking(path).map(|path| escaped(path.as_os_str().as_bytes()));
-        let former = former.and_then(|former| LockName::parse(former.as_bytes()).ok()).filter(|former| *former != name);
-        let doubtful = path.to_str().filter(|_| looks_like_a_name(path)).map(str::to_owned);
-        Ok(Self(vec![name.clone()], former.map(|former| (name, former)).into_iter().collect(), doubtful, None))
+        let mut origins = Origins::default();
+        // If the former name is too long, commands of release 0.2 refused the path.
+        if let Some(written) = resolve_lexically(path)
+            && let Ok(former) = LockName::parse(escaped(written.as_os_str().as_bytes()).as_bytes())
+            && former != name
+        {
+            origins.former.insert(name.clone(), former);
+        }
+        if let Some(text) = path.to_str()
+            && looks_like_a_name(path)
+        {
+            origins.doubtful_path = Some(text.to_owned());
+        }
+        Ok(Self(vec![name], origins))
     }
 
     /// The names as they can be typed into a shell.
@@ -149,12 +182,12 @@ impl Names {
 
     /// The former name of one of these.
     pub(crate) fn former(&self, name: &LockName) -> Option<&LockName> {
-        self.1.get(name)
+        self.1.former.get(name)
     }
 
     /// All former names that are no present ones.
     pub(crate) fn all_former(&self) -> impl Iterator<Item = &LockName> {
-        self.1.values().filter(|former| !self.0.contains(former))
+        self.1.former.values().filter(|former| !self.0.contains(former))
     }
 
     /// One of these under each of its names, the present one first.
@@ -164,8 +197,13 @@ impl Names {
 
     /// The present name of a lock that a daemon has named: it may have used the former one.
     pub(crate) fn present<'a>(&'a self, name: &'a LockName) -> &'a LockName {
-        let former = self.1.iter().find(|(_, former)| *former == name).filter(|_| !self.0.contains(name));
-        former.map_or(name, |(present, _)| present)
+        if self.0.contains(name) {
+            return name;
+        }
+        match self.1.former.iter().find(|(_, former)| *former == name) {
+            Some((present, _)) => present,
+            None => name,
+        }
     }
 }
 
@@ -174,7 +212,7 @@ impl Names {
 pub(crate) enum Whom {
     /// A session, as its daemon calls it, and that daemon's host if the user names it.
     Session { session: String, node: Option<String> },
-    /// Those who hold a lock: a single name.
+    /// The holders of a lock. There is exactly one name.
     Holders(Names),
 }
 
@@ -229,9 +267,16 @@ impl NamePattern {
 pub(crate) fn exact_names(patterns: &[NamePattern]) -> Option<Vec<LockName>> {
     let texts: Vec<&String> = patterns.iter().flat_map(|pattern| &pattern.0).collect();
     // An ellipsis is in what is shown of a long text, whose name cannot be made from that.
-    let is_exact = !texts.is_empty() && !texts.iter().any(|text| text.contains(['*', '?', '\u{2026}']));
-    let names = |text: &&String| name_of_text(text).ok().into_iter().chain(LockName::parse(text.as_bytes()).ok());
-    is_exact.then(|| texts.iter().flat_map(names).collect())
+    if texts.is_empty() || texts.iter().any(|text| text.contains(['*', '?', '\u{2026}'])) {
+        return None;
+    }
+    let mut names = Vec::new();
+    for text in texts {
+        // A pattern matches both the name that encodes it as a text, and the name that it is.
+        names.extend(name_of_text(text).ok());
+        names.extend(LockName::parse(text.as_bytes()).ok());
+    }
+    Some(names)
 }
 
 /// The member that somebody may have meant by a lock's name, which encodes a path or a text.
@@ -310,7 +355,7 @@ mod tests {
 
     /// People see the path that they wrote, and every other name as it is.
     #[test]
-    fn names_for_people() {
+    fn people_see_the_path_that_they_wrote() {
         for path in ["/var/lock/backup.lock", "/a_b c", "/_/__x", "/M\u{fc}ller", "/a-b.c/1"] {
             assert_eq!(shown(&escaped(path.as_bytes())), path);
         }
@@ -327,7 +372,7 @@ mod tests {
     /// A path that leads through a link has a former name as well, the one that commands of release
     /// 0.2 take: the absolute path as it is written. Each name of it counts in patterns.
     #[test]
-    fn former_names() {
+    fn a_path_through_a_link_has_a_former_name() {
         let base = tempfile::tempdir().unwrap();
         let base = base.path().canonicalize().unwrap();
         std::fs::create_dir_all(base.join("a/b")).unwrap();
@@ -342,7 +387,7 @@ mod tests {
             ("link/x", "a/b/x", Some("link/x")),
             ("link//./x/", "a/b/x", Some("link/x")),
             ("link", "a/b", Some("link")),
-            // Behind a link, `..` is another folder than in the text.
+            // Behind a link, `..` is another directory than in the text.
             ("link/../x", "a/x", Some("x")),
         ] {
             let names = parse(&text(path));
@@ -389,7 +434,7 @@ mod tests {
 
     /// Names are checked one by one.
     #[test]
-    fn names() {
+    fn each_name_of_a_list_is_checked() {
         let parse = |text: &str| Names::parse(OsStr::new(text));
         assert_eq!(parse("a,b").unwrap().0.len(), 2);
         assert!(matches!(parse("a,,b"), Err(ValueError::Name(NameError::Empty))));

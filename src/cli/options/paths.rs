@@ -16,9 +16,9 @@ const LINKS_MAX: usize = 40;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ResolveError {
     #[error("a relative path needs the current directory, which cannot be read")]
-    NoDirectory,
+    NoCurrentDirectory,
     #[error("there is no folder {}", .0.display())]
-    NoFolder(PathBuf),
+    NoDirectory(PathBuf),
     #[error("cannot look at {}: {error}", .path.display())]
     Unreadable { path: PathBuf, error: io::Error },
     #[error("too many symbolic links")]
@@ -30,7 +30,7 @@ pub(crate) enum ResolveError {
 ///
 /// Two names of one inode (hard links) stay two paths.
 pub(crate) fn resolve(path: &Path) -> Result<PathBuf, ResolveError> {
-    let absolute = std::path::absolute(path).map_err(|_| ResolveError::NoDirectory)?;
+    let absolute = std::path::absolute(path).map_err(|_| ResolveError::NoCurrentDirectory)?;
     let mut rest: VecDeque<OsString> = parts(&absolute);
     let mut resolved = PathBuf::from("/");
     let mut links = 0;
@@ -42,12 +42,12 @@ pub(crate) fn resolve(path: &Path) -> Result<PathBuf, ResolveError> {
         let next = resolved.join(&part);
         let metadata = match next.symlink_metadata() {
             Err(error) if error.kind() == ErrorKind::NotFound && rest.is_empty() => return Ok(next),
-            Err(error) if error.kind() == ErrorKind::NotFound => return Err(ResolveError::NoFolder(next)),
+            Err(error) if error.kind() == ErrorKind::NotFound => return Err(ResolveError::NoDirectory(next)),
             found => found.map_err(|error| ResolveError::Unreadable { path: next.clone(), error })?,
         };
         if !metadata.is_symlink() {
             if !rest.is_empty() && !metadata.is_dir() {
-                return Err(ResolveError::NoFolder(next));
+                return Err(ResolveError::NoDirectory(next));
             }
             resolved = next;
             continue;
@@ -69,7 +69,7 @@ pub(crate) fn resolve(path: &Path) -> Result<PathBuf, ResolveError> {
 
 /// The path from the root by its text alone, as commands of release 0.2 took it: no link is
 /// followed, and `..` takes away the part before it.
-pub(crate) fn without_looking(path: &Path) -> Option<PathBuf> {
+pub(crate) fn resolve_lexically(path: &Path) -> Option<PathBuf> {
     let mut plain = PathBuf::from("/");
     for part in parts(&std::path::absolute(path).ok()?) {
         if part == ".." {
@@ -81,30 +81,40 @@ pub(crate) fn without_looking(path: &Path) -> Option<PathBuf> {
     Some(plain)
 }
 
-/// The folder that a pattern names before its first wildcard, and the rest of the pattern.
+/// The directory that a pattern names before its first wildcard, and the rest of the pattern.
 pub(crate) fn split_pattern(pattern: &str) -> (&str, &str) {
     let literal = pattern.split(['*', '?']).next().unwrap_or_default();
     pattern.split_at(literal.rfind('/').map_or(0, |slash| slash + 1))
 }
 
-/// What a pattern with a slash stands for. If it names a folder, the first is a pattern of paths
-/// from the root, with the folder's links followed. Unless it begins with `./` or `../`, it also
-/// counts as it is written, since `envs/*` may mean texts.
+/// The patterns that a pattern with a slash stands for. If it names a directory, the first is an
+/// absolute pattern, with the directory's links followed. Unless it begins with `./` or `../`, it
+/// also counts as it is written, since `envs/*` may mean texts.
 pub(crate) fn patterns_of(pattern: &str) -> Vec<String> {
-    let (folder, rest) = split_pattern(pattern);
-    let (folder, is_dotted) = (Path::new(folder), pattern.starts_with("./") || pattern.starts_with("../"));
-    // The folder may exist only on other hosts, or only later.
-    let below = |known: &Path| without_looking(&resolve(known).ok()?.join(folder.strip_prefix(known).ok()?));
-    let is_path = is_dotted || folder.is_absolute() || folder.is_dir();
-    let resolved = folder.ancestors().filter(|_| is_path).find_map(below);
-    let mut patterns = Vec::from_iter(resolved.map(|mut path| {
+    let (directory, rest) = split_pattern(pattern);
+    let directory = Path::new(directory);
+    let is_dotted = pattern.starts_with("./") || pattern.starts_with("../");
+    let mut patterns = Vec::new();
+    if (is_dotted || directory.is_absolute() || directory.is_dir())
+        && let Some(mut path) = resolve_existing_part(directory)
+    {
         path.extend(parts(Path::new(rest)));
-        path.to_string_lossy().into_owned()
-    }));
+        patterns.push(path.to_string_lossy().into_owned());
+    }
     if patterns.first().is_none_or(|first| first != pattern && !is_dotted) {
         patterns.push(pattern.to_owned());
     }
     patterns
+}
+
+/// Follows the links in as much of a directory's path as exists, and appends the rest as it is
+/// written. The directory may exist only on other hosts, or only later.
+fn resolve_existing_part(directory: &Path) -> Option<PathBuf> {
+    directory.ancestors().find_map(|ancestor| {
+        let resolved = resolve(ancestor).ok()?;
+        let rest = directory.strip_prefix(ancestor).ok()?;
+        resolve_lexically(&resolved.join(rest))
+    })
 }
 
 /// Whether nothing but a slash suggests that this is a file, as in `envs/prod`.
@@ -114,7 +124,7 @@ pub(crate) fn looks_like_a_name(path: &Path) -> bool {
     matches!(path.components().next(), Some(Component::Normal(_))) && !is_lock_file && !path.is_file()
 }
 
-/// The parts of a path that lead somewhere. `..` is one of them: behind a link it means the folder
+/// The parts of a path that lead somewhere. `..` is one of them: behind a link it means the parent
 /// of the link's target.
 fn parts(path: &Path) -> VecDeque<OsString> {
     let part = |part: Component<'_>| match part {
@@ -135,7 +145,7 @@ mod tests {
     /// Links in the middle and at the end, absolute and relative ones, one to a file that does not
     /// exist yet, `..` behind a link, and slashes at the end all lead to the same path.
     #[test]
-    fn ways_to_one_file() {
+    fn all_ways_to_a_file_give_one_path() {
         let base = tempfile::tempdir().unwrap();
         let base = base.path().canonicalize().unwrap();
         let at = |path: &str| resolve(&base.join(path)).unwrap();
@@ -156,15 +166,15 @@ mod tests {
         assert_eq!(resolve(Path::new("/")).unwrap(), Path::new("/"));
     }
 
-    /// A folder that does not exist, a file in its place, and links in a circle are errors.
+    /// A directory that does not exist, a file in its place, and links in a circle are errors.
     #[test]
-    fn no_way() {
+    fn a_path_that_leads_nowhere_is_an_error() {
         let base = tempfile::tempdir().unwrap();
         let at = |path: &str| resolve(&base.path().join(path)).unwrap_err();
         fs::write(base.path().join("file"), "").unwrap();
         symlink("circle", base.path().join("circle")).unwrap();
-        assert!(matches!(at("none/file"), ResolveError::NoFolder(_)));
-        assert!(matches!(at("file/file"), ResolveError::NoFolder(_)));
+        assert!(matches!(at("none/file"), ResolveError::NoDirectory(_)));
+        assert!(matches!(at("file/file"), ResolveError::NoDirectory(_)));
         assert!(matches!(at("circle"), ResolveError::Links));
     }
 }

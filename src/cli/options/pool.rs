@@ -222,8 +222,10 @@ enum UntilError {
 /// The end of a pause in milliseconds since 1970.
 fn until(text: &str, now: Timestamp, zone: &TimeZone) -> Result<u64, UntilError> {
     let at = date_time::parse(text, &now.to_zoned_datetime(zone.clone()), Direction::Future).ok_or(UntilError::Form)?;
-    let (at_ms, now_ms) = (at.as_millisecond(), now.as_millisecond());
-    u64::try_from(at_ms).ok().filter(|_| at_ms > now_ms).ok_or(UntilError::Past)
+    if at.as_millisecond() <= now.as_millisecond() {
+        return Err(UntilError::Past);
+    }
+    u64::try_from(at.as_millisecond()).map_err(|_| UntilError::Past)
 }
 
 #[cfg(test)]
@@ -232,7 +234,7 @@ mod tests {
 
     /// A time of day is the next one, dates are local, and what is past or ambiguous is refused.
     #[test]
-    fn ends_of_a_pause() {
+    fn a_pause_ends_at_the_next_such_local_time() {
         let (now, zone) = ("2026-12-26T16:00:00Z".parse().unwrap(), TimeZone::fixed(jiff::tz::offset(2)));
         for (text, expected) in [
             ("2h", "2026-12-26T18:00:00Z"),

@@ -74,12 +74,13 @@ impl FromArgMatches for PoolChoice {
         let starts: Vec<usize> = matches.indices_of("pool").into_iter().flatten().collect();
         let Some(&first) = starts.first() else { return Ok(Self { parts: Vec::new(), has_early_option: false }) };
         let PoolArguments { pool, take, labels, member, except } = PoolArguments::from_arg_matches(matches)?;
-        let within = |places: Range<usize>| Selection {
-            takes: values_within(matches, "take", &take, &places),
-            labels: values_within(matches, "labels", &labels, &places),
-            members: values_within(matches, "member", &member, &places),
-            except: values_within(matches, "except", &except, &places),
+        let within = |indices: Range<usize>| Selection {
+            takes: values_within(matches, "take", &take, &indices),
+            labels: values_within(matches, "labels", &labels, &indices),
+            members: values_within(matches, "member", &member, &indices),
+            except: values_within(matches, "except", &except, &indices),
         };
+        // The options up to the next `--pool` belong to a pool. The first also gets earlier ones.
         let bounds = [&[0], &starts[1..], &[usize::MAX]].concat();
         let parts = pool.into_iter().zip(bounds.windows(2).map(|pair| within(pair[0]..pair[1]))).collect();
         Ok(Self { parts, has_early_option: !within(0..first).is_empty() })
@@ -92,9 +93,9 @@ impl FromArgMatches for PoolChoice {
 }
 
 /// The values of an option that are in this part of the command line.
-fn values_within<T: Clone>(matches: &ArgMatches, id: &str, values: &[T], places: &Range<usize>) -> Vec<T> {
-    let placed = matches.indices_of(id).into_iter().flatten().zip(values);
-    placed.filter(|(place, _)| places.contains(place)).map(|(_, value)| value.clone()).collect()
+fn values_within<T: Clone>(matches: &ArgMatches, id: &str, values: &[T], indices: &Range<usize>) -> Vec<T> {
+    let indexed = matches.indices_of(id).into_iter().flatten().zip(values);
+    indexed.filter(|(index, _)| indices.contains(index)).map(|(_, value)| value.clone()).collect()
 }
 
 impl PoolChoice {
@@ -110,23 +111,40 @@ impl PoolChoice {
 
     /// The pools, each once, in the order of the command line.
     pub(crate) fn names(&self) -> impl Iterator<Item = &LockName> {
-        let all = self.parts.iter().map(|(pool, _)| pool).enumerate();
-        all.filter_map(|(at, pool)| self.parts[..at].iter().all(|earlier| earlier.0 != *pool).then_some(pool))
+        let mut names = Vec::new();
+        for (pool, _) in &self.parts {
+            if !names.contains(&pool) {
+                names.push(pool);
+            }
+        }
+        names.into_iter()
     }
 
     /// The kinds of member to take of a pool. Parts without conditions only add up.
     pub(crate) fn kinds(&self, pool: &LockName) -> Vec<Selector> {
-        let kinds: Vec<_> = self.parts.iter().filter(|part| part.0 == *pool).map(|part| part.1.selector()).collect();
-        if kinds.iter().all(Selector::is_any) { vec![Selector::new(Selector::encode(&kinds).0)] } else { kinds }
+        let of_pool = self.parts.iter().filter(|(name, _)| name == pool);
+        let kinds: Vec<_> = of_pool.map(|(_, selection)| selection.selector()).collect();
+        if !kinds.iter().all(Selector::is_any) {
+            return kinds;
+        }
+        let (total, _) = Selector::encode(&kinds);
+        vec![Selector::new(total)]
     }
 
     /// What is asked of the daemon for a pool.
     pub(crate) fn wanted(&self, pool: &LockName) -> Wanted {
-        self.kinds(pool).into_iter().enumerate().fold(Wanted::new(pool.as_str()), |wanted, (at, kind)| {
-            let wanted = if at == 0 { wanted.pool(kind.take) } else { wanted.plus(kind.take) };
-            let wanted = if kind.members.is_empty() { wanted } else { wanted.among(kind.members) };
-            kind.labels.into_iter().fold(wanted.except(kind.except), |wanted, (key, value)| wanted.matching(key, value))
-        })
+        let mut wanted = Wanted::new(pool.as_str());
+        for (index, kind) in self.kinds(pool).into_iter().enumerate() {
+            wanted = if index == 0 { wanted.pool(kind.take) } else { wanted.plus(kind.take) };
+            if !kind.members.is_empty() {
+                wanted = wanted.among(kind.members);
+            }
+            wanted = wanted.except(kind.except);
+            for (key, value) in kind.labels {
+                wanted = wanted.matching(key, value);
+            }
+        }
+        wanted
     }
 
     /// The options as they can be typed into a shell.
@@ -136,7 +154,7 @@ impl PoolChoice {
         })
     }
 
-    /// The request for a pool, as its account takes it.
+    /// The request for a pool, in the form that explains why it is not granted.
     pub(crate) fn request(&self, pool: &LockName) -> LockRequest {
         let (take, labels) = Selector::encode(&self.kinds(pool));
         LockRequest { take, labels, ..LockRequest::new(Mode::POOL) }
@@ -172,9 +190,9 @@ fn name(text: &str) -> Result<LockName, ValueError> {
 /// first word of CMD for the NAME. A verb without CMD may have its NAME anywhere.
 pub(crate) fn with_pool_as_name(mut arguments: Vec<OsString>, command: impl FnOnce() -> Command) -> Vec<OsString> {
     let is_option = |word: &OsString| word == "--pool" || word.as_bytes().starts_with(b"--pool=");
-    let Some(place) = arguments.iter().take_while(|word| *word != "--").position(is_option) else { return arguments };
-    let attached = arguments[place].as_bytes().strip_prefix(b"--pool=").map(OsStr::from_bytes);
-    let pool = attached.or(arguments.get(place + 1).map(OsString::as_os_str));
+    let Some(index) = arguments.iter().take_while(|word| *word != "--").position(is_option) else { return arguments };
+    let attached = arguments[index].as_bytes().strip_prefix(b"--pool=").map(OsStr::from_bytes);
+    let pool = attached.or(arguments.get(index + 1).map(OsString::as_os_str));
     let Some(pool) = pool.filter(|pool| !pool.as_bytes().starts_with(b"-")).map(OsStr::to_owned) else {
         return arguments;
     };
@@ -184,8 +202,8 @@ pub(crate) fn with_pool_as_name(mut arguments: Vec<OsString>, command: impl FnOn
         let Some((verb, options)) = matches.subcommand() else { return false };
         verbs.contains(&verb) && options.value_source("names") != Some(ValueSource::CommandLine)
     };
-    if lacks_name(&arguments[..place], &["run", "elect"]) || lacks_name(&arguments, &["lock", "try", "hold"]) {
-        arguments.insert(place, pool);
+    if lacks_name(&arguments[..index], &["run", "elect"]) || lacks_name(&arguments, &["lock", "try", "hold"]) {
+        arguments.insert(index, pool);
     }
     arguments
 }

@@ -210,7 +210,7 @@ impl RunOptions {
     /// Checks that no option contradicts `elect`: one that ends it, or that lets CMD run without
     /// the lock while another host has it.
     pub(crate) fn check_elect(&self) -> Result<(), UsageError> {
-        let senseless = [
+        let contradicting = [
             ("--nonblock", self.acquire.nonblock),
             ("--wait", self.acquire.wait.is_some()),
             ("--retry", self.acquire.retry.is_some()),
@@ -229,7 +229,7 @@ impl RunOptions {
             ("--reenter", self.reenter),
             ("--ci", self.ci),
         ];
-        let given = senseless.into_iter().find(|(_, is_given)| *is_given);
+        let given = contradicting.into_iter().find(|(_, is_given)| *is_given);
         given.map_or(Ok(()), |(option, _)| Err(UsageError::NotInElect(option)))
     }
 
@@ -281,18 +281,7 @@ impl RunOptions {
             (None, Some("-c" | "--command"), [_, string]) => Ok(with_shell(string)),
             (Some(_), Some(_), _) | (None, Some("-c" | "--command"), _) => Err(UsageError::OneString),
             (None, Some(late), _) if late.starts_with('-') && words.len() == self.words.len() => {
-                let late = late.to_owned();
-                Err(match has_dashes_before(words) {
-                    true => UsageError::OptionAsCommand(late),
-                    false if late == "--force" && self.once().is_some() => {
-                        UsageError::Forced(self.acquire.names.typed())
-                    }
-                    false => UsageError::UnknownOption {
-                        names: self.acquire.names.typed(),
-                        similar: similar_option(&late),
-                        late,
-                    },
-                })
+                Err(self.option_in_place_of_command(late.to_owned(), words))
             }
             (None, Some(name), [_, dashes, ..])
                 if dashes == "--" && self.acquire.name_is_pool() && !has_dashes_before(words) =>
@@ -300,16 +289,32 @@ impl RunOptions {
                 Err(UsageError::NameAfterPool(name.to_owned()))
             }
             (None, Some(_), _) => Ok(words.to_vec()),
-            (None, None, _) => match &self.acquire.names.0[..] {
-                [name] if name.as_str().bytes().all(|byte| byte.is_ascii_digit()) => {
-                    let mut without_name = self.acquire.clone();
-                    without_name.names = Names::default();
-                    let arguments = format!("{name} {}", without_name.typed_with_wait());
-                    Err(UsageError::Descriptor { number: name.to_string(), arguments: arguments.trim_end().to_owned() })
-                }
-                _ => Err(UsageError::NoCommand { names: self.acquire.names.typed(), locks: self.acquire.typed() }),
-            },
+            (None, None, _) => Err(self.missing_command()),
         }
+    }
+
+    /// The error if CMD, which is `words`, begins with the option `late`.
+    fn option_in_place_of_command(&self, late: String, words: &[OsString]) -> UsageError {
+        if has_dashes_before(words) {
+            UsageError::OptionAsCommand(late)
+        } else if late == "--force" && self.once().is_some() {
+            UsageError::Forced(self.acquire.names.typed())
+        } else {
+            UsageError::UnknownOption { names: self.acquire.names.typed(), similar: similar_option(&late), late }
+        }
+    }
+
+    /// The error if there is no CMD. A number as the NAME is probably meant as in `flock 9`.
+    fn missing_command(&self) -> UsageError {
+        if let [name] = &self.acquire.names.0[..]
+            && name.as_str().bytes().all(|byte| byte.is_ascii_digit())
+        {
+            let mut without_name = self.acquire.clone();
+            without_name.names = Names::default();
+            let arguments = format!("{name} {}", without_name.typed_with_wait());
+            return UsageError::Descriptor { number: name.to_string(), arguments: arguments.trim_end().to_owned() };
+        }
+        UsageError::NoCommand { names: self.acquire.names.typed(), locks: self.acquire.typed() }
     }
 }
 

@@ -28,7 +28,8 @@ impl Selection {
     pub(super) fn selector(&self) -> Selector {
         let mut kind = Selector::new(self.takes.first().copied().unwrap_or(1));
         kind.labels = self.labels.iter().cloned().collect();
-        (kind.members, kind.except) = (each_once(&self.members), each_once(&self.except));
+        kind.members = each_once(&self.members);
+        kind.except = each_once(&self.except);
         kind
     }
 

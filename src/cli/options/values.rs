@@ -171,7 +171,7 @@ mod tests {
 
     /// Signals have the names that kill(1) knows.
     #[test]
-    fn signals() {
+    fn signals_have_the_names_that_kill_knows() {
         for text in ["TERM", "SIGTERM", "term", "15"] {
             assert_eq!(signal(text), Ok(Signal::SIGTERM), "{text}");
         }
