@@ -32,6 +32,7 @@ mod pool_file_limits;
 mod pools;
 mod releases;
 mod replace;
+mod revocation;
 mod roles;
 mod run;
 mod scheduled;

@@ -7,6 +7,7 @@ use std::path::Path;
 use rustls::pki_types::CertificateDer;
 
 use super::certificates::read_certificate;
+use super::damaged_list;
 use super::error::CertError;
 use super::files::{self, CLIENTS, TOKEN_FILE};
 use crate::tls::pem::{self, Contents};
@@ -61,6 +62,7 @@ impl Inventory {
         }
         if has("crl.pem") {
             lists.extend(contents(&directory.join("crl.pem"), "revocation list")?.revocation_lists);
+            damaged_list::warn_if_any(directory);
         }
         let mut revoked = Vec::new();
         for authority in &inventory.authorities {

@@ -5,10 +5,11 @@
 //!   find in the authority's directory.
 //! - `next_steps` is what it tells the user to do, and `service` what it knows of the daemon.
 //! - `rules_file` adds clients to the access rules.
-//! - `certificates` is the authority, and what it signs.
+//! - `certificates` is the authority, and what it signs. `damaged_list` checks `crl.pem`.
 //! - `files` writes secrets, and `error` says why nothing is made.
 
 mod certificates;
+mod damaged_list;
 mod error;
 mod files;
 mod inventory;
@@ -83,6 +84,7 @@ pub(super) fn main(options: &CertOptions) -> Result<u8, CommandError> {
                 shown(&certificate),
                 shown(&directory.join("crl.pem"))
             ));
+            damaged_list::warn_if_any(directory);
         }
         CertVerb::List { directory } => print(&list::table(&files::absolute(directory)?)?)?,
         CertVerb::Renew { directory } => print(&renewal::renew(&files::absolute(directory)?)?)?,

@@ -1,0 +1,56 @@
+//! `distrilock cert` with revocation lists that it has not just written itself.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use data_encoding::BASE64;
+use distrilock_testing::{DISTRILOCK, ended};
+
+const WARNING: &str = "has a revocation list that cannot be read";
+
+/// Runs `distrilock cert` in a directory, where it has to succeed. Returns its stderr.
+fn cert(directory: &Path, words: &str) -> String {
+    let mut command = Command::new(DISTRILOCK);
+    command.arg("cert").args(words.split(' ')).current_dir(directory);
+    let run = ended(command);
+    assert_eq!(run.code(), 0, "{words}: {}", run.err);
+    run.err
+}
+
+/// The list with another tag on the serial number of its first entry. All lengths stay right.
+fn damaged(pem: &str) -> String {
+    let base64: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
+    let mut der = BASE64.decode(base64.as_bytes()).expect("it is base64");
+    // A SEQUENCE that begins with an INTEGER of 16 bytes.
+    let entry = der.windows(4).position(|bytes| matches!(bytes, [0x30, _, 0x02, 16])).expect("it has an entry");
+    der[entry + 2] = 0x04;
+    let lines: Vec<String> = der.chunks(48).map(|bytes| BASE64.encode(bytes)).collect();
+    format!("-----BEGIN X509 CRL-----\n{}\n-----END X509 CRL-----\n", lines.join("\n"))
+}
+
+/// A list with an entry that cannot be read stays in the file, and each verb that reads it warns
+/// once. The intact list of another authority gets no warning.
+#[test]
+fn a_damaged_list_is_kept_with_a_warning() {
+    let directory = tempfile::tempdir().unwrap();
+    let cert = |words: &str| cert(directory.path(), words);
+    let read = |file: &str| fs::read_to_string(directory.path().join(file)).unwrap();
+    let write = |file: &str, text: &str| fs::write(directory.path().join(file), text).unwrap();
+    for words in ["ca a", "client a x", "client a y", "revoke a x", "ca b", "client b z", "revoke b z"] {
+        assert!(!cert(words).contains(WARNING), "{words}");
+    }
+    let own_list = read("a/crl.pem");
+    write("a/crl.pem", &format!("{own_list}{}", read("b/crl.pem")));
+    for words in ["list a", "revoke a y"] {
+        assert!(!cert(words).contains(WARNING), "{words}");
+    }
+
+    let damaged = damaged(&own_list);
+    write("a/crl.pem", &damaged);
+    for words in ["revoke a y", "list a", "retire a y", "renew a"] {
+        let err = cert(words);
+        assert_eq!(err.matches(WARNING).count(), 1, "{words}: {err}");
+    }
+    assert!(read("a/crl.pem").contains(&damaged));
+}
