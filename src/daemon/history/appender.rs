@@ -5,10 +5,11 @@ use std::io;
 
 use super::prune::{Bound, prune};
 use super::record::{Closing, Record};
-use super::segment_file::{HistoryFolder, OwnSegment};
+use super::segment_file::{HistoryDirectory, OwnSegment};
 use crate::daemon::storage::LockDirectory;
 use crate::limits::HISTORY_SEGMENT_BYTES_MIN;
 
+/// This process's current segment, and what is needed to begin the next one.
 pub(super) struct Appender {
     bound: Bound,
     /// The first line of each segment.
@@ -16,7 +17,7 @@ pub(super) struct Appender {
     segment: Option<OwnSegment>,
     /// At which size the segment is closed.
     full_bytes: u64,
-    /// How much was written since the directory was last looked at.
+    /// How much was written since the directory's size was last checked.
     unchecked_bytes: u64,
     /// Up to when segments were deleted, if that is not written yet; otherwise 0.
     pruned_ms: u64,
@@ -36,22 +37,33 @@ impl Appender {
         Self { bound, head: head.line(), segment: None, full_bytes: 0, unchecked_bytes: 0, pruned_ms: 0 }
     }
 
-    /// Whether the next lines continue a segment. This asks the storage only if `is_thorough`.
-    pub(super) fn continues(&mut self, files: &LockDirectory, is_thorough: bool) -> bool {
-        self.segment.take_if(|segment| !segment.is_valid(files, is_thorough));
+    /// Whether the next lines continue a segment. Closes one that has lost its lock with the lease.
+    /// This does not query the storage.
+    pub(super) fn has_segment(&mut self, lock_dir: &LockDirectory) -> bool {
+        if self.segment.as_ref().is_some_and(|segment| !segment.has_lock(lock_dir)) {
+            self.segment = None;
+        }
+        self.segment.is_some()
+    }
+
+    /// Like [`Self::has_segment`], but also closes a segment that somebody has deleted or resized.
+    pub(super) fn has_intact_segment(&mut self, lock_dir: &LockDirectory) -> bool {
+        if self.segment.as_ref().is_some_and(|segment| !segment.has_lock(lock_dir) || !segment.is_intact()) {
+            self.segment = None;
+        }
         self.segment.is_some()
     }
 
     /// Writes once. After a failure, the next lines begin another segment.
-    pub(super) fn append(&mut self, files: &LockDirectory, batch: &Batch<'_>) -> io::Result<()> {
+    pub(super) fn append(&mut self, lock_dir: &LockDirectory, batch: &Batch<'_>) -> io::Result<()> {
         let mut text = if self.segment.is_some() { Vec::new() } else { self.head.clone() };
         text.extend(batch.lines);
         self.unchecked_bytes += text.len() as u64;
         if self.segment.is_none() || self.unchecked_bytes >= self.bound.unchecked_bytes() {
-            if let Some(folder) = HistoryFolder::find(&files.dir)? {
+            if let Some(history) = HistoryDirectory::find(&lock_dir.dir)? {
                 let own = self.segment.as_ref().map(OwnSegment::name);
                 let needed = (text.len() as u64).max(HISTORY_SEGMENT_BYTES_MIN);
-                prune(&folder, (self.bound, needed), own, (batch.now_ms, &mut self.pruned_ms))?;
+                prune(&history, self.bound, needed, own, batch.now_ms, &mut self.pruned_ms)?;
             }
             self.unchecked_bytes = 0;
         }
@@ -63,12 +75,17 @@ impl Appender {
             None => {
                 // What goes on is repeated in each segment, which must not take most of the room.
                 self.full_bytes = self.bound.segment_bytes().max(2 * text.len() as u64);
-                OwnSegment::create(files, batch.started_ms)?
+                OwnSegment::create(lock_dir, batch.started_ms)?
             }
         };
         let is_full = segment.bytes + text.len() as u64 > self.full_bytes;
-        let closing = batch.closing.or(is_full.then_some(Closing::Full));
-        text.extend(closing.map(|closing| Record::Closed(closing).line()).unwrap_or_default());
+        let closing = match batch.closing {
+            None if is_full => Some(Closing::Full),
+            closing => closing,
+        };
+        if let Some(closing) = closing {
+            text.extend(Record::Closed(closing).line());
+        }
         if let Err(error) = segment.append(&text) {
             // Empty files must not pile up on a full disk, and take the place of the history.
             if segment.bytes == 0 {
@@ -77,7 +94,9 @@ impl Appender {
             return Err(error);
         }
         self.pruned_ms = 0;
-        self.segment = closing.is_none().then_some(segment);
+        if closing.is_none() {
+            self.segment = Some(segment);
+        }
         Ok(())
     }
 }

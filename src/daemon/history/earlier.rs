@@ -45,12 +45,12 @@ impl BoardContent for BoardAuthor {
 /// daemon ended, or until `now_ms` if it still runs. Both are wall-clock times. A daemon that ended
 /// before `from_ms` causes no gap. `read` has the boards that were read before.
 pub(super) fn gaps(
-    files: &LockDirectory,
+    lock_dir: &LockDirectory,
     read: &mut ReadBoards<BoardAuthor>,
     from_ms: u64,
     now_ms: u64,
 ) -> io::Result<Vec<Gap>> {
-    let boards = read_boards(&files.dir, None, now_ms.cast_signed(), read)?;
+    let boards = read_boards(&lock_dir.dir, None, now_ms.cast_signed(), read)?;
     let mut gaps = Vec::new();
     for found in boards {
         if found.board.release() != Release::UpTo0_3 {

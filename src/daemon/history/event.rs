@@ -13,6 +13,9 @@ use distrilock_engine::{Claim, Extent};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1;
 
+/// The largest share of a pool whose slots an event lists.
+const LISTED_SLOTS_MAX: u32 = 256;
+
 /// Returns the id of a hold or a wait. It is made of what a hand-over keeps and a board
 /// shows, so that a later process arrives at the same number.
 pub(super) fn id_of(node: &str, name: &LockName, claim: &Claim, is_held: bool) -> u64 {
@@ -36,7 +39,7 @@ pub(super) struct Encoder<'a> {
 }
 
 impl Encoder<'_> {
-    /// A time of this process on the clock that stamps files.
+    /// Converts a time from this process's clock to the one that stamps files.
     pub(super) fn at(&self, here_ms: u64) -> u64 {
         here_ms.saturating_add_signed(self.ahead_ms)
     }
@@ -46,25 +49,35 @@ impl Encoder<'_> {
         self.at(now_ms()).wrapping_sub(unix_ms()).cast_signed()
     }
 
+    /// Returns an event in the form in which it is stored.
     pub(super) fn encode(&self, event: &RecordedEvent) -> v1::HistoryEvent {
         let RecordedEvent { name, claim, held_ms, waited_ms, orphan, .. } = event;
         let took_ms = held_ms.or(*waited_ms).unwrap_or(0);
         let since_ms = match orphan {
+            // Its claim's times are on the clock of another process.
             Some(orphan) => self.at(event.at_ms).saturating_sub(orphan.ago_ms).saturating_sub(took_ms),
             None => self.at(claim.since.0),
         };
         let mut stored = v1::HistoryEvent::default();
-        (stored.lock, stored.session) = (name.to_string(), claim.session.to_string());
+        stored.lock = name.to_string();
+        stored.session = claim.session.to_string();
         stored.node = orphan.as_ref().and_then(|orphan| orphan.node.as_deref()).unwrap_or(self.node).to_owned();
         stored.introduction = event.introduction.as_deref().cloned().unwrap_or_default();
         stored.identity = event.identity.clone();
-        (stored.peer, stored.ended) = (event.peer.as_deref().map(str::to_owned), event.ended.clone());
+        stored.peer = event.peer.as_deref().map(str::to_owned);
         stored.asked_at_ms = since_ms.saturating_sub(claim.waited.0);
-        stored.granted_at_ms = held_ms.map(|_| since_ms);
-        stored.ended_at_ms = event.ended.as_ref().map(|_| since_ms.saturating_add(took_ms));
+        if held_ms.is_some() {
+            stored.granted_at_ms = Some(since_ms);
+        }
+        if let Some(how) = &event.ended {
+            stored.ended = Some(how.clone());
+            stored.ended_at_ms = Some(since_ms.saturating_add(took_ms));
+        }
         stored.replaced = event.is_replaced;
-        extent_of(claim, &mut stored);
-        if let Some(pool) = self.settings.get(name.as_str()).filter(|_| stored.mode == "pool") {
+        add_extent(claim, &mut stored);
+        if stored.mode == "pool"
+            && let Some(pool) = self.settings.get(name.as_str())
+        {
             stored.slots = Some(pool_size(pool)).filter(|size| *size > 0);
         }
         stored
@@ -99,21 +112,25 @@ pub(super) fn encode_settings(event: SettingsEvent, ahead_ms: i64) -> Vec<Extens
 }
 
 /// Adds how much of the lock a claim has or wants.
-fn extent_of(claim: &Claim, event: &mut v1::HistoryEvent) {
+fn add_extent(claim: &Claim, event: &mut v1::HistoryEvent) {
     event.mode = claim.mode().into();
     match claim.extent {
         Extent::Exclusive | Extent::Shared => {}
         Extent::Slots { of, take } => {
             event.slots = Some(of.into());
             event.taken = claim.slots.iter().map(|slot| u32::from(*slot)).collect();
-            event.take = event.taken.is_empty().then_some(take.into());
+            if event.taken.is_empty() {
+                event.take = Some(take.into());
+            }
         }
         Extent::Pool(take) => {
             event.take = Some(take.count());
             if let Some(share) = claim.slots.share() {
                 event.members = share.members.iter().map(|member| member.name.clone()).collect();
                 // A share can have a million slots, whose numbers mean nothing to people.
-                event.taken = share.slots().take_while(|_| share.take <= 256).collect();
+                if share.take <= LISTED_SLOTS_MAX {
+                    event.taken = share.slots().collect();
+                }
             }
         }
     }

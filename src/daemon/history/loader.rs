@@ -5,9 +5,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::io;
 
-use super::entry::Location;
+use super::index::Location;
 use super::record::{Extension, Record};
-use super::segment_file::HistoryFolder;
+use super::segment_file::HistoryDirectory;
 use crate::daemon::storage::daemon_dir::DaemonDir;
 use distrilock_protocol::v1::HistoryEvent;
 
@@ -17,14 +17,16 @@ const IN_MEMORY: u32 = 0;
 /// How much is read ahead at most: some 6,000 events.
 pub(super) const BATCH_BYTES_MAX: usize = 2 << 20;
 
+/// Turns the locations in the index back into events.
 pub(super) struct Loader {
     dir: DaemonDir,
     /// The file names of the segments, by their numbers.
     pub(super) segments: HashMap<u32, String>,
     /// The lines of the events that the reader has pieced together.
     in_memory: Vec<u8>,
-    /// Lines that could not be read are empty.
+    /// The lines that were read last. A line that could not be read is empty.
     batch: RefCell<HashMap<Location, Vec<u8>>>,
+    /// Whether an event could not be read, which the next page has to say.
     has_missed: Cell<bool>,
 }
 
@@ -84,16 +86,17 @@ impl Loader {
         self.has_missed.take()
     }
 
+    /// Replaces the batch with the lines at these locations.
     fn read_batch(&self, mut wanted: Vec<Location>) {
         wanted.sort_unstable();
         wanted.dedup();
         let mut batch = self.batch.borrow_mut();
         batch.clear();
-        let folder = HistoryFolder::find(&self.dir);
+        let directory = HistoryDirectory::find(&self.dir);
         for locations in wanted.chunk_by(|one, other| one.segment == other.segment) {
             let ranges = locations.iter().map(|location| (u64::from(location.offset), location.bytes as usize));
-            let read = match &folder {
-                Ok(Some(folder)) => folder.read_ranges(&self.segments[&locations[0].segment], ranges),
+            let read = match &directory {
+                Ok(Some(directory)) => directory.read_ranges(&self.segments[&locations[0].segment], ranges),
                 Ok(None) | Err(_) => Err(io::ErrorKind::NotFound.into()),
             };
             let lines = read.unwrap_or_else(|_| vec![Vec::new(); locations.len()]);

@@ -10,13 +10,14 @@
 //! | file | job |
 //! |---|---|
 //! | `recorder/` | turns what the engine reports into events, for the journal, memory and the backlog |
-//! | `writer`, `event` | turn ended and lasting holds and waits into records |
+//! | `writer`, `event` | turn holds, waits and changes of settings into records |
+//! | `ongoing` | scans the locks for the holds and waits that go on |
 //! | `appender`, `prune` | append to this process's segment, and delete the oldest segments |
 //! | `record` | **format that other releases read**: a line of a segment |
 //! | `segment_file` | **format that other releases read**: the names and locks of the files |
 //! | `reader`, `segment` | index the segments of all daemons |
-//! | `entry`, `loader` | the index, and reading the events that it points to |
-//! | `unended` | pieces together the holds and waits that have no end of their own |
+//! | `index`, `loader` | the index, and reading the events that it points to |
+//! | `open_holds` | pieces together the holds and waits that have no end of their own |
 //! | `reading`, `changes` | make pages of events, and of pauses and changes of settings |
 //! | `summary`, `usage` | add up how a name or a pool was used |
 //! | `earlier` | finds daemons of releases that write no history |
@@ -51,9 +52,11 @@
 mod appender;
 mod changes;
 mod earlier;
-mod entry;
 mod event;
+mod index;
 mod loader;
+mod ongoing;
+mod open_holds;
 mod prune;
 mod reader;
 mod reading;
@@ -64,7 +67,6 @@ pub(crate) mod segment_file;
 mod summary;
 #[cfg(test)]
 mod tests;
-mod unended;
 mod usage;
 mod writer;
 
@@ -122,14 +124,25 @@ pub(crate) struct HistoryQuestion {
     pub(crate) bytes: usize,
 }
 
-/// What sessions and the two threads know of each other.
+impl HistoryQuestion {
+    /// Makes the page that answers it. The directory's clock is `ahead_ms` ahead of this process's.
+    fn page_of(&self, reading: &Reading, ahead_ms: i64) -> HistoryPage {
+        let sees = |lock: Option<&LockName>| match &self.allowed {
+            Some(allowed) => allowed.allows(Demand { right: Right::Look, lock, want: None }),
+            None => true,
+        };
+        reading.page(&self.query, &sees, self.bytes, now_ms().saturating_add_signed(ahead_ms))
+    }
+}
+
+/// The history in the lock directory: sessions ask it, one thread writes it, and one reads it.
 #[derive(Debug)]
 pub(crate) struct DirectoryHistory {
     locks: Arc<Locks>,
     peers: Arc<PeerState>,
     telemetry: Arc<Telemetry>,
     node: String,
-    /// The bound; 0: this daemon keeps no history.
+    /// How large the history may grow. With 0, this daemon keeps none.
     bytes: u64,
     started_ms: u64,
     reader: Arc<Worker<HistoryAnswer, HistoryQuestion>>,
@@ -139,13 +152,15 @@ pub(crate) struct DirectoryHistory {
 
 #[derive(Debug, Default)]
 struct WriterState {
-    /// How many rounds the writer has begun and finished, and how many the reader waits for.
+    /// How many rounds the writer has begun.
     begun: u64,
+    /// How many it has finished.
     finished: u64,
+    /// The round whose end the reader waits for.
     awaited: u64,
     /// Since when the writer fails, if it does.
     fails_since_ms: Option<u64>,
-    /// The request for the writer's last round.
+    /// The request for the writer's last round. Dropping the sender reports that it is over.
     closing: Option<(Closing, oneshot::Sender<()>)>,
 }
 
@@ -155,7 +170,8 @@ impl DirectoryHistory {
         settings: &Settings,
         node: String,
     ) -> Self {
-        let (bytes, started_ms) = (settings.history_bytes(), now_ms());
+        let bytes = settings.history_bytes();
+        let started_ms = now_ms();
         let keep_alive = Duration::from_millis(HISTORY_READ_KEPT_MS);
         let reader = Worker::new("history-reader", 1, HISTORY_QUESTIONS_MAX, Some(keep_alive));
         Self {
@@ -180,7 +196,7 @@ impl DirectoryHistory {
         spawn::thread("history", move || history.write()).map(drop)
     }
 
-    /// Writes what is left, unless the storage is slow: the daemon ends.
+    /// Writes what is left when the daemon ends. Gives up if the storage is slow.
     pub(crate) async fn close(&self, closing: Closing) {
         let (done, written) = oneshot::channel();
         locked(&self.state).closing = Some((closing, done));
@@ -188,7 +204,7 @@ impl DirectoryHistory {
         let _ = timeout(Duration::from_millis(stretched_ms(BOARD_WAIT_MS_MAX)), written).await;
     }
 
-    /// Asks, and returns the answer to come.
+    /// Submits a question to the reader's thread at once, and returns its future answer.
     pub(crate) fn ask(self: &Arc<Self>, question: HistoryQuestion) -> impl Future<Output = HistoryAnswer> + use<> {
         let history = Arc::clone(self);
         let asked = self.reader.submit(question, move |jobs| history.read(jobs)).map_err(|error| match error {
@@ -197,18 +213,23 @@ impl DirectoryHistory {
         });
         async move {
             let answer = timeout(Duration::from_millis(stretched_ms(HISTORY_ANSWER_MS_MAX)), asked?).await;
-            answer.ok().and_then(Result::ok).unwrap_or(Err(HistoryError::Slow))
+            match answer {
+                Ok(Ok(answer)) => answer,
+                // The reader's thread has dropped the question, or the time is up.
+                Ok(Err(_)) | Err(_) => Err(HistoryError::Slow),
+            }
         }
     }
 
-    /// Waits until something is so, but no longer than until a time.
-    fn wait(&self, until: Instant, is_so: impl Fn(&WriterState) -> bool) -> MutexGuard<'_, WriterState> {
+    /// Waits until the state `is_reached`, or at most `until` a time.
+    fn wait(&self, until: Instant, is_reached: impl Fn(&WriterState) -> bool) -> MutexGuard<'_, WriterState> {
         let left = until.saturating_duration_since(Instant::now());
-        let waited = self.changed.wait_timeout_while(locked(&self.state), left, |it| !left.is_zero() && !is_so(it));
+        let goes_on = |state: &mut WriterState| !left.is_zero() && !is_reached(state);
+        let waited = self.changed.wait_timeout_while(locked(&self.state), left, goes_on);
         waited.unwrap_or_else(PoisonError::into_inner).0
     }
 
-    /// The thread that writes.
+    /// The thread that writes. It runs a round each second, and sooner if the reader waits for one.
     fn write(&self) {
         let Self { locks, peers, telemetry, node, bytes, started_ms, .. } = self;
         let sources = Sources { locks, history: &telemetry.history, peers, node, started_ms: *started_ms };
@@ -225,45 +246,56 @@ impl DirectoryHistory {
             drop(state);
             let begun = Instant::now();
             let written = writer.round(closing.as_ref().map(|(closing, _)| *closing));
-            let mut state = locked(&self.state);
-            state.finished = state.begun;
-            let failed_before = state.fails_since_ms.take();
-            state.fails_since_ms = written.is_err().then(|| failed_before.unwrap_or_else(now_ms));
-            drop(state);
-            self.changed.notify_all();
-            if let (Err(error), None) = (&written, failed_before) {
-                tracing::warn!("the history will be incomplete: cannot write to .distrilock/history: {error}");
-            }
+            self.finish_round(&written);
             if closing.is_some() {
                 return;
             }
-            let rest = match written {
+            let delay = match written {
+                // There was nothing to write, so a question need not wait a second for its round.
                 Ok(false) => begun.elapsed().saturating_mul(BOARD_REST_FACTOR).min(every),
                 Ok(true) => every,
                 Err(_) => Duration::from_millis(HISTORY_RETRY_MS),
             };
-            earliest = Instant::now() + rest;
+            earliest = Instant::now() + delay;
+        }
+    }
+
+    /// Reports a round's result to the reader, and logs the first of a series of failures.
+    fn finish_round(&self, written: &io::Result<bool>) {
+        let mut state = locked(&self.state);
+        state.finished = state.begun;
+        let failed_before = state.fails_since_ms.is_some();
+        if written.is_ok() {
+            state.fails_since_ms = None;
+        } else if !failed_before {
+            state.fails_since_ms = Some(now_ms());
+        }
+        drop(state);
+        self.changed.notify_all();
+        if !failed_before && let Err(error) = written {
+            tracing::warn!("the history will be incomplete: cannot write to .distrilock/history: {error}");
         }
     }
 
     /// The thread that reads, until nobody has asked for a while.
     fn read(&self, mut jobs: Jobs<HistoryAnswer, HistoryQuestion>) {
-        let (mut reader, mut reading) = (Reader::default(), None);
+        let mut reader = Reader::default();
+        let mut reading = None;
         while let Some(questions) = jobs.next_batch() {
             let queries = Vec::from_iter(questions.iter().map(|(question, _)| &question.query));
-            let read = self
+            let refreshed = self
                 .refresh(&mut reader, &mut reading, &queries)
                 .map_err(|error| HistoryError::Failed(Arc::new(error)));
-            for (HistoryQuestion { query, allowed, bytes }, to) in
-                questions.into_iter().filter(|(_, to)| !to.is_closed())
-            {
-                let sees = |lock: Option<&LockName>| {
-                    allowed.as_ref().is_none_or(|it| it.allows(Demand { right: Right::Look, lock, want: None }))
+            for (question, reply) in questions {
+                if reply.is_closed() {
+                    continue;
+                }
+                let answer = match &refreshed {
+                    Ok((reading, ahead_ms)) => Ok(question.page_of(reading, *ahead_ms)),
+                    Err(error) => Err(error.clone()),
                 };
-                let at = |ahead_ms| now_ms().saturating_add_signed(ahead_ms);
-                // Whoever has asked may have stopped waiting.
-                let _ =
-                    to.send(read.clone().map(|(reading, ahead_ms)| reading.page(&query, &sees, bytes, at(ahead_ms))));
+                // The asker may have stopped waiting meanwhile.
+                let _ = reply.send(answer);
             }
         }
     }
@@ -276,31 +308,43 @@ impl DirectoryHistory {
         reading: &'a mut Option<Reading>,
         queries: &[&HistoryQuery],
     ) -> io::Result<(&'a Reading, i64)> {
-        let files = &self.locks.storage.lock_dir;
-        let ahead_ms = self.peers.server_clock.rough_ahead_ms(files)?;
+        let lock_dir = &self.locks.storage.lock_dir;
+        let ahead_ms = self.peers.server_clock.rough_ahead_ms(lock_dir)?;
         let at = |here_ms: u64| here_ms.saturating_add_signed(ahead_ms);
         let asked_ms = queries.iter().map(|query| since_ms(query, at(now_ms())).unwrap_or(0)).min().unwrap_or(0);
-        let are_further = queries.iter().all(|query| query.after.is_some());
-        if let Some(known) = reading.take_if(|known| are_further && known.since_ms <= asked_ms) {
+        let are_further_pages = queries.iter().all(|query| query.after.is_some());
+        if let Some(known) = reading.take_if(|known| are_further_pages && known.since_ms <= asked_ms) {
             return Ok((reading.insert(known), ahead_ms));
         }
         // Somebody else may be paging through a longer period.
         let longer = reading
             .take()
             .filter(|known| known.since_ms < asked_ms && now_ms() - known.needed_ms < HISTORY_READ_KEPT_MS);
-        let (since_ms, needed_ms) = longer.map_or((asked_ms, now_ms()), |known| (known.since_ms, known.needed_ms));
+        let mut since_ms = asked_ms;
+        let mut needed_ms = now_ms();
+        if let Some(longer) = longer {
+            since_ms = longer.since_ms;
+            needed_ms = longer.needed_ms;
+        }
+
         // In this order: the round records the end of each pause that these settings lack.
         let settings = self.locks.name_settings.current();
         let fails_since_ms = self.await_round();
         let bytes_max = self.bytes.max(HISTORY_BYTES).saturating_mul(2);
         let scope = Scope { since_ms, now_ms: at(now_ms()), started_ms: at(self.started_ms), bytes_max };
-        let mut new = reader.read(files, scope)?;
+        let mut new = reader.read(lock_dir, scope)?;
         new.needed_ms = needed_ms;
         let ahead_of_wall_ms = Encoder { node: &self.node, ahead_ms, settings: &settings }.ahead_of_wall_ms();
         new.changes = Changes::join(reader.segments(), settings, ahead_of_wall_ms, scope.now_ms);
+
+        // No segment can tell of these gaps while this daemon fails to write.
         let gap = |from_ms, cause| Gap { from_ms: at(from_ms), until_ms: u64::MAX, cause, node: self.node.clone() };
-        new.gaps.extend(fails_since_ms.map(|from_ms| gap(from_ms, GapCause::Unwritten)));
-        new.gaps.extend((self.bytes == 0).then(|| gap(self.started_ms, GapCause::Off)));
+        if let Some(from_ms) = fails_since_ms {
+            new.gaps.push(gap(from_ms, GapCause::Unwritten));
+        }
+        if self.bytes == 0 {
+            new.gaps.push(gap(self.started_ms, GapCause::Off));
+        }
         Ok((reading.insert(new), ahead_ms))
     }
 
@@ -313,6 +357,10 @@ impl DirectoryHistory {
         self.changed.notify_all();
         let until = Instant::now() + Duration::from_millis(HISTORY_RETRY_MS);
         let state = self.wait(until, |state| state.finished >= state.awaited || state.fails_since_ms.is_some());
-        state.fails_since_ms.or((state.finished < state.awaited).then_some(self.started_ms))
+        if state.fails_since_ms.is_none() && state.finished < state.awaited {
+            // The writer hangs, and nothing says since when.
+            return Some(self.started_ms);
+        }
+        state.fails_since_ms
     }
 }

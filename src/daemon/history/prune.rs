@@ -3,7 +3,7 @@
 
 use std::io;
 
-use super::segment_file::{HistoryFolder, ListedSegment};
+use super::segment_file::{HistoryDirectory, ListedSegment};
 use crate::limits::{HISTORY_SEGMENT_BYTES_MIN, HISTORY_SEGMENTS_MAX};
 
 /// How many bytes the history may take, and the parts of that.
@@ -22,7 +22,7 @@ impl Bound {
         usize::try_from(self.0 / 32).unwrap_or(usize::MAX)
     }
 
-    /// How much a daemon writes before it looks at the directory again.
+    /// How much a daemon writes before it checks the directory's size again.
     pub(super) fn unchecked_bytes(self) -> u64 {
         self.0 / 1024
     }
@@ -35,9 +35,20 @@ impl Bound {
     /// The target size, given the `used` and `free` bytes. The history stops growing before it
     /// has more than is left, since fences and stamps need room on the same file system.
     fn target_bytes_beside(self, used: u64, free: Option<u64>) -> u64 {
-        let room = |free: u64| (used.saturating_add(free) / 2).max(used.saturating_sub(self.unchecked_bytes()));
-        self.target_bytes().min(free.map_or(u64::MAX, room))
+        let Some(free) = free else { return self.target_bytes() };
+        let half_of_room = used.saturating_add(free) / 2;
+        // If others fill the file system, the history gives up only as much as it writes.
+        let nearly_all = used.saturating_sub(self.unchecked_bytes());
+        self.target_bytes().min(half_of_room.max(nearly_all))
     }
+}
+
+/// One pass over the segments, the oldest first.
+struct Pass {
+    /// It deletes until the history takes no more than this.
+    target_bytes: u64,
+    /// Whether it skips the segments that are still being written.
+    spares_locked: bool,
 }
 
 /// Deletes segments other than `own` until there is room for `needed` bytes. Sets `pruned_ms` to
@@ -46,33 +57,48 @@ impl Bound {
 /// # Errors
 /// If the directory cannot be read, or not enough can be deleted.
 pub(super) fn prune(
-    folder: &HistoryFolder,
-    (bound, needed): (Bound, u64),
+    history: &HistoryDirectory,
+    bound: Bound,
+    needed: u64,
     own: Option<&str>,
-    (now_ms, pruned_ms): (u64, &mut u64),
+    now_ms: u64,
+    pruned_ms: &mut u64,
 ) -> io::Result<()> {
     // A file takes a block, however little it has.
     let size = |segment: &ListedSegment| segment.bytes.max(HISTORY_SEGMENT_BYTES_MIN);
-    let mut listed = folder.list()?;
+    let mut listed = history.list()?;
     let used = listed.iter().map(size).fold(0, u64::saturating_add);
-    let (mut bytes, target) = (used.saturating_add(needed), bound.target_bytes_beside(used, folder.free_bytes()));
+    let mut bytes = used.saturating_add(needed);
     let mut count = listed.len();
-    // Those that are in use go last: they have what is held now.
-    for takes_locked in [false, true] {
-        listed.retain(|segment| {
-            if bytes <= (if takes_locked { bound.target_bytes() } else { target }) && count < HISTORY_SEGMENTS_MAX
-                || own == Some(&segment.name)
-            {
-                return true;
+    // Segments in use have what is held now. They go last, and only to keep the bound itself.
+    let passes = [
+        Pass { target_bytes: bound.target_bytes_beside(used, history.free_bytes()), spares_locked: true },
+        Pass { target_bytes: bound.target_bytes(), spares_locked: false },
+    ];
+    for pass in passes {
+        let mut kept = Vec::new();
+        for segment in listed {
+            let has_room = bytes <= pass.target_bytes && count < HISTORY_SEGMENTS_MAX;
+            if has_room || own == Some(segment.name.as_str()) {
+                kept.push(segment);
+                continue;
             }
-            let is_locked = folder.open(&segment.name).is_ok_and(|open| open.is_locked);
-            if is_locked && !takes_locked || !folder.remove(&segment.name) {
-                return true;
+            let is_locked = history.open(&segment.name).is_ok_and(|open| open.is_locked);
+            if is_locked && pass.spares_locked {
+                kept.push(segment);
+                continue;
             }
-            (bytes, count) = (bytes.saturating_sub(size(segment)), count - 1);
-            *pruned_ms = (*pruned_ms).max(if is_locked { now_ms } else { segment.written_ms.min(now_ms) });
-            false
-        });
+            let is_removed = history.remove(&segment.name);
+            if !is_removed {
+                kept.push(segment);
+                continue;
+            }
+            bytes = bytes.saturating_sub(size(&segment));
+            count -= 1;
+            let lost_until_ms = if is_locked { now_ms } else { segment.written_ms.min(now_ms) };
+            *pruned_ms = (*pruned_ms).max(lost_until_ms);
+        }
+        listed = kept;
     }
     if bytes > bound.0 || count > HISTORY_SEGMENTS_MAX {
         return Err(io::Error::other("it is full, and its old files cannot be deleted"));

@@ -6,20 +6,20 @@ use std::io;
 use std::rc::Rc;
 
 use super::earlier::{self, BoardAuthor};
-use super::entry::Index;
+use super::index::Index;
 use super::loader::Loader;
+use super::open_holds::{ImpliedEnd, OpenHolds, Rank};
 use super::reading::Reading;
 use super::record::{Closing, Gap, GapCause};
 use super::segment::Segment;
-use super::segment_file::{HistoryFolder, ListedSegment};
-use super::unended::{End, Unended};
+use super::segment_file::{HistoryDirectory, ListedSegment};
 use super::writer::NO_END;
 use crate::daemon::boards::board_file::ReadBoards;
 use crate::daemon::storage::LockDirectory;
 use crate::limits::HISTORY_CONTINUED_MS;
 
 /// A segment, and what has become of its process.
-struct Found {
+struct FoundSegment {
     listed: ListedSegment,
     is_locked: bool,
     /// When its daemon died, if its keeper has noted that.
@@ -28,29 +28,74 @@ struct Found {
     content: Option<Segment>,
 }
 
-impl Found {
+impl FoundSegment {
     /// The last time at which its process is known to have lived.
     fn alive_ms(&self, now_ms: u64) -> u64 {
         if self.is_locked { now_ms } else { self.listed.written_ms.max(self.died_ms.unwrap_or(0)) }
     }
 
-    /// When and how the holds have ended that have no end in any segment; `None`: they go on.
-    fn end(&self, closing: Option<Closing>, now_ms: u64) -> Option<End> {
-        let alive_ms = self.listed.written_ms.max(self.died_ms.unwrap_or(0));
-        match closing {
-            None if self.is_locked => None,
-            None if self.died_ms.is_some() => Some((alive_ms, "its daemon died")),
-            None => Some((alive_ms, "its daemon died, at this time or later")),
-            Some(Closing::Stop) => Some((alive_ms, "its daemon stopped")),
-            Some(Closing::Full | Closing::Restart) if now_ms.saturating_sub(alive_ms) < HISTORY_CONTINUED_MS => None,
-            Some(Closing::Full | Closing::Restart) => Some((alive_ms, NO_END)),
+    /// Whether it may have anything of the period that is asked for.
+    fn is_needed(&self, scope: Scope) -> bool {
+        self.alive_ms(scope.now_ms).saturating_add(HISTORY_CONTINUED_MS) >= scope.since_ms
+    }
+
+    /// When and how its holds have ended that have no end in any segment; `None` if they go on.
+    fn implied_end(&self, closing: Option<Closing>, now_ms: u64) -> Option<ImpliedEnd> {
+        let at_ms = self.listed.written_ms.max(self.died_ms.unwrap_or(0));
+        let how = match closing {
+            None if self.is_locked => return None,
+            None if self.died_ms.is_some() => "its daemon died",
+            None => "its daemon died, at this time or later",
+            Some(Closing::Stop) => "its daemon stopped",
+            // The segment that continues this one may not have been written yet.
+            Some(Closing::Full | Closing::Restart) if now_ms.saturating_sub(at_ms) < HISTORY_CONTINUED_MS => {
+                return None;
+            }
+            Some(Closing::Full | Closing::Restart) => NO_END,
+        };
+        Some(ImpliedEnd { at_ms, how })
+    }
+
+    /// Adds the gaps that its `segment` records, and those that follow from its state.
+    fn add_gaps(&self, segment: &Segment, now_ms: u64, gaps: &mut Vec<Gap>) {
+        gaps.extend(segment.gaps.iter().cloned());
+        let gap = |from_ms, cause| Gap { from_ms, until_ms: self.alive_ms(now_ms), cause, node: segment.node.clone() };
+        if segment.is_off {
+            gaps.push(gap(self.listed.started_ms, GapCause::Off));
+        }
+        // While a segment is locked, its last line may just be in the middle of a write.
+        let is_cut = !self.is_locked && (segment.is_torn || self.listed.bytes == 0);
+        if segment.is_damaged || is_cut {
+            gaps.push(gap(self.listed.started_ms, GapCause::Damaged));
+        }
+        if segment.closing.is_none()
+            && let Some(from_ms) = segment.unlisted_ms
+        {
+            gaps.push(gap(from_ms, GapCause::Missed));
+        }
+    }
+
+    /// Offers the records of its `segment` that count only if no segment has a better one.
+    fn offer_open_holds(&self, segment: &Segment, now_ms: u64, open_holds: &mut OpenHolds) {
+        let end = self.implied_end(segment.closing, now_ms);
+        let rank = Rank { is_late: false, goes_on: end.is_none(), alive_ms: self.alive_ms(now_ms) };
+        for record in segment.open.values() {
+            // A wait that outlasts a closed segment is repeated in the next one.
+            if record.is_hold || segment.closing.is_none() {
+                open_holds.offer(*record, end, rank);
+            }
+        }
+        for record in &segment.late {
+            open_holds.offer(*record, None, Rank { is_late: true, goes_on: false, alive_ms: 0 });
         }
     }
 }
 
+/// What was read for earlier questions.
 #[derive(Default)]
 pub(super) struct Reader {
-    found: HashMap<String, Found>,
+    /// By the names of their files.
+    found: HashMap<String, FoundSegment>,
     /// The last reading shares it.
     index: Rc<Index>,
     /// The number of the segment that was parsed last.
@@ -70,25 +115,31 @@ pub(super) struct Scope {
 }
 
 impl Reader {
+    /// Brings the index up to date, and returns it with the gaps that were found.
+    ///
     /// # Errors
     /// If the directory cannot be listed. A file that cannot be read is a gap.
-    pub(super) fn read(&mut self, files: &LockDirectory, scope: Scope) -> io::Result<Reading> {
+    pub(super) fn read(&mut self, lock_dir: &LockDirectory, scope: Scope) -> io::Result<Reading> {
         let Scope { since_ms, now_ms, started_ms, bytes_max } = scope;
-        let mut reading = Reading::new(since_ms, started_ms, Loader::new(files.dir.clone()));
+        let mut reading = Reading::new(since_ms, started_ms, Loader::new(lock_dir.dir.clone()));
         let unread = |from_ms, until_ms| Gap { from_ms, until_ms, cause: GapCause::Unread, node: String::new() };
         let mut before = std::mem::take(&mut self.found);
-        if let Some(folder) = HistoryFolder::find(&files.dir)? {
+        if let Some(history) = HistoryDirectory::find(&lock_dir.dir)? {
             let mut bytes_left = bytes_max;
-            for listed in folder.list()?.into_iter().rev() {
-                reading.begins_ms = reading.begins_ms.min(listed.started_ms);
-                let (name, gap) = (listed.name.clone(), unread(listed.started_ms, now_ms));
-                match self.read_one(&folder, listed, before.remove(&name), scope, &mut bytes_left) {
-                    Ok(found) => drop(self.found.insert(name, found)),
-                    Err(_) => reading.gaps.push(gap),
+            // The budget of bytes goes to the latest segments first.
+            for listed in history.list()?.into_iter().rev() {
+                let name = listed.name.clone();
+                let from_ms = listed.started_ms;
+                reading.begins_ms = reading.begins_ms.min(from_ms);
+                match self.read_one(&history, listed, before.remove(&name), scope, &mut bytes_left) {
+                    Ok(found) => {
+                        self.found.insert(name, found);
+                    }
+                    Err(_) => reading.gaps.push(unread(from_ms, now_ms)),
                 }
             }
         }
-        match earlier::gaps(files, &mut self.boards, 0, now_ms) {
+        match earlier::gaps(lock_dir, &mut self.boards, 0, now_ms) {
             Ok(gaps) => reading.gaps.extend(gaps),
             Err(_) => reading.gaps.push(unread(0, now_ms)),
         }
@@ -104,31 +155,19 @@ impl Reader {
         self.found.values().filter_map(|found| found.content.as_ref())
     }
 
+    /// Puts the gaps of all segments into a reading, and the index with the open holds added.
     fn join(&mut self, reading: &mut Reading, now_ms: u64) {
-        let mut unended = Unended::default();
+        let mut open_holds = OpenHolds::default();
         for found in self.found.values() {
             let Some(segment) = &found.content else { continue };
             reading.loader.segments.insert(segment.number, found.listed.name.clone());
-            reading.gaps.extend(segment.gaps.iter().cloned());
             reading.pruned_ms = reading.pruned_ms.max(segment.pruned_ms.min(now_ms));
-            let alive_ms = found.alive_ms(now_ms);
-            let gap =
-                |cause| Gap { from_ms: found.listed.started_ms, until_ms: alive_ms, cause, node: segment.node.clone() };
-            reading.gaps.extend(segment.is_off.then(|| gap(GapCause::Off)));
-            let is_cut = !found.is_locked && (segment.is_torn || found.listed.bytes == 0);
-            reading.gaps.extend((segment.is_damaged || is_cut).then(|| gap(GapCause::Damaged)));
-            let unlisted_ms = segment.unlisted_ms.filter(|_| segment.closing.is_none());
-            reading.gaps.extend(unlisted_ms.map(|from_ms| Gap { from_ms, ..gap(GapCause::Missed) }));
-            let end = found.end(segment.closing, now_ms);
-            // A wait that goes on is in the next segment, which may be all that there is of it.
-            for record in segment.open.values().filter(|record| record.is_hold || segment.closing.is_none()) {
-                unended.offer(*record, end, (false, end.is_none(), alive_ms));
-            }
-            segment.late.iter().for_each(|record| unended.offer(*record, None, (true, false, 0)));
+            found.add_gaps(segment, now_ms, &mut reading.gaps);
+            found.offer_open_holds(segment, now_ms, &mut open_holds);
         }
         let index = Rc::make_mut(&mut self.index);
         index.keep_segments(|number| reading.loader.segments.contains_key(&number));
-        unended.add_to(index, &mut reading.loader);
+        open_holds.add_to(index, &mut reading.loader);
         // A stable sort would need room for a copy.
         index.entries.sort_unstable_by_key(|entry| (entry.order(), entry.location));
         reading.index = Rc::clone(&self.index);
@@ -137,42 +176,50 @@ impl Reader {
     /// Reads a segment, unless it is as it was `before`, or too old.
     fn read_one(
         &mut self,
-        folder: &HistoryFolder,
+        history: &HistoryDirectory,
         listed: ListedSegment,
-        before: Option<Found>,
+        before: Option<FoundSegment>,
         scope: Scope,
         bytes_left: &mut u64,
-    ) -> io::Result<Found> {
-        let is_needed =
-            |found: &Found| found.alive_ms(scope.now_ms).saturating_add(HISTORY_CONTINUED_MS) >= scope.since_ms;
-        let mut take_room =
-            |bytes| bytes_left.checked_sub(bytes).map(|left| *bytes_left = left).ok_or(io::ErrorKind::FileTooLarge);
+    ) -> io::Result<FoundSegment> {
         // An NFS client may list a file as it was a minute ago, so one in use is opened in any
         // case.
-        let is_settled = |found: &Found| !found.is_locked && found.listed == listed;
+        let is_final = before.as_ref().is_some_and(|found| !found.is_locked && found.listed == listed);
         let before = match before {
-            Some(found) if is_settled(&found) && !is_needed(&found) => return Ok(Found { content: None, ..found }),
-            Some(found) if is_settled(&found) && found.content.is_some() => {
-                take_room(found.listed.bytes)?;
+            Some(found) if is_final && !found.is_needed(scope) => return Ok(FoundSegment { content: None, ..found }),
+            Some(found) if is_final && found.content.is_some() => {
+                charge(bytes_left, found.listed.bytes)?;
                 return Ok(found);
             }
             before => before,
         };
-        let open = folder.open(&listed.name)?;
+
+        let open = history.open(&listed.name)?;
         let died_ms = open.file.noted_death_ms().and_then(|died_ms| died_ms.try_into().ok());
         let listed = ListedSegment { bytes: open.bytes, written_ms: open.written_ms, ..listed };
-        let mut found = Found { listed, is_locked: open.is_locked, died_ms, content: None };
-        if is_needed(&found) {
-            take_room(open.bytes)?;
-            let known = before.filter(|before| before.listed == found.listed).and_then(|before| before.content);
-            found.content = Some(match known {
-                Some(known) => known,
-                None => {
-                    self.last_number = self.last_number.checked_add(1).unwrap_or(1);
-                    Segment::parse(open.into_content(), self.last_number, Rc::make_mut(&mut self.index))?
-                }
-            });
+        let mut found = FoundSegment { listed, is_locked: open.is_locked, died_ms, content: None };
+        if !found.is_needed(scope) {
+            return Ok(found);
+        }
+        charge(bytes_left, open.bytes)?;
+        if let Some(before) = before
+            && before.listed == found.listed
+        {
+            found.content = before.content;
+        }
+        if found.content.is_none() {
+            self.last_number = self.last_number.checked_add(1).unwrap_or(1);
+            found.content = Some(Segment::parse(open.into_content(), self.last_number, Rc::make_mut(&mut self.index))?);
         }
         Ok(found)
     }
+}
+
+/// Takes a segment's size from the budget of a reading, or fails if that is too small.
+fn charge(bytes_left: &mut u64, bytes: u64) -> io::Result<()> {
+    if bytes > *bytes_left {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    *bytes_left -= bytes;
+    Ok(())
 }

@@ -1,5 +1,8 @@
-//! [`Reading`]: the history as it was indexed, and the pages that are made of it. A page costs what
-//! it has and what it passes over, so all pages together cost as much as the reading.
+//! [`Reading`]: the history as it was indexed, and the pages that are made of it.
+//!
+//! A page has events, changes of settings, summaries of names, or summaries of members. It ends
+//! when its bytes are used up, with a cursor in `next` at which the following page continues. A
+//! page costs only what it has and what it skips, so all pages together cost as much as one pass.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +13,7 @@ use data_encoding::HEXLOWER;
 use serde::Serialize;
 
 use super::changes::{Changes, ended_ms};
-use super::entry::{Entry, Index};
+use super::index::{Index, IndexEntry};
 use super::loader::{BATCH_BYTES_MAX, Loader};
 use super::record::{Gap, GapCause, Record, member_bytes};
 use super::summary::Subject;
@@ -23,6 +26,7 @@ use distrilock_protocol::v1::{HistoryChange, HistoryEvent, HistoryPage, HistoryQ
 /// How many hosts a sentence names.
 const NODES_MAX: usize = 5;
 
+/// The result of reading all segments once. Its times are on the directory's clock, unless noted.
 pub(super) struct Reading {
     /// It has all that ended at this time or later.
     pub(super) since_ms: u64,
@@ -38,7 +42,7 @@ pub(super) struct Reading {
     pub(super) changes: Changes,
     /// The summaries of the pool whose members were last asked for, which may fill many pages.
     members: RefCell<Option<MemberSummaries>>,
-    /// The places in the index, sorted by name, once a summary needs that.
+    /// The positions in the index, sorted by name, once a summary needs that.
     by_name: OnceCell<Vec<usize>>,
 }
 
@@ -69,8 +73,8 @@ impl Reading {
         }
     }
 
-    /// A page with the locks that somebody `sees`, where `None` stands for all. It ends once it has
-    /// `bytes` bytes.
+    /// Returns a page of about `bytes` bytes, with the locks that the asker `sees`. That function
+    /// is called with `None` to ask for the right to see all locks.
     pub(super) fn page(
         &self,
         query: &HistoryQuery,
@@ -78,9 +82,11 @@ impl Reading {
         bytes: usize,
         now_ms: u64,
     ) -> HistoryPage {
-        let (asked_ms, kept_ms) = (since_ms(query, now_ms), self.begins_ms.max(self.pruned_ms));
+        let asked_ms = since_ms(query, now_ms);
+        let kept_ms = self.begins_ms.max(self.pruned_ms);
         let mut page = HistoryPage::default();
-        (page.now_ms, page.until_ms) = (now_ms, query.until_ms.unwrap_or(now_ms).min(now_ms));
+        page.now_ms = now_ms;
+        page.until_ms = query.until_ms.unwrap_or(now_ms).min(now_ms);
         page.since_ms = asked_ms.unwrap_or(0).max(kept_ms).min(page.until_ms);
         let is_wanted = |lock: &LockName| query.lock.as_ref().is_none_or(|wanted| wanted == lock) && sees(Some(lock));
         // Another daemon's estimate of the clock may be a little ahead.
@@ -98,7 +104,11 @@ impl Reading {
         } else {
             self.add_events(query, &asked, &is_wanted, bytes, &mut page);
         }
-        if asked_ms.map_or(self.pruned_ms > 0, |asked_ms| asked_ms < kept_ms) {
+        let begins_too_late = match asked_ms {
+            Some(asked_ms) => asked_ms < kept_ms,
+            None => self.pruned_ms > 0,
+        };
+        if begins_too_late {
             let why = if self.pruned_ms > 0 { ": older parts were deleted to make room (--history-bytes)" } else { "" };
             page.incomplete.push(format!("the history starts {} ago{why}", span(now_ms.saturating_sub(kept_ms))));
         }
@@ -106,6 +116,7 @@ impl Reading {
         page
     }
 
+    /// Fills a page with holds and waits, the latest request first.
     fn add_events(
         &self,
         query: &HistoryQuery,
@@ -119,13 +130,13 @@ impl Reading {
         let earlier = self.distinct(entries.partition_point(|entry| entry.order() < before));
         let mut wanted = earlier
             .rev()
-            .map(|place| &entries[place])
+            .map(|position| &entries[position])
             .filter(|entry| overlaps(entry, period) && is_wanted(&entry.lock));
         let mut last = before;
         while let Some(entry) = wanted.next() {
             let needed = entry.location.bytes as usize;
             if needed > bytes && !page.events.is_empty() {
-                page.next = Some(format!("{}-{}", last.0, last.1));
+                page.next = Some(cursor_text(last));
                 return;
             }
             let upcoming = wanted.clone().map(|entry| entry.location);
@@ -139,12 +150,13 @@ impl Reading {
         }
     }
 
-    /// Returns the places in the index before `end`, without those of repeated records.
+    /// Returns the positions in the index before `end`, without those of repeated records.
     fn distinct(&self, end: usize) -> impl DoubleEndedIterator<Item = usize> + Clone {
         let entries = &self.index.entries;
-        (0..end).filter(move |place| *place == 0 || !entries[*place].repeats(&entries[*place - 1]))
+        (0..end).filter(move |position| *position == 0 || !entries[*position].repeats(&entries[*position - 1]))
     }
 
+    /// Fills a page with pauses and changes of settings, the latest first.
     fn add_changes(
         &self,
         query: &HistoryQuery,
@@ -153,36 +165,41 @@ impl Reading {
         mut bytes: usize,
         page: &mut HistoryPage,
     ) {
-        let (all, mut last) = (&self.changes.all, query.last_event().unwrap_or((u64::MAX, u64::MAX)));
+        let all = &self.changes.all;
+        let mut last = query.last_event().unwrap_or((u64::MAX, u64::MAX));
         let earlier = &all[..all.partition_point(|(id, change)| (change.at_ms, *id) < last)];
-        let overlaps = |it: &HistoryChange| it.at_ms.max(*period.start()) <= ended_ms(it).min(*period.end());
-        for (id, change) in earlier.iter().rev().filter(|(_, change)| overlaps(change) && is_shown(change)) {
+        for (id, change) in earlier.iter().rev() {
+            let overlaps_period = change.at_ms.max(*period.start()) <= ended_ms(change).min(*period.end());
+            if !overlaps_period || !is_shown(change) {
+                continue;
+            }
             if !push_within(&mut page.changes, change.clone(), &mut bytes) {
-                page.next = Some(format!("{}-{}", last.0, last.1));
+                page.next = Some(cursor_text(last));
                 return;
             }
             last = (change.at_ms, *id);
         }
     }
 
+    /// Returns the positions in the index, sorted by name and then by the time of the request.
     fn by_name(&self) -> &[usize] {
         self.by_name.get_or_init(|| {
             let entries = &self.index.entries;
-            let mut places = Vec::with_capacity(entries.len());
-            places.extend(self.distinct(entries.len()));
-            places.sort_unstable_by_key(|place| (&entries[*place].lock, *place));
-            places
+            let mut positions = Vec::with_capacity(entries.len());
+            positions.extend(self.distinct(entries.len()));
+            positions.sort_unstable_by_key(|position| (&entries[*position].lock, *position));
+            positions
         })
     }
 
     /// Returns each name from this one on, with its part of [`Self::by_name`].
     fn names_from(&self, first: &str) -> impl Iterator<Item = (&LockName, Range<usize>)> {
-        let name_at = move |place: usize| &*self.index.entries[place].lock;
-        let mut end = self.by_name().partition_point(|place| name_at(*place).as_str() < first);
-        self.by_name()[end..].chunk_by(move |one, other| name_at(*one) == name_at(*other)).map(move |places| {
+        let name_at = move |position: usize| &*self.index.entries[position].lock;
+        let mut end = self.by_name().partition_point(|position| name_at(*position).as_str() < first);
+        self.by_name()[end..].chunk_by(move |one, other| name_at(*one) == name_at(*other)).map(move |positions| {
             let start = end;
-            end += places.len();
-            (name_at(places[0]), start..end)
+            end += positions.len();
+            (name_at(positions[0]), start..end)
         })
     }
 
@@ -191,17 +208,18 @@ impl Reading {
     fn events_in(
         &self,
         part: Range<usize>,
-        is_needed: impl Fn(&Entry) -> bool,
+        is_needed: impl Fn(&IndexEntry) -> bool,
         is_wanted: &dyn Fn(&LockName) -> bool,
     ) -> impl Iterator<Item = HistoryEvent> {
         part.filter_map(move |start| {
-            let mut entries = self.by_name()[start..].iter().map(|place| &self.index.entries[*place]);
+            let mut entries = self.by_name()[start..].iter().map(|position| &self.index.entries[*position]);
             let entry = entries.next().filter(|entry| is_needed(entry))?;
             let upcoming = entries.filter(|entry| is_needed(entry) && is_wanted(&entry.lock));
             self.loader.event(entry.id, entry.location, upcoming.map(|entry| entry.location), BATCH_BYTES_MAX)
         })
     }
 
+    /// Fills a page with a summary of each name, in the order of the names.
     fn add_summaries(
         &self,
         query: &HistoryQuery,
@@ -209,13 +227,15 @@ impl Reading {
         mut bytes: usize,
         page: &mut HistoryPage,
     ) {
-        let (after, period) = (query.after.as_deref().unwrap_or_default(), &(page.since_ms..=page.until_ms));
-        for (lock, part) in self.names_from(after).filter(|(lock, _)| lock.as_str() != after && is_wanted(lock)) {
-            let subject = Subject { lock: lock.as_str(), changes: &self.changes, period, now_ms: page.now_ms };
-            let Some(summary) = subject.summary(self.events_in(part, |entry| overlaps(entry, period), is_wanted))
-            else {
+        let after = query.after.as_deref().unwrap_or_default();
+        let period = &(page.since_ms..=page.until_ms);
+        for (lock, part) in self.names_from(after) {
+            if lock.as_str() == after || !is_wanted(lock) {
                 continue;
-            };
+            }
+            let subject = Subject { lock: lock.as_str(), changes: &self.changes, period, now_ms: page.now_ms };
+            let events = self.events_in(part, |entry| overlaps(entry, period), is_wanted);
+            let Some(summary) = subject.summary(events) else { continue };
             if !push_within(&mut page.summaries, summary, &mut bytes) {
                 page.next = page.summaries.last().map(|last| last.lock.clone());
                 return;
@@ -223,6 +243,7 @@ impl Reading {
         }
     }
 
+    /// Fills a page with a summary of each member, in the order of pools and then of members.
     fn add_members(
         &self,
         query: &HistoryQuery,
@@ -230,29 +251,48 @@ impl Reading {
         mut bytes: usize,
         page: &mut HistoryPage,
     ) {
-        // A cursor has to be safe in a URL.
-        let digits = |it: &HistorySummary| HEXLOWER.encode(it.member.as_deref().unwrap_or_default().as_bytes());
-        let (after, period) = (query.last_member().unwrap_or_default(), &(page.since_ms..=page.until_ms));
-        let pools = self.changes.settings.iter().filter(|it| !it.members.is_empty() && it.name.as_str() >= after.0);
-        let idle = pools.filter_map(|pool| Some((LockName::parse(pool.name.as_bytes()).ok()?, 0..0)));
-        let mut names = BTreeMap::from_iter(idle);
-        names.extend(self.names_from(after.0).map(|(lock, part)| (lock.clone(), part)));
-        let mut known = self.members.borrow_mut();
-        for (pool, part) in names.iter().filter(|(pool, _)| is_wanted(pool)) {
-            known.take_if(|known| known.pool != *pool || known.period != *period);
-            let MemberSummaries { all, .. } = known.get_or_insert_with(|| {
+        // The pool and the hexadecimal name of the member with which the previous page ended.
+        let after = query.last_member().unwrap_or_default();
+        let period = &(page.since_ms..=page.until_ms);
+        let mut cache = self.members.borrow_mut();
+        for (pool, part) in self.pools_from(after.0) {
+            if !is_wanted(&pool) {
+                continue;
+            }
+            if cache.as_ref().is_some_and(|cached| cached.pool != pool || cached.period != *period) {
+                *cache = None;
+            }
+            let MemberSummaries { all, .. } = cache.get_or_insert_with(|| {
                 let subject = Subject { lock: pool.as_str(), changes: &self.changes, period, now_ms: page.now_ms };
-                let is_needed = |entry: &Entry| entry.has_members && overlaps(entry, period);
-                let all = subject.by_member(self.events_in(part.clone(), is_needed, is_wanted));
+                let is_needed = |entry: &IndexEntry| entry.has_members && overlaps(entry, period);
+                let all = subject.by_member(self.events_in(part, is_needed, is_wanted));
                 MemberSummaries { pool: pool.clone(), period: period.clone(), all }
             });
-            for summary in &all[all.partition_point(|it| (pool.as_str(), digits(it).as_str()) <= after)..] {
+            let start = all.partition_point(|summary| (pool.as_str(), member_in_hex(summary).as_str()) <= after);
+            for summary in &all[start..] {
                 if !push_within(&mut page.summaries, summary.clone(), &mut bytes) {
-                    page.next = page.summaries.last().map(|last| format!("{}.{}", last.lock, digits(last)));
+                    page.next = page.summaries.last().map(|last| format!("{}.{}", last.lock, member_in_hex(last)));
                     return;
                 }
             }
         }
+    }
+
+    /// Like [`Self::names_from`], but also with the pools that have members and no events.
+    fn pools_from(&self, first: &str) -> BTreeMap<LockName, Range<usize>> {
+        let mut names = BTreeMap::new();
+        for pool in self.changes.settings.iter() {
+            if !pool.members.is_empty()
+                && pool.name.as_str() >= first
+                && let Ok(name) = LockName::parse(pool.name.as_bytes())
+            {
+                names.insert(name, 0..0);
+            }
+        }
+        for (name, part) in self.names_from(first) {
+            names.insert(name.clone(), part);
+        }
+        names
     }
 
     /// What may be missing in a period: a sentence for each cause.
@@ -268,16 +308,28 @@ impl Reading {
     }
 }
 
+/// Returns the cursor of a page that ends with the event or change of this time and id.
+fn cursor_text((at_ms, id): (u64, u64)) -> String {
+    format!("{at_ms}-{id}")
+}
+
+/// Returns the name of a summary's member for a cursor, which has to be safe in a URL.
+fn member_in_hex(summary: &HistorySummary) -> String {
+    HEXLOWER.encode(summary.member.as_deref().unwrap_or_default().as_bytes())
+}
+
 /// Adds an item to a page, if it is the first or fits the `bytes` that are left.
 fn push_within<T: Serialize>(items: &mut Vec<T>, item: T, bytes: &mut usize) -> bool {
     let needed = serde_json::to_vec(&item).expect("it is plain text and numbers").len() + 1;
     let fits = needed <= *bytes || items.is_empty();
     *bytes = bytes.saturating_sub(needed);
-    items.extend(fits.then_some(item));
+    if fits {
+        items.push(item);
+    }
     fits
 }
 
-/// Leaves an event as many members as fit a reply.
+/// Drops an event's last members until it fits a reply.
 fn fit_to_reply(id: u64, event: &mut HistoryEvent) {
     let mut bytes = Record::End(id, event.clone()).line().trim_ascii_end().len();
     while bytes > HISTORY_EVENT_BYTES_MAX
@@ -287,7 +339,7 @@ fn fit_to_reply(id: u64, event: &mut HistoryEvent) {
     }
 }
 
-fn overlaps(entry: &Entry, period: &RangeInclusive<u64>) -> bool {
+fn overlaps(entry: &IndexEntry, period: &RangeInclusive<u64>) -> bool {
     entry.asked_at_ms <= *period.end() && entry.ended_at_ms >= *period.start() && !period.is_empty()
 }
 
@@ -295,7 +347,9 @@ fn sentence(cause: GapCause, nodes: &BTreeSet<&str>) -> String {
     let printable =
         |node: &&str| node.chars().filter(|c| !c.is_control()).take(HELLO_HOST_BYTES_MAX).collect::<String>();
     let mut named: Vec<String> = nodes.iter().take(NODES_MAX).map(printable).collect();
-    named.extend((nodes.len() > NODES_MAX).then(|| format!("{} more", nodes.len() - NODES_MAX)));
+    if nodes.len() > NODES_MAX {
+        named.push(format!("{} more", nodes.len() - NODES_MAX));
+    }
     let nodes = named.join(", ");
     match cause {
         GapCause::Missed => format!("a daemon at {nodes} had more holds and waits than it could record"),

@@ -68,6 +68,7 @@ pub(super) fn pieces(members: &[String]) -> impl Iterator<Item = Vec<String>> {
     members.chunks((HISTORY_LINE_MEMBERS_BYTES_MAX / longest).max(1)).map(<[String]>::to_vec)
 }
 
+/// A period in which the history may lack events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Gap {
     pub(super) from_ms: u64,
@@ -82,9 +83,13 @@ pub(super) struct Gap {
 pub(super) enum GapCause {
     /// More happened than a daemon writes, or it could not write.
     Missed,
+    /// A daemon has its history turned off.
     Off,
+    /// A daemon's release writes no history.
     EarlierRelease,
+    /// A line of a segment cannot be parsed.
     Damaged,
+    /// A file cannot be read, or is beyond the budget of a reading.
     Unread,
     /// The daemon that is asked cannot write just now.
     Unwritten,
@@ -103,7 +108,7 @@ pub(crate) enum Closing {
 }
 
 impl Record {
-    /// Returns its line, after those of the members for which that has no room.
+    /// Returns its line. Members that do not fit into that get lines of their own before it.
     pub(super) fn lines(mut self, node: &str) -> Vec<u8> {
         let mut lines = Vec::new();
         if let Self::Open(id, event) | Self::End(id, event) | Self::Late(id, event) = &mut self {
@@ -116,6 +121,7 @@ impl Record {
         lines
     }
 
+    /// Returns it as one line, with the checksum and the line feed.
     pub(super) fn line(&self) -> Vec<u8> {
         let json = serde_json::to_vec(self).expect("it is plain text and numbers");
         [format!("{:08x} ", fnv1a(&json)).as_bytes(), &json, b"\n"].concat()
@@ -125,6 +131,9 @@ impl Record {
     pub(super) fn parse(line: &[u8]) -> Option<Self> {
         let (sum, json) = line.split_at_checked(9)?;
         let sum = u32::from_str_radix(str::from_utf8(sum).ok()?.strip_suffix(' ')?, 16).ok()?;
-        (sum == fnv1a(json)).then(|| serde_json::from_slice(json).ok())?
+        if sum != fnv1a(json) {
+            return None;
+        }
+        serde_json::from_slice(json).ok()
     }
 }

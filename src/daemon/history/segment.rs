@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::io::{self, BufRead};
 
-use super::entry::{Index, Location};
+use super::index::{Index, Location};
 use super::record::{Closing, Extension, Gap, Record};
 use super::recorder::settings_event::Membership;
 use crate::limits::HISTORY_LINE_BYTES_MAX;
@@ -27,6 +27,7 @@ impl Provisional {
     }
 }
 
+/// The records of one file, other than the complete events, which are in the index.
 #[derive(Debug, Default)]
 pub(super) struct Segment {
     /// What the locations of its records call it.
@@ -36,13 +37,16 @@ pub(super) struct Segment {
     pub(super) is_off: bool,
     /// What has no end in this segment.
     pub(super) open: HashMap<u64, Provisional>,
+    /// The holds that ended without a proper record, as they were reconstructed later.
     pub(super) late: Vec<Provisional>,
     pub(super) changes: Vec<(u64, HistoryChange)>,
     pub(super) memberships: Vec<Membership>,
-    /// Where the further members begin of the holds whose records are still to come.
+    /// For each hold whose record is still to come: the offset of the lines with its members.
     members: HashMap<u64, u32>,
     pub(super) gaps: Vec<Gap>,
+    /// Since when its daemon has had more holds and waits than it could list.
     pub(super) unlisted_ms: Option<u64>,
+    /// Up to when its daemon has deleted segments; 0 if it has deleted none.
     pub(super) pruned_ms: u64,
     pub(super) closing: Option<Closing>,
     /// Whether a whole line could not be read.
@@ -52,7 +56,7 @@ pub(super) struct Segment {
 }
 
 impl Segment {
-    /// Reads what anybody may have written, and adds what has ended to the index.
+    /// Parses a file, whose content is not trusted, and adds the events that have ended to `index`.
     pub(super) fn parse(mut content: impl BufRead, number: u32, index: &mut Index) -> io::Result<Self> {
         let mut segment = Self { number, ..Self::default() };
         let narrow = |bytes: usize| u32::try_from(bytes).map_err(io::Error::other);
@@ -61,7 +65,10 @@ impl Segment {
         while content.read_until(b'\n', &mut line)? > 0 {
             if let Some(whole) = line.strip_suffix(b"\n") {
                 let location = Location { segment: number, offset: narrow(offset)?, bytes: narrow(whole.len())? };
-                segment.is_damaged |= segment.add(whole, location, index).is_none();
+                let added = segment.add(whole, location, index);
+                if added.is_none() {
+                    segment.is_damaged = true;
+                }
             } else {
                 segment.is_torn = true;
             }
@@ -72,6 +79,7 @@ impl Segment {
         Ok(segment)
     }
 
+    /// Adds the record in a line. Returns `None` if the line is damaged.
     fn add(&mut self, line: &[u8], mut location: Location, index: &mut Index) -> Option<()> {
         if line.len() > HISTORY_LINE_BYTES_MAX {
             return None;
@@ -80,6 +88,7 @@ impl Segment {
         if let Record::Open(id, _) | Record::End(id, _) | Record::Late(id, _) = &record
             && let Some(members_offset) = self.members.remove(id)
         {
+            // The event's location includes the lines with its members, which come just before.
             location.bytes += location.offset - members_offset;
             location.offset = members_offset;
         }
@@ -89,7 +98,10 @@ impl Segment {
                 Extension::Membership(membership) => self.memberships.push(membership),
                 Extension::Members(id, _) => _ = self.members.entry(id).or_insert(location.offset),
             },
-            Record::Head { node, is_off, .. } => (self.node, self.is_off) = (node, is_off),
+            Record::Head { node, is_off, .. } => {
+                self.node = node;
+                self.is_off = is_off;
+            }
             Record::Open(id, event) => _ = self.open.insert(id, Provisional::new(id, &event, location)),
             Record::Over(id) => _ = self.open.remove(&id),
             Record::End(id, event) => {

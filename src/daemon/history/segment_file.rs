@@ -29,8 +29,8 @@ pub(crate) struct OwnSegment {
 impl OwnSegment {
     /// Creates a segment of this process and locks it. `started_ms` is when the process started, on
     /// the file system's clock. The keeper records the daemon's death in it, as in a board.
-    pub(crate) fn create(files: &LockDirectory, started_ms: u64) -> io::Result<Self> {
-        let owned = OwnedFile::create(&files.dir, Some(HISTORY), &format!("{started_ms}-"), files.epoch())?;
+    pub(crate) fn create(lock_dir: &LockDirectory, started_ms: u64) -> io::Result<Self> {
+        let owned = OwnedFile::create(&lock_dir.dir, Some(HISTORY), &format!("{started_ms}-"), lock_dir.epoch())?;
         owned.keep_as(Some(Kept::Board));
         Ok(Self { owned, bytes: 0 })
     }
@@ -46,16 +46,13 @@ impl OwnSegment {
         Ok(())
     }
 
-    /// Returns whether this process can go on appending. A broken lease has taken the segment's
-    /// lock away. With `is_thorough`, a file call also checks that nobody has deleted or resized
-    /// it.
-    pub(crate) fn is_valid(&self, files: &LockDirectory, is_thorough: bool) -> bool {
-        if self.owned.epoch != files.epoch() {
-            return false;
-        }
-        if !is_thorough {
-            return true;
-        }
+    /// Returns whether the segment is still locked. A broken lease takes its lock away.
+    pub(crate) fn has_lock(&self, lock_dir: &LockDirectory) -> bool {
+        self.owned.epoch == lock_dir.epoch()
+    }
+
+    /// Checks with a file call that nobody has deleted or resized the segment.
+    pub(crate) fn is_intact(&self) -> bool {
         let Ok(metadata) = self.owned.file.metadata() else {
             return false;
         };
@@ -92,9 +89,9 @@ pub(crate) struct OpenSegment {
 
 /// The directory of the segments, open.
 #[derive(Debug)]
-pub(crate) struct HistoryFolder(Folder);
+pub(crate) struct HistoryDirectory(Folder);
 
-impl HistoryFolder {
+impl HistoryDirectory {
     /// Opens the directory of the segments. Returns `None` if no daemon has written any history.
     pub(crate) fn find(dir: &DaemonDir) -> io::Result<Option<Self>> {
         Ok(dir.subfolder_to_list(HISTORY)?.map(Self))

@@ -1,4 +1,7 @@
-//! How a name, or each member of a pool, was used in a period.
+//! [`Subject`]: sums up how a name, or each member of a pool, was used in a period.
+//!
+//! Runs, waits and users are counted here. For the busy and the paused share of the time, each
+//! hold, pause and change of size goes to a [`Usage`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
@@ -13,7 +16,7 @@ use distrilock_protocol::v1::{HistoryChange, HistoryEvent, HistorySummary, Histo
 /// milliseconds behind the settings, or after the end.
 const SIZE_LAG_MS: u64 = 10_000;
 
-/// What is summed up.
+/// The name and the period that are summed up.
 pub(super) struct Subject<'a> {
     pub(super) lock: &'a str,
     pub(super) changes: &'a Changes,
@@ -26,13 +29,37 @@ pub(super) struct Subject<'a> {
 struct Tally {
     summary: HistorySummary,
     waits: Vec<u64>,
-    /// With the slot-milliseconds of each.
-    users: HashMap<String, (HistoryUser, f64)>,
+    users: HashMap<String, UserTally>,
     usage: Usage,
 }
 
-/// When a hold began and ended, or when a member left its pool and joined it.
-type Interval = (u64, u64);
+#[derive(Default)]
+struct UserTally {
+    totals: HistoryUser,
+    /// The time of each hold times its slots. Users are ranked by this.
+    slot_ms: f64,
+}
+
+/// A hold, a pause, or a member's absence from its pool.
+#[derive(Clone, Copy)]
+struct Interval {
+    from_ms: u64,
+    /// `u64::MAX` for a pause or an absence that goes on.
+    until_ms: u64,
+}
+
+/// A hold, and the size of its lock that it has recorded.
+struct SizedHold {
+    held: Interval,
+    size: u32,
+}
+
+/// A change of a lock's size.
+struct Resize {
+    at_ms: u64,
+    before: u32,
+    after: u32,
+}
 
 impl Subject<'_> {
     /// Sums up the events that overlap the period, if there are any. They come in the order of
@@ -40,30 +67,39 @@ impl Subject<'_> {
     pub(super) fn summary(&self, events: impl Iterator<Item = HistoryEvent>) -> Option<HistorySummary> {
         let mut events = events.filter(|event| !event.is_skipped()).peekable();
         events.peek()?;
-        let (mut tally, changes) = (Tally::default(), self.changes.of(self.lock));
-        let paused = self.add_pauses(&changes, &mut tally.usage);
-        let (mut sizes, mut is_pool, mut has_slots) = (Vec::new(), false, false);
+        let mut tally = Tally::default();
+        let changes = self.changes.of(self.lock);
+        let paused_members = self.add_pauses(&changes, &mut tally.usage);
+        let mut sized_holds = Vec::new();
+        let mut is_pool = false;
+        let mut last_hold_had_slots = false;
         for event in events {
             is_pool |= event.mode == "pool";
             let count = count_of(&event);
-            let Some((from_ms, until_ms)) = self.add(&event, count, &mut tally) else { continue };
-            has_slots = count.is_some();
-            sizes.extend(event.slots.map(|slots| ((from_ms, until_ms), slots)));
-            for member in event.members.iter().filter_map(|member| paused.get(member.as_str())) {
-                tally.usage.add(Span::MemberTaken(*member), from_ms, until_ms);
+            let Some(held) = self.add(&event, count, &mut tally) else { continue };
+            last_hold_had_slots = count.is_some();
+            if let Some(size) = event.slots {
+                sized_holds.push(SizedHold { held, size });
+            }
+            for number in event.members.iter().filter_map(|member| paused_members.get(member.as_str())) {
+                tally.usage.add(Span::MemberTaken(*number), held.from_ms, held.until_ms);
             }
         }
-        let has_size = add_sizes(if is_pool { &changes[..] } else { &[] }, sizes, &mut tally.usage);
+        let has_size = add_sizes(if is_pool { &changes[..] } else { &[] }, sized_holds, &mut tally.usage);
         let mut summary = self.finish(tally);
-        summary.slots = summary.slots.filter(|_| has_size && (has_slots || is_pool));
+        let shows_size = has_size && (last_hold_had_slots || is_pool);
+        if !shows_size {
+            summary.slots = None;
+        }
         Some(summary)
     }
 
     /// Returns a summary of each member that the pool had in the period, by name.
     pub(super) fn by_member(&self, events: impl Iterator<Item = HistoryEvent>) -> Vec<HistorySummary> {
         let absences = self.absences();
-        let covers = |(from_ms, until_ms): &Interval| from_ms <= self.period.start() && until_ms > self.period.end();
-        let present = absences.iter().filter(|(_, absences)| !absences.iter().any(covers));
+        let covers_period =
+            |absence: &Interval| absence.from_ms <= *self.period.start() && absence.until_ms > *self.period.end();
+        let present = absences.iter().filter(|(_, absences)| !absences.iter().any(covers_period));
         let mut tallies: BTreeMap<String, Tally> =
             present.map(|(name, _)| ((*name).into(), Tally::default())).collect();
         for event in events {
@@ -71,24 +107,31 @@ impl Subject<'_> {
                 self.add(&event, None, tallies.entry(member.clone()).or_default());
             }
         }
+        // By member. The pauses of the whole pool are under `None`.
         let mut pauses = HashMap::<Option<&str>, Vec<Interval>>::new();
         for pause in self.changes.of(self.lock).into_iter().filter(|change| change.is_pause()) {
-            pauses.entry(pause.member.as_deref()).or_default().push((pause.at_ms, ended_ms(pause)));
+            let paused = Interval { from_ms: pause.at_ms, until_ms: ended_ms(pause) };
+            pauses.entry(pause.member.as_deref()).or_default().push(paused);
         }
-        let finish = |(member, mut tally): (String, Tally)| {
+        let mut summaries = Vec::new();
+        for (member, mut tally) in tallies {
+            // A member counts as a lock with one slot, and with none while it is absent.
             tally.usage.resize(0, 1);
-            for (from_ms, until_ms) in absences.get(member.as_str()).into_iter().flatten() {
-                tally.usage.resize(*from_ms, 0);
-                tally.usage.resize(*until_ms, 1);
+            for absence in absences.get(member.as_str()).into_iter().flatten() {
+                tally.usage.resize(absence.from_ms, 0);
+                tally.usage.resize(absence.until_ms, 1);
             }
-            for (from_ms, until_ms) in [None, Some(member.as_str())].iter().filter_map(|of| pauses.get(of)).flatten() {
-                tally.usage.add(Span::Pause, *from_ms, *until_ms);
+            for of in [None, Some(member.as_str())] {
+                for pause in pauses.get(&of).into_iter().flatten() {
+                    tally.usage.add(Span::Pause, pause.from_ms, pause.until_ms);
+                }
             }
             let mut summary = self.finish(tally);
-            (summary.member, summary.slots) = (Some(member), None);
-            summary
-        };
-        tallies.into_iter().map(finish).collect()
+            summary.member = Some(member);
+            summary.slots = None;
+            summaries.push(summary);
+        }
+        summaries
     }
 
     /// Returns the members that the pool has or is known to have had, and when it lacked each.
@@ -97,11 +140,14 @@ impl Subject<'_> {
         for change in self.changes.memberships(self.lock) {
             for member in &change.members {
                 let absences = all.entry(member).or_default();
-                match (absences.last_mut(), change.is_added) {
-                    (None, true) => absences.push((0, change.at_ms)),
-                    (Some((_, until_ms)), true) => *until_ms = change.at_ms.min(*until_ms),
-                    (Some((_, u64::MAX)), false) => {}
-                    (_, false) => absences.push((change.at_ms, u64::MAX)),
+                if change.is_added {
+                    match absences.last_mut() {
+                        Some(last) => last.until_ms = last.until_ms.min(change.at_ms),
+                        // It was absent from the beginning.
+                        None => absences.push(Interval { from_ms: 0, until_ms: change.at_ms }),
+                    }
+                } else if absences.last().is_none_or(|last| last.until_ms != u64::MAX) {
+                    absences.push(Interval { from_ms: change.at_ms, until_ms: u64::MAX });
                 }
             }
         }
@@ -115,15 +161,25 @@ impl Subject<'_> {
     fn add_pauses<'a>(&self, changes: &[&'a HistoryChange], usage: &mut Usage) -> HashMap<&'a str, usize> {
         let mut numbers = HashMap::new();
         for pause in changes.iter().copied().filter(|change| change.is_pause()) {
-            let next = numbers.len();
-            let number = pause.member.as_deref().map(|member| *numbers.entry(member).or_insert(next));
-            usage.add(number.map_or(Span::Pause, Span::MemberPaused), pause.at_ms, ended_ms(pause));
+            let span = match pause.member.as_deref() {
+                Some(member) => {
+                    let next = numbers.len();
+                    Span::MemberPaused(*numbers.entry(member).or_insert(next))
+                }
+                None => Span::Pause,
+            };
+            usage.add(span, pause.at_ms, ended_ms(pause));
         }
         // A pause outlasts the removal of its member.
         let absences = if numbers.is_empty() { HashMap::new() } else { self.absences() };
         for (member, number) in &numbers {
-            for (from_ms, until_ms) in absences.get(*member).map_or(&[(0, u64::MAX)][..], Vec::as_slice) {
-                usage.add(Span::MemberTaken(*number), *from_ms, *until_ms);
+            let Some(absences) = absences.get(*member) else {
+                // The pool is not known to have ever had it.
+                usage.add(Span::MemberTaken(*number), 0, u64::MAX);
+                continue;
+            };
+            for absence in absences {
+                usage.add(Span::MemberTaken(*number), absence.from_ms, absence.until_ms);
             }
         }
         numbers
@@ -141,43 +197,66 @@ impl Subject<'_> {
         let held_ms = ended_ms.min(*self.period.end()).saturating_sub(granted_ms.max(*self.period.start()));
         usage.add(count.map_or(Span::Whole, Span::Slots), granted_ms, ended_ms);
         waits.push(waited_ms);
-        (summary.runs, summary.held_ms) = (summary.runs + 1, summary.held_ms.saturating_add(held_ms));
+        summary.runs += 1;
+        summary.held_ms = summary.held_ms.saturating_add(held_ms);
         summary.failed += u64::from(event.status.is_some_and(|status| status != 0));
-        let (user, used) = users.entry(user_of(event)).or_default();
-        (user.runs, user.held_ms) = (user.runs + 1, user.held_ms.saturating_add(held_ms));
-        *used += f64::from(count.unwrap_or(1)) * held_ms as f64;
-        Some((granted_ms, ended_ms))
+        let user = users.entry(user_of(event)).or_default();
+        user.totals.runs += 1;
+        user.totals.held_ms = user.totals.held_ms.saturating_add(held_ms);
+        user.slot_ms += f64::from(count.unwrap_or(1)) * held_ms as f64;
+        Some(Interval { from_ms: granted_ms, until_ms: ended_ms })
     }
 
     fn finish(&self, Tally { mut summary, waits, users, usage }: Tally) -> HistorySummary {
         let Shares { busy, paused, slots } = usage.shares(self.period);
-        (summary.lock, summary.busy, summary.paused, summary.slots) = (self.lock.to_owned(), busy, paused, slots);
-        (summary.wait_median_ms, summary.users) = (median(waits), top(users));
+        summary.lock = self.lock.to_owned();
+        summary.busy = busy;
+        summary.paused = paused;
+        summary.slots = slots;
+        summary.wait_median_ms = median(waits);
+        summary.users = top_users(users);
         summary
     }
 }
 
 /// Sets the size at each moment, and returns whether any is known. Where no change is recorded, as
 /// for locks with slots and with release 0.4, the size that each hold has recorded counts.
-fn add_sizes(changes: &[&HistoryChange], mut holds: Vec<(Interval, u32)>, usage: &mut Usage) -> bool {
-    let mut steps = Vec::from_iter(changes.iter().filter_map(|it| Some((it.at_ms, it.slots_before?, it.slots?))));
-    holds.retain(|((from_ms, until_ms), _)| {
-        let next = steps.partition_point(|(at_ms, ..)| at_ms.saturating_add(SIZE_LAG_MS) < *from_ms);
-        steps.get(next).is_none_or(|(at_ms, ..)| at_ms.saturating_sub(SIZE_LAG_MS) > *until_ms)
-    });
-    steps.extend(holds.into_iter().map(|((from_ms, _), size)| (from_ms, size, size)));
-    let first = steps.iter().min_by_key(|(at_ms, ..)| *at_ms).map(|(_, before, _)| *before);
-    usage.resize(0, first.unwrap_or(1));
-    steps.into_iter().for_each(|(at_ms, _, size)| usage.resize(at_ms, size));
-    first.is_some()
+fn add_sizes(changes: &[&HistoryChange], mut holds: Vec<SizedHold>, usage: &mut Usage) -> bool {
+    let mut resizes = Vec::new();
+    for change in changes {
+        if let Some(before) = change.slots_before
+            && let Some(after) = change.slots
+        {
+            resizes.push(Resize { at_ms: change.at_ms, before, after });
+        }
+    }
+    holds.retain(|hold| !is_near_resize(hold.held, &resizes));
+    for SizedHold { held, size } in holds {
+        resizes.push(Resize { at_ms: held.from_ms, before: size, after: size });
+    }
+    let first_size = resizes.iter().min_by_key(|resize| resize.at_ms).map(|resize| resize.before);
+    usage.resize(0, first_size.unwrap_or(1));
+    for resize in resizes {
+        usage.resize(resize.at_ms, resize.after);
+    }
+    first_size.is_some()
+}
+
+/// Whether the size changed during a hold or close to it, so that the hold may have the wrong one.
+fn is_near_resize(held: Interval, resizes: &[Resize]) -> bool {
+    let next = resizes.partition_point(|resize| resize.at_ms.saturating_add(SIZE_LAG_MS) < held.from_ms);
+    resizes.get(next).is_some_and(|resize| resize.at_ms.saturating_sub(SIZE_LAG_MS) <= held.until_ms)
 }
 
 /// Returns how many slots or members a hold had, unless it had the whole lock.
 fn count_of(event: &HistoryEvent) -> Option<u32> {
-    let listed = u32::try_from(event.taken.len().max(event.members.len())).ok();
-    event.take.or(listed.filter(|_| event.slots.is_some()))
+    if event.take.is_none() && event.slots.is_some() {
+        return u32::try_from(event.taken.len().max(event.members.len())).ok();
+    }
+    event.take
 }
 
+/// Returns whom an event counts for: its user, its name, its identity, or else its address.
 fn user_of(event: &HistoryEvent) -> String {
     // Each connection has another port.
     let address = event.peer.as_deref().map(|peer| peer.rsplit_once(':').map_or(peer, |(address, _)| address));
@@ -192,12 +271,16 @@ fn median(mut values: Vec<u64>) -> Option<u64> {
     Some(values[lower].midpoint(values[values.len() / 2]))
 }
 
-fn top(users: HashMap<String, (HistoryUser, f64)>) -> Vec<HistoryUser> {
+/// Returns the users who have used the most, in descending order.
+fn top_users(users: HashMap<String, UserTally>) -> Vec<HistoryUser> {
     let mut users = Vec::from_iter(users);
-    users.sort_by(|(name, (_, used)), (other, (_, other_used))| other_used.total_cmp(used).then(name.cmp(other)));
-    let named = |(name, (mut user, _)): (String, (HistoryUser, f64))| {
-        user.user = name;
-        user
-    };
-    users.into_iter().take(HISTORY_USERS_MAX).map(named).collect()
+    users.sort_by(|(name, one), (other_name, other)| {
+        other.slot_ms.total_cmp(&one.slot_ms).then_with(|| name.cmp(other_name))
+    });
+    let mut top = Vec::new();
+    for (name, UserTally { mut totals, .. }) in users.into_iter().take(HISTORY_USERS_MAX) {
+        totals.user = name;
+        top.push(totals);
+    }
+    top
 }

@@ -20,16 +20,16 @@ const HOUR_MS: u64 = 3_600_000;
 /// A lock directory whose history began ten hours ago.
 struct Site {
     directory: TempDir,
-    files: LockDirectory,
+    lock_dir: LockDirectory,
     began_ms: u64,
 }
 
 impl Site {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().to_owned());
-        let began_ms = files.time_ms().unwrap().cast_unsigned() - 10 * HOUR_MS;
-        Self { directory, files, began_ms }
+        let lock_dir = LockDirectory::new(directory.path().to_owned());
+        let began_ms = lock_dir.time_ms().unwrap().cast_unsigned() - 10 * HOUR_MS;
+        Self { directory, lock_dir, began_ms }
     }
 
     /// A request, its grant and its end, so many hours after the beginning.
@@ -53,8 +53,8 @@ impl Site {
     fn append(&self, process: &mut Appender, records: &[Record], closing: Option<Closing>) {
         let lines: Vec<u8> = records.iter().flat_map(|record| record.clone().lines("db1")).collect();
         let batch = Batch { lines: &lines, started_ms: self.began_ms, now_ms: self.now_ms(), closing };
-        process.continues(&self.files, true);
-        process.append(&self.files, &batch).unwrap();
+        process.has_intact_segment(&self.lock_dir);
+        process.append(&self.lock_dir, &batch).unwrap();
     }
 
     /// A process writes these, and ends.
@@ -63,7 +63,7 @@ impl Site {
     }
 
     fn now_ms(&self) -> u64 {
-        self.files.time_ms().unwrap().cast_unsigned()
+        self.lock_dir.time_ms().unwrap().cast_unsigned()
     }
 
     fn segments(&self) -> Vec<PathBuf> {
@@ -74,7 +74,7 @@ impl Site {
     fn pages(&self, mut query: HistoryQuery, bytes: usize, later_ms: u64) -> Vec<HistoryPage> {
         let now_ms = self.now_ms() + later_ms;
         let scope = Scope { since_ms: 0, now_ms, started_ms: now_ms, bytes_max: u64::MAX };
-        let reading = Reader::default().read(&self.files, scope).unwrap();
+        let reading = Reader::default().read(&self.lock_dir, scope).unwrap();
         let mut pages = Vec::new();
         loop {
             let page = reading.page(&query, &|lock| lock.is_some_and(|lock| lock.as_str() != "secret"), bytes, now_ms);
@@ -94,7 +94,7 @@ impl Site {
 /// Each value of a summary, for a lock that is shared, one with slots, and one that was only waited
 /// for. Holds count as far as they are within the period.
 #[test]
-fn what_a_summary_says() {
+fn a_summary_counts_what_lies_within_its_period() {
     let site = Site::new();
     let slots = |user, taken: &[u32]| json!({"user": user, "mode": "slots", "slots": 4, "taken": taken});
     let events = [
@@ -132,7 +132,7 @@ fn what_a_summary_says() {
 /// Small pages have each event once, the latest request first, even if many came at the same time.
 /// A period has what overlaps it, and says if the history is shorter.
 #[test]
-fn pages_and_periods() {
+fn pages_have_each_event_of_the_period_once() {
     let site = Site::new();
     let end = |id: u64| {
         let event = site.event("a", (id % 5, Some(id % 5), Some(id % 5 + 2)), &json!({"pid": id}));
@@ -154,7 +154,7 @@ fn pages_and_periods() {
 /// A segment is deleted between two pages. The next page says that something is missing, and the
 /// next question still has the event that another segment repeats.
 #[test]
-fn a_segment_that_goes_while_it_is_read() {
+fn a_segment_deleted_between_pages_is_reported() {
     let site = Site::new();
     let end = |id| Record::End(id, site.event("a", (id, Some(id), Some(id + 1)), &json!({})));
     let now_ms = site.now_ms();
@@ -162,19 +162,20 @@ fn a_segment_that_goes_while_it_is_read() {
     let mut reader = Reader::default();
     site.write(&[end(1), end(2)], Closing::Stop);
     let oldest = site.segments().remove(0);
-    reader.read(&site.files, scope).unwrap();
+    reader.read(&site.lock_dir, scope).unwrap();
     site.write(&[end(2), end(3)], Closing::Stop);
-    let reading = reader.read(&site.files, scope).unwrap();
+    let reading = reader.read(&site.lock_dir, scope).unwrap();
     fs::remove_file(oldest).unwrap();
     let page = reading.page(&HistoryQuery::default(), &|_| true, usize::MAX, now_ms);
     assert!(page.events.len() == 1 && page.incomplete[0].contains("cannot be read"), "{page:?}");
-    let page = reader.read(&site.files, scope).unwrap().page(&HistoryQuery::default(), &|_| true, usize::MAX, now_ms);
+    let page =
+        reader.read(&site.lock_dir, scope).unwrap().page(&HistoryQuery::default(), &|_| true, usize::MAX, now_ms);
     assert!(page.events.len() == 2 && page.incomplete.is_empty(), "{page:?}");
 }
 
 /// A hold has one event, whichever processes have written of it, and it does not last for ever.
 #[test]
-fn holds_across_processes() {
+fn a_hold_has_one_event_across_processes() {
     let site = Site::new();
     let open = |id, lock| Record::Open(id, site.event(lock, (1, Some(2), None), &json!({})));
     let ended = |lock, more| site.event(lock, (2, Some(2), Some(3)), &more);
@@ -213,15 +214,15 @@ fn damage_costs_its_lines() {
     assert!(site.all().incomplete.is_empty());
     // A copy, which no child of another test can have inherited with its lock.
     fs::remove_file(&path).unwrap();
-    for place in 0..whole.len() {
+    for position in 0..whole.len() {
         let mut damaged = whole.clone();
-        damaged[place] ^= 1;
+        damaged[position] ^= 1;
         fs::write(&path, damaged).unwrap();
         let page = site.all();
-        assert!(!page.events.is_empty() && page.incomplete[0].contains("damaged"), "{place}: {page:?}");
-        fs::write(&path, &whole[..place]).unwrap();
-        let is_whole = whole[..place].ends_with(b"\n");
-        assert_eq!(site.all().incomplete.is_empty(), is_whole, "{place}");
+        assert!(!page.events.is_empty() && page.incomplete[0].contains("damaged"), "{position}: {page:?}");
+        fs::write(&path, &whole[..position]).unwrap();
+        let is_whole = whole[..position].ends_with(b"\n");
+        assert_eq!(site.all().incomplete.is_empty(), is_whole, "{position}");
     }
 }
 
@@ -245,25 +246,25 @@ fn a_hold_keeps_all_its_members() {
 #[test]
 fn an_earlier_release_is_a_gap() {
     let site = Site::new();
-    let board = OwnBoard::create(&site.files).unwrap();
+    let board = OwnBoard::create(&site.lock_dir).unwrap();
     board.write(br#"{"node":"old\u001b","pid":7,"now_ms":5,"queues":true,"locks":[],"unlisted":0}"#).unwrap();
     assert_eq!(site.all().incomplete, ["a daemon at old is of an earlier release, which records no history"]);
 }
 
 /// What is no segment is not followed, waited for or trusted, and the rest is read.
 #[test]
-fn foreign_files() {
+fn foreign_files_are_skipped_or_reported() {
     let site = Site::new();
     site.write(&[Record::End(1, site.event("a", (1, Some(1), Some(2)), &json!({})))], Closing::Stop);
-    let (segment, folder) = (site.segments().remove(0), site.directory.path().join(".distrilock/history"));
-    fs::write(folder.join("README"), "my notes").unwrap();
+    let (segment, history) = (site.segments().remove(0), site.directory.path().join(".distrilock/history"));
+    fs::write(history.join("README"), "my notes").unwrap();
     assert!(site.all().incomplete.is_empty());
     let backwards = Record::End(2, site.event("a", (3, Some(2), Some(1)), &json!({})));
     let path = Record::End(3, site.event("../a", (1, Some(1), Some(2)), &json!({})));
-    fs::write(folder.join("1-forged"), [backwards.line(), path.line(), vec![0; 100_000]].concat()).unwrap();
-    std::os::unix::fs::symlink(segment, folder.join("1-link")).unwrap();
-    fs::create_dir(folder.join("1-directory")).unwrap();
-    nix::unistd::mkfifo(&folder.join("1-fifo"), nix::sys::stat::Mode::S_IRWXU).unwrap();
+    fs::write(history.join("1-forged"), [backwards.line(), path.line(), vec![0; 100_000]].concat()).unwrap();
+    std::os::unix::fs::symlink(segment, history.join("1-link")).unwrap();
+    fs::create_dir(history.join("1-directory")).unwrap();
+    nix::unistd::mkfifo(&history.join("1-fifo"), nix::sys::stat::Mode::S_IRWXU).unwrap();
     let page = site.all();
     assert_eq!((page.events.len(), page.incomplete.len()), (1, 2), "{page:?}");
 }
@@ -280,8 +281,8 @@ fn the_bound_is_for_the_directory() {
     for round in 1..400_u64 {
         let end =
             |id: u64| Record::End(round * 10 + id, site.event("a", (9, Some(9), Some(11)), &json!({"pid": round})));
-        let place = usize::try_from(round % 4).unwrap();
-        site.append(&mut daemons[place], &Vec::from_iter((0..5).map(end)), (place == 0).then_some(Closing::Stop));
+        let position = usize::try_from(round % 4).unwrap();
+        site.append(&mut daemons[position], &Vec::from_iter((0..5).map(end)), (position == 0).then_some(Closing::Stop));
         let bytes: u64 = site.segments().iter().map(|path| fs::metadata(path).unwrap().len().max(4096)).sum();
         assert!(bytes <= BOUND, "{bytes} in round {round}");
     }

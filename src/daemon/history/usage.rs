@@ -8,21 +8,26 @@ use std::ops::RangeInclusive;
 /// Something that lasts for a while. Members have numbers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Span {
-    /// A hold of the whole lock. Those who share it overlap.
+    /// A hold of the whole lock. Shared holds overlap.
     Whole,
+    /// A hold of this many slots or members.
     Slots(u32),
+    /// A pause of the whole lock.
     Pause,
     MemberPaused(usize),
     /// The member is held, or is not in the pool, so its pause takes nothing away.
     MemberTaken(usize),
 }
 
+/// What happens at one point of the sweep.
 enum Step {
+    /// The lock gets this many slots.
     Size(u32),
     /// A span begins (1) or ends (-1).
     Edge(Span, i64),
 }
 
+/// The sizes, holds and pauses of a lock over time.
 #[derive(Default)]
 pub(super) struct Usage {
     /// From when the lock had which size.
@@ -31,9 +36,11 @@ pub(super) struct Usage {
     spans: Vec<(u64, u64, Span)>,
 }
 
-/// The fields of a summary of these names.
+/// How a lock's slots were used in a period, in fractions from 0 to 1.
 pub(super) struct Shares {
+    /// The part of the available time, which leaves out pauses, in which they were held.
     pub(super) busy: f64,
+    /// The part of all time in which a pause kept them idle.
     pub(super) paused: f64,
     /// The last size other than 0.
     pub(super) slots: Option<u32>,
@@ -46,10 +53,30 @@ struct Moment {
     whole: i64,
     slots: i64,
     pauses: i64,
-    /// How often each member is paused, and taken.
-    members: HashMap<usize, (i64, i64)>,
+    members: HashMap<usize, MemberSpans>,
     /// How many members are paused and not taken.
     blocked: i64,
+}
+
+/// How many spans a member is in at a moment.
+#[derive(Default)]
+struct MemberSpans {
+    paused: i64,
+    taken: i64,
+}
+
+impl MemberSpans {
+    fn is_blocked(&self) -> bool {
+        self.paused > 0 && self.taken == 0
+    }
+}
+
+/// Slots by their state, each multiplied by how many milliseconds it was in that state.
+#[derive(Default)]
+struct SlotTime {
+    used: f64,
+    paused: f64,
+    free: f64,
 }
 
 impl Moment {
@@ -65,21 +92,23 @@ impl Moment {
     }
 
     fn count_member(&mut self, member: usize, paused: i64, taken: i64) {
-        let blocked = |(paused, taken): (i64, i64)| i64::from(paused > 0 && taken == 0);
-        let counts = self.members.entry(member).or_default();
-        self.blocked -= blocked(*counts);
-        *counts = (counts.0 + paused, counts.1 + taken);
-        self.blocked += blocked(*counts);
+        let spans = self.members.entry(member).or_default();
+        self.blocked -= i64::from(spans.is_blocked());
+        spans.paused += paused;
+        spans.taken += taken;
+        self.blocked += i64::from(spans.is_blocked());
     }
 
-    /// Returns how many slots are used, paused, and free. A pool that has shrunk can have more in
-    /// use than its size.
-    fn slots(&self) -> [i64; 3] {
+    /// Adds `lasted_ms` in this state to `total`. A pool that has shrunk can have more slots in use
+    /// than its size.
+    fn add_to(&self, total: &mut SlotTime, lasted_ms: u64) {
         let size = i64::from(self.size);
         let used = if self.whole > 0 { size.max(1) } else { self.slots };
         let unused = (size - used).max(0);
         let paused = if self.pauses > 0 { unused } else { self.blocked.min(unused) };
-        [used, paused, unused - paused]
+        total.used += used as f64 * lasted_ms as f64;
+        total.paused += paused as f64 * lasted_ms as f64;
+        total.free += (unused - paused) as f64 * lasted_ms as f64;
     }
 }
 
@@ -101,6 +130,7 @@ impl Usage {
         self.spans.sort_unstable();
         let mut sizes = self.sizes.into_iter().peekable();
         let mut spans = self.spans.into_iter().peekable();
+        // The ends of the spans that have begun, the earliest on top.
         let mut ends = BinaryHeap::<Reverse<(u64, Span)>>::new();
         std::iter::from_fn(move || {
             let next =
@@ -118,19 +148,25 @@ impl Usage {
         })
     }
 
+    /// Sweeps over a period, and returns how the slots were used in it.
     pub(super) fn shares(mut self, period: &RangeInclusive<u64>) -> Shares {
+        // This step makes the sweep reach the end of the period.
         self.resize(*period.end(), 0);
-        let (mut moment, mut reached_ms, mut sums, mut slots) = (Moment::default(), *period.start(), [0.0; 3], None);
+        let mut moment = Moment::default();
+        let mut reached_ms = *period.start();
+        let mut total = SlotTime::default();
+        let mut slots = None;
         for (at_ms, step) in self.steps().take_while(|(at_ms, _)| at_ms <= period.end()) {
-            for (sum, count) in sums.iter_mut().zip(moment.slots()) {
-                *sum += count as f64 * at_ms.saturating_sub(reached_ms) as f64;
-            }
+            // Steps before the period only build up the state at its beginning.
+            moment.add_to(&mut total, at_ms.saturating_sub(reached_ms));
             reached_ms = reached_ms.max(at_ms);
             moment.apply(&step);
-            slots = Some(moment.size).filter(|size| *size > 0).or(slots);
+            if moment.size > 0 {
+                slots = Some(moment.size);
+            }
         }
         let share = |part: f64, all: f64| (part / all.max(1.0) * 1e6).round() / 1e6;
-        let [used, paused, free] = sums;
+        let SlotTime { used, paused, free } = total;
         Shares { busy: share(used, used + free), paused: share(paused, used + paused + free), slots }
     }
 }

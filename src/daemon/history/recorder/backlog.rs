@@ -25,6 +25,7 @@ pub(crate) enum Ending {
     Job { name: LockName, session: SessionId, status: u8, at_ms: u64 },
 }
 
+/// The bounded queues between the threads that record events and the one that writes them.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     endings: Mutex<Endings>,
@@ -66,7 +67,8 @@ impl Backlog {
     /// the holds out of the history, so repetitions are left out.
     pub(crate) fn add_skip(&self, name: &LockName, session: SessionId, who: Description) {
         let key = (name.clone(), who.introduction.as_ref().and_then(|said| said.host.clone()));
-        let (now_ms, mut skips) = (now_ms(), locked(&self.skips));
+        let now_ms = now_ms();
+        let mut skips = locked(&self.skips);
         let is_recent = |at_ms: &u64| now_ms.saturating_sub(*at_ms) < HISTORY_SKIP_EVERY_MS;
         if skips.get(&key).is_some_and(is_recent) {
             return;
@@ -83,8 +85,9 @@ impl Backlog {
 
     /// Adds a change that `by` has made to the settings of one name.
     pub(crate) fn add_edit(&self, old: Option<&NameSettings>, new: Option<&NameSettings>, by: &str) {
-        let Some(none) = old.or(new).map(|settings| NameSettings::new(&settings.name)) else { return };
-        self.add_settings(of_edit(old.unwrap_or(&none), new.unwrap_or(&none), by, unix_ms()));
+        // A name that is new, or was removed, is compared with empty settings.
+        let Some(empty) = old.or(new).map(|settings| NameSettings::new(&settings.name)) else { return };
+        self.add_settings(of_edit(old.unwrap_or(&empty), new.unwrap_or(&empty), by, unix_ms()));
     }
 
     pub(crate) fn add_settings(&self, events: Vec<SettingsEvent>) {
@@ -96,6 +99,7 @@ impl Backlog {
         }
     }
 
+    /// Removes and returns the oldest change of settings.
     pub(crate) fn next_of_settings(&self) -> Option<SettingsEvent> {
         locked(&self.settings).pop_front()
     }
@@ -111,6 +115,7 @@ impl Backlog {
         !has_settings && endings.list.is_empty() && endings.missed == 0
     }
 
+    /// Removes and returns all that has ended.
     pub(crate) fn take(&self) -> Endings {
         std::mem::take(&mut *locked(&self.endings))
     }

@@ -15,13 +15,16 @@ use distrilock_protocol::name::LockName;
 /// How many counters share the names.
 const BUCKETS: usize = 32;
 
+/// What a session has noted about its hold of one name, or its wait for it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Mark {
     /// When it was last set.
     at_ms: u64,
     /// When the request came, if it has inherited an earlier place in the queue.
     asked_ms: Option<u64>,
+    /// A newer request has replaced it.
     pub(super) is_replaced: bool,
+    /// Its job has reported a status other than 0.
     pub(super) has_failed: bool,
 }
 
@@ -38,10 +41,12 @@ impl Mark {
     }
 }
 
+/// Returns when a claim's wait began, including any part that it has inherited.
 fn began_ms(claim: &Claim) -> u64 {
     (claim.since - claim.waited).0
 }
 
+/// The marks of all sessions.
 #[derive(Debug, Default)]
 pub(crate) struct Marks {
     marks: Mutex<BTreeMap<(SessionId, LockName), Mark>>,
@@ -73,7 +78,8 @@ impl Marks {
         });
         change(mark);
         mark.at_ms = now_ms();
-        // Nobody takes a mark that comes just after the end. That of the oldest session goes.
+        // A mark that is set just after its claim's end is never taken, so their number needs a
+        // limit. The mark of the oldest session goes.
         if marks.len() > HISTORY_OPEN_MAX
             && let Some(((_, name), _)) = marks.pop_first()
         {
@@ -81,6 +87,7 @@ impl Marks {
         }
     }
 
+    /// Returns the counter of a name's bucket. The hash is cheap, since every grant computes it.
     #[inline]
     fn count(&self, name: &LockName) -> &AtomicU32 {
         let bytes = name.as_str().as_bytes();
@@ -95,14 +102,17 @@ impl Marks {
 
     /// Returns the mark of a claim that goes on.
     pub(crate) fn of(&self, name: &LockName, claim: &Claim) -> Mark {
-        let mark = self.may_have(name).then(|| locked(&self.marks).get(&(claim.session, name.clone())).copied());
-        mark.flatten().unwrap_or_default()
+        if !self.may_have(name) {
+            return Mark::default();
+        }
+        locked(&self.marks).get(&(claim.session, name.clone())).copied().unwrap_or_default()
     }
 
     /// Removes and returns the mark of a claim that has ended.
     pub(super) fn take(&self, name: &LockName, claim: &Claim) -> Mark {
         let mark = locked(&self.marks).remove(&(claim.session, name.clone()));
         self.count(name).fetch_sub(mark.is_some().into(), Ordering::Relaxed);
+        // An older mark is left over from an earlier claim of the same session.
         mark.filter(|mark| mark.at_ms >= began_ms(claim)).unwrap_or_default()
     }
 }

@@ -67,7 +67,7 @@ struct Deferred {
 pub(crate) type Admitted = (Arc<RecordedEvent>, u64);
 
 /// How many events are logged without yielding.
-const AT_ONCE: usize = 16;
+const BATCH_MAX: usize = 16;
 
 impl History {
     pub(crate) fn new(audit: Audit) -> Self {
@@ -93,44 +93,45 @@ impl History {
     pub(crate) fn record(
         &self,
         name: &LockName,
-        past: LockEvent,
+        lock_event: LockEvent,
         claim: impl FnOnce() -> Claim,
         describe: impl FnOnce(SessionId) -> Description,
     ) -> Option<Admitted> {
         if self.marks.may_have(name) {
-            return self.record_marked(name, past, claim(), describe);
+            return self.record_marked(name, lock_event, claim(), describe);
         }
-        if !reaches(&past, self.from_ms.min(HISTORY_FROM_MS)) {
+        if !reaches(&lock_event, self.from_ms.min(HISTORY_FROM_MS)) {
             return None;
         }
-        self.distribute(name, past, Mark::default(), claim, describe)
+        self.distribute(name, lock_event, Mark::default(), claim, describe)
     }
 
+    /// Like [`record`](Self::record), but first corrects the event by its claim's [`Mark`].
     #[cold]
     fn record_marked(
         &self,
         name: &LockName,
-        mut past: LockEvent,
+        mut lock_event: LockEvent,
         mut claim: Claim,
         describe: impl FnOnce(SessionId) -> Description,
     ) -> Option<Admitted> {
-        let is_grant = matches!(past, LockEvent::Granted { .. });
+        let is_grant = matches!(lock_event, LockEvent::Granted { .. });
         let mark = if is_grant { self.marks.of(name, &claim) } else { self.marks.take(name, &claim) };
         // The engine grants a lock before the request is checked under it. One that is then found
         // to be outdated has never had the lock, as far as its client knows.
         if mark.is_replaced
-            && let LockEvent::Ended { held_for, waited, .. } = past
+            && let LockEvent::Ended { held_for, waited, .. } = lock_event
         {
-            past = LockEvent::GaveUp { waited: waited + held_for, why: WaitEnd::Cancelled };
+            lock_event = LockEvent::GaveUp { waited: waited + held_for, why: WaitEnd::Cancelled };
             claim.since = claim.since - claim.waited;
             claim.waited = Millis::ZERO;
             claim.fence = None;
         }
-        let inherited_ms = mark.correct(&mut claim, !matches!(past, LockEvent::GaveUp { .. }));
+        let inherited_ms = mark.correct(&mut claim, !matches!(lock_event, LockEvent::GaveUp { .. }));
         let (LockEvent::Granted { waited } | LockEvent::Ended { waited, .. } | LockEvent::GaveUp { waited, .. }) =
-            &mut past;
+            &mut lock_event;
         *waited = waited.saturating_sub(Millis(inherited_ms));
-        self.distribute(name, past, mark, || claim, describe)
+        self.distribute(name, lock_event, mark, || claim, describe)
     }
 
     /// Records the exit status of a holder's job. A failure counts however short the hold is.
@@ -141,10 +142,12 @@ impl History {
         }
     }
 
+    /// Adds an end to the backlog if it counts there, and returns the event if the journal takes
+    /// it. The event is created only if one of them needs it.
     fn distribute(
         &self,
         name: &LockName,
-        past: LockEvent,
+        lock_event: LockEvent,
         mark: Mark,
         claim: impl FnOnce() -> Claim,
         describe: impl FnOnce(SessionId) -> Description,
@@ -152,14 +155,14 @@ impl History {
         let event = LazyCell::new(|| {
             let claim = claim();
             let who = describe(claim.session);
-            Arc::new(RecordedEvent::of_lock_event(name.clone(), claim, past, who, mark.is_replaced))
+            Arc::new(RecordedEvent::of_lock_event(name.clone(), claim, lock_event, who, mark.is_replaced))
         });
-        let (throttle, is_end) = match past {
+        let (throttle, is_end) = match lock_event {
             LockEvent::Granted { .. } => (&self.granted, false),
             LockEvent::Ended { .. } => (&self.ended, true),
             LockEvent::GaveUp { .. } => (&self.gave_up, true),
         };
-        if is_end && reaches(&past, HISTORY_FROM_MS) {
+        if is_end && reaches(&lock_event, HISTORY_FROM_MS) {
             self.backlog.add(|| Arc::clone(&event));
         } else if is_end && (mark.has_failed || mark.is_replaced) {
             match self.short.pass() {
@@ -167,11 +170,16 @@ impl History {
                 None => self.backlog.miss(),
             }
         }
-        let missed = reaches(&past, self.from_ms).then(|| throttle.pass())?;
-        if is_end && missed.is_none() {
-            self.recent.miss();
+        if !reaches(&lock_event, self.from_ms) {
+            return None;
         }
-        missed.map(|missed| (Arc::clone(&event), missed))
+        let Some(missed) = throttle.pass() else {
+            if is_end {
+                self.recent.miss();
+            }
+            return None;
+        };
+        Some((Arc::clone(&event), missed))
     }
 
     /// Records and logs a hold of another process. Like a loss, it counts however short it was.
@@ -190,7 +198,7 @@ impl History {
     pub(crate) fn log(&self, events: Vec<Admitted>) -> bool {
         let mut deferred = locked(&self.deferred);
         let is_busy = deferred.is_busy;
-        if is_busy || events.len() > AT_ONCE {
+        if is_busy || events.len() > BATCH_MAX {
             deferred.events.extend(events);
             deferred.is_busy = true;
             return !is_busy;
@@ -203,7 +211,7 @@ impl History {
     /// Logs some deferred events. Returns whether there are more.
     pub(crate) fn log_deferred(&self) -> bool {
         let mut deferred = locked(&self.deferred);
-        let count = deferred.events.len().min(AT_ONCE);
+        let count = deferred.events.len().min(BATCH_MAX);
         let some: Vec<Admitted> = deferred.events.drain(..count).collect();
         let is_busy = !some.is_empty();
         deferred.is_busy = is_busy;
@@ -213,7 +221,7 @@ impl History {
     }
 
     fn write(&self, (event, missed): Admitted) {
-        gap(missed);
+        log_gap(missed);
         log_event(&event);
         if event.ended.is_some() {
             self.recent.add(Arc::unwrap_or_clone(event));
@@ -229,7 +237,7 @@ impl History {
         why: &dyn fmt::Display,
     ) {
         let Some(missed) = self.sessions.pass() else { return };
-        gap(missed);
+        log_gap(missed);
         let (holder, peer, identity) = session_fields(description);
         tracing::info!(
             target: HISTORY_TARGET,
@@ -241,7 +249,7 @@ impl History {
     /// Logs that a session is revoked.
     pub(crate) fn revoked(&self, session: SessionId, description: &Description, revocation: &Revocation) {
         let Some(missed) = self.revocations.pass() else { return };
-        gap(missed);
+        log_gap(missed);
         let (holder, peer, identity) = session_fields(description);
         let Revocation { by, reason, .. } = revocation;
         let after_ms = revocation.time_left().0;
@@ -256,7 +264,7 @@ impl History {
     /// Logs how many events were held back in minutes that are over, if no event follows.
     pub(crate) fn summarise(&self) {
         for throttle in self.kinds() {
-            gap(throttle.summary().unwrap_or(0));
+            log_gap(throttle.summary().unwrap_or(0));
         }
     }
 
@@ -268,8 +276,8 @@ impl History {
 /// Whether a hold or a wait took at least `from_ms`. If a grant did, so does its end. A loss counts
 /// however short the hold was.
 #[inline]
-fn reaches(past: &LockEvent, from_ms: u64) -> bool {
-    match *past {
+fn reaches(lock_event: &LockEvent, from_ms: u64) -> bool {
+    match *lock_event {
         LockEvent::Granted { waited } | LockEvent::GaveUp { waited, .. } => waited.0 >= from_ms,
         LockEvent::Ended { end: HoldEnd::Lost(_), .. } => from_ms != u64::MAX,
         LockEvent::Ended { held_for, waited, .. } => held_for.max(waited).0 >= from_ms,
@@ -279,13 +287,22 @@ fn reaches(past: &LockEvent, from_ms: u64) -> bool {
 /// Writes an event to the journal, without the fields that are `None`.
 fn log_event(event: &RecordedEvent) {
     let RecordedEvent { name, introduction, held_ms, waited_ms, ended, orphan, .. } = event;
-    let (session, peer, identity) = (event.claim.session.to_string(), event.peer.as_deref(), event.identity.as_deref());
-    let (fallback, peer, identity) = match orphan {
-        Some(_) => (session.as_str(), None, identity),
-        None => (peer.unwrap_or("unknown"), peer.or(Some("")), identity.or(Some("anyone"))),
-    };
+    let session = event.claim.session.to_string();
+    let mut peer = event.peer.as_deref();
+    let mut identity = event.identity.as_deref();
+    // What names a holder that has not introduced itself.
+    let fallback = if orphan.is_some() { session.as_str() } else { peer.unwrap_or("unknown") };
+    if orphan.is_some() {
+        // A board does not show where a session has connected from.
+        peer = None;
+    } else {
+        peer = Some(peer.unwrap_or(""));
+        identity = Some(identity.unwrap_or("anyone"));
+    }
     let holder = label_parts(&introduction.clone().unwrap_or_default(), fallback).join(", ");
-    let (ms, ago_ms) = (waited_ms.unwrap_or(0), orphan.as_ref().map(|orphan| orphan.ago_ms));
+    let ms = waited_ms.unwrap_or(0);
+    let ago_ms = orphan.as_ref().map(|orphan| orphan.ago_ms);
+    let final_held_ms = if ended.is_some() { *held_ms } else { None };
     let (id, what) = match (ended, held_ms, ago_ms) {
         (None, ..) => (ids::LOCK_GRANTED, format!("was granted the lock {name} after {ms} ms")),
         (Some(how), None, _) => (ids::WAIT_ENDED, format!("waited {ms} ms for the lock {name}, in vain: {how}")),
@@ -298,13 +315,13 @@ fn log_event(event: &RecordedEvent) {
     tracing::info!(
         target: HISTORY_TARGET,
         MESSAGE_ID = id, LOCK = %name, SESSION = session, HOLDER = holder, PEER = peer, IDENTITY = identity,
-        MODE = event.mode_text(), HELD_MS = held_ms.filter(|_| ended.is_some()), WAITED_MS = waited_ms, ENDED = ended,
+        MODE = event.mode_text(), HELD_MS = final_held_ms, WAITED_MS = waited_ms, ENDED = ended,
         ENDED_AGO_MS = ago_ms, "session {session} ({holder}) {what}"
     );
 }
 
 /// Logs how many events the rate limit has dropped, if any.
-fn gap(missed: u64) {
+fn log_gap(missed: u64) {
     if missed > 0 {
         tracing::info!(
             target: HISTORY_TARGET, MESSAGE_ID = ids::HISTORY_GAP, MISSED = missed,
@@ -331,10 +348,10 @@ mod tests {
         LockName::parse(b"n").unwrap()
     }
 
-    fn record(history: &History, past: LockEvent) -> Option<Admitted> {
+    fn record(history: &History, lock_event: LockEvent) -> Option<Admitted> {
         history.record(
             &name(),
-            past,
+            lock_event,
             || Claim::new(SessionId(1), Want::PLAIN, Moment::BOOT),
             |_| Description::default(),
         )
@@ -348,8 +365,8 @@ mod tests {
             |held_ms| LockEvent::Ended { held_for: Millis(held_ms), waited: Millis(0), end: HoldEnd::Released };
         for (audit, logged, remembered) in [(Audit::Off, 0, 0), (Audit::Locks, 2, 1), (Audit::All, 3, 2)] {
             let history = History::new(audit);
-            let pasts = [LockEvent::Granted { waited: Millis(1000) }, released(1), released(1000)];
-            let events = Vec::from_iter(pasts.into_iter().filter_map(|past| record(&history, past)));
+            let lock_events = [LockEvent::Granted { waited: Millis(1000) }, released(1), released(1000)];
+            let events = Vec::from_iter(lock_events.into_iter().filter_map(|lock_event| record(&history, lock_event)));
             assert_eq!(events.len(), logged);
             assert!(!history.log(events));
             assert_eq!((history.recent.ends(&name()).len(), history.backlog.take().list.len()), (remembered, 1));
@@ -359,13 +376,13 @@ mod tests {
     /// Short jobs that fail are recorded up to a limit, and each mark serves one hold.
     #[test]
     fn short_failures_are_limited() {
-        let (history, past) = (
+        let (history, lock_event) = (
             History::new(Audit::Off),
             LockEvent::Ended { held_for: Millis(1), waited: Millis(0), end: HoldEnd::Released },
         );
         for _ in 0..=HISTORY_SHORT_PER_MINUTE_MAX {
             history.marks.failed(&name(), SessionId(1));
-            assert!(record(&history, past).is_none() && !history.marks.may_have(&name()));
+            assert!(record(&history, lock_event).is_none() && !history.marks.may_have(&name()));
         }
         let endings = history.backlog.take();
         assert_eq!((endings.list.len(), endings.missed), (HISTORY_SHORT_PER_MINUTE_MAX as usize, 1));
@@ -374,17 +391,17 @@ mod tests {
     /// In a flood, an event that no sink has room for is counted, but not created.
     #[test]
     fn dropped_events_are_not_created() {
-        let (history, past) =
+        let (history, lock_event) =
             (History::new(Audit::Off), LockEvent::GaveUp { waited: Millis(1000), why: WaitEnd::TimedOut });
-        assert!((0..HISTORY_BACKLOG_MAX).all(|_| record(&history, past).is_none()));
-        assert!(history.record(&name(), past, || unreachable!(), |_| unreachable!()).is_none());
+        assert!((0..HISTORY_BACKLOG_MAX).all(|_| record(&history, lock_event).is_none()));
+        assert!(history.record(&name(), lock_event, || unreachable!(), |_| unreachable!()).is_none());
         assert_eq!(history.backlog.take().missed, 1);
     }
 
     /// What took a second is told: a grant after a wait, with its end however short, a long hold,
     /// and a wait without a grant. What is short is not, except a loss.
     #[test]
-    fn what_is_told() {
+    fn only_long_events_and_losses_are_logged() {
         let ended =
             |held_ms, waited_ms, end| LockEvent::Ended { held_for: Millis(held_ms), waited: Millis(waited_ms), end };
         let released = |held_ms, waited_ms| ended(held_ms, waited_ms, HoldEnd::Released);
@@ -394,7 +411,8 @@ mod tests {
         let lost = ended(0, 0, HoldEnd::Lost("silent"));
         let told = |audit: Audit| {
             let history = History::new(audit);
-            let has = |some: &[LockEvent]| some.iter().filter(|past| record(&history, **past).is_some()).count();
+            let has =
+                |some: &[LockEvent]| some.iter().filter(|lock_event| record(&history, **lock_event).is_some()).count();
             (has(&long), has(&short), record(&history, lost).is_some())
         };
         assert_eq!(told(Audit::Off), (0, 0, false));
@@ -405,14 +423,15 @@ mod tests {
     /// Many events are left to the main thread, and what follows waits behind them, until all are
     /// logged.
     #[test]
-    fn many_events_are_kept() {
+    fn many_events_are_deferred_to_the_main_thread() {
         let history = History::new(Audit::All);
-        let past = LockEvent::Granted { waited: Millis(1000) };
-        let events = |count: usize| -> Vec<Admitted> { (0..count).filter_map(|_| record(&history, past)).collect() };
-        assert!(!history.log(events(AT_ONCE)));
-        assert!(history.log(events(AT_ONCE + 1)));
+        let lock_event = LockEvent::Granted { waited: Millis(1000) };
+        let events =
+            |count: usize| -> Vec<Admitted> { (0..count).filter_map(|_| record(&history, lock_event)).collect() };
+        assert!(!history.log(events(BATCH_MAX)));
+        assert!(history.log(events(BATCH_MAX + 1)));
         assert!(!history.log(events(1)));
-        assert_eq!(locked(&history.deferred).events.len(), AT_ONCE + 2);
+        assert_eq!(locked(&history.deferred).events.len(), BATCH_MAX + 2);
         while history.log_deferred() {}
         assert!(!history.log(events(1)));
         assert!(locked(&history.deferred).events.is_empty());

@@ -15,9 +15,11 @@ use crate::limits::{RECENT_ENDS_MAX, RECENT_ENDS_PER_LOCK_MAX};
 use distrilock_engine::Taken;
 use distrilock_protocol::name::LockName;
 
+/// The latest ends of holds and waits, in memory.
 #[derive(Debug, Default)]
 pub(crate) struct Recent {
     ends: Mutex<Ends>,
+    /// How many ends the log's rate limit has dropped.
     missed: AtomicU64,
 }
 
@@ -25,11 +27,12 @@ pub(crate) struct Recent {
 #[derive(Debug, Default)]
 struct Ends {
     by_lock: BTreeMap<(LockName, u64), RecordedEvent>,
+    /// The lock of each number, by which the oldest end of all is found.
     locks: BTreeMap<u64, LockName>,
 }
 
-/// All ends of a lock.
-fn of(lock: &LockName) -> RangeInclusive<(LockName, u64)> {
+/// The keys of all ends of a lock.
+fn keys_of(lock: &LockName) -> RangeInclusive<(LockName, u64)> {
     (lock.clone(), 0)..=(lock.clone(), u64::MAX)
 }
 
@@ -43,12 +46,20 @@ impl Recent {
         let mut ends = locked(&self.ends);
         let Ends { by_lock, locks } = &mut *ends;
         let number = locks.last_key_value().map_or(0, |(last, _)| last + 1);
-        let oldest = if by_lock.range(of(lock)).count() >= RECENT_ENDS_PER_LOCK_MAX {
-            by_lock.range(of(lock)).next().map(|((_, oldest), _)| *oldest)
+        let oldest = if by_lock.range(keys_of(lock)).count() >= RECENT_ENDS_PER_LOCK_MAX {
+            by_lock.range(keys_of(lock)).next().map(|((_, oldest), _)| *oldest)
+        } else if locks.len() >= RECENT_ENDS_MAX {
+            locks.first_key_value().map(|(oldest, _)| *oldest)
         } else {
-            locks.first_key_value().filter(|_| locks.len() >= RECENT_ENDS_MAX).map(|(oldest, _)| *oldest)
+            None
         };
-        let forgotten = oldest.and_then(|oldest| by_lock.remove(&(locks.remove(&oldest)?, oldest)));
+        // It is dropped only after the mutex is unlocked.
+        let mut forgotten = None;
+        if let Some(oldest) = oldest
+            && let Some(its_lock) = locks.remove(&oldest)
+        {
+            forgotten = by_lock.remove(&(its_lock, oldest));
+        }
         by_lock.insert((lock.clone(), number), end);
         locks.insert(number, lock.clone());
         drop(ends);
@@ -67,7 +78,7 @@ impl Recent {
 
     /// What is known of a lock, the latest first.
     pub(crate) fn ends(&self, lock: &LockName) -> Vec<RecordedEvent> {
-        locked(&self.ends).by_lock.range(of(lock)).rev().map(|(_, end)| end.clone()).collect()
+        locked(&self.ends).by_lock.range(keys_of(lock)).rev().map(|(_, end)| end.clone()).collect()
     }
 }
 
@@ -85,7 +96,7 @@ mod tests {
 
     /// A busy lock forgets only its own past; beyond the limit of all locks, the oldest end goes.
     #[test]
-    fn what_is_forgotten() {
+    fn a_busy_lock_displaces_only_its_own_ends() {
         let (recent, name) = (Recent::default(), |name: &str| LockName::parse(name.as_bytes()).unwrap());
         let times = |lock: &str| recent.ends(&name(lock)).iter().map(|end| end.at_ms).collect::<Vec<_>>();
         recent.add(end(name("nightly"), 1));

@@ -56,7 +56,7 @@ impl RecordedEvent {
             peer: who.peer,
             at_ms: now_ms(),
             waited_ms: Some(claim.waited.0),
-            held_ms: is_held.then_some(0),
+            held_ms: if is_held { Some(0) } else { None },
             ended: None,
             is_replaced: false,
             orphan: None,
@@ -69,11 +69,11 @@ impl RecordedEvent {
     pub(super) fn of_lock_event(
         name: LockName,
         claim: Claim,
-        past: LockEvent,
+        lock_event: LockEvent,
         who: Description,
         is_replaced: bool,
     ) -> Self {
-        let (waited_ms, held_ms, ended) = match past {
+        let (waited_ms, held_ms, ended) = match lock_event {
             LockEvent::Granted { waited: Millis(waited_ms) } => (waited_ms, Some(0), None),
             LockEvent::Ended { held_for: Millis(held_ms), waited: Millis(waited_ms), end } => {
                 (waited_ms, Some(held_ms), Some(hold_end_text(end, who.revocation.as_deref())))

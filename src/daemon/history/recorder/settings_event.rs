@@ -12,7 +12,7 @@ const NAMED_MAX: usize = 8;
 /// How a pause ends that has reached its time.
 pub(crate) const EXPIRED: &str = "expired";
 
-/// Its times are on this host's wall clock.
+/// A pause or a change, or who has joined or left a pool. Its times are on this host's wall clock.
 #[derive(Debug)]
 pub(crate) enum SettingsEvent {
     Change(Box<HistoryChange>),
@@ -30,19 +30,33 @@ pub(crate) struct Membership {
 
 /// Returns the events of a change that `by` has made to one name.
 pub(super) fn of_edit(old: &NameSettings, new: &NameSettings, by: &str, at_ms: u64) -> Vec<SettingsEvent> {
-    let (added, removed) = (members_only_in(new, old), members_only_in(old, new));
-    let mut change = HistoryChange::default();
-    (change.lock, change.what, change.at_ms) = (new.name.clone(), HistoryChange::CHANGED.into(), at_ms);
-    (change.by, change.text) = (by.to_owned(), describe(old, new, &added, &removed));
-    if pool_size(old) != pool_size(new) {
-        (change.slots_before, change.slots) = (Some(pool_size(old)), Some(pool_size(new)));
+    let added = members_only_in(new, old);
+    let removed = members_only_in(old, new);
+    let mut changes = Vec::new();
+    let text = describe(old, new, &added, &removed);
+    if !text.is_empty() {
+        let mut change = HistoryChange::default();
+        change.lock = new.name.clone();
+        change.what = HistoryChange::CHANGED.into();
+        change.at_ms = at_ms;
+        change.by = by.to_owned();
+        change.text = text;
+        if pool_size(old) != pool_size(new) {
+            change.slots_before = Some(pool_size(old));
+            change.slots = Some(pool_size(new));
+        }
+        changes.push(change);
     }
-    let mut changes = Vec::from_iter((!change.text.is_empty()).then_some(change));
     changes.extend(ended_pauses(old, &new.pauses, Some(by), at_ms));
-    changes.extend(pauses_only_in(&new.pauses, &old.pauses).into_iter().map(|(pause, _)| of_pause(&new.name, pause)));
+    for begun in pauses_only_in(&new.pauses, &old.pauses) {
+        changes.push(of_pause(&new.name, begun.pause));
+    }
+
     let mut events = Vec::from_iter(changes.into_iter().map(|change| SettingsEvent::Change(change.into())));
-    for (is_added, members) in [(true, added), (false, removed)].into_iter().filter(|(_, names)| !names.is_empty()) {
-        events.push(SettingsEvent::Membership(Membership { lock: new.name.clone(), at_ms, is_added, members }));
+    for (is_added, members) in [(true, added), (false, removed)] {
+        if !members.is_empty() {
+            events.push(SettingsEvent::Membership(Membership { lock: new.name.clone(), at_ms, is_added, members }));
+        }
     }
     events
 }
@@ -55,37 +69,61 @@ pub(crate) fn pool_size(settings: &NameSettings) -> u32 {
 /// Converts a pause that goes on.
 pub(crate) fn of_pause(name: &str, pause: &Pause) -> HistoryChange {
     let mut change = HistoryChange::default();
-    (change.lock, change.what, change.at_ms) = (name.to_owned(), HistoryChange::PAUSED.into(), pause.since_unix_ms);
-    (change.by, change.text, change.until_ms) = (pause.by.clone(), pause.reason.clone(), pause.until_unix_ms);
-    (change.member, change.allow) = (pause.member.clone(), pause.allow.clone());
+    change.lock = name.to_owned();
+    change.what = HistoryChange::PAUSED.into();
+    change.at_ms = pause.since_unix_ms;
+    change.by = pause.by.clone();
+    change.text = pause.reason.clone();
+    change.until_ms = pause.until_unix_ms;
+    change.member = pause.member.clone();
+    change.allow = pause.allow.clone();
     change
 }
 
-/// Returns the pauses of a name that are not `left` at a time, with their ends.
+/// Returns the pauses in `old` that are not among those `left` at `at_ms`, with their ends. `by` is
+/// who has ended them, if that is known.
 pub(crate) fn ended_pauses(old: &NameSettings, left: &[Pause], by: Option<&str>, at_ms: u64) -> Vec<HistoryChange> {
-    let ended = |(pause, is_renewed): (&Pause, bool)| {
-        let (at_ms, how, by) = match pause.until_unix_ms {
-            Some(until_ms) if until_ms <= at_ms => (until_ms, EXPIRED, None),
-            _ => (at_ms, if is_renewed { "renewed" } else { "resumed" }, by),
-        };
+    let mut ended = Vec::new();
+    for UnmatchedPause { pause, is_renewed } in pauses_only_in(&old.pauses, left) {
         let mut change = of_pause(&old.name, pause);
-        change.ended_at_ms = Some(at_ms.max(change.at_ms));
-        (change.ended, change.ended_by) = (Some(how.to_owned()), by.map(str::to_owned));
-        change
-    };
-    pauses_only_in(&old.pauses, left).into_iter().map(ended).collect()
+        if let Some(until_ms) = pause.until_unix_ms
+            && until_ms <= at_ms
+        {
+            change.ended_at_ms = Some(until_ms.max(change.at_ms));
+            change.ended = Some(EXPIRED.to_owned());
+        } else {
+            let how = if is_renewed { "renewed" } else { "resumed" };
+            change.ended_at_ms = Some(at_ms.max(change.at_ms));
+            change.ended = Some(how.to_owned());
+            change.ended_by = by.map(str::to_owned);
+        }
+        ended.push(change);
+    }
+    ended
 }
 
-/// Returns the pauses that `others` lacks, each with whether it has another of the same reason.
-fn pauses_only_in<'a>(pauses: &'a [Pause], others: &'a [Pause]) -> Vec<(&'a Pause, bool)> {
-    let others: HashMap<_, _> = others.iter().map(|it| ((&it.member, &it.reason), it.since_unix_ms)).collect();
-    let lacking = |pause: &'a Pause| {
-        let since_ms = others.get(&(&pause.member, &pause.reason));
-        (since_ms != Some(&pause.since_unix_ms)).then_some((pause, since_ms.is_some()))
-    };
-    pauses.iter().filter_map(lacking).collect()
+/// A pause that only one of two lists has.
+struct UnmatchedPause<'a> {
+    pause: &'a Pause,
+    /// The other list has a pause of the same member and reason, which began at another time.
+    is_renewed: bool,
 }
 
+/// Returns the `pauses` that `others` lacks.
+fn pauses_only_in<'a>(pauses: &'a [Pause], others: &'a [Pause]) -> Vec<UnmatchedPause<'a>> {
+    let others: HashMap<_, _> =
+        others.iter().map(|other| ((&other.member, &other.reason), other.since_unix_ms)).collect();
+    let mut unmatched = Vec::new();
+    for pause in pauses {
+        let other_since_ms = others.get(&(&pause.member, &pause.reason));
+        if other_since_ms != Some(&pause.since_unix_ms) {
+            unmatched.push(UnmatchedPause { pause, is_renewed: other_since_ms.is_some() });
+        }
+    }
+    unmatched
+}
+
+/// Returns the names of the members that `pool` has and `other` lacks.
 fn members_only_in(pool: &NameSettings, other: &NameSettings) -> Vec<String> {
     pool.members.iter().filter(|it| other.member(&it.name).is_none()).map(|it| it.name.clone()).collect()
 }
@@ -100,7 +138,9 @@ fn describe(old: &NameSettings, new: &NameSettings, added: &[String], removed: &
     let relabelled = new.members.iter().filter(|it| old.member(&it.name).is_some_and(|old| old.labels != it.labels));
     let relabelled = Vec::from_iter(relabelled.map(|it| it.name.clone()));
     for (verb, names) in [("added", added), ("removed", removed), ("relabelled", &relabelled[..])] {
-        parts.extend((!names.is_empty()).then(|| format!("{verb} {}", some_of(names))));
+        if !names.is_empty() {
+            parts.push(format!("{verb} {}", some_of(names)));
+        }
     }
     if old.hosts != new.hosts {
         parts.push(if new.hosts.is_empty() { "all hosts".into() } else { format!("hosts {}", some_of(&new.hosts)) });
@@ -114,6 +154,7 @@ fn describe(old: &NameSettings, new: &NameSettings, added: &[String], removed: &
     parts.join("; ")
 }
 
+/// Joins the first few names, and counts the others.
 fn some_of(names: &[String]) -> String {
     match names.split_at_checked(NAMED_MAX) {
         Some((named, more @ [_, ..])) => format!("{} and {} more", named.join(", "), more.len()),

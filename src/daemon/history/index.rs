@@ -1,5 +1,5 @@
-//! [`Entry`]: what a reader keeps of a hold or a wait: what it is found and ordered by, and where
-//! its lines are. The texts stay in the files until a page needs them.
+//! [`Index`]: what a reader keeps in memory of the holds and waits in all segments. The texts stay
+//! in the files until a page needs them.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -17,8 +17,9 @@ pub(super) struct Location {
     pub(super) bytes: u32,
 }
 
+/// What a hold or a wait is found and ordered by, and where its lines are.
 #[derive(Clone, Debug)]
-pub(super) struct Entry {
+pub(super) struct IndexEntry {
     /// This pointer is half the size of a `LockName`.
     pub(super) lock: Arc<LockName>,
     pub(super) id: u64,
@@ -30,8 +31,8 @@ pub(super) struct Entry {
     pub(super) location: Location,
 }
 
-impl Entry {
-    /// Pages are in this order, from its end.
+impl IndexEntry {
+    /// The key by which the index is sorted. Pages begin with the greatest.
     pub(super) fn order(&self) -> (u64, u64) {
         (self.asked_at_ms, self.id)
     }
@@ -46,7 +47,7 @@ impl Entry {
 /// The entries of all segments.
 #[derive(Clone, Default)]
 pub(super) struct Index {
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Vec<IndexEntry>,
     /// The entries of a lock share its name.
     names: HashSet<Arc<LockName>>,
 }
@@ -68,7 +69,7 @@ impl Index {
                 new
             }
         };
-        self.entries.push(Entry {
+        self.entries.push(IndexEntry {
             lock,
             id,
             asked_at_ms,
