@@ -162,8 +162,8 @@ impl OwnBoard {
     ///
     /// # Errors
     /// If it cannot be created or locked.
-    pub(crate) fn create(files: &LockDirectory) -> io::Result<Self> {
-        let owned = OwnedFile::create(&files.dir, None, BOARD_PREFIX, files.epoch())?;
+    pub(crate) fn create(lock_dir: &LockDirectory) -> io::Result<Self> {
+        let owned = OwnedFile::create(&lock_dir.dir, None, BOARD_PREFIX, lock_dir.epoch())?;
         owned.keep_as(Some(Kept::Board));
         Ok(Self(owned))
     }
@@ -179,8 +179,8 @@ impl OwnBoard {
     /// Returns whether other daemons still find the board and see it locked. A broken lease takes
     /// the lock away, and somebody may have deleted the file.
     #[must_use]
-    pub(crate) fn is_valid(&self, files: &LockDirectory) -> bool {
-        files.epoch() == self.0.epoch && self.0.file.is_linked()
+    pub(crate) fn is_valid(&self, lock_dir: &LockDirectory) -> bool {
+        lock_dir.epoch() == self.0.epoch && self.0.file.is_linked()
     }
 
     /// Where it is.
@@ -302,18 +302,18 @@ fn elapsed_ms(then_ms: i64, now_ms: i64) -> u64 {
 /// holds to the history. Only one daemon of the directory gets each board. A claimed board stays,
 /// and still shows what was last known.
 pub(crate) fn claim_orphaned_boards<C: BoardContent>(
-    files: &LockDirectory,
+    lock_dir: &LockDirectory,
     is_wanted: impl Fn(&C) -> bool,
 ) -> Vec<OrphanedBoard<C>> {
     let mut bytes_left = BOARDS_BYTES_MAX;
     let mut claimed = Vec::new();
     // If the directory cannot be listed, the boards are left for the next time.
-    let names = board_names(&files.dir, None).unwrap_or_default();
+    let names = board_names(&lock_dir.dir, None).unwrap_or_default();
     for name in names.into_iter().take(BOARDS_MAX) {
         if name.ends_with(REPORTED_SUFFIX) {
             continue;
         }
-        if let Some(orphan) = claim_board(files, name, &mut bytes_left, &is_wanted) {
+        if let Some(orphan) = claim_board(lock_dir, name, &mut bytes_left, &is_wanted) {
             claimed.push(orphan);
         }
     }
@@ -323,12 +323,12 @@ pub(crate) fn claim_orphaned_boards<C: BoardContent>(
 /// Claims one board by renaming it, if its daemon is dead and it shows something that `is_wanted`.
 /// Returns `None` otherwise, and also after any failure, which leaves the board for the next time.
 fn claim_board<C: BoardContent>(
-    files: &LockDirectory,
+    lock_dir: &LockDirectory,
     name: String,
     bytes_left: &mut usize,
     is_wanted: impl Fn(&C) -> bool,
 ) -> Option<OrphanedBoard<C>> {
-    let mut found: BoardFile<C> = open_board(&files.dir, name).ok()?;
+    let mut found: BoardFile<C> = open_board(&lock_dir.dir, name).ok()?;
     if found.runs {
         return None;
     }
@@ -337,14 +337,14 @@ fn claim_board<C: BoardContent>(
     if board.is_empty() || !is_wanted(&board) {
         return None;
     }
-    let now_ms = files.time_ms().ok()?;
+    let now_ms = lock_dir.time_ms().ok()?;
     let reported_name = match found.died_ms {
         Some(died_ms) => format!("{}{DIED_INFIX}{died_ms}{REPORTED_SUFFIX}", found.name),
         None => format!("{}{REPORTED_SUFFIX}", found.name),
     };
     // Of several daemons that try at once, only one succeeds in renaming the file.
-    let folder = &files.dir.path;
-    fs::rename(folder.join(&found.name), folder.join(reported_name)).ok()?;
+    let daemon_dir = &lock_dir.dir.path;
+    fs::rename(daemon_dir.join(&found.name), daemon_dir.join(reported_name)).ok()?;
     Some(OrphanedBoard {
         board,
         age_ms: elapsed_ms(found.written_ms(), now_ms),
@@ -477,40 +477,40 @@ mod tests {
         }
     }
 
-    fn files(directory: &Path) -> LockDirectory {
+    fn lock_dir(directory: &Path) -> LockDirectory {
         LockDirectory::new(directory.to_owned())
     }
 
     fn now_ms(directory: &Path) -> i64 {
-        files(directory).time_ms().unwrap()
+        lock_dir(directory).time_ms().unwrap()
     }
 
-    fn look(files: &LockDirectory, read: &mut ReadBoards<String>) -> Vec<FoundBoard<String>> {
-        read_boards(&files.dir, None, now_ms(files.directory()), read).unwrap()
+    fn read_now(lock_dir: &LockDirectory, read: &mut ReadBoards<String>) -> Vec<FoundBoard<String>> {
+        read_boards(&lock_dir.dir, None, now_ms(lock_dir.directory()), read).unwrap()
     }
 
     /// A board is read by others while its daemon lives and afterwards, and it is known which of
     /// both it is. Its own daemon does not read it.
     #[test]
-    fn a_board_is_read() {
+    fn a_board_shows_whether_its_daemon_runs() {
         let directory = tempfile::tempdir().unwrap();
-        let files = files(directory.path());
-        let (own, mut read) = (OwnBoard::create(&files).unwrap(), ReadBoards::default());
-        assert!(look(&files, &mut read).is_empty(), "an empty board says nothing");
+        let lock_dir = lock_dir(directory.path());
+        let (own, mut read) = (OwnBoard::create(&lock_dir).unwrap(), ReadBoards::default());
+        assert!(read_now(&lock_dir, &mut read).is_empty(), "an empty board says nothing");
         own.write(b"one").unwrap();
-        let found = look(&files, &mut read);
+        let found = read_now(&lock_dir, &mut read);
         let [FoundBoard { board, runs: true, age_ms, .. }] = &found[..] else { panic!("{found:?}") };
         assert!(*age_ms < 60_000 && **board == "one", "{found:?}");
-        assert!(read_boards(&files.dir, Some(&own), 0, &mut read).unwrap().is_empty());
+        assert!(read_boards(&lock_dir.dir, Some(&own), 0, &mut read).unwrap().is_empty());
         own.write(b"2").unwrap();
         // The clock of the file system may not have moved on.
-        let found = look(&files, &mut ReadBoards::default());
-        assert!(*found[0].board == "2" && own.is_valid(&files));
+        let found = read_now(&lock_dir, &mut ReadBoards::default());
+        assert!(*found[0].board == "2" && own.is_valid(&lock_dir));
         drop(own);
         // A process that another test has just started may have the file open until it runs its
         // program.
         let is_over = |_: &u32| {
-            let found = look(&files, &mut ReadBoards::default());
+            let found = read_now(&lock_dir, &mut ReadBoards::default());
             std::thread::sleep(std::time::Duration::from_millis(5));
             matches!(&found[..], [FoundBoard { runs: false, .. }])
         };
@@ -521,13 +521,13 @@ mod tests {
     #[test]
     fn an_earlier_reading_counts_only_if_the_board_stays_torn() {
         let directory = tempfile::tempdir().unwrap();
-        let files = files(directory.path());
-        let (own, mut read) = (OwnBoard::create(&files).unwrap(), ReadBoards::default());
+        let lock_dir = lock_dir(directory.path());
+        let (own, mut read) = (OwnBoard::create(&lock_dir).unwrap(), ReadBoards::default());
         let date = |seconds| own.0.file.set_modified(std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds));
         own.write(b"first").and_then(|()| date(1)).unwrap();
-        look(&files, &mut read);
+        read_now(&lock_dir, &mut read);
         own.write(b"second").and_then(|()| date(2)).unwrap();
-        let mut opened = open_board(&files.dir, own.name().to_owned()).unwrap();
+        let mut opened = open_board(&lock_dir.dir, own.name().to_owned()).unwrap();
         own.write(b"the third").and_then(|()| date(3)).unwrap();
         opened.read_with_retries(&mut 1000, &mut read).unwrap();
         assert_eq!(
@@ -535,7 +535,7 @@ mod tests {
             ("the third", Modified { seconds: 3, nanoseconds: 0 })
         );
         own.0.file.set_len(HEAD.len() as u64).unwrap();
-        assert_eq!(*look(&files, &mut read)[0].board, "the third");
+        assert_eq!(*read_now(&lock_dir, &mut read)[0].board, "the third");
     }
 
     /// A board whose daemon is gone is removed after a day, or if there are too many, or if it says
@@ -543,22 +543,22 @@ mod tests {
     #[test]
     fn boards_do_not_pile_up() {
         let directory = tempfile::tempdir().unwrap();
-        let files = files(directory.path());
-        let count = || fs::read_dir(&files.dir.path).unwrap().count();
-        let own = OwnBoard::create(&files).unwrap();
+        let lock_dir = lock_dir(directory.path());
+        let count = || fs::read_dir(&lock_dir.dir.path).unwrap().count();
+        let own = OwnBoard::create(&lock_dir).unwrap();
         own.write(b"a").unwrap();
         for _ in 0..BOARDS_KEPT_MAX + 3 {
-            OwnBoard::create(&files).unwrap().write(b"a").unwrap();
+            OwnBoard::create(&lock_dir).unwrap().write(b"a").unwrap();
         }
-        OwnBoard::create(&files).unwrap().write(b"{}").unwrap();
+        OwnBoard::create(&lock_dir).unwrap().write(b"{}").unwrap();
         let mut read = ReadBoards::default();
-        assert_eq!(look(&files, &mut read).len(), 1 + BOARDS_KEPT_MAX);
+        assert_eq!(read_now(&lock_dir, &mut read).len(), 1 + BOARDS_KEPT_MAX);
         assert_eq!(count(), 1 + BOARDS_KEPT_MAX);
         let later = now_ms(directory.path()) + i64::try_from(BOARDS_KEPT_MS).unwrap() + 60_000;
-        assert_eq!(read_boards(&files.dir, None, later, &mut read).unwrap().len(), 1);
+        assert_eq!(read_boards(&lock_dir.dir, None, later, &mut read).unwrap().len(), 1);
         assert_eq!(count(), 1);
         fs::remove_file(own.path()).unwrap();
-        assert!(!own.is_valid(&files));
+        assert!(!own.is_valid(&lock_dir));
     }
 
     /// A daemon dies after its board has been the same for three days. The board is kept, and says
@@ -566,9 +566,9 @@ mod tests {
     #[test]
     fn a_board_is_dated_by_the_death() {
         let directory = tempfile::tempdir().unwrap();
-        let files = files(directory.path());
-        files.dir.create().unwrap();
-        let path = files.dir.path.join("board-1");
+        let lock_dir = lock_dir(directory.path());
+        lock_dir.dir.create().unwrap();
+        let path = lock_dir.dir.path.join("board-1");
         fs::write(&path, text(HEAD, b"a")).unwrap();
         let board = File::options().write(true).open(&path).unwrap();
         board
@@ -577,50 +577,50 @@ mod tests {
         note_death(board.into());
         let later = now_ms(directory.path()) + 60_000;
         let lived_ms =
-            || read_boards::<String>(&files.dir, None, later, &mut ReadBoards::default()).unwrap()[0].lived_ms;
+            || read_boards::<String>(&lock_dir.dir, None, later, &mut ReadBoards::default()).unwrap()[0].lived_ms;
         let before = lived_ms();
         assert!(before.abs_diff(3 * BOARDS_KEPT_MS) < 60_000, "{before}");
-        assert_eq!(claim_orphaned_boards(&files, |_: &String| true).len(), 1);
+        assert_eq!(claim_orphaned_boards(&lock_dir, |_: &String| true).len(), 1);
         assert_eq!(lived_ms(), before);
-        assert!(claim_orphaned_boards(&files, |_: &String| true).is_empty());
+        assert!(claim_orphaned_boards(&lock_dir, |_: &String| true).is_empty());
     }
 
     /// There is room for so many bytes of boards, those that were read before included. Boards of
     /// daemons that run come first, and those for which there is no room are removed like others.
     #[test]
-    fn there_is_room_for_so_much() {
+    fn running_daemons_get_the_budget_of_bytes_first() {
         let directory = tempfile::tempdir().unwrap();
-        let files = files(directory.path());
+        let lock_dir = lock_dir(directory.path());
         let content = vec![b'x'; BOARD_BYTES_MAX];
         let fit = BOARDS_BYTES_MAX / text(HEAD, &content).len();
         for _ in 0..fit + 2 {
-            OwnBoard::create(&files).unwrap().write(&content).unwrap();
+            OwnBoard::create(&lock_dir).unwrap().write(&content).unwrap();
         }
         let mut read = ReadBoards::default();
         for _ in 0..3 {
-            assert_eq!(look(&files, &mut read).len(), fit);
+            assert_eq!(read_now(&lock_dir, &mut read).len(), fit);
             assert_eq!(read.known.len(), fit);
         }
-        let own = OwnBoard::create(&files).unwrap();
+        let own = OwnBoard::create(&lock_dir).unwrap();
         own.write(&content).unwrap();
-        let found = look(&files, &mut read);
+        let found = read_now(&lock_dir, &mut read);
         assert_eq!((found.len(), found[0].runs, read.known.len()), (fit, true, fit));
         let later = now_ms(directory.path()) + i64::try_from(BOARDS_KEPT_MS).unwrap() + 60_000;
-        assert_eq!(read_boards(&files.dir, None, later, &mut read).unwrap().len(), 1);
-        assert_eq!(fs::read_dir(&files.dir.path).unwrap().count(), 1);
+        assert_eq!(read_boards(&lock_dir.dir, None, later, &mut read).unwrap().len(), 1);
+        assert_eq!(fs::read_dir(&lock_dir.dir.path).unwrap().count(), 1);
     }
 
     /// What is no board of this version is passed over, at once, and left alone: torn, foreign and
     /// huge files, another version's, links, FIFOs, directories. A board beside them is found.
     #[test]
-    fn what_is_no_board() {
+    fn files_that_are_no_boards_are_left_alone() {
         let directory = tempfile::tempdir().unwrap();
-        let files = files(directory.path());
-        let own = OwnBoard::create(&files).unwrap();
+        let lock_dir = lock_dir(directory.path());
+        let own = OwnBoard::create(&lock_dir).unwrap();
         own.write(br#"{"locks":[]}"#).unwrap();
         let text = fs::read(own.path()).unwrap();
-        let folder = files.dir.path.clone();
-        let put = |name: &str, bytes: &[u8]| fs::write(folder.join(format!("board-{name}")), bytes).unwrap();
+        let daemon_dir = lock_dir.dir.path.clone();
+        let put = |name: &str, bytes: &[u8]| fs::write(daemon_dir.join(format!("board-{name}")), bytes).unwrap();
         for length in 0..text.len() {
             assert_eq!(content_of(HEAD, &text[..length]), None, "{length}");
         }
@@ -637,17 +637,17 @@ mod tests {
         ] {
             put(name, bytes);
         }
-        File::create(folder.join("board-huge")).unwrap().set_len(1 << 30).unwrap();
+        File::create(daemon_dir.join("board-huge")).unwrap().set_len(1 << 30).unwrap();
         let outside = directory.path().join("outside");
         fs::write(&outside, &text).unwrap();
-        std::os::unix::fs::symlink(&outside, folder.join("board-link")).unwrap();
-        fs::hard_link(&outside, folder.join("board-second-name")).unwrap();
-        fs::create_dir(folder.join("board-directory")).unwrap();
-        nix::unistd::mkfifo(&folder.join("board-fifo"), nix::sys::stat::Mode::S_IRWXU).unwrap();
-        let before = fs::read_dir(&folder).unwrap().count();
-        let found = look(&files, &mut ReadBoards::default());
+        std::os::unix::fs::symlink(&outside, daemon_dir.join("board-link")).unwrap();
+        fs::hard_link(&outside, daemon_dir.join("board-second-name")).unwrap();
+        fs::create_dir(daemon_dir.join("board-directory")).unwrap();
+        nix::unistd::mkfifo(&daemon_dir.join("board-fifo"), nix::sys::stat::Mode::S_IRWXU).unwrap();
+        let before = fs::read_dir(&daemon_dir).unwrap().count();
+        let found = read_now(&lock_dir, &mut ReadBoards::default());
         assert!(matches!(&found[..], [FoundBoard { runs: true, .. }]), "{found:?}");
-        assert_eq!(fs::read_dir(&folder).unwrap().count(), before);
+        assert_eq!(fs::read_dir(&daemon_dir).unwrap().count(), before);
         assert_eq!(fs::read(&outside).unwrap(), text);
     }
 }

@@ -1,4 +1,7 @@
-//! [`Board`]: what is on a board.
+//! [`Board`]: the JSON object on a board. Other releases read and write it too.
+//!
+//! A daemon writes it from the cached texts of its locks, and leaves out what does not fit. A
+//! reader trusts nothing in it: it bounds every list and text, and turns times into ages.
 
 use serde::{Deserialize, Serialize};
 
@@ -88,18 +91,36 @@ pub(super) struct LockText {
 impl CachedLock for LockText {
     fn cached(lock: LockView, _: &[Self]) -> Self {
         let mut lock = LockView { obstacle: None, ..lock }.into_wire();
-        let text = |lock: &_| Box::from(&json_of(lock)[..]);
-        let (has_waiters, is_long) = (!lock.waiters.is_empty(), lock.waiters.len() > BOARD_SESSIONS_MAX);
-        // Readers that keep only the first waiters count the others by this.
-        lock.waiters_total = lock.waiters_total.or(is_long.then_some(lock.waiters.len()));
-        let whole: Box<[u8]> = text(&lock);
-        let cut = (is_long || whole.len() > LIST_BYTES_ENOUGH).then(|| {
-            let mut lock = LockView { obstacle: None, ..LockView::from(lock) };
-            lock.waiters.truncate(BOARD_SESSIONS_MAX);
-            json_of(&lock.into_reply()).into()
-        });
-        Self { whole, cut, has_waiters }
+        let has_waiters = !lock.waiters.is_empty();
+        let has_long_queue = lock.waiters.len() > BOARD_SESSIONS_MAX;
+        if has_long_queue && lock.waiters_total.is_none() {
+            // Readers that keep only the first waiters count the others by this.
+            lock.waiters_total = Some(lock.waiters.len());
+        }
+        let whole: Box<[u8]> = Box::from(&json_of(&lock)[..]);
+        if !has_long_queue && whole.len() <= LIST_BYTES_ENOUGH {
+            return Self { whole, cut: None, has_waiters };
+        }
+        let mut lock = LockView { obstacle: None, ..LockView::from(lock) };
+        lock.waiters.truncate(BOARD_SESSIONS_MAX);
+        Self { whole, cut: Some(json_of(&lock.into_reply()).into()), has_waiters }
     }
+}
+
+impl LockText {
+    fn text(&self, form: Form) -> &[u8] {
+        match (form, &self.cut) {
+            (Form::Cut, Some(cut)) => cut,
+            _ => &self.whole,
+        }
+    }
+}
+
+/// Which text of each lock a board has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Whole,
+    Cut,
 }
 
 fn json_of(value: &impl Serialize) -> Vec<u8> {
@@ -112,17 +133,18 @@ impl Board {
         self.renew_ms.is_some_and(|renew_ms| age_ms > renew_ms.saturating_add(BOARD_LATE_MS))
     }
 
-    /// As it is written, with as much as there is room for. Long queues are cut before locks are
-    /// left out.
+    /// Returns the board as it is written, with as much as there is room for. Long queues are cut
+    /// first. After that, either the waits or the locks are halved until it fits.
     pub(super) fn json<'a>(mut self, locks: impl IntoIterator<Item = &'a LockText>) -> Vec<u8> {
-        let (mut locks, mut cuts) = (Vec::from_iter(locks), false);
+        let mut locks = Vec::from_iter(locks);
+        let mut form = Form::Whole;
         loop {
-            let json = self.with_locks(&locks, cuts);
+            let json = self.with_locks(&locks, form);
             if json.len() <= BOARD_BYTES_MAX {
                 return json;
             }
-            if !cuts {
-                cuts = true;
+            if form == Form::Whole {
+                form = Form::Cut;
             } else if self.waits.sessions.len() > locks.len() / 8 {
                 self.waits.sessions.truncate(self.waits.sessions.len() / 2);
             } else {
@@ -134,9 +156,10 @@ impl Board {
     }
 
     /// The object that serde writes, with the locks as its last member.
-    fn with_locks(&self, locks: &[&LockText], cuts: bool) -> Vec<u8> {
-        let texts = || locks.iter().map(|lock| lock.cut.as_ref().filter(|_| cuts).unwrap_or(&lock.whole));
+    fn with_locks(&self, locks: &[&LockText], form: Form) -> Vec<u8> {
+        let texts = || locks.iter().map(|lock| lock.text(form));
         let mut json = json_of(self);
+        // The closing brace.
         json.pop();
         json.extend(b",\"locks\":[");
         json.reserve_exact(texts().map(|text| text.len() + 1).sum::<usize>() + 2);
@@ -151,7 +174,7 @@ impl Board {
 }
 
 impl BoardContent for Board {
-    /// Everything is bounded and printable afterwards.
+    /// Parses a board, and makes everything in it bounded and printable.
     fn read(json: &[u8]) -> Option<Self> {
         let mut board: Self = serde_json::from_slice(json).ok()?;
         clean(&mut board.node, HELLO_HOST_BYTES_MAX);
@@ -167,30 +190,13 @@ impl BoardContent for Board {
         // What is left out, or was never there, must not take memory either.
         board.locks.shrink_to_fit();
         for lock in &mut board.locks {
-            let delay = lock.delay.take().filter(|delay| !matches!(delay.cause, DelayWord::Other(_)));
-            lock.delay = delay.map(|delay| shortened(delay, board.now_ms));
-            if let Some(proxy) = lock.delay.as_mut().and_then(|delay| delay.proxy.as_mut()) {
-                clean(proxy, SERVER_BYTES_MAX);
-            }
-            lock.alias_of.take_if(|name| LockName::parse(name.as_bytes()).is_err());
-            if let Some(pool) = &mut lock.pool {
-                pool.size = None;
-                tidy_members(&mut pool.members_in_use);
-            }
-            (lock.settings, lock.refusal, lock.obstacle) = (LockSettings::default(), None, None);
-            lock.contender = false;
-            lock.last_known = Vec::new();
-            lock.mode = lock.mode.take().filter(is_known);
-            for (sessions, most) in [(&mut lock.holders, BOARD_SESSIONS_MAX), (&mut lock.waiters, LIST_SESSIONS_MAX)] {
-                sessions.truncate(most);
-                sessions.shrink_to_fit();
-                sessions.iter_mut().for_each(|session| tidy(session, board.now_ms));
-            }
+            sanitize_lock(lock, board.now_ms);
         }
         board.waits = Waits::bounded(board.waits.daemon, board.waits.sessions);
         board.waits.sessions.retain(|party| party.job.as_ref().is_none_or(|job| job.within.len() <= ENCLOSING_MAX));
-        let names = board.waits.sessions.iter_mut().filter_map(|party| party.name.as_mut());
-        names.for_each(|name| clean(name, HELLO_NAME_BYTES_MAX));
+        for name in board.waits.sessions.iter_mut().filter_map(|party| party.name.as_mut()) {
+            clean(name, HELLO_NAME_BYTES_MAX);
+        }
         Some(board)
     }
 
@@ -199,17 +205,45 @@ impl BoardContent for Board {
     }
 }
 
+/// Bounds a lock of a board that was written at `now_ms`, and turns its times into ages.
+fn sanitize_lock(lock: &mut LockView, now_ms: u64) {
+    let delay = lock.delay.take().filter(|delay| !matches!(delay.cause, DelayWord::Other(_)));
+    lock.delay = delay.map(|delay| shortened(delay, now_ms));
+    if let Some(proxy) = lock.delay.as_mut().and_then(|delay| delay.proxy.as_mut()) {
+        clean(proxy, SERVER_BYTES_MAX);
+    }
+    lock.alias_of.take_if(|name| LockName::parse(name.as_bytes()).is_err());
+    lock.mode.take_if(|mode| !is_known(mode));
+    if let Some(pool) = &mut lock.pool {
+        pool.size = None;
+        sanitize_members(&mut pool.members_in_use);
+    }
+    for (sessions, most) in [(&mut lock.holders, BOARD_SESSIONS_MAX), (&mut lock.waiters, LIST_SESSIONS_MAX)] {
+        sessions.truncate(most);
+        sessions.shrink_to_fit();
+        for session in sessions {
+            sanitize_session(session, now_ms);
+        }
+    }
+    // The reading daemon works these out for itself.
+    lock.settings = LockSettings::default();
+    lock.refusal = None;
+    lock.obstacle = None;
+    lock.contender = false;
+    lock.last_known = Vec::new();
+}
+
 fn is_known(mode: &ModeWord) -> bool {
     !matches!(mode, ModeWord::Other(_)) || *mode == ModeWord::POOL
 }
 
-fn tidy_members(members: &mut Vec<String>) {
+fn sanitize_members(members: &mut Vec<String>) {
     members.retain(|name| (1..=MEMBER_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control));
     members.truncate(PoolUse::NAMED_MAX);
 }
 
-fn tidy_share(share: &mut PoolShare) {
-    tidy_members(&mut share.members);
+fn sanitize_share(share: &mut PoolShare) {
+    sanitize_members(&mut share.members);
     share.ranges.truncate(SLOTS_MAX.into());
     let texts = || share.labels.iter().flat_map(|(key, value)| [key, value]);
     if texts().map(String::len).sum::<usize>() > WHERE_BYTES_MAX || texts().any(|it| it.contains(char::is_control)) {
@@ -217,11 +251,14 @@ fn tidy_share(share: &mut PoolShare) {
     }
 }
 
-fn tidy(Claimant { info: session, reserved, share, background, obstacle }: &mut Claimant, now_ms: u64) {
+/// Bounds a holder or a waiter, and turns the time since which it is there into an age.
+fn sanitize_session(Claimant { info: session, reserved, share, background, obstacle }: &mut Claimant, now_ms: u64) {
     if let Some(reserved) = reserved {
         reserved.waits_for.take_if(|name| LockName::parse(name.as_bytes()).is_err());
     }
-    share.as_deref_mut().into_iter().for_each(tidy_share);
+    if let Some(share) = share {
+        sanitize_share(share);
+    }
     *obstacle = None;
     if !BackgroundProcess::are_valid(background) {
         *background = Vec::new();
@@ -249,11 +286,16 @@ fn tidy(Claimant { info: session, reserved, share, background, obstacle }: &mut 
         session.taken = Box::default();
     }
     session.since_ms = now_ms.saturating_sub(session.since_ms);
-    (session.node, session.node_pid, session.node_server, session.seen_ms) = (None, None, None, None);
-    (session.place, session.place_max) = (None, None);
+    // The reading daemon works these out for itself.
+    session.node = None;
+    session.node_pid = None;
+    session.node_server = None;
+    session.seen_ms = None;
+    session.place = None;
+    session.place_max = None;
 }
 
-/// A text as a hello could have brought it.
+/// Replaces control characters, and cuts the text to `bytes_max`: the rules of a `hello`.
 fn clean(text: &mut String, bytes_max: usize) {
     if text.chars().any(char::is_control) {
         *text = text.chars().map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c }).collect();
@@ -275,7 +317,7 @@ mod tests {
     /// What a daemon writes is read by another: times have become ages, and what a terminal would
     /// obey is gone from texts.
     #[test]
-    fn a_board_is_read() {
+    fn a_board_is_read_with_ages_and_printable_texts() {
         let locks = json!([{"lock": "a", "mode": "exclusive", "holders":
             [{"session": "s-1", "name": "a\u{1b}[2J", "mode": "exclusive", "since_ms": 400}]}]);
         let locks = texts(locks);
@@ -298,7 +340,7 @@ mod tests {
 
     /// A board with more than fits leaves some of it out, and says how many locks.
     #[test]
-    fn a_board_that_is_too_large() {
+    fn a_full_board_counts_the_locks_that_it_omits() {
         let note = "\"".repeat(HELLO_NOTE_BYTES_MAX);
         let session = json!({"session": "s-1", "note": note, "command": note, "mode": "shared", "since_ms": 0});
         let lock = json!({"lock": "x", "holders": vec![session; BOARD_SESSIONS_MAX]});
@@ -313,7 +355,7 @@ mod tests {
     /// A long queue is written with its length, for readers that cut it. On a full board it is cut,
     /// and all locks stay.
     #[test]
-    fn long_queues() {
+    fn long_queues_are_cut_before_locks_are_omitted() {
         let lock = json!({"lock": "x", "waiters": vec![json!({"session": "s-1", "note": "n".repeat(200)}); 50]});
         for (count, listed) in [(1, 50), (100, BOARD_SESSIONS_MAX)] {
             let locks = texts(json!(vec![&lock; count]));

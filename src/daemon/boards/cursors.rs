@@ -35,10 +35,13 @@ impl Cursors {
         cursors.push((cursor, Instant::now()));
     }
 
-    /// Whether a session asks for the page that follows one that it has just been given.
+    /// Removes a cursor, and returns whether it was there: whether the session asks for the page
+    /// that follows one that it has just been given.
     pub(crate) fn take(&self, cursor: &Cursor) -> bool {
         let mut cursors = locked(&self.0);
         cursors.retain(|(_, given)| millis(given.elapsed()) < LIST_CURSOR_MS);
-        cursors.iter().position(|(kept, _)| kept == cursor).map(|place| cursors.remove(place)).is_some()
+        let Some(index) = cursors.iter().position(|(kept, _)| kept == cursor) else { return false };
+        cursors.remove(index);
+        true
     }
 }

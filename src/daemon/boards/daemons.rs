@@ -197,7 +197,7 @@ mod tests {
     /// Boards of this release and of 0.3, which promise no renewal, say how their daemons are. The
     /// board that a daemon has replaced is no daemon.
     #[test]
-    fn health_by_the_boards() {
+    fn boards_show_the_health_of_their_daemons() {
         let (current, late_ms) = (json!({"version": "0.4.0", "renew_ms": 10_000}), 10_001 + BOARD_LATE_MS);
         let boards = [
             found(1, current.clone(), true, late_ms - 1),

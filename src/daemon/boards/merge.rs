@@ -7,7 +7,7 @@ use super::board_file::FoundBoard;
 use super::content::Board;
 use crate::base::clock::now_ms;
 use crate::daemon::storage::keeper_file::KeptLocks;
-use crate::daemon::views::listing::{agreed, later, shortened, total_use};
+use crate::daemon::views::listing::{agreed, later, shortened, total_if_cut, total_use};
 use crate::daemon::views::queue_position::{Part, Position, Queue};
 use crate::daemon::views::remote::RemoteLocks;
 use crate::daemon::views::waits::RemoteWaits;
@@ -19,9 +19,9 @@ use distrilock_protocol::v1::{DelayWord, LockDelay, ModeWord};
 use distrilock_protocol::want::rank;
 
 impl RemoteLocks {
-    /// What the daemon on the host `node` has found. The ages of the boards are those at
-    /// `begun_ms`. The boards of daemons that run come before those of others, the latest first.
-    /// The queue's clock is `ahead_ms` ahead of this process's.
+    /// Merges the `boards` that the daemon on the host `node` has read. Those of running daemons
+    /// come first, and then those of dead ones, the latest first. Their ages are those at
+    /// `begun_ms`. The queue's clock is `ahead_ms` ahead of this process's.
     pub(super) fn of(boards: &[FoundBoard<Board>], node: &str, begun_ms: u64, ahead_ms: Option<i64>) -> Self {
         let mut elsewhere = Self { read: Some(Instant::now()), ..Self::default() };
         let reading = ReadContext {
@@ -32,32 +32,21 @@ impl RemoteLocks {
             took_ms: now_ms().saturating_sub(begun_ms),
         };
         elsewhere.waits = boards.iter().filter_map(|found| reading.waits(found)).collect();
-        let mut by_name: BTreeMap<LockName, Vec<OnBoard<'_>>> = BTreeMap::new();
-        for found in boards {
-            if found.runs {
-                elsewhere.unlisted = elsewhere.unlisted.saturating_add(found.board.unlisted);
-            }
-            for lock in &found.board.locks {
-                let Ok(name) = LockName::parse(lock.lock.as_bytes()) else { continue };
-                let shown = by_name.entry(name).or_default();
-                // Only a forged board has a name twice.
-                if shown.last().is_none_or(|(last, _)| !std::ptr::eq(*last, found)) {
-                    shown.push((found, lock));
-                }
-            }
+        for found in boards.iter().filter(|found| found.runs) {
+            elsewhere.unlisted = elsewhere.unlisted.saturating_add(found.board.unlisted);
         }
-        let is_full = |found: &FoundBoard<Board>| found.runs && found.board.unlisted > 0;
-        let full = boards.iter().filter(|found| is_full(found)).count();
-        for (name, shown) in by_name {
+        let full_boards = boards.iter().filter(|found| is_full(found)).count();
+        for (name, shown) in group_by_name(boards) {
             let mut lock = LockView::free(name.to_string());
             reading.add_holders(&shown, &mut lock);
             let queue = reading.add_waiters(&shown, &mut lock);
-            if shown.iter().filter(|(found, _)| is_full(found)).count() == full {
+            // A full board without this lock may have left out a part of its queue.
+            if shown.iter().filter(|shown| is_full(shown.found)).count() == full_boards {
                 elsewhere.queues.insert(name.clone(), queue);
             }
-            lock.alias_of = agreed(shown.iter().map(|(_, lock)| lock.alias_of.clone()));
+            lock.alias_of = agreed(shown.iter().map(|shown| shown.lock.alias_of.clone()));
             lock.delay = reading.delay(&shown);
-            lock.pool = total_use(shown.iter().filter_map(|(found, lock)| lock.pool.as_deref().filter(|_| found.runs)));
+            lock.pool = total_use(of_running(&shown).filter_map(|shown| shown.lock.pool.as_deref()));
             elsewhere.locks.insert(name, lock);
         }
         elsewhere
@@ -76,15 +65,52 @@ impl RemoteLocks {
 }
 
 /// A board, and what it shows of a lock.
-type OnBoard<'a> = (&'a FoundBoard<Board>, &'a LockView);
+#[derive(Clone, Copy)]
+struct OnBoard<'a> {
+    found: &'a FoundBoard<Board>,
+    lock: &'a LockView,
+}
+
+/// Returns for each name the boards that show it, in their order.
+fn group_by_name(boards: &[FoundBoard<Board>]) -> BTreeMap<LockName, Vec<OnBoard<'_>>> {
+    let mut by_name: BTreeMap<LockName, Vec<OnBoard<'_>>> = BTreeMap::new();
+    for found in boards {
+        for lock in &found.board.locks {
+            let Ok(name) = LockName::parse(lock.lock.as_bytes()) else { continue };
+            let shown = by_name.entry(name).or_default();
+            // Only a forged board has a name twice.
+            if shown.last().is_none_or(|last| !std::ptr::eq(last.found, found)) {
+                shown.push(OnBoard { found, lock });
+            }
+        }
+    }
+    by_name
+}
+
+/// Leaves out the boards of dead daemons.
+fn of_running<'a>(shown: &[OnBoard<'a>]) -> impl Iterator<Item = OnBoard<'a>> {
+    shown.iter().copied().filter(|shown| shown.found.runs)
+}
+
+/// Whether a running daemon has more locks than its board shows.
+fn is_full(found: &FoundBoard<Board>) -> bool {
+    found.runs && found.board.unlisted > 0
+}
 
 /// The boards of daemons whose waiters may have no place in the queue. Release 0.3 has a place for
 /// as many names as fit on its page.
 fn competing(boards: &[FoundBoard<Board>]) -> Vec<&Board> {
     const PAGE_NAMES: usize = 90;
-    let names = |board: &Board| board.locks.iter().filter(|lock| !lock.waiters.is_empty()).count();
-    let competes = |board: &&Board| !board.queues || board.ahead_ms.is_none() && names(board) > PAGE_NAMES;
-    boards.iter().filter(|found| found.runs).map(|found| &*found.board).filter(competes).collect()
+    let mut competing = Vec::new();
+    for found in boards.iter().filter(|found| found.runs) {
+        let board = &*found.board;
+        let awaited_names = || board.locks.iter().filter(|lock| !lock.waiters.is_empty()).count();
+        let overflows_its_page = board.ahead_ms.is_none() && awaited_names() > PAGE_NAMES;
+        if !board.queues || overflows_its_page {
+            competing.push(board);
+        }
+    }
+    competing
 }
 
 /// Where and when boards were read.
@@ -93,53 +119,71 @@ struct ReadContext<'a> {
     begun_ms: u64,
     ahead_ms: Option<i64>,
     competing: Vec<&'a Board>,
+    /// How long the reading has taken, by which the boards have aged.
     took_ms: u64,
 }
 
 impl ReadContext<'_> {
+    /// Returns a session of a board with its daemon, and with its ages as they are now.
     fn seen(&self, found: &FoundBoard<Board>, session: &Claimant) -> Claimant {
         let age_ms = found.age_ms.saturating_add(self.took_ms);
         // What a board shows goes on for as long as its daemon is known to have lived.
         let lived_ms = if found.runs { age_ms } else { found.lived_ms };
         let mut seen = session.clone();
-        (seen.node, seen.node_pid) = (Some(found.board.node.clone()), Some(found.board.pid));
+        seen.node = Some(found.board.node.clone());
+        seen.node_pid = Some(found.board.pid);
         seen.node_server.clone_from(&found.board.server);
         seen.since_ms = session.since_ms.saturating_add(lived_ms);
-        seen.seen_ms = match found.runs {
-            true => found.board.is_overdue(found.age_ms).then_some(age_ms),
-            false => Some(age_ms.saturating_sub(lived_ms)),
+        // Only a dead or a silent daemon needs the time since its last sign of life.
+        seen.seen_ms = if !found.runs {
+            Some(age_ms.saturating_sub(lived_ms))
+        } else if found.board.is_overdue(found.age_ms) {
+            Some(age_ms)
+        } else {
+            None
         };
         seen
     }
 
+    /// Returns who waits for whom at a board's daemon, if that runs and shows any.
     fn waits(&self, found: &FoundBoard<Board>) -> Option<RemoteWaits> {
         let Board { node, now_ms, waits, .. } = &*found.board;
+        if !found.runs || waits.is_empty() {
+            return None;
+        }
         let behind_ms = self.written_ms(found).saturating_sub_unsigned(*now_ms);
-        let shown = || RemoteWaits { node: node.clone(), written_ms: *now_ms, behind_ms, waits: waits.clone() };
-        (found.runs && !waits.is_empty()).then(shown)
+        Some(RemoteWaits { node: node.clone(), written_ms: *now_ms, behind_ms, waits: waits.clone() })
     }
 
     /// The delay that ends last. One that a dead daemon has left on its board has ended with it.
     fn delay(&self, shown: &[OnBoard<'_>]) -> Option<LockDelay> {
-        let now = |(found, lock): &OnBoard<'_>| {
-            let delay = lock.delay.clone().filter(|_| found.runs)?;
-            Some(shortened(delay, found.age_ms.saturating_add(self.took_ms)))
-        };
-        shown.iter().filter_map(now).max_by_key(|delay| delay.left_ms)
+        let mut last = None;
+        for OnBoard { found, lock } in of_running(shown) {
+            if let Some(delay) = lock.delay.clone() {
+                last = later(last, Some(shortened(delay, found.age_ms.saturating_add(self.took_ms))));
+            }
+        }
+        last
     }
 
+    /// Lists the first holders of all boards. Those of dead daemons count as last known.
     fn add_holders(&self, shown: &[OnBoard<'_>], all: &mut LockView) {
-        for (found, lock) in shown {
-            let (list, most) =
-                if found.runs { (&mut all.holders, LIST_SESSIONS_MAX) } else { (&mut all.last_known, LAST_KNOWN_MAX) };
-            // A reservation ends with its daemon, and nobody has worked under it.
-            let holders = lock.holders.iter().filter(|holder| found.runs || holder.reserved.is_none());
-            list.extend(holders.take(most - list.len()).map(|holder| self.seen(found, holder)));
+        for &OnBoard { found, lock } in shown {
+            if found.runs {
+                let room = LIST_SESSIONS_MAX - all.holders.len();
+                all.holders.extend(lock.holders.iter().take(room).map(|holder| self.seen(found, holder)));
+            } else {
+                // A reservation ends with its daemon, and nobody has worked under it.
+                let room = LAST_KNOWN_MAX - all.last_known.len();
+                all.last_known.extend(lock.working().take(room).map(|holder| self.seen(found, holder)));
+            }
         }
         all.mode = all.holders.first().map(|holder| holder.mode.clone());
-        let of_pool = shown.iter().filter(|(found, lock)| found.runs && lock.pool.is_some());
-        let total = of_pool.map(|(_, lock)| lock.holder_count()).fold(0, usize::saturating_add);
-        all.holders_total = (all.mode == Some(ModeWord::POOL.into()) && total > all.holders.len()).then_some(total);
+        if all.mode == Some(ModeWord::POOL.into()) {
+            let of_pool = of_running(shown).filter(|shown| shown.lock.pool.is_some());
+            let total = of_pool.map(|shown| shown.lock.holder_count()).fold(0, usize::saturating_add);
+            all.holders_total = total_if_cut(total, all.holders.len());
+        }
     }
 
     /// When a board was written, on this process's clock: as the queue converts times, so that both
@@ -153,19 +197,23 @@ impl ReadContext<'_> {
 
     /// Lists the first waiters of all boards, and counts the others.
     fn add_waiters(&self, shown: &[OnBoard<'_>], all: &mut LockView) -> Queue {
-        let (mut queue, mut waiters) = (Queue::EMPTY, Vec::new());
-        for (found, lock) in shown.iter().filter(|(found, lock)| found.runs && !lock.waiters.is_empty()) {
+        let mut queue = Queue::EMPTY;
+        let mut waiters = Vec::new();
+        for OnBoard { found, lock } in of_running(shown).filter(|shown| !shown.lock.waiters.is_empty()) {
             let total = lock.waiter_count();
             all.waiters_total = Some(all.waiters_total.unwrap_or(0).saturating_add(total));
             if found.board.node != self.node {
                 all.waiters_on_other_hosts = all.waiters_on_other_hosts.saturating_add(total);
             }
-            let (mut ranks, written_ms) = (Vec::new(), self.written_ms(found));
+            let mut ranks = Vec::new();
+            let written_ms = self.written_ms(found);
             let queues = !self.competing.iter().any(|board| std::ptr::eq(*board, &*found.board));
             for (index, waiter) in lock.waiters.iter().enumerate() {
                 // It may have come before this host's clock began.
                 let rank = rank(0, waiter.priority).saturating_add(written_ms).saturating_sub_unsigned(waiter.since_ms);
-                ranks.extend(queues.then_some(rank));
+                if queues {
+                    ranks.push(rank);
+                }
                 waiters.push((rank, Position { part: queue.parts.len(), index }, found, waiter));
             }
             queue.parts.push(Part { ranks, total });
@@ -221,9 +269,9 @@ mod tests {
         texts.collect::<Vec<_>>().join(" ")
     }
 
-    /// A priority goes before those who came up to ten minutes earlier, at whichever daemon.
+    /// A priority goes before waiters that came up to ten minutes earlier, at whichever daemon.
     #[test]
-    fn by_rank() {
+    fn waiters_of_all_daemons_are_ordered_by_rank() {
         let boards = [board("x", &[(0, 0), (200_000, 0), (200_000, 0)]), board("y", &[(700_000, 1), (0, -1)])];
         assert_eq!(places(&boards), "x1 y2 x3 x4 y5");
         assert_eq!(read(&boards).lock(&name()).unwrap().waiters_on_other_hosts, 2);
@@ -231,18 +279,19 @@ mod tests {
 
     /// Twenty hosts have fifty waiters each: the first ones are listed, and all are counted.
     #[test]
-    fn a_thousand_waiters() {
+    fn a_thousand_waiters_are_all_counted() {
         let of_host = |host: u64| board("y", &(0..50).map(|n: u64| ((n * 20 + host) * 1000, 0)).collect::<Vec<_>>());
         let boards: Vec<Value> = (0..20).map(of_host).collect();
         assert_eq!(places(&boards), (1..=64).map(|place| format!("y{place}")).collect::<Vec<_>>().join(" "));
         let own = Part { ranks: vec![0], total: 1 };
-        assert_eq!(read(&boards).queue(&name()).unwrap().place_of_own(&own, 0), (Some(1001), None));
+        let position = read(&boards).queue(&name()).unwrap().place_of_own(&own, 0);
+        assert_eq!((position.best, position.worst), (1001, 1001));
     }
 
     /// Places are ranges for waiters that came together, behind a list that is cut, and beside a
     /// daemon of an earlier release.
     #[test]
-    fn doubts() {
+    fn an_uncertain_place_is_a_range() {
         let x = || board("x", &[(1000, 0), (5000, 0)]);
         assert_eq!(places(&[x(), board("y", &[(1010, 0)])]), "x1-2 y1-2 x3");
         let mut cut = board("y", &[(3000, 0)]);
@@ -270,7 +319,7 @@ mod tests {
 
     /// There are no places before the boards are read, or if one may have left the lock out.
     #[test]
-    fn unknown_queues() {
+    fn an_unknown_queue_gives_no_places() {
         assert!(RemoteLocks::default().queue(&name()).is_none());
         let mut full = board("y", &[(0, 0)]);
         full["unlisted"] = json!(1);

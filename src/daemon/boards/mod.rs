@@ -156,7 +156,8 @@ impl Boards {
 
     /// What a session has to wait for, if anything, before it answers from the boards and `runs`.
     pub(crate) fn reading(self: &Arc<Self>, runs: Option<RunsQuestion>) -> Option<impl Future<Output = ()> + use<>> {
-        if runs.is_none() && self.is_fresh() || self.has_ended() {
+        let is_ready = runs.is_none() && self.is_fresh();
+        if is_ready || self.has_ended() {
             return None;
         }
         let boards = Arc::clone(self);
@@ -213,7 +214,7 @@ impl Boards {
         self.read_unless_fresh().await;
     }
 
-    /// The other daemons, which the thread of the boards looks for only on request.
+    /// The other daemons, which the thread of the boards lists only on request.
     pub(crate) async fn daemons(&self) -> Arc<DaemonList> {
         self.asked_ms.store(now_ms(), Ordering::Relaxed);
         let limit = Duration::from_millis(stretched_ms(DAEMONS_WAIT_MS_MAX));

@@ -20,10 +20,10 @@ use distrilock_protocol::pool::{Labels, Member, Share};
 
 /// Adds the holds of this host's dead daemons to the history, unless another daemon has done that.
 pub(super) fn report(boards: &Boards) {
-    let files = &boards.locks.storage.lock_dir;
+    let lock_dir = &boards.locks.storage.lock_dir;
     // The host's name may be that of a container, and a local directory has only one host.
-    let is_of_this_host = |board: &Board| files.network().is_none() || board.node == boards.node;
-    for orphaned in claim_orphaned_boards(files, is_of_this_host) {
+    let is_of_this_host = |board: &Board| lock_dir.network().is_none() || board.node == boards.node;
+    for orphaned in claim_orphaned_boards(lock_dir, is_of_this_host) {
         for lock in &orphaned.board.locks {
             for hold in lock.working().filter_map(|holder| hold_of(&orphaned, holder, lock)) {
                 boards.telemetry.history.record_orphan(hold);
@@ -32,6 +32,7 @@ pub(super) fn report(boards: &Boards) {
     }
 }
 
+/// Reconstructs the event of a hold from a board. Returns `None` if the board's texts are invalid.
 fn hold_of(orphaned: &OrphanedBoard<Board>, holder: &Claimant, lock: &LockView) -> Option<RecordedEvent> {
     let (ago_ms, ended) = match orphaned.died_ago_ms {
         Some(ago_ms) => (ago_ms, "its daemon died"),
@@ -43,7 +44,8 @@ fn hold_of(orphaned: &OrphanedBoard<Board>, holder: &Claimant, lock: &LockView) 
     if let Some(PoolShare { take, members, .. }) = holder.share.as_deref() {
         let mut share = Share::wanted(*take, Labels::new());
         share.members = members.iter().map(|name| Member::new(name.clone(), Labels::new())).collect();
-        (claim.extent, claim.slots) = (Extent::new(Mode::POOL, *take), Taken::Pool(share.into()));
+        claim.extent = Extent::new(Mode::POOL, *take);
+        claim.slots = Taken::Pool(share.into());
     }
     Some(RecordedEvent {
         is_alias: lock.alias_of.is_some(),

@@ -1,5 +1,5 @@
 //! Two threads of the boards: one writes this daemon's board and reads those of others, the other
-//! takes the snapshots for those who watch.
+//! takes the snapshots for watchers.
 
 use std::io;
 use std::sync::Arc;
@@ -42,16 +42,17 @@ const DUTY_CYCLE: DutyCycle = DutyCycle {
 /// # Errors
 /// If the system refuses a thread.
 pub(crate) fn start(boards: &Arc<Boards>, state: &Arc<PeerState>) -> io::Result<()> {
-    let (exchange, watched) = (BoardThread::new(Arc::clone(boards), Arc::clone(state)), Arc::clone(boards));
+    let board_thread = BoardThread::new(Arc::clone(boards), Arc::clone(state));
+    let watched = Arc::clone(boards);
     let threads = [
-        spawn::thread("boards", move || exchange.run())?,
+        spawn::thread("boards", move || board_thread.run())?,
         spawn::thread("snapshots", move || take_snapshots(&watched))?,
     ];
     boards.watchers.threads.set(threads).expect("the daemon starts only once");
     boards.runs.start()
 }
 
-/// Shows all locks to those who watch, as long as there are any.
+/// Shows all locks to the watchers, as long as there are any.
 fn take_snapshots(boards: &Boards) {
     let every = Duration::from_millis(BOARD_EVERY_MS);
     let mut shards: ShownShards = ShownShards::new();
@@ -67,8 +68,8 @@ fn take_snapshots(boards: &Boards) {
             continue;
         }
         // The first snapshot has the locks of other daemons as well, if the storage answers.
-        let patience = Instant::now() + Duration::from_millis(BOARD_WAIT_MS_MAX);
-        rest(boards, Instant::now(), patience, || !boards.watchers.has_new_watcher() || boards.is_fresh());
+        let deadline = Instant::now() + Duration::from_millis(BOARD_WAIT_MS_MAX);
+        rest(boards, Instant::now(), deadline, || !boards.watchers.has_new_watcher() || boards.is_fresh());
         let begun = Instant::now();
         shards.collect(&boards.locks, WATCH_LOCKS_PER_SHARD_MAX);
         let elsewhere = boards.last_read();
@@ -79,7 +80,7 @@ fn take_snapshots(boards: &Boards) {
             &elsewhere,
             &Conditions::now(&boards.locks),
         );
-        // The other thread waits for this, to look again.
+        // The other thread waits for this before it reads again.
         drop(elsewhere);
         boards.watchers.show(snapshot, &boards.locks.mailboxes);
         let earliest = Instant::now() + DUTY_CYCLE.after(begun.elapsed());
@@ -132,18 +133,13 @@ impl BoardThread {
     fn run(mut self) {
         let boards = Arc::clone(&self.boards);
         let every = Duration::from_millis(BOARD_EVERY_MS);
-        let mut looked: Option<Instant> = None;
+        let mut last_scan: Option<Instant> = None;
         orphans::report(&boards);
         while !boards.has_ended() {
             let begun = Instant::now();
-            if boards.writes && looked.is_none_or(|looked| looked.elapsed() >= every) {
-                looked = Some(begun);
-                let differs = self.shards.collect(&boards.locks, BOARD_LOCKS_PER_SHARD_MAX);
-                // What has lasted for long enough to be among the waits is among the locks, too.
-                if differs || self.shards.locks().next().is_some() {
-                    let page = self.state.queue_page();
-                    self.is_unwritten |= differs | self.waits.collect(&boards.locks, page, differs);
-                }
+            if boards.writes && last_scan.is_none_or(|last_scan| last_scan.elapsed() >= every) {
+                last_scan = Some(begun);
+                self.scan_locks();
                 self.publish();
             }
             let reads = boards.is_asked();
@@ -154,19 +150,37 @@ impl BoardThread {
             }
             let earliest = Instant::now() + DUTY_CYCLE.after(begun.elapsed());
             // A reading between two writings does not postpone the second one.
-            let due = earliest.max(looked.unwrap_or(begun) + every);
+            let due = earliest.max(last_scan.unwrap_or(begun) + every);
             // Only a reading delays the next one: what is known may be of any age otherwise.
-            rest(&boards, if reads { earliest } else { begun }, due, || {
-                boards.shown.is_wanted() || boards.watchers.has_new_watcher() && !boards.is_fresh()
-            });
+            let earliest = if reads { earliest } else { begun };
+            let is_awaited = || boards.shown.is_wanted() || (boards.watchers.has_new_watcher() && !boards.is_fresh());
+            rest(&boards, earliest, due, is_awaited);
         }
         // The board stays locked until the process ends: an unlocked one is that of a dead daemon.
         loop {
             let request = locked(&boards.last_board).take();
-            match request {
-                Some(LastBoard { free_at_ms, to }) => drop(self.last_board(free_at_ms).map(|own| to.send(own))),
-                None => thread::park(),
+            let Some(LastBoard { free_at_ms, to }) = request else {
+                thread::park();
+                continue;
+            };
+            if let Some(own) = self.last_board(free_at_ms) {
+                // The hand-over may have stopped waiting.
+                let _ = to.send(own);
             }
+        }
+    }
+
+    /// Updates the locks and the waits that the board shows, and notes whether they have changed.
+    fn scan_locks(&mut self) {
+        let locks_differ = self.shards.collect(&self.boards.locks, BOARD_LOCKS_PER_SHARD_MAX);
+        // What has lasted for long enough to be among the waits is among the locks, too.
+        if !locks_differ && self.shards.locks().next().is_none() {
+            return;
+        }
+        let page = self.state.queue_page();
+        let waits_are_due = self.waits.collect(&self.boards.locks, page, locks_differ);
+        if locks_differ || waits_are_due {
+            self.is_unwritten = true;
         }
     }
 
@@ -181,7 +195,8 @@ impl BoardThread {
         shards.collect(&self.boards.locks, BOARD_LOCKS_PER_SHARD_MAX);
         let handed = |lock: &Arc<LockView>| {
             let mut lock = LockView::clone(lock);
-            (lock.waiters, lock.waiters_total) = (Vec::new(), None);
+            lock.waiters = Vec::new();
+            lock.waiters_total = None;
             lock.delay = Some(LockDelay::new(DelayWord::Restart, free_at_ms));
             LockText::cached(lock, &[])
         };
@@ -195,7 +210,7 @@ impl BoardThread {
         self.own.take()
     }
 
-    /// Writes this daemon's board, if that has changed.
+    /// Writes this daemon's board, if it has changed or is due to be renewed.
     fn publish(&mut self) {
         if self.own.as_ref().is_some_and(|own| !own.is_valid(&self.boards.locks.storage.lock_dir)) {
             self.own = None;
@@ -203,38 +218,51 @@ impl BoardThread {
             self.is_unwritten = true;
         }
         let competes = self.state.queue.competes();
-        self.is_unwritten |= std::mem::replace(&mut self.competes, competes) != competes;
-        let (now_ms, is_empty) = (now_ms(), self.shards.locks().next().is_none());
+        let now_ms = now_ms();
         let draining = self.boards.locks.is_draining();
-        self.is_unwritten |= std::mem::replace(&mut self.draining, draining) != draining;
-        let is_due = self.is_unwritten || !is_empty && now_ms >= self.renew_at_ms;
-        if !is_due || self.own.is_none() && is_empty && !draining {
+        if competes != self.competes || draining != self.draining {
+            self.competes = competes;
+            self.draining = draining;
+            self.is_unwritten = true;
+        }
+        let is_empty = self.shards.locks().next().is_none();
+        let needs_renewal = !is_empty && now_ms >= self.renew_at_ms;
+        if !self.is_unwritten && !needs_renewal {
+            return;
+        }
+        // A daemon that has nothing to show creates no board.
+        if self.own.is_none() && is_empty && !draining {
             return;
         }
         if self.is_unwritten {
             self.changed_ms = now_ms;
         }
         self.renew_at_ms = now_ms + renewal_ms(now_ms - self.changed_ms);
-        let renew_ms = (!is_empty).then_some(self.renew_at_ms - now_ms);
+        let renew_ms = if is_empty { None } else { Some(self.renew_at_ms - now_ms) };
         let json = Board { renew_ms, ..self.board() }.json(self.shards.locks());
         match self.write(&json) {
             Ok(()) => {
                 self.boards.written.fetch_add(1, Ordering::Relaxed);
-                (self.is_unwritten, self.fails) = (false, false);
+                self.is_unwritten = false;
+                self.fails = false;
             }
             Err(error) => {
                 self.boards.failed.fetch_add(1, Ordering::Relaxed);
-                if !std::mem::replace(&mut self.fails, true) {
+                if !self.fails {
                     tracing::warn!(
                         "other daemons cannot see who holds the locks of this one: cannot write .distrilock/board-...: {error}"
                     );
                 }
-                (self.own, self.is_unwritten) = (None, true);
+                self.fails = true;
+                // The next attempt begins with a new file.
+                self.own = None;
+                self.is_unwritten = true;
                 self.boards.leave();
             }
         }
     }
 
+    /// Writes the board's file, and creates it first if there is none.
     fn write(&mut self, json: &[u8]) -> io::Result<()> {
         let own = match &self.own {
             Some(own) => own,
@@ -247,7 +275,9 @@ impl BoardThread {
         own.write(json)
     }
 
+    /// Returns what the board shows now, without its locks.
     fn board(&self) -> Board {
+        let has_waiters = self.shards.locks().any(|lock| lock.has_waiters);
         Board {
             node: self.boards.node.clone(),
             pid: std::process::id(),
@@ -258,7 +288,7 @@ impl BoardThread {
             renew_ms: None,
             now_ms: now_ms(),
             queues: !self.competes,
-            ahead_ms: self.shards.locks().any(|lock| lock.has_waiters).then(|| self.queue_ahead_ms()).flatten(),
+            ahead_ms: if has_waiters { self.queue_ahead_ms() } else { None },
             handed_over: false,
             locks: Vec::new(),
             unlisted: self.shards.unlisted(),
@@ -268,46 +298,51 @@ impl BoardThread {
 
     /// How far the clock by which the queue orders waiters is ahead of this process's.
     fn queue_ahead_ms(&self) -> Option<i64> {
-        let files = &self.boards.locks.storage.lock_dir;
-        self.state.server_clock.common_ahead_ms(files, files.network().is_none()).ok()
+        let lock_dir = &self.boards.locks.storage.lock_dir;
+        self.state.server_clock.common_ahead_ms(lock_dir, lock_dir.network().is_none()).ok()
     }
 
     /// Reads the boards of others.
     fn read_others(&mut self) {
         self.boards.shown.start();
-        let files = &self.boards.locks.storage.lock_dir;
+        let lock_dir = &self.boards.locks.storage.lock_dir;
         let begun_ms = now_ms();
         let here_ms = i64::try_from(begun_ms).unwrap_or(i64::MAX);
-        let ahead_ms = self.state.server_clock.rough_ahead_ms(files).ok();
+        let ahead_ms = self.state.server_clock.rough_ahead_ms(lock_dir).ok();
         // Without a clock nothing is old.
         let now_ms = ahead_ms.map_or(i64::MIN, |ahead_ms| here_ms + ahead_ms);
         // While resources are short, what was read before is all that is known.
-        let Ok(found) = read_boards(&files.dir, self.own.as_ref(), now_ms, &mut self.read) else {
+        let Ok(found) = read_boards(&lock_dir.dir, self.own.as_ref(), now_ms, &mut self.read) else {
             self.boards.shown.finish(Instant::now(), None);
             return;
         };
         let dead = found.iter().filter(|found| !found.runs).count();
-        // A file server also drops the board's lock of a daemon that lives, with its lease.
-        if std::mem::replace(&mut self.dead, dead) < dead && files.network().is_none() {
+        let has_new_death = dead > self.dead;
+        self.dead = dead;
+        // On a file server, the board of a living daemon also loses its lock, with the lease.
+        if has_new_death && lock_dir.network().is_none() {
             orphans::report(&self.boards);
         }
         let has_waiters = found.iter().any(|found| found.runs && found.board.ahead_ms.is_some());
-        let queue_ahead_ms = has_waiters.then(|| self.queue_ahead_ms()).flatten();
+        let queue_ahead_ms = if has_waiters { self.queue_ahead_ms() } else { None };
         let mut new = RemoteLocks::of(&found, &self.boards.node, begun_ms, queue_ahead_ms);
         if self.competes {
-            new.queues.values_mut().flat_map(|queue| &mut queue.parts).for_each(|part| part.ranks.clear());
+            // The waiters here are outside the queue, so its order says nothing about them.
+            for part in new.queues.values_mut().flat_map(|queue| &mut queue.parts) {
+                part.ranks.clear();
+            }
         }
         new.unread = self.read.unread;
-        new.add_kept(kept_locks(files));
+        new.add_kept(kept_locks(lock_dir));
         let old = self.boards.shown.finish(Instant::now(), Some(Arc::new(new)));
-        // It may take long to drop, which neither those who look now nor those who still look into
-        // the old one should wait for.
+        // The old reading can take long to drop. This thread outwaits its other users, so that no
+        // session has to drop it.
         while old.as_ref().is_some_and(|old| Arc::strong_count(old) > 1) {
             thread::sleep(Duration::from_millis(1));
         }
         if self.boards.daemons.is_wanted() {
             let own = (self.boards.node.as_str(), std::process::id());
-            let list = DaemonList::of(&found, self.read.unread, live_daemons(files), own);
+            let list = DaemonList::of(&found, self.read.unread, live_daemons(lock_dir), own);
             self.boards.daemons.finish(Instant::now(), Some(Arc::new(list)));
         }
     }
@@ -337,7 +372,7 @@ mod tests {
 
     /// A lock is held for a day: its board is never much behind, and is seldom written.
     #[test]
-    fn renewals() {
+    fn an_unchanged_board_is_renewed_less_and_less_often() {
         let times = std::iter::successors(Some(0), |at_ms| Some(at_ms + renewal_ms(*at_ms)));
         let times: Vec<u64> = times.take_while(|at_ms| *at_ms < 86_400_000).collect();
         assert_eq!(times[..7], [0, 10_000, 20_000, 30_000, 40_000, 50_000, 62_500]);
@@ -347,7 +382,7 @@ mod tests {
     /// A round that was short is followed by a rest that is longer; one that waited long for the
     /// storage is not.
     #[test]
-    fn rests() {
+    fn the_pause_after_a_round_is_bounded() {
         let rests = |took_ms| millis(DUTY_CYCLE.after(Duration::from_millis(took_ms)));
         assert_eq!([0, 20, 500, 501, 60_000, u64::MAX].map(rests), [0, 200, 5000, 5000, 5000, 5000]);
     }

@@ -1,4 +1,5 @@
-//! [`Conditions`]: what a lock's account depends on besides its sessions.
+//! [`Conditions`]: what decides about a request besides the lock's holders and waiters: pauses,
+//! pools, lists of hosts, and whether this daemon grants anything at all.
 
 use std::sync::Arc;
 
@@ -7,7 +8,7 @@ use crate::daemon::pools::settings_table::SettingsTable;
 use crate::explain::LockView;
 use crate::limits::LIST_SETTINGS_BYTES_MAX;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{CauseWord, NameSettings, Obstacle};
+use distrilock_protocol::v1::{CauseWord, NameSettings, Obstacle, Pause};
 
 /// Why a daemon that is drained refuses.
 pub(crate) const DRAINING: &str = "this daemon grants nothing new, since somebody wants to stop it without harm \
@@ -22,18 +23,24 @@ pub(crate) struct Conditions {
     table: Arc<SettingsTable>,
     /// Why every request is refused.
     pub(crate) refusal: Option<Obstacle>,
-    /// The verified identity of the one client that they are for.
+    /// The verified identity of the client that has asked, if the view is for one client only.
     asker: Option<String>,
 }
 
 impl Conditions {
+    /// Returns the conditions that apply now, to a client that no pause allows.
     pub(crate) fn now(locks: &Locks) -> Self {
         let settings = &locks.name_settings;
         let table = settings.current();
-        let fault = table.fault().or((settings.any() && settings.is_stale()).then_some(STALE));
-        let refusal = match locks.is_draining() {
-            true => Some(Obstacle::new(CauseWord::Closing, DRAINING)),
-            false => fault.map(|fault| Obstacle::new(CauseWord::Storage, fault)),
+        let is_stale = settings.any() && settings.is_stale();
+        let refusal = if locks.is_draining() {
+            Some(Obstacle::new(CauseWord::Closing, DRAINING))
+        } else if let Some(fault) = table.fault() {
+            Some(Obstacle::new(CauseWord::Storage, fault))
+        } else if is_stale {
+            Some(Obstacle::new(CauseWord::Storage, STALE))
+        } else {
+            None
         };
         Self { table, refusal, asker: None }
     }
@@ -48,7 +55,7 @@ impl Conditions {
         self.table.get(name.as_str())
     }
 
-    /// Whether they add anything to a lock.
+    /// Whether [`apply`](Self::apply) would add anything to a lock.
     pub(super) fn concern(&self, name: &LockName) -> bool {
         self.refusal.is_some()
             || self.own(name).is_some()
@@ -56,48 +63,75 @@ impl Conditions {
             || self.table.pause(name).is_some()
     }
 
-    /// Adds them to a lock.
+    /// Adds a lock's settings to its view, as far as a reply has room, and the daemon's refusal.
     pub(crate) fn apply(&self, lock: &mut LockView, name: &LockName) {
-        let (own, mut whole) = (self.own(name), self.table.pauses_of(name));
-        let of_members = own.into_iter().flat_map(|own| &own.pauses).filter(|pause| pause.member.is_some());
-        let is_allowed = |who: &&String| {
-            whole.iter().chain(own.into_iter().flat_map(|own| &own.pauses)).any(|it| it.allow.contains(who))
-        };
-        lock.settings.allowed_as = self.asker.as_ref().filter(is_allowed).cloned();
-        // A list that is cut short has to keep a pause that stops the asker.
-        whole.sort_by_key(|pause| !lock.is_stopped_by(pause));
-        let (settings, text_bytes) = (&mut lock.settings, |text: &String| text.len() + 3);
-        settings.pauses = first_few(whole.iter().chain(of_members), &mut settings.more, |pause| {
-            serde_json::to_vec(pause).map_or(0, |text| text.len())
-        });
-        settings.hosts = first_few(own.into_iter().flat_map(|own| &own.hosts), &mut settings.more, text_bytes);
-        settings.member_of = first_few(self.table.pools_of_member(name.as_str()), &mut settings.more, text_bytes);
-        own.into_iter().for_each(|own| lock.set_pool_size(own));
+        let own = self.own(name);
+        let own_pauses = own.map_or(&[][..], |own| &own.pauses[..]);
+        let hosts = own.map_or(&[][..], |own| &own.hosts[..]);
+        // The pauses of the whole lock, including those of patterns that match it.
+        let mut whole_pauses = self.table.pauses_of(name);
+
+        lock.settings.allowed_as = None;
+        if let Some(asker) = &self.asker
+            && whole_pauses.iter().chain(own_pauses).any(|pause| pause.allow.contains(asker))
+        {
+            lock.settings.allowed_as = Some(asker.clone());
+        }
+
+        // The pauses that stop the asker come first, so that a list that is cut short keeps one.
+        whole_pauses.sort_by_key(|pause| !lock.is_stopped_by(pause));
+        let member_pauses = own_pauses.iter().filter(|pause| pause.member.is_some());
+        let pools = self.table.pools_of_member(name.as_str());
+        let settings = &mut lock.settings;
+        settings.pauses = first_few(whole_pauses.iter().chain(member_pauses), &mut settings.more);
+        settings.hosts = first_few(hosts, &mut settings.more);
+        settings.member_of = first_few(pools, &mut settings.more);
+
+        if let Some(own) = own {
+            lock.set_pool_size(own);
+        }
         lock.refusal = self.refusal.clone().map(Box::new);
     }
 
-    /// Adds them to a lock, and then what is in the way of its requests.
+    /// Like [`apply`](Self::apply), and then works out what is in the way of the lock's requests.
     pub(crate) fn explain(&self, lock: &mut LockView, name: &LockName) {
         self.apply(lock, name);
-        // A pause for which the reply has no room may be the one that stops a waiter.
-        let shown =
-            lock.settings.more.then(|| std::mem::replace(&mut lock.settings.pauses, self.table.pauses_of(name)));
-        lock.explain(self.own(name), self.table.labels_of(name));
-        if let Some(shown) = shown {
-            lock.settings.pauses = shown;
+        if !lock.settings.more {
+            lock.explain(self.own(name), self.table.labels_of(name));
+            return;
         }
+        // A pause for which the reply has no room may be the one that stops a waiter.
+        let shown = std::mem::replace(&mut lock.settings.pauses, self.table.pauses_of(name));
+        lock.explain(self.own(name), self.table.labels_of(name));
+        lock.settings.pauses = shown;
+    }
+}
+
+/// An item of a list in a lock's settings.
+trait ListItem: Clone {
+    /// About how much room it takes in a reply.
+    fn json_bytes(&self) -> usize;
+}
+
+impl ListItem for Pause {
+    fn json_bytes(&self) -> usize {
+        serde_json::to_vec(self).map_or(0, |json| json.len())
+    }
+}
+
+impl ListItem for String {
+    fn json_bytes(&self) -> usize {
+        // Two quotes and a comma.
+        self.len() + 3
     }
 }
 
 /// The first item, and as many more as a reply has room for. Sets `more` if some are left out.
-fn first_few<'a, T: Clone + 'a>(
-    items: impl IntoIterator<Item = &'a T>,
-    more: &mut bool,
-    bytes_of: impl Fn(&T) -> usize,
-) -> Vec<T> {
-    let (mut few, mut bytes) = (Vec::new(), 0);
+fn first_few<'a, T: ListItem + 'a>(items: impl IntoIterator<Item = &'a T>, more: &mut bool) -> Vec<T> {
+    let mut few = Vec::new();
+    let mut bytes = 0;
     for item in items {
-        bytes += bytes_of(item);
+        bytes += item.json_bytes();
         if bytes > LIST_SETTINGS_BYTES_MAX && !few.is_empty() {
             *more = true;
             break;

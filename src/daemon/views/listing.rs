@@ -1,4 +1,5 @@
-//! Locks as people see them: what this daemon knows of its own, joined with what others show.
+//! Builds a [`LockView`] from what the engine knows of a lock, and joins it with what other daemons
+//! show. `list`, `peek`, boards and snapshots all use these functions.
 
 use std::sync::Arc;
 
@@ -14,15 +15,17 @@ use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::{PoolUse, Share};
 use distrilock_protocol::v1::{DelayWord, LockDelay, ModeWord, SessionInfo};
 
-/// Times that differ by less than this, in milliseconds, are the same: those of other daemons are
-/// found out anew with each reading.
+/// Times that differ by less than this many milliseconds count as the same. The times of other
+/// daemons are estimated again with each reading.
 const SAME_MS: u64 = 3000;
 
 /// A session that holds a lock or waits for it, as others see it.
 #[must_use]
 pub(crate) fn seen(locks: &Locks, claim: &Claim, since_ms: u64) -> SessionInfo {
     let (slots, take) = match claim.extent {
-        Extent::Slots { of, take } => (Some(of), claim.slots.is_empty().then_some(take)),
+        // Only a waiter says how many slots it wants. A holder lists those that it has.
+        Extent::Slots { of, take } if claim.slots.is_empty() => (Some(of), Some(take)),
+        Extent::Slots { of, .. } => (Some(of), None),
         Extent::Shared | Extent::Pool(_) | Extent::Exclusive => (None, None),
     };
     let description = locks.mailboxes.description(claim.session);
@@ -50,13 +53,11 @@ pub(crate) fn seen(locks: &Locks, claim: &Claim, since_ms: u64) -> SessionInfo {
 pub(crate) fn claimant(locks: &Locks, name: &LockName, claim: &Claim, since_ms: u64) -> Claimant {
     let waits_for = || locks.multi_acquires.waits_for(claim.session, name).map(|name| name.to_string());
     let background = locks.mailboxes.background(claim.session);
-    Claimant {
-        background,
-        reserved: claim.reserved.then(|| Reserved { waits_for: waits_for() }),
-        ..waiter(locks, claim, since_ms)
-    }
+    let reserved = if claim.reserved { Some(Reserved { waits_for: waits_for() }) } else { None };
+    Claimant { background, reserved, ..waiter(locks, claim, since_ms) }
 }
 
+/// A waiter of this daemon, with what it wants of a pool.
 fn waiter(locks: &Locks, claim: &Claim, since_ms: u64) -> Claimant {
     let share = |Share { take, labels, members, ranges, .. }: &Share| {
         let members = members.iter().map(|member| member.name.clone()).collect();
@@ -78,8 +79,8 @@ pub(super) fn own_lock<'a>(
     holders.extend(shown.into_iter().map(|claim| claimant(locks, name, claim, time(claim.since.0))));
     LockView {
         mode: view.holders.first().map(|holder| ModeWord::from(holder.mode())),
-        holders_total: (view.holders_total > holders.len()).then_some(view.holders_total),
-        waiters_total: (view.waiters_total > view.waiters.len()).then_some(view.waiters_total),
+        holders_total: total_if_cut(view.holders_total, holders.len()),
+        waiters_total: total_if_cut(view.waiters_total, view.waiters.len()),
         holders,
         waiters: view.waiters.iter().map(|claim| waiter(locks, claim, time(claim.since.0))).collect(),
         contender: view.contender,
@@ -87,6 +88,11 @@ pub(super) fn own_lock<'a>(
         pool: total_use(view.pool.as_deref()),
         ..LockView::free(name.to_string())
     }
+}
+
+/// The `holders_total` or `waiters_total` of a lock, which is set only if not all are `listed`.
+pub(crate) fn total_if_cut(total: usize, listed: usize) -> Option<usize> {
+    if total > listed { Some(total) } else { None }
 }
 
 /// What the engine knows of a name, joined with what other daemons show of it and of its queue.
@@ -105,10 +111,15 @@ pub(crate) fn known_of(
         },
         None => LockView::free(name.to_string()),
     };
-    if let Some(delay) = withheld(locks, name).filter(|_| lock.mode != Some(ModeWord::Exclusive)) {
-        (lock.contender, lock.delay) = (true, Some(delay));
+    if let Some(delay) = withheld(locks, name)
+        && lock.mode != Some(ModeWord::Exclusive)
+    {
+        lock.contender = true;
+        lock.delay = Some(delay);
     }
-    lock = other.into_iter().fold(lock, joined);
+    if let Some(other) = other {
+        lock = joined(lock, other);
+    }
     if let Some(queue) = queue {
         queue.number(view.map(Part::of_view).as_ref(), &mut lock);
     }
@@ -123,7 +134,9 @@ pub(crate) fn withheld(locks: &Locks, name: &LockName) -> Option<LockDelay> {
 /// The use of a pool at several daemons together, with the members in order.
 pub(crate) fn total_use<'a>(uses: impl IntoIterator<Item = &'a PoolUse>) -> Option<Box<PoolUse>> {
     let mut total: Option<Box<PoolUse>> = None;
-    uses.into_iter().for_each(|used| total.get_or_insert_default().add(used));
+    for used in uses {
+        total.get_or_insert_default().add(used);
+    }
     let mut total = total?;
     let listed = total.members_in_use.len();
     // This sort merges the parts that are in order already.
@@ -141,10 +154,11 @@ fn alias_of(locks: &Locks, name: &LockName, view: &View) -> Option<String> {
     agreed(view.holders.iter().chain(&view.waiters).map(said))
 }
 
-/// What all say, if they say the same.
+/// Returns the name that all items have, or `None` if they differ or there are none.
 pub(crate) fn agreed(mut said: impl Iterator<Item = Option<String>>) -> Option<String> {
     let first = said.next()??;
-    said.all(|other| other.as_ref() == Some(&first)).then_some(first)
+    let all_agree = said.all(|other| other.as_ref() == Some(&first));
+    if all_agree { Some(first) } else { None }
 }
 
 /// Leaves out the names of other locks, unless the client `sees` them.
@@ -174,7 +188,8 @@ pub(crate) fn delay_here(locks: &Locks, holders: &[Claim]) -> Option<LockDelay> 
     Some(shortened(delay, now_ms()))
 }
 
-/// A delay of which so much has passed; or, of one that has a moment, what is left at this moment.
+/// Subtracts `passed_ms` from a delay's `left_ms`. If that holds the moment at which the delay
+/// ends, as on a board, passing the current time turns it into the time that is left.
 pub(crate) fn shortened(mut delay: LockDelay, passed_ms: u64) -> LockDelay {
     delay.left_ms = delay.left_ms.saturating_sub(passed_ms);
     delay
@@ -185,26 +200,14 @@ pub(crate) fn later(one: Option<LockDelay>, other: Option<LockDelay>) -> Option<
     one.into_iter().chain(other).max_by_key(|delay| delay.left_ms)
 }
 
-/// The lock as it is now, as the same value if it has not changed. Its times are all old or all
-/// new, since they say in which order sessions wait.
-pub(super) fn settled(old: Option<&Arc<LockView>>, new: LockView) -> Arc<LockView> {
+/// Returns the `old` value if the lock has not changed, apart from small differences in its times,
+/// and the `new` one otherwise. Times are never mixed, since they give the order of the waiters.
+pub(super) fn old_if_unchanged(old: Option<&Arc<LockView>>, new: LockView) -> Arc<LockView> {
     let Some(old) = old else { return Arc::new(new) };
-    let settle = |new: &mut [Claimant], old: &[Claimant]| {
-        for (new, old) in new.iter_mut().zip(old) {
-            if new.since_ms.abs_diff(old.since_ms) < SAME_MS {
-                new.since_ms = old.since_ms;
-            }
-            if let (Some(new_ms), Some(old_ms)) = (new.seen_ms, old.seen_ms)
-                && new_ms.abs_diff(old_ms) < SAME_MS
-            {
-                new.seen_ms = old.seen_ms;
-            }
-        }
-    };
     let mut same = new.clone();
-    settle(&mut same.holders, &old.holders);
-    settle(&mut same.waiters, &old.waiters);
-    settle(&mut same.last_known, &old.last_known);
+    adopt_close_times(&mut same.holders, &old.holders);
+    adopt_close_times(&mut same.waiters, &old.waiters);
+    adopt_close_times(&mut same.last_known, &old.last_known);
     if let (Some(new), Some(old)) = (&mut same.delay, &old.delay)
         && new.left_ms.abs_diff(old.left_ms) < SAME_MS
     {
@@ -213,32 +216,57 @@ pub(super) fn settled(old: Option<&Arc<LockView>>, new: LockView) -> Arc<LockVie
     if **old == same { Arc::clone(old) } else { Arc::new(new) }
 }
 
-/// What is known here of a lock, and what others show of it. A lock that is held here exclusively
-/// is held by nobody else: then the other's board is older than that.
-pub(crate) fn joined(here: LockView, other: LockView) -> LockView {
-    let is_alone = here.mode == Some(ModeWord::Exclusive);
-    let alias_of = agreed([&here, &other].into_iter().filter(|it| it.has_sessions()).map(|it| it.alias_of.clone()));
-    let pool = total_use(here.pool.as_deref().into_iter().chain(other.pool.as_deref().filter(|_| !is_alone)));
-    let (waiting, listed) =
-        (here.waiter_count().saturating_add(other.waiter_count()), here.waiters.len() + other.waiters.len());
+/// Gives the `new` sessions the times of the `old` ones, where these are nearly the same.
+fn adopt_close_times(new: &mut [Claimant], old: &[Claimant]) {
+    for (new, old) in new.iter_mut().zip(old) {
+        if new.since_ms.abs_diff(old.since_ms) < SAME_MS {
+            new.since_ms = old.since_ms;
+        }
+        if let (Some(new_ms), Some(old_ms)) = (new.seen_ms, old.seen_ms)
+            && new_ms.abs_diff(old_ms) < SAME_MS
+        {
+            new.seen_ms = old.seen_ms;
+        }
+    }
+}
+
+/// Joins what is known `here` of a lock with what `other` daemons show of it. Where the two
+/// contradict each other, the boards of the others are out of date.
+pub(crate) fn joined(here: LockView, mut other: LockView) -> LockView {
+    let with_sessions = [&here, &other].into_iter().filter(|lock| lock.has_sessions());
+    let alias_of = agreed(with_sessions.map(|lock| lock.alias_of.clone()));
+    let waiting = here.waiter_count().saturating_add(other.waiter_count());
+    let waiters_total = total_if_cut(waiting, here.waiters.len() + other.waiters.len());
     let shares_pool = other.mode == Some(ModeWord::POOL.into()) && (here.mode.is_none() || here.mode == other.mode);
-    let holders_total = match here.holders_total.or(other.holders_total) {
-        Some(_) if shares_pool => Some(here.holder_count().saturating_add(other.holder_count())),
-        _ => here.holders_total,
+    let is_any_cut = here.holders_total.is_some() || other.holders_total.is_some();
+    let holders_total = if shares_pool && is_any_cut {
+        Some(here.holder_count().saturating_add(other.holder_count()))
+    } else {
+        here.holders_total
     };
-    let is_held_here = !here.holders.is_empty();
-    let shares = here.mode.clone().filter(|mode| *mode != ModeWord::Exclusive);
-    let others = other.holders.into_iter().filter(|holder| !is_held_here || shares.as_ref() == Some(&holder.mode));
+
+    // If the lock is held here exclusively, nobody else holds any of it.
+    let is_exclusive_here = here.mode == Some(ModeWord::Exclusive);
+    if is_exclusive_here {
+        other.pool = None;
+        other.contender = false;
+        other.delay = None;
+    }
+    // Beside holders here, others can hold it only in the same mode.
+    if !here.holders.is_empty() {
+        other.holders.retain(|holder| !is_exclusive_here && here.mode.as_ref() == Some(&holder.mode));
+    }
+    let pool = total_use(here.pool.as_deref().into_iter().chain(other.pool.as_deref()));
     LockView {
-        holders: here.holders.into_iter().chain(others).collect(),
+        holders: here.holders.into_iter().chain(other.holders).collect(),
         holders_total,
         waiters: here.waiters.into_iter().chain(other.waiters).collect(),
-        waiters_total: (waiting > listed).then_some(waiting),
+        waiters_total,
         waiters_on_other_hosts: other.waiters_on_other_hosts,
         mode: here.mode.or(other.mode),
-        contender: here.contender || other.contender && !is_alone,
+        contender: here.contender || other.contender,
         last_known: other.last_known,
-        delay: later(here.delay, other.delay.filter(|_| !is_alone)),
+        delay: later(here.delay, other.delay),
         alias_of,
         pool,
         ..here
@@ -250,16 +278,16 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// Times of other daemons that are found out anew, and differ a little, are no change.
+    /// Times of other daemons that are estimated again, and differ a little, are no change.
     #[test]
-    fn times_settle() {
+    fn slightly_different_times_are_no_change() {
         let holder = json!({"session": "s-1", "mode": "exclusive", "since_ms": 5});
         let old = json!({"lock": "a", "mode": "exclusive", "holders": [holder]});
         let old: Arc<LockView> = Arc::new(serde_json::from_value(old).unwrap());
         let later = |ms| {
             let mut new = LockView::clone(&old);
             new.holders[0].since_ms += ms;
-            settled(Some(&old), new)
+            old_if_unchanged(Some(&old), new)
         };
         assert!(Arc::ptr_eq(&later(900), &old));
         assert_eq!(later(60_000).holders[0].since_ms, 60_005);

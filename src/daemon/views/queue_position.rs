@@ -37,19 +37,29 @@ impl Part {
         Self { ranks, total: lock.waiter_count() }
     }
 
-    /// How many of its waiters are ahead of one at another daemon, at least and at most.
-    fn ahead_of(&self, rank: Option<i64>) -> (usize, usize) {
-        let Some(rank) = rank else { return (0, self.total) };
+    /// How many of its waiters are ahead of one at another daemon that has this `rank`, if any.
+    fn ahead_of(&self, rank: Option<i64>) -> Ahead {
+        let Some(rank) = rank else { return Ahead { least: 0, most: self.total } };
         let least = self.ranks.partition_point(|other| *other < rank.saturating_sub(PLACE_DOUBT_MS));
-        let most = self.ranks.partition_point(|other| *other <= rank.saturating_add(PLACE_DOUBT_MS));
-        // Unlisted waiters can be anywhere behind the last listed one.
-        (least, if most == self.ranks.len() { self.total } else { most })
+        let mut most = self.ranks.partition_point(|other| *other <= rank.saturating_add(PLACE_DOUBT_MS));
+        if most == self.ranks.len() {
+            // Unlisted waiters can be anywhere behind the last listed one.
+            most = self.total;
+        }
+        Ahead { least, most }
     }
+}
+
+/// How many waiters are ahead of another one, at least and at most.
+struct Ahead {
+    least: usize,
+    most: usize,
 }
 
 /// What other daemons show of the queue of a lock.
 #[derive(Debug)]
 pub(crate) struct Queue {
+    /// One for each daemon at which sessions wait.
     pub(crate) parts: Vec<Part>,
     /// The waiters that are listed, in the order of the list.
     pub(crate) listed: Vec<Position>,
@@ -58,13 +68,18 @@ pub(crate) struct Queue {
 /// Where a waiter of another daemon is.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Position {
+    /// Its daemon's index in [`Queue::parts`].
     pub(crate) part: usize,
     /// How many are ahead of it in that part.
     pub(crate) index: usize,
 }
 
-/// The best place that a waiter may have, counted from 1, and the worst if that is another one.
-type QueuePosition = (Option<usize>, Option<usize>);
+/// The places that a waiter may have in the whole queue, counted from 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct QueuePosition {
+    pub(crate) best: usize,
+    pub(crate) worst: usize,
+}
 
 impl Queue {
     /// Nobody waits at other daemons.
@@ -72,25 +87,32 @@ impl Queue {
 
     /// The place of the waiter that has `index` others ahead of it at this daemon.
     pub(crate) fn place_of_own(&self, own: &Part, index: usize) -> QueuePosition {
-        place(own, index, self.parts.iter())
+        position_among(own, index, self.parts.iter())
     }
 
     /// Gives their places to the waiters of a lock, which lists those of this daemon first.
     pub(crate) fn number(&self, own: Option<&Part>, lock: &mut LockView) {
         let here = own.into_iter().flat_map(|own| (0..own.ranks.len()).map(|index| self.place_of_own(own, index)));
         let elsewhere = self.listed.iter().map(|&Position { part, index }| {
-            place(&self.parts[part], index, self.parts[..part].iter().chain(&self.parts[part + 1..]).chain(own))
+            let other_parts = self.parts[..part].iter().chain(&self.parts[part + 1..]).chain(own);
+            position_among(&self.parts[part], index, other_parts)
         });
-        for (waiter, place) in lock.waiters.iter_mut().zip(here.chain(elsewhere)) {
-            (waiter.place, waiter.place_max) = place;
+        for (waiter, QueuePosition { best, worst }) in lock.waiters.iter_mut().zip(here.chain(elsewhere)) {
+            waiter.place = Some(best);
+            waiter.place_max = if worst > best { Some(worst) } else { None };
         }
     }
 }
 
-fn place<'a>(part: &Part, index: usize, others: impl Iterator<Item = &'a Part>) -> QueuePosition {
-    let (mut best, mut worst) = (index + 1, index + 1);
-    for (least, most) in others.map(|other| other.ahead_of(part.ranks.get(index).copied())) {
-        (best, worst) = (best + least, worst.saturating_add(most));
+/// The position of the waiter at `index` in `part`, given the parts of all `others`.
+fn position_among<'a>(part: &Part, index: usize, others: impl Iterator<Item = &'a Part>) -> QueuePosition {
+    let rank = part.ranks.get(index).copied();
+    let mut position = QueuePosition { best: index + 1, worst: index + 1 };
+    for other in others {
+        let ahead = other.ahead_of(rank);
+        position.best += ahead.least;
+        // A total comes from a file, and can be any number.
+        position.worst = position.worst.saturating_add(ahead.most);
     }
-    (Some(best), (worst > best).then_some(worst))
+    position
 }

@@ -15,10 +15,12 @@ use crate::limits::PLACE_AGE_MS_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::LockDelay;
 
-/// What other daemons show.
+/// One reading of the other daemons' boards, merged.
 #[derive(Debug, Default)]
 pub(crate) struct RemoteLocks {
+    /// When the boards were read; `None` before the first reading.
     pub(crate) read: Option<Instant>,
+    /// Their times are ages, as of `read`.
     pub(crate) locks: BTreeMap<LockName, LockView>,
     /// The queues of these locks, unless a board may have left a part of one out.
     pub(crate) queues: BTreeMap<LockName, Queue>,
@@ -96,7 +98,7 @@ impl RemoteLocks {
         None
     }
 
-    /// All times have gone on since it was read.
+    /// Returns a lock with its ages advanced by the time since the reading.
     fn now(&self, lock: &LockView) -> LockView {
         let mut lock = lock.clone();
         lock.age(self.age_ms());
@@ -108,7 +110,7 @@ impl RemoteLocks {
         let now_ms = now_ms();
         self.locks.iter().map(move |(name, lock)| {
             let mut lock = self.now(lock);
-            // One that is overdue keeps the same moment, 0, and so is no change.
+            // A delay that is over keeps the moment 0, so that it does not count as a change.
             if let Some(delay) = lock.delay.as_mut().filter(|delay| delay.left_ms > 0) {
                 delay.left_ms = delay.left_ms.saturating_add(now_ms);
             }

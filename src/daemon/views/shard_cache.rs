@@ -1,4 +1,5 @@
-//! [`ShownShards`]: the locks of this daemon that others are shown, shard by shard.
+//! [`ShownShards`]: a cache of this daemon's locks, for its board and for snapshots. A shard is
+//! scanned again only if what is shown of it may have changed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,11 +20,13 @@ pub(crate) trait CachedLock: PartialEq + Sized {
     fn cached(lock: LockView, before: &[Self]) -> Self;
 }
 
-/// What is as it was before stays the same value.
+/// An unchanged lock keeps its `Arc`, so that snapshots can compare locks by their addresses.
 impl CachedLock for Arc<LockView> {
     fn cached(lock: LockView, before: &[Self]) -> Self {
-        let old = before.binary_search_by(|old| old.lock.cmp(&lock.lock)).ok().map(|place| &before[place]);
-        old.filter(|old| ***old == lock).map_or_else(|| Self::new(lock), Self::clone)
+        match before.binary_search_by(|old| old.lock.cmp(&lock.lock)) {
+            Ok(index) if *before[index] == lock => Self::clone(&before[index]),
+            _ => Self::new(lock),
+        }
     }
 }
 
@@ -38,10 +41,11 @@ pub(crate) struct ShownShards<L = Arc<LockView>> {
 struct ShownShard<L> {
     /// How often the shard had changed before it was read.
     changes: u64,
-    /// Somebody in it does not hold or wait for long enough yet; or has a reservation, which can
-    /// come to wait for another lock without a change in the shard. A crash delay also ends so.
-    is_young: bool,
+    /// What is shown can change without a change in the shard: a hold or a wait becomes old enough,
+    /// a reservation comes to wait for another lock, or a crash delay ends.
+    needs_rescan: bool,
     locks: Vec<L>,
+    /// For how many more locks there was no room.
     unlisted: usize,
     /// The holders, and their lock delays: these begin without a change in the shard. Boxed: most
     /// holders have none.
@@ -50,7 +54,14 @@ struct ShownShard<L> {
 
 impl<L> Default for ShownShard<L> {
     fn default() -> Self {
-        Self { changes: 0, is_young: false, locks: Vec::new(), unlisted: 0, delays: BTreeMap::new() }
+        Self { changes: 0, needs_rescan: false, locks: Vec::new(), unlisted: 0, delays: BTreeMap::new() }
+    }
+}
+
+impl<L> ShownShard<L> {
+    /// Whether the lock delay of a holder has changed since the shard was scanned.
+    fn has_stale_delay(&self, locks: &Locks) -> bool {
+        self.delays.iter().any(|(holder, delay)| locks.mailboxes.delay(*holder).as_ref() != delay.as_deref())
     }
 }
 
@@ -64,19 +75,20 @@ impl<L: CachedLock> ShownShards<L> {
         self.after_ms = 0;
     }
 
-    /// Looks at the shards in which something has happened, and keeps at most `locks_max` locks of
+    /// Scans the shards in which something has happened, and keeps at most `locks_max` locks of
     /// each. Returns whether anything has changed.
     pub(crate) fn collect(&mut self, locks: &Locks, locks_max: usize) -> bool {
         let mut differs = false;
         for (index, shown) in Shards::all().zip(&mut self.shards) {
             let changes = locks.shards.changes(index);
-            let is_stale =
-                |(holder, delay): (&SessionId, &Option<_>)| locks.mailboxes.delay(*holder).map(Box::new) != *delay;
-            if changes != shown.changes || shown.is_young || shown.delays.iter().any(is_stale) {
-                let new = ShownShard { changes, ..shown_of(locks, index, locks_max, self.after_ms, &shown.locks) };
-                differs |= new.locks != shown.locks || new.unlisted != shown.unlisted;
-                *shown = new;
+            if changes == shown.changes && !shown.needs_rescan && !shown.has_stale_delay(locks) {
+                continue;
             }
+            let new = ShownShard { changes, ..shown_of(locks, index, locks_max, self.after_ms, &shown.locks) };
+            if new.locks != shown.locks || new.unlisted != shown.unlisted {
+                differs = true;
+            }
+            *shown = new;
         }
         differs
     }
@@ -90,7 +102,7 @@ impl<L: CachedLock> ShownShards<L> {
     }
 }
 
-/// What others are shown of a shard, which is locked for a few names at a time.
+/// Scans a shard, which is locked for only a few names at a time.
 fn shown_of<L: CachedLock>(
     locks: &Locks,
     index: ShardIndex,
@@ -98,9 +110,11 @@ fn shown_of<L: CachedLock>(
     after_ms: u64,
     before: &[L],
 ) -> ShownShard<L> {
-    let (until_ms, mut shown) = (now_ms().saturating_sub(after_ms), ShownShard::default());
-    let (mut after, mut looked_at) = (None, 0);
-    while looked_at < BOARD_NAMES_MAX {
+    let until_ms = now_ms().saturating_sub(after_ms);
+    let mut shown = ShownShard::default();
+    let mut after = None;
+    let mut scanned = 0;
+    while scanned < BOARD_NAMES_MAX {
         let names = locks.shards.names_of(index, after.as_ref());
         for name in &names {
             let Some(view) = locks.shards.view(name) else { continue };
@@ -111,14 +125,15 @@ fn shown_of<L: CachedLock>(
             }
             shown.locks.push(L::cached(lock, before));
         }
-        looked_at += names.len();
+        scanned += names.len();
         let Some(last) = names.into_iter().next_back() else { break };
         after = Some(last);
     }
     shown
 }
 
-/// A lock, if a session has held it or waited for it since `until_ms` or longer.
+/// Returns a lock if a session has held it or waited for it since `until_ms` or longer. Notes in
+/// `shown` what can change without a change in the shard.
 fn shown_name<L>(
     locks: &Locks,
     name: &LockName,
@@ -128,15 +143,24 @@ fn shown_name<L>(
 ) -> Option<LockView> {
     let old_enough = |claim: &&Claim| claim.since.0 <= until_ms;
     let claims = || view.holders.iter().chain(&view.waiters);
-    shown.is_young |= !claims().all(|claim| old_enough(&claim)) || view.holders.iter().any(|holder| holder.reserved);
-    claims().find(old_enough)?;
-    let delay = last_delay(view.holders.iter().filter_map(|holder| {
+    if !claims().all(|claim| old_enough(&claim)) || view.holders.iter().any(|holder| holder.reserved) {
+        shown.needs_rescan = true;
+    }
+    if !claims().any(|claim| old_enough(&claim)) {
+        return None;
+    }
+    // A session's delay is read once for all of its locks.
+    let mut delay = last_delay(view.holders.iter().filter_map(|holder| {
         let read = || locks.mailboxes.delay(holder.session).map(Box::new);
         shown.delays.entry(holder.session).or_insert_with(read).as_deref().cloned()
     }));
-    let withheld = withheld(locks, name).filter(|_| view.holders.is_empty());
-    shown.is_young |= withheld.is_some();
-    let delay = delay.or(withheld.map(|delay| LockDelay::new(delay.cause, now_ms() + delay.left_ms)));
+    if let Some(crash_delay) = withheld(locks, name)
+        && view.holders.is_empty()
+    {
+        // Without holders there is no other delay.
+        delay = Some(LockDelay::new(crash_delay.cause, now_ms() + crash_delay.left_ms));
+        shown.needs_rescan = true;
+    }
     // All waiters are shown, since places depend on new ones as well.
     let holders = view.holders.iter().filter(old_enough).take(BOARD_SESSIONS_MAX);
     // Moments do not change from one writing to the next.

@@ -1,4 +1,4 @@
-//! [`Snapshot`]: all locks at one moment, for sessions that watch them. A thread of its own draws a
+//! [`Snapshot`]: all locks at one moment, for sessions that watch them. A thread of its own takes a
 //! new one once a second if anything has changed. A session keeps the last one that its client
 //! knows, and sends what is different in the next; a client that reads slowly misses those in
 //! between.
@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use super::conditions::Conditions;
-use super::listing::{hide_unseen, joined, settled, shortened};
+use super::listing::{hide_unseen, joined, old_if_unchanged, shortened};
 use super::queue_position::Part;
 use super::remote::RemoteLocks;
 use crate::access::Picked;
@@ -35,6 +35,7 @@ type LocksByName = BTreeMap<LockName, Arc<LockView>>;
 /// All locks at one moment.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot {
+    /// This daemon's locks.
     here: LocksByName,
     /// The locks of all daemons, with places; `None` if that adds nothing to this daemon's.
     all: Option<LocksByName>,
@@ -42,8 +43,15 @@ pub(crate) struct Snapshot {
     unlisted_elsewhere: usize,
     /// Why locks of other daemons may be missing beyond those.
     incomplete: Option<String>,
-    /// What was shown of it just now.
+    /// The pages that were made of it just now.
     pages: Pages,
+}
+
+/// Whose locks a watcher is shown.
+#[derive(Clone, Copy)]
+enum Scope {
+    ThisDaemon,
+    AllDaemons,
 }
 
 /// Some of the differences between two snapshots.
@@ -51,11 +59,13 @@ pub(crate) struct Snapshot {
 struct Differences {
     /// The differences.
     changes: ChangesWithDelays,
-    /// The last name that was looked at; `None`: that was all.
+    /// The last name that was compared; `None` if no names are left.
     last: Option<LockName>,
 }
 
 impl Snapshot {
+    /// Takes a snapshot of the locks `here` and `elsewhere`. A lock that has not changed since the
+    /// snapshot `before` keeps its `Arc`.
     pub(crate) fn new(
         before: &Self,
         here: impl Iterator<Item = Arc<LockView>>,
@@ -63,55 +73,81 @@ impl Snapshot {
         elsewhere: &RemoteLocks,
         conditions: &Conditions,
     ) -> Self {
-        let named = |mut lock: Arc<LockView>| {
-            let name = LockName::parse(lock.lock.as_bytes()).ok()?;
-            if !lock.waiters.is_empty() || conditions.concern(&name) {
-                conditions.explain(Arc::make_mut(&mut lock), &name);
-                // What is as it was stays the same value.
-                lock = before.here.get(&name).filter(|old| **old == lock).map_or(lock, Arc::clone);
-            }
-            Some((name, lock))
-        };
-        let here: LocksByName = here.filter_map(named).collect();
-        let everywhere = elsewhere.moments().map(|(name, other)| match here.get(&name) {
+        let here: LocksByName = here.filter_map(|lock| before.next_own_lock(lock, conditions)).collect();
+
+        // Two kinds of locks differ in the view of all daemons: those that other daemons show, and
+        // those whose waiters here need their places.
+        let shown_elsewhere = elsewhere.moments().map(|(name, other)| match here.get(&name) {
             Some(lock) => (name, joined(LockView::clone(lock), other)),
             None => (name, other),
         });
-        let only_here =
-            here.iter().filter(|(name, lock)| !lock.waiters.is_empty() && !elsewhere.locks.contains_key(*name));
+        let awaited_only_here = here
+            .iter()
+            .filter(|(name, lock)| !lock.waiters.is_empty() && !elsewhere.locks.contains_key(*name))
+            .map(|(name, lock)| (name.clone(), LockView::clone(lock)));
         let mut all = None;
-        for (name, mut lock) in everywhere.chain(only_here.map(|(name, lock)| (name.clone(), LockView::clone(lock)))) {
+        for (name, mut lock) in shown_elsewhere.chain(awaited_only_here) {
             if let Some(queue) = elsewhere.queue(&name) {
-                queue.number(here.get(&name).map(|own| Part::of_moments(own)).as_ref(), &mut lock);
+                let own_part = here.get(&name).map(|own| Part::of_moments(own));
+                queue.number(own_part.as_ref(), &mut lock);
             }
             conditions.explain(&mut lock, &name);
-            let lock = settled(before.locks(true).get(&name), lock);
+            let lock = old_if_unchanged(before.locks(Scope::AllDaemons).get(&name), lock);
             all.get_or_insert_with(|| here.clone()).insert(name, lock);
         }
-        let (unlisted_elsewhere, incomplete) = (elsewhere.unlisted, elsewhere.incomplete());
-        Self { here, all, unlisted_here, unlisted_elsewhere, incomplete, pages: Pages::default() }
+        Self {
+            here,
+            all,
+            unlisted_here,
+            unlisted_elsewhere: elsewhere.unlisted,
+            incomplete: elsewhere.incomplete(),
+            pages: Pages::default(),
+        }
     }
 
-    fn locks(&self, all: bool) -> &LocksByName {
-        self.all.as_ref().filter(|_| all).unwrap_or(&self.here)
+    /// Prepares a lock of this daemon for the snapshot after this one, and returns it by its name.
+    fn next_own_lock(&self, mut lock: Arc<LockView>, conditions: &Conditions) -> Option<(LockName, Arc<LockView>)> {
+        let name = LockName::parse(lock.lock.as_bytes()).ok()?;
+        // A plain lock stays shared with the cache of the shards. It is explained when it is sent.
+        if lock.waiters.is_empty() && !conditions.concern(&name) {
+            return Some((name, lock));
+        }
+        conditions.explain(Arc::make_mut(&mut lock), &name);
+        if let Some(old) = self.here.get(&name)
+            && *old == lock
+        {
+            lock = Arc::clone(old);
+        }
+        Some((name, lock))
+    }
+
+    fn locks(&self, scope: Scope) -> &LocksByName {
+        match (scope, &self.all) {
+            (Scope::AllDaemons, Some(all)) => all,
+            _ => &self.here,
+        }
     }
 
     /// How many locks it leaves out, and why there may be more.
-    fn missing(&self, all: bool) -> (usize, Option<String>) {
-        match all {
-            true => (self.unlisted_here.saturating_add(self.unlisted_elsewhere), self.incomplete.clone()),
-            false => (self.unlisted_here, None),
+    fn missing(&self, scope: Scope) -> (usize, Option<String>) {
+        match scope {
+            Scope::ThisDaemon => (self.unlisted_here, None),
+            Scope::AllDaemons => (self.unlisted_here.saturating_add(self.unlisted_elsewhere), self.incomplete.clone()),
         }
     }
 
-    /// Whether anything is different.
+    /// Whether anything is different for any watcher.
     pub(crate) fn differs(&self, before: &Self) -> bool {
-        let differ = |all| {
-            let (new, old) = (self.locks(all), before.locks(all));
-            let same = |(new, old): (NamedLock<'_>, NamedLock<'_>)| new.0 == old.0 && Arc::ptr_eq(new.1, old.1);
-            new.len() != old.len() || self.missing(all) != before.missing(all) || !new.iter().zip(old).all(same)
-        };
-        differ(false) || differ(true)
+        self.differs_in(Scope::ThisDaemon, before) || self.differs_in(Scope::AllDaemons, before)
+    }
+
+    fn differs_in(&self, scope: Scope, before: &Self) -> bool {
+        let new = self.locks(scope);
+        let old = before.locks(scope);
+        if new.len() != old.len() || self.missing(scope) != before.missing(scope) {
+            return true;
+        }
+        new.iter().zip(old).any(|((name, lock), (old_name, old_lock))| name != old_name || !Arc::ptr_eq(lock, old_lock))
     }
 
     /// The next differences from an earlier snapshot, among the names after `after`: a few, so that
@@ -120,19 +156,22 @@ impl Snapshot {
     fn changes_since(
         &self,
         before: &Self,
-        all: bool,
+        scope: Scope,
         after: Option<&LockName>,
         may_see: impl Fn(&LockName) -> bool,
         slice: &mut TimeSlice,
     ) -> Differences {
         let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        let mut new = self.locks(all).range::<LockName, _>(range).peekable();
-        let mut old = before.locks(all).range::<LockName, _>(range).peekable();
+        let mut new = self.locks(scope).range::<LockName, _>(range).peekable();
+        let mut old = before.locks(scope).range::<LockName, _>(range).peekable();
         let mut changes = ChangesWithDelays::default();
-        (changes.unlisted, changes.incomplete) = self.missing(all);
-        let (now_ms, mut bytes) = (now_ms(), 0);
-        for looked_at in 1..=WATCH_NAMES_AT_ONCE {
-            let Some((name, old, new)) = next_of_both(&mut old, &mut new) else {
+        let (unlisted, incomplete) = self.missing(scope);
+        changes.unlisted = unlisted;
+        changes.incomplete = incomplete;
+        let now_ms = now_ms();
+        let mut bytes = 0;
+        for compared in 1..=WATCH_NAMES_AT_ONCE {
+            let Some(Pair { name, old, new }) = next_of_both(&mut old, &mut new) else {
                 return Differences { changes, last: None };
             };
             match (old, new) {
@@ -151,27 +190,33 @@ impl Snapshot {
             if is_full {
                 return Differences { changes, last: Some(name.clone()) };
             }
-            if looked_at % WATCH_NAMES_PER_LOOK == 0 && slice.is_over() {
+            if compared % WATCH_NAMES_PER_LOOK == 0 && slice.is_over() {
                 break;
             }
         }
         let next = next_name(&mut old, &mut new).cloned();
-        // The name before the next one is the last one that was looked at.
-        let last = next.and_then(|next| self.name_before(before, all, &next));
+        // The name before the next one is the last one that was compared.
+        let last = next.and_then(|next| self.name_before(before, scope, &next));
         Differences { changes, last }
     }
 
-    fn name_before(&self, before: &Self, all: bool, next: &LockName) -> Option<LockName> {
+    /// The greatest name below `next` in this snapshot or the one `before`.
+    fn name_before(&self, before: &Self, scope: Scope, next: &LockName) -> Option<LockName> {
         let last = |locks: &LocksByName| locks.range::<LockName, _>(..next).next_back().map(|(name, _)| name.clone());
-        last(self.locks(all)).max(last(before.locks(all)))
+        last(self.locks(scope)).max(last(before.locks(scope)))
     }
 }
 
 type NamedLock<'a> = (&'a LockName, &'a Arc<LockView>);
 
 /// A name, with its value in the old and in the new snapshot.
-type Pair<'a> = (&'a LockName, Option<&'a Arc<LockView>>, Option<&'a Arc<LockView>>);
+struct Pair<'a> {
+    name: &'a LockName,
+    old: Option<&'a Arc<LockView>>,
+    new: Option<&'a Arc<LockView>>,
+}
 
+/// The smaller of the next names of two sorted lists.
 fn next_name<'a>(
     old: &mut Peekable<impl Iterator<Item = NamedLock<'a>>>,
     new: &mut Peekable<impl Iterator<Item = NamedLock<'a>>>,
@@ -188,7 +233,7 @@ fn next_of_both<'a>(
     let name = next_name(old, new)?;
     let old = old.next_if(|(next, _)| *next == name).map(|(_, lock)| lock);
     let new = new.next_if(|(next, _)| *next == name).map(|(_, lock)| lock);
-    Some((name, old, new))
+    Some(Pair { name, old, new })
 }
 
 /// A lock with ages in place of moments.
@@ -252,7 +297,8 @@ impl CachedPage {
 
     fn is_for(&self, cursor: &PageCursor<'_>) -> bool {
         self.after.as_ref() == cursor.after
-            && (self.has_sent, self.all) == (cursor.has_sent, cursor.all)
+            && self.has_sent == cursor.has_sent
+            && self.all == cursor.all
             && self.shown.ptr_eq(&weak(cursor.shown))
             && self.picked.ptr_eq(&weak(cursor.picked))
     }
@@ -263,18 +309,19 @@ fn weak<T>(value: Option<&Arc<T>>) -> Weak<T> {
 }
 
 impl Snapshot {
-    /// The page for a place, which may have been made for another session.
+    /// Returns the page at a cursor, which may have been made for another session.
     pub(crate) fn page(
         &self,
         cursor: &PageCursor<'_>,
         may_see: impl Fn(&LockName) -> bool,
         slice: &mut TimeSlice,
     ) -> Arc<SnapshotPage> {
-        self.pages.find(cursor).unwrap_or_else(|| {
-            let page = Arc::new(self.new_page(cursor, may_see, slice));
-            self.pages.keep(cursor, &page);
-            page
-        })
+        if let Some(page) = self.pages.find(cursor) {
+            return page;
+        }
+        let page = Arc::new(self.new_page(cursor, may_see, slice));
+        self.pages.keep(cursor, &page);
+        page
     }
 
     /// Drops the pages that nobody may be shown any more.
@@ -289,28 +336,30 @@ impl Snapshot {
         slice: &mut TimeSlice,
     ) -> SnapshotPage {
         let &PageCursor { shown, after, has_sent, all, .. } = cursor;
+        let scope = if all { Scope::AllDaemons } else { Scope::ThisDaemon };
         let nothing = Self::default();
         let before = shown.map_or(&nothing, |shown| &**shown);
-        let Differences { mut changes, last } = self.changes_since(before, all, after, may_see, slice);
+        let Differences { mut changes, last } = self.changes_since(before, scope, after, may_see, slice);
         let is_last = last.is_none();
-        // The end of what takes several events is told even if nothing is left to tell, and so is
-        // the first snapshot, which may be empty, and a change in what is missing.
-        let is_awaited = is_last && (has_sent || shown.is_none() || self.missing(all) != before.missing(all));
-        let sends = is_awaited || !changes.locks.is_empty() || !changes.gone.is_empty();
-        let event = sends.then(|| {
-            (changes.reset, changes.more) = (shown.is_none() && !has_sent, !is_last);
-            serde_json::to_vec(&Event::Locks(changes)).expect("it is plain text and numbers").into()
-        });
-        SnapshotPage { event, last }
+        // Even without changes, the client needs the last of several events, its first snapshot,
+        // and a change in what is missing.
+        let is_awaited = is_last && (has_sent || shown.is_none() || self.missing(scope) != before.missing(scope));
+        if !is_awaited && changes.locks.is_empty() && changes.gone.is_empty() {
+            return SnapshotPage { event: None, last };
+        }
+        changes.reset = shown.is_none() && !has_sent;
+        changes.more = !is_last;
+        let json = serde_json::to_vec(&Event::Locks(changes)).expect("it is plain text and numbers");
+        SnapshotPage { event: Some(json.into()), last }
     }
 }
 
 impl Pages {
-    /// The page for a place, if it was made just now.
+    /// The page at a cursor, if it was made just now.
     fn find(&self, cursor: &PageCursor<'_>) -> Option<Arc<SnapshotPage>> {
         let pages = locked(&self.0);
         let kept = pages.iter().rev().find(|kept| kept.is_for(cursor))?;
-        kept.is_fresh().then(|| Arc::clone(&kept.page))
+        if kept.is_fresh() { Some(Arc::clone(&kept.page)) } else { None }
     }
 
     /// Keeps a page for others, in the place of the oldest.
@@ -325,7 +374,8 @@ impl Pages {
             page: Arc::clone(page),
         };
         let mut pages = locked(&self.0);
-        let old = (pages.len() >= WATCH_PAGES_MAX).then(|| pages.remove(0));
+        // It is dropped only after the mutex is unlocked.
+        let old = if pages.len() >= WATCH_PAGES_MAX { Some(pages.remove(0)) } else { None };
         pages.push(new);
         drop(pages);
         drop(old);
@@ -357,7 +407,8 @@ mod tests {
     fn changes_in_slices(new: &Snapshot, old: &Snapshot, slice: fn() -> TimeSlice) -> (Vec<String>, Vec<String>) {
         let (mut locks, mut gone, mut after) = (Vec::new(), Vec::new(), None);
         loop {
-            let Differences { changes, last } = new.changes_since(old, true, after.as_ref(), |_| true, &mut slice());
+            let Differences { changes, last } =
+                new.changes_since(old, Scope::AllDaemons, after.as_ref(), |_| true, &mut slice());
             locks.extend(changes.locks.into_iter().map(|lock| lock.inner.lock));
             gone.extend(changes.gone);
             assert!(last.is_none() || last > after, "it makes progress");
@@ -370,7 +421,7 @@ mod tests {
 
     /// A client is told of what has changed, and of nothing else.
     #[test]
-    fn differences() {
+    fn a_client_is_told_only_what_has_changed() {
         let (a, b, c) = (lock("a", "s-1"), lock("b", "s-1"), lock("c", "s-2"));
         let first = snapshot(&Snapshot::default(), &[a.clone(), b.clone()]);
         assert_eq!(all_changes(&first, &Snapshot::default()), (vec!["a".into(), "b".into()], vec![]));
@@ -399,7 +450,7 @@ mod tests {
     /// Thousands of locks come in many pages, none is missed and none comes twice, whether they are
     /// new, gone or the same.
     #[test]
-    fn thousands() {
+    fn thousands_of_locks_come_once_each() {
         let names = |from: usize, to: usize| (from..to).map(|n| format!("n{n:05}")).collect::<Vec<_>>();
         let locks: Vec<_> = names(0, 9000).iter().map(|name| lock(name, "s-1")).collect();
         let all = snapshot(&Snapshot::default(), &locks);

@@ -44,6 +44,7 @@ pub(crate) struct Party {
     pub(crate) has_deadline: bool,
 }
 
+/// A lock that a [`Party`] holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hold {
     pub(crate) lock: LockName,
@@ -55,6 +56,7 @@ pub(crate) struct Hold {
     pub(crate) since_ms: u64,
 }
 
+/// A lock that a [`Party`] waits for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Wait {
     pub(crate) lock: LockName,
@@ -96,7 +98,11 @@ impl Wait {
     /// Its `where`, if it wants a pool and that is known. Only a request without one has a `room`.
     pub(crate) fn labels(&self) -> Option<&Labels> {
         static ANY: Labels = Labels::new();
-        self.labels.as_ref().or(self.room.map(|_| &ANY))
+        match &self.labels {
+            Some(labels) => Some(labels),
+            None if self.room.is_some() => Some(&ANY),
+            None => None,
+        }
     }
 
     pub(crate) fn extent(&self) -> Extent {
@@ -111,6 +117,20 @@ impl Party {
         !self.waits.is_empty() && (is_inner || !self.holds.is_empty())
     }
 
+    /// Returns it with the holds that began by `until_ms`. Returns `None` if nothing is left, or if
+    /// any of its waits began later.
+    fn older_part(&self, until_ms: u64) -> Option<Self> {
+        if self.waits.iter().any(|wait| wait.since_ms > until_ms) {
+            return None;
+        }
+        let mut party = self.clone();
+        party.holds.retain(|hold| hold.since_ms <= until_ms);
+        if party.holds.is_empty() && party.waits.is_empty() {
+            return None;
+        }
+        Some(party)
+    }
+
     /// How much of [`BOARD_WAITS_MAX`] it takes.
     fn size(&self) -> usize {
         const ENTRY_BYTES: usize = 128;
@@ -122,10 +142,26 @@ impl Party {
     }
 }
 
+/// The holds and waits of one session, while they are collected.
+#[derive(Default)]
+struct Claims {
+    holds: Vec<Hold>,
+    waits: Vec<Wait>,
+}
+
+/// Sorts sessions so that a full board drops those that matter least. Entangled ones come first,
+/// then those whose jobs enclose an entangled one, and then the other holders.
+fn sort_by_relevance(sessions: &mut [Party]) {
+    let waiting_jobs = sessions.iter().filter(|party| party.is_entangled()).flat_map(|party| &party.job);
+    let keys: BTreeSet<_> = waiting_jobs.flat_map(|job| &job.within).copied().collect();
+    let encloses_waiter = |party: &Party| party.job.iter().flat_map(|job| job.key).any(|key| keys.contains(&key.0));
+    sessions.sort_by_cached_key(|party| (!party.is_entangled(), !encloses_waiter(party), party.holds.is_empty()));
+}
+
 impl Waits {
     /// Reads them from the engine, in pieces. `page` is this daemon's in the queue of all daemons.
     pub(crate) fn read(locks: &Locks, page: Option<usize>) -> Self {
-        let mut parties: BTreeMap<SessionId, (Vec<Hold>, Vec<Wait>)> = BTreeMap::new();
+        let mut parties: BTreeMap<SessionId, Claims> = BTreeMap::new();
         for queue in locks.shards.queues(|_| {}) {
             for tied in queue.waiters.chunk_by(|one, other| one.rank == other.rank) {
                 for (turn, waiter) in (0..).zip(tied) {
@@ -140,7 +176,7 @@ impl Waits {
                         rank: waiter.rank,
                         tie_break: page.map(|page| (page, turn)),
                     };
-                    parties.entry(waiter.session).or_default().1.push(wait);
+                    parties.entry(waiter.session).or_default().waits.push(wait);
                 }
             }
         }
@@ -153,40 +189,46 @@ impl Waits {
                 places: holder.places(),
                 since_ms: holder.since.0,
             };
-            parties.entry(holder.session).or_default().0.push(hold);
+            parties.entry(holder.session).or_default().holds.push(hold);
         }
-        let party = |(session, (holds, waits))| {
+        let mut sessions = Vec::new();
+        for (session, Claims { holds, waits }) in parties {
             let description = locks.mailboxes.description(session);
             let job = locks.jobs.member(session).as_deref().cloned();
             let has_deadline = locks.mailboxes.has_deadline(session);
-            // One that was told to stop releases its locks in any case.
-            let name = description.name().map(str::to_owned);
-            description.revocation.is_none().then_some(Party { session, name, job, holds, waits, has_deadline })
-        };
-        let mut sessions: Vec<Party> = parties.into_iter().filter_map(party).collect();
-        let waiting_jobs = sessions.iter().filter(|party| party.is_entangled()).flat_map(|party| &party.job);
-        let keys: BTreeSet<_> = waiting_jobs.flat_map(|job| &job.within).copied().collect();
-        let encloses_waiter = |party: &Party| party.job.iter().flat_map(|job| job.key).any(|key| keys.contains(&key.0));
-        sessions.sort_by_cached_key(|party| (!party.is_entangled(), !encloses_waiter(party), party.holds.is_empty()));
+            // A session that was told to stop releases its locks in any case.
+            if description.revocation.is_none() {
+                let name = description.name().map(str::to_owned);
+                sessions.push(Party { session, name, job, holds, waits, has_deadline });
+            }
+        }
+        sort_by_relevance(&mut sessions);
         Self { daemon: locks.jobs.daemon, sessions }
     }
 
     /// What a board shows of them: what has lasted for a while, as far as there is room.
     pub(crate) fn shown(&self, now_ms: u64) -> Self {
         let until_ms = now_ms.saturating_sub(BOARD_AFTER_MS);
-        let lasting = |party: &Party| {
-            let mut party = party.waits.iter().all(|wait| wait.since_ms <= until_ms).then(|| party.clone())?;
-            party.holds.retain(|hold| hold.since_ms <= until_ms);
-            (!party.holds.is_empty() || !party.waits.is_empty()).then_some(party)
-        };
-        Self::bounded(self.daemon, self.sessions.iter().filter_map(lasting))
+        Self::bounded(self.daemon, self.sessions.iter().filter_map(|party| party.older_part(until_ms)))
     }
 
     /// Those of these sessions for which a board has room.
     pub(crate) fn bounded(daemon: u64, sessions: impl IntoIterator<Item = Party>) -> Self {
         let mut room = BOARD_WAITS_MAX;
-        let fits = |party: &Party| room.checked_sub(party.size()).map(|left| room = left).is_some();
-        Self { daemon, sessions: sessions.into_iter().filter(fits).collect() }
+        let mut fitting = Vec::new();
+        for party in sessions {
+            let size = party.size();
+            if size <= room {
+                room -= size;
+                fitting.push(party);
+            }
+        }
+        Self { daemon, sessions: fitting }
+    }
+
+    /// Whether any session is entangled. Such sessions are sorted first.
+    fn has_entangled(&self) -> bool {
+        self.sessions.first().is_some_and(Party::is_entangled)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -208,6 +250,7 @@ pub(crate) struct ShownWaits {
     changes: Option<u64>,
     /// The daemon's page in the queue at that time.
     page: Option<usize>,
+    /// When they last made a write of the board necessary.
     written_ms: u64,
 }
 
@@ -219,18 +262,18 @@ impl ShownWaits {
         let changes = Shards::all().map(|shard| locks.shards.changes(shard)).sum::<u64>() + locks.jobs.changes();
         let mut differs = false;
         // What is confirmed must be current, and a session is revoked without a change in a shard.
-        let confirms = self.waits.sessions.first().is_some_and(Party::is_entangled);
+        let confirms = self.waits.has_entangled();
         if may_differ || confirms || self.changes != Some(changes) || self.page != page {
             self.page = page;
             let all = Waits::read(locks, page);
             let are_all_old = all.latest_ms().is_none_or(|latest_ms| latest_ms + BOARD_AFTER_MS <= begun_ms);
-            self.changes = are_all_old.then_some(changes);
+            self.changes = if are_all_old { Some(changes) } else { None };
             let shown = all.shown(begun_ms);
             differs = shown != self.waits;
             self.waits = shown;
         }
-        let beats = self.waits.sessions.first().is_some_and(Party::is_entangled);
-        let is_due = differs || beats && begun_ms >= self.written_ms + DEADLOCK_BEAT_MS;
+        let needs_confirmation = self.waits.has_entangled() && begun_ms >= self.written_ms + DEADLOCK_BEAT_MS;
+        let is_due = differs || needs_confirmation;
         if is_due {
             self.written_ms = begun_ms;
         }

@@ -11,11 +11,11 @@ use crate::daemon::locks::mailbox::{Mailboxes, Notice};
 use crate::limits::WATCHERS_MAX;
 use distrilock_engine::SessionId;
 
-/// See the module.
+/// The sessions that watch, and the current snapshot for them.
 #[derive(Debug, Default)]
 pub(crate) struct Watchers {
     subscriptions: Mutex<Subscriptions>,
-    /// What those who watch are shown.
+    /// What the watchers are shown.
     snapshot: Mutex<Arc<Snapshot>>,
     /// What they were shown before, as long as some still need it. Dropping it takes long, and is
     /// left to the thread that takes snapshots.
@@ -66,7 +66,7 @@ impl Watchers {
         }
     }
 
-    /// All locks, as those who watch see them.
+    /// Returns the current snapshot.
     pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
         Arc::clone(&locked(&self.snapshot))
     }
@@ -96,11 +96,14 @@ impl Watchers {
         locked(&self.subscriptions).is_new
     }
 
-    /// Shows a new snapshot to those who watch, if it differs or one of them has none yet.
+    /// Shows a new snapshot to the watchers, if it differs or one of them has none yet.
     pub(crate) fn show(&self, snapshot: Snapshot, mailboxes: &Mailboxes) {
         let mut watchers = locked(&self.subscriptions);
         let is_new = std::mem::take(&mut watchers.is_new);
-        if watchers.sessions.is_empty() || !is_new && !snapshot.differs(&self.snapshot()) {
+        if watchers.sessions.is_empty() {
+            return;
+        }
+        if !is_new && !snapshot.differs(&self.snapshot()) {
             return;
         }
         self.replace_snapshot(snapshot);
@@ -110,7 +113,10 @@ impl Watchers {
         wakers.into_iter().for_each(Waker::wake);
     }
 
+    /// Wakes the threads of the boards and of the snapshots, once they have started.
     pub(crate) fn wake(&self) {
-        self.threads.get().into_iter().flatten().for_each(Thread::unpark);
+        if let Some(threads) = self.threads.get() {
+            threads.iter().for_each(Thread::unpark);
+        }
     }
 }
