@@ -1,6 +1,6 @@
-//! [`Counts`]: how often things have happened since this process began, for those who watch the
-//! daemon. Each thread counts for itself, so that counting takes a request some nanoseconds, and no
-//! thread waits for a number that another one has just changed.
+//! [`Counts`]: how often things have happened since this process began, for the metrics. Each
+//! thread has counters of its own, so counting takes nanoseconds, and no thread waits for a cache
+//! line that another one has just changed.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +12,7 @@ use distrilock_protocol::Dialect;
 use distrilock_protocol::v1::{ErrorWord, Op};
 
 thread_local! {
-    /// This thread's place in [`Counts`]. Threads that serve no connections share the first one.
+    /// This thread's index in [`Counts`]. Threads that serve no connections share the first one.
     static THREAD_INDEX: Cell<usize> = const { Cell::new(0) };
 }
 
@@ -24,7 +24,7 @@ pub(crate) struct Counts(Box<[ThreadCounts]>);
 /// what is no valid request.
 const REQUESTS: usize = Op::WORDS.len() + 1;
 
-/// The words of refusals, and one place for any other.
+/// The words of refusals, and one counter for any other.
 const REFUSALS: usize = ErrorWord::WORDS.len() + 1;
 
 /// What one thread has counted. Two threads never write to the same cache line.
@@ -113,20 +113,20 @@ fn zeros<const N: usize>() -> [AtomicU64; N] {
     std::array::from_fn(|_| AtomicU64::new(0))
 }
 
-fn more(count: &AtomicU64, by: u64) {
+fn increase(count: &AtomicU64, by: u64) {
     count.fetch_add(by, Ordering::Relaxed);
 }
 
 impl Times {
     fn add(&self, scale: &Scale, time: u64) {
-        more(&self.counts[scale.bounds.partition_point(|bound| *bound < time)], 1);
+        increase(&self.counts[scale.bounds.partition_point(|bound| *bound < time)], 1);
         if time > 0 {
-            more(&self.sum, time);
+            increase(&self.sum, time);
         }
     }
 }
 
-/// From now on, this thread counts for itself. `number` is its place among the threads that serve
+/// From now on, this thread counts for itself. `number` is its index among the threads that serve
 /// connections.
 pub(crate) fn count_alone(number: usize) {
     THREAD_INDEX.set(number + 1);
@@ -146,13 +146,13 @@ impl Counts {
     /// A request has come. `op` is a word of [`Op::WORDS`]; anything else is no valid request.
     pub(crate) fn requested(&self, dialect: Dialect, op: &str) {
         let index = Op::WORDS.iter().position(|word| *word == op).unwrap_or(Op::WORDS.len());
-        more(&self.own().requests[dialect as usize][index], 1);
+        increase(&self.own().requests[dialect as usize][index], 1);
     }
 
     /// A request was refused.
     pub(crate) fn refused(&self, error: &ErrorWord) {
         let index = ErrorWord::WORDS.iter().position(|word| error == word).unwrap_or(ErrorWord::WORDS.len());
-        more(&self.own().refusals[index], 1);
+        increase(&self.own().refusals[index], 1);
     }
 
     /// A lock was granted, or is held no longer.
@@ -225,7 +225,7 @@ mod tests {
 
     /// Two threads count, one of them for itself, and the sums have everything.
     #[test]
-    fn all_threads_together() {
+    fn the_sums_include_all_threads() {
         let counts = Counts::new(2);
         let count = || {
             counts.requested(Dialect::JsonV1, "acquire");
@@ -262,7 +262,7 @@ mod tests {
 
     /// Counts are found by the dialects' numbers, and bounds by search.
     #[test]
-    fn in_order() {
+    fn dialects_and_bounds_are_in_order() {
         assert!(Dialect::ALL.iter().enumerate().all(|(index, dialect)| *dialect as usize == index));
         assert!(HOLDS.bounds.is_sorted() && CALLS.bounds.is_sorted());
     }

@@ -59,8 +59,8 @@ pub(crate) enum Trouble {
     Tls,
 }
 
-/// Each trouble, in the place of its number: how many lines a minute are logged, and what the
-/// others are called when the minute is over; `None`: the next line has their number.
+/// The troubles in the order of their variants. Each has its lines a minute, and what a summary
+/// calls the messages that were held back. With `None`, only the next line has their number.
 const TROUBLES: [(Trouble, u32, Option<&str>); 15] = [
     (Trouble::Exhausted, 1, Some("attempts to accept a connection without a descriptor")),
     (Trouble::AcceptFailed, 1, Some("failures of listening sockets")),
@@ -320,7 +320,7 @@ mod tests {
 
     /// Causes become labels: whatever was being done, an error number counts as one.
     #[test]
-    fn faults_by_cause() {
+    fn faults_are_counted_by_cause() {
         let (log, name) = (ThrottledLog::default(), LockName::parse(b"n").unwrap());
         for operation in [Operation::Open, Operation::Create, Operation::Open] {
             log.fault(&name, &Fault::system(operation, "n", nix::libc::ENOSPC));
@@ -331,7 +331,7 @@ mod tests {
 
     /// Troubles are found by their numbers.
     #[test]
-    fn in_order() {
-        assert!(TROUBLES.iter().enumerate().all(|(place, (trouble, ..))| *trouble as usize == place));
+    fn troubles_are_in_the_order_of_their_variants() {
+        assert!(TROUBLES.iter().enumerate().all(|(index, (trouble, ..))| *trouble as usize == index));
     }
 }

@@ -8,6 +8,8 @@ use crate::base::sync::locked;
 use distrilock_engine::fault::RECORDS_FULL_REMEDY;
 use distrilock_protocol::v1::Impact;
 
+/// Defines [`Problem`] from a table. A row has the variant, its word, its impact, its summary and
+/// its remedy.
 macro_rules! problems {
     ($($variant:ident $word:literal $impact:ident $summary:literal $remedy:expr,)*) => {
         /// What can be wrong with a daemon, the worst first.
@@ -143,8 +145,10 @@ impl RecordedProblems {
     /// Records a problem with these details, or its end.
     pub(crate) fn set(&self, problem: Problem, details: Option<String>) {
         let mut all = locked(&self.0);
-        all.remove(&problem);
-        all.extend(details.map(|details| (problem, details)));
+        match details {
+            Some(details) => all.insert(problem, details),
+            None => all.remove(&problem),
+        };
     }
 
     pub(crate) fn details(&self, problem: Problem) -> Option<String> {

@@ -2,7 +2,7 @@
 //! since everybody else on that thread waits meanwhile.
 //!
 //! A turn is one poll of a connection's task. It begins where the previous one on the thread ended,
-//! or when the thread woke, so that a turn costs one look at the clock. What the runtime does
+//! or when the thread woke, so that a turn costs one read of the clock. What the runtime does
 //! between two tasks counts for the second one.
 
 use std::cell::Cell;

@@ -49,7 +49,8 @@ impl Throttle {
         let mut state = locked(&self.state);
         state.total += 1;
         if state.passed == 0 || now_ms >= state.began_ms + LOG_PERIOD_MS {
-            (state.began_ms, state.passed) = (now_ms, 0);
+            state.began_ms = now_ms;
+            state.passed = 0;
         }
         if state.passed == self.budget {
             state.held_back += 1;
@@ -61,12 +62,13 @@ impl Throttle {
 
     fn summary_at(&self, now_ms: u64) -> Option<u64> {
         let mut state = locked(&self.state);
-        let due = state.held_back > 0 && now_ms >= state.began_ms + LOG_PERIOD_MS;
-        due.then(|| {
-            // The summary is the first message of the next period.
-            (state.began_ms, state.passed) = (now_ms, 1);
-            std::mem::take(&mut state.held_back)
-        })
+        if state.held_back == 0 || now_ms < state.began_ms + LOG_PERIOD_MS {
+            return None;
+        }
+        // The summary is the first message of the next period.
+        state.began_ms = now_ms;
+        state.passed = 1;
+        Some(std::mem::take(&mut state.held_back))
     }
 }
 
@@ -77,7 +79,7 @@ mod tests {
     /// A flood of messages passes once a minute, and the next message reports how many were held
     /// back.
     #[test]
-    fn once_a_minute() {
+    fn a_flood_passes_once_a_minute() {
         let throttle = Throttle::new(1);
         assert_eq!(throttle.pass_at(1), Some(0));
         assert_eq!(throttle.pass_at(2), None);
