@@ -1,5 +1,5 @@
 //! [`Members`]: the members of a pool as sets of bits. One pass over the settings serves all
-//! requests of an account, however many members there are.
+//! requests that are explained together, however many members there are.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,9 @@ pub(super) struct MemberSet(Vec<u64>);
 impl MemberSet {
     fn of(size: usize, indexes: impl IntoIterator<Item = usize>) -> Self {
         let mut words = vec![0; size.div_ceil(64)];
-        indexes.into_iter().for_each(|index| words[index / 64] |= 1 << (index % 64));
+        for index in indexes {
+            words[index / 64] |= 1 << (index % 64);
+        }
         Self(words)
     }
 
@@ -47,18 +49,22 @@ impl MemberSet {
 
 /// The members of a pool, indexed for some selectors and identities. Other locks have none.
 pub(super) struct Members<'a> {
+    /// The pool's own settings.
     own: Option<&'a NameSettings>,
+    /// Its members, sorted by name.
     list: &'a [PoolMember],
     pub(super) all: MemberSet,
     /// Those without a pause.
     open: MemberSet,
     /// Those whose pauses all allow an identity.
     reserved_for: BTreeMap<&'a str, MemberSet>,
+    /// Those that have a label, for each key and value that a selector asks for.
     by_label: BTreeMap<(&'a str, &'a str), MemberSet>,
 }
 
 /// What a request wants of a pool's members.
 pub(super) struct Demand<'a> {
+    /// Each kind of member that it asks for, with the members of that kind.
     kinds: Vec<(&'a Selector, MemberSet)>,
     /// The members of all its kinds.
     pub(super) matching: MemberSet,
@@ -73,33 +79,55 @@ pub(super) struct Shortage {
     pub(super) which: Option<String>,
 }
 
+/// Some kinds of a request, taken together.
+struct Group<'a> {
+    selectors: Vec<&'a Selector>,
+    /// The members of any of these kinds.
+    matching: MemberSet,
+    /// How many members they need in all.
+    needed: usize,
+}
+
 impl<'a> Members<'a> {
+    /// Indexes the members in `own` for all `selectors` and `identities` that will be asked about.
+    /// Without an `index` of their labels, it makes one.
     pub(super) fn new(
         own: Option<&'a NameSettings>,
         index: Option<&LabelIndex>,
         selectors: impl Iterator<Item = &'a Selector>,
         identities: impl Iterator<Item = &'a str>,
     ) -> Self {
-        let (list, mut pauses) = own.map_or((&[][..], &[][..]), |own| (&own.members[..], &own.pauses[..]));
+        let list = own.map_or(&[][..], |own| &own.members[..]);
         let labels = selectors.flat_map(|selector| &selector.labels).map(|(key, value)| (key.as_str(), value.as_str()));
         let labels = BTreeSet::from_iter(labels);
-        let new_index = || Cow::Owned(LabelIndex::new(if labels.is_empty() { &[] } else { list }));
-        let index = index.map_or_else(new_index, Cow::Borrowed);
+        let index = match index {
+            Some(index) => Cow::Borrowed(index),
+            None if labels.is_empty() => Cow::Owned(LabelIndex::new(&[])),
+            None => Cow::Owned(LabelIndex::new(list)),
+        };
+
         let mut reserved_for: BTreeMap<&str, Vec<usize>> = identities.map(|who| (who, Vec::new())).collect();
         let mut open = Vec::new();
-        for (index, member) in list.iter().enumerate() {
-            // Members and pauses are in the same order.
+        // Members and pauses are in the same order, so one pass over both pairs them.
+        let mut pauses = own.map_or(&[][..], |own| &own.pauses[..]);
+        for (position, member) in list.iter().enumerate() {
             let name = Some(&member.name);
-            pauses = &pauses[pauses.iter().take_while(|pause| pause.member.as_ref() < name).count()..];
-            match &pauses[..pauses.iter().take_while(|pause| pause.member.as_ref() == name).count()] {
-                [] => open.push(index),
-                [first, others @ ..] => {
-                    for who in first.allow.iter().filter(|who| others.iter().all(|it| it.allow.contains(who))) {
-                        reserved_for.get_mut(who.as_str()).into_iter().for_each(|theirs| theirs.push(index));
-                    }
+            let earlier_count = pauses.iter().take_while(|pause| pause.member.as_ref() < name).count();
+            pauses = &pauses[earlier_count..];
+            let own_count = pauses.iter().take_while(|pause| pause.member.as_ref() == name).count();
+            let Some((first, others)) = pauses[..own_count].split_first() else {
+                open.push(position);
+                continue;
+            };
+            for who in &first.allow {
+                if others.iter().all(|other| other.allow.contains(who))
+                    && let Some(reserved) = reserved_for.get_mut(who.as_str())
+                {
+                    reserved.push(position);
                 }
             }
         }
+
         let set = |indexes: Vec<usize>| MemberSet::of(list.len(), indexes);
         Self {
             own,
@@ -107,7 +135,10 @@ impl<'a> Members<'a> {
             all: MemberSet::of(list.len(), 0..list.len()),
             open: set(open),
             reserved_for: reserved_for.into_iter().map(|(who, theirs)| (who, set(theirs))).collect(),
-            by_label: labels.into_iter().map(|it| (it, MemberSet::of(list.len(), index.having(it.0, it.1)))).collect(),
+            by_label: labels
+                .into_iter()
+                .map(|(key, value)| ((key, value), MemberSet::of(list.len(), index.having(key, value))))
+                .collect(),
         }
     }
 
@@ -123,24 +154,39 @@ impl<'a> Members<'a> {
 
     /// Those that no pause keeps from one of the indexed identities.
     pub(super) fn in_service(&self, who: Option<&str>) -> MemberSet {
-        self.open.or(who.and_then(|who| self.reserved_for.get(who)).unwrap_or(&self.open))
+        match who.and_then(|who| self.reserved_for.get(who)) {
+            Some(reserved) => self.open.or(reserved),
+            None => self.open.clone(),
+        }
     }
 
     /// The pauses of the first of these members.
     pub(super) fn pauses_of_first(&self, members: &MemberSet) -> &'a [Pause] {
-        let first = self.own.zip(members.first());
-        first.map(|(own, index)| own.pauses_of(Some(&own.members[index].name))).unwrap_or_default()
+        match (self.own, members.first()) {
+            (Some(own), Some(index)) => own.pauses_of(Some(&own.members[index].name)),
+            _ => &[],
+        }
     }
 
     /// What some of the indexed selectors want together.
     pub(super) fn demand(&self, selectors: &'a [Selector]) -> Demand<'a> {
-        let kind = |selector: &'a Selector| {
-            let named = if selector.members.is_empty() { self.all.clone() } else { self.named(&selector.members) };
-            let having = selector.labels.iter().map(|(key, value)| &self.by_label[&(key.as_str(), value.as_str())]);
-            (selector, having.fold(named.without(&self.named(&selector.except)), |set, having| set.and(having)))
-        };
-        let kinds: Vec<_> = selectors.iter().map(kind).collect();
-        Demand { matching: kinds.iter().fold(self.named(&[]), |all, (_, kind)| all.or(kind)), kinds }
+        let mut demand = Demand { kinds: Vec::with_capacity(selectors.len()), matching: self.named(&[]) };
+        for selector in selectors {
+            let kind = self.selected_by(selector);
+            demand.matching = demand.matching.or(&kind);
+            demand.kinds.push((selector, kind));
+        }
+        demand
+    }
+
+    /// The members that one of the indexed selectors accepts.
+    fn selected_by(&self, selector: &'a Selector) -> MemberSet {
+        let named = if selector.members.is_empty() { self.all.clone() } else { self.named(&selector.members) };
+        let mut selected = named.without(&self.named(&selector.except));
+        for (key, value) in &selector.labels {
+            selected = selected.and(&self.by_label[&(key.as_str(), value.as_str())]);
+        }
+        selected
     }
 }
 
@@ -149,17 +195,21 @@ impl Demand<'_> {
     /// By Hall's theorem, all kinds can be served unless some of them together have too few.
     pub(super) fn shortage(&self, available: &MemberSet, lost: usize) -> Option<Shortage> {
         let total: usize = self.kinds.iter().map(|(selector, _)| selector.take as usize).sum();
-        let found = |matching: &MemberSet| matching.and(available).count().saturating_sub(lost);
-        let mut groups = vec![(Vec::new(), available.without(available), 0)];
+        // Each kind is added to each group of earlier kinds, beginning with the empty group.
+        let mut groups = vec![Group { selectors: Vec::new(), matching: available.without(available), needed: 0 }];
         for (selector, kind) in &self.kinds {
             for index in 0..groups.len() {
-                let (selectors, matching, needed) = &groups[index];
-                let (matching, needed) = (matching.or(kind), needed + selector.take as usize);
-                let (selectors, found) = ([&selectors[..], &[*selector]].concat(), found(&matching));
+                let smaller = &groups[index];
+                let selectors = [&smaller.selectors[..], &[*selector]].concat();
+                let matching = smaller.matching.or(kind);
+                let needed = smaller.needed + selector.take as usize;
+                let found = matching.and(available).count().saturating_sub(lost);
                 if found < needed {
                     return Some(Shortage { matching, needed, which: in_words(&selectors) });
-                } else if found < total {
-                    groups.push((selectors, matching, needed));
+                }
+                // If a group has enough for the whole request, so has every larger one.
+                if found < total {
+                    groups.push(Group { selectors, matching, needed });
                 }
             }
         }
@@ -180,8 +230,12 @@ impl Shortage {
     }
 }
 
+/// Returns the conditions of some selectors, or `None` if one of them takes any member.
 fn in_words(selectors: &[&Selector]) -> Option<String> {
+    if selectors.iter().any(|selector| selector.is_any()) {
+        return None;
+    }
     let mut words: Vec<String> = selectors.iter().map(ToString::to_string).collect();
     words.dedup();
-    selectors.iter().all(|selector| !selector.is_any()).then(|| words.join(", or "))
+    Some(words.join(", or "))
 }

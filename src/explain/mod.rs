@@ -1,5 +1,5 @@
-//! The account of a name: everything that is known of a lock ([`LockView`]), and one function that
-//! says whether a request would be granted now, and if not, why ([`LockView::obstacle_for`]).
+//! Explains a lock. [`LockView`] has everything that is known of it, and one function says whether
+//! a request would be granted now, and if not, why ([`LockView::obstacle_for`]).
 //!
 //! The daemon's listings and refusals, and the command's verbs, all go through it. It only
 //! explains: the engine decides, and `tests/cli/account.rs` checks that the two agree. What other

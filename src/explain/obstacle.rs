@@ -1,7 +1,11 @@
-//! Whether a request would be granted now, and if not, why. No sentence here contains a time, so
-//! that an unchanged lock has an unchanged account.
+//! Works out whether a request would be granted now, and if not, why.
+//!
+//! A [`Queue`] replays the lock's waiters in their order. Each request is checked against the
+//! pauses, the pool's settings, the holders and the waiters ahead of it, and the first cause that
+//! applies is its [`Obstacle`]. No sentence here contains a time, so that an unchanged lock has an
+//! unchanged explanation.
 
-use super::members::{Demand, MemberSet, Members};
+use super::members::{Demand, MemberSet, Members, Shortage};
 use super::view::{Claimant, LockView};
 use crate::pool_rules::label_index::LabelIndex;
 use distrilock_protocol::limits::LIST_SESSIONS_MAX;
@@ -44,19 +48,26 @@ struct Requester<'a> {
     /// What it wants of a pool; none if a list was cut short before that.
     kinds: Vec<Selector>,
     identity: Option<&'a str>,
+    /// Whether it is a waiter rather than a try.
     waits: bool,
 }
 
 impl<'a> Requester<'a> {
     fn new(request: LockRequest, identity: Option<&'a str>) -> Self {
-        let kinds = (request.mode == Mode::POOL).then(|| Selector::parse(request.take, &request.labels).ok());
-        Self { request, kinds: kinds.flatten().unwrap_or_default(), identity, waits: false }
+        let mut kinds = Vec::new();
+        if request.mode == Mode::POOL {
+            kinds = Selector::parse(request.take, &request.labels).unwrap_or_default();
+        }
+        Self { request, kinds, identity, waits: false }
     }
 
     fn of_waiter(waiter: &'a Claimant) -> Self {
-        let mut applicant = Self { waits: true, ..Self::new(waiter.request(), waiter.identity.as_deref()) };
-        applicant.kinds.retain(|_| waiter.share.is_some());
-        applicant
+        let mut requester = Self { waits: true, ..Self::new(waiter.request(), waiter.identity.as_deref()) };
+        if waiter.share.is_none() {
+            // The list does not say what it wants, so nothing is assumed.
+            requester.kinds.clear();
+        }
+        requester
     }
 }
 
@@ -84,12 +95,12 @@ impl LockView {
     /// Why a request that does not wait would be refused now; `None` if it would be granted. `own`
     /// has the lock's own settings, which requests for a pool need.
     pub(crate) fn obstacle_for(&self, request: &LockRequest, own: Option<&NameSettings>) -> Option<Obstacle> {
-        let (waiters, attempt) = self.applicants(request.clone());
+        let (waiters, attempt) = self.requesters(request.clone());
         Queue::new(self, own, None, &waiters, &attempt).obstacle_of_try(&waiters, &attempt)
     }
 
     /// The waiters, and a try of whoever has asked.
-    fn applicants(&self, request: LockRequest) -> (Vec<Requester<'_>>, Requester<'_>) {
+    fn requesters(&self, request: LockRequest) -> (Vec<Requester<'_>>, Requester<'_>) {
         let waiters = self.waiters.iter().map(Requester::of_waiter).collect();
         (waiters, Requester::new(request, self.settings.allowed_as.as_deref()))
     }
@@ -102,26 +113,45 @@ impl LockView {
     /// Records what is in the way of the usual request, and of each waiter. Without an `index` of
     /// the members in `own`, it makes one.
     pub(crate) fn explain(&mut self, own: Option<&NameSettings>, index: Option<&LabelIndex>) {
-        let (waiters, attempt) = self.applicants(self.usual_request());
+        let (waiters, attempt) = self.requesters(self.usual_request());
         let mut queue = Queue::new(self, own, index, &waiters, &attempt);
         let of_try = queue.obstacle_of_try(&waiters, &attempt);
+        // The list has this daemon's waiters first. They are replayed in the order of their places.
         let mut order = Vec::from_iter(0..self.waiters.len());
         order.sort_by_key(|index| self.waiters[*index].place.unwrap_or(usize::MAX));
         queue.clear();
         let mut obstacles = Vec::new();
         for index in order {
-            let (waiter, demand) = (&waiters[index], queue.members.demand(&waiters[index].kinds));
-            queue.is_partial |= self.waiters[index].place.is_some_and(|place| place > obstacles.len() + 1);
-            // A waiter is past the other refusals, which are about one client or one daemon.
-            let storage = self.refusal.as_deref().filter(|refusal| refusal.cause == CauseWord::Storage);
-            let obstacle = storage.cloned().or_else(|| queue.obstacle_of_lock(waiter, &demand));
-            let tie = self.waiters[index].place_max.map(|_| Obstacle::new(CauseWord::Queue, TIED));
-            obstacles.push((index, obstacle.or_else(|| queue.delay()).or(tie).unwrap_or_else(unshown)));
+            let listed = &self.waiters[index];
+            let waiter = &waiters[index];
+            let demand = queue.members.demand(&waiter.kinds);
+            // A place that is skipped belongs to a waiter that is not listed.
+            if listed.place.is_some_and(|place| place > obstacles.len() + 1) {
+                queue.is_partial = true;
+            }
+            obstacles.push((index, queue.obstacle_of_waiter(listed, waiter, &demand)));
             queue.push(waiter, &demand);
         }
         self.obstacle = of_try.map(Box::new);
         for (index, obstacle) in obstacles {
             self.waiters[index].obstacle = Some(obstacle.into());
+        }
+    }
+}
+
+/// How much of a lock a waiter needs.
+#[derive(Clone, Copy)]
+enum Need {
+    WholeLock,
+    /// This many slots or members.
+    Slots(u32),
+}
+
+impl Need {
+    fn exceeds(self, free: u32) -> bool {
+        match self {
+            Self::WholeLock => true,
+            Self::Slots(needed) => needed > free,
         }
     }
 }
@@ -134,8 +164,8 @@ struct Queue<'a> {
     members: Members<'a>,
     /// The members that are known to be held.
     in_use: MemberSet,
-    /// How many slots or members each request needs; `None`: the whole lock.
-    ahead: Vec<Option<u32>>,
+    /// What each request that is ahead needs.
+    ahead: Vec<Need>,
     /// For each request: the members that it keeps, together with those before it.
     awaited: Vec<MemberSet>,
     /// Whether further requests are ahead, and nobody says which members they want.
@@ -151,21 +181,25 @@ impl<'a> Queue<'a> {
         waiters: &'a [Requester<'a>],
         attempt: &'a Requester<'a>,
     ) -> Self {
-        let of_pool = || waiters.iter().chain([attempt]).filter(|it| !it.kinds.is_empty());
-        let members =
-            Members::new(own, index, of_pool().flat_map(|it| &it.kinds), of_pool().filter_map(|it| it.identity));
+        let of_pool = || waiters.iter().chain([attempt]).filter(|requester| !requester.kinds.is_empty());
+        let selectors = of_pool().flat_map(|requester| &requester.kinds);
+        let identities = of_pool().filter_map(|requester| requester.identity);
+        let members = Members::new(own, index, selectors, identities);
         let in_use = members.named(lock.pool.as_ref().map_or(&[][..], |pool| &pool.members_in_use));
         let size = own.and_then(|own| own.size);
         Self { lock, size, members, in_use, ahead: Vec::new(), awaited: Vec::new(), is_partial: false }
     }
 
     fn clear(&mut self) {
-        (self.ahead, self.awaited, self.is_partial) = (Vec::new(), Vec::new(), false);
+        self.ahead.clear();
+        self.awaited.clear();
+        self.is_partial = false;
     }
 
     /// Adds a waiter. One that a pause stops, or that its pool cannot serve, is in nobody's way.
     fn push(&mut self, waiter: &Requester<'_>, demand: &Demand<'_>) {
-        let (request, is_paused) = (&waiter.request, self.lock.pause_for(waiter.identity).is_some());
+        let request = &waiter.request;
+        let is_paused = self.lock.pause_for(waiter.identity).is_some();
         if is_paused || self.misfit(request, demand).is_some() || self.needs_paused(waiter, demand) {
             return;
         }
@@ -173,9 +207,17 @@ impl<'a> Queue<'a> {
             Mode::POOL => demand.matching.and(&self.members.in_service(waiter.identity)),
             _ => self.members.all.clone(),
         };
-        self.is_partial |= request.mode == Mode::POOL && waiter.kinds.is_empty();
-        self.awaited.push(keeps.or(self.awaited.last().unwrap_or(&keeps)));
-        self.ahead.push(matches!(request.mode, Mode::Slots(_)).then_some(request.take));
+        if request.mode == Mode::POOL && waiter.kinds.is_empty() {
+            self.is_partial = true;
+        }
+        let awaited = match self.awaited.last() {
+            Some(before) => keeps.or(before),
+            None => keeps,
+        };
+        self.awaited.push(awaited);
+        // `Mode::POOL` is a case of `Mode::Slots`.
+        let need = if matches!(request.mode, Mode::Slots(_)) { Need::Slots(request.take) } else { Need::WholeLock };
+        self.ahead.push(need);
     }
 
     /// Queues the waiters that a try does not pass, and returns what is in its way.
@@ -187,25 +229,49 @@ impl<'a> Queue<'a> {
                 self.push(waiter, &self.members.demand(&waiter.kinds));
             }
         }
-        self.is_partial |= waiters.len() >= LIST_SESSIONS_MAX && lock.waiter_count() > waiters.len();
-        let of_lock = || self.obstacle_of_lock(attempt, &self.members.demand(&attempt.kinds));
-        lock.refusal.as_deref().cloned().or_else(of_lock)
+        if waiters.len() >= LIST_SESSIONS_MAX && lock.waiter_count() > waiters.len() {
+            self.is_partial = true;
+        }
+        if let Some(refusal) = lock.refusal.as_deref() {
+            return Some(refusal.clone());
+        }
+        self.obstacle_of_lock(attempt, &self.members.demand(&attempt.kinds))
+    }
+
+    /// Why the next `waiter`, which the lock has as `listed`, still waits. There is always a cause.
+    fn obstacle_of_waiter(&self, listed: &Claimant, waiter: &Requester<'_>, demand: &Demand<'_>) -> Obstacle {
+        // A waiter has passed the other refusals, which are about one client or one daemon.
+        if let Some(refusal) = self.lock.refusal.as_deref()
+            && refusal.cause == CauseWord::Storage
+        {
+            return refusal.clone();
+        }
+        if let Some(obstacle) = self.obstacle_of_lock(waiter, demand) {
+            return obstacle;
+        }
+        if let Some(delay) = self.delay() {
+            return delay;
+        }
+        if listed.place_max.is_some() {
+            return Obstacle::new(CauseWord::Queue, TIED);
+        }
+        unshown()
     }
 
     /// The first cause that applies, in the order in which the daemon checks them.
-    fn obstacle_of_lock(&self, applicant: &Requester<'_>, demand: &Demand<'_>) -> Option<Obstacle> {
-        let request = &applicant.request;
-        if let Some(pause) = self.lock.pause_for(applicant.identity) {
+    fn obstacle_of_lock(&self, requester: &Requester<'_>, demand: &Demand<'_>) -> Option<Obstacle> {
+        let request = &requester.request;
+        if let Some(pause) = self.lock.pause_for(requester.identity) {
             return Some(Obstacle::new(CauseWord::Paused, pause.to_string()));
         }
-        if let Some(why) = self.mismatch(applicant, demand) {
+        if let Some(why) = self.mismatch(requester, demand) {
             return Some(Obstacle::new(CauseWord::Mismatch, why));
         }
         if let Some(why) = self.outdated(request) {
             return Some(Obstacle::new(CauseWord::Outdated, why));
         }
-        if self.needs_paused(applicant, demand) {
-            let why = self.lack_among(&self.members.in_service(applicant.identity), applicant, demand)?;
+        if self.needs_paused(requester, demand) {
+            let why = self.lack_among(&self.members.in_service(requester.identity), requester, demand)?;
             return Some(Obstacle::new(CauseWord::MemberPaused, why));
         }
         // Nobody knows which slots a dead daemon had.
@@ -213,9 +279,14 @@ impl<'a> Queue<'a> {
         if has_crashed && matches!(request.mode, Mode::Slots(_)) {
             return self.delay();
         }
-        let in_use = self.holder_in_the_way(request).or_else(|| self.lack_of_room(applicant, demand))?;
-        // Of several holders, only one may be in the delay.
-        Some(self.delay().filter(|_| self.lock.holders.len() < 2).unwrap_or(in_use))
+        let in_use = self.holder_in_the_way(request).or_else(|| self.lack_of_room(requester, demand))?;
+        // A delay explains all only if there is one holder: of several, the others may still work.
+        if self.lock.holders.len() < 2
+            && let Some(delay) = self.delay()
+        {
+            return Some(delay);
+        }
+        Some(in_use)
     }
 
     fn delay(&self) -> Option<Obstacle> {
@@ -224,15 +295,18 @@ impl<'a> Queue<'a> {
     }
 
     /// Whether the request could not be granted even if all holders released their members.
-    fn needs_paused(&self, applicant: &Requester<'_>, demand: &Demand<'_>) -> bool {
-        self.members.count() > 0 && demand.shortage(&self.members.in_service(applicant.identity), 0).is_some()
+    fn needs_paused(&self, requester: &Requester<'_>, demand: &Demand<'_>) -> bool {
+        self.members.count() > 0 && demand.shortage(&self.members.in_service(requester.identity), 0).is_some()
     }
 
     /// Why the pool could not serve a request even if nothing were held or paused.
     fn misfit(&self, request: &LockRequest, demand: &Demand<'_>) -> Option<String> {
+        if request.mode != Mode::POOL {
+            return None;
+        }
         let (found, with, needed) = match self.size {
-            _ if request.mode != Mode::POOL => return None,
             Some(size) if request.labels.is_empty() => (size, String::new(), request.take),
+            // The slots of a pool with a size have no labels.
             Some(_) => (0, format!(" with {}", labels_text(&request.labels)), request.take),
             None if self.members.count() == 0 => return Some("it is not a pool".to_owned()),
             None => {
@@ -240,29 +314,40 @@ impl<'a> Queue<'a> {
                 (count(short.matching.count()), short.with(), count(short.needed))
             }
         };
-        (found < needed).then(|| format!("the pool has {found}{with}, and the request needs {needed}"))
+        if found >= needed {
+            return None;
+        }
+        Some(format!("the pool has {found}{with}, and the request needs {needed}"))
     }
 
+    /// Why a request does not fit the pool, or the mode in which the lock is held.
     fn mismatch(&self, Requester { request, waits, .. }: &Requester<'_>, demand: &Demand<'_>) -> Option<String> {
         let misfit = self.misfit(request, demand);
         if *waits && request.mode == Mode::POOL {
             return misfit.map(|why| why + "; it is refused unless that changes soon");
-        } else if misfit.is_some() {
+        }
+        if misfit.is_some() {
             return misfit;
         }
         let held = self.lock.holders.iter().map(Claimant::lock_mode).find(|held| held.disagrees_with(request.mode))?;
         Some(disagreement(held, request.mode))
     }
 
+    /// Why a request's sequence number is too low, if it is.
     fn outdated(&self, request: &LockRequest) -> Option<String> {
-        let (granted, asked) = (self.lock.sequence.as_ref()?.sequence?, request.sequence?);
-        (granted > asked).then(|| format!("it has been granted with the higher sequence number {granted}"))
+        let granted = self.lock.sequence.as_ref()?.sequence?;
+        let asked = request.sequence?;
+        if granted <= asked {
+            return None;
+        }
+        Some(format!("it has been granted with the higher sequence number {granted}"))
     }
 
+    /// Who holds the lock in a mode that the request cannot join, if anybody does.
     fn holder_in_the_way(&self, request: &LockRequest) -> Option<Obstacle> {
         let Some(first) = self.lock.first_holder() else {
             let shares_pool = request.mode == Mode::POOL && self.pool_in_use() > 0;
-            return (self.lock.is_locked() && !shares_pool).then(unshown);
+            return if self.lock.is_locked() && !shares_pool { Some(unshown()) } else { None };
         };
         if request.mode != Mode::Exclusive && first.lock_mode() == request.mode {
             return None;
@@ -282,11 +367,11 @@ impl<'a> Queue<'a> {
     }
 
     /// Why a request that could join the holders does not: too little is free, or others go first.
-    fn lack_of_room(&self, applicant: &Requester<'_>, demand: &Demand<'_>) -> Option<Obstacle> {
-        let request = &applicant.request;
+    fn lack_of_room(&self, requester: &Requester<'_>, demand: &Demand<'_>) -> Option<Obstacle> {
+        let request = &requester.request;
         let why = match (request.mode, self.size) {
             (Mode::POOL, Some(size)) => return self.lack_of_slots(request.take, size, self.pool_in_use()),
-            (Mode::POOL, None) => return self.lack_of_members(applicant, demand),
+            (Mode::POOL, None) => return self.lack_of_members(requester, demand),
             (Mode::Slots(of), _) => return self.lack_of_slots(request.take, of.into(), count(self.lock.slots_taken())),
             _ if self.ahead.is_empty() => return None,
             _ if self.lock.holders.is_empty() => "an earlier request goes first",
@@ -295,6 +380,7 @@ impl<'a> Queue<'a> {
         Some(Obstacle::new(CauseWord::Queue, why))
     }
 
+    /// Why a request cannot `take` so many of `size` slots, of which some are `in_use`.
     fn lack_of_slots(&self, take: u32, size: u32, in_use: u32) -> Option<Obstacle> {
         let free = size.saturating_sub(in_use);
         let are_free = format!("{free} {} free", if free == 1 { "slot is" } else { "slots are" });
@@ -307,9 +393,9 @@ impl<'a> Queue<'a> {
             };
             return Some(Obstacle::new(CauseWord::Full, why));
         }
-        let why = match self.ahead.iter().find(|need| need.is_none_or(|need| need > free)) {
-            Some(Some(need)) => format!("{are_free}, but an earlier request needs {need}"),
-            Some(None) => format!("{are_free}, but an earlier request needs the whole lock"),
+        let why = match self.ahead.iter().find(|need| need.exceeds(free)) {
+            Some(Need::Slots(need)) => format!("{are_free}, but an earlier request needs {need}"),
+            Some(Need::WholeLock) => format!("{are_free}, but an earlier request needs the whole lock"),
             None if self.ahead.is_empty() => return None,
             None => format!("{are_free}, but earlier requests go first"),
         };
@@ -317,15 +403,15 @@ impl<'a> Queue<'a> {
     }
 
     /// Says which kinds are lacking among the `available` members, and which of them are paused.
-    fn lack_among(&self, available: &MemberSet, applicant: &Requester<'_>, demand: &Demand<'_>) -> Option<String> {
+    fn lack_among(&self, available: &MemberSet, requester: &Requester<'_>, demand: &Demand<'_>) -> Option<String> {
         let short = demand.shortage(available, 0)?;
         let lack = match (short.matching.and(available).without(&self.in_use).count(), &short.which) {
             (0, None) => "no member is free".to_owned(),
             (0, Some(which)) => format!("no free member has {which}"),
             (found, _) => format!("{}{}, but it needs {}", self.at_most(), short.are_free(found), short.needed),
         };
-        let paused = short.matching.without(&self.members.in_service(applicant.identity));
-        let first = self.members.pauses_of_first(&paused).iter().filter(|pause| pause.stops(applicant.identity));
+        let paused = short.matching.without(&self.members.in_service(requester.identity));
+        let first = self.members.pauses_of_first(&paused).iter().filter(|pause| pause.stops(requester.identity));
         Some(lack + &paused_members(first, 1) + &more_paused(paused.count().saturating_sub(1)))
     }
 
@@ -334,39 +420,72 @@ impl<'a> Queue<'a> {
         if self.lock.unnamed_in_use() > 0 { "at most " } else { "" }
     }
 
-    fn lack_of_members(&self, applicant: &Requester<'_>, demand: &Demand<'_>) -> Option<Obstacle> {
-        let free = self.members.in_service(applicant.identity).without(&self.in_use);
-        if let Some(why) = self.lack_among(&free, applicant, demand) {
+    /// Why a request cannot get the members that it wants, if it cannot.
+    fn lack_of_members(&self, requester: &Requester<'_>, demand: &Demand<'_>) -> Option<Obstacle> {
+        let free = self.members.in_service(requester.identity).without(&self.in_use);
+        if let Some(why) = self.lack_among(&free, requester, demand) {
             return Some(Obstacle::new(CauseWord::Full, why));
         }
-        let (size, unnamed, take) = (self.members.count(), self.lock.unnamed_in_use(), applicant.request.take);
+        if let Some(why) = self.lack_by_count(&free, requester.request.take, demand) {
+            return Some(Obstacle::new(CauseWord::Full, why));
+        }
+        self.lack_behind_waiters(&free, requester, demand)
+    }
+
+    /// Why the pool has fewer than `take` members free. This also counts the members in use that a
+    /// reply has no room to name, which seem to be among the `free` ones.
+    fn lack_by_count(&self, free: &MemberSet, take: u32, demand: &Demand<'_>) -> Option<String> {
+        let size = self.members.count();
         let unheld = size - self.in_use.count();
-        if count(unheld.saturating_sub(unnamed)) < take {
-            let can_use_all = demand.matching.and(&free).count() == unheld;
-            let why = match unheld.saturating_sub(unnamed) {
-                0 => "no member is free".to_owned(),
-                1 if can_use_all => format!("1 member is free, but it needs {take}"),
-                found if can_use_all => format!("{found} members are free, but it needs {take}"),
-                _ => format!("the pool has {size} members, with {} in use, and it needs {take}", self.pool_in_use()),
-            };
-            return Some(Obstacle::new(CauseWord::Full, why));
+        let found = unheld.saturating_sub(self.lock.unnamed_in_use());
+        if count(found) >= take {
+            return None;
         }
-        let left = self.awaited.last().map_or_else(|| free.clone(), |awaited| free.without(awaited));
-        let unknown = Obstacle::new(CauseWord::Elsewhere, "too many members are in use to tell which are free");
-        let short = match demand.shortage(&left, 0) {
-            Some(short) if demand.shortage(&free, unnamed).is_none() => short,
-            _ if demand.shortage(&left, unnamed).is_some() => return Some(unknown),
-            _ => {
-                let is_unknown = self.is_partial || applicant.kinds.is_empty();
-                return is_unknown.then(|| Obstacle::new(CauseWord::Elsewhere, CROWDED));
-            }
+        let can_use_all = demand.matching.and(free).count() == unheld;
+        Some(match found {
+            0 => "no member is free".to_owned(),
+            1 if can_use_all => format!("1 member is free, but it needs {take}"),
+            _ if can_use_all => format!("{found} members are free, but it needs {take}"),
+            _ => format!("the pool has {size} members, with {} in use, and it needs {take}", self.pool_in_use()),
+        })
+    }
+
+    /// Why the waiters ahead leave a request too few of the `free` members, or why that is unknown.
+    fn lack_behind_waiters(
+        &self,
+        free: &MemberSet,
+        requester: &Requester<'_>,
+        demand: &Demand<'_>,
+    ) -> Option<Obstacle> {
+        let unnamed = self.lock.unnamed_in_use();
+        let left = match self.awaited.last() {
+            Some(awaited) => free.without(awaited),
+            None => free.clone(),
         };
+        // The waiters are the cause only if the free members would certainly have been enough.
+        if let Some(short) = demand.shortage(&left, 0)
+            && demand.shortage(free, unnamed).is_none()
+        {
+            return self.earlier_request(free, &short);
+        }
+        if demand.shortage(&left, unnamed).is_some() {
+            return Some(Obstacle::new(CauseWord::Elsewhere, "too many members are in use to tell which are free"));
+        }
+        if self.is_partial || requester.kinds.is_empty() {
+            return Some(Obstacle::new(CauseWord::Elsewhere, CROWDED));
+        }
+        None
+    }
+
+    /// Says what the first waiter needs that keeps a `free` member of the kinds that are `short`.
+    fn earlier_request(&self, free: &MemberSet, short: &Shortage) -> Option<Obstacle> {
         let free = free.and(&short.matching);
         let are_free = format!("{}{}", self.at_most(), short.are_free(free.count()));
-        let why = match self.ahead.get(self.awaited.partition_point(|awaited| awaited.and(&free).count() == 0))? {
-            Some(1) => format!("{are_free}, but an earlier request goes first"),
-            Some(need) => format!("{are_free}, but an earlier request needs {need}"),
-            None => format!("{are_free}, but an earlier request needs the whole pool"),
+        let first = self.awaited.partition_point(|awaited| awaited.and(&free).count() == 0);
+        let why = match self.ahead.get(first)? {
+            Need::Slots(1) => format!("{are_free}, but an earlier request goes first"),
+            Need::Slots(need) => format!("{are_free}, but an earlier request needs {need}"),
+            Need::WholeLock => format!("{are_free}, but an earlier request needs the whole pool"),
         };
         Some(Obstacle::new(CauseWord::Queue, why))
     }
@@ -402,6 +521,7 @@ fn unshown() -> Obstacle {
     Obstacle::new(CauseWord::Elsewhere, UNSHOWN)
 }
 
+/// Narrows a count to the type of a request's `take`.
 fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }

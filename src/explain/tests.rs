@@ -1,4 +1,4 @@
-//! The sentences of the account.
+//! The sentences that say why a request waits.
 
 use serde_json::{Value, json};
 
@@ -29,7 +29,7 @@ fn pool(used: &Value, wanted: &[(u32, &str)]) -> Value {
 
 /// A waiter for slots learns whether too few are free, or whose turn it is.
 #[test]
-fn slots() {
+fn a_waiter_for_slots_learns_how_many_are_free() {
     let of_eight = |in_use: u32| reasons(pool(&json!({"in_use": in_use}), &[(7, ""), (1, "")]), json!({"size": 8}));
     assert_eq!(of_eight(2), ["6 slots are free, but it needs 7", "6 slots are free, but an earlier request needs 7"]);
     assert_eq!(of_eight(8)[1], "all 8 slots are in use");
@@ -44,7 +44,7 @@ fn slots() {
 
 /// A waiter for members learns which kind is missing, and who has paused one.
 #[test]
-fn members() {
+fn a_waiter_for_members_learns_which_kind_is_missing() {
     let member = |name: &str| json!({"name": name, "labels": {"board": &name[..1]}});
     let pause = json!({"member": "a2", "by": "joe", "reason": "broken", "since_unix_ms": 0});
     let settings = json!({"members": (["a1", "a2", "b1", "b2"].map(member)), "pauses": [pause]});
@@ -61,7 +61,7 @@ fn members() {
 
 /// Plain locks explain themselves as well, and a pause comes before all else.
 #[test]
-fn plain_locks() {
+fn a_plain_lock_names_its_pause_before_its_holder() {
     let session = |n: u8, mode: &str| json!({"session": format!("s-{n}"), "name": "job", "mode": mode});
     let lock = json!({"holders": [session(0, "shared")], "waiters": [session(1, "exclusive"), session(2, "shared")]});
     assert_eq!(

@@ -112,7 +112,7 @@ impl LockView {
 
     /// Whether it is held, and not only reserved.
     pub(crate) fn is_worked_under(&self) -> bool {
-        self.working().next().is_some() || self.is_locked() && self.holders.is_empty()
+        self.working().next().is_some() || (self.is_locked() && self.holders.is_empty())
     }
 
     /// The holder to name if there is room for one.
@@ -153,8 +153,10 @@ impl LockView {
 
     /// Who holds a member of this pool, or the whole pool.
     pub(crate) fn holder_of(&self, member: &str) -> Option<&Claimant> {
-        let has = |share: &PoolShare| share.members.iter().any(|name| name == member);
-        self.holders.iter().find(|holder| holder.share.as_deref().map_or(holder.mode != ModeWord::POOL, has))
+        self.holders.iter().find(|holder| match &holder.share {
+            Some(share) => share.members.iter().any(|name| name == member),
+            None => holder.mode != ModeWord::POOL,
+        })
     }
 
     /// How many of a pool's members are in use beyond those that a reply has room to name.

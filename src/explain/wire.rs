@@ -9,29 +9,60 @@ use super::view::{Claimant, LockView, PoolShare, Reserved};
 use crate::limits::{LIST_DETAILS_BYTES_MAX, LIST_MEMBERS_BYTES_MAX};
 use distrilock_protocol::v1::{CauseWord, Detail, Listed, Obstacle, Peeked, Reservation, SessionInfo, WithDelay};
 
+/// What identifies a session among those of all daemons.
+#[derive(PartialEq, Eq, Hash)]
+struct SessionKey {
+    session: String,
+    node: Option<String>,
+    node_pid: Option<u32>,
+}
+
+/// The side lists of a lock on the wire, by session.
+struct SideLists {
+    /// For each holder that has only reserved the lock: which lock it waits for, if that is shown.
+    reservations: HashMap<SessionKey, Option<String>>,
+    details: HashMap<SessionKey, Detail>,
+}
+
+impl SideLists {
+    fn new(reservations: Vec<Reservation>, details: Vec<Detail>) -> Self {
+        let mut lists = Self { reservations: HashMap::new(), details: HashMap::new() };
+        for Reservation { session, node, node_pid, waits_for, .. } in reservations {
+            lists.reservations.insert(SessionKey { session, node, node_pid }, waits_for);
+        }
+        for detail in details {
+            let key =
+                SessionKey { session: detail.session.clone(), node: detail.node.clone(), node_pid: detail.node_pid };
+            lists.details.insert(key, detail);
+        }
+        lists
+    }
+
+    /// Returns a session with its entries, which are removed from the lists.
+    fn claimant(&mut self, info: SessionInfo) -> Claimant {
+        if self.reservations.is_empty() && self.details.is_empty() {
+            return info.into();
+        }
+        let key = SessionKey { session: info.session.clone(), node: info.node.clone(), node_pid: info.node_pid };
+        let Detail { take, labels, members, ranges, why, cause, background, .. } =
+            self.details.remove(&key).unwrap_or_default();
+        Claimant {
+            info,
+            reserved: self.reservations.remove(&key).map(|waits_for| Reserved { waits_for }),
+            share: take.map(|take| PoolShare { take, labels, members, ranges }.into()),
+            background,
+            // Release 0.4 gives only the sentence.
+            obstacle: why.map(|why| Obstacle::new(cause.unwrap_or_else(|| "".into()), why).into()),
+        }
+    }
+}
+
 impl From<WithDelay<Listed>> for LockView {
     fn from(wire: WithDelay<Listed>) -> Self {
-        let mut reservations: HashMap<_, _> =
-            wire.reserved.into_iter().map(|it| ((it.session, it.node, it.node_pid), it.waits_for)).collect();
-        let mut details: HashMap<_, _> =
-            wire.details.into_iter().map(|it| ((it.session.clone(), it.node.clone(), it.node_pid), it)).collect();
-        let mut claimant = |info: SessionInfo| {
-            if reservations.is_empty() && details.is_empty() {
-                return info.into();
-            }
-            let key = (info.session.clone(), info.node.clone(), info.node_pid);
-            let Detail { take, labels, members, ranges, why, cause, background, .. } =
-                details.remove(&key).unwrap_or_default();
-            Claimant {
-                info,
-                reserved: reservations.remove(&key).map(|waits_for| Reserved { waits_for }),
-                share: take.map(|take| PoolShare { take, labels, members, ranges }.into()),
-                background,
-                // Release 0.4 gives only the sentence.
-                obstacle: why.map(|why| Obstacle::new(cause.unwrap_or_else(|| "".into()), why).into()),
-            }
-        };
-        let (listed, mut settings) = (wire.inner, *wire.settings.unwrap_or_default());
+        let mut side_lists = SideLists::new(wire.reserved, wire.details);
+        let listed = wire.inner;
+        let mut settings = *wire.settings.unwrap_or_default();
+        // Earlier releases send no settings, but a pause and the size of a pool.
         if settings.is_empty() {
             settings.pauses.extend(wire.pause.map(|pause| *pause));
             settings.pool = wire.pool.as_ref().is_some_and(|pool| pool.size.is_some());
@@ -41,9 +72,9 @@ impl From<WithDelay<Listed>> for LockView {
         let mut lock = Self {
             lock: listed.lock,
             mode: listed.mode,
-            holders: listed.holders.into_iter().map(&mut claimant).collect(),
+            holders: listed.holders.into_iter().map(|info| side_lists.claimant(info)).collect(),
             holders_total: listed.holders_total,
-            waiters: listed.waiters.into_iter().map(&mut claimant).collect(),
+            waiters: listed.waiters.into_iter().map(|info| side_lists.claimant(info)).collect(),
             waiters_total: listed.waiters_total,
             waiters_on_other_hosts: listed.waiters_on_other_hosts,
             contender: listed.contender,
@@ -78,7 +109,7 @@ impl From<WithDelay<Peeked>> for LockView {
     fn from(wire: WithDelay<Peeked>) -> Self {
         Self::from(wire.map(|peeked| Listed {
             mode: peeked.holders.first().map(|holder| holder.mode.clone()),
-            contender: peeked.contender || peeked.locked && peeked.holders.is_empty(),
+            contender: peeked.contender || (peeked.locked && peeked.holders.is_empty()),
             holders: peeked.holders,
             holders_total: peeked.holders_total,
             waiters_total: Some(peeked.waiters.saturating_add(peeked.waiters_elsewhere)),
@@ -117,21 +148,23 @@ impl LockView {
         };
         let mut wire =
             WithDelay::new(listed, self.delay).with_reserved(reserved).with_alias_of(self.alias_of).with_pause(pause);
-        (wire.pool, wire.details, wire.obstacle) = (self.pool, details, self.obstacle);
+        wire.pool = self.pool;
+        wire.details = details;
+        wire.obstacle = self.obstacle;
         wire.schedule = self.schedule;
-        wire.settings = (!self.settings.is_empty()).then(|| self.settings.into());
+        if !self.settings.is_empty() {
+            wire.settings = Some(self.settings.into());
+        }
         wire
     }
 
     /// The lock in its form on the wire, without what would make a reply too long.
     pub(crate) fn into_reply(self) -> WithDelay<Listed> {
-        fn keep_within<T>(items: &mut Vec<T>, mut room: usize, bytes: impl Fn(&T) -> usize) {
-            items.retain(|item| room.checked_sub(bytes(item)).map(|left| room = left).is_some());
-        }
         let mut wire = self.into_wire();
         // Most locks are simply held, which their other fields say.
-        wire.obstacle
-            .take_if(|it| wire.settings.is_none() && matches!(it.cause, CauseWord::Held | CauseWord::Elsewhere));
+        if wire.settings.is_none() {
+            wire.obstacle.take_if(|obstacle| matches!(obstacle.cause, CauseWord::Held | CauseWord::Elsewhere));
+        }
         // Holders with long lists of members leave room for the reasons of the first waiters.
         let holders = wire.details.iter().take_while(|detail| detail.why.is_none()).count();
         let reasons = wire.details.split_off(holders);
@@ -146,11 +179,24 @@ impl LockView {
     }
 }
 
+/// Keeps the items that fit into `room`, in their order. One that is too large is skipped.
+fn keep_within<T>(items: &mut Vec<T>, mut room: usize, bytes_of: impl Fn(&T) -> usize) {
+    items.retain(|item| {
+        let bytes = bytes_of(item);
+        if bytes > room {
+            return false;
+        }
+        room -= bytes;
+        true
+    });
+}
+
 impl Claimant {
     fn reservation_on_wire(&self) -> Option<Reservation> {
         let Reserved { waits_for } = self.reserved.clone()?;
         let mut reservation = Reservation::new(self.session.clone(), waits_for);
-        (reservation.node, reservation.node_pid) = (self.node.clone(), self.node_pid);
+        reservation.node = self.node.clone();
+        reservation.node_pid = self.node_pid;
         Some(reservation)
     }
 
@@ -161,10 +207,15 @@ impl Claimant {
         let mut detail = Detail::about(self);
         detail.background.clone_from(&self.background);
         if let Some(PoolShare { take, labels, members, ranges }) = self.share.as_deref().cloned() {
-            (detail.take, detail.labels, detail.members, detail.ranges) = (Some(take), labels, members, ranges);
+            detail.take = Some(take);
+            detail.labels = labels;
+            detail.members = members;
+            detail.ranges = ranges;
         }
         if let Some(Obstacle { cause, why, .. }) = self.obstacle.as_deref().cloned() {
-            (detail.cause, detail.why) = (Some(cause).filter(|cause| !cause.is_empty()), Some(why));
+            // The cause is empty if release 0.4 has given the sentence.
+            detail.cause = if cause.is_empty() { None } else { Some(cause) };
+            detail.why = Some(why);
         }
         Some(detail)
     }
