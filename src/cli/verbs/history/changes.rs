@@ -17,12 +17,14 @@ use distrilock_protocol::v1::HistoryChange;
 
 const HEADINGS: [&str; 5] = ["LOCK", "BY", "FROM", "TO", "WHAT"];
 
+/// A pause or a change, ready to be printed.
 pub(super) struct ChangeRow {
     /// When it was made, on this host's clock.
     pub(super) at_us: i64,
     pub(super) cells: [String; HEADINGS.len()],
 }
 
+/// Runs `history --changes`.
 pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     let period = period(options)?;
     let fetched = block_on(async { fetch_changes(&connect_to_ask(servers).await?, options, period).await })?;
@@ -40,12 +42,15 @@ pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<
     Ok(status::DONE)
 }
 
+/// Returns a change as a line of JSON, with its times in UTC as this host's clock has them.
 fn to_json(change: &HistoryChange, fetched: &Fetched) -> String {
     let mut object = json!(change);
     let fields = object.as_object_mut().expect("a struct is an object");
     for (stored, printed) in [("at_ms", "from"), ("ended_at_ms", "to"), ("until_ms", "until")] {
         let time = fields.remove(stored).and_then(|at_ms| exact(fetched.here_us(at_ms.as_u64()?)));
-        fields.extend(time.map(|time| (printed.to_owned(), json!(time))));
+        if let Some(time) = time {
+            fields.insert(printed.to_owned(), json!(time));
+        }
     }
     json_line(&object)
 }
@@ -53,24 +58,29 @@ fn to_json(change: &HistoryChange, fetched: &Fetched) -> String {
 /// Returns the rows, the earliest first.
 pub(super) fn rows(fetched: &Fetched) -> Vec<ChangeRow> {
     let zone = TimeZone::system();
-    let time = |at_ms: Option<u64>| local(at_ms.map(|at_ms| fetched.here_us(at_ms)), &zone);
-    let row = |change: &HistoryChange| {
-        let member = change.member.as_ref().map(|member| format!(" ({member})")).unwrap_or_default();
-        let what = match &change.allow[..] {
-            [] => change.what.clone(),
-            allow => format!("reserved for {}", allow.join(", ")),
-        };
-        let end = match (&change.ended, &change.ended_by) {
-            (Some(how), Some(by)) => format!(" ({how} by {by})"),
-            (Some(how), None) => format!(" ({how})"),
-            (None, _) if change.until_ms.is_some() => format!(" (until {})", time(change.until_ms)),
-            (None, _) if change.is_pause() => " (still in force)".to_owned(),
-            (None, _) => String::new(),
-        };
-        let (lock, what) = (shown(&change.lock) + &member, format!("{what}: {}{end}", change.text));
-        let (from, to) = (time(Some(change.at_ms)), time(change.ended_at_ms));
-        let cells = [escaped(&lock), escaped(&change.by), from, to, escaped(&what)];
-        ChangeRow { at_us: fetched.here_us(change.at_ms), cells }
+    fetched.all.changes.iter().rev().map(|change| row_of(change, fetched, &zone)).collect()
+}
+
+fn row_of(change: &HistoryChange, fetched: &Fetched, zone: &TimeZone) -> ChangeRow {
+    let time = |at_ms: Option<u64>| local(at_ms.map(|at_ms| fetched.here_us(at_ms)), zone);
+    let member = change.member.as_ref().map(|member| format!(" ({member})")).unwrap_or_default();
+    let what = match &change.allow[..] {
+        [] => change.what.clone(),
+        allow => format!("reserved for {}", allow.join(", ")),
     };
-    fetched.all.changes.iter().rev().map(row).collect()
+    let end = match (&change.ended, &change.ended_by) {
+        (Some(how), Some(by)) => format!(" ({how} by {by})"),
+        (Some(how), None) => format!(" ({how})"),
+        (None, _) if change.until_ms.is_some() => format!(" (until {})", time(change.until_ms)),
+        (None, _) if change.is_pause() => " (still in force)".to_owned(),
+        (None, _) => String::new(),
+    };
+    let cells = [
+        escaped(&(shown(&change.lock) + &member)),
+        escaped(&change.by),
+        time(Some(change.at_ms)),
+        time(change.ended_at_ms),
+        escaped(&format!("{what}: {}{end}", change.text)),
+    ];
+    ChangeRow { at_us: fetched.here_us(change.at_ms), cells }
 }

@@ -1,4 +1,5 @@
-//! The history in the lock directory, as a daemon reads it, with its times on this host's clock.
+//! Fetches the history in the lock directory from a daemon, page by page, and converts its times to
+//! this host's clock.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,12 +21,13 @@ use crate::cli::status;
 use crate::explain::session_label::label_parts;
 use crate::limits::HISTORY_ANSWER_MS_MAX;
 use distrilock_client::{Client, ErrorWord, HistoryEvent, HistoryPage, HistoryQuery, RequestError, Server};
+use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::is_pattern;
 
 /// Clocks that differ by less than this are the same, in milliseconds.
 const SAME_CLOCK_MS: i64 = 1000;
 
-/// A daemon refuses before that.
+/// How long the command waits for a page. A daemon that cannot read it refuses sooner.
 const ANSWER_WITHIN: Duration = Duration::from_millis(HISTORY_ANSWER_MS_MAX + 5000);
 
 #[derive(Debug, thiserror::Error)]
@@ -50,7 +52,20 @@ impl VerbError for DirectoryError {
 }
 
 /// The beginning and the end of a period, as far as they are given, on this host's clock.
-pub(super) type Period = [Option<Timestamp>; 2];
+#[derive(Clone, Copy)]
+pub(super) struct Period {
+    pub(super) since: Option<Timestamp>,
+    pub(super) until: Option<Timestamp>,
+}
+
+impl Period {
+    /// Sets a query's period. This host's clock is `ahead_ms` ahead of the directory's.
+    fn apply_to(self, query: &mut HistoryQuery, ahead_ms: i64) {
+        let there_ms = |at: Timestamp| u64::try_from(at.as_millisecond() - ahead_ms).unwrap_or(0);
+        query.since_ms = self.since.map(there_ms);
+        query.until_ms = self.until.map(there_ms);
+    }
+}
 
 /// All pages as one.
 #[derive(Debug)]
@@ -72,16 +87,20 @@ impl Fetched {
     }
 }
 
+/// Parses `--since` and `--until`.
 pub(super) fn period(options: &HistoryOptions) -> Result<Period, DirectoryError> {
     let now = Timestamp::now().to_zoned_datetime(TimeZone::system());
     let read = |text: &String| instant(text, &now).ok_or_else(|| DirectoryError::Time(text.clone()));
-    Ok([options.since.as_ref().map(read).transpose()?, options.until.as_ref().map(read).transpose()?])
+    let since = options.since.as_ref().map(read).transpose()?;
+    let until = options.until.as_ref().map(read).transpose()?;
+    Ok(Period { since, until })
 }
 
 /// The events or the summaries of the names that were asked for.
 pub(super) async fn fetch(client: &Client, options: &HistoryOptions, period: Period) -> Result<Fetched, CommandError> {
     let mut query = HistoryQuery::default();
-    (query.summary, query.by_member) = (options.summary || options.by_member, options.by_member);
+    query.summary = options.summary || options.by_member;
+    query.by_member = options.by_member;
     fetch_pages(client, options, period, query).await
 }
 
@@ -96,6 +115,7 @@ pub(super) async fn fetch_changes(
     fetch_pages(client, options, period, query).await
 }
 
+/// Asks for one page after another, and keeps what concerns the names that were asked for.
 async fn fetch_pages(
     client: &Client,
     options: &HistoryOptions,
@@ -103,29 +123,20 @@ async fn fetch_pages(
     mut query: HistoryQuery,
 ) -> Result<Fetched, CommandError> {
     let names = BTreeSet::from_iter(exact_names(&options.names).unwrap_or_default());
-    query.lock = names.first().filter(|_| names.len() == 1).cloned();
-    // A paused pattern may match any of the names that another pattern stands for.
-    let covers =
-        |pattern: &str| names.is_empty() || names.iter().any(|name| name_pattern::matches(pattern, name.as_str()));
-    let concerns = |name: &str| is_chosen(&options.names, name) || is_pattern(name) && covers(name);
-    let there = |ahead_ms: i64| {
-        let [since, until] = period.map(|at| at.map(|at| u64::try_from(at.as_millisecond() - ahead_ms).unwrap_or(0)));
-        (since, until)
-    };
-    (query.since_ms, query.until_ms) = there(0);
-    let sent_ms = Timestamp::now().as_millisecond();
-    let mut page = ask(client, &query).await?;
-    let (there_ms, received_ms) = (i64::try_from(page.now_ms).unwrap_or(0), Timestamp::now().as_millisecond());
-    let is_same_clock = (sent_ms - SAME_CLOCK_MS..=received_ms + SAME_CLOCK_MS).contains(&there_ms);
-    let ahead_ms = if is_same_clock { 0 } else { received_ms - there_ms };
-    if there(ahead_ms) != there(0) {
-        (query.since_ms, query.until_ms) = there(ahead_ms);
-        page = ask(client, &query).await?;
+    // A daemon can select one name. Several names and patterns are selected here.
+    if names.len() == 1 {
+        query.lock = names.first().cloned();
     }
+    let (mut page, ahead_ms) = first_page(client, &mut query, period).await?;
     let mut all = HistoryPage::default();
-    (all.now_ms, all.since_ms, all.until_ms) = (page.now_ms, page.since_ms, page.until_ms);
+    all.now_ms = page.now_ms;
+    all.since_ms = page.since_ms;
+    all.until_ms = page.until_ms;
     all.incomplete = std::mem::take(&mut page.incomplete);
-    query.until_ms = query.until_ms.or(query.summary.then_some(page.until_ms));
+    // All pages of a summary have to be about the same period.
+    if query.summary && query.until_ms.is_none() {
+        query.until_ms = Some(page.until_ms);
+    }
     let unseen = names.iter().map(ToString::to_string).collect();
     let mut fetched = Fetched { all, rows: Vec::new(), unseen, ahead_ms };
     let mut spool = Spool::default();
@@ -137,7 +148,7 @@ async fn fetch_pages(
         }
         let all = &mut fetched.all;
         all.summaries.extend(page.summaries.into_iter().filter(|summary| is_chosen(&options.names, &summary.lock)));
-        all.changes.extend(page.changes.into_iter().filter(|change| concerns(&change.lock)));
+        all.changes.extend(page.changes.into_iter().filter(|change| is_change_chosen(&change.lock, options, &names)));
         for why in page.incomplete {
             // Each page repeats the sentences, with a later time in them.
             let start = why.split(|c: char| c.is_ascii_digit()).next().unwrap_or_default();
@@ -154,6 +165,42 @@ async fn fetch_pages(
     }
 }
 
+/// Sets the period of `query`, and asks for its first page. Returns that, and how far this host's
+/// clock is ahead of the directory's. If this moves the period, it asks a second time.
+async fn first_page(
+    client: &Client,
+    query: &mut HistoryQuery,
+    period: Period,
+) -> Result<(HistoryPage, i64), CommandError> {
+    period.apply_to(query, 0);
+    let sent_ms = Timestamp::now().as_millisecond();
+    let mut page = ask(client, query).await?;
+    let received_ms = Timestamp::now().as_millisecond();
+    let there_ms = i64::try_from(page.now_ms).unwrap_or(0);
+    let is_same_clock = (sent_ms - SAME_CLOCK_MS..=received_ms + SAME_CLOCK_MS).contains(&there_ms);
+    let ahead_ms = if is_same_clock { 0 } else { received_ms - there_ms };
+
+    let asked = [query.since_ms, query.until_ms];
+    period.apply_to(query, ahead_ms);
+    if [query.since_ms, query.until_ms] != asked {
+        page = ask(client, query).await?;
+    }
+    Ok((page, ahead_ms))
+}
+
+/// Whether the changes of a name or a pattern were asked for. `exact_names` is empty if the user
+/// gave none, or gave a pattern: a paused pattern may then match any of the names that are meant.
+fn is_change_chosen(changed: &str, options: &HistoryOptions, exact_names: &BTreeSet<LockName>) -> bool {
+    if is_chosen(&options.names, changed) {
+        return true;
+    }
+    if !is_pattern(changed) {
+        return false;
+    }
+    exact_names.is_empty() || exact_names.iter().any(|name| name_pattern::matches(changed, name.as_str()))
+}
+
+/// Asks for one page.
 async fn ask(client: &Client, query: &HistoryQuery) -> Result<HistoryPage, CommandError> {
     let server = || client.server().clone();
     let limit = stretched(ANSWER_WITHIN);

@@ -27,6 +27,7 @@ pub(super) const FIELDS: [&str; 13] = [
 /// The ids of the events.
 pub(super) const IDS: [&str; 4] = [ids::LOCK_GRANTED, ids::LOCK_ENDED, ids::WAIT_ENDED, ids::HISTORY_GAP];
 
+/// An entry of the journal that belongs to the history.
 pub(super) enum JournalEntry {
     /// A grant, or the end of a hold or a wait.
     Row(Box<Row>),
@@ -38,9 +39,12 @@ impl JournalEntry {
     /// Returns `None` if the line is no event of the history.
     pub(super) fn parse(line: &[u8]) -> Option<Self> {
         let Ok(Value::Object(entry)) = serde_json::from_slice(line) else { return None };
-        let (logged_us, ago_ms) = (number(&entry, "__REALTIME_TIMESTAMP")?, number(&entry, "ENDED_AGO_MS"));
+        let logged_us = number(&entry, "__REALTIME_TIMESTAMP")?;
+        // Set if a later process has logged the end of a dead daemon's hold.
+        let ago_ms = number(&entry, "ENDED_AGO_MS");
         let at_us: i64 = logged_us.saturating_sub(ago_ms.unwrap_or(0).saturating_mul(1000)).try_into().ok()?;
-        let (unit, held_ms) = (text(&entry, "_SYSTEMD_UNIT").unwrap_or_default(), number(&entry, "HELD_MS"));
+        let unit = text(&entry, "_SYSTEMD_UNIT").unwrap_or_default();
+        let held_ms = number(&entry, "HELD_MS");
         let began_us = held_ms.and_then(|held_ms| at_us.checked_sub(held_ms.checked_mul(1000)?.try_into().ok()?));
         let (is_hold, from_us, to_us) = match text(&entry, "MESSAGE_ID")?.as_str() {
             ids::LOCK_GRANTED => (true, Some(at_us), None),
@@ -104,7 +108,7 @@ mod tests {
 
     /// Values as journalctl prints them: bytes, several values, none, and lines that are no events.
     #[test]
-    fn values_of_any_kind() {
+    fn values_of_any_kind_are_read_or_skipped() {
         let line = |fields: &str| {
             let id = ids::LOCK_ENDED;
             format!(r#"{{"MESSAGE_ID":"{id}","__REALTIME_TIMESTAMP":"1000000","SESSION":"s",{fields}}}"#)

@@ -27,9 +27,16 @@ const WRITE_BYTES: usize = 64 * 1024;
 
 type Cells = [String; HEADINGS.len()];
 
-/// A lock, a session, and the host of its daemon.
-type Hold = (String, String, Option<String>);
+/// What identifies a hold in the table.
+#[derive(PartialEq, Eq, Hash)]
+struct Hold {
+    lock: String,
+    session: String,
+    /// The host of its daemon.
+    host: Option<String>,
+}
 
+/// Prints the rows. A table also has the `changes`, each among the rows of its time.
 pub(super) fn print_rows(
     options: &HistoryOptions,
     rows: &VecDeque<SpooledRow>,
@@ -77,33 +84,46 @@ fn table(
     write: &mut dyn FnMut(&str) -> Result<(), CommandError>,
 ) -> Result<(), CommandError> {
     let repeated = repeated_holds(rows)?;
-    let each_line = |visit: &mut dyn FnMut(Cells) -> Result<(), CommandError>| -> Result<(), CommandError> {
-        visit(HEADINGS.map(str::to_owned))?;
-        let mut changes = changes.iter().peekable();
-        for spooled in rows {
-            let row = spooled.load()?;
-            if spooled.may_repeat && under_present_name(&row).is_some_and(|hold| repeated.contains(&hold)) {
-                continue;
-            }
-            while let Some(change) = changes.next_if(|change| row.to_us.is_none_or(|to_us| change.at_us < to_us)) {
-                visit(cells_of_change(change))?;
-            }
-            visit(cells(&row, zone))?;
-        }
-        changes.map(cells_of_change).try_for_each(visit)
-    };
     let mut widths = [0; HEADINGS.len()];
-    each_line(&mut |cells| {
+    each_line(rows, changes, &repeated, zone, &mut |cells| {
         for (width, cell) in widths.iter_mut().zip(&cells) {
             *width = cell.width().max(*width);
         }
         Ok(())
     })?;
-    each_line(&mut |cells| write(&aligned_row(&cells, &widths, None)))
+    each_line(rows, changes, &repeated, zone, &mut |cells| write(&aligned_row(&cells, &widths, None)))
 }
 
+/// Calls `visit` with the cells of each line of the table, beginning with the headings.
+fn each_line(
+    rows: &VecDeque<SpooledRow>,
+    changes: &[ChangeRow],
+    repeated: &HashSet<Hold>,
+    zone: &TimeZone,
+    visit: &mut dyn FnMut(Cells) -> Result<(), CommandError>,
+) -> Result<(), CommandError> {
+    visit(HEADINGS.map(str::to_owned))?;
+    let mut changes = changes.iter().peekable();
+    for spooled in rows {
+        let row = spooled.load()?;
+        if spooled.may_repeat && under_present_name(&row).is_some_and(|hold| repeated.contains(&hold)) {
+            continue;
+        }
+        // A change comes before the rows that ended after it.
+        while let Some(change) = changes.next_if(|change| row.to_us.is_none_or(|to_us| change.at_us < to_us)) {
+            visit(cells_of_change(change))?;
+        }
+        visit(cells(&row, zone))?;
+    }
+    for change in changes {
+        visit(cells_of_change(change))?;
+    }
+    Ok(())
+}
+
+/// If a row has the former name of a lock, returns the same hold under the present name.
 fn under_present_name(row: &Row) -> Option<Hold> {
-    Some((usual_present(&row.lock)?, row.session.clone(), row.host.clone()))
+    Some(Hold { lock: usual_present(&row.lock)?, session: row.session.clone(), host: row.host.clone() })
 }
 
 /// Returns the holds that have a second row: a path through a link is held under two names.
@@ -119,7 +139,7 @@ fn repeated_holds(rows: &VecDeque<SpooledRow>) -> Result<HashSet<Hold>, CommandE
         }
         let row = spooled.load()?;
         if row.is_hold {
-            repeated.extend(sought.take(&(row.lock, row.session, row.host)));
+            repeated.extend(sought.take(&Hold { lock: row.lock, session: row.session, host: row.host }));
         }
     }
     Ok(repeated)
@@ -168,7 +188,7 @@ mod tests {
     /// Recorded lines, with a text that would act on a terminal: a row for each hold, and what is
     /// printed acts on none.
     #[test]
-    fn what_is_printed() {
+    fn each_hold_has_a_row_without_control_characters() {
         let mut rows = Rows::new(&[], &[]);
         for line in include_str!("../../../../tests/cli/history.json").lines() {
             if let Some(entry) = JournalEntry::parse(line.as_bytes()) {

@@ -29,16 +29,16 @@ impl Recorded {
         Self { is_taken: vec![false; rows.len()], rows }
     }
 
-    /// Takes the row of a session that fits, and that began closest to a time.
+    /// Takes the row of the session `who` that `fits`, and that began closest to `at_us`.
     fn take(&mut self, who: u64, at_us: i64, fits: impl Fn(&Row) -> bool) -> Result<Option<Row>, CommandError> {
         let start = self.rows.partition_point(|row| (row.who, row.began_us) < (who, at_us.saturating_sub(SAME_US_MAX)));
         let end = self.rows.partition_point(|row| (row.who, row.began_us) <= (who, at_us.saturating_add(SAME_US_MAX)));
-        let mut near = Vec::from_iter((start..end).filter(|place| !self.is_taken[*place]).take(COMPARED_MAX));
-        near.sort_by_key(|place| self.rows[*place].began_us.abs_diff(at_us));
-        for place in near {
-            let row = self.rows[place].load()?;
+        let mut near = Vec::from_iter((start..end).filter(|index| !self.is_taken[*index]).take(COMPARED_MAX));
+        near.sort_by_key(|index| self.rows[*index].began_us.abs_diff(at_us));
+        for index in near {
+            let row = self.rows[index].load()?;
             if fits(&row) {
-                self.is_taken[place] = true;
+                self.is_taken[index] = true;
                 return Ok(Some(row));
             }
         }
@@ -51,6 +51,7 @@ impl Recorded {
         let mut is_taken = is_taken.into_iter();
         rows.retain(|_| is_taken.next() == Some(false));
         rows.sort_unstable_by_key(|row| (row.order(), row.number));
+        // The names are in the spool, so they are loaded only for rows with equal times.
         for equal in rows.chunk_by_mut(|one, other| one.order() == other.order()).filter(|equal| equal.len() > 1) {
             let mut names = Vec::new();
             for row in &*equal {
@@ -70,6 +71,7 @@ fn number<'a>(rows: impl IntoIterator<Item = &'a mut SpooledRow>) {
     }
 }
 
+/// Adds the rows that were `fetched` from the directory to those `found` in the journal.
 pub(super) fn merge(found: &mut FoundRows, fetched: Fetched) -> Result<(), CommandError> {
     found.too_many += u64::from(fetched.all.next.is_some());
     if fetched.rows.is_empty() {
@@ -92,7 +94,7 @@ pub(super) fn merge(found: &mut FoundRows, fetched: Fetched) -> Result<(), Comma
 fn add_details(found: &mut FoundRows, recorded: &mut Recorded) -> Result<(), CommandError> {
     let mut spool = Spool::default();
     let mut unmatched = Vec::new();
-    // Both have the very same durations of what has ended in the usual way.
+    // First the exact matches: what has ended in the usual way has the same durations in both.
     for spooled in &mut found.rows {
         let row = spooled.load()?;
         let durations = |row: &Row| (row.to_us.is_some(), row.held_ms, row.waited_ms);
@@ -102,6 +104,7 @@ fn add_details(found: &mut FoundRows, recorded: &mut Recorded) -> Result<(), Com
             None => {}
         }
     }
+    // Then the holds of which the sources know different ends, or only one knows any.
     for spooled in unmatched {
         let row = spooled.load()?;
         match recorded.take(spooled.who, spooled.began_us, |other| row.is_hold && other.is_hold)? {
@@ -118,7 +121,7 @@ fn add_details(found: &mut FoundRows, recorded: &mut Recorded) -> Result<(), Com
     Ok(())
 }
 
-/// Whether the directory may have a row of the journal, where short holds are as well.
+/// Whether the directory may have a row of the journal. Unlike the journal, it lacks short holds.
 fn may_be_recorded(row: &Row) -> bool {
     row.to_us.is_none() || row.is_late || row.held_ms.max(row.waited_ms) >= Some(HISTORY_FROM_MS)
 }

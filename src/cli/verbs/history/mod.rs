@@ -33,7 +33,7 @@ use crate::cli::options::{HistoryOptions, ServerOptions, values};
 use crate::cli::status;
 use crate::cli::text::output::{escaped, message};
 use changes::ChangeRow;
-use directory::{Fetched, fetch, fetch_changes, period};
+use directory::{Fetched, Period, fetch, fetch_changes, period};
 use event::{FIELDS, IDS, JournalEntry};
 use moment::{FORMS, for_journal};
 use rows::{FoundRows, ROWS_MAX, Rows};
@@ -66,7 +66,7 @@ impl VerbError for JournalError {
 /// Prints what both sources have, and says what may be missing.
 pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     let HistoryOptions { machine, directory, file, unit, .. } = options;
-    if let Ok([Some(since), Some(until)]) = period(options)
+    if let Ok(Period { since: Some(since), until: Some(until) }) = period(options)
         && since > until
     {
         message("warning: --since is later than --until; swap them");
@@ -83,7 +83,9 @@ pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<
     if options.here {
         return of_journal(options, OtherLog::of_daemon(servers).as_ref());
     }
-    let (mut other_log, mut changes) = (None, Vec::new());
+    // This is set even if the fetch fails after connecting.
+    let mut other_log = None;
+    let mut changes = Vec::new();
     let fetched = block_on(async {
         let period = period(options)?;
         let client = connect_to_ask(servers).await?;
@@ -100,7 +102,7 @@ pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<
         }
         let mut names = exact_names(&options.names).unwrap_or_default();
         names.dedup();
-        // Two cover `history POOL MEMBER`.
+        // A name without events may be a pool's member. Two names cover `history POOL MEMBER`.
         for name in names.iter().filter(|name| fetched.unseen.contains(name.as_str())).take(2) {
             point_to_pools(&client, name).await;
         }
@@ -119,18 +121,24 @@ pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<
     }
 }
 
-/// The journal adds to the lock directory here, so it is no failure if there is none.
+/// Prints the history in the lock directory, joined with this host's journal. The journal only adds
+/// to it, so it is no failure if there is none.
 fn of_both(
     options: &HistoryOptions,
     mut fetched: Fetched,
     changes: &[ChangeRow],
     other_log: Option<OtherLog>,
 ) -> Result<u8, CommandError> {
-    let child = journalctl(options).arg("--quiet").stderr(Stdio::null()).spawn().ok();
-    let (mut found, ended) = child.map(|child| read(options, child)).transpose()?.unwrap_or_default();
+    let (mut found, ended) = match journalctl(options).arg("--quiet").stderr(Stdio::null()).spawn() {
+        Ok(child) => read(options, child)?,
+        Err(_) => (FoundRows::default(), ExitStatus::default()),
+    };
     let incomplete = std::mem::take(&mut fetched.all.incomplete);
     merge::merge(&mut found, fetched)?;
-    if let Some(log) = other_log.filter(|_| found.rows.is_empty() && changes.is_empty()) {
+    if found.rows.is_empty()
+        && changes.is_empty()
+        && let Some(log) = other_log
+    {
         message("the history in the lock directory has nothing that matches; it omits holds of less than a second");
         message(&log.to_text());
     }
@@ -147,7 +155,7 @@ fn is_time(name: &str) -> bool {
     ["today", "yesterday"].contains(&name) || (name.ends_with(char::is_alphabetic) && values::time(name).is_ok())
 }
 
-/// `history 2h` looks for a lock named `2h`.
+/// Warns that `history 2h` searches for a lock named `2h`, unless there is such a lock.
 fn warn_of_time_as_name(options: &HistoryOptions, found: &FoundRows) -> Result<(), CommandError> {
     let names = exact_names(&options.names).unwrap_or_default();
     let Some(name) = names.iter().find(|name| is_time(name.as_str())) else { return Ok(()) };
@@ -160,14 +168,15 @@ fn warn_of_time_as_name(options: &HistoryOptions, found: &FoundRows) -> Result<(
     Ok(())
 }
 
-/// Prints what the journal has; and says where the log is of a daemon that does not log there.
+/// Prints what the journal has. If the daemon logs elsewhere, it first says where.
 fn of_journal(options: &HistoryOptions, other_log: Option<&OtherLog>) -> Result<u8, CommandError> {
     if let Some(log) = other_log {
         message(&log.to_text());
     }
     let child = match journalctl(options).spawn() {
+        Ok(child) => child,
         Err(_) if other_log.is_some() => return Ok(status::NOT_RUN),
-        child => child.map_err(JournalError::NotRun)?,
+        Err(error) => return Err(JournalError::NotRun(error).into()),
     };
     let (found, ended) = read(options, child)?;
     // If it is known why there is nothing, headings alone would say no more.
@@ -202,7 +211,7 @@ fn read(options: &HistoryOptions, mut child: Child) -> Result<(FoundRows, ExitSt
             Err(error) => break Err(CommandError::system("read from journalctl")(error)),
         }
     };
-    // If reading failed, it ends when it writes on.
+    // If reading has failed, the closed pipe ends journalctl at its next write.
     drop(stdout);
     let ended = child.wait().map_err(CommandError::system("wait for journalctl"))?;
     read?;

@@ -15,7 +15,10 @@ pub(super) fn for_journal(text: &str, zone: &TimeZone) -> String {
 }
 
 fn for_journal_at(text: &str, now: &ZonedDateTime) -> String {
-    let Some(at) = instant(text, now).filter(|_| text != "now") else { return text.to_owned() };
+    if text == "now" {
+        return text.to_owned();
+    }
+    let Some(at) = instant(text, now) else { return text.to_owned() };
     let us = at.as_microsecond().max(0);
     format!("@{}.{:06}", us / 1_000_000, us % 1_000_000)
 }
@@ -42,7 +45,7 @@ mod tests {
 
     /// The forms of journalctl mean the same for the lock directory; what is no time is refused.
     #[test]
-    fn times_without_journalctl() {
+    fn times_mean_the_same_as_in_journalctl() {
         let now = "2026-12-01T10:00:00Z"
             .parse::<Timestamp>()
             .unwrap()
@@ -67,7 +70,7 @@ mod tests {
 
     /// Every form in which times are printed is one in which they can be given.
     #[test]
-    fn forms_of_a_time() {
+    fn printed_times_can_be_given_as_arguments() {
         let now =
             Timestamp::from_second(1_796_094_000).unwrap().to_zoned_datetime(TimeZone::fixed(jiff::tz::offset(2)));
         for (text, expected) in [

@@ -1,5 +1,5 @@
-//! [`Rows`]: what became of the events: who held or waited, from when to when. The end of a hold
-//! says all of it; a grant is a row only if no end follows.
+//! [`Rows`]: pairs the grants and ends in the journal into one row for each hold or wait. The entry
+//! of a hold's end says all about it, so a grant becomes a row only if no end follows.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -25,19 +25,27 @@ const RECENT_ROWS: usize = 2 * HISTORY_PER_MINUTE_MAX as usize;
 /// board shows only holds that are longer.
 const SAME_HOLD_US_MAX: u64 = 500_000;
 
-/// The units whose events are believed: a user can log whatever he likes, but not as one of them.
+/// The units whose events are believed: a user can log anything, but not as one of them.
 const UNIT: &str = "distrilock.service";
 const NODES: &str = "distrilock@";
 
 /// Which lock was granted, and to whom.
-type Key = (String, String, String, Option<String>);
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Key {
+    lock: String,
+    session: String,
+    unit: String,
+    host: Option<String>,
+}
 
+/// The rows, while the journal is being read.
 #[derive(Debug)]
 pub(super) struct Rows<'a> {
     names: &'a [NamePattern],
     units: &'a [String],
     /// The grants that have not ended, numbered as they came.
     granted: BTreeMap<u64, Row>,
+    /// The number of each grant in `granted`.
     numbers: HashMap<Key, u64>,
     /// The last [`RECENT_ROWS`] that were found.
     recent: VecDeque<Row>,
@@ -109,9 +117,13 @@ impl<'a> Rows<'a> {
     fn add_end(&mut self, mut end: Row) {
         let began_us = end.from_us.unwrap_or(end.at_us);
         match self.take_grant(&end) {
+            // That grant belongs to an earlier hold, which has no end.
             Some(grant) if grant.at_us.abs_diff(began_us) > SAME_US_MAX => self.push(grant),
             // A later process does not know all of it.
-            Some(grant) => (end.waited_ms, end.peer) = (end.waited_ms.or(grant.waited_ms), end.peer.or(grant.peer)),
+            Some(grant) => {
+                end.waited_ms = end.waited_ms.or(grant.waited_ms);
+                end.peer = end.peer.or(grant.peer);
+            }
             None => {}
         }
         self.push(end);
@@ -162,7 +174,7 @@ impl<'a> Rows<'a> {
 }
 
 fn key(row: &Row) -> Key {
-    (row.lock.clone(), row.session.clone(), row.unit.clone(), row.host.clone())
+    Key { lock: row.lock.clone(), session: row.session.clone(), unit: row.unit.clone(), host: row.host.clone() }
 }
 
 #[cfg(test)]
@@ -193,7 +205,7 @@ mod tests {
     /// A grant and its end are one row; a grant whose daemon was killed is one of its own, although
     /// a later session has the same number.
     #[test]
-    fn grants_and_their_ends() {
+    fn a_grant_and_its_end_are_one_row() {
         let mut rows = Rows::new(&[], &[]);
         rows.add(entry(row("1", 100, None)));
         rows.add(entry(row("1", 160, Some(60_000))));
@@ -211,7 +223,7 @@ mod tests {
     /// A later process logs the holds of a dead daemon. One that has no end yet gets it, with the
     /// wait of its grant; one that ended just before the death is not shown twice.
     #[test]
-    fn holds_of_a_dead_daemon() {
+    fn a_dead_daemons_hold_is_shown_once() {
         let late = |session| Row { is_late: true, waited_ms: None, ..row(session, 161, Some(61_000)) };
         let mut rows = Rows::new(&[], &[]);
         rows.add(entry(row("1", 100, None)));
@@ -226,7 +238,7 @@ mod tests {
 
     /// Of more grants without an end than are kept, the oldest go, which takes no time.
     #[test]
-    fn too_many_grants() {
+    fn too_many_grants_displace_the_oldest() {
         let mut rows = Rows::new(&[], &[]);
         for n in 0..3 * ROWS_MAX {
             rows.add(entry(row(&n.to_string(), i64::try_from(n).unwrap(), None)));
@@ -236,9 +248,9 @@ mod tests {
         assert_eq!(found.rows[0].load().unwrap().session, (2 * ROWS_MAX).to_string());
     }
 
-    /// Who logs as another unit is left out, and may be asked for.
+    /// The events of another unit are left out, unless that unit is asked for.
     #[test]
-    fn units() {
+    fn only_our_units_and_named_ones_are_trusted() {
         for (units, unit, trusted) in [
             (&[][..], "distrilock.service", true),
             (&[], "distrilock@a.service", true),

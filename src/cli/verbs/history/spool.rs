@@ -67,6 +67,7 @@ impl SpooledRow {
     }
 }
 
+/// Stores rows: the first ones in memory, and later ones in temporary files.
 #[derive(Debug, Default)]
 pub(super) struct Spool {
     /// The file that is being filled, and its size.
@@ -119,7 +120,7 @@ fn temporary_file() -> Option<File> {
         return None;
     }
     // /tmp is often in memory (file-hierarchy(7)).
-    let folder = std::env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into());
+    let directory = std::env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into());
     let flags = OFlags::TMPFILE | OFlags::EXCL | OFlags::RDWR | OFlags::CLOEXEC;
-    open(folder, flags, Mode::RUSR | Mode::WUSR).ok().map(File::from)
+    open(directory, flags, Mode::RUSR | Mode::WUSR).ok().map(File::from)
 }

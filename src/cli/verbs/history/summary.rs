@@ -35,8 +35,8 @@ pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<
         });
     }
     let columns_max = if io::stdout().is_terminal() { terminal::size(io::stdout()).columns } else { COLUMNS };
-    // Members often differ only in the ends of long names.
-    let limit = (!options.by_member).then_some(Limit { columns_max, cut_first: 1 });
+    // A table of members is never cut, since they often differ only in the ends of long names.
+    let limit = if options.by_member { None } else { Some(Limit { columns_max, cut_first: 1 }) };
     print(&if options.json { to_json(&fetched) } else { table(&fetched, &TimeZone::system(), limit) })?;
     if options.by_member && fetched.all.summaries.is_empty() {
         message("no pool with members matches; for other locks, use --summary alone");
@@ -53,7 +53,8 @@ fn to_json(fetched: &Fetched) -> String {
     let [from, to] = [all.since_ms, all.until_ms].map(|at_ms| exact(fetched.here_us(at_ms)));
     let line = |summary| {
         let mut object = json!(summary);
-        (object["from"], object["to"]) = (json!(from), json!(to));
+        object["from"] = json!(from);
+        object["to"] = json!(to);
         if !all.incomplete.is_empty() {
             object["incomplete"] = json!(all.incomplete);
         }
@@ -70,6 +71,7 @@ fn table(fetched: &Fetched, zone: &TimeZone, limit: Option<Limit>) -> String {
     let table = if all.summaries.iter().any(|summary| summary.paused > 0.0 || summary.failed > 0) {
         columns(&lines, limit)
     } else {
+        // The columns PAUSED and FAILED would have only zeros.
         let narrowed =
             |[lock, busy, _, runs, _, median, max, users]: [String; 8]| [lock, busy, runs, median, max, users];
         columns(&Vec::from_iter(lines.into_iter().map(narrowed)), limit)
@@ -77,6 +79,7 @@ fn table(fetched: &Fetched, zone: &TimeZone, limit: Option<Limit>) -> String {
     format!("From {from} to {to} ({})\n{table}", duration(all.until_ms.saturating_sub(all.since_ms)))
 }
 
+/// Formats a share. One that is not nothing (`is_any`) is never rounded to 0%.
 fn percent(share: f64, is_any: bool) -> String {
     if share < 0.005 && is_any { "<1%".to_owned() } else { format!("{:.0}%", share * 100.0) }
 }
