@@ -49,7 +49,7 @@ pub enum Dialect {
 }
 
 impl Dialect {
-    /// All of them, each in the place of its number.
+    /// All of them, each at the index of its number.
     pub const ALL: [Self; 5] = [Self::Unknown, Self::GobTcp, Self::GobWebSocket, Self::JsonV0, Self::JsonV1];
 
     /// The word for logs, as in DIALECT=.
@@ -131,14 +131,16 @@ impl Codec {
                 *searched = 0;
                 within_limit(end)?;
                 let line = input[..end].trim_ascii();
-                *begun |= line.starts_with(b"{");
+                if line.starts_with(b"{") {
+                    *begun = true;
+                }
                 if !*begun && line.starts_with(BYTE_ORDER_MARK) {
                     return Err(Violation::ByteOrderMark);
                 }
                 if !*begun && !line.is_empty() {
                     return Err(Violation::NotJson);
                 }
-                Ok(Some((end + 1, self.text(line, false))))
+                Ok(Some((end + 1, self.text(line))))
             }
             Framing::Gob { decoder, .. } => {
                 self.dialect = Dialect::GobTcp;
@@ -153,7 +155,7 @@ impl Codec {
             Framing::WebSocket(socket) => {
                 let Some((end, frame)) = socket.next(input, out)? else { return Ok(None) };
                 let incoming = match frame {
-                    Frame::Text(text) => self.text(text.as_bytes(), true),
+                    Frame::Text(text) => self.text(text.as_bytes()),
                     Frame::Binary(bytes) => self.binary(&bytes),
                     Frame::Nothing => Incoming::Nothing,
                     Frame::Closed => Incoming::Closed,
@@ -174,7 +176,7 @@ impl Codec {
     /// Determines the version of a JSON object from its members: `op` makes it version 1. The
     /// original's WebSocket clients get no answer to anything that is not JSON, and their empty
     /// object is a request.
-    fn text(&mut self, text: &[u8], websocket: bool) -> Incoming {
+    fn text(&mut self, text: &[u8]) -> Incoming {
         if text.trim_ascii().is_empty() {
             return Incoming::Nothing;
         }
@@ -185,14 +187,14 @@ impl Codec {
             }
             Err(rejected) => rejected,
         };
-        let old = websocket && self.dialect != Dialect::JsonV1;
+        let may_be_original = self.is_websocket() && self.dialect != Dialect::JsonV1;
         let request = if v1::has_op(text) { None } else { v0::decode_json(text) };
         match request {
-            Some(request) if old || request != v0::Request::default() => {
+            Some(request) if may_be_original || request != v0::Request::default() => {
                 self.dialect = Dialect::JsonV0;
                 Incoming::V0(request, Form::Json)
             }
-            None if old && !v1::has_op(text) => Incoming::Nothing,
+            None if may_be_original && !v1::has_op(text) => Incoming::Nothing,
             _ => {
                 self.dialect = Dialect::JsonV1;
                 Incoming::V1(Err(rejected))
@@ -204,7 +206,8 @@ impl Codec {
     pub fn reply_v0(&mut self, form: Form, reply: &v0::Reply<'_>, out: &mut Vec<u8>) {
         match (&mut self.framing, form) {
             (Framing::Gob { defined, .. }, _) => {
-                if !std::mem::replace(defined, true) {
+                if !*defined {
+                    *defined = true;
                     out.extend_from_slice(&gob::REPLY_DEFINITIONS);
                 }
                 gob::encode_reply(reply, out);
@@ -286,8 +289,11 @@ impl Framing {
             [_] => return None,
             [_, second, ..] => *second >= 0x80,
         };
-        let stream = Self::Gob { decoder: Box::default(), defined: false };
-        Some(if gob { stream } else { Self::Lines { searched: 0, begun: false } })
+        if gob {
+            Some(Self::Gob { decoder: Box::default(), defined: false })
+        } else {
+            Some(Self::Lines { searched: 0, begun: false })
+        }
     }
 }
 

@@ -31,7 +31,9 @@ pub struct LockName(Arc<str>);
 impl Ord for LockName {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        let (one, other) = (self.0.as_bytes(), other.0.as_bytes());
+        let one = self.0.as_bytes();
+        let other = other.0.as_bytes();
+        // Eight bytes are compared at a time. The last word may overlap the one before it.
         let Some(last) = one.len().min(other.len()).checked_sub(8) else { return one.iter().cmp(other) };
         let word = |bytes: &[u8], at: usize| bytes[at..].first_chunk().copied().map(u64::from_be_bytes);
         let mut at = 0;
@@ -58,7 +60,7 @@ pub enum NameError {
     /// It has a byte that lock names cannot have. The position counts from 0.
     #[error(
         "a lock name consists of A-Z a-z 0-9 . _ - only; byte {position} is {}",
-        Shown(*byte)
+        ByteInWords(*byte)
     )]
     Byte {
         /// Where it is.
@@ -74,14 +76,15 @@ pub enum NameError {
     },
 }
 
-/// Where the first byte is that names cannot have.
-fn stranger(bytes: &[u8]) -> Option<usize> {
+/// The position of the first byte that names cannot have.
+fn first_invalid_byte(bytes: &[u8]) -> Option<usize> {
     bytes.iter().position(|byte| !IN_NAMES[usize::from(*byte)])
 }
 
-struct Shown(u8);
+/// A byte as an error message names it.
+struct ByteInWords(u8);
 
-impl fmt::Display for Shown {
+impl fmt::Display for ByteInWords {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             b' ' => f.write_str("a space"),
@@ -100,7 +103,7 @@ impl LockName {
     /// # Errors
     /// The first rule that the bytes break; characters come before the length.
     pub fn parse(bytes: &[u8]) -> Result<Self, NameError> {
-        match stranger(bytes) {
+        match first_invalid_byte(bytes) {
             Some(position) => Err(NameError::Byte { position, byte: bytes[position] }),
             None => Self::new(bytes),
         }
@@ -109,7 +112,7 @@ impl LockName {
     /// Reads the name at the beginning of a text. Returns it with the rest, which begins with a
     /// byte that names cannot have.
     pub(crate) fn read(text: &[u8]) -> Option<(Self, &[u8])> {
-        let (name, rest) = text.split_at(stranger(text)?);
+        let (name, rest) = text.split_at(first_invalid_byte(text)?);
         Some((Self::new(name).ok()?, rest))
     }
 
@@ -138,6 +141,7 @@ impl LockName {
         const FIRST: u8 = b'-';
         const LAST: &str = "z";
         let (last, rest) = self.0.as_bytes().split_last().expect("a name has at least one byte");
+        // The order of the bytes is: - . 0-9 A-Z _ a-z
         let before = match last {
             &FIRST => rest.to_vec(),
             b'0' => [rest, b"."].concat(),
@@ -146,8 +150,9 @@ impl LockName {
             b'a' => [rest, b"_"].concat(),
             other => [rest, &[other - 1]].concat(),
         };
-        let longest = if *last == FIRST { 0 } else { NAME_BYTES_MAX - before.len() };
-        Self::parse(&[&before[..], LAST.repeat(longest).as_bytes()].concat()).ok()
+        // A name with a lower last byte stays lower, however it continues.
+        let padding = if *last == FIRST { 0 } else { NAME_BYTES_MAX - before.len() };
+        Self::parse(&[&before[..], LAST.repeat(padding).as_bytes()].concat()).ok()
     }
 }
 
@@ -223,7 +228,7 @@ mod tests {
 
     /// Nothing is between a name and its predecessor, and the first name has none.
     #[test]
-    fn predecessors() {
+    fn no_name_lies_between_a_name_and_its_predecessor() {
         let name = |text: &str| LockName::parse(text.as_bytes()).unwrap();
         assert_eq!(name("-").predecessor(), None);
         assert_eq!(name("a-").predecessor(), Some(name("a")));

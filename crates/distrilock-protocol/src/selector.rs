@@ -80,8 +80,14 @@ impl Selector {
                 _ => drop(kind.labels.insert(key.to_owned(), value.clone())),
             }
         }
-        let sum = kinds.iter().try_fold(0, |sum: u32, kind| sum.checked_add(kind.take).filter(|_| kind.take > 0));
-        if sum == Some(take) { Ok(kinds) } else { Err(SelectorError::Take) }
+        let mut sum: u32 = 0;
+        for kind in &kinds {
+            if kind.take == 0 {
+                return Err(SelectorError::Take);
+            }
+            sum = sum.checked_add(kind.take).ok_or(SelectorError::Take)?;
+        }
+        if sum == take { Ok(kinds) } else { Err(SelectorError::Take) }
     }
 
     /// The `take` and the `where` of a request for these kinds.
@@ -90,11 +96,17 @@ impl Selector {
         let mut conditions = Labels::new();
         for (number, kind) in (1..).zip(kinds) {
             let prefix = if kinds.len() > 1 { format!("{number}/") } else { String::new() };
-            let lists = [(MEMBER, &kind.members), (EXCEPT, &kind.except)];
-            let lists = lists.into_iter().filter(|it| !it.1.is_empty()).map(|(key, names)| (key, names.join(",")));
-            let labels = kind.labels.iter().map(|(key, value)| (key.as_str(), value.clone()));
-            let take = (kinds.len() > 1).then(|| (TAKE, kind.take.to_string()));
-            conditions.extend(labels.chain(lists).chain(take).map(|(key, value)| (format!("{prefix}{key}"), value)));
+            for (key, value) in &kind.labels {
+                conditions.insert(format!("{prefix}{key}"), value.clone());
+            }
+            for (key, names) in [(MEMBER, &kind.members), (EXCEPT, &kind.except)] {
+                if !names.is_empty() {
+                    conditions.insert(format!("{prefix}{key}"), names.join(","));
+                }
+            }
+            if kinds.len() > 1 {
+                conditions.insert(format!("{prefix}{TAKE}"), kind.take.to_string());
+            }
         }
         (kinds.iter().fold(0, |sum: u32, kind| sum.saturating_add(kind.take)), conditions)
     }
@@ -119,9 +131,13 @@ impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut parts: Vec<_> = self.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         for (words, names) in [("the name", &self.members), ("a name other than", &self.except)] {
-            parts.extend((!names.is_empty()).then(|| format!("{words} {}", names.join(" or "))));
+            if !names.is_empty() {
+                parts.push(format!("{words} {}", names.join(" or ")));
+            }
         }
-        parts.extend(self.is_any().then(|| "any labels".to_owned()));
+        if self.is_any() {
+            parts.push("any labels".to_owned());
+        }
         f.write_str(&parts.join(" and "))
     }
 }
@@ -130,13 +146,18 @@ impl fmt::Display for Selector {
 pub(crate) fn describe(conditions: &Labels) -> Option<String> {
     let takes = conditions.iter().filter(|(key, _)| key.ends_with(TAKE)).filter_map(|(_, take)| take.parse().ok());
     match &Selector::parse(takes.fold(0, u32::saturating_add).max(1), conditions).ok()?[..] {
-        [kind] => (!kind.is_any()).then(|| kind.to_string()),
+        [kind] if kind.is_any() => None,
+        [kind] => Some(kind.to_string()),
         kinds => Some(kinds.iter().map(|kind| format!("{kind} ({})", kind.take)).collect::<Vec<_>>().join(" plus ")),
     }
 }
 
+/// Splits a key such as `2/board` into the number of its kind and the rest.
 fn numbered(key: &str) -> Option<(usize, &str)> {
-    let (number, key) = key.split_once('/').filter(|_| key.starts_with(|c: char| c.is_ascii_digit()))?;
+    if !key.starts_with(|c: char| c.is_ascii_digit()) {
+        return None;
+    }
+    let (number, key) = key.split_once('/')?;
     Some((number.parse().ok()?, key))
 }
 

@@ -103,7 +103,7 @@ pub struct Run {
     pub period_ms: u64,
     /// How it goes, if others are to be shown that.
     pub state: Option<RunState>,
-    /// Whether the next run has to keep its distance from this one. Otherwise it is only shown.
+    /// Whether the next run is due only a period after this one. Otherwise it is only shown.
     pub counts: bool,
     /// Whose run it is, if that is known: several jobs may have a name in common.
     pub job: Option<JobKey>,
@@ -120,7 +120,7 @@ impl Run {
         Self { age_ms, period_ms, state: None, counts: true, job: None }
     }
 
-    /// What changes nothing, and only asks for the last run of a job.
+    /// A value that records nothing, and only asks for the last run of a job.
     #[must_use]
     pub fn asking_for(job: JobKey) -> Self {
         Self { counts: false, job: Some(job), ..Self::new(0, 0) }

@@ -106,15 +106,14 @@ impl WebSocket {
     /// The peer broke RFC 6455 or exceeded the limit. The close frame that says so is in `out`.
     pub fn next(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<Option<(usize, Frame)>, Violation> {
         let mut cursor = Cursor::new(input);
-        let header = match FrameHeader::parse(&mut cursor) {
+        let (head, length) = match FrameHeader::parse(&mut cursor) {
             Ok(None) => return Ok(None),
             Ok(Some(header)) => header,
             Err(error) => return Err(self.violated(&error, out)),
         };
-        let (head, length) = header;
-        let header = usize::try_from(cursor.position()).unwrap_or(usize::MAX);
+        let head_bytes = usize::try_from(cursor.position()).unwrap_or(usize::MAX);
         let whole = usize::try_from(length).ok().filter(|length| *length <= FRAME_BYTES_MAX);
-        let Some(whole) = whole.map(|length| header + length) else {
+        let Some(whole) = whole.map(|length| head_bytes + length) else {
             let violation = Violation::TooLong { bytes: length };
             self.close(CloseCode::Size, &violation.to_string(), out);
             return Err(violation);
@@ -122,7 +121,7 @@ impl WebSocket {
         // tungstenite checks a control frame's length, the reserved bits and the mask along with
         // the payload, which is short.
         let Some(frame) = input.get(..whole) else { return Ok(None) };
-        self.note(&head, &frame[header..]);
+        self.record_fragment(&head, &frame[head_bytes..]);
         match self.context.read(&mut Exchange { frame, out: &mut *out }) {
             Ok(Message::Text(text)) => Ok(Some((whole, Frame::Text(text)))),
             Ok(Message::Binary(bytes)) => Ok(Some((whole, Frame::Binary(bytes)))),
@@ -142,7 +141,7 @@ impl WebSocket {
     }
 
     /// Keeps what a frame adds to a message of several frames.
-    fn note(&mut self, head: &FrameHeader, payload: &[u8]) {
+    fn record_fragment(&mut self, head: &FrameHeader, payload: &[u8]) {
         let OpCode::Data(data) = head.opcode else { return };
         if head.is_final {
             self.partial = None;

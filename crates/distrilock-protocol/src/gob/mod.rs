@@ -60,7 +60,10 @@ pub fn split(input: &[u8], body_bytes_max: usize) -> Result<Option<Frame>, GobEr
     let header = width + 1;
     match usize::try_from(length) {
         Ok(0) => Err(GobError::Empty),
-        Ok(body) if body <= body_bytes_max => Ok((input.len() - header >= body).then_some(Frame { header, body })),
+        Ok(body) if body <= body_bytes_max => {
+            let is_complete = input.len() - header >= body;
+            if is_complete { Ok(Some(Frame { header, body })) } else { Ok(None) }
+        }
         _ => Err(GobError::TooLong { length, maximum: body_bytes_max }),
     }
 }
@@ -126,7 +129,8 @@ pub fn decode_reply(body: &[u8]) -> Option<OwnedReply> {
     if reader.int().ok()? != 65 {
         return None;
     }
-    let (mut next, mut outcome) = (0, None);
+    let mut next = 0;
+    let mut outcome = None;
     while let Some(index) = reader.field(&mut next).ok()? {
         match index {
             0 => decode_echo(&mut reader, &mut reply)?,

@@ -83,22 +83,23 @@ impl Decoder {
         if id < FIRST_USER_ID {
             return Ok(false);
         }
-        let Err(place) = self.place(id) else {
+        let Err(index) = self.position(id) else {
             return Ok(false);
         };
         if self.types.len() == DEFINITIONS_MAX {
             return Err(GobError::TooManyDefinitions);
         }
-        self.types.insert(place, (id, definition));
+        self.types.insert(index, (id, definition));
         Ok(true)
     }
 
-    fn place(&self, id: i32) -> Result<usize, usize> {
+    /// The index of a type in `types`, or else the index at which to insert it.
+    fn position(&self, id: i32) -> Result<usize, usize> {
         self.types.binary_search_by_key(&id, |(id, _)| *id)
     }
 
     fn type_of(&self, id: i32) -> Option<&Type> {
-        self.place(id).ok().map(|place| &self.types[place].1)
+        self.position(id).ok().map(|index| &self.types[index].1)
     }
 
     fn field(&self, id: i32, index: usize) -> Option<Field> {

@@ -164,7 +164,7 @@ fn integers_are_spelled_as_in_go() {
 
 /// Every captured request is decoded correctly and encoded to the same bytes.
 #[test]
-fn captured_requests() {
+fn captured_requests_decode_and_encode_exactly() {
     let name = |name: &str| name.as_bytes().to_vec().into_boxed_slice();
     let long = "x".repeat(251);
     let long_bytes = w().raw(&hex("ff82 0201 0102 01")).text(&long).uint(0);
@@ -197,7 +197,7 @@ fn captured_requests() {
 
 /// Every captured reply is encoded to the same bytes and decoded correctly.
 #[test]
-fn captured_replies() {
+fn captured_replies_encode_and_decode_exactly() {
     use Outcome::{BadRequest, Failed, Success};
     let reason = |text: &str| [&[1, u8::try_from(text.len()).unwrap()], text.as_bytes()].concat();
     let lock1 = "ff82 01 0201 0102 01056c6f636b31 00";
@@ -254,7 +254,7 @@ fn name_of(name: &str) -> &[u8] {
 /// The sizes measured with the original: with a name of two letters, the first request takes 97
 /// bytes and later ones take 12. Messages on WebSocket take 100 and 183 bytes.
 #[test]
-fn captured_sizes() {
+fn messages_have_the_captured_sizes() {
     let mut encoded = Vec::new();
     encode_request(&request(2, b"ab"), &mut encoded);
     assert_eq!((encoded.len(), REQUEST_DEFINITION.len() + encoded.len()), (12, 97));
@@ -291,7 +291,7 @@ fn a_stream_cut_anywhere() {
 /// A length that no message can have is refused as soon as it is known. The error contains the
 /// length and the maximum.
 #[test]
-fn impossible_lengths() {
+fn impossible_lengths_are_refused_at_once() {
     assert_eq!(split(&[], 10), Ok(None));
     assert_eq!(split(&[0x80], 10), Err(GobError::Length(0x80)));
     assert_eq!(split(&[0xf7], 10), Err(GobError::Length(0xf7)));
@@ -422,7 +422,7 @@ fn a_suspended_value_is_bounded() {
 /// Requests that the original refuses without a reply are refused, and the next request is still
 /// read.
 #[test]
-fn refused_requests() {
+fn the_stream_continues_after_a_refused_request() {
     let all = [("VersionMajor", 3), ("VersionMinor", 3), ("Command", 3), ("LockName", 6)];
     let one = |number: u64| w().uint(number).uint(1).uint(0);
     let refused = [
@@ -490,7 +490,7 @@ fn websocket_messages_stand_alone() {
 
 /// Definitions that are corrupt or exceed the limits end the stream.
 #[test]
-fn malformed_definitions() {
+fn malformed_definitions_end_the_stream() {
     let decode = |body: &[u8]| Decoder::default().message(body);
     assert_eq!(decode(&[]), Err(GobError::TypeId));
     assert_eq!(decode(&[0xff]), Err(GobError::TypeId));
@@ -521,7 +521,7 @@ fn malformed_definitions() {
 
 /// Reading a type that contains itself stops at the end of the bytes or at the maximum depth.
 #[test]
-fn recursive_types() {
+fn reading_a_recursive_type_ends() {
     let stream = |extra: Stream, content: Stream| {
         extra
             .structure(65, &[("Command", 3), ("X", 70)])
@@ -651,20 +651,20 @@ proptest! {
 
     /// Random bytes never panic.
     #[test]
-    fn random_bytes(bytes in vec(any::<u8>(), 0..2000)) {
+    fn random_bytes_never_panic(bytes in vec(any::<u8>(), 0..2000)) {
         read_anything(&bytes);
     }
 
     /// Random bytes as one message after definitions of every kind never panic.
     #[test]
-    fn random_values(id in 64..75_i64, bytes in vec(prop_oneof![0..4_u8, any::<u8>()], 0..500)) {
+    fn random_values_never_panic(id in 64..75_i64, bytes in vec(prop_oneof![0..4_u8, any::<u8>()], 0..500)) {
         let stream = w().raw(&rich_stream()).value(id, &Stream(bytes));
         read_anything(&stream.0);
     }
 
     /// A valid stream with some bytes replaced, removed or inserted never panics.
     #[test]
-    fn mutated_streams(
+    fn mutated_streams_never_panic(
         mutations in vec((any::<prop::sample::Index>(), any::<u8>(), 0..3_u8), 1..8),
     ) {
         let mut stream = rich_stream();

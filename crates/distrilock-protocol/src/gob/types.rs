@@ -17,6 +17,15 @@ pub(super) const INTERFACE: i32 = 8;
 /// The first id that is not built in.
 pub(super) const FIRST_USER_ID: i32 = 64;
 
+/// The fields of Go's `wireType` (encoding/gob/type.go): the one that is set is the kind of type.
+const ARRAY: usize = 0;
+const SLICE: usize = 1;
+const STRUCT: usize = 2;
+const MAP: usize = 3;
+/// The fields from this one to [`TEXT_MARSHALER`] are for types that encode themselves.
+const GOB_ENCODER: usize = 4;
+const TEXT_MARSHALER: usize = 6;
+
 /// A definition, reduced to what is needed to skip a value, or to read a request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Type {
@@ -82,8 +91,8 @@ impl Type {
         let mut next = 0;
         let kind = reader.field(&mut next)?.ok_or(GobError::Definition)?;
         let definition = match kind {
-            0..=3 => Self::read_composite(kind, reader)?,
-            4..=6 => {
+            ARRAY..=MAP => Self::read_composite(kind, reader)?,
+            GOB_ENCODER..=TEXT_MARSHALER => {
                 Self::read_composite(kind, reader)?;
                 Self::Opaque
             }
@@ -99,23 +108,25 @@ impl Type {
     /// which are not needed.
     fn read_composite(kind: usize, reader: &mut Reader<'_>) -> Result<Self, GobError> {
         let mut next = 0;
-        let (mut first, mut second, mut length) = (0, 0, 0);
+        let mut first = 0;
+        let mut second = 0;
+        let mut length = 0;
         let mut fields = Box::default();
         while let Some(index) = reader.field(&mut next)? {
             match (kind, index) {
                 (_, 0) => drop(read_name_and_id(reader)?),
-                (0 | 1 | 3, 1) => first = reader.type_id()?,
-                (0, 2) => length = reader.int()?.cast_unsigned(),
-                (3, 2) => second = reader.type_id()?,
-                (2, 1) => fields = read_fields(reader)?,
+                (ARRAY | SLICE | MAP, 1) => first = reader.type_id()?,
+                (ARRAY, 2) => length = reader.int()?.cast_unsigned(),
+                (MAP, 2) => second = reader.type_id()?,
+                (STRUCT, 1) => fields = read_fields(reader)?,
                 _ => return Err(GobError::Definition),
             }
         }
         Ok(match kind {
-            0 => Self::Array { element: first, length },
-            1 => Self::Slice { element: first },
-            2 => Self::Struct { is_request: is_request(&fields), fields },
-            3 => Self::Map { key: first, element: second },
+            ARRAY => Self::Array { element: first, length },
+            SLICE => Self::Slice { element: first },
+            STRUCT => Self::Struct { is_request: is_request(&fields), fields },
+            MAP => Self::Map { key: first, element: second },
             _ => Self::Opaque,
         })
     }
@@ -138,7 +149,9 @@ fn read_fields(reader: &mut Reader<'_>) -> Result<Box<[Field]>, GobError> {
 
 /// Reads a struct of a name and an id, which describes a type or a field.
 fn read_name_and_id<'a>(reader: &mut Reader<'a>) -> Result<(&'a [u8], i32), GobError> {
-    let (mut next, mut name, mut id) = (0, &b""[..], 0);
+    let mut next = 0;
+    let mut name = &b""[..];
+    let mut id = 0;
     while let Some(index) = reader.field(&mut next)? {
         match index {
             0 => name = reader.bytes()?,

@@ -118,7 +118,9 @@ pub fn decode_json(text: &[u8]) -> Option<Request> {
 /// Whether a string in the first value of `text` has an unescaped control character (RFC 8259,
 /// section 7). serde_json does not check this for strings that are read as bytes.
 fn has_raw_control(text: &[u8]) -> bool {
-    let (mut depth, mut in_string, mut in_escape) = (0_usize, false, false);
+    let mut depth = 0_usize;
+    let mut in_string = false;
+    let mut in_escape = false;
     for byte in text {
         match byte {
             _ if in_escape => in_escape = false,

@@ -23,7 +23,7 @@ fn encoded_name(name: &[u8]) -> String {
 
 /// Every captured reply is encoded byte for byte.
 #[test]
-fn captured_replies() {
+fn captured_replies_are_encoded_exactly() {
     use Outcome::{BadRequest, Failed, Success};
     for (command, name, outcome, reason, is_locked, expected) in [
         (
@@ -107,7 +107,7 @@ fn captured_replies() {
 
 /// The captured request of the original client is decoded correctly and encoded to the same bytes.
 #[test]
-fn captured_request() {
+fn the_captured_request_decodes_and_encodes_exactly() {
     let text = b"{\"VersionMajor\":0,\"VersionMinor\":1,\"Command\":4,\"LockName\":\"wlock\"}\n";
     assert_eq!(decode_json(text), Some(request(4, "wlock")));
     let mut out = Vec::new();
@@ -117,7 +117,7 @@ fn captured_request() {
 
 /// Strings are escaped as in Go 1.19.
 #[test]
-fn escapes() {
+fn strings_are_escaped_as_in_go() {
     assert_eq!(encoded_name(b"<>&"), r"\u003c\u003e\u0026");
     assert_eq!(encoded_name("\u{2028}\u{2029}\u{2027}".as_bytes()), "\\u2028\\u2029\u{2027}");
     assert_eq!(encoded_name(b"\n\r\t\"\\/"), r#"\n\r\t\"\\/"#);
@@ -129,7 +129,7 @@ fn escapes() {
 /// Everything that the original accepts is accepted: members in any letter case, missing, unknown,
 /// null or repeated, whitespace before the object, and anything after it.
 #[test]
-fn tolerant_requests() {
+fn all_that_the_original_accepts_is_accepted() {
     let empty = Request::default();
     for (text, expected) in [
         ("{}", empty.clone()),
@@ -161,7 +161,7 @@ fn tolerant_requests() {
 /// Texts that the original does not answer are not requests: invalid syntax, wrong types, and
 /// numbers out of range.
 #[test]
-fn unanswered_texts() {
+fn what_the_original_ignores_is_no_request() {
     for text in [
         "",
         " ",
@@ -211,7 +211,7 @@ fn unanswered_texts() {
 /// Deep nesting is read without recursion in a member that is ignored, and is refused as the value
 /// of a known one.
 #[test]
-fn deep_nesting() {
+fn deep_nesting_does_not_exhaust_the_stack() {
     let deep = "[".repeat(60_000) + &"]".repeat(60_000);
     let text = format!("{{\"x\":{deep},\"VersionMinor\":1,\"Command\":2}}");
     assert_eq!(decode_json(text.as_bytes()), Some(request(2, "")));
@@ -249,13 +249,13 @@ proptest! {
 
     /// Random bytes never panic.
     #[test]
-    fn random_bytes(bytes in vec(any::<u8>(), 0..300)) {
+    fn random_bytes_never_panic(bytes in vec(any::<u8>(), 0..300)) {
         decode_json(&bytes);
     }
 
     /// Pieces of JSON in any order never panic.
     #[test]
-    fn random_pieces(pieces in vec(prop::sample::select(vec![
+    fn random_pieces_never_panic(pieces in vec(prop::sample::select(vec![
         "{", "}", "[", "]", ",", ":", "\"", "null", "1", "-", "\"Command\":", "\"LockName\":",
         "\\ud800", "\u{fffd}", "\"a\"", " ",
     ]), 0..40)) {

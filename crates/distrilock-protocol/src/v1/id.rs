@@ -52,13 +52,14 @@ impl<'de> Deserialize<'de> for Id {
     }
 }
 
-/// A whole number that was written as 5000.0 or 5e3, as languages do whose numbers are all floating
-/// (RFC 8259, section 6, knows no other kind). Beyond 2^53, it might be another number.
+/// Accepts a whole number that was written as 5000.0 or 5e3, as in languages that have only floats
+/// (RFC 8259, section 6). Beyond 2^53 a float is not exact, so it is refused.
 fn whole_of(number: f64) -> Option<u64> {
     const EXACT_MAX: f64 = 9_007_199_254_740_991.0;
     let is_whole = number.fract() == 0.0 && (0.0..=EXACT_MAX).contains(&number);
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is whole, and in the range")]
-    is_whole.then_some(number as u64)
+    let whole = number as u64;
+    if is_whole { Some(whole) } else { None }
 }
 
 /// Reads a whole number, however it is written, or `null`.

@@ -62,7 +62,7 @@ pub use word::{CauseWord, DelayWord, ErrorWord, ModeWord, SkipWord};
 
 /// What can still be read of a request that is refused.
 #[derive(Deserialize)]
-struct Remains<'a> {
+struct PartialRequest<'a> {
     #[serde(borrow)]
     op: Option<OpWord<'a>>,
     #[serde(default, deserialize_with = "id_or_other")]
@@ -77,6 +77,7 @@ enum OpWord<'a> {
     Other(IgnoredAny),
 }
 
+/// Reads an id, and ignores any other value: the refusal then has no id.
 fn id_or_other<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Id>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
@@ -117,16 +118,17 @@ fn decode_by_serde(text: &[u8]) -> Result<Request, Rejected> {
     }
 }
 
+/// Describes an object that serde could not read. An unknown op is named before any other mistake.
 fn reject(text: &[u8], error: &serde_json::Error) -> Rejected {
-    let remains = serde_json::from_slice::<Remains<'_>>(text).unwrap_or(Remains { op: None, id: None });
-    let (error, message) = match remains.op {
+    let partial = serde_json::from_slice::<PartialRequest<'_>>(text).unwrap_or(PartialRequest { op: None, id: None });
+    let (error, message) = match partial.op {
         Some(OpWord::Text(Text(op))) if !Op::WORDS.contains(&&*op) => (ErrorWord::UnknownOp, op::unknown(&op)),
         _ => {
             let member = wrong_member(text, error).map(|member| format!("{:?}: ", op::shortened(&member)));
             (ErrorWord::BadRequest, member.unwrap_or_default() + &op::shortened(&error.to_string()))
         }
     };
-    Rejected { id: remains.id, error, message }
+    Rejected { id: partial.id, error, message }
 }
 
 /// The member whose value is of the wrong type: serde's message does not name it. Each one is read
@@ -138,10 +140,13 @@ fn wrong_member(text: &[u8], error: &serde_json::Error) -> Option<String> {
         return None;
     }
     let serde_json::Value::Object(members) = serde_json::from_slice(text).ok()? else { return None };
-    members.into_iter().find_map(|(member, value)| {
+    for (member, value) in members {
         let alone = serde_json::json!({"op": "ping", member.as_str(): value}).to_string();
-        serde_json::from_str::<RequestObject<'_>>(&alone).is_err().then_some(member)
-    })
+        if serde_json::from_str::<RequestObject<'_>>(&alone).is_err() {
+            return Some(member);
+        }
+    }
+    None
 }
 
 #[cfg(test)]
@@ -403,7 +408,7 @@ mod tests {
     proptest::proptest! {
         /// No bytes make it panic.
         #[test]
-        fn any_bytes(bytes: Vec<u8>) {
+        fn no_bytes_cause_a_panic(bytes: Vec<u8>) {
             let _ = decode(&bytes);
         }
 
@@ -422,7 +427,7 @@ mod tests {
 
         /// A valid request comes back as it went out.
         #[test]
-        fn round_trip(id in 0..=ID_NUMBER_MAX, name in "[A-Za-z0-9._-]{1,251}", wait in 1_u64..) {
+        fn a_request_survives_writing_and_reading(id in 0..=ID_NUMBER_MAX, name in "[A-Za-z0-9._-]{1,251}", wait in 1_u64..) {
             let text = serde_json::json!({"id": id, "op": "acquire", "lock": name, "wait_ms": wait}).to_string();
             let want = Mode::Exclusive.into();
             let op = Op::Acquire { lock: lock(&name), want, wait: Wait::Millis(wait), replacing: None, sequence: None, labels: Default::default() };

@@ -1,6 +1,6 @@
 //! The words of the protocol, as open enums: a daemon writes the ones listed here, and a client
-//! keeps a word it does not know, since a newer daemon may have more. They can be used as text, as
-//! programs for version 0.2 do, where they were text.
+//! keeps a word it does not know, since a newer daemon may have more. They also behave as
+//! strings, which they were in version 0.2.
 
 use std::borrow::Cow;
 use std::fmt;

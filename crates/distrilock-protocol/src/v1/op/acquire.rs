@@ -5,13 +5,13 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{RequestObject, Wrong, missing, name, shortened};
+use super::{ParseError, RequestObject, flag, missing, name, shortened};
 use crate::limits::{LOCKS_PER_REQUEST_MAX, POOL_TAKE_MAX, SLOTS_MAX, WHERE_BYTES_MAX};
 use crate::name::LockName;
 use crate::pool::{Labels, Member, Taken};
 use crate::selector::Selector;
 use crate::v1::id::whole;
-use crate::v1::{ErrorWord, ModeWord, Text};
+use crate::v1::{ModeWord, Text};
 use crate::want::{Extent, Mode, Want};
 
 /// How long an acquire waits: `wait_ms`.
@@ -57,7 +57,7 @@ pub enum Entry<'a> {
     Object(LockObject<'a>),
 }
 
-/// See [`Entry`].
+/// The long form of an [`Entry`]: a lock, and how it is to be held.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[expect(missing_docs, reason = "the protocol's chapter 3 says what each member means")]
@@ -135,21 +135,23 @@ impl<'a> Grant<'a> {
     #[must_use]
     pub fn with_slots(self, slots: &'a Taken) -> Self {
         if let Some(share) = slots.share() {
-            let ranges = (!share.ranges.is_empty()).then_some(Cow::Borrowed(&*share.ranges));
-            let members = (!share.members.is_empty()).then_some(Cow::Borrowed(&*share.members));
+            let ranges = if share.ranges.is_empty() { None } else { Some(Cow::Borrowed(&*share.ranges)) };
+            let members = if share.members.is_empty() { None } else { Some(Cow::Borrowed(&*share.members)) };
             return Self { mode: Some(Mode::POOL.into()), take: Some(share.take), ranges, members, ..self };
         }
         let slots: &[u16] = slots;
-        let taken = (slots.len() > 1).then_some(Cow::Borrowed(slots));
+        let taken = if slots.len() > 1 { Some(Cow::Borrowed(slots)) } else { None };
         Self { slot: slots.first().copied(), taken, ..self }
     }
 }
 
 impl<'a> RequestObject<'a> {
     /// How an acquire of one lock wants it held.
-    pub(super) fn want(&mut self) -> Result<Want, Wrong> {
+    pub(super) fn want(&mut self) -> Result<Want, ParseError> {
         let fence = self.fence.take().unwrap_or_default();
-        let (text, slots, take) = (self.mode.take(), self.slots.take(), self.take.take());
+        let text = self.mode.take();
+        let slots = self.slots.take();
+        let take = self.take.take();
         let priority = self.priority.take().unwrap_or_default();
         let mode = mode(text.as_ref())?;
         check_labels(self.labels.as_ref(), mode, take)?;
@@ -166,35 +168,41 @@ impl<'a> RequestObject<'a> {
     }
 
     /// The locks of an acquire of several, in the order asked.
-    pub(super) fn wants(&mut self) -> Result<Vec<(LockName, Want)>, Wrong> {
+    pub(super) fn wants(&mut self) -> Result<Vec<(LockName, Want)>, ParseError> {
         let fence = self.fence.take().unwrap_or_default();
         let for_all = mode(self.mode.take().as_ref())?;
         let entries = self.locks.take().ok_or_else(|| missing("locks"))?;
-        let wants = entries.into_iter().map(|entry| match entry {
-            Entry::Name(Text(lock)) => Ok((name(&lock)?, want(for_all, None, None, fence)?)),
-            Entry::Object(LockObject { lock: Text(lock), mode: text, slots, take, labels, wait, .. }) => {
-                let own = mode(text.as_ref())?;
-                // The mode for all says nothing about a lock with slots.
-                let mode = own.or(for_all.filter(|_| slots.is_none()));
-                check_labels(labels.as_ref(), mode, take)?;
-                Ok((name(&lock)?, Want { no_wait: wait == Some(false), ..want(mode, slots, take, fence)? }))
-            }
-        });
-        let mut wants: Vec<_> = wants.collect::<Result<_, Wrong>>()?;
         let priority = self.priority.take().unwrap_or_default();
-        wants.iter_mut().for_each(|(_, want)| want.priority = priority);
+        let mut wants = Vec::new();
+        for entry in entries {
+            match entry {
+                Entry::Name(Text(lock)) => {
+                    wants.push((name(&lock)?, Want { priority, ..want(for_all, None, None, fence)? }));
+                }
+                Entry::Object(LockObject { lock: Text(lock), mode: text, slots, take, labels, wait, .. }) => {
+                    let mut mode = mode(text.as_ref())?;
+                    // The mode for all says nothing about a lock with slots.
+                    if mode.is_none() && slots.is_none() {
+                        mode = for_all;
+                    }
+                    check_labels(labels.as_ref(), mode, take)?;
+                    let no_wait = wait == Some(false);
+                    wants.push((name(&lock)?, Want { priority, no_wait, ..want(mode, slots, take, fence)? }));
+                }
+            }
+        }
         check_names(wants.iter().map(|(lock, _)| lock))?;
         Ok(wants)
     }
 
     /// The locks of a release of several.
-    pub(super) fn names(&mut self) -> Result<Vec<LockName>, Wrong> {
+    pub(super) fn names(&mut self) -> Result<Vec<LockName>, ParseError> {
         let entries = self.locks.take().ok_or_else(|| missing("locks"))?;
         let names = entries.into_iter().map(|entry| match entry {
             Entry::Name(Text(lock)) => name(&lock),
-            Entry::Object(_) => Err((ErrorWord::BadRequest, "\"locks\" of a release has names only".into())),
+            Entry::Object(_) => Err(ParseError::bad_request("\"locks\" of a release has names only".into())),
         });
-        let names: Vec<_> = names.collect::<Result<_, Wrong>>()?;
+        let names: Vec<_> = names.collect::<Result<_, ParseError>>()?;
         check_names(names.iter())?;
         Ok(names)
     }
@@ -211,7 +219,7 @@ impl<'a> RequestObject<'a> {
         wait: Wait,
     ) -> Self {
         let object = |(lock, want): &'a (LockName, Want)| LockObject {
-            resource: resources.contains(lock).then_some(true),
+            resource: flag(resources.contains(lock)),
             labels: labels.iter().find(|(name, _)| name == lock).map(|(_, labels)| labels.clone()),
             ..LockObject::new(lock, *want)
         };
@@ -223,8 +231,8 @@ impl<'a> RequestObject<'a> {
     /// An acquire of nothing yet.
     #[must_use]
     pub fn new_acquire(fence: bool, wait: Wait) -> Self {
-        let (fence, wait_ms) = (fence.then_some(true), (wait != Wait::No).then_some(wait));
-        Self { fence, wait_ms, ..Self::new("acquire") }
+        let wait_ms = if wait == Wait::No { None } else { Some(wait) };
+        Self { fence: flag(fence), wait_ms, ..Self::new("acquire") }
     }
 }
 
@@ -242,7 +250,7 @@ impl<'a> LockObject<'a> {
             slots,
             take,
             labels: None,
-            wait: want.no_wait.then_some(false),
+            wait: if want.no_wait { Some(false) } else { None },
             resource: None,
         }
     }
@@ -260,21 +268,21 @@ impl<'a> LockObject<'a> {
 }
 
 /// Checks that the names are neither too few nor too many, and that none occurs twice.
-fn check_names<'a>(locks: impl ExactSizeIterator<Item = &'a LockName>) -> Result<(), Wrong> {
+fn check_names<'a>(locks: impl ExactSizeIterator<Item = &'a LockName>) -> Result<(), ParseError> {
     let count = locks.len();
     if !(2..=LOCKS_PER_REQUEST_MAX).contains(&count) {
         let message = format!("\"locks\" has {count} entries; it can have 2 to {LOCKS_PER_REQUEST_MAX}");
-        return Err((ErrorWord::BadRequest, message));
+        return Err(ParseError::bad_request(message));
     }
     let mut sorted: Vec<_> = locks.collect();
     sorted.sort_unstable();
     match sorted.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(pair) => Err((ErrorWord::BadRequest, format!("\"locks\" has {} twice", pair[0]))),
+        Some(pair) => Err(ParseError::bad_request(format!("\"locks\" has {} twice", pair[0]))),
         None => Ok(()),
     }
 }
 
-fn mode(text: Option<&Text<'_>>) -> Result<Option<Mode>, Wrong> {
+fn mode(text: Option<&Text<'_>>) -> Result<Option<Mode>, ParseError> {
     match text.map(|Text(mode)| &**mode) {
         None => Ok(None),
         Some("exclusive") => Ok(Some(Mode::Exclusive)),
@@ -282,15 +290,15 @@ fn mode(text: Option<&Text<'_>>) -> Result<Option<Mode>, Wrong> {
         Some(ModeWord::POOL) => Ok(Some(Mode::POOL)),
         Some(mode) => {
             let mode = shortened(mode);
-            Err((
-                ErrorWord::BadRequest,
-                format!("\"mode\" is {mode:?}; it can be \"exclusive\" or \"shared\", or \"pool\""),
-            ))
+            Err(ParseError::bad_request(format!(
+                "\"mode\" is {mode:?}; it can be \"exclusive\" or \"shared\", or \"pool\""
+            )))
         }
     }
 }
 
-fn check_labels(labels: Option<&Labels>, mode: Option<Mode>, take: Option<u64>) -> Result<(), Wrong> {
+/// Checks a `where`: it needs a pool, has to be short and printable, and has to make selectors.
+fn check_labels(labels: Option<&Labels>, mode: Option<Mode>, take: Option<u64>) -> Result<(), ParseError> {
     let Some(labels) = labels else { return Ok(()) };
     let texts = || labels.iter().flat_map(|(key, value)| [key, value]);
     // A wrong `take` has a message of its own.
@@ -306,11 +314,12 @@ fn check_labels(labels: Option<&Labels>, mode: Option<Mode>, take: Option<u64>) 
     } else {
         return Ok(());
     };
-    Err((ErrorWord::BadRequest, message))
+    Err(ParseError::bad_request(message))
 }
 
-fn want(mode: Option<Mode>, slots: Option<u64>, take: Option<u64>, fence: bool) -> Result<Want, Wrong> {
-    let refused = |message: String| Err((ErrorWord::BadRequest, message));
+/// Checks that `mode`, `slots` and `take` fit together, and returns what they ask for.
+fn want(mode: Option<Mode>, slots: Option<u64>, take: Option<u64>, fence: bool) -> Result<Want, ParseError> {
+    let refused = |message: String| Err(ParseError::bad_request(message));
     if mode == Some(Mode::POOL) && slots.is_none() {
         let take = take.unwrap_or(1);
         return match u32::try_from(take) {

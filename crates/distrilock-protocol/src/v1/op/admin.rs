@@ -4,11 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use super::hello::limited;
 use super::timing::time;
-use super::{RequestObject, Wrong, missing, name};
+use super::{ParseError, RequestObject, missing, name};
 use crate::ids::SessionId;
 use crate::limits::{KICK_REASON_BYTES_MAX, MEMBER_BYTES_MAX};
 use crate::name::LockName;
-use crate::v1::{ErrorWord, Text};
+use crate::v1::Text;
 
 /// What a `kick` asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,8 +79,8 @@ pub struct Drained {
 }
 
 impl<'a> RequestObject<'a> {
-    pub(super) fn kick(&mut self) -> Result<Kick, Wrong> {
-        let bad = |message: String| (ErrorWord::BadRequest, message);
+    pub(super) fn kick(&mut self) -> Result<Kick, ParseError> {
+        let bad = ParseError::bad_request;
         let whom = match (self.session.take(), self.lock.take()) {
             (Some(Text(session)), None) => {
                 let wrong = || bad("\"session\" is no session; they are called s-1, s-2a, and so on".into());

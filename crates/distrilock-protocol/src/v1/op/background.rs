@@ -2,9 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{RequestObject, Wrong, missing};
+use super::{ParseError, RequestObject, missing};
 use crate::limits::{BACKGROUND_NAME_BYTES_MAX, BACKGROUND_PROCESSES_MAX};
-use crate::v1::ErrorWord;
 
 /// A process that a holder's command has left behind, and that keeps the lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,14 +30,14 @@ impl BackgroundProcess {
 }
 
 impl RequestObject<'_> {
-    pub(super) fn background(&mut self) -> Result<Vec<BackgroundProcess>, Wrong> {
+    pub(super) fn background(&mut self) -> Result<Vec<BackgroundProcess>, ParseError> {
         let processes = self.processes.take().ok_or_else(|| missing("processes"))?;
         if !BackgroundProcess::are_valid(&processes) {
             let message = format!(
                 "\"processes\" has up to {BACKGROUND_PROCESSES_MAX} items, whose names have up to \
                  {BACKGROUND_NAME_BYTES_MAX} bytes and no control characters"
             );
-            return Err((ErrorWord::BadRequest, message));
+            return Err(ParseError::bad_request(message));
         }
         Ok(processes)
     }

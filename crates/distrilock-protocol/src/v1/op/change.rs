@@ -300,8 +300,11 @@ fn check_name(name: &str) -> Result<(), ChangeError> {
     Ok(LockName::parse(name.as_bytes()).map(drop)?)
 }
 
+/// Checks what is paused: a name or a pattern, or one member of a name.
 fn check_paused(name: &str, member: Option<&str>) -> Result<(), ChangeError> {
-    member.map_or_else(|| check_key(name), |member| check_name(name).and_then(|()| check_member(member)))
+    let Some(member) = member else { return check_key(name) };
+    check_name(name)?;
+    check_member(member)
 }
 
 fn check_reason(reason: &str) -> Result<(), ChangeError> {

@@ -1,8 +1,8 @@
 //! The member `delay` of a lock that is shown: why the lock stays closed although its holder can no
 //! longer keep it, and for how long.
 //!
-//! Programs build and destructure `Peeked`, `Listed` and `Changes`, so
-//! these cannot get another field. [`WithDelay`] puts all later fields next to theirs.
+//! Programs build and destructure `Peeked`, `Listed` and `Changes`, so these cannot get another
+//! field. [`WithDelay`] puts all later fields next to theirs.
 
 use std::ops::{Deref, DerefMut};
 

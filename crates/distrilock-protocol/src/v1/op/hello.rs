@@ -5,12 +5,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{RequestObject, Wrong, missing};
+use super::{ParseError, RequestObject, missing};
 use crate::limits::{
     HELLO_COMMAND_BYTES_MAX, HELLO_HOST_BYTES_MAX, HELLO_NAME_BYTES_MAX, HELLO_NOTE_BYTES_MAX, HELLO_USER_BYTES_MAX,
     HOST_NAME_BYTES_MAX, HOST_NAMES_MAX, TOKEN_BYTES_MAX,
 };
-use crate::v1::{ErrorWord, Text};
+use crate::v1::Text;
 
 /// The version that `v1` speaks.
 pub const VERSION: u64 = 1;
@@ -50,7 +50,7 @@ impl Token {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let fits = (1..=TOKEN_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
-        fits.then(|| Self(text.into()))
+        if fits { Some(Self(text.into())) } else { None }
     }
 
     /// The credential itself, to be compared or sent.
@@ -135,15 +135,15 @@ pub struct Welcome {
     /// stop, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_ms: Option<u64>,
-    /// In the same place: the least that `valid_ms` is in a reply while the file server answers the
-    /// daemon, in milliseconds.
+    /// On such a file server: the least that `valid_ms` is in a reply while the file server answers
+    /// the daemon, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub valid_ms_min: Option<u64>,
     /// Who the session verifiably is, if the daemon knows more than its address: `unix:joe`,
     /// `cert:db1.example.com`, `token:ci`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<String>,
-    /// Where the lock directory is, for those who connect through a Unix socket.
+    /// Where the lock directory is, for clients that connect through a Unix socket.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
     /// For the same clients: where the daemon's log goes, if not to the journal.
@@ -164,16 +164,16 @@ impl Introduction {
 }
 
 impl<'a> RequestObject<'a> {
-    pub(super) fn token(&mut self) -> Result<Option<Token>, Wrong> {
+    pub(super) fn token(&mut self) -> Result<Option<Token>, ParseError> {
         let Some(Token(text)) = self.token.take() else { return Ok(None) };
         let wrong = || format!("\"token\" must have 1 to {TOKEN_BYTES_MAX} visible ASCII characters");
-        Token::parse(&text).map(Some).ok_or_else(|| (ErrorWord::BadRequest, wrong()))
+        Token::parse(&text).map(Some).ok_or_else(|| ParseError::bad_request(wrong()))
     }
 
-    pub(super) fn introduction(&mut self) -> Result<Introduction, Wrong> {
+    pub(super) fn introduction(&mut self) -> Result<Introduction, ParseError> {
         if self.version.take() == Some(0) {
             let message = format!("\"version\" is 0; this daemon speaks version {VERSION}");
-            return Err((ErrorWord::BadRequest, message));
+            return Err(ParseError::bad_request(message));
         }
         Ok(Introduction {
             name: limited("name", self.name.take(), HELLO_NAME_BYTES_MAX)?,
@@ -185,11 +185,11 @@ impl<'a> RequestObject<'a> {
         })
     }
 
-    pub(super) fn host_names(&mut self) -> Result<Vec<String>, Wrong> {
+    pub(super) fn host_names(&mut self) -> Result<Vec<String>, ParseError> {
         let names = self.names.take().ok_or_else(|| missing("names"))?;
         if !(1..=HOST_NAMES_MAX).contains(&names.len()) || names.iter().any(|Text(name)| name.is_empty()) {
             let message = format!("\"names\" must have 1 to {HOST_NAMES_MAX} names, none of them empty");
-            return Err((ErrorWord::BadRequest, message));
+            return Err(ParseError::bad_request(message));
         }
         names.into_iter().filter_map(|name| limited("names", Some(name), HOST_NAME_BYTES_MAX).transpose()).collect()
     }
@@ -215,16 +215,17 @@ impl<'a> RequestObject<'a> {
     }
 }
 
-pub(super) fn limited(member: &str, text: Option<Text<'_>>, bytes_max: usize) -> Result<Option<String>, Wrong> {
+/// Checks that the text of a member is printable, and has at most `bytes_max` bytes.
+pub(super) fn limited(member: &str, text: Option<Text<'_>>, bytes_max: usize) -> Result<Option<String>, ParseError> {
     match text {
         Some(Text(text)) if text.len() > bytes_max => {
             let message = format!("\"{member}\" has {} bytes; at most {bytes_max} are kept", text.len());
-            Err((ErrorWord::BadRequest, message))
+            Err(ParseError::bad_request(message))
         }
         // Others see it, on terminals too.
         Some(Text(text)) if text.chars().any(char::is_control) => {
             let message = format!("\"{member}\" has a control character; only printable text is kept");
-            Err((ErrorWord::BadRequest, message))
+            Err(ParseError::bad_request(message))
         }
         text => Ok(text.map(|Text(text)| text.into_owned())),
     }

@@ -6,9 +6,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::hello::Introduction;
-use super::{RequestObject, Wrong, name};
+use super::{ParseError, RequestObject, flag, name};
 use crate::name::LockName;
-use crate::v1::{ErrorWord, ModeWord, Text};
+use crate::v1::{ModeWord, Text};
 
 /// What `history` is asked. The default asks for all that is kept.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -249,7 +249,7 @@ pub struct HistorySummary {
     pub wait_median_ms: Option<u64>,
     /// The longest wait, with or without a grant.
     pub wait_max_ms: u64,
-    /// Those who have used most of it, the greatest first.
+    /// The users that have held it longest, in descending order.
     pub users: Vec<HistoryUser>,
 }
 
@@ -270,7 +270,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl<'a> RequestObject<'a> {
-    pub(super) fn history(&mut self) -> Result<HistoryQuery, Wrong> {
+    pub(super) fn history(&mut self) -> Result<HistoryQuery, ParseError> {
         let query = HistoryQuery {
             lock: self.lock.take().map(|Text(lock)| name(&lock)).transpose()?,
             since_ms: self.since_ms.take(),
@@ -281,7 +281,7 @@ impl<'a> RequestObject<'a> {
             by_member: self.by_member.take().unwrap_or_default(),
             settings: self.settings.take().unwrap_or_default(),
         };
-        query.check().map_err(|why| (ErrorWord::BadRequest, why.to_owned()))?;
+        query.check().map_err(|why| ParseError::bad_request(why.to_owned()))?;
         Ok(query)
     }
 
@@ -292,9 +292,9 @@ impl<'a> RequestObject<'a> {
             age_ms: query.age_ms,
             until_ms: query.until_ms,
             after: query.after.as_deref().map(Text::from),
-            summary: query.summary.then_some(true),
-            by_member: query.by_member.then_some(true),
-            settings: query.settings.then_some(true),
+            summary: flag(query.summary),
+            by_member: flag(query.by_member),
+            settings: flag(query.settings),
             ..Self::new("history")
         }
     }

@@ -1,13 +1,17 @@
-//! `job`: which sessions keep their locks until which others have ended.
+//! `job`: tells the daemon which sessions are nested.
+//!
+//! A `distrilock run` keeps its locks until its command has ended, so it *encloses* the sessions
+//! that the command opens. It asks for a [`JobKey`] and passes it on, and the inner sessions show
+//! that key in `within`. The daemon can then refuse a request that would wait for its own job.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{RequestObject, Wrong, shortened};
+use super::{ParseError, RequestObject, shortened};
 use crate::limits::ENCLOSING_MAX;
 use crate::name::LockName;
-use crate::v1::{ErrorWord, Text};
+use crate::v1::Text;
 
 /// How the message begins if only enclosing sessions are in a request's way.
 const HELD_AROUND: &str = "the distrilock run around this program holds the lock ";
@@ -30,7 +34,7 @@ impl JobKey {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let fits = text.len() == 32 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-        fits.then(|| Self(text.into()))
+        if fits { Some(Self(text.into())) } else { None }
     }
 
     /// The key itself.
@@ -109,8 +113,8 @@ impl<B> From<B> for OfJob<B> {
 }
 
 impl RequestObject<'_> {
-    pub(super) fn job(&mut self) -> Result<Job, Wrong> {
-        let bad = |message: String| Err((ErrorWord::BadRequest, message));
+    pub(super) fn job(&mut self) -> Result<Job, ParseError> {
+        let bad = |message: String| Err(ParseError::bad_request(message));
         let encloses = match self.encloses.take().as_ref().map(|Text(word)| &**word) {
             None => None,
             Some("all") => Some(Encloses::All),

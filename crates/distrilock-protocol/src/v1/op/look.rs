@@ -292,9 +292,12 @@ impl WithDelay<Listed> {
         let members = self.pool.iter().flat_map(|pool| &pool.members_in_use).map(|name| name.len() + 3);
         let settings = self.settings.iter().flat_map(serde_json::to_vec).map(|text| text.len());
         let texts = self.obstacle.iter().map(|it| &it.why).chain(self.pause.iter().map(|it| &it.reason));
-        let account: usize = settings.chain(texts.map(|text| text.len() + 40)).sum();
+        let explanation: usize = settings.chain(texts.map(|text| text.len() + 40)).sum();
         let schedule: usize = self.schedule.iter().flat_map(serde_json::to_vec).map(|text| text.len()).sum();
-        self.inner.bytes() + account + schedule + members.chain(self.details.iter().map(Detail::bytes)).sum::<usize>()
+        self.inner.bytes()
+            + explanation
+            + schedule
+            + members.chain(self.details.iter().map(Detail::bytes)).sum::<usize>()
     }
 }
 

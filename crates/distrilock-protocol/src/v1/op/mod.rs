@@ -5,6 +5,9 @@
 //! `RequestObject::op` that reads it, and one in [`RequestObject::from`] that writes it. Members
 //! that no other op has go into [`RequestObject`]. If the reply contains more than `ok`, the type
 //! of its body is here or in the file of the op.
+//!
+//! To read an op, the daemon takes that op's members out of the [`RequestObject`]. Any member that
+//! is then left over does not belong to the op, and the request is refused.
 
 pub mod account;
 pub mod acquire;
@@ -50,8 +53,21 @@ use crate::name::LockName;
 use crate::pool::Labels;
 use crate::want::{Run, RunState, Want};
 
-/// Why a request is refused before it has an id: the word, and the sentence.
-type Wrong = (ErrorWord, String);
+/// Why the members of an object do not make a request. With the request's id, it is a [`Rejected`].
+struct ParseError {
+    word: ErrorWord,
+    message: String,
+}
+
+impl ParseError {
+    fn bad_request(message: String) -> Self {
+        Self { word: ErrorWord::BadRequest, message }
+    }
+
+    fn bad_name(message: String) -> Self {
+        Self { word: ErrorWord::BadName, message }
+    }
+}
 
 /// A valid request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -157,7 +173,7 @@ pub enum Op {
     Peek {
         /// Which lock.
         lock: LockName,
-        /// Whether to look at what other daemons show as well.
+        /// Whether to include what other daemons show.
         all: bool,
     },
     /// End the wait of another request.
@@ -228,7 +244,7 @@ pub enum Op {
 /// What an op costs others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpKind {
-    /// It takes locks or looks at them: an identity may do so only so often.
+    /// It takes locks or queries them: an identity may do so only so often.
     Limited,
     /// It ends something, or costs next to nothing.
     Unlimited,
@@ -449,10 +465,12 @@ pub struct RequestObject<'a> {
     pub previous_ms: Option<u64>,
 }
 
+/// Reads `wait_ms`. Unlike a plain `Option`, this tells `null` from an absent member.
 fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Wait>, D::Error> {
     Wait::deserialize(deserializer).map(Some)
 }
 
+/// Reads `status`, for which `null` also differs from an absent member.
 fn whole_or_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<u64>>, D::Error> {
     whole(deserializer).map(Some)
 }
@@ -493,37 +511,17 @@ impl<'a> RequestObject<'a> {
         let id = self.id.take();
         match self.op() {
             Ok(op) => Ok(Request { id, op }),
-            Err((error, message)) => Err(Rejected { id, error, message }),
+            Err(ParseError { word, message }) => Err(Rejected { id, error: word, message }),
         }
     }
 
-    fn op(&mut self) -> Result<Op, Wrong> {
+    /// Takes the members of the op, and checks that no other is left.
+    fn op(&mut self) -> Result<Op, ParseError> {
         let op = std::mem::take(&mut self.op).0;
         let request = match &*op {
             "hello" => Op::Hello { token: self.token()?, introduction: Box::new(self.introduction()?) },
             "host_names" => Op::HostNames(self.host_names()?),
-            "acquire" => {
-                let wait = self.wait_ms.take().unwrap_or_default();
-                let (replacing, sequence) = (self.replacing(wait)?, self.sequence()?);
-                let acquire = match self.locks {
-                    Some(_) => {
-                        let (resources, labels) = (self.resources(), self.labels_of_entries());
-                        Op::AcquireAll { resources, wants: self.wants()?, wait, replacing, sequence, labels }
-                    }
-                    None => {
-                        let (lock, want) = (self.lock()?, self.want()?);
-                        Op::Acquire {
-                            lock,
-                            want,
-                            wait,
-                            replacing,
-                            sequence,
-                            labels: self.labels.take().unwrap_or_default(),
-                        }
-                    }
-                };
-                if self.if_agreed.take() == Some(true) { Op::IfAgreed(Box::new(acquire)) } else { acquire }
-            }
+            "acquire" => self.acquire_op()?,
             "release" if self.locks.is_some() => Op::ReleaseAll(self.names()?),
             "release" => Op::Release(self.lock()?),
             "verify" => Op::Verify(self.lock()?),
@@ -539,22 +537,12 @@ impl<'a> RequestObject<'a> {
             "peek" => Op::Peek { lock: self.lock()?, all: self.all() },
             "cancel" => Op::Cancel(self.request.take().ok_or_else(|| missing("request"))?),
             "list" if self.lock.is_some() && self.all == Some(true) && self.runs == Some(true) => {
-                (self.all, self.runs) = (None, None);
+                self.all = None;
+                self.runs = None;
                 Op::ListOne(self.lock()?)
             }
             "list" if self.runs_of.is_some() && self.all == Some(true) => self.list_runs_of()?,
-            "list" => {
-                let after = self.after.take().map(|Text(after)| name(&after)).transpose()?;
-                let all = self.all();
-                // Without `all`, they are left over.
-                let (runs, jobs) = if all { (self.runs.take(), self.jobs.take()) } else { (None, None) };
-                let runs = match (runs, jobs) {
-                    (_, Some(true)) => RunsListed::Only,
-                    (Some(true), _) => RunsListed::Also,
-                    _ => RunsListed::No,
-                };
-                Op::List { after, all, runs }
-            }
+            "list" => self.list()?,
             "history" => Op::History(Box::new(self.history()?)),
             "watch" => Op::Watch { all: self.all() },
             "kick" => Op::Kick(Box::new(self.kick()?)),
@@ -564,22 +552,62 @@ impl<'a> RequestObject<'a> {
             "stopped" => Op::Stopped(self.stop_key.take().ok_or_else(|| missing("stop_key"))?),
             "restrict" => Op::Restrict,
             "job" => Op::Job(Box::new(self.job()?)),
-            "alias" => Op::Alias { lock: self.lock()?, of: name(&self.name.take().ok_or_else(|| missing("name"))?.0)? },
+            "alias" => {
+                let lock = self.lock()?;
+                let Text(of) = self.name.take().ok_or_else(|| missing("name"))?;
+                Op::Alias { lock, of: name(&of)? }
+            }
             "settings" => Op::Settings(Box::new(self.settings_query()?)),
             "configure" => Op::Configure(Box::new(self.configure()?)),
             "check_host" => Op::CheckHost(self.lock()?),
             "health" => Op::Health,
             "ping" => Op::Ping,
             "bye" => Op::Bye,
-            op => return Err((ErrorWord::UnknownOp, unknown(op))),
+            op => return Err(ParseError { word: ErrorWord::UnknownOp, message: unknown(op) }),
         };
         match self.left_over() {
-            Some(member) => Err((ErrorWord::BadRequest, format!("{op} has no member \"{member}\""))),
+            Some(member) => Err(ParseError::bad_request(format!("{op} has no member \"{member}\""))),
             None => Ok(request),
         }
     }
 
-    fn lock(&mut self) -> Result<LockName, Wrong> {
+    /// An `acquire` of one lock, or of several.
+    fn acquire_op(&mut self) -> Result<Op, ParseError> {
+        let wait = self.wait_ms.take().unwrap_or_default();
+        let replacing = self.replacing(wait)?;
+        let sequence = self.sequence()?;
+        let acquire = if self.locks.is_some() {
+            // These two read the entries that `wants` takes away.
+            let resources = self.resources();
+            let labels = self.labels_of_entries();
+            Op::AcquireAll { resources, wants: self.wants()?, wait, replacing, sequence, labels }
+        } else {
+            let lock = self.lock()?;
+            let want = self.want()?;
+            let labels = self.labels.take().unwrap_or_default();
+            Op::Acquire { lock, want, wait, replacing, sequence, labels }
+        };
+        let if_agreed = self.if_agreed.take();
+        if if_agreed == Some(true) { Ok(Op::IfAgreed(Box::new(acquire))) } else { Ok(acquire) }
+    }
+
+    fn list(&mut self) -> Result<Op, ParseError> {
+        let after = self.after.take().map(|Text(after)| name(&after)).transpose()?;
+        let all = self.all();
+        if !all {
+            // `runs` and `jobs` need `all`. They are left over, so the request is refused if it has
+            // one.
+            return Ok(Op::List { after, all, runs: RunsListed::No });
+        }
+        let runs = match (self.runs.take(), self.jobs.take()) {
+            (_, Some(true)) => RunsListed::Only,
+            (Some(true), _) => RunsListed::Also,
+            _ => RunsListed::No,
+        };
+        Ok(Op::List { after, all, runs })
+    }
+
+    fn lock(&mut self) -> Result<LockName, ParseError> {
         let Text(lock) = self.lock.take().ok_or_else(|| missing("lock"))?;
         name(&lock)
     }
@@ -588,20 +616,21 @@ impl<'a> RequestObject<'a> {
         self.all.take().unwrap_or_default()
     }
 
-    fn list_runs_of(&mut self) -> Result<Op, Wrong> {
+    fn list_runs_of(&mut self) -> Result<Op, ParseError> {
         self.all = None;
         let after = self.after.take().map(|Text(after)| name(&after)).transpose()?;
         let patterns: Vec<String> = self.runs_of.take().into_iter().flatten().map(|Text(it)| it.into_owned()).collect();
         if patterns.len() > LIST_PATTERNS_MAX || patterns.iter().any(|it| it.len() > LIST_PATTERN_BYTES_MAX) {
             let why =
                 format!("\"runs_of\" takes at most {LIST_PATTERNS_MAX} patterns of {LIST_PATTERN_BYTES_MAX} bytes");
-            return Err((ErrorWord::BadRequest, why));
+            return Err(ParseError::bad_request(why));
         }
         Ok(Op::ListRunsOf { after, patterns })
     }
 
-    /// What belongs to a run is left over without an age.
-    fn run(&mut self) -> Result<Option<Run>, Wrong> {
+    /// The run that a `stamp` records. Without `age_ms` there is none, and its other members are
+    /// left over.
+    fn run(&mut self) -> Result<Option<Run>, ParseError> {
         let Some(age_ms) = self.age_ms.take() else { return Ok(None) };
         let age_ms = within("age_ms", age_ms, u32::MAX)?;
         let period_ms = self.period_ms.take().unwrap_or_default();
@@ -624,10 +653,10 @@ impl<'a> RequestObject<'a> {
         };
         Self {
             age_ms: Some(run.age_ms.into()),
-            period_ms: Some(run.period_ms).filter(|period_ms| *period_ms > 0),
+            period_ms: if run.period_ms > 0 { Some(run.period_ms) } else { None },
             status,
             took_ms,
-            counts: (!run.counts).then_some(false),
+            counts: if run.counts { None } else { Some(false) },
             ..Self::of_lock("stamp", lock)
         }
     }
@@ -652,7 +681,7 @@ impl<'a> From<&'a Op> for RequestObject<'a> {
             Op::Hello { introduction, token } => Self { token: token.clone(), ..Self::hello(introduction) },
             Op::HostNames(names) => Self::of_host_names(names),
             Op::Acquire { lock, want, wait, replacing, sequence, labels } => {
-                let labels = Some(labels.clone()).filter(|labels| !labels.is_empty());
+                let labels = if labels.is_empty() { None } else { Some(labels.clone()) };
                 Self {
                     sequence: *sequence,
                     labels,
@@ -682,14 +711,14 @@ impl<'a> From<&'a Op> for RequestObject<'a> {
                 Self { status: Some(Some((*status).into())), ..Self::of_lock("report", lock) }
             }
             Op::Background(processes) => Self { processes: Some(processes.clone()), ..Self::new("background") },
-            Op::Sequence { lock, reset } => Self { reset: reset.then_some(true), ..Self::of_lock("sequence", lock) },
-            Op::Peek { lock, all } => Self { all: all.then_some(true), ..Self::of_lock("peek", lock) },
+            Op::Sequence { lock, reset } => Self { reset: flag(*reset), ..Self::of_lock("sequence", lock) },
+            Op::Peek { lock, all } => Self { all: flag(*all), ..Self::of_lock("peek", lock) },
             Op::Cancel(request) => Self { request: Some(request.clone()), ..Self::new("cancel") },
             Op::List { after, all, runs } => {
                 let after = after.as_ref().map(|after| after.as_str().into());
-                let (also, only) = (*runs == RunsListed::Also, *runs == RunsListed::Only);
-                let (runs, jobs) = (also.then_some(true), only.then_some(true));
-                Self { after, all: all.then_some(true), runs, jobs, ..Self::new("list") }
+                let runs_too = flag(*runs == RunsListed::Also);
+                let jobs = flag(*runs == RunsListed::Only);
+                Self { after, all: flag(*all), runs: runs_too, jobs, ..Self::new("list") }
             }
             Op::ListOne(lock) => Self { all: Some(true), runs: Some(true), ..Self::of_lock("list", lock) },
             Op::ListRunsOf { after, patterns } => Self {
@@ -699,9 +728,9 @@ impl<'a> From<&'a Op> for RequestObject<'a> {
                 ..Self::new("list")
             },
             Op::History(query) => Self::of_history(query),
-            Op::Watch { all } => Self { all: all.then_some(true), ..Self::new("watch") },
+            Op::Watch { all } => Self { all: flag(*all), ..Self::new("watch") },
             Op::Kick(kick) => Self::of_kick(kick),
-            Op::Drain { end } => Self { end: end.then_some(true), ..Self::new("drain") },
+            Op::Drain { end } => Self { end: flag(*end), ..Self::new("drain") },
             Op::Timing(timing) => Self::of_timing(timing),
             Op::Stopping => Self::new("stopping"),
             Op::Stopped(key) => Self { stop_key: Some(key.clone()), ..Self::new("stopped") },
@@ -718,24 +747,30 @@ impl<'a> From<&'a Op> for RequestObject<'a> {
     }
 }
 
-fn missing(member: &str) -> Wrong {
-    (ErrorWord::BadRequest, format!("the member \"{member}\" is missing"))
+/// A flag as it is written: `false` is left out.
+fn flag(is_set: bool) -> Option<bool> {
+    if is_set { Some(true) } else { None }
 }
 
-fn within<T: TryFrom<u64> + Copy + Display>(member: &str, number: u64, max: T) -> Result<T, Wrong> {
-    let wrong = |_| (ErrorWord::BadRequest, format!("\"{member}\" is {number}; it can be 0 to {max}"));
+fn missing(member: &str) -> ParseError {
+    ParseError::bad_request(format!("the member \"{member}\" is missing"))
+}
+
+/// Converts the number of a member to a smaller type, whose largest value is `max`.
+fn within<T: TryFrom<u64> + Copy + Display>(member: &str, number: u64, max: T) -> Result<T, ParseError> {
+    let wrong = |_| ParseError::bad_request(format!("\"{member}\" is {number}; it can be 0 to {max}"));
     T::try_from(number).map_err(wrong)
 }
 
-fn name(text: &str) -> Result<LockName, Wrong> {
-    LockName::parse(text.as_bytes()).map_err(|bad| (ErrorWord::BadName, bad.to_string()))
+fn name(text: &str) -> Result<LockName, ParseError> {
+    LockName::parse(text.as_bytes()).map_err(|bad| ParseError::bad_name(bad.to_string()))
 }
 
 pub(super) fn unknown(op: &str) -> String {
     format!("{:?} is no op of version {VERSION}; it has {}", shortened(op), Op::WORDS.join(", "))
 }
 
-/// A message quotes the request; it does not echo all of it.
+/// Cuts a text to 200 characters, so that a refusal never echoes a whole request.
 pub(super) fn shortened(message: &str) -> String {
     const CHARS_MAX: usize = 200;
     let mut short: String = message.chars().take(CHARS_MAX).collect();

@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Op, RequestObject, Wrong, missing, name, within};
+use super::{Op, ParseError, RequestObject, missing, name, within};
 use crate::limits::{LOCKS_PER_REQUEST_MAX, ONCE_KEY_BYTES_MAX, ONCE_TIME_MS_MAX};
 use crate::name::LockName;
 use crate::v1::id::whole;
-use crate::v1::{ErrorWord, SkipWord, Text};
+use crate::v1::{SkipWord, Text};
 
 /// One step of a run, under one of its job's names.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -175,8 +175,8 @@ impl OnceRun {
     }
 
     /// Checks that the members fit together.
-    fn check(&self, lock: &LockName) -> Result<(), Wrong> {
-        let wrong = |why: &str| Err((ErrorWord::BadRequest, format!("\"run\" {why}")));
+    fn check(&self, lock: &LockName) -> Result<(), ParseError> {
+        let wrong = |why: &str| Err(ParseError::bad_request(format!("\"run\" {why}")));
         for text in &self.names {
             name(text)?;
         }
@@ -209,7 +209,7 @@ impl OnceRun {
 }
 
 impl<'a> RequestObject<'a> {
-    pub(super) fn once(&mut self) -> Result<Op, Wrong> {
+    pub(super) fn once(&mut self) -> Result<Op, ParseError> {
         let lock = self.lock()?;
         let run = *self.run.take().ok_or_else(|| missing("run"))?;
         run.check(&lock)?;
@@ -225,7 +225,7 @@ impl<'a> RequestObject<'a> {
                 OnceStep::End { status: within("status", status, u8::MAX)?, took_ms }
             }
             "undo" => OnceStep::Undo { previous_ms: self.previous_ms.take() },
-            _ => return Err((ErrorWord::BadRequest, "\"step\" is look, check, begin, end or undo".to_owned())),
+            _ => return Err(ParseError::bad_request("\"step\" is look, check, begin, end or undo".to_owned())),
         };
         Ok(Op::Once(Box::new(OnceRequest { lock, run, step, age_ms })))
     }
@@ -265,7 +265,7 @@ mod tests {
     use proptest::test_runner::RngSeed;
 
     use super::*;
-    use crate::v1::decode;
+    use crate::v1::{ErrorWord, decode};
 
     fn step() -> impl Strategy<Value = OnceStep> {
         prop_oneof![

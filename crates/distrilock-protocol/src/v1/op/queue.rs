@@ -5,10 +5,10 @@ use serde::de::{Error, Unexpected};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::acquire::{Entry, LockObject, Wait};
-use super::{RequestObject, Wrong, shortened};
+use super::{ParseError, RequestObject, shortened};
 use crate::limits::{KICK_AFTER_MS, KICK_AFTER_MS_MAX, PRIORITY_MAX, SEQUENCE_MAX};
 use crate::name::LockName;
-use crate::v1::{ErrorWord, Text};
+use crate::v1::Text;
 
 /// Which older requests an acquire replaces. Only those of the same identity are replaced, and only
 /// if they asked to replace others themselves.
@@ -75,8 +75,8 @@ pub(super) fn priority<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Opt
 }
 
 impl RequestObject<'_> {
-    pub(super) fn replacing(&mut self, wait: Wait) -> Result<Option<Replacing>, Wrong> {
-        let bad = |message: String| Err((ErrorWord::BadRequest, message));
+    pub(super) fn replacing(&mut self, wait: Wait) -> Result<Option<Replacing>, ParseError> {
+        let bad = |message: String| Err(ParseError::bad_request(message));
         let Some(Text(word)) = self.replace.take() else {
             return match self.stop_ms {
                 Some(_) => bad("\"stop_ms\" belongs to \"replace\", which is missing".into()),
@@ -96,10 +96,10 @@ impl RequestObject<'_> {
         }
     }
 
-    pub(super) fn sequence(&mut self) -> Result<Option<u64>, Wrong> {
+    pub(super) fn sequence(&mut self) -> Result<Option<u64>, ParseError> {
         match self.sequence.take() {
             Some(number) if number > SEQUENCE_MAX => {
-                Err((ErrorWord::BadRequest, format!("\"sequence\" is {number}; it can be 0 to {SEQUENCE_MAX}")))
+                Err(ParseError::bad_request(format!("\"sequence\" is {number}; it can be 0 to {SEQUENCE_MAX}")))
             }
             sequence => Ok(sequence),
         }
@@ -119,7 +119,7 @@ impl RequestObject<'_> {
     #[must_use]
     pub fn queued(self, priority: i8, replacing: Option<Replacing>) -> Self {
         Self {
-            priority: (priority != 0).then_some(priority),
+            priority: if priority == 0 { None } else { Some(priority) },
             replace: replacing.map(|it| it.whom.as_str().into()),
             stop_ms: replacing.filter(|it| it.stop_ms != KICK_AFTER_MS).map(|it| it.stop_ms.into()),
             ..self
@@ -130,7 +130,7 @@ impl RequestObject<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::v1::decode;
+    use crate::v1::{ErrorWord, decode};
 
     /// The members are written as they were read, for one lock and for several; defaults are not.
     #[test]
@@ -152,7 +152,7 @@ mod tests {
 
     /// A refusal names the member, or what it can be.
     #[test]
-    fn refusals() {
+    fn a_refusal_names_the_member_or_its_range() {
         for (members, part) in [
             (r#""priority":101"#, "-100 to 100"),
             (r#""priority":-101"#, "-100 to 100"),

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::change::{Change, check_key};
 use super::pool_member::PoolMember;
-use super::{RequestObject, Wrong, missing};
-use crate::v1::{ErrorWord, Text};
+use super::{ParseError, RequestObject, flag, missing};
+use crate::v1::Text;
 
 /// How the message of a refusal begins if a pause is its cause.
 const PAUSED: &str = "paused by ";
@@ -54,7 +54,7 @@ impl NameSettings {
     /// Finds a member. They must be sorted by name, as a daemon sends them.
     #[must_use]
     pub fn member(&self, name: &str) -> Option<&PoolMember> {
-        self.members.binary_search_by(|it| it.name.as_str().cmp(name)).ok().map(|place| &self.members[place])
+        self.members.binary_search_by(|it| it.name.as_str().cmp(name)).ok().map(|index| &self.members[index])
     }
 
     /// The pause of the whole name that ends last.
@@ -90,7 +90,7 @@ impl NameSettings {
     }
 }
 
-/// Holders finish, and nothing new is granted.
+/// A pause of a name or a member: its holders finish, and nothing new is granted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Pause {
@@ -241,21 +241,25 @@ impl Unconfirmed {
 }
 
 impl<'a> RequestObject<'a> {
-    pub(super) fn settings_query(&mut self) -> Result<SettingsQuery, Wrong> {
+    pub(super) fn settings_query(&mut self) -> Result<SettingsQuery, ParseError> {
         let owned = |Text(text): Text<'_>| text.into_owned();
-        let (name, after) = (self.lock.take().map(owned), self.after.take().map(owned));
-        name.as_deref().map(check_key).transpose().map_err(|error| (ErrorWord::BadName, error.to_string()))?;
+        let name = self.lock.take().map(owned);
+        let after = self.after.take().map(owned);
+        if let Some(name) = &name {
+            check_key(name).map_err(|error| ParseError::bad_name(error.to_string()))?;
+        }
         Ok(SettingsQuery { name, after, paused: self.paused.take().unwrap_or_default(), part: self.part.take() })
     }
 
     pub(super) fn of_settings_query(query: &'a SettingsQuery) -> Self {
-        let (lock, after) = (query.name.as_deref().map(Text::from), query.after.as_deref().map(Text::from));
-        Self { lock, after, paused: query.paused.then_some(true), part: query.part, ..Self::new("settings") }
+        let lock = query.name.as_deref().map(Text::from);
+        let after = query.after.as_deref().map(Text::from);
+        Self { lock, after, paused: flag(query.paused), part: query.part, ..Self::new("settings") }
     }
 
-    pub(super) fn configure(&mut self) -> Result<Configure, Wrong> {
+    pub(super) fn configure(&mut self) -> Result<Configure, ParseError> {
         let changes = self.changes.take().ok_or_else(|| missing("changes"))?;
-        changes.iter().try_for_each(Change::check).map_err(|error| (ErrorWord::BadRequest, error.to_string()))?;
+        changes.iter().try_for_each(Change::check).map_err(|error| ParseError::bad_request(error.to_string()))?;
         Ok(Configure {
             changes,
             part: self.part.take().unwrap_or_default(),
@@ -264,7 +268,7 @@ impl<'a> RequestObject<'a> {
     }
 
     pub(super) fn of_configure(configure: &Configure) -> Self {
-        let (part, more) = (Some(configure.part).filter(|part| *part > 0), configure.more.then_some(true));
-        Self { changes: Some(configure.changes.clone()), part, more, ..Self::new("configure") }
+        let part = if configure.part > 0 { Some(configure.part) } else { None };
+        Self { changes: Some(configure.changes.clone()), part, more: flag(configure.more), ..Self::new("configure") }
     }
 }

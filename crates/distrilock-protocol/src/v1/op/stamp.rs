@@ -3,10 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::acquire::Entry;
-use super::{Op, RequestObject, Wrong, name};
+use super::{Op, ParseError, RequestObject, name};
 use crate::limits::LOCKS_PER_REQUEST_MAX;
 use crate::name::LockName;
-use crate::v1::{ErrorWord, Text};
+use crate::v1::Text;
 use crate::want::Run;
 
 /// The body of the reply to `stamp` with `all`: what is known of a job under one of its names.
@@ -29,27 +29,35 @@ pub struct PeekedStamp {
 }
 
 impl<'a> RequestObject<'a> {
-    pub(super) fn stamp_of_job(&mut self) -> Result<Op, Wrong> {
+    pub(super) fn stamp_of_job(&mut self) -> Result<Op, ParseError> {
         let lock = self.lock()?;
         let wrong = || {
             let message =
                 format!("\"locks\" of a stamp has 1 to {LOCKS_PER_REQUEST_MAX} names, one of which is \"lock\"");
-            (ErrorWord::BadRequest, message)
+            ParseError::bad_request(message)
         };
         let names = self.locks.take().unwrap_or_default().into_iter().map(|entry| match entry {
             Entry::Name(Text(lock)) => name(&lock),
             Entry::Object(_) => Err(wrong()),
         });
-        let names: Vec<LockName> = names.collect::<Result<_, Wrong>>()?;
+        let names: Vec<LockName> = names.collect::<Result<_, ParseError>>()?;
         if names.len() > LOCKS_PER_REQUEST_MAX || !names.contains(&lock) {
             return Err(wrong());
         }
-        // With `all`, what belongs to a run is left over.
-        Ok(if self.all() { Op::PeekStamp { lock, names } } else { Op::StampOfJob { lock, names, run: self.run()? } })
+        let is_peek = self.all();
+        if is_peek {
+            // A peek records no run: members of one are left over, and refused.
+            return Ok(Op::PeekStamp { lock, names });
+        }
+        Ok(Op::StampOfJob { lock, names, run: self.run()? })
     }
 
     pub(super) fn of_job(lock: &'a LockName, names: &'a [LockName], run: Option<&Run>) -> Self {
         let locks = names.iter().map(|name| Entry::Name(name.as_str().into())).collect();
-        Self { locks: Some(locks), ..run.map_or_else(|| Self::of_lock("stamp", lock), |run| Self::of_run(lock, run)) }
+        let stamp = match run {
+            Some(run) => Self::of_run(lock, run),
+            None => Self::of_lock("stamp", lock),
+        };
+        Self { locks: Some(locks), ..stamp }
     }
 }

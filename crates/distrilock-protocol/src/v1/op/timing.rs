@@ -4,9 +4,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::hello::{Token, limited};
-use super::{RequestObject, Wrong, missing};
+use super::{ParseError, RequestObject, missing};
 use crate::limits::{KICK_AFTER_MS_MAX, TIMING_ADDRESS_BYTES_MAX};
-use crate::v1::{ErrorWord, Text};
+use crate::v1::Text;
 
 /// What a `timing` says.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,7 +79,7 @@ impl KeyedTimingReply {
 }
 
 impl<'a> RequestObject<'a> {
-    pub(super) fn timing(&mut self) -> Result<Timing, Wrong> {
+    pub(super) fn timing(&mut self) -> Result<Timing, ParseError> {
         Ok(Timing {
             silence_ms: time("silence_ms", self.silence_ms.take())?,
             stop_ms: time("stop_ms", self.stop_ms.take())?,
@@ -98,8 +98,8 @@ impl<'a> RequestObject<'a> {
 }
 
 /// A time of at most a day, which has to be there.
-pub(super) fn time(member: &str, ms: Option<u64>) -> Result<u32, Wrong> {
+pub(super) fn time(member: &str, ms: Option<u64>) -> Result<u32, ParseError> {
     let ms = ms.ok_or_else(|| missing(member))?;
-    let too_long = || (ErrorWord::BadRequest, format!("\"{member}\" is {ms}; it can be 0 to {KICK_AFTER_MS_MAX}"));
+    let too_long = || ParseError::bad_request(format!("\"{member}\" is {ms}; it can be 0 to {KICK_AFTER_MS_MAX}"));
     u32::try_from(ms).ok().filter(|ms| *ms <= KICK_AFTER_MS_MAX).ok_or_else(too_long)
 }
