@@ -1,4 +1,8 @@
-//! The file of rules: what it may contain, and how mistakes are described.
+//! Parses the TOML file of access rules into [`Rules`], and describes its mistakes by line.
+//!
+//! Each identity or group that the file mentions is a *subject* and gets a number, as does each
+//! pattern of names. The parser notes which rules mention each, so that a request is checked
+//! without a walk through all rules.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -71,9 +75,9 @@ impl LineStarts {
         Self(std::iter::once(0).chain(ends.map(|(at, _)| at + 1)).collect())
     }
 
-    /// The line of a place in the text, from 1.
-    fn of_place(&self, place: usize) -> usize {
-        self.0.partition_point(|begin| *begin <= place)
+    /// The line of a byte offset, counted from 1.
+    fn line_of(&self, offset: usize) -> usize {
+        self.0.partition_point(|begin| *begin <= offset)
     }
 }
 
@@ -101,8 +105,8 @@ fn plain(expected: &str) -> &str {
     }
 }
 
-/// What a line has that looks right and is not, since it was copied from a page or a letter.
-fn look_alike(line: &str) -> Option<&'static str> {
+/// Explains a line that looks right but is not TOML, because it was copied from a page or a mail.
+fn copy_and_paste_hint(line: &str) -> Option<&'static str> {
     let has = |some: &[char]| line.contains(some);
     if line.trim_start().starts_with("```") {
         Some("this line is of Markdown: delete it")
@@ -115,7 +119,7 @@ fn look_alike(line: &str) -> Option<&'static str> {
     }
 }
 
-/// What is being read.
+/// The state of the parser while it goes through the rules and the limits.
 struct Reader<'a> {
     lines: LineStarts,
     tokens: &'a BTreeMap<String, Vec<Spanned<String>>>,
@@ -126,48 +130,54 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn wrong(&self, span: Range<usize>, what: String) -> RulesError {
-        RulesError { line: self.lines.of_place(span.start), what }
+    fn error_at(&self, span: Range<usize>, what: String) -> RulesError {
+        RulesError { line: self.lines.line_of(span.start), what }
     }
 
-    /// The number of somebody who is no group of the file. Names of users and groups are looked up
-    /// once, however often the file has them.
-    fn one(&mut self, text: &'a Spanned<String>) -> Result<u32, RulesError> {
+    /// The number of a subject other than a group of the file. Names of users and groups are looked
+    /// up once, however often the file has them.
+    fn single_subject(&mut self, text: &'a Spanned<String>) -> Result<u32, RulesError> {
         // Such an entry matches nobody. Refusing the file would leave a deleted token in force.
         if let Some(name) = text.get_ref().strip_prefix("token:")
             && !self.tokens.contains_key(name)
             && self.missing_tokens.len() < MISSING_TOKENS_MAX
         {
-            self.missing_tokens.push(self.lines.of_place(text.span().start));
+            self.missing_tokens.push(self.lines.line_of(text.span().start));
         }
         // Groups of the file have no groups as members.
-        if let Some(known) = self.subjects.known(text.get_ref()).filter(|_| !text.get_ref().starts_with("group:")) {
+        if !text.get_ref().starts_with("group:")
+            && let Some(known) = self.subjects.known(text.get_ref())
+        {
             return Ok(known);
         }
-        let who = Who::parse(text.get_ref()).map_err(|error| self.wrong(text.span(), error.to_string()))?;
+        let who = Who::parse(text.get_ref()).map_err(|error| self.error_at(text.span(), error.to_string()))?;
         Ok(self.subjects.add(text.get_ref(), Some(who), Vec::new()))
     }
 
+    /// The number of an entry of `who`.
     fn subject(&mut self, text: &'a Spanned<String>) -> Result<u32, RulesError> {
-        let Some(group) = text.get_ref().strip_prefix("group:") else { return self.one(text) };
+        let Some(group) = text.get_ref().strip_prefix("group:") else { return self.single_subject(text) };
         if let Some(known) = self.subjects.known(text.get_ref()) {
             return Ok(known);
         }
         let groups = self.groups;
         let members = groups.get(group);
-        let members = members.ok_or_else(|| self.wrong(text.span(), format!("[groups] has no group {group:?}")))?;
-        let members = members.iter().map(|member| self.one(member)).collect::<Result<_, _>>()?;
+        let members = members.ok_or_else(|| self.error_at(text.span(), format!("[groups] has no group {group:?}")))?;
+        let members = members.iter().map(|member| self.single_subject(member)).collect::<Result<_, _>>()?;
         let who = if group == PRIVATE_SOCKET_GROUP { Some(Who::PrivateSocket) } else { None };
         Ok(self.subjects.add(text.get_ref(), who, members))
     }
 
     fn rule(&self, rule: &Spanned<FileRule>) -> Result<Rule, RulesError> {
         let FileRule { who, may, modes, slots_max, priority_max, .. } = rule.get_ref();
-        let priority_max = priority_max.as_ref().map(|number| {
-            let priority = i8::try_from(*number.get_ref()).ok().filter(|it| (0..=PRIORITY_MAX).contains(it));
-            priority.ok_or_else(|| self.wrong(number.span(), format!("priority_max can be 0 to {PRIORITY_MAX}")))
-        });
-        let (line, priority_max) = (self.lines.of_place(rule.span().start), priority_max.transpose()?);
+        let priority_max = match priority_max {
+            Some(number) => match i8::try_from(*number.get_ref()) {
+                Ok(priority @ 0..=PRIORITY_MAX) => Some(priority),
+                _ => return Err(self.error_at(number.span(), format!("priority_max can be 0 to {PRIORITY_MAX}"))),
+            },
+            None => None,
+        };
+        let line = self.lines.line_of(rule.span().start);
         let mut administrators = Vec::new();
         if may.iter().any(|right| !matches!(right, Right::Look | Right::Lock)) {
             // What stands in place of a token's name may be the secret itself.
@@ -179,12 +189,43 @@ impl<'a> Reader<'a> {
         Ok(Rule { line, administrators, may: may.clone(), modes: modes.clone(), slots_max: *slots_max, priority_max })
     }
 
+    /// Converts a `[[limit]]`, and notes it as the limit of its subjects that have none yet.
+    fn limit(&mut self, number: u32, limit: &'a FileLimit) -> Result<Limits, RulesError> {
+        let &FileLimit {
+            ref who,
+            sessions,
+            locks,
+            waits,
+            requests_per_second,
+            ref hold_max,
+            reservations,
+            ref reserve_max,
+        } = limit;
+        let hold_max = self.duration("hold_max", hold_max.as_ref())?;
+        let reserve_max = self.duration("reserve_max", reserve_max.as_ref())?;
+        let reservations = ReservationLimits { count: reservations, time: reserve_max };
+        for text in who {
+            let subject = self.subject(text)?;
+            self.subjects.mentions[subject as usize].limit.get_or_insert(number);
+        }
+        Ok(Limits { sessions, locks, waits, requests_per_second, hold_max, reservations })
+    }
+
+    fn duration(&self, key: &str, text: Option<&Spanned<String>>) -> Result<Option<Duration>, RulesError> {
+        let Some(text) = text else { return Ok(None) };
+        match human_values::time(text.get_ref(), HOLD_MAX) {
+            Ok(time) => Ok(Some(time)),
+            Err(error) => Err(self.error_at(text.span(), format!("{key}: {error}"))),
+        }
+    }
+
+    /// The name and the hash of each token, in the order of the names.
     fn tokens(&self) -> Result<Vec<(Box<str>, TokenHash)>, RulesError> {
         let mut tokens = Vec::new();
         for (name, hashes) in self.tokens {
             for hash in hashes {
                 let parsed = TokenHash::parse(hash.get_ref());
-                let parsed = parsed.ok_or_else(|| self.wrong(hash.span(), TokenHash::FORM.into()))?;
+                let parsed = parsed.ok_or_else(|| self.error_at(hash.span(), TokenHash::FORM.into()))?;
                 tokens.push((name.as_str().into(), parsed));
             }
         }
@@ -201,6 +242,7 @@ struct MentionedNames<'a> {
 }
 
 impl<'a> MentionedNames<'a> {
+    /// Notes that a rule mentions a name. Returns `None` if the name is not valid.
     fn mention(&mut self, name: &'a str, rule: u32) -> Option<()> {
         let number = match self.numbers.get(name) {
             Some(number) => *number,
@@ -223,11 +265,11 @@ impl Rules {
     /// What is wrong, and in which line.
     pub(crate) fn parse(text: &str) -> Result<Self, RulesError> {
         let lines = LineStarts::of(text);
-        let wrong = |span: Range<usize>, what: String| RulesError { line: lines.of_place(span.start), what };
-        // What is no TOML is described without quoting it.
+        let wrong = |span: Range<usize>, what: String| RulesError { line: lines.line_of(span.start), what };
+        // A syntax error must not quote its line, which may have a token.
         let document = toml::Deserializer::parse(text).map_err(|error| {
             let span = error.span().unwrap_or_default();
-            let line = text.lines().nth(lines.of_place(span.start) - 1).and_then(look_alike);
+            let line = text.lines().nth(lines.line_of(span.start) - 1).and_then(copy_and_paste_hint);
             wrong(span, line.unwrap_or(error.message()).to_owned())
         })?;
         let file = File::deserialize(document)
@@ -240,7 +282,9 @@ impl Rules {
         let File { contact, tokens, groups, rules: of_file, limits: limits_of_file } = &file;
         let mut reader = Reader { lines, tokens, groups, subjects: Mentioned::default(), missing_tokens: Vec::new() };
         let tokens = reader.tokens()?;
-        let (mut rules, mut names, mut everywhere) = (Vec::new(), MentionedNames::default(), Vec::new());
+        let mut rules = Vec::new();
+        let mut names = MentionedNames::default();
+        let mut everywhere = Vec::new();
         for (number, rule) in (0..).zip(of_file) {
             let of_names = &rule.get_ref().names;
             for text in &rule.get_ref().who {
@@ -250,7 +294,7 @@ impl Rules {
             for name in of_names.iter().flatten() {
                 let what = "a name is a lock name or a text without control characters, with * and ? as wildcards; write \
                             a path as its lock name, as in __run__lock__*";
-                names.mention(name.get_ref(), number).ok_or_else(|| reader.wrong(name.span(), what.into()))?;
+                names.mention(name.get_ref(), number).ok_or_else(|| reader.error_at(name.span(), what.into()))?;
             }
             if of_names.as_ref().is_none_or(|names| names.iter().any(|name| is_every_name(name.get_ref()))) {
                 everywhere.push(number);
@@ -259,29 +303,7 @@ impl Rules {
         }
         let mut limits = Vec::new();
         for (number, limit) in (0..).zip(limits_of_file) {
-            let &FileLimit {
-                ref who,
-                sessions,
-                locks,
-                waits,
-                requests_per_second,
-                ref hold_max,
-                reservations,
-                ref reserve_max,
-            } = limit.get_ref();
-            let time = |key: &str, text: &Option<Spanned<String>>| {
-                let Some(text) = text else { return Ok(None) };
-                human_values::time(text.get_ref(), HOLD_MAX)
-                    .map(Some)
-                    .map_err(|error| reader.wrong(text.span(), format!("{key}: {error}")))
-            };
-            let hold_max = time("hold_max", hold_max)?;
-            let reservations = ReservationLimits { count: reservations, time: time("reserve_max", reserve_max)? };
-            for text in who {
-                let subject = reader.subject(text)?;
-                reader.subjects.mentions[subject as usize].limit.get_or_insert(number);
-            }
-            limits.push(Limits { sessions, locks, waits, requests_per_second, hold_max, reservations });
+            limits.push(reader.limit(number, limit.get_ref())?);
         }
         let count = rules.len();
         let numbers = |mut of_name: Vec<u32>| {
@@ -290,7 +312,7 @@ impl Rules {
         };
         let warnings = lint::warnings(of_file, limits_of_file).into_iter();
         let mut warnings: Vec<_> =
-            warnings.map(|(at, what)| format!("line {}: {what}", reader.lines.of_place(at))).collect();
+            warnings.map(|(at, what)| format!("line {}: {what}", reader.lines.line_of(at))).collect();
         let mut missing_tokens = reader.missing_tokens;
         missing_tokens.sort_unstable();
         missing_tokens.dedup();

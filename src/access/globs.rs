@@ -1,9 +1,9 @@
 //! [`Globs`]: patterns of names, found by a name that they match, whatever their number.
 //!
-//! A pattern has an end on the left up to its first wildcard, and one on the right after its last.
-//! A name has few of these: they are found in sorted lists, and only patterns that fit at both ends
-//! are compared as a whole. Where a part between two wildcards says more than the ends, as in
-//! `*-web-*`, the pattern is found by that part.
+//! The *ends* of a pattern are its literal prefix and its literal suffix. Few of those fit a given
+//! name. They are found in sorted lists, and only patterns that fit at both ends are compared in
+//! full. If a literal between two wildcards is longer than both ends, as in `*-web-*`, the pattern
+//! is indexed by that literal instead.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -17,7 +17,7 @@ use crate::base::wildcard::Text;
 pub(super) struct Globs {
     globs: Vec<Glob>,
     /// The numbers by both ends. The right one is written backwards.
-    by_ends: Starts<Starts<Vec<u32>>>,
+    by_ends: PrefixIndex<PrefixIndex<Vec<u32>>>,
     /// The numbers by the longest inner part, for those that have a longer one than their ends.
     by_inner: HashMap<Box<[u8]>, Vec<u32>>,
     /// The lengths of these parts.
@@ -30,7 +30,8 @@ impl FromIterator<Glob> for Globs {
         let mut ends: BTreeMap<Box<[u8]>, BTreeMap<_, Vec<_>>> = BTreeMap::new();
         let mut by_inner: HashMap<Box<[u8]>, Vec<u32>> = HashMap::new();
         for (number, glob) in (0..).zip(&globs) {
-            let ((left, right), inner) = (glob.ends(), glob.inner());
+            let (left, right) = glob.ends();
+            let inner = glob.inner();
             if inner.len() > left.len().max(right.len()) {
                 by_inner.entry(inner.as_bytes().into()).or_default().push(number);
                 continue;
@@ -38,7 +39,7 @@ impl FromIterator<Glob> for Globs {
             let right: Box<[u8]> = right.bytes().rev().collect();
             ends.entry(left.as_bytes().into()).or_default().entry(right).or_default().push(number);
         }
-        let by_ends = ends.into_iter().map(|(left, rights)| (left, Starts::from_iter(rights))).collect();
+        let by_ends = ends.into_iter().map(|(left, rights)| (left, PrefixIndex::from_iter(rights))).collect();
         let inner_lengths = by_inner.keys().map(|inner| inner.len()).collect();
         Self { globs, by_ends, by_inner, inner_lengths }
     }
@@ -65,52 +66,54 @@ impl Globs {
     }
 }
 
-/// Texts, found by a longer one that begins with them.
+/// A sorted map that finds all of its keys that are prefixes of a name.
 #[derive(Debug)]
-struct Starts<T>(Vec<Start<T>>);
+struct PrefixIndex<T>(Vec<Prefix<T>>);
 
-/// One of the texts, which are in order.
+/// An entry of a [`PrefixIndex`].
 #[derive(Debug)]
-struct Start<T> {
+struct Prefix<T> {
     text: Box<[u8]>,
-    /// The longest of the others with which this one begins.
+    /// The index of the longest other key that is a prefix of this one.
     shorter: Option<usize>,
     value: T,
 }
 
-impl<T> Default for Starts<T> {
+impl<T> Default for PrefixIndex<T> {
     fn default() -> Self {
         Self(Vec::new())
     }
 }
 
-impl<T> FromIterator<(Box<[u8]>, T)> for Starts<T> {
+impl<T> FromIterator<(Box<[u8]>, T)> for PrefixIndex<T> {
     /// The texts have to be in order.
     fn from_iter<I: IntoIterator<Item = (Box<[u8]>, T)>>(texts: I) -> Self {
-        let mut starts: Vec<Start<T>> = Vec::new();
+        let mut prefixes: Vec<Prefix<T>> = Vec::new();
         for (text, value) in texts {
-            let mut shorter = starts.len().checked_sub(1);
-            while let Some(at) = shorter.filter(|at| !text.starts_with(&starts[*at].text)) {
-                shorter = starts[at].shorter;
+            let mut shorter = prefixes.len().checked_sub(1);
+            while let Some(at) = shorter
+                && !text.starts_with(&prefixes[at].text)
+            {
+                shorter = prefixes[at].shorter;
             }
-            starts.push(Start { text, shorter, value });
+            prefixes.push(Prefix { text, shorter, value });
         }
-        Self(starts)
+        Self(prefixes)
     }
 }
 
-impl<T> Starts<T> {
+impl<T> PrefixIndex<T> {
     /// The values of all texts with which a name begins.
     fn of(&self, name: &[u8]) -> impl Iterator<Item = &T> {
-        // Whatever text the name begins with, the last one that is not after the name begins with
-        // it as well.
-        let mut next = self.0.partition_point(|start| *start.text <= *name).checked_sub(1);
+        // Each key that is a prefix of the name is also a prefix of the last key that does not sort
+        // after the name. So all of them are on that key's chain of `shorter`.
+        let mut next = self.0.partition_point(|prefix| *prefix.text <= *name).checked_sub(1);
         iter::from_fn(move || {
             loop {
-                let start = &self.0[next?];
-                next = start.shorter;
-                if name.starts_with(&start.text) {
-                    return Some(&start.value);
+                let prefix = &self.0[next?];
+                next = prefix.shorter;
+                if name.starts_with(&prefix.text) {
+                    return Some(&prefix.value);
                 }
             }
         })

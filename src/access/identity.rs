@@ -99,13 +99,13 @@ impl Identity {
         Arc::new(Self { is_encrypted: true, certificate, is_host, ..Self::clone(&Self::of_address(is_local)) })
     }
 
-    /// Nobody in particular, of this host or of another one.
+    /// An anonymous client, of this host or of another one.
     #[must_use]
     pub(crate) fn of_address(is_local: bool) -> Arc<Self> {
         Arc::clone(if is_local { &LOOPBACK } else { &NETWORK })
     }
 
-    /// The process at the other end of a Unix socket; nobody in particular if the kernel does not
+    /// The process at the other end of a Unix socket; an anonymous client if the kernel does not
     /// say.
     #[must_use]
     pub(crate) fn of_unix_peer(socket: &impl AsFd) -> Arc<Self> {
@@ -161,7 +161,7 @@ impl Identity {
         }
     }
 
-    /// Somebody as rules write it, for trying them out.
+    /// Parses an identity as the rules write it, so that an administrator can try them out.
     ///
     /// # Errors
     /// What may be written instead.
@@ -199,13 +199,14 @@ impl Identity {
                 let name = user.map_or_else(|| peer.uid.to_string(), |user| user.name);
                 locked(&USERS).insert(peer.uid, UserName::Known(name));
             }
-            // The next session of the user looks again.
+            // The next session of the user tries again.
             Err(_) => drop(locked(&USERS).remove(&peer.uid)),
         }
     }
 
-    /// Whether it is the first of its user, who has to be looked up to be called by a name. Until
-    /// that is done, the number stands for the name, and nobody else looks.
+    /// Returns true if this is its user's first session, and marks the user's name as pending. The
+    /// caller must then call [`Self::look_up_user`]. Until that is done, the number stands for the
+    /// name.
     #[must_use]
     pub(crate) fn is_first_of_user(&self) -> bool {
         let Origin::Unix(peer) = &self.origin else { return false };
@@ -241,10 +242,11 @@ impl Identity {
     /// Returns its [name](Self::name), and blocks for the lookup of its user if need be.
     #[must_use]
     pub(crate) fn look_up_name(&self) -> Option<String> {
-        self.name().or_else(|| {
-            self.look_up_user();
-            self.name()
-        })
+        if let Some(name) = self.name() {
+            return Some(name);
+        }
+        self.look_up_user();
+        self.name()
     }
 }
 

@@ -13,15 +13,24 @@ const WARNINGS_MAX: usize = 10;
 
 /// Returns each warning with the offset in the file that it is about.
 pub(super) fn warnings(rules: &[Spanned<FileRule>], limits: &[Spanned<FileLimit>]) -> Vec<(usize, &'static str)> {
-    let empty = rules.is_empty().then_some((0, "the file has no [[rule]], so nobody may do anything"));
-    let of_rules = rules.iter().filter_map(|rule| Some((rule.span().start, about_rule(rule.get_ref())?)));
+    let mut warnings = Vec::new();
+    if rules.is_empty() {
+        warnings.push((0, "the file has no [[rule]], so nobody may do anything"));
+    }
+    for rule in rules {
+        if let Some(warning) = about_rule(rule.get_ref()) {
+            warnings.push((rule.span().start, warning));
+        }
+    }
     let mut limited = HashSet::new();
-    let of_limits = limits.iter().filter_map(|limit| {
-        let warning = about_limit(limit.get_ref(), &limited);
+    for limit in limits {
+        if let Some(warning) = about_limit(limit.get_ref(), &limited) {
+            warnings.push((limit.span().start, warning));
+        }
         limited.extend(limit.get_ref().who.iter().map(|who| who.get_ref().as_str()));
-        Some((limit.span().start, warning?))
-    });
-    empty.into_iter().chain(of_rules).chain(of_limits).take(WARNINGS_MAX).collect()
+    }
+    warnings.truncate(WARNINGS_MAX);
+    warnings
 }
 
 fn about_rule(FileRule { who, names, may, modes, slots_max, priority_max }: &FileRule) -> Option<&'static str> {

@@ -2,8 +2,16 @@
 //!
 //! An [`Identity`] comes from the kernel, from a certificate or from a token, never from what a
 //! session says of itself. [`Rules`] are the file that an administrator writes, and [`Access`] is
-//! what the daemon has of it. Without a file, everybody who can connect may lock, and those whom
-//! the kernel vouches for may administer.
+//! what the daemon has of it. Without a file, everybody who can connect may lock, and trusted
+//! users of the Unix socket may administer.
+//!
+//! | file | job |
+//! |---|---|
+//! | `identity`, `token` | who a session is |
+//! | `file`, `tables`, `lint` | parse the rules, and warn of those that have no effect |
+//! | `rules` | decides whether the rules allow a request |
+//! | `pattern`, `subjects`, `globs`, `rule_set` | the indexes that find the rules of an identity and of a name |
+//! | `quota` | what all sessions of one identity may have together |
 
 mod file;
 mod globs;
@@ -79,7 +87,7 @@ pub(crate) struct Access {
     /// Whether an option names the file: then it has to be there.
     is_named: bool,
     rules: Mutex<Option<Arc<Rules>>>,
-    /// Rises whenever the rules are read anew. It is never 0.
+    /// Increases whenever the rules are reloaded. It is never 0.
     generation: AtomicU32,
     /// What the sessions of an identity have together.
     quotas: Mutex<HashMap<String, Arc<Quota>>>,
@@ -107,21 +115,22 @@ impl Access {
         Ok(access)
     }
 
-    /// Reads the rules anew, or those that have been written since the start. Returns false if
+    /// Reads the rules again, even if the file did not exist at the start. Returns false if
     /// there are none. After an error, the old ones stay. Thousands of rules take a while, and
     /// looking up their users may take long: nobody should wait for the thread that does it.
     ///
     /// # Errors
     /// As for [`open`](Self::open).
     pub(crate) fn reload(&self) -> Result<bool, AccessError> {
-        // What cannot be looked at counts as there: reading it says why.
+        // If the check fails, assume that the file exists: reading it reports the error.
         let is_there = || std::fs::exists(&self.path).unwrap_or(true);
         if !self.is_named && !self.has_rules() && !is_there() {
             return Ok(false);
         }
         let new = read(&self.path)?;
-        if let Some(old) = self.follow(new) {
-            // Those who still ask the old ones should not have to drop them.
+        if let Some(old) = self.set_rules(new) {
+            // Dropping thousands of rules is slow. Wait for the last user, so that this thread does
+            // it.
             while Arc::strong_count(&old) > 1 {
                 thread::sleep(Duration::from_millis(1));
             }
@@ -130,7 +139,7 @@ impl Access {
     }
 
     /// Puts rules in force. Returns the old ones.
-    pub(crate) fn follow(&self, rules: Rules) -> Option<Arc<Rules>> {
+    pub(crate) fn set_rules(&self, rules: Rules) -> Option<Arc<Rules>> {
         let old = locked(&self.rules).replace(Arc::new(rules));
         self.generation.fetch_add(1, Ordering::SeqCst);
         old
@@ -142,7 +151,7 @@ impl Access {
         locked(&self.rules).is_some()
     }
 
-    /// What is valid in the rules, but cannot be meant.
+    /// Warnings about rules that are valid, but cannot do what they seem to say.
     pub(crate) fn warnings(&self) -> Vec<String> {
         self.rules().map(|rules| rules.warnings(&self.path)).unwrap_or_default()
     }
@@ -153,7 +162,7 @@ impl Access {
         if lines.is_empty() { None } else { Some(format!("{}, {}", self.path.display(), lines.join(", "))) }
     }
 
-    /// Which rules are in force. Whoever has asked before under the same number need not ask again.
+    /// Which rules are in force. A caller may reuse an answer while this number is the same.
     #[must_use]
     pub(crate) fn generation(&self) -> u32 {
         self.generation.load(Ordering::Relaxed)
@@ -168,8 +177,10 @@ impl Access {
     #[must_use]
     pub(crate) fn allowed(&self, who: &Identity, picked: Option<&Arc<Picked>>) -> Option<Allowed> {
         let rules = self.rules()?;
-        let picked = picked.filter(|picked| rules.has(picked)).cloned();
-        let picked = picked.unwrap_or_else(|| rules.picked(who));
+        let picked = match picked {
+            Some(picked) if rules.has(picked) => Arc::clone(picked),
+            _ => rules.picked(who),
+        };
         Some(Allowed { rules, picked })
     }
 
@@ -182,10 +193,10 @@ impl Access {
     /// An identity without a token that the rules no longer list.
     #[must_use]
     pub(crate) fn verified(&self, who: &Identity) -> Identity {
-        self.rules().map_or_else(
-            || Identity { token: None, token_hash: None, ..who.clone() },
-            |rules| rules.known(who).into_owned(),
-        )
+        match self.rules() {
+            Some(rules) => rules.known(who).into_owned(),
+            None => Identity { token: None, token_hash: None, ..who.clone() },
+        }
     }
 
     /// The name by which a reservation allows somebody; see [`Identity::name`].
@@ -212,7 +223,7 @@ impl Access {
         self.rules()?.limits.iter().filter_map(|limits| limits.hold_max).min()
     }
 
-    /// Whether somebody may do something, for whom these rules may have been `picked` before.
+    /// Checks whether `who` may do what is demanded. `picked` is as for [`Self::allowed`].
     ///
     /// # Errors
     /// Why not, and whom to ask.
@@ -258,7 +269,7 @@ impl Access {
             let server = format!("unix:{}", socket.display());
             return format!("run it as root on {}, with --server {}; or ", host_name(), shell::word(&server));
         }
-        // Only those who may see the lock's holders learn the names of others.
+        // Only clients that may see the lock's holders learn the names of others.
         if !refused.allows(Demand { right: Right::Look, want: None, ..demand }) {
             return String::new();
         }
@@ -301,11 +312,11 @@ impl Access {
         self.rules().is_some_and(|rules| !rules.tokens.is_empty())
     }
 
-    /// The place of a session among those of its identity, if the rules limit them. Nobody in
-    /// particular is told apart by `peer`, the address with its port.
+    /// Counts a session in the quota of its identity, if the rules limit that. Anonymous clients
+    /// are told apart by `peer`, the address with its port.
     ///
     /// # Errors
-    /// If there are as many as may be, and the session had no place before.
+    /// If the limit of sessions is reached, and the session was not counted before.
     pub(crate) fn share(
         &self,
         who: &Identity,
@@ -318,19 +329,21 @@ impl Access {
         let who = rules.known(who);
         let key = who.quota_key(peer);
         let mut quotas = locked(&self.quotas);
-        let known = quotas.get(&key).filter(|quota| quota.has(limits)).cloned();
-        let quota = known.unwrap_or_else(|| {
-            if quotas.len() == quotas.capacity() {
-                // Those of identities that have gone make room: for as many as there are, so that
-                // this is not done again for each new one.
-                quotas.retain(|_, quota| Arc::strong_count(quota) > 1 || quota.counts_requests());
-                let count = quotas.len();
-                quotas.reserve(count);
+        let quota = match quotas.get(&key) {
+            Some(quota) if quota.has(limits) => Arc::clone(quota),
+            _ => {
+                if quotas.len() == quotas.capacity() {
+                    // Drop the quotas of identities that have gone. Then make room for as many
+                    // again as remain, so that this scan is not repeated for each new identity.
+                    quotas.retain(|_, quota| Arc::strong_count(quota) > 1 || quota.counts_requests());
+                    let count = quotas.len();
+                    quotas.reserve(count);
+                }
+                let quota = Arc::new(Quota::new(limits));
+                quotas.insert(key.clone(), Arc::clone(&quota));
+                quota
             }
-            let quota = Arc::new(Quota::new(limits));
-            quotas.insert(key.clone(), Arc::clone(&quota));
-            quota
-        });
+        };
         drop(quotas);
         let share = Share::new(quota, had_place).map_err(|limit| {
             let name = if who.is_known() { who.to_string() } else { key };
@@ -371,18 +384,18 @@ impl Allowed {
     /// Whether it may acquire every lock, in every way.
     #[must_use]
     pub(crate) fn frees(&self) -> bool {
-        self.rules.frees(&self.picked, None)
+        self.rules.allows_every_acquire(&self.picked, None)
     }
 
     /// Whether it may acquire a lock in every way.
     #[must_use]
     pub(crate) fn frees_lock(&self, lock: &LockName) -> bool {
-        self.rules.frees(&self.picked, Some(lock))
+        self.rules.allows_every_acquire(&self.picked, Some(lock))
     }
 }
 
-/// What is allowed where no rules are: locks to everybody, and the rest to those whom the kernel
-/// vouches for.
+/// The policy without a file of rules: everybody may lock. The rest needs the Unix socket, and is
+/// for root, the daemon's user, and all whom a private socket admits.
 fn check_without_rules(who: &Identity, right: Right, socket: Option<&Path>) -> Result<(), String> {
     let is_trusted = match &who.origin {
         Origin::Unix(peer) => peer.uid == 0 || peer.uid == Uid::effective().as_raw() || peer.through_private_socket,
@@ -474,7 +487,7 @@ mod tests {
     #[test]
     fn who_shares_a_quota() {
         let access = Access::without_rules();
-        access.follow(Rules::parse("[[limit]]\nwho = [\"anyone\"]\nsessions = 1\n").unwrap());
+        access.set_rules(Rules::parse("[[limit]]\nwho = [\"anyone\"]\nsessions = 1\n").unwrap());
         let root = identity::UnixPeer { uid: 0, gid: 0, through_private_socket: false };
         let root = Identity { origin: Origin::Unix(root), ..Identity::default() };
         let share = |who: &Identity, peer: &str| access.share(who, None, peer, false);
@@ -503,7 +516,8 @@ mod tests {
     #[test]
     fn only_proven_names_are_verified() {
         let access = Access::without_rules();
-        let list = |secret| access.follow(Rules::parse(&format!("tokens.ci = ['{}']", TokenHash::of(secret))).unwrap());
+        let list =
+            |secret| access.set_rules(Rules::parse(&format!("tokens.ci = ['{}']", TokenHash::of(secret))).unwrap());
         list("old");
         let ci = access.identify(&Identity::of_address(true), &Token::parse("old").unwrap()).unwrap();
         assert_eq!(access.verified_name(&ci).as_deref(), Some("token:ci"));
@@ -520,7 +534,7 @@ mod tests {
     #[test]
     fn requests_of_sessions_that_have_gone() {
         let access = Access::without_rules();
-        access.follow(Rules::parse("[[limit]]\nwho = [\"anyone\"]\nrequests_per_second = 1\n").unwrap());
+        access.set_rules(Rules::parse("[[limit]]\nwho = [\"anyone\"]\nrequests_per_second = 1\n").unwrap());
         let asks =
             |peer: &str| access.share(&Identity::default(), None, peer, false).unwrap().unwrap().admits_request();
         let begun = Instant::now();
@@ -541,7 +555,7 @@ mod tests {
             (Identity::of_address(true), false, true),
         ] {
             let access = Access { tokens_in_clear, ..Access::without_rules() };
-            access.follow(Rules::parse(&format!("[tokens]\nci = [\"{hash}\"]\n")).unwrap());
+            access.set_rules(Rules::parse(&format!("[tokens]\nci = [\"{hash}\"]\n")).unwrap());
             match access.identify(&who, &token) {
                 Ok(known) => assert!(may && known.to_string() == "token:ci", "{who:?}"),
                 Err(why) => assert!(!may && why.contains("--tokens-in-clear"), "{who:?}: {why}"),

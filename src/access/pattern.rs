@@ -26,7 +26,7 @@ pub(super) enum Who {
     Token(Box<str>),
 }
 
-/// Why a text says nobody. What may be a token by mistake is not quoted.
+/// Why a text is not a [`Who`]. A text that may be a misplaced token is not quoted.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WhoError {
     #[error("this is nobody: write anyone, local, unix:USER, unix-group:GROUP, cert:NAME, token:NAME or group:GROUP")]
@@ -84,8 +84,8 @@ impl Glob {
         Self(text.into())
     }
 
-    /// A pattern of lock names and of the texts that names are made from. A path is none: only the
-    /// client's host knows where it leads.
+    /// A pattern of lock names, and of the texts that names are made from. Returns `None` for a
+    /// path: only the client's host knows where it leads.
     pub(super) fn of_lock_names(pattern: &str) -> Option<Self> {
         let text = pattern.strip_prefix(TEXT_PREFIX).unwrap_or(pattern);
         if pattern.starts_with('/') || text.contains(char::is_control) {
@@ -103,7 +103,8 @@ impl Glob {
     /// What stands before the first wildcard, and after the last one. Without a wildcard, all of it
     /// stands before.
     pub(super) fn ends(&self) -> (&str, &str) {
-        let (text, wildcards) = (&*self.0, ['*', '?']);
+        let text = &*self.0;
+        let wildcards = ['*', '?'];
         match (text.find(wildcards), text.rfind(wildcards)) {
             (Some(first), Some(last)) => (&text[..first], &text[last + 1..]),
             _ => (text, ""),
@@ -117,7 +118,8 @@ impl Glob {
         between.split(['*', '?']).max_by_key(|part| part.len()).unwrap_or_default()
     }
 
-    /// Whether a text matches that has the same [ends](Self::ends), if that is easy to say.
+    /// Decides by length alone whether a text matches that fits both [ends](Self::ends). Returns
+    /// `None` if it has to be compared in full.
     pub(super) fn fits_between(&self, text: &str) -> Option<bool> {
         let (left, right) = self.ends();
         let ends = left.len() + right.len();

@@ -39,11 +39,18 @@ pub(super) struct Quota {
     sessions: AtomicUsize,
     locks: AtomicUsize,
     waits: AtomicUsize,
-    /// How many requests may come now, and when that was found out.
-    requests: Mutex<(f64, Instant)>,
+    requests: Mutex<TokenBucket>,
 }
 
-/// The place of one session in its quota.
+/// The state of the limit on requests a second.
+#[derive(Debug)]
+struct TokenBucket {
+    /// How many requests could come at `updated_at`.
+    left: f64,
+    updated_at: Instant,
+}
+
+/// One session's part of a [`Quota`]. Dropping it gives that part back.
 #[derive(Debug)]
 pub(crate) struct Share {
     quota: std::sync::Arc<Quota>,
@@ -59,7 +66,7 @@ impl Quota {
             sessions: AtomicUsize::new(0),
             locks: AtomicUsize::new(0),
             waits: AtomicUsize::new(0),
-            requests: Mutex::new((burst, Instant::now())),
+            requests: Mutex::new(TokenBucket { left: burst, updated_at: Instant::now() }),
         }
     }
 
@@ -70,24 +77,28 @@ impl Quota {
     /// Whether it may admit fewer requests than a new one. After a second without requests, it does
     /// not.
     pub(super) fn counts_requests(&self) -> bool {
-        self.limits.requests_per_second.is_some() && locked(&self.requests).1.elapsed() < Duration::from_secs(1)
+        self.limits.requests_per_second.is_some()
+            && locked(&self.requests).updated_at.elapsed() < Duration::from_secs(1)
     }
 
     /// Whether a request may come: as many at once as in a second, and then at that rate.
     fn admits_request(&self, now: Instant) -> bool {
         let Some(rate) = self.limits.requests_per_second.map(f64::from) else { return true };
         let mut requests = locked(&self.requests);
-        let (left, then) = *requests;
-        let left = (left + now.saturating_duration_since(then).as_secs_f64() * rate).min(rate);
-        let admitted = left >= 1.0;
-        *requests = (if admitted { left - 1.0 } else { left }, now);
-        admitted
+        let refill = now.saturating_duration_since(requests.updated_at).as_secs_f64() * rate;
+        requests.left = (requests.left + refill).min(rate);
+        requests.updated_at = now;
+        if requests.left < 1.0 {
+            return false;
+        }
+        requests.left -= 1.0;
+        true
     }
 }
 
 impl Share {
-    /// A session's place; an error names the limit that is reached. A session that had a place
-    /// before keeps it, whatever the limit is now: it may hold locks.
+    /// Counts a session; an error names the limit that is reached. A session that was counted
+    /// before stays, whatever the limit is now: it may hold locks.
     pub(super) fn new(quota: std::sync::Arc<Quota>, had_place: bool) -> Result<Self, String> {
         let before = quota.sessions.fetch_add(1, Ordering::Relaxed);
         let share = Self { quota, locks: 0, waits: 0 };
@@ -107,23 +118,18 @@ impl Share {
 
     /// Brings the session's part up to date.
     pub(crate) fn charge(&mut self, locks: usize, waits: usize) {
-        for (all, part, now) in
-            [(&self.quota.locks, &mut self.locks, locks), (&self.quota.waits, &mut self.waits, waits)]
-        {
-            let before = std::mem::replace(part, now);
-            if now > before {
-                all.fetch_add(now - before, Ordering::Relaxed);
-            } else if before > now {
-                all.fetch_sub(before - now, Ordering::Relaxed);
-            }
-        }
+        adjust(&self.quota.locks, self.locks, locks);
+        self.locks = locks;
+        adjust(&self.quota.waits, self.waits, waits);
+        self.waits = waits;
     }
 
     /// Why the session may not acquire so many more locks, or wait, if it may not.
     #[must_use]
     pub(crate) fn refusal(&self, new_locks: usize, waits: bool) -> Option<String> {
         let Limits { locks: locks_max, waits: waits_max, .. } = self.quota.limits;
-        let (locks, waiting) = (self.quota.locks.load(Ordering::Relaxed), self.quota.waits.load(Ordering::Relaxed));
+        let locks = self.quota.locks.load(Ordering::Relaxed);
+        let waiting = self.quota.waits.load(Ordering::Relaxed);
         match (locks_max, waits_max) {
             (Some(most), _) if locks + new_locks > most => {
                 Some(format!("{locks} locks, and the limit is {most} (locks in the access rules)"))
@@ -142,6 +148,15 @@ impl Share {
     }
 }
 
+/// Updates a total after one session's part of it has changed from `before` to `now`.
+fn adjust(total: &AtomicUsize, before: usize, now: usize) {
+    if now > before {
+        total.fetch_add(now - before, Ordering::Relaxed);
+    } else if before > now {
+        total.fetch_sub(before - now, Ordering::Relaxed);
+    }
+}
+
 impl Drop for Share {
     fn drop(&mut self) {
         self.charge(0, 0);
@@ -156,7 +171,7 @@ mod tests {
 
     /// Sessions of one identity share what it may have, and give back what they had.
     #[test]
-    fn shares() {
+    fn sessions_of_an_identity_share_its_quota() {
         let limits = Limits { sessions: Some(2), locks: Some(3), waits: Some(1), ..Limits::default() };
         let quota = Arc::new(Quota::new(limits));
         let share = || Share::new(Arc::clone(&quota), false);
@@ -174,7 +189,7 @@ mod tests {
 
     /// After a burst, requests pass at their rate.
     #[test]
-    fn requests() {
+    fn requests_pass_at_their_rate_after_a_burst() {
         let quota = Quota::new(Limits { requests_per_second: Some(10), ..Limits::default() });
         let now = Instant::now();
         assert_eq!((0..20).filter(|_| quota.admits_request(now)).count(), 10);

@@ -1,5 +1,5 @@
-//! [`RuleSet`]: which rules. Those of somebody have a bit each, and those that mention a name are a
-//! list, unless they are many.
+//! Sets of rules, by their numbers in the file. The rules of an identity are a bitset ([`Bits`]).
+//! Those that mention a name or a subject are a [`RuleSet`], which is a list while that is smaller.
 
 /// A bit for each rule.
 pub(super) type Bits = Box<[u64]>;
@@ -17,7 +17,7 @@ impl Default for RuleSet {
     }
 }
 
-/// Of `count` rules, none.
+/// An empty bitset with room for `count` rules.
 pub(super) fn none_of(count: usize) -> Bits {
     vec![0; count.div_ceil(64)].into()
 }
@@ -49,22 +49,31 @@ impl RuleSet {
         }
     }
 
-    /// Those that are among `bits` as well, in order.
+    /// The intersection with `bits`, in ascending order.
     pub(super) fn among<'a>(&'a self, bits: &'a [u64]) -> impl Iterator<Item = u32> + 'a {
         let (few, many): (&[u32], &[u64]) = match self {
             Self::Few(numbers) => (numbers, &[]),
             Self::Many(many) => (&[], many),
         };
-        let of_word = |(word, mut left): (u32, u64)| {
-            std::iter::from_fn(move || {
-                let bit = (left != 0).then(|| left.trailing_zeros())?;
-                left &= left - 1;
-                Some(word * 64 + bit)
-            })
-        };
         let words = (0..).zip(many.iter().zip(bits).map(|(one, other)| one & other));
-        few.iter().copied().filter(|number| has(bits, *number)).chain(words.flat_map(of_word))
+        few.iter()
+            .copied()
+            .filter(|number| has(bits, *number))
+            .chain(words.flat_map(|(word, bits)| numbers_in(word, bits)))
     }
+}
+
+/// The numbers of the rules whose bits are set in the word with this index.
+fn numbers_in(word: u32, mut bits: u64) -> impl Iterator<Item = u32> {
+    std::iter::from_fn(move || {
+        if bits == 0 {
+            return None;
+        }
+        let lowest = bits.trailing_zeros();
+        // This clears the lowest bit.
+        bits &= bits - 1;
+        Some(word * 64 + lowest)
+    })
 }
 
 #[cfg(test)]

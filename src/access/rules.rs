@@ -83,12 +83,12 @@ pub(super) enum ModeName {
     Slots,
 }
 
-/// One rule, without those whom it is for, and without its names.
+/// What one rule allows. Its `who` and its `names` are in the indexes of [`Rules`].
 #[derive(Debug)]
 pub(super) struct Rule {
     /// Where it begins in the file, from 1.
     pub(super) line: usize,
-    /// The first of those whom it is for, if it allows more than to lock. A refusal names them.
+    /// The first entries of its `who`, if it allows more than to lock. A refusal names them.
     pub(super) administrators: Vec<String>,
     pub(super) may: Vec<Right>,
     /// `None`: all modes.
@@ -103,9 +103,9 @@ pub(super) struct Rule {
 pub(crate) struct Rules {
     /// Tells these rules from others.
     pub(super) id: RulesId,
-    /// Whom to ask, for those who are refused.
+    /// Whom a refused client should ask.
     pub(super) contact: Option<String>,
-    /// What is valid in the file, but cannot be meant.
+    /// Warnings about rules that are valid, but cannot do what they seem to say.
     pub(super) warnings: Vec<String>,
     /// The lines that name a token which the file does not have.
     pub(super) missing_tokens: Vec<usize>,
@@ -115,10 +115,10 @@ pub(crate) struct Rules {
     pub(super) subjects: Subjects,
     /// The rules for all names.
     pub(super) everywhere: RuleSet,
-    /// The names of the others, and the rules that have each.
+    /// The patterns of names in the other rules; `of_names` has the rules of each.
     pub(super) names: Globs,
     pub(super) of_names: Vec<RuleSet>,
-    /// What was picked for sessions that live, by whom they count as.
+    /// A cache of the rules of live sessions, by the subjects that they count as.
     pub(super) picked: Mutex<HashMap<Box<[u32]>, Weak<Picked>>>,
 }
 
@@ -133,7 +133,7 @@ impl Default for RulesId {
     }
 }
 
-/// The rules of an identity. All who count as the same share them.
+/// The rules and limits that apply to one identity. Identities with the same subjects share them.
 #[derive(Debug)]
 pub(crate) struct Picked {
     of: RulesId,
@@ -148,8 +148,14 @@ impl Rules {
     pub(crate) fn token(&self, token: &Token) -> Option<(Box<str>, TokenHash)> {
         let hash = TokenHash::of(token.secret());
         // All are compared, so that the time does not say which one fits.
-        let fits = |known: &(Box<str>, TokenHash)| known.1.is(&hash).then(|| known.clone());
-        self.tokens.iter().map(fits).fold(None, |found, next| found.or(next))
+        let mut found = None;
+        for (name, known) in &self.tokens {
+            let fits = known.is(&hash);
+            if fits && found.is_none() {
+                found = Some((name.clone(), known.clone()));
+            }
+        }
+        found
     }
 
     /// An identity as these rules see it. A token that they no longer list proves nothing, even if
@@ -184,8 +190,8 @@ impl Rules {
         let new = Arc::new(Picked { of: self.id, rules, limits });
         let mut picked = locked(&self.picked);
         if picked.len() == picked.capacity() {
-            // Those of identities that have gone make room: for as many as there are, so that this
-            // is not done again for each new one.
+            // Drop the entries of identities that have gone. Then make room for as many again as
+            // remain, so that this scan is not repeated for each new identity.
             picked.retain(|_, picked| picked.strong_count() > 0);
             let count = picked.len();
             picked.reserve(count);
@@ -221,7 +227,7 @@ impl Rules {
         (0..).zip(&self.rules).any(|(number, rule)| rule_set::has(&picked.rules, number) && rule.gives(right))
     }
 
-    /// Some of those who have a right beyond `lock`: the first of the first rule that gives it.
+    /// Names a few identities that have an administrative right, from the first rule that gives it.
     pub(super) fn administrators_for(&self, right: Right, lock: Option<&LockName>) -> Option<String> {
         let all: Vec<u32> = (0..).zip(&self.rules).map(|(number, _)| number).collect();
         let mut rules = rule_set::none_of(all.len());
@@ -235,29 +241,33 @@ impl Rules {
 
     /// Whether an identity may acquire a lock in every way; `None`: every lock.
     #[must_use]
-    pub(crate) fn frees(&self, picked: &Picked, lock: Option<&LockName>) -> bool {
+    pub(crate) fn allows_every_acquire(&self, picked: &Picked, lock: Option<&LockName>) -> bool {
         let in_every_way =
             |rule: &Rule| rule.modes.is_none() && rule.slots_max.is_none() && rule.priority_max.is_none();
         self.first(picked, lock, |rule| rule.gives(Right::Lock) && in_every_way(rule)).is_some()
     }
 
-    /// The line of the first rule of an identity for a lock, or for all, that `is_it`.
+    /// The line of the identity's first rule that applies to the lock and passes `is_it`. Without a
+    /// lock, only the rules for all names apply.
     fn first(&self, picked: &Picked, lock: Option<&LockName>, is_it: impl Fn(&Rule) -> bool) -> Option<usize> {
         assert!(self.has(picked), "the numbers of other rules mean nothing here");
         let first =
             |numbers: &RuleSet| numbers.among(&picked.rules).find(|number| is_it(&self.rules[*number as usize]));
         let of_name = |name: u32| first(&self.of_names[name as usize]);
-        let of_names = lock.and_then(|lock| {
-            let first_for =
-                |text: &str| self.names.matching(text, |name| of_name(name).is_some()).filter_map(of_name).min();
-            let for_text = text_of_name(lock.as_str()).and_then(|text| first_for(&text));
-            first_for(lock.as_str()).into_iter().chain(for_text).min()
-        });
-        let number = first(&self.everywhere).into_iter().chain(of_names).min()?;
+        let first_for =
+            |text: &str| self.names.matching(text, |name| of_name(name).is_some()).filter_map(of_name).min();
+        let mut by_text = None;
+        let mut by_name = None;
+        if let Some(lock) = lock {
+            // A rule may name the text that the lock's name was made from.
+            by_text = text_of_name(lock.as_str()).and_then(|text| first_for(&text));
+            by_name = first_for(lock.as_str());
+        }
+        let number = [first(&self.everywhere), by_name, by_text].into_iter().flatten().min()?;
         Some(self.rules[number as usize].line)
     }
 
-    /// What is valid in the file at `path`, from which they were read, but cannot be meant.
+    /// The warnings, each with the `path` from which the rules were read.
     pub(crate) fn warnings(&self, path: &Path) -> Vec<String> {
         self.warnings.iter().map(|warning| format!("access rules {}: {warning}", path.display())).collect()
     }
@@ -279,10 +289,15 @@ impl Picked {
 
 impl Rule {
     fn gives(&self, right: Right) -> bool {
-        self.may.contains(&right)
-            || right == Right::Look
-                && self.may.iter().any(|may| matches!(may, Right::Lock | Right::Configure | Right::Reserve))
-            || right == Right::Reserve && self.may.contains(&Right::Configure)
+        if self.may.contains(&right) {
+            return true;
+        }
+        // Some rights include others.
+        match right {
+            Right::Look => self.may.iter().any(|may| matches!(may, Right::Lock | Right::Configure | Right::Reserve)),
+            Right::Reserve => self.may.contains(&Right::Configure),
+            Right::Lock | Right::Kick | Right::Admin | Right::Configure => false,
+        }
     }
 
     fn fits(&self, want: Option<Want>) -> bool {
@@ -293,9 +308,9 @@ impl Rule {
             Extent::Slots { take, .. } => (ModeName::Slots, Some(take.into())),
             Extent::Pool(take) => (ModeName::Slots, Some(take.count())),
         };
-        let few = take.is_none_or(|take| self.slots_max.is_none_or(|slots_max| take <= slots_max));
-        let modest = self.priority_max.is_none_or(|priority_max| want.priority <= priority_max);
-        few && modest && self.modes.as_ref().is_none_or(|modes| modes.contains(&mode))
+        let take_fits = take.is_none_or(|take| self.slots_max.is_none_or(|slots_max| take <= slots_max));
+        let priority_fits = self.priority_max.is_none_or(|priority_max| want.priority <= priority_max);
+        take_fits && priority_fits && self.modes.as_ref().is_none_or(|modes| modes.contains(&mode))
     }
 }
 
@@ -346,7 +361,7 @@ locks = 5
 
     /// Each rule gives what it says, and nothing else is allowed.
     #[test]
-    fn rules_allow() {
+    fn only_what_a_rule_gives_is_allowed() {
         let rules = Rules::parse(FILE).unwrap();
         let stranger = Identity::default();
         let ci = Identity { token: Some("ci".into()), ..Identity::default() };
@@ -355,7 +370,7 @@ locks = 5
         let wants = |mode: Mode| Some(Want::from(mode));
         let slots = |take| Some(Want { extent: Extent::Slots { of: 4, take }, ..Want::PLAIN });
         assert_eq!(line(&rules, &root, Right::Lock, "x", wants(Mode::Exclusive)), Some(10));
-        let frees = |who| rules.frees(&rules.picked(who), None);
+        let frees = |who| rules.allows_every_acquire(&rules.picked(who), None);
         assert!(frees(&root) && !frees(&ci) && !frees(&stranger));
         assert_eq!(line(&rules, &root, Right::Look, "x", None), Some(10), "who may lock may look");
         assert_eq!(line(&rules, &ci, Right::Lock, "ci-7", wants(Mode::Shared)), Some(14));

@@ -1,4 +1,7 @@
-//! [`Subjects`]: everybody whom the file of rules mentions, found by an identity.
+//! [`Subjects`]: finds the entries of the access rules that match an identity.
+//!
+//! A *subject* is one distinct entry of a `who`, such as `unix:joe`, `cert:*.example.com` or
+//! `group:admins`. Subjects are numbered in the order in which the file first mentions them.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -7,7 +10,7 @@ use super::identity::{Identity, Origin};
 use super::pattern::{Glob, Who};
 use super::rule_set::{Bits, RuleSet, none_of};
 
-/// Those whom the file mentions, each with its number.
+/// All subjects, with their numbers indexed by what they match.
 #[derive(Debug, Default)]
 pub(super) struct Subjects {
     subjects: Vec<Subject>,
@@ -47,7 +50,7 @@ pub(super) struct Mentions {
 }
 
 impl Subjects {
-    /// Those with these mentions, in a file of so many rules.
+    /// Builds the indexes for a file of `rules` rules.
     pub(super) fn new(mentions: Vec<Mentions>, rules: usize) -> Self {
         let mut all = Self::default();
         let mut patterns: Vec<Glob> = Vec::new();
@@ -55,7 +58,8 @@ impl Subjects {
         for (number, Mentions { who, members, rules: mut of_rules, limit }) in (0..).zip(mentions) {
             of_rules.dedup();
             let subject = &mut all.subjects[number as usize];
-            (subject.rules, subject.limit) = (RuleSet::new(&of_rules, rules), limit);
+            subject.rules = RuleSet::new(&of_rules, rules);
+            subject.limit = limit;
             members.iter().for_each(|member| all.subjects[*member as usize].member_of.push(number));
             match who {
                 None => {}
@@ -79,9 +83,10 @@ impl Subjects {
         all
     }
 
-    /// Whom an identity counts as, in order.
+    /// The numbers of the subjects that match an identity, in ascending order.
     pub(super) fn of(&self, who: &Identity) -> Box<[u32]> {
-        let (mut all, none) = (self.anyone.clone(), Vec::new());
+        let mut all = self.anyone.clone();
+        let none = Vec::new();
         match &who.origin {
             Origin::Unix(peer) => {
                 all.extend(&self.local);
@@ -99,6 +104,7 @@ impl Subjects {
             let patterns = if who.is_host { &self.patterns_of_hosts } else { &self.patterns };
             all.extend(patterns.matching(name, |_| true).map(|pattern| self.certificates[pattern as usize]));
         }
+        // Add the groups of those. Groups have no groups as members, so one pass is enough.
         for at in 0..all.len() {
             all.extend(&self.subjects[all[at] as usize].member_of);
         }
@@ -110,13 +116,17 @@ impl Subjects {
     /// The rules of subjects, and the first of their limits.
     pub(super) fn mentions(&self, subjects: &[u32], rules: usize) -> (Bits, Option<u32>) {
         let mut all = none_of(rules);
-        let subjects = subjects.iter().map(|number| &self.subjects[*number as usize]);
-        let limits = subjects.filter_map(|subject| {
+        let mut first_limit = None;
+        for number in subjects {
+            let subject = &self.subjects[*number as usize];
             subject.rules.add_to(&mut all);
-            subject.limit
-        });
-        let limit = limits.min();
-        (all, limit)
+            if let Some(limit) = subject.limit
+                && first_limit.is_none_or(|first| limit < first)
+            {
+                first_limit = Some(limit);
+            }
+        }
+        (all, first_limit)
     }
 }
 

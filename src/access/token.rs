@@ -1,4 +1,4 @@
-//! [`TokenHash`]: how the file of rules has a token: so that whoever reads the file cannot use it.
+//! [`TokenHash`]: the access rules store only the hash of a token, so reading them reveals none.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -9,7 +9,7 @@ use subtle::ConstantTimeEq;
 pub struct TokenHash([u8; 32]);
 
 impl TokenHash {
-    /// What a hash looks like, for those who wrote something else.
+    /// What a hash looks like, for the error about anything else.
     pub(super) const FORM: &str =
         "a token stands here as sha256: and 64 hexadecimal digits; distrilock token NAME makes one, and prints both";
 
@@ -47,7 +47,7 @@ mod tests {
 
     /// The hash that `printf secret | sha256sum` prints; written and read back.
     #[test]
-    fn hashes() {
+    fn a_hash_is_that_of_sha256sum() {
         let hash = TokenHash::of("secret");
         let text = "sha256:2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
         assert_eq!(hash.to_string(), text);

@@ -49,7 +49,7 @@ impl Table {
 
     /// Puts access rules in force.
     fn follow(&self, rules: &str) {
-        self.shared.access.follow(Rules::parse(rules).unwrap());
+        self.shared.access.set_rules(Rules::parse(rules).unwrap());
     }
 }
 
