@@ -16,7 +16,7 @@
 //! - `access` says who a session verifiably is, and what it may do; `tls` has the certificates.
 //! - `systemd` takes passed sockets, notifies systemd, logs to the journal, and keeps what one
 //!   process leaves to the next.
-//! - `explain` is the view of a lock, and says why a request would not be granted.
+//! - `explain` has the view of a lock, and says why a request would not be granted.
 //! - `due` decides whether a run of a scheduled job is due.
 //! - `pool_rules` has the rules about the hosts and members of pools that both programs apply.
 //! - `settings` is the daemon's command line, `limits` has the limits, and `base` what all may use.

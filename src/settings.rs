@@ -331,8 +331,8 @@ impl FromStr for Address {
             };
         }
         // Like the original: ":40800" means every address of this host.
-        let all = text.starts_with(':').then(|| format!("[::]{text}"));
-        let address = all.as_deref().unwrap_or(text).replace("localhost:", "127.0.0.1:");
+        let address = if text.starts_with(':') { format!("[::]{text}") } else { text.to_owned() };
+        let address = address.replace("localhost:", "127.0.0.1:");
         let remedy = "it must be IP:PORT, as in 127.0.0.1:40800 or [::1]:40800, or :PORT, or unix:PATH";
         let parsed = match address.parse() {
             // Only the system knows which interface has a name, as in [fe80::1%eth0]:40800.
@@ -395,7 +395,7 @@ impl Settings {
         Self::try_parse().map_err(|error| {
             let mut error = Self::short_help().unwrap_or(error);
             Self::correct_tips(&mut error);
-            // Nobody may be there to read it.
+            // The output may be closed; the exit status still tells.
             let _ = error.print();
             if error.use_stderr() { ExitCode::from(USAGE) } else { ExitCode::SUCCESS }
         })

@@ -1,7 +1,7 @@
-//! `Budget`: how much of something there is for all together, be they sessions or other daemons.
-//! Nobody's part of it is larger than what is left: one alone may have half of it, ten that want
-//! more than there is have an eleventh each, and an eleventh remains for those who come next. So
-//! nobody can keep the others from what little they need.
+//! [`Budget`]: a limited resource that many users share, such as sessions or other daemons.
+//!
+//! No user may take more than remains free. One alone can have half of it; ten greedy ones get an
+//! eleventh each, and an eleventh remains for newcomers. So no user can starve the others.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -45,7 +45,7 @@ impl<T: Clone> Cached<T> {
     /// The value, if it is younger than `age_max`.
     pub(crate) fn fresh(&self, now: Instant, age_max: Duration) -> Option<T> {
         let state = locked(&self.state);
-        state.is_fresh(now, age_max).then(|| state.value.clone())
+        if state.is_fresh(now, age_max) { Some(state.value.clone()) } else { None }
     }
 
     /// Reads the value unless it is fresh. Returns `None` if that takes longer than `limit`.
@@ -55,15 +55,16 @@ impl<T: Clone> Cached<T> {
 
     /// Requests a reading unless the value is fresh. One that is under way will do.
     pub(crate) fn refresh(&self, now: Instant, age_max: Duration, wake: impl FnOnce()) -> Generation {
-        self.request(|state| u64::from(!state.is_fresh(now, age_max)), wake)
+        self.request(|state| if state.is_fresh(now, age_max) { 0 } else { 1 }, wake)
     }
 
     /// Requests a reading that starts after this call, and so sees all that was written before.
     pub(crate) fn reread(&self, wake: impl FnOnce()) -> Generation {
-        self.request(|state| 1 + u64::from(state.is_reading), wake)
+        self.request(|state| if state.is_reading { 2 } else { 1 }, wake)
     }
 
-    /// Only the first request for a generation calls `wake`.
+    /// `readings` says how many more readings have to finish. Only the first request for a
+    /// generation calls `wake`.
     fn request(&self, readings: impl FnOnce(&CacheState<T>) -> u64, wake: impl FnOnce()) -> Generation {
         let mut state = locked(&self.state);
         let generation = state.finished + readings(&state);
@@ -102,9 +103,13 @@ impl<T: Clone> Cached<T> {
     /// replaced, which may take too long to drop under the mutex.
     pub(crate) fn finish(&self, now: Instant, value: Option<T>) -> Option<T> {
         let mut state = locked(&self.state);
-        (state.finished, state.is_reading) = (state.finished + 1, false);
-        state.read_at = if value.is_some() { Some(now) } else { state.read_at };
-        let old = value.map(|value| std::mem::replace(&mut state.value, value));
+        state.finished += 1;
+        state.is_reading = false;
+        let mut old = None;
+        if let Some(value) = value {
+            state.read_at = Some(now);
+            old = Some(std::mem::replace(&mut state.value, value));
+        }
         drop(state);
         self.finished.notify_waiters();
         old

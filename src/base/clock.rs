@@ -19,7 +19,8 @@ pub(crate) fn now() -> Moment {
 #[must_use]
 pub(crate) fn now_ms() -> u64 {
     let now = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("Linux has had CLOCK_BOOTTIME since 2.6.39");
-    let (seconds, nanos) = (now.tv_sec(), now.tv_nsec());
+    let seconds = now.tv_sec();
+    let nanos = now.tv_nsec();
     u64::try_from(seconds * 1000 + nanos / 1_000_000).expect("the time since a start is not negative")
 }
 

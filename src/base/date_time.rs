@@ -10,7 +10,8 @@ use jiff::{Timestamp, ZonedDateTime};
 
 use super::human_values;
 
-/// Where an option looks, which decides what a bare duration or time of day means.
+/// Whether an option is about the past or the future. This decides what a bare duration or time of
+/// day means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Direction {
     /// `2h` is two hours ago, and `08:00` is today.
@@ -25,18 +26,25 @@ pub(crate) fn parse(text: &str, now: &ZonedDateTime, direction: Direction) -> Op
     let text = text.trim();
     if let Ok(at) = text.parse::<Timestamp>() {
         // An offset must agree with a zone in brackets (RFC 9557, section 3.4).
-        return (!text.contains('[') || text.parse::<ZonedDateTime>().is_ok()).then_some(at);
+        if text.contains('[') && text.parse::<ZonedDateTime>().is_err() {
+            return None;
+        }
+        return Some(at);
     }
-    let in_zone = |text: &str, now: &ZonedDateTime| {
-        relative(text, now.timestamp(), direction).or_else(|| civil(&text.to_ascii_lowercase(), now, direction))
-    };
-    in_zone(text, now).or_else(|| {
-        let (rest, zone) = split_zone(text)?;
-        in_zone(rest.trim_end(), &now.with_time_zone(zone))
-    })
+    if let Some(at) = in_zone(text, now, direction) {
+        return Some(at);
+    }
+    let (rest, zone) = split_zone(text)?;
+    in_zone(rest.trim_end(), &now.with_time_zone(zone), direction)
 }
 
-/// A bare number is refused, because it might be an hour or seconds.
+/// Parses a text that names no zone.
+fn in_zone(text: &str, now: &ZonedDateTime, direction: Direction) -> Option<Timestamp> {
+    relative(text, now.timestamp(), direction).or_else(|| civil(&text.to_ascii_lowercase(), now, direction))
+}
+
+/// Parses `now`, `@SECONDS`, or a distance from now. A bare number is refused, because it might be
+/// an hour or seconds.
 fn relative(text: &str, now: Timestamp, direction: Direction) -> Option<Timestamp> {
     let span = |text: &str| human_values::time(text, Duration::MAX).ok();
     let has_unit = text.ends_with(|c: char| c.is_ascii_alphabetic());
@@ -48,9 +56,13 @@ fn relative(text: &str, now: Timestamp, direction: Direction) -> Option<Timestam
         now.checked_add(span(later)?).ok()
     } else if let Some(ago) = text.strip_prefix('-').or(text.strip_suffix(" ago")) {
         now.checked_sub(span(ago)?).ok()
+    } else if has_unit {
+        match direction {
+            Direction::Past => now.checked_sub(span(text)?).ok(),
+            Direction::Future => now.checked_add(span(text)?).ok(),
+        }
     } else {
-        let span = span(text).filter(|_| has_unit)?;
-        if direction == Direction::Past { now.checked_sub(span) } else { now.checked_add(span) }.ok()
+        None
     }
 }
 
@@ -72,7 +84,10 @@ pub(crate) fn zone(word: &str) -> Option<TimeZone> {
         let is_utc = ["Z", "UTC", "GMT"].iter().any(|name| name.eq_ignore_ascii_case(word));
         return if is_utc { Some(TimeZone::UTC) } else { TimeZone::get(word).ok() };
     };
-    let offset: Time = offset.parse().ok().filter(|_| offset.len() <= 5 && offset.chars().all(is_of_time))?;
+    if offset.len() > 5 || !offset.chars().all(is_of_time) {
+        return None;
+    }
+    let offset: Time = offset.parse().ok()?;
     let seconds = i32::from(offset.hour()) * 3600 + i32::from(offset.minute()) * 60;
     Offset::from_seconds(if word.starts_with('-') { -seconds } else { seconds }).ok().map(TimeZone::fixed)
 }
@@ -86,7 +101,10 @@ fn civil(text: &str, now: &ZonedDateTime, direction: Direction) -> Option<Timest
     // When clocks go back, an hour comes twice. A pause must not end at the first.
     let resolve = |at: DateTime| {
         let at = now.time_zone().to_ambiguous_timestamp(at);
-        if direction == Direction::Past { at.compatible() } else { at.later() }.ok()
+        match direction {
+            Direction::Past => at.compatible().ok(),
+            Direction::Future => at.later().ok(),
+        }
     };
     let today = now.date();
     if let Some(time) = time_of_day(text) {
@@ -112,8 +130,14 @@ fn time_of_day(text: &str) -> Option<Time> {
 fn date_and_time(text: &str) -> Option<DateTime> {
     let (date, time) = text.split_once([' ', 't']).unwrap_or((text, ""));
     let is_plain = date.chars().all(|c| c.is_ascii_digit() || c == '-') && time.trim().chars().all(is_of_time);
-    let lenient = || Some(date.parse::<Date>().ok()?.to_datetime(time_of_day(time.trim())?));
-    text.parse().ok().or_else(lenient).filter(|_| is_plain)
+    if !is_plain {
+        return None;
+    }
+    if let Ok(at) = text.parse() {
+        return Some(at);
+    }
+    // People also write an hour of one digit, or several spaces.
+    Some(date.parse::<Date>().ok()?.to_datetime(time_of_day(time.trim())?))
 }
 
 #[cfg(test)]

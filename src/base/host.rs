@@ -38,11 +38,11 @@ pub(crate) fn boot_id() -> io::Result<String> {
 /// How many descriptors this process has open, if /proc says so.
 #[must_use]
 pub(crate) fn open_descriptors() -> Option<usize> {
-    const FOLDER: &str = "/proc/self/fd";
+    const DIRECTORY: &str = "/proc/self/fd";
     // Linux has their number as the directory's size since 6.2; before, it is 0.
-    match std::fs::metadata(FOLDER).map(|folder| usize::try_from(folder.len())) {
+    match std::fs::metadata(DIRECTORY).map(|directory| usize::try_from(directory.len())) {
         Ok(Ok(count @ 1..)) => Some(count),
-        _ => std::fs::read_dir(FOLDER).map(Iterator::count).ok(),
+        _ => std::fs::read_dir(DIRECTORY).map(Iterator::count).ok(),
     }
 }
 

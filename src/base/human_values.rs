@@ -63,7 +63,8 @@ fn any_time(text: &str) -> Option<Duration> {
     if let Some((seconds, "")) = number_and_rest(text.trim()) {
         return Duration::try_from_secs_f64(seconds).ok();
     }
-    let (mut rest, mut ms) = (text.trim(), 0.0);
+    let mut rest = text.trim();
+    let mut ms = 0.0;
     while !rest.is_empty() {
         let (number, after) = number_and_rest(rest)?;
         let (unit_ms, after) = unit_and_rest(after, &TIME_UNITS)?;
@@ -150,7 +151,7 @@ mod tests {
 
     /// Times are seconds, as in flock(1), or have units, of which there may be several.
     #[test]
-    fn times() {
+    fn times_are_seconds_or_have_units() {
         for (text, ms) in [
             ("0", 0),
             ("1.5", 1500),
@@ -191,7 +192,7 @@ mod tests {
 
     /// Sizes are bytes, or have a unit.
     #[test]
-    fn sizes() {
+    fn sizes_are_bytes_or_have_a_unit() {
         for (text, size) in [
             ("1000000", 1_000_000),
             ("64MiB", 67_108_864),
@@ -213,7 +214,7 @@ mod tests {
 
     /// The message has the range.
     #[test]
-    fn numbers() {
+    fn the_error_of_a_number_names_its_range() {
         assert_eq!(number("7", &(1_u16..=7)), Ok(7));
         for bad in ["", "x", "0", "8", "-1", "1.0", "99999999999"] {
             assert_eq!(number(bad, &(1_u16..=7)).unwrap_err().to_string(), "expected a number from 1 to 7", "{bad}");

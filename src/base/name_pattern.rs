@@ -13,7 +13,7 @@ pub(crate) fn matches(pattern: &str, name: &str) -> bool {
 /// Returns a function that tests patterns against a lock name, which is decoded only once.
 pub(crate) fn matcher(name: &str) -> impl Fn(&str) -> bool {
     let is_encoded = name.starts_with('_');
-    let decoded = is_encoded.then(|| text_of_name(name).or_else(|| path_of_name(name))).flatten();
+    let decoded = if is_encoded { text_of_name(name).or_else(|| path_of_name(name)) } else { None };
     move |pattern| {
         wildcard::matches(pattern, name) || decoded.as_ref().is_some_and(|text| wildcard::matches(pattern, text))
     }

@@ -1,13 +1,13 @@
 //! Which option somebody meant by one that does not exist.
 //!
 //! clap suggests whatever has many letters in common, and opposites usually do: `--nonblock` for
-//! `--block`, `--open` for `--token`. Here a suggestion needs a listed synonym, a single slip of
-//! the finger, or the beginning of an option. Adding or dropping `no` or `un` is none of these.
+//! `--block`, `--open` for `--token`. Here a suggestion needs a listed synonym, a single typo,
+//! or the beginning of an option. Adding or dropping `no` or `un` is none of these.
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, Error};
 
-/// Options, and what people call them who know other tools. All are without their dashes.
+/// Options, each with its names in other tools. All are without their dashes.
 pub(crate) type Synonyms = [(&'static str, &'static [&'static str])];
 
 /// A shorter word resembles too many others, as `all` does `allow`.

@@ -68,8 +68,14 @@ impl FromStr for Origins {
         if words.contains(&"*") {
             return Ok(Self::Any);
         }
-        let origin = |word: &&str| (!word.eq_ignore_ascii_case("null")).then(|| word.parse()).transpose();
-        let origins: Vec<_> = words.iter().map(origin).collect::<Result<_, _>>()?;
+        let mut origins = Vec::new();
+        for word in words {
+            if word.eq_ignore_ascii_case("null") {
+                origins.push(None);
+            } else {
+                origins.push(Some(word.parse()?));
+            }
+        }
         if origins.is_empty() { Err(OriginError) } else { Ok(Self::These(origins)) }
     }
 }
@@ -126,7 +132,7 @@ mod tests {
 
     /// Several stand in one option as people list them.
     #[test]
-    fn lists() {
+    fn one_option_can_list_several_origins() {
         let [a, b, c] = ["https://a", "https://b", "https://c"].map(|text| text.parse::<Origin>().unwrap());
         for list in ["https://a,https://b", "https://a, https://b", "https://a https://b", "https://a;https://b/"] {
             let origins: Origins = list.parse().unwrap();

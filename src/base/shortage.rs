@@ -41,7 +41,7 @@ pub(crate) fn check_descriptors(count: usize) -> io::Result<()> {
     all.map(drop)
 }
 
-/// What was found, or `None` if it cannot be had.
+/// Turns each error other than a shortage into `None`.
 ///
 /// # Errors
 /// If the error [is a shortage](is_shortage).

@@ -6,16 +6,25 @@ use std::fs;
 /// the namespace of its children: where that is another one, or the kernel has none, this is 0.
 pub(crate) fn namespace_offset_ms() -> i64 {
     let [own, of_children] = ["time", "time_for_children"].map(|it| fs::read_link(format!("/proc/self/ns/{it}")).ok());
-    let text = fs::read_to_string("/proc/self/timens_offsets").ok().filter(|_| own == of_children);
-    text.and_then(|text| boot_offset_ms(&text)).unwrap_or_default()
+    match fs::read_to_string("/proc/self/timens_offsets") {
+        Ok(text) if own == of_children => boot_offset_ms(&text).unwrap_or_default(),
+        _ => 0,
+    }
 }
 
+/// Finds the line `boottime SECONDS NANOSECONDS`.
 fn boot_offset_ms(offsets: &str) -> Option<i64> {
-    // The first kernels that have the file name the clock by its number.
-    let mut lines = offsets.lines().map(str::split_whitespace);
-    let mut words = lines.find_map(|mut words| matches!(words.next(), Some("boottime" | "7")).then_some(words))?;
-    let [seconds, nanos] = [words.next()?.parse::<i64>().ok()?, words.next()?.parse().ok()?];
-    seconds.checked_mul(1000)?.checked_add(nanos / 1_000_000)
+    for line in offsets.lines() {
+        let mut words = line.split_whitespace();
+        let clock = words.next();
+        // The first kernels that have the file name the clock by its number.
+        if matches!(clock, Some("boottime" | "7")) {
+            let seconds: i64 = words.next()?.parse().ok()?;
+            let nanos: i64 = words.next()?.parse().ok()?;
+            return seconds.checked_mul(1000)?.checked_add(nanos / 1_000_000);
+        }
+    }
+    None
 }
 
 #[cfg(test)]

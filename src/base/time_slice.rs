@@ -38,7 +38,8 @@ impl TimeSlice {
             return false;
         }
         let now = Instant::now();
-        now >= *self.ends.get_or_insert(now + Duration::from_micros(SLICE_US))
+        let ends = *self.ends.get_or_insert(now + Duration::from_micros(SLICE_US));
+        now >= ends
     }
 }
 
@@ -49,7 +50,7 @@ mod tests {
     /// A slice begins with its first step's end, and ends after its time. One without bounds never
     /// ends.
     #[test]
-    fn ends() {
+    fn only_a_bounded_slice_ends() {
         let (mut slice, mut endless) = (TimeSlice::begin(), TimeSlice::endless());
         assert!(!slice.is_over() && !endless.is_over());
         std::thread::sleep(Duration::from_micros(SLICE_US));

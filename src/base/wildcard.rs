@@ -25,43 +25,43 @@ pub(crate) fn matches(pattern: &str, name: &str) -> bool {
 #[derive(Debug)]
 pub(crate) struct Text<'a> {
     text: &'a str,
-    /// For each byte, the places at which the text has it, one bit each.
-    places: Box<[Bitset; 256]>,
+    /// For each byte, the positions at which the text has it, one bit each.
+    positions: Box<[Bitset; 256]>,
 }
 
-/// A bit for each place in a text, from the first byte to the end.
+/// A bit for each position in a text, from the first byte to the end.
 type Bitset = [u64; 4];
 
-/// The longest text with a bit for each of its places. Names are no longer.
-const PLACES_MAX: usize = 255;
+/// The longest text with a bit for each of its positions. Names are no longer.
+const POSITIONS_MAX: usize = 255;
 
 impl<'a> Text<'a> {
     /// Prepares a text.
     #[must_use]
     pub(crate) fn new(text: &'a str) -> Self {
-        let mut places = Box::new([Bitset::default(); 256]);
-        for (place, byte) in text.bytes().enumerate().take(PLACES_MAX) {
-            places[usize::from(byte)][place / 64] |= 1 << (place % 64);
+        let mut positions = Box::new([Bitset::default(); 256]);
+        for (position, byte) in text.bytes().enumerate().take(POSITIONS_MAX) {
+            positions[usize::from(byte)][position / 64] |= 1 << (position % 64);
         }
-        Self { text, places }
+        Self { text, positions }
     }
 
     /// Whether all of the text matches.
     #[must_use]
     pub(crate) fn matches(&self, pattern: &str) -> bool {
         let end = self.text.len();
-        if end > PLACES_MAX || !self.text.is_ascii() {
+        if end > POSITIONS_MAX || !self.text.is_ascii() {
             return matches(pattern, self.text);
         }
-        // Up to which places the text can match what was read of the pattern.
+        // The shift-and algorithm: bit N is set if the pattern so far matches the first N bytes.
         let mut reached: Bitset = [1, 0, 0, 0];
         for byte in pattern.bytes() {
             match byte {
                 b'*' => reached = from_first(reached),
                 b'?' => reached = one_further(reached),
                 byte => {
-                    let places = &self.places[usize::from(byte)];
-                    reached = one_further(std::array::from_fn(|word| reached[word] & places[word]));
+                    let positions = &self.positions[usize::from(byte)];
+                    reached = one_further(std::array::from_fn(|word| reached[word] & positions[word]));
                 }
             }
             if reached == Bitset::default() {
@@ -72,19 +72,19 @@ impl<'a> Text<'a> {
     }
 }
 
-/// The first of the places, and all after it.
-fn from_first(places: Bitset) -> Bitset {
+/// The first of the positions, and all after it.
+fn from_first(positions: Bitset) -> Bitset {
     let mut begun = false;
-    places.map(|word| {
+    positions.map(|word| {
         let from = if begun { u64::MAX } else { word | word.wrapping_neg() };
         begun |= word != 0;
         from
     })
 }
 
-/// The place after each.
-fn one_further(places: Bitset) -> Bitset {
-    std::array::from_fn(|word| places[word] << 1 | word.checked_sub(1).map_or(0, |before| places[before] >> 63))
+/// The position after each.
+fn one_further(positions: Bitset) -> Bitset {
+    std::array::from_fn(|word| positions[word] << 1 | word.checked_sub(1).map_or(0, |before| positions[before] >> 63))
 }
 
 #[cfg(test)]
@@ -96,7 +96,7 @@ mod tests {
     proptest! {
         /// A text that was prepared matches the same patterns, however long both are.
         #[test]
-        fn prepared(text in "[ab]{0,9}|[ab]{60,70}|[ab]{250,260}", pattern in "[ab*?]{0,9}|[ab*]{50,70}|\\*[ab]{1,3}\\*") {
+        fn a_prepared_text_matches_the_same_patterns(text in "[ab]{0,9}|[ab]{60,70}|[ab]{250,260}", pattern in "[ab*?]{0,9}|[ab*]{50,70}|\\*[ab]{1,3}\\*") {
             prop_assert_eq!(Text::new(&text).matches(&pattern), matches(&pattern, &text));
             prop_assert!(Text::new(&text).matches(&text) && Text::new(&text).matches(&"*".repeat(300)));
         }
@@ -104,7 +104,7 @@ mod tests {
 
     /// Patterns of names; a pattern of stars takes no time.
     #[test]
-    fn patterns() {
+    fn wildcards_match_whole_names() {
         for (pattern, name, fits) in [
             ("a", "a", true),
             ("a", "A", false),

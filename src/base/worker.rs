@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
-use std::{fmt, io, mem};
+use std::{fmt, io};
 
 use tokio::sync::oneshot;
 
@@ -55,11 +55,15 @@ impl<A: Send + 'static, Q: Send + 'static> Worker<A, Q> {
         question: Q,
         serve: impl FnOnce(Jobs<A, Q>) + Send + 'static,
     ) -> Result<oneshot::Receiver<A>, SubmitError> {
-        let (mut queue, mut error) = (locked(&self.queue), SubmitError::Full);
+        let mut queue = locked(&self.queue);
+        let mut error = SubmitError::Full;
         if queue.jobs.len() >= queue.idle && queue.threads < self.threads_max {
             let jobs = Jobs { worker: Arc::clone(self), is_busy: false };
             match spawn::thread(self.name, move || serve(jobs)) {
-                Ok(_) => (queue.threads, queue.idle) = (queue.threads + 1, queue.idle + 1),
+                Ok(_) => {
+                    queue.threads += 1;
+                    queue.idle += 1;
+                }
                 Err(cause) => error = SubmitError::NoThread(cause),
             }
         }
@@ -86,7 +90,9 @@ impl<A: Send + 'static, Q: Send + 'static> Worker<A, Q> {
         self.submit(question, move |mut jobs| {
             while let Some(batch) = jobs.next_batch() {
                 let (questions, replies): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
-                replies.into_iter().zip(answer(&questions)).for_each(|(reply, answer)| _ = reply.send(answer));
+                for (reply, answer) in replies.into_iter().zip(answer(&questions)) {
+                    let _ = reply.send(answer);
+                }
             }
         })
     }
@@ -136,7 +142,11 @@ impl<A, Q> Jobs<A, Q> {
     }
 
     fn become_idle(&mut self) {
-        locked(&self.worker.queue).idle += usize::from(mem::take(&mut self.is_busy));
+        let mut queue = locked(&self.worker.queue);
+        if self.is_busy {
+            self.is_busy = false;
+            queue.idle += 1;
+        }
     }
 }
 
@@ -145,7 +155,8 @@ impl<A, Q> Iterator for Jobs<A, Q> {
 
     fn next(&mut self) -> Option<Self::Item> {
         self.become_idle();
-        let (queue, submitted) = (locked(&self.worker.queue), &self.worker.submitted);
+        let queue = locked(&self.worker.queue);
+        let submitted = &self.worker.submitted;
         let is_empty = |queue: &mut JobQueue<A, Q>| queue.jobs.is_empty();
         let mut queue = match self.worker.keep_alive {
             Some(time) => submitted.wait_timeout_while(queue, time, is_empty).unwrap_or_else(PoisonError::into_inner).0,
@@ -154,7 +165,10 @@ impl<A, Q> Iterator for Jobs<A, Q> {
         let job = queue.jobs.pop_front();
         self.is_busy = job.is_some();
         queue.idle -= 1;
-        queue.threads -= usize::from(job.is_none());
+        if job.is_none() {
+            // No job came within `keep_alive`, so this thread exits.
+            queue.threads -= 1;
+        }
         job
     }
 }

@@ -26,7 +26,7 @@ pub(crate) enum Verdict<'a> {
     OtherDomain(&'a str),
 }
 
-/// How a refusal goes on whose list has the host's short name in another domain.
+/// Part of the refusal if the list has the host's short name in another domain.
 pub(crate) const ONLY_THE_DOMAIN_DIFFERS: &str = "differs only in its domain";
 
 impl Host {
@@ -67,9 +67,13 @@ impl Host {
     /// entry matches one of its names, or the part of its own name before the first dot.
     #[must_use]
     pub(crate) fn judge<'a>(&self, entries: impl IntoIterator<Item = &'a str>) -> Verdict<'a> {
-        let (short, has_domain) = (self.short_name(), self.name_with_domain().is_some());
+        if self.0.is_empty() {
+            return Verdict::Unlisted;
+        }
+        let short = self.short_name();
+        let has_domain = self.name_with_domain().is_some();
         let mut verdict = Verdict::Unlisted;
-        for entry in entries.into_iter().filter(|_| !self.0.is_empty()) {
+        for entry in entries {
             if matches(entry, short) || self.0.iter().any(|name| matches(entry, name)) {
                 return Verdict::Listed;
             }

@@ -18,7 +18,8 @@ pub(crate) fn is_direct(socket: RawFd, address: &str) -> bool {
 
 fn is_direct_tcp(socket: RawFd, address: &str) -> Option<bool> {
     let parse = |text: &str| text.parse().ok().map(canonical);
-    let (peer, own) = (ip_address(&getpeername(socket).ok()?)?, ip_address(&getsockname(socket).ok()?)?);
+    let peer = ip_address(&getpeername(socket).ok()?)?;
+    let own = ip_address(&getsockname(socket).ok()?)?;
     let (client, dialed) = match address.split_once(' ') {
         Some((client, dialed)) => (parse(client)?, parse(dialed)?),
         None => (parse(address)?, own),
