@@ -1,4 +1,4 @@
-//! Which HTTP requests are answered: who is asked, and for whose page.
+//! Checks the `Host` and `Origin` headers, before any HTTP request is answered.
 //!
 //! A page of another site must not reach locks through a visitor's browser (RFC 6455, section
 //! 10.2). It comes with its own Origin; or, after DNS rebinding, with the name of its site in both
@@ -42,7 +42,9 @@ impl Admission {
     /// over TLS.
     pub(super) fn check<B>(&self, request: &Request<B>, is_tls: bool) -> Result<(), Refusal> {
         let host = host_of(request)?;
-        host.iter().try_for_each(|host| self.check_host(host))?;
+        if let Some(host) = &host {
+            self.check_host(host)?;
+        }
         // A target with a host of its own overrules the header (RFC 9112, section 3.2.2).
         if let Some(target) = request.uri().authority() {
             self.check_host(target)?;
@@ -63,9 +65,9 @@ impl Admission {
         Err((StatusCode::FORBIDDEN, text))
     }
 
-    /// Programs send no Origin. Nor do browsers, when a page only shows or loads what it asks for;
-    /// but they say for whom they ask (Fetch Metadata), and only a visitor who follows a link may
-    /// come from anywhere.
+    /// Programs send no Origin. Nor do browsers when a page only loads a resource, but they say
+    /// which site asks (Fetch Metadata). Another site is then refused, unless the visitor follows
+    /// a link.
     fn check_origin(&self, headers: &HeaderMap, host: Option<&Authority>, is_tls: bool) -> Result<(), Refusal> {
         let says = |name: &HeaderName, words: &[&str]| words.iter().any(|word| lists(headers, name, word));
         let origin = match single(headers, &ORIGIN) {

@@ -160,7 +160,8 @@ pub(super) async fn locks(site: &Site, who: &Identity, query: &Query<'_>) -> Res
         Some(lock) => PartialListing::even_idle(lock, Scope::of_flag(all)),
         None => PartialListing::after(after, Scope::of_flag(all)),
     };
-    let (mut slice, mut picked) = (TimeSlice::begin(), None);
+    let mut slice = TimeSlice::begin();
+    let mut picked = None;
     loop {
         let allowed = site.shared.access.allowed(who, picked.as_ref());
         let sees = |lock: &LockName| allowed.as_ref().is_none_or(|allowed| allowed.sees(lock));
@@ -185,7 +186,8 @@ pub(super) async fn sessions(site: &Site, query: &Query<'_>) -> Result<Response,
     page.truncate(SESSIONS_PER_PAGE_MAX);
     let now_ms = now_ms();
     let sessions = page.into_iter().map(|(session, mailbox)| {
-        let (known, (dialect, transport)) = (mailbox.description(), mailbox.facts.kind());
+        let known = mailbox.description();
+        let (dialect, transport) = mailbox.facts.kind();
         SessionEntry {
             session: session.to_string(),
             identity: known.known_identity(),
@@ -208,8 +210,8 @@ pub(super) async fn jobs(site: &Site, who: &Identity, query: &Query<'_>) -> Resu
     // This waits for the disk, which must not hold up the pages of locks.
     let states = JobStates::new(&site.shared, &site.rechecks, &runs).await;
     let _turn = site.pages.acquire().await.expect("it is never closed");
-    let (mut page, mut slice) =
-        (Jobs { jobs: Vec::new(), more: false, incomplete: runs.incomplete() }, TimeSlice::begin());
+    let mut page = Jobs { jobs: Vec::new(), more: false, incomplete: runs.incomplete() };
+    let mut slice = TimeSlice::begin();
     let allowed = site.shared.access.allowed(who, None);
     for (lock, known) in runs.after(after.as_ref()).filter(|(_, known)| known.is_of_job()) {
         if allowed.as_ref().is_none_or(|allowed| allowed.sees(lock)) {
@@ -226,12 +228,13 @@ pub(super) async fn jobs(site: &Site, who: &Identity, query: &Query<'_>) -> Resu
     Ok(json(StatusCode::OK, &page))
 }
 
-/// How the last holds of a lock ended, and the last waits in vain.
+/// How the latest holds of a lock ended, and the latest waits that got no grant.
 pub(super) fn history(site: &Site, who: &Identity, query: &Query<'_>) -> Result<Response, Refusal> {
     let lock = query.lock_name("lock")?.ok_or((StatusCode::BAD_REQUEST, "say which lock: ?lock=NAME".to_owned()))?;
     let shared = &site.shared;
     site.may_look(who, Some(&lock))?;
-    let (now_ms, recent) = (now_ms(), &shared.telemetry.history.recent);
+    let now_ms = now_ms();
+    let recent = &shared.telemetry.history.recent;
     let ends = recent.ends(&lock).into_iter().map(|end| HistoryEntry {
         what: if end.held_ms.is_some() { "held" } else { "waited" },
         session: end.claim.session.to_string(),
@@ -325,7 +328,8 @@ pub(super) async fn node(site: &Site, who: &Identity, pool: DescriptorPool) -> R
 
 /// How many locks are held, and how many requests wait.
 pub(super) async fn count(site: &Site) -> Totals {
-    let (mut all, mut slice) = (Totals::default(), TimeSlice::begin());
+    let mut all = Totals::default();
+    let mut slice = TimeSlice::begin();
     for some in site.shared.locks.shards.counts() {
         all = all.with(some);
         breathe(&mut slice).await;

@@ -1,4 +1,4 @@
-//! In which text format a reader of `/metrics` wants them.
+//! Chooses the text format of `/metrics` from the `Accept` header.
 //!
 //! The bound of a histogram is `le="60"` for Prometheus, and `le="60.0"` in OpenMetrics. A reader
 //! that names neither format gets both.
@@ -16,7 +16,7 @@ pub(super) enum Format {
     /// names a format must not get both: `histogram_quantile` adds up buckets of equal bounds
     /// (`coalesceBuckets` in Prometheus's promql/quantile.go).
     Unnamed,
-    /// For those who ask for it, as Prometheus does.
+    /// For readers that ask for it, as Prometheus does.
     OpenMetrics,
 }
 
@@ -25,7 +25,8 @@ impl Format {
     /// sure to read it: `*/*` is what programs send that take anything, and hand it to a parser.
     pub(super) fn wanted(headers: &HeaderMap) -> Self {
         let lines = headers.get_all(ACCEPT).iter().filter_map(|line| line.to_str().ok());
-        let (mut open_metrics, mut plain) = (0.0, 0.0);
+        let mut open_metrics = 0.0;
+        let mut plain = 0.0;
         for range in lines.flat_map(|line| line.split(',')) {
             let mut parts = range.split(';').map(str::trim);
             let kind = parts.next().unwrap_or_default();
@@ -75,7 +76,7 @@ mod tests {
 
     /// The headers of usual readers.
     #[test]
-    fn usual_readers() {
+    fn usual_readers_get_their_format() {
         for (reader, accept, expected) in [
             ("nobody in particular", "", Format::Unnamed),
             ("curl", "*/*", Format::Unnamed),

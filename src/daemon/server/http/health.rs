@@ -22,7 +22,8 @@ pub(super) fn alive(pool: DescriptorPool) -> Response {
 
 /// Whether new clients should come here, and a line for each problem.
 pub(super) async fn ready(site: &Site, who: &Identity, pool: DescriptorPool) -> Result<Response, Refusal> {
-    let (shared, is_short) = (&site.shared, pool == DescriptorPool::Reserve);
+    let shared = &site.shared;
+    let is_short = pool == DescriptorPool::Reserve;
     let checkup = if is_short { shared.health_check.latest() } else { shared.health_check.health().await };
     let report = Diagnosis::of(shared, &checkup, is_short).report(site.may_look(who, None).is_ok());
     let lines = report.problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");

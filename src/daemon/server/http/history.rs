@@ -4,7 +4,7 @@ use hyper::StatusCode;
 
 use super::query::Query;
 use super::response::{Refusal, Response, json};
-use super::site::Site;
+use super::site::{Route, Site};
 use crate::access::Identity;
 use crate::daemon::history::HistoryQuestion;
 use crate::daemon::server::write_batch::ended;
@@ -12,7 +12,7 @@ use crate::limits::HISTORY_HTTP_PAGE_BYTES;
 use distrilock_protocol::v1::HistoryQuery;
 
 /// A page of events, of pauses and changes, or of summaries.
-pub(super) async fn page(site: &Site, who: &Identity, given: &Query<'_>, summary: bool) -> Result<Response, Refusal> {
+pub(super) async fn page(site: &Site, who: &Identity, given: &Query<'_>, route: Route) -> Result<Response, Refusal> {
     let bad = |why: String| (StatusCode::BAD_REQUEST, why);
     let time = |parameter: &str| {
         let time = given.get(parameter).map(str::parse).transpose();
@@ -20,12 +20,18 @@ pub(super) async fn page(site: &Site, who: &Identity, given: &Query<'_>, summary
     };
     let mut query = HistoryQuery::default();
     query.lock = given.lock_name("lock")?;
-    (query.since_ms, query.age_ms, query.until_ms) = (time("since_ms")?, time("age_ms")?, time("until_ms")?);
-    (query.after, query.summary) = (given.get("after").map(str::to_owned), summary);
-    (query.settings, query.by_member) = (given.get("settings").is_some(), given.get("by_member").is_some());
+    query.since_ms = time("since_ms")?;
+    query.age_ms = time("age_ms")?;
+    query.until_ms = time("until_ms")?;
+    query.after = given.get("after").map(str::to_owned);
+    query.summary = route == Route::Summary;
+    query.settings = given.get("settings").is_some();
+    query.by_member = given.get("by_member").is_some();
     query.check().map_err(|why| bad(why.to_owned()))?;
     let access = &site.shared.access;
-    query.lock.iter().try_for_each(|lock| site.may_look(who, Some(lock)))?;
+    if let Some(lock) = &query.lock {
+        site.may_look(who, Some(lock))?;
+    }
     let question = HistoryQuestion { query, allowed: access.allowed(who, None), bytes: HISTORY_HTTP_PAGE_BYTES };
     let page = site.shared.history.ask(question).await;
     let page = page.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;

@@ -28,8 +28,8 @@ const RECHECKS_MAX: usize = 256;
 /// How long the thread that queries lock files waits for the next query.
 const THREAD_KEEP_ALIVE: Duration = Duration::from_secs(1);
 
-/// A second look at a job whose run has no end and no known holder: first at its lock file, and
-/// then at its record.
+/// The result of checking a job whose run has no end and no known holder. Its lock file is queried
+/// first, and then its record is read again.
 #[derive(Clone, Debug)]
 struct Recheck {
     lock_use: LockUse,

@@ -171,11 +171,14 @@ pub(super) async fn page(site: &Site, format: Format, pool: DescriptorPool) -> R
     of_type(StatusCode::OK, format.content_type(), body)
 }
 
-/// What there is now.
+/// The present sessions, holds and waits.
 async fn sessions(site: &Site) -> Vec<Family> {
-    let (mut kinds, mut slice) = (BTreeMap::new(), TimeSlice::begin());
+    let mut kinds = BTreeMap::new();
+    let mut slice = TimeSlice::begin();
     for piece in site.shared.locks.mailboxes.kinds() {
-        piece.into_iter().for_each(|(kind, count)| *kinds.entry(kind).or_insert(0) += count);
+        for (kind, count) in piece {
+            *kinds.entry(kind).or_insert(0) += count;
+        }
         breathe(&mut slice).await;
     }
     let totals = count(site).await;
@@ -200,8 +203,11 @@ async fn sessions(site: &Site) -> Vec<Family> {
 
 /// The size of each pool, and what this daemon's sessions do with it.
 async fn pools(shared: &Shared) -> Vec<Family> {
-    let (table, mut slice) = (shared.locks.name_settings.current(), TimeSlice::begin());
-    let (mut sizes, mut in_use, mut waiters) = (Vec::new(), Vec::new(), Vec::new());
+    let table = shared.locks.name_settings.current();
+    let mut slice = TimeSlice::begin();
+    let mut sizes = Vec::new();
+    let mut in_use = Vec::new();
+    let mut waiters = Vec::new();
     let pools = table.iter().filter(|settings| settings.size.is_some() || !settings.members.is_empty());
     for pool in pools.take(METRIC_NAMES_MAX) {
         let view = LockName::parse(pool.name.as_bytes()).ok().and_then(|name| shared.locks.shards.view(&name));
@@ -218,22 +224,40 @@ async fn pools(shared: &Shared) -> Vec<Family> {
     ]
 }
 
+/// The time that the pauses of one name or member cover together.
+struct PauseSpan<'a> {
+    name: &'a str,
+    member: Option<&'a str>,
+    start_ms: u64,
+    end_ms: Option<u64>,
+}
+
 /// When pauses began and end. Stacked pauses of one name or member are one series, from the first
 /// start to the last end. The oldest are those that may have been forgotten.
 fn pauses(shared: &Shared) -> Vec<Family> {
-    let (table, mut spans) = (shared.locks.name_settings.current(), Vec::new());
+    let table = shared.locks.name_settings.current();
+    let mut spans = Vec::new();
     for own in table.iter() {
         for stacked in own.pauses.chunk_by(|one, other| one.member == other.member) {
             let start_ms = stacked.iter().map(|pause| pause.since_unix_ms).fold(u64::MAX, u64::min);
             // The one that ends last comes first.
-            spans.push(((&own.name, &stacked[0].member), (start_ms, stacked[0].until_unix_ms)));
+            let last = &stacked[0];
+            spans.push(PauseSpan {
+                name: &own.name,
+                member: last.member.as_deref(),
+                start_ms,
+                end_ms: last.until_unix_ms,
+            });
         }
     }
-    spans.sort_by_key(|(_, (start_ms, _))| *start_ms);
-    let (mut starts, mut ends) = (Vec::new(), Vec::new());
-    for ((name, member), (start_ms, end_ms)) in spans.into_iter().take(METRIC_NAMES_MAX) {
-        let mut labels = vec![("lock", name.clone())];
-        labels.extend(member.clone().map(|member| ("member", member)));
+    spans.sort_by_key(|span| span.start_ms);
+    let mut starts = Vec::new();
+    let mut ends = Vec::new();
+    for PauseSpan { name, member, start_ms, end_ms } in spans.into_iter().take(METRIC_NAMES_MAX) {
+        let mut labels = vec![("lock", name.to_owned())];
+        if let Some(member) = member {
+            labels.push(("member", member.to_owned()));
+        }
         let sample = |unix_ms| (labels.clone(), Duration::from_millis(unix_ms).as_secs_f64());
         starts.push(sample(start_ms));
         ends.extend(end_ms.map(sample));
@@ -264,8 +288,8 @@ async fn jobs(site: &Site, health: &Health) -> Vec<Family> {
     }
     let mut states = Vec::new();
     let mut ages = Vec::new();
-    for (place, (lock, job)) in jobs.iter().enumerate() {
-        let is_within_limit = place < METRIC_JOBS_MAX;
+    for (index, (lock, job)) in jobs.iter().enumerate() {
+        let is_within_limit = index < METRIC_JOBS_MAX;
         // The alerts rest on this series, so the limit must not cut it from a job in trouble.
         if is_within_limit || job.state.needs_attention() {
             states.push((vec![("lock", lock.to_string()), ("state", job.state.word().to_owned())], 1.0));
@@ -395,7 +419,8 @@ fn troubles(shared: &Shared) -> Vec<Family> {
 }
 
 fn daemon(site: &Site, health: &Health) -> Vec<Family> {
-    let (shared, uptime_ms) = (&site.shared, now_ms().saturating_sub(site.began_ms));
+    let shared = &site.shared;
+    let uptime_ms = now_ms().saturating_sub(site.began_ms);
     let descriptors_max = descriptors_max().and_then(|most| usize::try_from(most).ok());
     let draining = f64::from(shared.locks.is_draining());
     let build =

@@ -83,6 +83,7 @@ pub(super) async fn serve(site: &Site, stream: Stream, pool: DescriptorPool) -> 
     }
 }
 
+/// Serves the request of a connection that has its slot.
 async fn serve_at(
     slot: &HandshakeSlot,
     site: &Site,
@@ -91,7 +92,8 @@ async fn serve_at(
 ) -> io::Result<Option<Upgraded>> {
     let stream = Arc::new(stream);
     let upgrading: Mutex<Option<(OnUpgrade, Arc<Identity>)>> = Mutex::default();
-    let (upgrades, peer) = (&upgrading, stream.identity());
+    let upgrades = &upgrading;
+    let peer = stream.identity();
     let service = service_fn(|mut request: Request<Incoming>| {
         slot.has_spoken();
         let who = asker(request.headers(), &peer);
@@ -110,12 +112,14 @@ async fn serve_at(
         .serve_connection(Socket(Arc::clone(&stream)), service)
         .with_upgrades();
     let served = tokio::time::timeout(Duration::from_secs(HTTP_SECONDS_MAX), connection).await;
-    let Some((upgrading, who)) = locked(&upgrading).take() else {
+    let upgrade = locked(&upgrading).take();
+    let Some((upgrading, who)) = upgrade else {
         if served.is_ok() {
             farewell(&stream, &[]).await;
         }
         return served?.map(|()| None).map_err(io::Error::other);
     };
+    // The response has accepted the upgrade: take the socket back from hyper.
     let upgraded = upgrading.await.map_err(io::Error::other)?;
     let parts = upgraded.downcast::<Socket>().map_err(|_| io::Error::other("not the socket that was given"))?;
     drop(parts.io);
@@ -151,7 +155,7 @@ impl Site {
         let query = Query::of(request.uri(), route.parameters())?;
         match route {
             Route::WebSocket => unreachable!("it has been negotiated"),
-            Route::People => Ok(page::page()),
+            Route::StatusPage => Ok(page::page()),
             Route::Metrics => Ok(metrics::page(self, Format::wanted(request.headers()), pool).await),
             Route::Alive => Ok(health::alive(pool)),
             Route::Ready => health::ready(self, &who, pool).await,
@@ -159,8 +163,7 @@ impl Site {
             Route::Sessions => api::sessions(self, &query).await,
             Route::Jobs => api::jobs(self, &who, &query).await,
             Route::History => api::history(self, &who, &query),
-            Route::Events => history::page(self, &who, &query, false).await,
-            Route::Summary => history::page(self, &who, &query, true).await,
+            Route::Events | Route::Summary => history::page(self, &who, &query, route).await,
             Route::Daemons => Ok(api::daemons(self).await),
             Route::Node => Ok(api::node(self, &who, pool).await),
         }

@@ -1,4 +1,4 @@
-//! [`Query`]: what stands behind the question mark of an address.
+//! [`Query`]: the query string of a URL.
 
 use hyper::{StatusCode, Uri};
 

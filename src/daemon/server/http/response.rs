@@ -14,11 +14,11 @@ pub(super) type Response = hyper::Response<Full<Bytes>>;
 /// The status and the text of a refusal.
 pub(super) type Refusal = (StatusCode, String);
 
-/// No other site's page may load what this port serves, whatever as (Fetch standard, section 3.7).
+/// No other site's page may load what this port serves, in any way (Fetch standard, section 3.7).
 const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 
-/// A response of this type. It is about this moment, it is what its type says, and it runs nothing,
-/// unless its page has another policy.
+/// A response of this type. Its headers forbid caching, guessing the type, and running scripts;
+/// the status page replaces the last of these with its own policy.
 pub(super) fn of_type(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response {
     let mut response = Response::new(Full::from(body.into()));
     *response.status_mut() = status;
@@ -41,7 +41,7 @@ pub(super) fn text(status: StatusCode, line: impl std::fmt::Display) -> Response
     of_type(status, "text/plain; charset=utf-8", format!("{line}\n"))
 }
 
-/// A JSON object, and a line feed for those who read it in a terminal.
+/// A JSON object, and a line feed for people who read it in a terminal.
 pub(super) fn json(status: StatusCode, object: &impl Serialize) -> Response {
     let mut body = serde_json::to_vec(object).expect("text and numbers are valid JSON");
     body.push(b'\n');

@@ -13,7 +13,7 @@ use distrilock_protocol::v1::Token;
 
 const BEARER: &str = "the Authorization must be: Bearer TOKEN";
 
-/// What the one header with a token has behind its first word.
+/// The token of `Authorization: Bearer TOKEN`. Several tokens are an error.
 fn bearer(headers: &HeaderMap) -> Result<Option<&str>, String> {
     let lines = headers.get_all(AUTHORIZATION).iter().filter_map(|line| line.to_str().ok()).map(str::trim);
     let split = lines.map(|line| line.split_once(' ').unwrap_or((line, "")));
@@ -48,8 +48,8 @@ impl Site {
     ) -> Result<Arc<Identity>, Refusal> {
         let unknown = |why: String| (StatusCode::UNAUTHORIZED, why);
         let credentials = match route {
-            // The same for everybody, also for those who present a token that is no longer valid.
-            Route::People | Route::Alive | Route::Ready => None,
+            // The same for everybody, even with a token that is no longer valid.
+            Route::StatusPage | Route::Alive | Route::Ready => None,
             _ => bearer(request.headers()).map_err(unknown)?,
         };
         let Some(token) = credentials else { return Ok(who) };
@@ -62,7 +62,7 @@ impl Site {
         match route {
             // These tell nothing of locks; a session has rights of its own; and each lock on a page
             // is judged alone.
-            Route::People
+            Route::StatusPage
             | Route::Alive
             | Route::Ready
             | Route::WebSocket

@@ -34,7 +34,7 @@ pub(in crate::daemon::server) struct Site {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     WebSocket,
-    People,
+    StatusPage,
     Metrics,
     Alive,
     Ready,
@@ -51,7 +51,7 @@ pub(super) enum Route {
 /// The paths.
 const ROUTES: [(&str, Route); 13] = [
     (upgrade::PATH, Route::WebSocket),
-    ("/", Route::People),
+    ("/", Route::StatusPage),
     ("/metrics", Route::Metrics),
     ("/healthz", Route::Alive),
     ("/readyz", Route::Ready),
@@ -66,7 +66,7 @@ const ROUTES: [(&str, Route); 13] = [
 ];
 
 impl Route {
-    /// What may stand behind the question mark.
+    /// The parameters that its query string may have.
     pub(super) fn parameters(self) -> &'static [&'static str] {
         match self {
             Self::Locks => &["after", "here", "lock"],
@@ -74,9 +74,13 @@ impl Route {
             Self::History => &["lock"],
             Self::Events => &["lock", "since_ms", "age_ms", "until_ms", "after", "settings"],
             Self::Summary => &["lock", "since_ms", "age_ms", "until_ms", "after", "by_member"],
-            Self::WebSocket | Self::People | Self::Metrics | Self::Alive | Self::Ready | Self::Daemons | Self::Node => {
-                &[]
-            }
+            Self::WebSocket
+            | Self::StatusPage
+            | Self::Metrics
+            | Self::Alive
+            | Self::Ready
+            | Self::Daemons
+            | Self::Node => &[],
         }
     }
 

@@ -9,7 +9,7 @@ use hyper::rt::{Read, ReadBufCursor, Write};
 
 use crate::daemon::server::stream::Stream;
 
-/// A connection that hyper serves for a while. The last one who has it says farewell.
+/// A connection that hyper serves for a while. `serve_at` closes it, or takes it back.
 #[derive(Debug)]
 pub(super) struct Socket(pub(super) Arc<Stream>);
 
