@@ -36,7 +36,7 @@ pub(super) fn examine(directory: &Path) -> Option<Finding> {
                        keep out only systemd-tmpfiles, only while they run, and not on every file system";
     const REMEDY: &str = "use a directory that nothing cleans, such as /var/lib/distrilock \
                           (docs/reference/file-systems.md)";
-    let found = cleaner_of(&places_of(directory), &parse(&configuration()))?;
+    let found = cleaner_of(&ancestors_on_device(directory), &parse(&configuration()))?;
     Some(Finding::unknown("cleaning", WHY, found, REMEDY))
 }
 
@@ -49,10 +49,10 @@ fn configuration() -> String {
 
 /// The directory and those above it, the nearest first. systemd-tmpfiles does not enter another
 /// file system, so they end where this one is mounted.
-fn places_of(directory: &Path) -> Vec<&Path> {
+fn ancestors_on_device(directory: &Path) -> Vec<&Path> {
     let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
     let own = device(directory);
-    directory.ancestors().take_while(|place| device(place) == own).collect()
+    directory.ancestors().take_while(|ancestor| device(ancestor) == own).collect()
 }
 
 fn parse(configuration: &str) -> Vec<Rule> {
@@ -75,32 +75,33 @@ fn parse(configuration: &str) -> Vec<Rule> {
 }
 
 impl Rule {
-    fn names(&self, place: &Path) -> bool {
+    /// Whether the rule is about exactly this directory.
+    fn applies_to(&self, directory: &Path) -> bool {
         // Name by name, since a wildcard does not stand for a slash.
-        let mut names = self.path.iter().zip(place);
-        self.path.iter().count() == place.iter().count()
+        let mut names = self.path.iter().zip(directory);
+        self.path.iter().count() == directory.iter().count()
             && names.all(|(pattern, name)| wildcard::matches(&pattern.to_string_lossy(), &name.to_string_lossy()))
     }
 }
 
-/// Says what cleans the first of these places, each of which lies in the next.
-fn cleaner_of(places: &[&Path], rules: &[Rule]) -> Option<String> {
+/// Says what cleans the first of these directories, each of which is inside the next.
+fn cleaner_of(ancestors: &[&Path], rules: &[Rule]) -> Option<String> {
     let mut is_exempt = false;
-    for place in places {
-        let own: Vec<&Rule> = rules.iter().filter(|rule| rule.names(place)).collect();
+    for ancestor in ancestors {
+        let own: Vec<&Rule> = rules.iter().filter(|rule| rule.applies_to(ancestor)).collect();
         for rule in &own {
             if let Some(age) = &rule.age
                 && AGEING_TYPES.contains(rule.kind)
                 && !is_exempt
             {
-                return Some(format!("systemd-tmpfiles deletes files in {} after {age}", place.display()));
+                return Some(format!("systemd-tmpfiles deletes files in {} after {age}", ancestor.display()));
             }
             if REMOVING_TYPES.contains(rule.kind) {
-                return Some(format!("systemd-tmpfiles empties {} at boot", place.display()));
+                return Some(format!("systemd-tmpfiles empties {} at boot", ancestor.display()));
             }
         }
-        if !is_exempt && TEMPORARY.iter().any(|temporary| Path::new(temporary) == *place) {
-            return Some(format!("{} is for temporary files, which may be deleted", place.display()));
+        if !is_exempt && TEMPORARY.iter().any(|temporary| Path::new(temporary) == *ancestor) {
+            return Some(format!("{} is for temporary files, which may be deleted", ancestor.display()));
         }
         // A rule of its own exempts a directory from the ages of those above it. `X` exempts only
         // the directory, and not its files.

@@ -1,4 +1,4 @@
-//! The collector as a program: deletes lock files and reports for people what it did.
+//! The work of `distrilock gc`: deletes unused lock files or raises the fences, and reports that.
 
 use std::fmt::Write as _;
 use std::io;
@@ -51,22 +51,24 @@ pub(crate) enum CollectError {
 /// # Errors
 /// If the directory is not one of daemons, cannot be used, or not be read to its end.
 pub(crate) fn collect(directory: PathBuf, idle: Duration, dry_run: bool) -> Result<String, CollectError> {
-    let Some(files) = open(directory)? else { return Ok(EMPTY.to_owned()) };
-    let (mut deleted, mut would, mut used) = (0_u64, 0_u64, 0_u64);
+    let Some(lock_dir) = open(directory)? else { return Ok(EMPTY.to_owned()) };
+    let mut deleted = 0_u64;
+    let mut deletable = 0_u64;
+    let mut used = 0_u64;
     let mut report = String::new();
     let see = |name: &LockName, collected| match collected {
         Collected::Deleted => deleted += 1,
         Collected::Idle => {
-            would += 1;
+            deletable += 1;
             // Writing into a text cannot fail.
-            let _ = writeln!(report, "{}", files.path(name.as_str()).display());
+            let _ = writeln!(report, "{}", lock_dir.path(name.as_str()).display());
         }
         Collected::Used => used += 1,
     };
-    let swept = if dry_run { files.survey(idle, see) } else { files.sweep(idle, see) };
+    let swept = if dry_run { lock_dir.survey(idle, see) } else { lock_dir.sweep(idle, see) };
     swept.map_err(|fault| CollectError::Storage { fault })?;
     Ok(if dry_run {
-        format!("{report}{would} idle, {used} in use or young\n")
+        format!("{report}{deletable} idle, {used} in use or young\n")
     } else {
         format!("{deleted} deleted, {used} in use or young\n")
     })
@@ -77,13 +79,13 @@ pub(crate) fn collect(directory: PathBuf, idle: Duration, dry_run: bool) -> Resu
 /// # Errors
 /// If the directory cannot be used, or a lock file stays: its fences would go on from its own last.
 pub(crate) fn raise_fences(directory: PathBuf, floor: u64) -> Result<String, CollectError> {
-    let Some(files) = open(directory.clone())? else { return Err(CollectError::NoLockDirectory { directory }) };
+    let Some(lock_dir) = open(directory.clone())? else { return Err(CollectError::NoLockDirectory { directory }) };
     // This comes first, so that a lock file that is created during the sweep begins above `floor`.
-    files.skip_fences_up_to(floor).map_err(|fault| CollectError::Storage { fault })?;
+    lock_dir.skip_fences_up_to(floor).map_err(|fault| CollectError::Storage { fault })?;
     let mut kept = None;
-    let swept = files.sweep(Duration::ZERO, |name, collected| {
+    let swept = lock_dir.sweep(Duration::ZERO, |name, collected| {
         if collected != Collected::Deleted {
-            kept = Some(files.path(name.as_str()));
+            kept = Some(lock_dir.path(name.as_str()));
         }
     });
     swept.map_err(|fault| CollectError::Storage { fault })?;
@@ -101,17 +103,17 @@ pub(super) fn open(directory: PathBuf) -> Result<Option<LockDirectory>, CollectE
     {
         return Err(CollectError::OldMount { directory: directory.path });
     }
-    let files =
+    let lock_dir =
         directory.lock_dir().map_err(|error| CollectError::Mode { directory: directory.path.clone(), error })?;
-    match files.user() {
+    match lock_dir.user() {
         Ok(User::Daemons) => {}
         Ok(User::Nobody) => return Ok(None),
         Ok(User::Others) => return Err(CollectError::NoLockDirectory { directory: directory.path }),
         Err(error) => return Err(CollectError::Unreadable { directory: directory.path, error }),
     }
-    if files.network().is_some() {
+    if lock_dir.network().is_some() {
         // The daemons of every host have to be able to open what is created there.
         umask(Mode::empty());
     }
-    Ok(Some(files))
+    Ok(Some(lock_dir))
 }

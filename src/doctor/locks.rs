@@ -19,10 +19,10 @@ use distrilock_engine::{FileOp, Mode, Outcome};
 use distrilock_protocol::name::LockName;
 
 /// The helper's first argument: lock this file, print that, and exit when the input ends.
-const WORD: &str = "--lock-and-tell";
+const HELPER_ARGUMENT: &str = "--lock-and-tell";
 
 /// How long each thing that the doctor tries may take.
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// From here on a wake-up counts as slow. Without the server's callback, the kernel asks again
 /// after 30 s (NFS4_LOCK_MAXTIMEOUT in fs/nfs/nfs4proc.c); a busy machine takes a second.
@@ -31,7 +31,7 @@ const WAKE_SLOW: Duration = Duration::from_secs(5);
 /// If the doctor started this process as its helper, locks the file and returns the exit status.
 pub(super) fn run_as_helper() -> Option<ExitCode> {
     let mut arguments = std::env::args_os().skip(1);
-    if arguments.next()? != WORD {
+    if arguments.next()? != HELPER_ARGUMENT {
         return None;
     }
     let wait = arguments.next()? == "wait";
@@ -105,7 +105,7 @@ struct Helper {
 
 impl Helper {
     fn start(how: &str, path: &Path) -> io::Result<Self> {
-        let arguments = [OsStr::new(WORD), OsStr::new(how), path.as_os_str()];
+        let arguments = [OsStr::new(HELPER_ARGUMENT), OsStr::new(how), path.as_os_str()];
         let mut child =
             Command::new("/proc/self/exe").args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let lines = child.stdout.take().map(BufReader::new).ok_or(io::ErrorKind::BrokenPipe)?;
@@ -132,6 +132,7 @@ impl Drop for Helper {
     }
 }
 
+/// Whether a second process is refused the lock while we hold it, and gets it afterwards.
 fn exclusion(path: &Path) -> io::Result<bool> {
     let held = trial_lock::try_lock(path)?.ok_or_else(|| io::Error::other("another process has locked a new file"))?;
     let refused = Helper::start("try", path)?.answer()? == "refused";
@@ -154,8 +155,14 @@ fn wake(path: &Path) -> io::Result<Option<Duration>> {
         let process = nix::unistd::Pid::from_raw(i32::try_from(helper.child.id()).unwrap_or(i32::MAX));
         let helper = &mut helper;
         std::thread::Builder::new().spawn_scoped(scope, move || send.send(helper.answer()))?;
-        match received.recv_timeout(PATIENCE) {
-            Ok(answer) => Ok((answer? == "locked").then(|| since.elapsed())),
+        match received.recv_timeout(TIMEOUT) {
+            Ok(answer) => {
+                if answer? == "locked" {
+                    Ok(Some(since.elapsed()))
+                } else {
+                    Ok(None)
+                }
+            }
             Err(_) => {
                 // The end of its output ends the thread that reads it.
                 let _ = nix::sys::signal::kill(process, nix::sys::signal::Signal::SIGKILL);
@@ -181,16 +188,18 @@ fn with_peer(directory: &Directory, peer: &str, name: &str) -> Finding {
     }
 }
 
+/// Locks the name here and asks the peer for it, and then the reverse. Returns what went wrong, or
+/// `None` if each was refused.
 fn try_with_peer(directory: &Directory, peer: &str, name: &str) -> io::Result<Option<&'static str>> {
-    let files = directory.lock_dir()?;
+    let lock_dir = directory.lock_dir()?;
     let lock = LockName::parse(name.as_bytes()).expect("the doctor's own name is a lock name");
     let mut session = PeerSession::open(peer)?;
-    let (file, outcome) = files.perform(&lock, FileOp::Try(Mode::Exclusive), None);
+    let (file, outcome) = lock_dir.perform(&lock, FileOp::Try(Mode::Exclusive), None);
     if let Outcome::Failed(fault) = outcome {
         return Err(io::Error::other(fault));
     }
     let reply = session.ask(&json!({"op": "acquire", "lock": name}));
-    retire(&files, &lock, file);
+    retire(&lock_dir, &lock, file);
     if reply?["ok"] == true {
         return Ok(Some("its daemon was granted a lock that this host holds"));
     }
@@ -198,10 +207,13 @@ fn try_with_peer(directory: &Directory, peer: &str, name: &str) -> io::Result<Op
     if acquired["ok"] != true {
         return Err(io::Error::other(format!("it does not grant a free lock: {acquired}")));
     }
-    let (file, outcome) = files.perform(&lock, FileOp::Try(Mode::Exclusive), None);
-    retire(&files, &lock, file);
+    let (file, outcome) = lock_dir.perform(&lock, FileOp::Try(Mode::Exclusive), None);
+    retire(&lock_dir, &lock, file);
     session.ask(&json!({"op": "release", "lock": name}))?;
-    Ok((outcome == Outcome::Locked).then_some("this host was granted a lock that its daemon holds"))
+    if outcome == Outcome::Locked {
+        return Ok(Some("this host was granted a lock that its daemon holds"));
+    }
+    Ok(None)
 }
 
 /// Whether the daemon at this address uses the lock directory: it is refused what is locked there.
@@ -214,9 +226,9 @@ pub(super) fn is_used_by(directory: &Directory, peer: &str) -> io::Result<bool> 
 }
 
 /// Unlocks the file, and deletes it if nobody uses it.
-fn retire(files: &LockDirectory, lock: &LockName, file: Option<OpenFile>) {
+fn retire(lock_dir: &LockDirectory, lock: &LockName, file: Option<OpenFile>) {
     if file.is_some() {
-        drop(files.perform(lock, FileOp::Retire, file));
+        drop(lock_dir.perform(lock, FileOp::Retire, file));
     }
 }
 
@@ -229,8 +241,8 @@ impl PeerSession {
 
     fn open(peer: &str) -> io::Result<Self> {
         let address = *names::addresses(peer)?.first().ok_or(io::ErrorKind::NotFound)?;
-        let stream = TcpStream::connect_timeout(&address, PATIENCE)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        let stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         Ok(Self(BufReader::new(stream)))
     }
 

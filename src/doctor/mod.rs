@@ -70,7 +70,10 @@ pub(crate) fn examine(settings: &Settings, peer: Option<&str>) -> Vec<Finding> {
 pub(crate) fn default_directory_of(daemon: &str) -> Option<PathBuf> {
     let path = default_path().filter(|path| path.is_dir())?;
     let directory = Directory::find(&Settings::for_directory(Some(path))).ok()?;
-    locks::is_used_by(&directory, daemon).is_ok_and(|used| used).then_some(directory.path)
+    match locks::is_used_by(&directory, daemon) {
+        Ok(true) => Some(directory.path),
+        Ok(false) | Err(_) => None,
+    }
 }
 
 /// The lock directory of a daemon that this user starts without naming one.
@@ -86,6 +89,7 @@ pub(crate) fn id_of(path: &Path) -> Option<String> {
     directory.lock_dir().ok()?.shared_id().ok()
 }
 
+/// Whether the access rules can be used, and whether a network is served without any.
 fn access(settings: &Settings) -> Finding {
     const CHECK: &str = "access";
     const WHY: &str = "whoever may lock can keep others waiting";
@@ -132,7 +136,10 @@ fn sockets_of_service() -> Option<String> {
     let mut command = Command::new("systemctl");
     command.args(["show", "--property=Listen", "--value", "distrilock.socket", "distrilock-ws.socket"]);
     let shown = command.stdin(Stdio::null()).stderr(Stdio::null()).output().ok()?;
-    shown.status.success().then(|| String::from_utf8_lossy(&shown.stdout).into_owned())
+    if !shown.status.success() {
+        return None;
+    }
+    Some(String::from_utf8_lossy(&shown.stdout).into_owned())
 }
 
 /// Whether one of these addresses can be reached by other hosts.
@@ -170,9 +177,10 @@ fn kernel_tls() -> Finding {
     const CHECK: &str = "kernel TLS";
     const WHY: &str = "without it, sessions over TLS end when the daemon is restarted";
     let protocols = std::fs::read_to_string("/proc/sys/net/ipv4/tcp_available_ulp").unwrap_or_default();
-    match protocols.split_whitespace().any(|protocol| protocol == "tls") {
-        true => Finding::ok(CHECK, WHY, "there"),
-        false => Finding::warning(CHECK, WHY, "not there", "modprobe tls, then restart the daemon"),
+    if protocols.split_whitespace().any(|protocol| protocol == "tls") {
+        Finding::ok(CHECK, WHY, "there")
+    } else {
+        Finding::warning(CHECK, WHY, "not there", "modprobe tls, then restart the daemon")
     }
 }
 

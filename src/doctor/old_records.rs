@@ -33,19 +33,19 @@ pub(crate) struct OldRecords<'a> {
 /// # Errors
 /// If the directory is not one of daemons, or a record cannot be read or removed.
 pub(crate) fn remove_records(directory: PathBuf, old: &OldRecords<'_>) -> Result<String, CollectError> {
-    let Some(files) = open(directory)? else { return Ok(EMPTY.to_owned()) };
-    remove_all(&files, old).map_err(|fault| CollectError::Storage { fault })
+    let Some(lock_dir) = open(directory)? else { return Ok(EMPTY.to_owned()) };
+    remove_all(&lock_dir, old).map_err(|fault| CollectError::Storage { fault })
 }
 
-fn remove_all(files: &LockDirectory, old: &OldRecords<'_>) -> Result<String, Fault> {
-    let failed = |operation, error| Fault::io(operation, files.directory().to_string_lossy(), &error);
+fn remove_all(lock_dir: &LockDirectory, old: &OldRecords<'_>) -> Result<String, Fault> {
+    let failed = |operation, error| Fault::io(operation, lock_dir.directory().to_string_lossy(), &error);
     let mut names = BTreeSet::new();
     for kind in RECORD_KINDS {
-        names.extend(kind.names(&files.dir).map_err(|error| failed(Operation::Read, error))?);
+        names.extend(kind.names(&lock_dir.dir).map_err(|error| failed(Operation::Read, error))?);
     }
     names.retain(old.is_chosen);
     let retention = Retention::Idle(Millis(millis(old.idle)));
-    let expiry_at = |now| Expiry { lock_dir: files, record: &RECORD_KINDS, retention, now };
+    let expiry_at = |now| Expiry { lock_dir, record: &RECORD_KINDS, retention, now };
 
     let mut count = 0;
     if old.dry_run {
@@ -61,10 +61,10 @@ fn remove_all(files: &LockDirectory, old: &OldRecords<'_>) -> Result<String, Fau
     }
 
     // The lock files of a killed daemon have to stay while its holders may still work.
-    if let Some(crashed) = Crashed::find(files) {
+    if let Some(crashed) = Crashed::find(lock_dir) {
         crashed.outwait();
     }
-    let now_ms = files.time_ms().map_err(|error| failed(Operation::Write, error))?;
+    let now_ms = lock_dir.time_ms().map_err(|error| failed(Operation::Write, error))?;
     let expiry = expiry_at(UnixTime(now_ms.try_into().unwrap_or(0)));
     for name in &names {
         if expiry.remove(name)? {

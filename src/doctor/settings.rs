@@ -11,7 +11,12 @@ pub(super) fn examine(directory: &Directory) -> Option<Finding> {
     let dir = directory.daemon_dir();
     let files = SettingsFiles::new(&dir);
     let path = |copy| files.path(copy).display().to_string();
-    Some(match files.version().transpose()?.and_then(|_| files.read()) {
+    let copies = match files.version() {
+        Ok(None) => return None,
+        Ok(Some(_)) => files.read(),
+        Err(error) => Err(error),
+    };
+    Some(match copies {
         Ok(Copies { content: Some(_), bad: None }) => Finding::ok(CHECK, WHY, "both copies are whole"),
         Ok(Copies { content: Some(_), bad: Some(bad) }) => {
             let found = format!("{} is damaged or missing, and the other copy is used", path(bad));

@@ -17,7 +17,7 @@ use crate::daemon::storage::network::presence::{DaemonInfo, others};
 use crate::daemon::storage::trial_lock;
 use distrilock_client::shell;
 
-/// How many lock files are looked at.
+/// How many lock files are examined.
 const FILES_MAX: usize = 1000;
 
 const UNREAD: &str = "not all files of other daemons can be read";
@@ -48,8 +48,8 @@ pub(super) fn examine(directory: &Directory, findings: &mut Vec<Finding>) {
         }
         Mount::Nfs4(nfs) => {
             let mut found = format!("{} is {} at {}", path.display(), mount.describe(), nfs.mount_point.display());
-            if let Some(rented) = rented(&nfs.source) {
-                found = format!("{found}; {rented}");
+            if let Some(cloud_service) = cloud_service(&nfs.source) {
+                found = format!("{found}; {cloud_service}");
             }
             findings.push(Finding::ok("file system", WHY, found));
             nfs4(path, nfs, findings);
@@ -70,7 +70,7 @@ pub(super) fn examine(directory: &Directory, findings: &mut Vec<Finding>) {
         if nfs.minor > 0 {
             findings.push(clients(path, mount));
         }
-        findings.extend(heads(path, mount));
+        findings.extend(nfs_servers(path, mount));
     }
     findings.push(owners(path, mount));
 }
@@ -87,9 +87,9 @@ fn reboots(directory: &Path) -> Option<Finding> {
     Some(Finding::note("reboots", WHY, found, "use a directory on a disk, such as /var/lib/distrilock".to_owned()))
 }
 
-/// Which file server people rent here, and what follows (docs/reference/file-systems.md), if its
-/// name says so.
-fn rented(source: &str) -> Option<&'static str> {
+/// Recognizes a cloud's file service by the server's name, and says what to know about it
+/// (docs/reference/file-systems.md).
+fn cloud_service(source: &str) -> Option<&'static str> {
     let server = source.split(":/").next()?;
     let known = [
         (".efs.", ".amazonaws.com", "Amazon EFS: see AWS's current quota of locks; noresvport is recommended"),
@@ -100,6 +100,7 @@ fn rented(source: &str) -> Option<&'static str> {
     Some(found)
 }
 
+/// Checks the version, the mount options, delegations, and the recovery of lost locks.
 fn nfs4(directory: &Path, nfs: &Nfs4, findings: &mut Vec<Finding>) {
     const VERSION: &str = "4.1 and 4.2 wake waiters, and make it safe to delete lock files from this host";
     let version = format!("4.{}", nfs.minor);
@@ -150,12 +151,13 @@ fn unknown(check: &'static str, why: &'static str, error: &io::Error) -> Finding
     Finding::warning(check, why, format!("cannot be found out: {error}"), remedy)
 }
 
+/// Whether another daemon's host has the same NFS client identifier as this one.
 fn clients(directory: &Path, mount: &Mount) -> Finding {
     const WHY: &str = "two hosts that the server knows by one name wipe each other's locks";
-    let looked = DaemonInfo::of_this_process(directory, mount.server())
+    let found = DaemonInfo::of_this_process(directory, mount.server())
         .and_then(|own| Ok((others(&DaemonDir::new(directory, mount), None)?, own)));
-    let (others, own) = match looked {
-        Ok(looked) => looked,
+    let (others, own) = match found {
+        Ok(found) => found,
         Err(error) => {
             return unknown("client identifier", WHY, &error);
         }
@@ -178,7 +180,7 @@ fn clients(directory: &Path, mount: &Mount) -> Finding {
 }
 
 /// Whether all hosts use the same NFS server, if there may be several: if it exports a CephFS.
-fn heads(directory: &Path, mount: &Mount) -> Option<Finding> {
+fn nfs_servers(directory: &Path, mount: &Mount) -> Option<Finding> {
     const CHECK: &str = "NFS servers";
     const WHY: &str = "several servers can export one CephFS, and only one of them may keep the locks";
     // Each metadata server numbers its files from a multiple of 2^40 on (src/mds/InoTable.cc).
@@ -314,7 +316,7 @@ mod tests {
             ("fs-0123.fsx.eu-central-1.amazonaws.com:/vol", None),
             ("192.0.2.1:/locks", None),
         ] {
-            let found = rented(source);
+            let found = cloud_service(source);
             assert!(word.map_or(found.is_none(), |word| found.is_some_and(|found| found.contains(word))), "{source}");
         }
     }
