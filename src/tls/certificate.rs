@@ -44,7 +44,7 @@ impl Validity {
         })
     }
 
-    /// How much longer the certificate is valid; `None` if it has run out.
+    /// How much longer the certificate is valid; `None` if it has expired.
     #[must_use]
     pub fn left(&self) -> Option<Duration> {
         self.ends.to_system_time().duration_since(SystemTime::now()).ok()

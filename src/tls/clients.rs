@@ -1,4 +1,4 @@
-//! Whose clients get in: the authorities that sign their certificates, and what these have revoked.
+//! Verifies the certificates of clients against the authorities and their revocation lists.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -76,7 +76,7 @@ impl Clients {
             authorities.add(authority.clone()).map_err(|error| error.to_string())?;
         }
         let authorities = Arc::new(authorities);
-        let (sets, heads) = sets(lists)?;
+        let (sets, newest_lists) = sets(lists)?;
         let verifier = |lists: Lists| {
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&authorities), Arc::clone(provider));
             // Not every authority has to have a list.
@@ -89,7 +89,8 @@ impl Clients {
         };
         let first = verifier(sets.first().cloned().unwrap_or_default())?;
         let more: Vec<_> = sets.into_iter().skip(1).map(verifier).collect::<Result<_, _>>()?;
-        let has_list = |subject: &Vec<u8>| heads.is_empty() || heads.iter().any(|head| head.issuer == *subject);
+        let has_list =
+            |subject: &Vec<u8>| newest_lists.is_empty() || newest_lists.iter().any(|list| list.issuer == *subject);
         let without_list = certificates.iter().filter_map(authority_of).filter(|(subject, _)| !has_list(subject));
         let without_list = without_list.map(|(_, name)| name).collect();
         let unsupported = certificates.iter().filter_map(|certificate| {
@@ -101,69 +102,97 @@ impl Clients {
         });
         let unsupported = unsupported.collect();
         let verifier = Arc::new(Verifier { first, more, trusted: certificates.to_vec() });
-        Ok(Self { verifier, authorities: certificates.to_vec(), lists: heads, without_list, unsupported })
+        Ok(Self { verifier, authorities: certificates.to_vec(), lists: newest_lists, without_list, unsupported })
     }
 
-    /// Who gets in although an authority may have revoked the certificate: each a whole sentence.
+    /// Warnings about revocation lists and authorities, as whole sentences. With `only_new`, only
+    /// those about expired lists: the others cannot change until the next reload.
     pub(super) fn remarks(&self, only_new: bool) -> Vec<String> {
         let now = SystemTime::now();
-        let old = self.lists.iter().filter_map(|list| {
-            let ends = list.ends.filter(|ends| ends.to_system_time() < now)?;
-            Some(format!(
-                "the revocation list of the authority {} ran out at {ends}: what it revokes stays revoked, but get the \
-                 next one, then run systemctl reload distrilock, or send SIGHUP",
-                list.name
-            ))
-        });
-        let without = self.without_list.iter().filter(|_| !only_new).map(|name| {
-            format!(
+        let mut remarks = Vec::new();
+        for list in &self.lists {
+            if let Some(ends) = list.ends
+                && ends.to_system_time() < now
+            {
+                remarks.push(format!(
+                    "the revocation list of the authority {} ran out at {ends}: what it revokes stays revoked, but get \
+                     the next one, then run systemctl reload distrilock, or send SIGHUP",
+                    list.name
+                ));
+            }
+        }
+        if only_new {
+            return remarks;
+        }
+        for name in &self.without_list {
+            remarks.push(format!(
                 "there is no revocation list of the authority {name}, although others have one: its clients get in \
                  even if it has revoked them; add the list to crl.pem"
-            )
-        });
-        old.chain(without).chain(self.unsupported.iter().filter(|_| !only_new).cloned()).collect()
+            ));
+        }
+        remarks.extend_from_slice(&self.unsupported);
+        remarks
     }
 }
 
 type Lists = Vec<CertificateRevocationListDer<'static>>;
 
-/// Puts lists into sets with one list of each authority, because webpki asks only the first one.
-/// Each list meets each list of the others, since one that was made with another key ends the check
-/// of its set. Also returns the newest list of each.
-fn sets(lists: Lists) -> Result<(Vec<Lists>, Vec<CrlInfo>), String> {
-    let mut by_authority: Vec<Vec<(CrlInfo, CertificateRevocationListDer<'static>)>> = Vec::new();
-    for list in lists {
-        let head = CrlInfo::of(&list).ok_or("a revocation list in it is damaged")?;
-        match by_authority.iter_mut().find(|of_one| of_one[0].0.issuer == head.issuer) {
-            Some(of_one) if of_one.iter().any(|(_, known)| *known == list) => {}
-            Some(of_one) => of_one.push((head, list)),
-            None => by_authority.push(vec![(head, list)]),
-        }
-    }
-    let count = by_authority.iter().map(Vec::len).fold(1_usize, usize::saturating_mul);
-    if let Some(most) = by_authority.iter().max_by_key(|of_one| of_one.len()).filter(|_| count > SETS_MAX) {
-        let (count, name) = (most.len(), &most[0].0.name);
-        return Err(format!("there are {count} revocation lists of {name}: keep the newest one"));
-    }
-    let set = |mut number: usize| {
-        let list = |of_one: &Vec<(_, CertificateRevocationListDer<'static>)>| {
-            let at = number % of_one.len();
-            number /= of_one.len();
-            of_one[at].1.clone()
-        };
-        by_authority.iter().map(list).collect()
-    };
-    let sets = if by_authority.is_empty() { Vec::new() } else { (0..count).map(set).collect() };
-    let newest = |of_one: &Vec<(CrlInfo, _)>| {
-        let newest = of_one.iter().max_by_key(|(head, _)| head.made.to_system_time());
-        newest.expect("each has one").0.clone()
-    };
-    Ok((sets, by_authority.iter().map(newest).collect()))
+/// A revocation list, with what it says about itself.
+struct ParsedList {
+    info: CrlInfo,
+    der: CertificateRevocationListDer<'static>,
 }
 
-/// Refuses a client whose certificate is on any list, also where an authority has several. A
-/// certificate that is trusted by itself is taken although it is that of an authority, as `openssl
-/// req -x509` makes it.
+/// Puts lists into sets with one list of each authority, because webpki asks only the first one.
+/// There is a set for every combination, since a list that was made with another key ends the check
+/// of its set. Also returns the newest list of each authority.
+fn sets(lists: Lists) -> Result<(Vec<Lists>, Vec<CrlInfo>), String> {
+    let by_authority = group_by_authority(lists)?;
+    let Some(largest) = by_authority.iter().max_by_key(|group| group.len()) else {
+        return Ok((Vec::new(), Vec::new()));
+    };
+    let combinations = by_authority.iter().map(Vec::len).fold(1_usize, usize::saturating_mul);
+    if combinations > SETS_MAX {
+        let count = largest.len();
+        let name = &largest[0].info.name;
+        return Err(format!("there are {count} revocation lists of {name}: keep the newest one"));
+    }
+    let mut sets = Vec::new();
+    for combination in 0..combinations {
+        // Read as a mixed-radix number, it has one digit for each authority: the index of its list.
+        let mut digits = combination;
+        let mut set = Vec::new();
+        for group in &by_authority {
+            set.push(group[digits % group.len()].der.clone());
+            digits /= group.len();
+        }
+        sets.push(set);
+    }
+    let mut newest = Vec::new();
+    for group in &by_authority {
+        let list = group.iter().max_by_key(|list| list.info.made.to_system_time()).expect("no group is empty");
+        newest.push(list.info.clone());
+    }
+    Ok((sets, newest))
+}
+
+/// Groups the lists by their issuer, and drops duplicates. No group is empty.
+fn group_by_authority(lists: Lists) -> Result<Vec<Vec<ParsedList>>, String> {
+    let mut groups: Vec<Vec<ParsedList>> = Vec::new();
+    for der in lists {
+        let info = CrlInfo::of(&der).ok_or("a revocation list in it is damaged")?;
+        match groups.iter_mut().find(|group| group[0].info.issuer == info.issuer) {
+            Some(group) if group.iter().any(|known| known.der == der) => {}
+            Some(group) => group.push(ParsedList { info, der }),
+            None => groups.push(vec![ParsedList { info, der }]),
+        }
+    }
+    Ok(groups)
+}
+
+/// Refuses a client whose certificate is on any list, even if its authority has several. It
+/// accepts a trusted self-signed certificate even if that is marked as an authority's, as those of
+/// `openssl req -x509` are.
 #[derive(Debug)]
 struct Verifier {
     first: Arc<dyn ClientCertVerifier>,

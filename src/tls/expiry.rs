@@ -100,9 +100,9 @@ pub(crate) struct RenewalNotice {
 }
 
 impl RenewalNotice {
-    /// The notice of these certificates, if there are any. `folder` is that of
-    /// [`folder_of_authority`].
-    pub(super) fn of(mut announced: Vec<Expiry>, folder: Option<&Path>) -> Option<Self> {
+    /// The notice of these certificates, if there are any. `directory` is that of
+    /// [`directory_of_authority`].
+    pub(super) fn of(mut announced: Vec<Expiry>, directory: Option<&Path>) -> Option<Self> {
         if announced.is_empty() {
             return None;
         }
@@ -111,14 +111,14 @@ impl RenewalNotice {
         if announced.len() > NAMED_MAX {
             parts.push(format!("and {} more", announced.len() - NAMED_MAX));
         }
-        let remedy = match folder {
-            Some(folder) => {
-                let folder = folder.to_string_lossy();
-                let folder = shell::word(&folder);
+        let remedy = match directory {
+            Some(directory) => {
+                let directory = directory.to_string_lossy();
+                let directory = shell::word(&directory);
                 let host = host_name();
                 format!(
-                    "on {host}, run distrilock cert renew {folder}; for a host that has left, run distrilock cert \
-                     retire {folder} NAME"
+                    "on {host}, run distrilock cert renew {directory}; for a host that has left, run distrilock cert \
+                     retire {directory} NAME"
                 )
             }
             None => "get new ones from their authority, install them, and reload the daemon".to_owned(),
@@ -127,11 +127,11 @@ impl RenewalNotice {
     }
 }
 
-/// The folder in which `distrilock cert` keeps the authority of the daemon's files, if it does.
-pub(super) fn folder_of_authority(paths: &TlsPaths) -> Option<PathBuf> {
+/// The directory in which `distrilock cert` keeps the authority of the daemon's files, if it does.
+pub(super) fn directory_of_authority(paths: &TlsPaths) -> Option<PathBuf> {
     let file = paths.clients.as_ref().map_or(&paths.certificate, |(authorities, _)| authorities);
-    // systemd's credentials are copies, which the shipped drop-in takes from the default folder.
+    // systemd's credentials are copies, which the shipped drop-in takes from the default directory.
     let is_credential = file.ends_with("tls-client-ca") || file.ends_with("tls-cert");
-    let folder = if is_credential { DEFAULT_FOLDER.into() } else { path::absolute(file).ok()?.parent()?.to_owned() };
-    if folder.join("ca.key").exists() { Some(folder) } else { None }
+    let directory = if is_credential { DEFAULT_FOLDER.into() } else { path::absolute(file).ok()?.parent()?.to_owned() };
+    if directory.join("ca.key").exists() { Some(directory) } else { None }
 }

@@ -11,17 +11,19 @@ use super::pem::Contents;
 /// lists of large authorities some MiB.
 const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// What a file has, if `is_there` finds what is wanted in it.
+/// Parses a file. Unless `is_there` accepts its contents, the error says that `wanted` is missing.
 pub(super) fn contents(
     path: &Path,
     wanted: &'static str,
     is_there: fn(&Contents) -> bool,
 ) -> Result<Contents, TlsError> {
     let text = text_of(path)?;
-    let contents = Contents::read(&text, wanted);
-    let contents =
-        contents.and_then(|found| if is_there(&found) { Ok(found) } else { Err(found.without(wanted, &text)) });
-    contents.map_err(|error| TlsError::Pem { path: path.to_owned(), error })
+    let pem_error = |error| TlsError::Pem { path: path.to_owned(), error };
+    let found = Contents::read(&text, wanted).map_err(pem_error)?;
+    if !is_there(&found) {
+        return Err(pem_error(found.without(wanted, &text)));
+    }
+    Ok(found)
 }
 
 /// Reads a regular file of at most [`FILE_BYTES_MAX`] bytes.

@@ -40,7 +40,7 @@ pub(crate) use certificate::Validity;
 use clients::Clients;
 pub(crate) use error::TlsError;
 pub(crate) use expiry::{Expiry, RenewalNotice, WARN_BEFORE};
-use expiry::{Role, folder_of_authority, is_announced, is_forgotten};
+use expiry::{Role, directory_of_authority, is_announced, is_forgotten};
 use file::{contents, text_of};
 use name::names_as_issuer;
 pub(crate) use name::{hosts_of, name_of, public_key_of};
@@ -73,12 +73,12 @@ struct Loaded {
     /// The ends of all authorities that the daemon knows.
     authorities: Vec<Expiry>,
     /// Where `distrilock cert` keeps the authority, if it does.
-    folder: Option<PathBuf>,
+    directory: Option<PathBuf>,
     clients: Clients,
 }
 
 impl Tls {
-    /// Reads the certificate that the settings mean. One that has run out is taken all the same:
+    /// Reads the certificate that the settings mean. An expired one is accepted:
     /// the daemon may have other sockets to serve, and clients refuse it themselves.
     ///
     /// # Errors
@@ -88,14 +88,14 @@ impl Tls {
         Ok(Self { loaded, seen: SeenClients::default(), recorder: OnceLock::new() })
     }
 
-    /// Reads everything anew, for the connections to come: also authorities of clients that were
+    /// Reloads all files for future connections, including authorities of clients that were
     /// added since the start. After an error, everything stays as it was.
     ///
     /// # Errors
-    /// If it cannot be used, or has run out.
+    /// If it cannot be used, or has expired.
     pub(crate) fn reload(&self) -> Result<(), TlsError> {
         let mut paths = locked(&self.loaded).paths.clone();
-        paths.look_again();
+        paths.find_added_files();
         let loaded = Loaded::read(&paths)?;
         if loaded.validity.left().is_none() {
             return Err(TlsError::RunOut { path: paths.certificate, validity: loaded.validity });
@@ -165,7 +165,7 @@ impl Tls {
     /// Which certificates expire soon, or have done so lately.
     pub(crate) fn renewal_notice(&self) -> Option<RenewalNotice> {
         let announced = self.expiries_where(is_announced);
-        RenewalNotice::of(announced, locked(&self.loaded).folder.as_deref())
+        RenewalNotice::of(announced, locked(&self.loaded).directory.as_deref())
     }
 
     fn expiries_where(&self, is_wanted: fn(Validity) -> bool) -> Vec<Expiry> {
@@ -207,7 +207,8 @@ impl Tls {
         let validity = locked(&self.loaded).validity;
         match validity.left() {
             None => Some(format!("it expired at {validity}")),
-            Some(_) => validity.is_to_come().then(|| "it is not valid yet".to_owned()),
+            Some(_) if validity.is_to_come() => Some("it is not valid yet".to_owned()),
+            Some(_) => None,
         }
     }
 
@@ -312,8 +313,8 @@ pub(crate) fn validity_of_authority(
 /// The authority that `distrilock cert` keeps beside the daemon's files. A daemon that asks for no
 /// certificates does not need it, so an unusable file counts as none.
 fn authorities_beside(paths: &TlsPaths) -> Vec<CertificateDer<'static>> {
-    let Some(folder) = folder_of_authority(paths) else { return Vec::new() };
-    certificates(&folder.join("ca.pem")).unwrap_or_default()
+    let Some(directory) = directory_of_authority(paths) else { return Vec::new() };
+    certificates(&directory.join("ca.pem")).unwrap_or_default()
 }
 
 impl Loaded {
@@ -331,9 +332,10 @@ impl Loaded {
         let known = if paths.clients.is_some() { clients.authorities.clone() } else { authorities_beside(paths) };
         let own_authority = validity_of_authority(&chain, &known);
         let authorities = Expiry::of_authorities(chain[1..].iter().chain(&known));
-        let folder = folder_of_authority(paths);
+        let directory = directory_of_authority(paths);
         let unfit = |error| {
-            let (certificate, key) = (paths.certificate.clone(), paths.key.clone());
+            let certificate = paths.certificate.clone();
+            let key = paths.key.clone();
             TlsError::Unfit { certificate, key, why: pem::about_key(&der, &error) }
         };
         let config = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
@@ -343,9 +345,9 @@ impl Loaded {
             .with_single_cert(chain, key);
         let mut streams = config.map_err(unfit)?;
         streams.ignore_client_order = true;
-        // A client that comes back shows its certificate again, and authorities that are gone count
-        // no more. And every record after the handshake is the session's, so that the kernel can
-        // go on.
+        // No resumption: a returning client is verified again, against the present authorities.
+        // Without tickets, each record after the handshake is the session's, so kernel TLS can take
+        // over.
         streams.session_storage = Arc::new(NoServerSessionStorage {});
         streams.send_tls13_tickets = 0;
         streams.enable_secret_extraction = true;
@@ -353,8 +355,17 @@ impl Loaded {
         // What is meant for one port is of no use at the other (RFC 7301).
         streams.alpn_protocols = vec![b"distrilock".to_vec()];
         websockets.alpn_protocols = vec![b"http/1.1".to_vec()];
-        let (paths, streams, websockets) = (paths.clone(), streams.into(), websockets.into());
-        Ok(Self { paths, streams, websockets, own, validity, own_authority, authorities, folder, clients })
+        Ok(Self {
+            paths: paths.clone(),
+            streams: streams.into(),
+            websockets: websockets.into(),
+            own,
+            validity,
+            own_authority,
+            authorities,
+            directory,
+            clients,
+        })
     }
 }
 

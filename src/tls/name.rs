@@ -49,7 +49,7 @@ pub(crate) fn name_of(certificate: &CertificateDer<'_>) -> Option<OwnerName> {
         (None, None) => (common_name(subject_of(certificate)?)?, false),
     };
     let can_be_shown = !text.is_empty() && text.len() <= NAME_BYTES_MAX && !text.contains(char::is_control);
-    can_be_shown.then(|| OwnerName { text: text.into(), is_of_host })
+    if can_be_shown { Some(OwnerName { text: text.into(), is_of_host }) } else { None }
 }
 
 /// The host names, in lower case, and the IP addresses for which a certificate is valid.
@@ -98,15 +98,15 @@ fn alternative_names(fields: Element<'_>) -> Option<Vec<Element<'_>>> {
 /// The most specific common name of a subject. A subject goes from the root of a directory to its
 /// leaf, so that is the last one: people are in a container such as `CN=Users`. Some tools write a
 /// subject the other way round, as texts have it (RFC 4514); then its countries and domains, which
-/// are never below a person, come after the names. Two names of the same rank are nobody's.
+/// are never below a person, come after the names. Two names of the same level are nobody's.
 pub(super) fn common_name(subject: Element<'_>) -> Option<String> {
-    let ranks: Vec<Vec<(&[u8], Element<'_>)>> = subject.elements().map(|rank| attributes(rank).collect()).collect();
-    let has = |rank: &Vec<(&[u8], Element<'_>)>, id: &[u8]| rank.iter().any(|(of, _)| *of == id);
-    let first = ranks.iter().position(|rank| has(rank, COMMON_NAME))?;
-    let last = ranks.iter().rposition(|rank| has(rank, COMMON_NAME))?;
-    let is_reversed = ranks[first..].iter().any(|rank| has(rank, COUNTRY) || has(rank, DOMAIN_COMPONENT));
-    let rank = &ranks[if is_reversed { first } else { last }];
-    let mut names = rank.iter().filter(|(of, _)| *of == COMMON_NAME).map(|(_, name)| *name);
+    let levels: Vec<Vec<(&[u8], Element<'_>)>> = subject.elements().map(|level| attributes(level).collect()).collect();
+    let has = |level: &Vec<(&[u8], Element<'_>)>, id: &[u8]| level.iter().any(|(of, _)| *of == id);
+    let first = levels.iter().position(|level| has(level, COMMON_NAME))?;
+    let last = levels.iter().rposition(|level| has(level, COMMON_NAME))?;
+    let is_reversed = levels[first..].iter().any(|level| has(level, COUNTRY) || has(level, DOMAIN_COMPONENT));
+    let level = &levels[if is_reversed { first } else { last }];
+    let mut names = level.iter().filter(|(of, _)| *of == COMMON_NAME).map(|(_, name)| *name);
     let name = names.next()?;
     if names.next().is_some() {
         return None;
@@ -114,9 +114,9 @@ pub(super) fn common_name(subject: Element<'_>) -> Option<String> {
     text_of(name)
 }
 
-/// The attributes of one rank, which mostly is one.
-fn attributes(rank: Element<'_>) -> impl Iterator<Item = (&[u8], Element<'_>)> {
-    rank.elements().filter_map(|attribute| {
+/// The attributes of one level of a subject (an RDN). Most levels have one.
+fn attributes(level: Element<'_>) -> impl Iterator<Item = (&[u8], Element<'_>)> {
+    level.elements().filter_map(|attribute| {
         let mut parts = attribute.elements();
         let id = parts.next().filter(|id| id.tag == OBJECT_IDENTIFIER)?;
         Some((id.content, parts.next()?))
@@ -139,13 +139,13 @@ fn text_of(value: Element<'_>) -> Option<String> {
         0x1c => {
             let (characters, rest) = bytes.as_chunks::<4>();
             let character = |bytes: &[u8; 4]| char::from_u32(u32::from_be_bytes(*bytes));
-            rest.is_empty().then(|| characters.iter().map(character).collect())?
+            if rest.is_empty() { characters.iter().map(character).collect() } else { None }
         }
         // BMPString: two bytes a character (section 8.23.8); Windows writes UTF-16.
         0x1e => {
             let (characters, rest) = bytes.as_chunks::<2>();
             let units: Vec<u16> = characters.iter().map(|bytes| u16::from_be_bytes(*bytes)).collect();
-            rest.is_empty().then(|| String::from_utf16(&units).ok())?
+            if rest.is_empty() { String::from_utf16(&units).ok() } else { None }
         }
         _ => None,
     }
@@ -169,7 +169,7 @@ mod tests {
     /// A certificate with several names has the one that says the most; one with a name that would
     /// forge a line of a log has none.
     #[test]
-    fn names() {
+    fn the_most_specific_printable_name_counts() {
         let dns = |name: &str| SanType::DnsName(name.try_into().unwrap());
         let (uri, mail) =
             (SanType::URI("spiffe://x/y".try_into().unwrap()), SanType::Rfc822Name("a@b".try_into().unwrap()));
@@ -234,7 +234,7 @@ mod tests {
 
     /// One name in every string type that subjects may have; what does not fit the type is no name.
     #[test]
-    fn string_types() {
+    fn every_string_type_gives_the_same_name() {
         for (tag, text, expected) in [
             (UTF8, "Zoë".as_bytes(), Some("Zoë")),
             (0x12, b"42", Some("42")),

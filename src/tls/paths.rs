@@ -41,13 +41,13 @@ impl TlsPaths {
         let (certificate, key, beside) = match (&settings.tls_cert, &settings.tls_key, credential) {
             (Some(certificate), Some(key), _) => (certificate.clone(), key.clone(), None),
             (_, _, Some(certificate)) => {
-                let (key, authorities) =
-                    (certificate.with_file_name("tls-key"), certificate.with_file_name("tls-client-ca"));
+                let key = certificate.with_file_name("tls-key");
+                let authorities = certificate.with_file_name("tls-client-ca");
                 (certificate, key, Some(authorities))
             }
             _ => {
-                let folder = Path::new(DEFAULT_FOLDER);
-                (folder.join("cert.pem"), folder.join("key.pem"), Some(folder.join("ca.pem")))
+                let default = Path::new(DEFAULT_FOLDER);
+                (default.join("cert.pem"), default.join("key.pem"), Some(default.join("ca.pem")))
             }
         };
         let authorities = settings.tls_client_ca.clone().or_else(|| beside.clone().filter(|path| is_there(path)));
@@ -57,14 +57,14 @@ impl TlsPaths {
             (None, None) => None,
         };
         let mut paths = Self { certificate, key, clients, revoked: None, beside };
-        paths.look_again();
+        paths.find_added_files();
         Ok(paths)
     }
 
     /// Picks up authorities and revocation lists that were added since. Known ones stay in force
     /// even if the file is gone: otherwise clients would need no certificate any more, or could use
     /// one that was revoked.
-    pub(super) fn look_again(&mut self) {
+    pub(super) fn find_added_files(&mut self) {
         if self.clients.is_none() {
             let added = self.beside.clone().filter(|path| is_there(path));
             self.clients = added.map(|path| (path, ClientCertificates::Required));
@@ -84,7 +84,7 @@ impl TlsPaths {
     }
 }
 
-/// What cannot be looked at counts as there: reading it says why.
+/// If the check fails, the file counts as there: reading it reports the error.
 fn is_there(path: &Path) -> bool {
     path.try_exists().unwrap_or(true)
 }

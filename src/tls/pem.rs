@@ -1,4 +1,5 @@
-//! Files with certificates and keys, as the client library reads them, and what is wrong with them.
+//! The client library's readers of PEM and DER, with which the daemon and the command read their
+//! certificates and keys as well.
 
 pub(crate) use distrilock_client::certificate::{about, about_key, is_of_authority, unsupported_key};
 pub(crate) use distrilock_client::der::{Element, Elements, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, VERSION};
@@ -34,19 +35,19 @@ mod tests {
     /// Whatever editors and `cat` do to a file, all of it counts, or it is refused. The Python
     /// client has the same cases.
     #[test]
-    fn forms() {
+    fn a_file_counts_in_full_or_is_refused() {
         check(include_str!("../../clients/python/tests/tls/forms.json"));
     }
 
     /// Files in DER are read, and those of other kinds are refused with the command that helps.
     #[test]
-    fn other_forms() {
+    fn der_is_read_and_other_kinds_are_refused() {
         check(include_str!("../../clients/python/tests/tls/other-forms.json"));
     }
 
     /// A block that is commented out or indented does not count, as in OpenSSL.
     #[test]
-    fn switched_off() {
+    fn commented_out_blocks_do_not_count() {
         check(include_str!("../../clients/python/tests/tls/switched-off.json"));
     }
 
