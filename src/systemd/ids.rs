@@ -70,10 +70,10 @@ pub const TAKE_OVER: &str = "c1b0d3e27f5d4b6e9d3c8a4e6f902b17";
 /// Sessions could not be handed over or taken over, and have ended.
 pub const HAND_OVER_FAILED: &str = "8f0a4d6b2c3e4f7fb5a1d9e8c7362540";
 
-/// The access rules could not be read anew, and the old ones stay in force.
+/// The access rules could not be reloaded, and the old ones stay in force.
 pub const RELOAD_FAILED: &str = "764dd004029b42808b0e6fe64bbdf2f0";
 
-/// The daemon's TLS certificate runs out or has run out, or a new one cannot be used.
+/// The daemon's TLS certificate expires soon or has expired, or a new one cannot be used.
 pub const CERTIFICATE_UNFIT: &str = "5448c611d96b402fa8ff5732601c8884";
 
 /// A TLS connection failed for something that the client did; `PEER=` is the client.

@@ -4,9 +4,9 @@
 //! for each message and may block. `READY=1` and the watchdog's pings must get through when
 //! descriptors have run out, and a service manager that reads nothing must not stop the daemon.
 
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, PipeReader, PipeWriter};
 use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -16,9 +16,7 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use nix::fcntl::OFlag;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::unistd::pipe2;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketAddrUnix, sendmsg_addr};
 use sd_notify::NotifyState;
 
@@ -57,12 +55,12 @@ struct Manager {
     waiting: UnixDatagram,
     address: SocketAddr,
     /// For the barrier at the end of the daemon.
-    barrier: Mutex<Option<(OwnedFd, OwnedFd)>>,
+    barrier: Mutex<Option<(PipeReader, PipeWriter)>>,
 }
 
 /// Shows whether the manager has processed the messages that were sent before a barrier.
 #[derive(Debug)]
-pub(crate) struct Receipt(OwnedFd);
+pub(crate) struct Receipt(PipeReader);
 
 impl Receipt {
     /// Whether it has. This does not wait.
@@ -118,7 +116,7 @@ impl Notifier {
     }
 
     /// Runs a part of the start that may take long, and meanwhile asks the manager for more time:
-    /// `EXTEND_TIMEOUT_USEC=`, which takes effect when the service's TimeoutStartSec= has run out
+    /// `EXTEND_TIMEOUT_USEC=`, which takes effect when the service's TimeoutStartSec= has expired
     /// (sd_notify(3)).
     pub(crate) fn while_starting<T>(&self, work: impl FnOnce() -> T) -> T {
         self.ask_every(EXTEND_EVERY, work)
@@ -151,7 +149,7 @@ impl Notifier {
         })
     }
 
-    /// Sends `RELOADING=1`: the daemon reads files anew. [`ready`](Self::ready) follows.
+    /// Sends `RELOADING=1`: the daemon reloads its files. [`ready`](Self::ready) follows.
     pub(crate) fn reloading(&self) {
         // Without the time, newer versions of systemd do not take it (sd_notify(3)).
         if let (Some(manager), Ok(now)) = (&self.manager, NotifyState::monotonic_usec_now())
@@ -220,7 +218,10 @@ impl Notifier {
     pub(crate) fn barrier(&self) -> io::Result<()> {
         let Some(manager) = &self.manager else { return Ok(()) };
         let kept = locked(&manager.barrier).take();
-        let pipe = kept.map_or_else(|| pipe2(OFlag::O_CLOEXEC), Ok)?;
+        let pipe = match kept {
+            Some(pipe) => pipe,
+            None => io::pipe()?,
+        };
         manager.send_barrier(pipe)?.wait(PollTimeout::from(BARRIER_MS_MAX))
     }
 
@@ -230,7 +231,7 @@ impl Notifier {
     /// If there is no manager, or it cannot be asked.
     pub(crate) fn ask_for_receipt(&self) -> io::Result<Receipt> {
         let manager = self.manager.as_ref().ok_or(io::ErrorKind::NotConnected)?;
-        manager.send_barrier(pipe2(OFlag::O_CLOEXEC)?)
+        manager.send_barrier(io::pipe()?)
     }
 
     /// Sends `WATCHDOG=1`: the daemon is alive.
@@ -268,7 +269,7 @@ impl Manager {
         socket.set_nonblocking(true)?;
         let waiting = UnixDatagram::unbound()?;
         waiting.set_write_timeout(Some(READY_WAIT_MAX))?;
-        let barrier = Mutex::new(Some(pipe2(OFlag::O_CLOEXEC)?));
+        let barrier = Mutex::new(Some(io::pipe()?));
         Ok(Self { socket, waiting, address, barrier })
     }
 
@@ -276,7 +277,7 @@ impl Manager {
         self.socket.send_to_addr(message.as_bytes(), &self.address).map(drop)
     }
 
-    fn send_barrier(&self, (ours, theirs): (OwnedFd, OwnedFd)) -> io::Result<Receipt> {
+    fn send_barrier(&self, (ours, theirs): (PipeReader, PipeWriter)) -> io::Result<Receipt> {
         self.send_and_wait("BARRIER=1", &[theirs.as_fd()])?;
         Ok(Receipt(ours))
     }

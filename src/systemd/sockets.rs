@@ -213,11 +213,15 @@ pub fn take(copies: &mut Vec<(String, OwnedFd)>) -> Result<Passed, SocketError> 
     let names = names_of(names.as_deref(), count)?;
     let mut descriptors = Vec::new();
     for index in 0..count {
-        descriptors.push(look(&mut listen_fd, index)?);
+        descriptors.push(identify(&mut listen_fd, index)?);
     }
     for (name, (found, descriptor)) in names.iter().zip(&descriptors) {
-        if let (true, PassedDescriptor::Socket(end)) = (is_stored(name) && is_pair(*found), descriptor) {
-            copies.extend(end.try_clone().map(|copy| (name.clone(), copy)));
+        if is_stored(name)
+            && is_pair(*found)
+            && let PassedDescriptor::Socket(end) = descriptor
+            && let Ok(copy) = end.try_clone()
+        {
+            copies.push((name.clone(), copy));
         }
     }
     let found: Vec<Found> = descriptors.iter().map(|(found, _)| *found).collect();
@@ -235,7 +239,7 @@ pub fn take(copies: &mut Vec<(String, OwnedFd)>) -> Result<Passed, SocketError> 
             passed.unknown_fds.push(name);
             continue;
         }
-        // `plan` accepts only sockets, and `look` owns each socket that it recognizes.
+        // `plan` accepts only sockets, and `identify` owns each socket that it recognizes.
         let PassedDescriptor::Socket(descriptor) = descriptor else {
             let position = index + 1;
             return Err(SocketError::Unfit { position, name, found });
@@ -370,7 +374,7 @@ enum PassedDescriptor {
 ///
 /// `listenfd` gives an owned descriptor only to a caller who names its kind, so this tries one kind
 /// after the other; a refusal leaves the descriptor in place.
-fn look(listen_fd: &mut ListenFd, index: usize) -> Result<(Found, PassedDescriptor), SocketError> {
+fn identify(listen_fd: &mut ListenFd, index: usize) -> Result<(Found, PassedDescriptor), SocketError> {
     for (domain, family, number, kind) in SOCKETS {
         let Ok(Some(socket)) = listen_fd.take_custom::<OwnedFd>(index, domain, number, "") else {
             continue;
@@ -388,9 +392,10 @@ fn look(listen_fd: &mut ListenFd, index: usize) -> Result<(Found, PassedDescript
         position: index + 1,
         source,
     })?;
-    Ok(number.map_or((Found::Closed, PassedDescriptor::Nothing), |number| {
-        (name_other(number), PassedDescriptor::Other(number))
-    }))
+    match number {
+        Some(number) => Ok((name_other(number), PassedDescriptor::Other(number))),
+        None => Ok((Found::Closed, PassedDescriptor::Nothing)),
+    }
 }
 
 /// What an open file is that is not a known socket, by its number alone; proc_pid_fd(5).

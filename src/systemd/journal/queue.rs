@@ -34,7 +34,7 @@ const IDENTIFIER: &str = "distrilockd";
 /// How much the queue holds: some thousands of events, so that a journald that restarts loses none.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 
-/// What an event costs in addition to its values, including its place in the queue.
+/// What an event costs in addition to its values, including its entry in the queue.
 const EVENT_BYTES: usize = 256;
 
 /// How long [`Flush`] waits for journald.
