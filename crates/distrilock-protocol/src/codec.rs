@@ -233,11 +233,7 @@ impl Codec {
 
     /// Appends the reply of version 1 that says yes about a lock, with its fence or without.
     pub fn send_yes(&mut self, id: Option<&v1::Id>, lock: &LockName, fence: Option<u64>, out: &mut Vec<u8>) {
-        self.send_text(out, |out| {
-            if !v1::plain::encode_yes(id, lock, fence, out) {
-                write_v1(&v1::Reply::yes(id, v1::Grant { fence, ..v1::Grant::of(lock) }), out);
-            }
-        });
+        self.send_v1(&v1::Reply::yes(id, v1::Grant { fence, ..v1::Grant::of(lock) }), out);
     }
 
     fn send_text(&mut self, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {

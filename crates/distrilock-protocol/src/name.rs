@@ -76,11 +76,6 @@ pub enum NameError {
     },
 }
 
-/// The position of the first byte that names cannot have.
-fn first_invalid_byte(bytes: &[u8]) -> Option<usize> {
-    bytes.iter().position(|byte| !IN_NAMES[usize::from(*byte)])
-}
-
 /// A byte as an error message names it.
 struct ByteInWords(u8);
 
@@ -103,21 +98,9 @@ impl LockName {
     /// # Errors
     /// The first rule that the bytes break; characters come before the length.
     pub fn parse(bytes: &[u8]) -> Result<Self, NameError> {
-        match first_invalid_byte(bytes) {
-            Some(position) => Err(NameError::Byte { position, byte: bytes[position] }),
-            None => Self::new(bytes),
+        if let Some(position) = bytes.iter().position(|byte| !IN_NAMES[usize::from(*byte)]) {
+            return Err(NameError::Byte { position, byte: bytes[position] });
         }
-    }
-
-    /// Reads the name at the beginning of a text. Returns it with the rest, which begins with a
-    /// byte that names cannot have.
-    pub(crate) fn read(text: &[u8]) -> Option<(Self, &[u8])> {
-        let (name, rest) = text.split_at(first_invalid_byte(text)?);
-        Some((Self::new(name).ok()?, rest))
-    }
-
-    /// `bytes`: those that names can have.
-    fn new(bytes: &[u8]) -> Result<Self, NameError> {
         match bytes.len() {
             0 => Err(NameError::Empty),
             1..=NAME_BYTES_MAX => {
