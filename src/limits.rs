@@ -1,5 +1,5 @@
 //! Every limit of the daemon, with its reason. Those that an administrator may want to change are
-//! the defaults of flags (`settings`); docs/reference/protocol.md, chapter 7, lists them for
+//! the defaults of flags (`settings`); docs/reference/protocol.md, section 7, lists them for
 //! clients.
 
 use std::time::Duration;
@@ -44,7 +44,7 @@ pub(crate) const WAITS_ALWAYS: usize = if cfg!(test) { 1 } else { 16 };
 /// read until it has fewer.
 pub(crate) const UNANSWERED_MAX: usize = 65_536;
 
-/// Such requests of every session, whatever others do: more than are under way at once.
+/// Each session's guaranteed share of [`UNANSWERED_MAX`]: more than a client usually has in flight.
 pub(crate) const UNANSWERED_ALWAYS: usize = if cfg!(test) { 1 } else { 64 };
 
 /// Default of `--buffer-bytes`: how many bytes the daemon keeps for all sessions together, beyond
@@ -52,7 +52,7 @@ pub(crate) const UNANSWERED_ALWAYS: usize = if cfg!(test) { 1 } else { 64 };
 /// not read.
 pub(crate) const BUFFER_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Such bytes of every session, whatever others do: more than most messages have.
+/// Each session's guaranteed share of [`BUFFER_BYTES_MAX`]: more than most messages have.
 pub(crate) const BUFFER_BYTES_ALWAYS: usize = 4096;
 
 /// Default of `--sessions`: each costs a descriptor, and a few KiB.
@@ -68,10 +68,11 @@ pub(crate) const ACCESS_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// anything for this many milliseconds are closed: a client normally asks at once.
 pub(crate) const UNUSED_AFTER_MS: u64 = 3000;
 
-/// So many of them are closed at once: one connection waits, and others follow.
+/// How many unused connections are closed at once: if one new connection waits, more will come.
 pub(crate) const UNUSED_AT_ONCE: usize = 64;
 
-/// How often they are looked for while there are as many sessions as may be, in milliseconds.
+/// How often the daemon scans for unused connections while it is at its session limit, in
+/// milliseconds.
 pub(crate) const MAKE_ROOM_EVERY_MS: u64 = 100;
 
 /// Stamps in a lock directory, each a small file that stays: 44 new names a day, for as long as a
@@ -92,31 +93,31 @@ pub(crate) const KEY_FILE_BYTES_MAX: usize = 32 * 1024;
 /// From this many stamps on, their number is kept in a file. Fewer are as quickly counted.
 pub(crate) const STAMPS_TALLIED: usize = 256;
 
-/// From this many records on, a new one makes year-old ones go, on a local file system.
+/// From this many records on, creating one deletes year-old ones, on a local file system.
 pub(crate) const STAMPS_MANY: usize = 4096;
 
-/// How old a stamp has to be to go, in milliseconds: a year, the longest time that `--once-per`
-/// takes, and a day.
+/// How old a stamp has to be before it is deleted, in milliseconds: a year, the longest time that
+/// `--once-per` takes, and a day.
 pub(crate) const STAMP_KEPT_MS: u64 = 366 * 86_400_000;
 
-/// From this many records on, runs go after [`FINISHED_RUN_KEPT_MS`], and records go on network
-/// file systems too. A sixteenth more may come before the next count, and that is still below
-/// [`RECORDS_WARNING_FROM`].
+/// From this many records on, runs are deleted after [`FINISHED_RUN_KEPT_MS`], and records are
+/// deleted on network file systems too. A sixteenth more may come before the next count, and that
+/// is still below [`RECORDS_WARNING_FROM`].
 pub(crate) const RECORDS_CROWDED_FROM: usize = 11_000;
 
-/// How old a run whose period is long over has to be to go from a crowded directory, in
-/// milliseconds: more than any calendar period. That leaves room for 300 new names a day.
+/// How old a run whose period is long over has to be before it is deleted from a crowded directory,
+/// in milliseconds: more than any calendar period. That leaves room for 300 new names a day.
 pub(crate) const FINISHED_RUN_KEPT_MS: u64 = 35 * 86_400_000;
 
 /// For how long a new record on a file server looks for old ones, and for how long it then begins
 /// to delete further ones, in milliseconds. Its run waits meanwhile.
 pub(crate) const EXPIRY_STEP_MS: u64 = 250;
 
-/// How many stamps are looked at for that, so that the run that waits for it does so for some
-/// milliseconds, and on a file server for a fraction of a second.
+/// How many stamps are examined in a search for old ones. The run that waits for the search is
+/// delayed by some milliseconds, and on a file server by a fraction of a second.
 pub(crate) const STAMPS_SCANNED_MAX: usize = 512;
 
-/// How many of them go: more than come, so that their number falls.
+/// How many old stamps one search deletes: more than are created, so that their number falls.
 pub(crate) const STAMPS_DELETED_AT_ONCE: usize = 8;
 
 /// After how many milliseconds a lock is shown to other daemons: whoever asks who holds a lock
@@ -219,11 +220,11 @@ pub(crate) const SETTINGS_POLL_MS: u64 = 1000;
 /// How often a file server is polled for settings: as seldom as a change still arrives in 3 s.
 pub(crate) const SETTINGS_NETWORK_POLL_MS: u64 = 2000;
 
-/// How soon a local look that has failed is repeated, in milliseconds.
+/// How soon a local poll of the settings that has failed is repeated, in milliseconds.
 pub(crate) const SETTINGS_RETRY_MS: u64 = 250;
 
-/// For how long looks may fail before nothing new is granted, in milliseconds: the time that a
-/// change may take to arrive.
+/// For how long polls of the settings may fail before nothing new is granted, in milliseconds: the
+/// time that a change may take to arrive.
 pub(crate) const SETTINGS_FAULT_AFTER_MS: u64 = 3000;
 
 /// After how long without an answer of the file server settings are not relied on, in milliseconds.
@@ -292,8 +293,8 @@ pub(crate) const SWEPT_AT_ONCE: usize = 1024;
 /// slowly: some MB with the most locks.
 pub(crate) const WATCHERS_MAX: usize = 64;
 
-/// Locks that they are shown, of each shard of the engine, and in all: more than a person looks
-/// through.
+/// Locks that a watching session is shown, of each shard of the engine, and in all: more than a
+/// person reads.
 pub(crate) const WATCH_LOCKS_PER_SHARD_MAX: usize = WATCH_LOCKS_MAX / SHARDS;
 /// See [`WATCH_LOCKS_PER_SHARD_MAX`].
 pub(crate) const WATCH_LOCKS_MAX: usize = 16_384;
@@ -301,7 +302,7 @@ pub(crate) const WATCH_LOCKS_MAX: usize = 16_384;
 /// Names that are compared at once for a session that watches: some 100 microseconds.
 pub(crate) const WATCH_NAMES_AT_ONCE: usize = 1024;
 
-/// Names after which the clock is looked at meanwhile: the access rules may take long.
+/// How many names are compared between two readings of the clock: the access rules may take long.
 pub(crate) const WATCH_NAMES_PER_LOOK: usize = 64;
 
 /// For how long a page that was made for one session is shown to others who watch, in milliseconds:
@@ -311,8 +312,8 @@ pub(crate) const WATCH_PAGE_FRESH_MS: u64 = 200;
 /// Pages that are kept for that: some 2 MB, as much as the largest snapshot has.
 pub(crate) const WATCH_PAGES_MAX: usize = 64;
 
-/// Holders of a lock on a board: those who came first. A board has as many waiters as a reply, but
-/// only this many if it is full; releases up to 0.3 read no more either.
+/// How many holders of a lock a board shows, the earliest first. A board has as many waiters as a
+/// reply, but only this many if it is full; releases up to 0.3 read no more either.
 pub(crate) const BOARD_SESSIONS_MAX: usize = 8;
 
 /// Two waiters at different daemons share a range of places if they came within this many
@@ -366,14 +367,15 @@ pub(crate) const REQUESTS_PER_TURN_MAX: usize = 64;
 /// still looks at each of them every second.
 pub(crate) const SLICE_US: u64 = 1000;
 
-/// Locks of a session that are held against new access rules before it looks at the clock.
+/// How many of a session's locks are checked against new access rules between two readings of the
+/// clock.
 pub(crate) const CHECKED_AT_ONCE: usize = if cfg!(test) { 2 } else { 64 };
 
-/// Notices of a session that are handled before it looks at the clock.
+/// How many of a session's notices are handled between two readings of the clock.
 pub(crate) const NOTICES_AT_ONCE: usize = 16;
 
-/// What follows from one input is carried out in a row up to this number of effects, and then until
-/// a time slice is over. The rest is left to the main thread.
+/// This many effects of one input run without a break, and further ones until a time slice is over.
+/// The rest is left to the main thread.
 pub(crate) const EFFECTS_AT_ONCE: usize = 8;
 
 /// Names that are counted in a shard at once, for STATUS=: some hundred microseconds. Nobody waits
@@ -501,7 +503,7 @@ pub(crate) const ROSTER_DAEMONS_MAX: usize = 512;
 /// How long a daemon that has found no other in the roster grants without looking again, in
 /// milliseconds. A new daemon waits that long, so all releases have to agree on it.
 pub(crate) const ALONE_MS: u64 = 10;
-/// `ALONE_MS` on a network file system, where each look is a call to the server.
+/// `ALONE_MS` on a network file system, where each read of the roster is a call to the server.
 pub const ALONE_NETWORK_MS: u64 = 250;
 
 /// The least time between two sweeps of released names from the roster, in milliseconds. A name
@@ -578,8 +580,8 @@ pub(crate) const LINGER_FILES_MAX: u64 = 4096;
 /// stranger do not keep the sessions that live from taking locks.
 pub(crate) const RESERVE_SHARE_OF_DESCRIPTORS: u64 = 8;
 
-/// What is kept beside that for those who ask for the daemon's health meanwhile: one in this many,
-/// and at most [`WATCHERS_RESERVE_MAX`].
+/// Descriptors that are kept in addition, for health checks: one in this many, and at most
+/// [`WATCHERS_RESERVE_MAX`].
 pub(crate) const WATCHERS_SHARE_OF_DESCRIPTORS: u64 = 64;
 
 /// Enough for two addresses.
@@ -639,7 +641,8 @@ pub(crate) const HISTORY_LINE_BYTES_MAX: usize = 32 * 1024;
 pub(crate) const HISTORY_EVERY_MS: u64 = 1000;
 /// After a failure, it tries again after this time. A question waits no longer for a write.
 pub(crate) const HISTORY_RETRY_MS: u64 = 5000;
-/// A daemon that writes looks this often for daemons of earlier releases, and records them.
+/// A daemon that writes the history scans this often for daemons of earlier releases, and records
+/// them.
 pub(crate) const HISTORY_RELEASES_EVERY_MS: u64 = 600_000;
 
 /// Ends of holds and waits that are kept for the next write. The history has a gap for the others.
@@ -694,10 +697,11 @@ pub(crate) const SHEDS_PER_CALL_MAX: u32 = 16;
 /// takes a dozen calls and a process. If that was too short, one more file goes than had to.
 pub(crate) const SHED_PAUSE: Duration = Duration::from_millis(100);
 
-/// A lock that was held for this long on a local file system, in milliseconds, is looked at when it
-/// is released: if its file was deleted meanwhile, that is logged.
+/// A lock that was held for this long on a local file system, in milliseconds, has its file checked
+/// when it is released: if the file was deleted meanwhile, that is logged.
 pub(crate) const CHECK_FILE_AFTER_MS: u64 = 1000;
-/// How long the deadlock detector waits before it looks, in milliseconds: sessions that begin to
+
+/// How long the deadlock detector waits before it searches, in milliseconds: sessions that begin to
 /// wait one after the other cause one search. Nobody who waits for good notices such a delay.
 pub(crate) const DEADLOCK_BATCH_MS: u64 = 20;
 
@@ -716,7 +720,7 @@ pub(crate) const DEADLOCK_ROUND_MS: u64 = 250;
 /// See [`DEADLOCK_ROUND_MS`]. By then the boards show what was there when the wait began.
 pub(crate) const DEADLOCK_EAGER_MS: u64 = 8000;
 
-/// How often it looks otherwise. Each look reads all boards.
+/// How often the detector searches otherwise. Each round reads all boards.
 pub(crate) const DEADLOCK_CALM_ROUND_MS: u64 = 5000;
 
 /// How long a cycle across daemons has to stay the same: longer than a lock takes to pass from one
@@ -730,8 +734,9 @@ pub(crate) const DEADLOCK_BEAT_MS: u64 = 1500;
 /// How long a request waits for an enclosing session that may be about to release the lock.
 pub(crate) const RELEASE_GRACE_MS: u64 = 2000;
 
-/// How often one look at the boards searches for deadlocks, to find out what depends on the order
-/// of requests from one millisecond. It takes a few searches for each one whose order is unknown.
+/// How often one reading of the boards is searched for deadlocks, to find out what depends on the
+/// order of requests from one millisecond. It takes a few searches for each one whose order is
+/// unknown.
 pub(crate) const TIE_SEARCHES_MAX: usize = 256;
 
 /// The place of a replaced waiter also goes to a request that comes up to this long after the one

@@ -149,7 +149,7 @@ fn slots_differ<F>(record: &Record<F>) -> bool {
 }
 
 /// Returns whether the holders may coexist as holders of a pool (I1): all have parts of it, and no
-/// *place* (the byte of the lock file that stands for a slot or a member) is held twice.
+/// place is held twice.
 fn shares_differ<F>(record: &Record<F>) -> bool {
     if !record.holders.iter().all(|holder| holder.mode() == Mode::POOL) {
         return false;

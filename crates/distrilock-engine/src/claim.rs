@@ -31,8 +31,7 @@ pub struct Claim {
 
 impl Claim {
     /// Creates the description of what a session wants of a lock, or holds of it, from the moment
-    /// `since`. It has no slots and no fence (fencing token); the caller adds those if there are
-    /// any.
+    /// `since`. It has no slots and no fence; the caller adds those if there are any.
     #[must_use]
     pub fn new(session: SessionId, want: Want, since: Moment) -> Self {
         let Want { extent, priority, reserves: reserved, .. } = want;

@@ -190,7 +190,7 @@ impl ContendedNames {
 
     /// Handles [`Timer::Recheck`]: empties the list of names that other processes have held for a
     /// long time, and returns them for the caller to try. Those that are refused again come back,
-    /// and arm the timer anew.
+    /// and re-arm the timer.
     pub(crate) fn take_backed_off(&mut self) -> BTreeSet<LockName> {
         self.recheck_armed = false;
         std::mem::take(&mut self.backed_off)
@@ -198,7 +198,7 @@ impl ContendedNames {
 
     /// Handles [`Timer::Fallback`]: empties the list of names whose holders have promised a
     /// wake-up, and returns them for the caller to try in case it was lost. Those that are refused
-    /// again come back, and arm the timer anew.
+    /// again come back, and re-arm the timer.
     pub(crate) fn take_expecting(&mut self) -> BTreeSet<LockName> {
         self.fallback_armed = false;
         std::mem::take(&mut self.expecting)

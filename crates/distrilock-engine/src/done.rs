@@ -161,8 +161,8 @@ impl<F> Record<F> {
     }
 
     /// Grants the lock after an operation that has shown the file to be locked in `mode` (I3), and
-    /// has also tried to take a fence (a fencing token). If that failed, only requests that want a
-    /// fence are refused, and the others can still be granted.
+    /// has also tried to take a fence. If that failed, only requests that want a fence are refused,
+    /// and the others can still be granted.
     fn grant_after_fence(&mut self, cx: &mut Context<'_, F>, mode: Mode, fence: &Result<u64, Fault>) {
         match fence {
             Ok(fence) => self.grant_to_waiters(cx, mode, Some(*fence)),
@@ -181,7 +181,7 @@ impl<F> Record<F> {
     }
 
     /// Takes the first waiter out of the queue, since grants go in order (I5), and makes it a
-    /// holder with these slots and this fence (fencing token).
+    /// holder with these slots and this fence.
     fn grant_to_head(&mut self, cx: &mut Context<'_, F>, slots: Taken, fence: Option<u64>) {
         let head = self.waiters.pop_front().expect("there is a first waiter");
         self.grant_to(cx, &head, slots, fence);
@@ -410,9 +410,8 @@ impl<F> Record<F> {
         }
     }
 
-    /// Answers the `queries` for which a probe, the file operation that verifies a held lock, was
-    /// made. If the probe tried to take a fence, this returns the fence or the fault for the
-    /// waiters, unless a holder has received the fence.
+    /// Answers the `queries` for which a probe was made. If the probe tried to take a fence, this
+    /// returns the fence or the fault for the waiters, unless a holder has received the fence.
     fn answer_probed_queries(
         &mut self,
         cx: &mut Context<'_, F>,

@@ -1,6 +1,6 @@
 //! What goes to the next process of the daemon, and how the engine goes on there. A name goes at
-//! rest: with no file operation in flight there is no open query (I6, I9). The next process arms
-//! its timers anew.
+//! rest: with no file operation in flight there is no open query (I6, I9). The next process re-arms
+//! its timers.
 
 use distrilock_protocol::ids::{RequestId, SessionId};
 use distrilock_protocol::name::LockName;

@@ -95,8 +95,8 @@ impl<F> Engine<F> {
     }
 
     /// Returns the sessions of this daemon whose acquire of the name has no answer yet. When the
-    /// settings change for whom the name is reserved, the daemon tells the engine anew which pauses
-    /// each of them may pass.
+    /// settings change for whom the name is reserved, the daemon tells the engine again which
+    /// pauses each of them may pass.
     #[must_use]
     pub fn askers(&self, name: &LockName) -> Vec<SessionId> {
         let Some(record) = self.records.get(name) else { return Vec::new() };

@@ -22,6 +22,20 @@
 //! | [`deadlock`] | finds sessions that keep each other waiting |
 //! | [`pool`] | decides how the parts of a pool are handed out |
 //!
+//! These terms are used throughout:
+//!
+//! | term | meaning |
+//! |---|---|
+//! | head | the first request in a name's queue |
+//! | try, take, give, probe | file operations: see [`FileOp`] |
+//! | fence | the fencing token of a grant: see [`fence`] |
+//! | slot | one unit of a counting semaphore |
+//! | place | the byte of the lock file that is locked to hold one slot, or one member of a pool |
+//! | stamp | the record of when a name's job last ran |
+//! | ticket | a request's number in the order of arrival at this daemon |
+//! | rank | a request's time of arrival, adjusted for its priority |
+//! | stuck | assumed to wait forever, in the search for a [`deadlock`] |
+//!
 //! The invariants, cited by number here and in `check`:
 //!
 //! - **I1** A name has one exclusive holder, or any number of shared ones, or holders of different

@@ -37,10 +37,9 @@ enum Joiner {
 }
 
 impl Waiter {
-    /// Returns the file operation that tries to lock what this waiter wants, and takes a fence (a
-    /// fencing token) if it wants one. If sessions here hold slots through the same file
-    /// (`own_slots`), the operation is told to keep those locked. Requests for pools use
-    /// `Record::next_take` instead.
+    /// Returns the file operation that tries to lock what this waiter wants, and takes a fence if
+    /// it wants one. If sessions here hold slots through the same file (`own_slots`), the operation
+    /// is told to keep those locked. Requests for pools use `Record::next_take` instead.
     fn try_operation(&self, own_slots: OwnSlots) -> FileOp {
         if let Extent::Slots { of, take } = self.extent {
             let joins = own_slots == OwnSlots::Held;
@@ -162,7 +161,7 @@ impl<F> Record<F> {
     /// Returns whether the first waiter may join the sessions that hold the name in `mode`. Only a
     /// shared request can join a shared lock, and only from the front of the queue (I5). The caller
     /// uses the result to choose the file operation that verifies the lock before that grant (I3),
-    /// with a fence (a fencing token) if the waiter wants one.
+    /// with a fence if the waiter wants one.
     fn joiner(&self, mode: Mode, now: Moment) -> Joiner {
         if mode != Mode::Shared {
             return Joiner::None;
@@ -191,9 +190,8 @@ impl<F> Record<F> {
         stamp
     }
 
-    /// Returns the operation for the oldest query about the name's stamp (the record of its job's
-    /// last run), if there is one. Such queries are served one at a time, in the order of their
-    /// arrival.
+    /// Returns the operation for the oldest query about the name's stamp, if there is one. Such
+    /// queries are served one at a time, in the order of their arrival.
     fn next_stamp(&self, mode: Mode) -> Option<FileOp> {
         for query in &self.queries {
             if let QueryKind::Stamp(run) = query.kind {
@@ -203,9 +201,9 @@ impl<F> Record<F> {
         None
     }
 
-    /// Returns whether the query is a holder's repeated acquire that asks for a fence (a fencing
-    /// token), and the holder has none yet. The file operation that verifies the lock for this
-    /// query must then take one as well.
+    /// Returns whether the query is a holder's repeated acquire that asks for a fence, and the
+    /// holder has none yet. The file operation that verifies the lock for this query must then take
+    /// one as well.
     fn needs_new_fence(&self, query: &Query) -> bool {
         let QueryKind::Already { fence: true } = query.kind else { return false };
         self.held_by(query.asker.session).is_some_and(|holder| holder.fence.is_none())

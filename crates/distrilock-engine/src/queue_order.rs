@@ -33,10 +33,9 @@ pub(crate) struct QueueOrder {
 
 impl QueueOrder {
     /// Returns whether this waiter has to let a waiter at another daemon go first, which keeps one
-    /// order of arrival across daemons. That one must conflict with it, and its *rank* (time of
-    /// arrival, adjusted for priority) must be earlier by more than the tolerance `slack`. A
-    /// request that does not wait is never behind one: what other daemons report may be out of
-    /// date, and must not cause a refusal.
+    /// order of arrival across daemons. That one must conflict with it, and its rank must be
+    /// earlier by more than the tolerance `slack`. A request that does not wait is never behind
+    /// one: what other daemons report may be out of date, and must not cause a refusal.
     fn is_behind(&self, waiter: &Waiter, slack: Millis) -> bool {
         if !waiter.waits {
             return false;
@@ -62,10 +61,9 @@ impl QueueOrder {
         }
     }
 
-    /// Returns the latest *rank* (time of arrival, adjusted for priority) at which a waiter for
-    /// members of a pool need not defer to a waiter at another daemon that wants the whole name.
-    /// Later ones are held back, since a stream of them would starve that waiter. Returns `None` if
-    /// there is no such remote waiter.
+    /// Returns the latest rank at which a waiter for members of a pool need not defer to a waiter
+    /// at another daemon that wants the whole name. Later ones are held back, since a stream of
+    /// them would starve that waiter. Returns `None` if there is no such remote waiter.
     pub(crate) fn member_rank_max(&self, now: Moment) -> Option<i64> {
         let remote_waiter = self.remote_waiter?;
         let remote_rank = remote_waiter.ranks.unshared?;
@@ -110,7 +108,7 @@ impl QueueOrder {
     /// expired, so that waiters here do not defer to a dead daemon forever (I7). If the entry has
     /// been renewed, it arms the timer again.
     pub(crate) fn timer_expired<F>(&mut self, cx: &mut Context<'_, F>) {
-        // Timers of earlier queues for the name run out as well, and must not be armed again.
+        // Timers of earlier queues for the name expire as well, and must not be armed again.
         if let Some(timer_at) = self.timer_at
             && timer_at <= cx.now
         {
@@ -156,9 +154,9 @@ impl QueueOrder {
     }
 }
 
-/// Describes the queue for other daemons, which compare *ranks* (times of arrival, adjusted for
-/// priority) to decide who goes first. It has the first waiter, and the first one that does not
-/// share, since a shared request elsewhere need only yield to that one.
+/// Describes the queue for other daemons, which compare ranks to decide who goes first. It has the
+/// first waiter, and the first one that does not share, since a shared request elsewhere need only
+/// yield to that one.
 ///
 /// Requests that do not wait, and *parked* ones that their pool cannot serve, hold nobody up and do
 /// not count. This runs for every input, so it examines only the first [`READERS_SCANNED_MAX`]

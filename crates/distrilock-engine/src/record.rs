@@ -103,8 +103,8 @@ impl<F> Record<F> {
         self.holders.of(session)
     }
 
-    /// Returns how many slots (seats of a counting semaphore) of this lock the sessions of this
-    /// daemon hold. If too few are left for a waiter, no file operation is worth making for it.
+    /// Returns how many slots of this lock the sessions of this daemon hold. If too few are left
+    /// for a waiter, no file operation is worth making for it.
     pub(crate) fn slots_held(&self) -> usize {
         self.holders.iter().map(|holder| holder.slots.len()).sum()
     }
@@ -162,10 +162,9 @@ impl<F> Record<F> {
         }
     }
 
-    /// Returns the *places* (bytes of the lock file, one for each slot or member) that sessions
-    /// hold as parts of a pool. It is empty if the name is not held as a pool. The pool keeps an
-    /// index of these: a restart rebuilds it from this result, and the invariant checks compare the
-    /// two.
+    /// Returns the places that sessions hold as parts of a pool. It is empty if the name is not
+    /// held as a pool. The pool keeps an index of these: a restart rebuilds it from this result,
+    /// and the invariant checks compare the two.
     pub(crate) fn places_held(&self) -> Spans {
         // All holders have the same mode (I1), so the first one in another mode ends the search.
         let pool_holders = self.holders.iter().take_while(|holder| holder.mode() == Mode::POOL);
@@ -469,8 +468,8 @@ impl<F> Record<F> {
     }
 
     /// Takes out the queries that one file operation answers together. Those about the name's stamp
-    /// (the record of its job's last run) each need their own. They stay, and get the next
-    /// operation, so that a stream of other queries cannot starve them.
+    /// each need their own. They stay, and get the next operation, so that a stream of other
+    /// queries cannot starve them.
     fn take_queries_except_stamps(&mut self) -> Vec<Query> {
         let mut others = Vec::new();
         for query in std::mem::take(&mut self.queries) {

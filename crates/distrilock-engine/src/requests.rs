@@ -140,9 +140,9 @@ impl<F> Engine<F> {
     }
 
     /// Queues a query that only a holder may ask about its lock: whether it is still held (a
-    /// verify), or a read or write of its *stamp*, the record of its job's last run. A lock can be
-    /// lost without notice, so the answer needs a file operation that verifies it. Settling the
-    /// name begins one, or answers that the session holds nothing.
+    /// verify), or a read or write of its stamp. A lock can be lost without notice, so the answer
+    /// needs a file operation that verifies it. Settling the name begins one, or answers that the
+    /// session holds nothing.
     pub(crate) fn ask_as_holder(&mut self, cx: &mut Context<'_, F>, asker: Asker, kind: QueryKind) {
         let Some(record) = self.records.get_mut(cx.name) else {
             cx.answer(asker, Answer::NotHeld { by_another: false });

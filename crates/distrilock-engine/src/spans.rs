@@ -25,8 +25,7 @@ impl Spans {
         self.0.into()
     }
 
-    /// Returns whether the set has this *place*, a byte of the lock file that stands for one slot
-    /// or member of a pool. Callers use it to find out whether that one is held.
+    /// Returns whether the set has this place. Callers use it to find out whether that one is held.
     #[must_use]
     pub fn contains(&self, place: u32) -> bool {
         // Only the first range that ends after the place can contain it.
@@ -34,8 +33,8 @@ impl Spans {
         self.0.get(index).is_some_and(|span| span.start <= place)
     }
 
-    /// Returns how many *places* (bytes of the lock file, one for each slot or member) of the set
-    /// lie in the range `within`. A pool uses it to count what is held against its size.
+    /// Returns how many places of the set lie in the range `within`. A pool uses it to count what
+    /// is held against its size.
     pub(crate) fn count_within(&self, within: &Range<u32>) -> u32 {
         let mut count = 0;
         for span in self.iter() {

@@ -28,7 +28,7 @@ pub(crate) enum Quantum {
     Broken,
     /// The time is up: at the next release the file is unlocked although sessions wait.
     Over,
-    /// Waiting sessions leave the file alone until the timer, which is armed, runs out.
+    /// Waiting sessions leave the file alone until the timer, which is armed, expires.
     Yielding,
 }
 

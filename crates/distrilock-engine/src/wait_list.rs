@@ -149,9 +149,8 @@ impl<T: WaitListItem> WaitList<T> {
         }
     }
 
-    /// Returns the entry that was added first, with its *ticket* (its number in the order of
-    /// arrival). Priorities can put later entries before it, so the front of the list does not show
-    /// who has waited longest.
+    /// Returns the entry that was added first, with its ticket. Priorities can put later entries
+    /// before it, so the front of the list does not show who has waited longest.
     pub(crate) fn oldest(&self) -> Option<(u64, &T)> {
         match &self.entries {
             Entries::Short(_) => self.with_tickets().min_by_key(|(ticket, _)| *ticket),
@@ -159,8 +158,8 @@ impl<T: WaitListItem> WaitList<T> {
         }
     }
 
-    /// Returns the highest *ticket* (number in the order of arrival) among the entries still in the
-    /// list. Callers use it to learn whether any entry has arrived since a file operation began.
+    /// Returns the highest ticket among the entries still in the list. Callers use it to learn
+    /// whether any entry has arrived since a file operation began.
     pub(crate) fn last_ticket(&self) -> Option<u64> {
         match &self.entries {
             Entries::Short(entries) => entries.iter().map(|item| item.ticket).max(),
@@ -177,9 +176,9 @@ impl<T: WaitListItem> WaitList<T> {
         }
     }
 
-    /// Returns the first entry of a session for changing in place, as when a holder gets its
-    /// fencing token. The caller must not change its session, class or rank (the keys by which the
-    /// list is indexed and sorted), because the order and the indexes would not follow.
+    /// Returns the first entry of a session for changing in place, as when a holder gets its fence.
+    /// The caller must not change its session, class or rank (the keys by which the list is indexed
+    /// and sorted), because the order and the indexes would not follow.
     pub(crate) fn of_mut(&mut self, session: SessionId) -> Option<&mut T> {
         match &mut self.entries {
             Entries::Short(entries) => {
@@ -202,9 +201,9 @@ impl<T: WaitListItem> WaitList<T> {
         }
     }
 
-    /// Returns the *ticket* (number in the order of arrival) of the newest entry whose class, such
-    /// as a waiter's mode, `classes` accepts. Callers use it to learn whether such a request has
-    /// arrived since the last file operation began, and so needs another.
+    /// Returns the ticket of the newest entry whose class, such as a waiter's mode, `classes`
+    /// accepts. Callers use it to learn whether such a request has arrived since the last file
+    /// operation began, and so needs another.
     pub(crate) fn last_ticket_of(&self, classes: impl Fn(T::Class) -> bool) -> Option<u64> {
         match &self.entries {
             Entries::Short(entries) => {
@@ -217,9 +216,9 @@ impl<T: WaitListItem> WaitList<T> {
         }
     }
 
-    /// Returns the *tickets* (numbers in the order of arrival) of the entries whose class, such as
-    /// a waiter's mode, `classes` accepts, oldest first. They are copied so that `extract` can
-    /// remove entries while it goes through them.
+    /// Returns the tickets of the entries whose class, such as a waiter's mode, `classes` accepts,
+    /// oldest first. They are copied so that `extract` can remove entries while it goes through
+    /// them.
     fn tickets(&self, classes: impl Fn(T::Class) -> bool) -> Vec<u64> {
         let mut tickets: Vec<u64> = match &self.entries {
             Entries::Short(entries) => {
@@ -283,8 +282,8 @@ impl<T: WaitListItem> WaitList<T> {
 
     /// Takes out several entries at once, so that the engine can refuse a group of requests. It
     /// picks up to `count` entries whose class (such as a waiter's mode) `classes` accepts, and
-    /// that `which` picks by their *ticket* (number in the order of arrival) and value. It passes
-    /// each to `each`, oldest first, whatever their order in the queue.
+    /// that `which` picks by their ticket and value. It passes each to `each`, oldest first,
+    /// whatever their order in the queue.
     pub(crate) fn extract(
         &mut self,
         count: usize,
@@ -335,8 +334,7 @@ impl<T: WaitListItem> WaitList<T> {
     }
 
     /// Converts a short list into a long one with indexes, so that lookups stay cheap however many
-    /// sessions wait or hold. The entries keep their *tickets* (numbers in the order of arrival),
-    /// since callers have stored those.
+    /// sessions wait or hold. The entries keep their tickets, since callers have stored those.
     fn build_indexes(&mut self) {
         let Entries::Short(items) = &mut self.entries else { return };
         let mut long = Box::new(Long::default());
@@ -392,9 +390,8 @@ impl<T: WaitListItem> Long<T> {
         })
     }
 
-    /// Adds an entry under its *ticket* (its number in the order of arrival), and to the indexes by
-    /// queue order, session and class. Lookups in a long list rely on those, and would miss an
-    /// entry that one of them lacks.
+    /// Adds an entry under its ticket, and to the indexes by queue order, session and class.
+    /// Lookups in a long list rely on those, and would miss an entry that one of them lacks.
     fn add(&mut self, ticket: u64, entry: T) {
         self.order.insert(Position { rank: entry.rank(), ticket });
         self.sessions.insert(SessionTicket { session: entry.session(), ticket });
@@ -402,8 +399,8 @@ impl<T: WaitListItem> Long<T> {
         self.entries.insert(ticket, entry);
     }
 
-    /// Takes out the entry that has this *ticket* (its number in the order of arrival), and removes
-    /// it from every index, since lookups assume that each indexed ticket has an entry.
+    /// Takes out the entry that has this ticket, and removes it from every index, since lookups
+    /// assume that each indexed ticket has an entry.
     fn remove(&mut self, ticket: u64) -> Option<T> {
         let entry = self.entries.remove(&ticket)?;
         self.order.remove(&Position { rank: entry.rank(), ticket });

@@ -212,8 +212,7 @@ impl Waiters {
 
     /// Returns whether the last attempt to lock the file was for every queued request. If so, and
     /// all of them wait, the next attempt is a mere poll and can use a cheaper operation. The tried
-    /// *tickets* (numbers in the order of arrival) are a range, so it is enough to check the oldest
-    /// and the newest.
+    /// tickets are a range, so it is enough to check the oldest and the newest.
     pub(crate) fn are_all_tried(&self) -> bool {
         let Some((oldest, _)) = self.list.oldest() else { return true };
         let Some(newest) = self.list.last_ticket() else { return true };
@@ -221,8 +220,8 @@ impl Waiters {
     }
 
     /// Returns whether `classes` accepts the *class* of any queued request: its mode, whether it
-    /// waits, and whether it wants a fencing token. A long queue is indexed by class, so this does
-    /// not scan it.
+    /// waits, and whether it wants a fence. A long queue is indexed by class, so this does not scan
+    /// it.
     pub(crate) fn has(&self, classes: impl Fn(Class) -> bool) -> bool {
         self.list.has(classes)
     }

@@ -141,7 +141,7 @@ impl<F> Engine<F> {
     }
 
     /// Records whether the name's settings allow grants; an operator may have paused the name, for
-    /// example. If that has changed, `settle` decides anew what the waiters get, so that a pause
+    /// example. If that has changed, `settle` decides again what the waiters get, so that a pause
     /// begins or ends at once.
     pub(crate) fn set_admission(&mut self, cx: &mut Context<'_, F>, admission: Admission) {
         let Some(record) = self.records.get_mut(cx.name) else { return };

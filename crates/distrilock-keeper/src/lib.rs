@@ -50,9 +50,8 @@ struct Table {
 /// Set when the keeper is started.
 static TABLE: OnceLock<Table> = OnceLock::new();
 
-/// Marks a descriptor for the keeper, the process that shares this one's descriptors and outlives
-/// it. If this process dies, the keeper gets the tagged descriptors with their tags, and closes all
-/// others. Tagging writes shared memory, and takes no system call.
+/// Marks a descriptor for the keeper. If this process dies, the keeper gets the tagged descriptors
+/// with their tags, and closes all others. Tagging writes shared memory, and takes no system call.
 ///
 /// The tag 0 removes a tag. Do that before the descriptor is closed: its number will be reused.
 /// This does nothing without a keeper, or for a descriptor beyond the limit with which the keeper
@@ -77,8 +76,8 @@ pub fn tag(descriptor: RawFd, tag: u32) {
 }
 
 /// Returns the descriptors that are [tagged](tag) to stay open if the daemon dies, in ascending
-/// order, each with its tag. When it ends, the daemon leaves the keeper (the process that keeps
-/// them open) running only if there are any. The keeper learns from them what it has inherited.
+/// order, each with its tag. When it ends, the daemon leaves the keeper running only if there are
+/// any. The keeper learns from them what it has inherited.
 pub fn tags() -> impl Iterator<Item = (RawFd, u32)> {
     let entries = match TABLE.get() {
         Some(table) => &table.tags[..table.used.load(Ordering::Relaxed)],
@@ -150,16 +149,15 @@ impl Keeper {
         cloned.map(Self)
     }
 
-    /// Returns the process ID of the keeper, the process that keeps the daemon's descriptors open
-    /// if the daemon dies.
+    /// Returns the process ID of the keeper.
     #[must_use]
     pub fn pid(&self) -> i32 {
         self.0.as_raw()
     }
 
-    /// Returns the keeper, the child that keeps the locks after a crash, if it still lives. The
-    /// daemon polls this to notice that it has lost that protection. A keeper that has ended is
-    /// reaped, and must then be given up: another process may get its number.
+    /// Returns the keeper if it still lives. The daemon polls this to notice that it has lost that
+    /// protection. A keeper that has ended is reaped, and must then be given up: another process
+    /// may get its number.
     #[must_use]
     pub fn if_alive(self) -> Option<Self> {
         match waitpid(self.0, Some(WaitPidFlag::WNOHANG)) {
@@ -168,9 +166,8 @@ impl Keeper {
         }
     }
 
-    /// Kills the keeper, the child that would keep this process's descriptors open after its death,
-    /// and waits for its end. The daemon does this when no holder is left to protect, so that its
-    /// files are closed as soon as it exits.
+    /// Kills the keeper, and waits for its end. The daemon does this when no holder is left to
+    /// protect, so that its files are closed as soon as it exits.
     pub fn dismiss(self) {
         // It is a child that nobody has waited for, so its number is still its own.
         if kill(self.0, Signal::SIGKILL).is_ok() {
@@ -179,9 +176,8 @@ impl Keeper {
     }
 }
 
-/// Runs the keeper, the child process that shares the daemon's descriptors so that they stay open
-/// if it dies. It calls `prepare`, sleeps until the daemon has ended, and then passes the daemon's
-/// descriptors to `keep`.
+/// Runs the keeper. It calls `prepare`, sleeps until the daemon has ended, and then passes the
+/// daemon's descriptors to `keep`.
 fn run_keeper(daemon: Pid, tag_count: usize, prepare: fn(), keep: fn(Inherited)) {
     // A signal to the daemon's process group must not reach the keeper. If this fails, the keeper
     // still protects against all other deaths.
@@ -215,9 +211,8 @@ impl Table {
     }
 }
 
-/// Maps a stack for the keeper, the child that keeps the locks after a crash, since clone(2) needs
-/// one from its caller. Inaccessible memory lies below it, so that an overflow ends the keeper
-/// instead of overwriting other memory.
+/// Maps a stack for the keeper, since clone(2) needs one from its caller. Inaccessible memory lies
+/// below it, so that an overflow ends the keeper instead of overwriting other memory.
 fn map_stack() -> Result<&'static mut [u8], Errno> {
     let bytes = NonZeroUsize::new(GUARD_BYTES + STACK_BYTES).ok_or(Errno::EINVAL)?;
     let flags = MapFlags::MAP_PRIVATE | MapFlags::MAP_STACK;
@@ -253,8 +248,8 @@ fn errno_of(error: io::Error) -> Errno {
 }
 
 /// Sleeps until the daemon, which is this process's parent, has ended. Only then may this process,
-/// the *keeper* of the daemon's locks, touch the descriptors that the two share. It waits by a
-/// signal and opens no descriptor, since the table of descriptors is still the daemon's.
+/// the keeper, touch the descriptors that the two share. It waits by a signal and opens no
+/// descriptor, since the table of descriptors is still the daemon's.
 fn await_end_of(daemon: Pid) -> Result<(), Errno> {
     prctl::set_pdeathsig(Signal::SIGUSR1)?;
     // The signal comes each time a thread ends that was the parent, but the parent changes only
@@ -268,8 +263,7 @@ fn await_end_of(daemon: Pid) -> Result<(), Errno> {
 
 /// Takes ownership of the dead daemon's descriptors, and separates those that it has tagged to stay
 /// open from the rest. The tagged ones include the lock files, which must stay locked until their
-/// holders have stopped. Call it only once, in the *keeper* (the child that shares the
-/// descriptors), after the daemon has ended.
+/// holders have stopped. Call it only once, in the keeper, after the daemon has ended.
 fn inherit(descriptors_max: RawFd) -> Inherited {
     let mut tagged = Vec::new();
     let mut spared = vec![libc::STDERR_FILENO];

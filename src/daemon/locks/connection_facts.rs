@@ -139,19 +139,17 @@ impl ConnectionFacts {
         self.dialect.store(dialect as u8, Ordering::Relaxed);
     }
 
-    /// Records the session's socket, by which the *keeper* (the process that keeps the locks if the
-    /// daemon dies) knows this holder. The socket has to stay open until the session holds nothing
-    /// any more. `delay` says for how long the keeper waits for it, until the client sends
-    /// `timing`.
+    /// Records the session's socket, by which the keeper knows this holder. The socket has to stay
+    /// open until the session holds nothing any more. `delay` says for how long the keeper waits
+    /// for it, until the client sends `timing`.
     pub(crate) fn set_socket(&self, socket: RawFd, delay: Millis) {
         self.socket.store(socket, Ordering::Relaxed);
         self.set_delay(delay);
     }
 
     /// Records that the session's socket has another descriptor, as when a hand-over registers a
-    /// copy of it. The *keeper*, the process that keeps the locks after a crash, knows a holder by
-    /// that number. The old one must still be open, or its number could belong to another file by
-    /// now.
+    /// copy of it. The keeper knows a holder by that number. The old one must still be open, or its
+    /// number could belong to another file by now.
     pub(crate) fn replace_socket(&self, socket: RawFd) {
         let old = self.socket.swap(socket, Ordering::Relaxed);
         // The keeper learns the new descriptor before it forgets the old one, so that it knows the
@@ -200,8 +198,7 @@ impl ConnectionFacts {
         self.set_delay(needed_delay.min(timing.delay_max));
     }
 
-    /// Sets for how long the session's locks stay held if the daemon dies, and tells the *keeper*,
-    /// the process that keeps them then.
+    /// Sets for how long the session's locks stay held if the daemon dies, and tells the keeper.
     pub(crate) fn set_delay(&self, delay: Millis) {
         self.delay_ms.store(u32::try_from(delay.0).unwrap_or(u32::MAX), Ordering::Relaxed);
         self.tell_keeper();
@@ -249,8 +246,7 @@ impl ConnectionFacts {
     }
 
     /// Records how many locks the session holds. Call it before the client learns of a grant, so
-    /// that the *keeper*, the process that keeps the locks after a crash, waits for this holder if
-    /// the daemon dies right afterwards.
+    /// that the keeper waits for this holder if the daemon dies right afterwards.
     pub(crate) fn set_lock_count(&self, locks: usize) {
         self.locks.store(u32::try_from(locks).unwrap_or(u32::MAX), Ordering::Relaxed);
         self.tell_keeper();
@@ -263,9 +259,8 @@ impl ConnectionFacts {
         self.route.load(Ordering::Relaxed) == route as u8
     }
 
-    /// Tells the *keeper*, the process that keeps the locks after a crash, whether this session's
-    /// socket belongs to a holder, and if so how to wait for it when the daemon dies. This makes no
-    /// system call.
+    /// Tells the keeper whether this session's socket belongs to a holder, and if so how to wait
+    /// for it when the daemon dies. This makes no system call.
     fn tell_keeper(&self) {
         let delay_ms = self.delay_ms.load(Ordering::Relaxed);
         let is_direct = self.has_route(Route::Direct);

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 
 use nix::sys::socket::{SockaddrStorage, UnixAddr, getpeername, getsockname};
 
-/// Whether the `address` of a `timing` (docs/reference/protocol.md, chapter 3) is what the daemon
+/// Whether the `address` of a `timing` (docs/reference/protocol.md, section 3) is what the daemon
 /// sees of the connection. If that cannot be told, it is not.
 #[must_use]
 pub(crate) fn is_direct(socket: RawFd, address: &str) -> bool {

@@ -16,7 +16,7 @@ use distrilock_engine::time::Moment;
 use distrilock_engine::{Admission, BegunRelease, Claim, Input, LockEvent, Locked, Mode, Outcome, SessionId};
 use distrilock_protocol::name::LockName;
 
-/// Whether a grant has to carry a fence (a fencing token).
+/// Whether a grant has to carry a fence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fencing {
     Unfenced,

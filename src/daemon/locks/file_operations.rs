@@ -30,10 +30,10 @@ struct UnfencedSlots {
 }
 
 impl UnfencedSlots {
-    /// Returns the outcome of an operation that has locked slots but failed to get their fencing
-    /// token, given the outcome of another attempt for the token alone. Unless that attempt has
-    /// found the lock lost, the result has the slots, since they are locked and the engine must
-    /// know of them. If it has no result for the token, the earlier fault stands.
+    /// Returns the outcome of an operation that has locked slots but failed to get their fence,
+    /// given the outcome of another attempt for the token alone. Unless that attempt has found the
+    /// lock lost, the result has the slots, since they are locked and the engine must know of them.
+    /// If it has no result for the token, the earlier fault stands.
     fn after_retry(self, retried: Outcome) -> Outcome {
         let fence = match retried {
             Outcome::Fenced(fence) => fence,
@@ -61,9 +61,9 @@ impl Locks {
     }
 
     /// Runs an exclusive try with a fence without blocking, and so without a storage thread. That
-    /// is possible if the open file has a *block* of fencing tokens that were reserved in advance,
-    /// so that nothing has to be written (decision 38). Returns the fence of the locked file, or
-    /// `None` if the task has to be run in the usual way.
+    /// is possible if the open file has a *block* of fences that were reserved in advance, so that
+    /// nothing has to be written (decision 38). Returns the fence of the locked file, or `None` if
+    /// the task has to be run in the usual way.
     fn try_with_reserved_fence(&self, task: &mut Task) -> Option<u64> {
         if task.op != FileOp::TryFence(Mode::Exclusive) {
             return None;
@@ -239,9 +239,8 @@ impl Locks {
     }
 
     /// Records the state of a scheduled run, and who runs it, so that listings and the history can
-    /// show where the job ran and how it ended. Its *stamp*, the record of when the name's job last
-    /// ran, has been written already. That alone keeps the job from running twice, so a failure
-    /// here is only reported.
+    /// show where the job ran and how it ended. Its stamp has been written already. That alone
+    /// keeps the job from running twice, so a failure here is only reported.
     fn record_run_end(&self, name: &LockName, session: SessionId, run: &Run) {
         if let Some(RunState::Ended { status, .. }) = run.state {
             self.telemetry.history.backlog.add_status(name, session, status);
@@ -365,9 +364,8 @@ impl Locks {
     }
 }
 
-/// Returns the fault in an outcome, whether the whole operation has failed or only its fencing
-/// token or its *stamp* (the record of a job's last run). The caller frees resources and retries if
-/// that can help, and otherwise logs the fault.
+/// Returns the fault in an outcome, whether the whole operation has failed or only its fence or its
+/// stamp. The caller frees resources and retries if that can help, and otherwise logs the fault.
 fn fault_of(outcome: &Outcome) -> Option<&Fault> {
     match outcome {
         Outcome::Failed(fault)

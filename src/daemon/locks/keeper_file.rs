@@ -28,9 +28,8 @@ impl Locks {
         }
     }
 
-    /// Creates the *keeper file*, which tells other daemons how long this one's holders may outlive
-    /// it, again: in place of the existing one, or because earlier attempts have failed. This may
-    /// wait for the disk or a file server.
+    /// Creates the keeper file again: in place of the existing one, or because earlier attempts
+    /// have failed. This may wait for the disk or a file server.
     pub(crate) fn renew_keeper_file(self: &Arc<Self>) {
         let Some(own) = self.keeper_file.get() else { return };
         let created = self.with_room(|| own.create(&self.storage.lock_dir));
@@ -40,9 +39,8 @@ impl Locks {
         }
     }
 
-    /// Reports a failure to create the *keeper file*, which tells other daemons how long this one's
-    /// holders may outlive it, as a problem of the daemon, or clears that problem after a success.
-    /// Of several failures in a row, only the first gets a warning.
+    /// Reports a failure to create the keeper file as a problem of the daemon, or clears that
+    /// problem after a success. Of several failures in a row, only the first gets a warning.
     fn report_keeper_file_creation(&self, created: &io::Result<()>) {
         let Err(error) = created else {
             self.telemetry.problems.set(Problem::KeeperFile, None);

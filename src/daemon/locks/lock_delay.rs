@@ -1,5 +1,5 @@
 //! Tells the other daemons how long they have to wait for this daemon's holders if it is killed
-//! together with its keeper, the process that otherwise keeps its files locked after a crash.
+//! together with its keeper.
 
 use distrilock_engine::time::{Millis, Moment};
 
@@ -20,8 +20,7 @@ impl Locks {
     }
 
     /// Makes other daemons wait until the moment `until` if this one is killed together with its
-    /// *keeper*, the process that otherwise keeps its locks after a crash. Call it before telling a
-    /// session that it keeps its locks that long.
+    /// keeper. Call it before telling a session that it keeps its locks that long.
     ///
     /// Dropping the result withdraws the promise. Returns `None` if they would wait that long
     /// anyway.

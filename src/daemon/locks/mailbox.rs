@@ -607,7 +607,7 @@ impl Mailboxes {
 
     /// Returns after how long the last of the *revoked* holders (those that were told to stop, and
     /// keep their locks meanwhile) loses its locks, or `None` if none has time left. If one has, a
-    /// stopping daemon leaves its locks to the keeper process instead of freeing them.
+    /// stopping daemon leaves its locks to the keeper instead of freeing them.
     pub(crate) fn longest_delay_left(&self) -> Option<Millis> {
         let mut until = Moment::BOOT;
         for shard in &self.shards {

@@ -241,8 +241,9 @@ impl Locks {
     /// judge it. The engine does no I/O, so it cannot look up the settings or the other daemons'
     /// waiters itself.
     fn feed(&self, engine: &mut Shard, input: LockInput, effects: &mut Vec<LockEffect>) {
-        // The call may have returned since it was found stalled. The engine would then refuse those
-        // who wait for the name's next operation, such as the release of what was just granted.
+        // The call may have returned since it was found stalled. The engine would then refuse the
+        // requests that wait for the name's next operation, such as the release of what was just
+        // granted.
         if let Input::Stalled { name, .. } = &input
             && !self.storage.threads.is_stalled(name)
         {

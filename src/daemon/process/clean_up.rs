@@ -36,9 +36,8 @@ pub(super) fn start(locks: &Arc<Locks>, crashed: Option<Crashed>) {
     }
 }
 
-/// Deletes the lock files that nobody holds. After a crash, the dead daemon's *keeper*, the process
-/// that keeps its locks until their holders have stopped, still holds some; this waits until it has
-/// ended, and then deletes those too.
+/// Deletes the lock files that nobody holds. After a crash, the dead daemon's keeper still holds
+/// some; this waits until it has ended, and then deletes those too.
 fn collect(lock_dir: &LockDirectory) {
     // This is checked first, so that a keeper which ends during the first pass is not missed.
     let had_kept_locks = has_kept_locks(lock_dir);

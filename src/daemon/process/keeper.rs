@@ -64,9 +64,9 @@ pub(super) struct Keeper {
 }
 
 impl Keeper {
-    /// Starts the *keeper*, unless lock delays are off. That process shares the daemon's
-    /// descriptors, and keeps its locks after a crash until their holders have stopped. The process
-    /// must have one thread. If the system refuses, the daemon runs without a keeper, and
+    /// Starts the keeper, unless lock delays are off. That process shares the daemon's descriptors,
+    /// and keeps its locks after a crash until their holders have stopped. The process must have
+    /// one thread. If the system refuses, the daemon runs without a keeper, and
     /// [`watch`](Self::watch) reports that.
     pub(super) fn start(settings: &Settings, descriptors_max: u64) -> Self {
         if settings.lock_delay_ms() == 0 || is_omitted("keeper") {
@@ -79,8 +79,7 @@ impl Keeper {
     }
 
     /// Logs and records a problem if the keeper could not be started, or as soon as it is killed.
-    /// The keeper is the process that keeps the locks after a crash until their holders have
-    /// stopped, so the operator has to learn that this protection is gone. This never returns,
+    /// The operator has to learn that holders have lost this protection. This never returns,
     /// because the daemon goes on serving without a keeper.
     pub(super) async fn watch(&mut self, problems: &RecordedProblems) -> Infallible {
         if let Some(why) = self.await_failure().await {
@@ -95,9 +94,8 @@ impl Keeper {
         std::future::pending().await
     }
 
-    /// Waits until the daemon lacks the keeper (the process that keeps its locks after a crash)
-    /// that it should have, and returns why, for the log. Returns `None` at once if there is no
-    /// keeper to wait for.
+    /// Waits until the daemon lacks the keeper that it should have, and returns why, for the log.
+    /// Returns `None` at once if there is no keeper to wait for.
     ///
     /// It polls once a second. A handler for SIGCHLD would interrupt the calls of other threads
     /// each time a child process ends that was started to delete a file.
@@ -115,9 +113,8 @@ impl Keeper {
         }
     }
 
-    /// Ends the keeper, the process that would keep the locks after the daemon's end. Call it only
-    /// when nothing is left to keep: otherwise locks become free while their holders may still
-    /// work.
+    /// Ends the keeper. Call it only when nothing is left to keep: otherwise locks become free
+    /// while their holders may still work.
     pub(super) fn dismiss(&mut self) {
         if let Some(process) = self.process.take() {
             process.dismiss();
@@ -166,9 +163,8 @@ pub(super) fn start_roster_thread(locks: &Arc<Locks>, settings: &Settings) -> io
 /// holders. In turn, it withholds names for any such dead daemon whose names the roster lacks.
 /// Returns what dead daemons have left behind, for the caller to clean up.
 ///
-/// A *keeper* is the process that keeps a daemon's locks after a crash. Without it, the locks are
-/// free while their holders may still work. The shared *roster* and each daemon's *keeper file* say
-/// for how long.
+/// Without it, the locks are free while their holders may still work. The shared *roster* and each
+/// daemon's *keeper file* say for how long.
 pub(super) fn prepare_directory(shared: &Shared) -> Option<Crashed> {
     let lock_dir = &shared.locks.storage.lock_dir;
     let delay_max = Millis(shared.settings.inherited_delay_ms_max());
@@ -249,8 +245,8 @@ struct Descriptors {
 /// The keeper's whole work, once the daemon has died. It tells the holders that their locks are
 /// lost, keeps the lock files locked until the holders have stopped, and then cleans up.
 ///
-/// The keeper is a process that shares the daemon's descriptors, so its lock files are still
-/// locked. The daemon has tagged each descriptor with what it is.
+/// The keeper shares the daemon's descriptors, so its lock files are still locked. The daemon has
+/// tagged each descriptor with what it is.
 fn keep_locks(Inherited { tagged, untagged }: Inherited) {
     let died_at = clock::now();
     let Descriptors { holders, mut lock_files, keeper_file, boards, roster } = sort_and_notify(tagged, died_at);

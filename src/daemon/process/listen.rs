@@ -224,7 +224,7 @@ impl Listeners {
 
     /// Returns the first address at which other hosts can reach this daemon, in the form in which
     /// clients name a server. The host's name, `node`, stands in for a wildcard address. The daemon
-    /// publishes it on its board, the status file that other daemons read.
+    /// publishes it on its board.
     pub(super) fn server_for_others(&self, node: &str) -> Option<String> {
         for (scheme, listeners) in [("tcp", &self.tcp), ("ws", &self.ws), ("tls", &self.tls), ("wss", &self.wss)] {
             let Some(address) = listeners.iter().find_map(address_for_others) else { continue };

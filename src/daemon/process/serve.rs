@@ -119,10 +119,8 @@ impl Daemon {
         hand_over::next_program_can_take_over(locks) && lease_watch::may_hand_over(locks)
     }
 
-    /// Ends the *keeper* (the process that keeps the locks after a crash), leaves the *roster* (the
-    /// shared file by which other daemons would notice that crash), and removes this daemon's own
-    /// files from the lock directory. This ends the protection of holders, so it may only follow
-    /// [`Exit::Clean`].
+    /// Ends the keeper, leaves the roster, and removes this daemon's own files from the lock
+    /// directory. This ends the protection of holders, so it may only follow [`Exit::Clean`].
     fn leave_directory(&self, keeper: &mut Keeper) {
         keeper.dismiss();
         roster::leave(&self.shared.locks.storage.lock_dir);
@@ -150,8 +148,7 @@ impl Daemon {
     }
 
     /// Hands all sessions to the next process. If that fails, they end with this process, and the
-    /// *keeper*, the process that outlives the daemon, keeps their locks until the holders have
-    /// stopped.
+    /// keeper keeps their locks until the holders have stopped.
     async fn hand_over(&self, store: StoreWriter) -> Exit {
         self.stop_accepting();
         self.end_background_tasks();
@@ -190,8 +187,7 @@ impl Daemon {
 
     /// Stops the daemon in order: it ends every session once its client has had time to stop
     /// working, and waits until the lock files are deleted. It returns early if a holder has been
-    /// promised more time than a stop may take; the *keeper*, a process that outlives the daemon,
-    /// then keeps those locks.
+    /// promised more time than a stop may take; the keeper then keeps those locks.
     async fn stop(&mut self, signal: StopSignal) -> Exit {
         let signal = signal.name();
         tracing::info!(MESSAGE_ID = ids::DAEMON_STOPPING, "stopping on {signal}");

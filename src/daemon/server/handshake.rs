@@ -50,7 +50,7 @@ enum HandshakeError {
     GaveWay,
 }
 
-/// See the module.
+/// Runs the TLS handshakes of accepted sockets, on their own thread.
 #[derive(Debug)]
 pub(crate) struct Handshakes {
     tls: Arc<Tls>,

@@ -19,7 +19,7 @@ pub(super) enum DescriptorPool {
     Reserve,
 }
 
-/// See the module.
+/// The limited places for connections that have not become sessions yet.
 #[derive(Debug)]
 pub(super) struct HandshakeSlots {
     slots_max: usize,

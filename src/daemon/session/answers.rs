@@ -33,9 +33,9 @@ impl Session {
         }
     }
 
-    /// Handles a request for a job's *stamp*, the record of when it last ran, from a session that
-    /// need not hold its lock. Reading the job's runs and the other daemons' boards can block, so
-    /// the reply follows when another thread has done that.
+    /// Handles a request for a job's stamp from a session that need not hold its lock. Reading the
+    /// job's runs and the other daemons' boards can block, so the reply follows when another thread
+    /// has done that.
     pub(super) fn peek_stamp(&mut self, id: Option<Id>, lock: LockName, names: Vec<LockName>, out: &mut Vec<u8>) {
         match stamps::start(self.caller(), &self.shared, &lock) {
             Ok(runs) => self.answer_from_boards(Query::Stamp { id, lock, names, runs }, out),

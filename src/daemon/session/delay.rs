@@ -217,9 +217,9 @@ impl Session {
         Some(revocation.until())
     }
 
-    /// Updates for how long a revoked session's locks stay held if the daemon dies. The *keeper*,
-    /// the process that outlives the daemon, counts that delay from the death. So it is what is
-    /// left of the time that the client was promised, and at least the usual delay.
+    /// Updates for how long a revoked session's locks stay held if the daemon dies. The keeper
+    /// counts that delay from the death. So it is what is left of the time that the client was
+    /// promised, and at least the usual delay.
     pub(super) fn renew_promise(&self) {
         let Some(revoked) = &self.revoked else { return };
         let time_left = match revoked.promised_until {

@@ -46,7 +46,6 @@ impl Session {
     /// Acquires a free lock exclusively, with or without a fence, if no rule or limit can object.
     /// Returns `None`, having changed nothing, if the request needs the slow path. This fast path
     /// skips the state machine and all its checks, so it takes only requests that would pass them.
-    /// A *fence* is a fencing token.
     pub(super) fn try_fast_acquire(&mut self, lock: &LockName, want: Want) -> Option<Locked> {
         let is_plain = Want { fence: false, ..want } == Want::PLAIN;
         if !is_plain || !self.has_fast_paths() || self.shared.locks.is_draining() {

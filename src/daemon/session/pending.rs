@@ -68,7 +68,7 @@ pub(super) struct ReleaseAll {
     pub(super) locks: Vec<LockName>,
 }
 
-/// When a wait runs out. Earlier deadlines sort first.
+/// When a wait expires. Earlier deadlines sort first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Deadline {
     pub(super) at: Instant,
@@ -201,7 +201,7 @@ impl Pending {
 
     /// Returns all keys under which the table finds this request. The client's id serves `cancel`,
     /// and reveals an id that is used twice. The lock names let the session refuse a second acquire
-    /// of a lock, or a second request for its stamp (the record of its job's last run).
+    /// of a lock, or a second request for its stamp.
     fn keys(&self) -> impl Iterator<Item = Key<'_>> {
         let id = match &self.to {
             ReplyTo::V1(Some(id)) | ReplyTo::Once(Some(id), _) => Some(Key::Id(id)),
@@ -220,7 +220,7 @@ impl Pending {
     }
 
     /// Whether this request matches a lookup: by the id that the client gave it, by a lock that it
-    /// acquires, or by the lock whose *stamp* (the record of its job's last run) it asks for.
+    /// acquires, or by the lock whose stamp it asks for.
     fn has_key(&self, key: Key<'_>) -> bool {
         self.keys().any(|own| own == key)
     }
@@ -317,8 +317,8 @@ impl PendingRequests {
         self.find(Key::Acquire(lock))?.acquire.as_deref()
     }
 
-    /// Whether a request to read or write a lock's *stamp*, the record of its job's last run, is
-    /// unanswered. The session refuses a second one meanwhile.
+    /// Whether a request to read or write a lock's stamp is unanswered. The session refuses a
+    /// second one meanwhile.
     pub(super) fn asks_for_stamp(&self, lock: &LockName) -> bool {
         self.find(Key::Stamp(lock)).is_some()
     }

@@ -582,7 +582,7 @@ fn locks_are_counted_in_pieces() {
     }
 }
 
-/// The rules are read anew, and allow fewer sessions than there are: these keep their places and
+/// The rules are read again, and allow fewer sessions than there are: these keep their places and
 /// what they hold, and no other gets in. Clients of version 0.1 have no more locks than others.
 #[test]
 fn places_are_kept() {
@@ -720,8 +720,8 @@ fn new_rules_hide_locks() {
     assert!(answer[0].contains("lock not found"), "{answer:?}");
 }
 
-/// Requests wait, and the rules are read anew: what these do not allow any more is not granted, but
-/// free for others. That includes what a request for several locks has already.
+/// Requests wait, and the rules are read again: what these do not allow any more is not granted,
+/// but free for others. That includes what a request for several locks has already.
 #[test]
 fn new_rules_hold_for_those_who_wait() {
     let rules = |names: &str| format!("[[rule]]\nwho = [\"anyone\"]\nnames = [{names}]\nmay = [\"lock\"]\n");

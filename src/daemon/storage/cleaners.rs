@@ -47,9 +47,8 @@ pub(super) fn make_sticky(file: &OwnedFd, stat: &FileStat) {
 /// Takes shared BSD locks that keep systemd-tmpfiles from deleting old files in `.distrilock/` and,
 /// on NFSv4, in the lock directory. A deleted lock file would admit a second holder.
 ///
-/// The locks last until this process has ended, and the keeper process that outlives it after a
-/// crash. Returns the descriptors that have them; a failure is only logged. This may wait for a
-/// file server.
+/// The locks last until both this process and its keeper have ended. Returns the descriptors that
+/// have them; a failure is only logged. This may wait for a file server.
 pub(super) fn lock_directories(dir: &DaemonDir, mount: &Mount) -> Vec<BorrowedFd<'static>> {
     let opened = match mount {
         Mount::Local => vec![open_daemon_dir(dir)],
@@ -81,9 +80,9 @@ fn open_daemon_dir(dir: &DaemonDir) -> io::Result<File> {
 }
 
 /// Takes a shared BSD lock on a directory, which makes systemd-tmpfiles skip it, and returns a
-/// descriptor that is never closed. The *keeper*, the process that outlives a crashed daemon, is
-/// told to keep it open too. If another process, such as a running systemd-tmpfiles, has locked the
-/// directory exclusively, a background thread takes the lock as soon as it is free.
+/// descriptor that is never closed. The keeper is told to keep it open too. If another process,
+/// such as a running systemd-tmpfiles, has locked the directory exclusively, a background thread
+/// takes the lock as soon as it is free.
 fn lock_for_good(directory: File) -> io::Result<BorrowedFd<'static>> {
     let must_wait = match flock(&directory, FlockOperation::NonBlockingLockShared) {
         Ok(()) => false,

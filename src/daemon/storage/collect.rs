@@ -51,8 +51,8 @@ pub(crate) enum User {
 
 impl LockDirectory {
     /// Deletes the lock files that killed daemons have left behind, which would otherwise pile up:
-    /// those that nobody has locked and that contain at most a fence (fencing token). A daemon
-    /// calls this to clean up a local directory. Returns how many it has deleted.
+    /// those that nobody has locked and that contain at most a fence. A daemon calls this to clean
+    /// up a local directory. Returns how many it has deleted.
     ///
     /// # Errors
     /// If the directory cannot be read.
@@ -140,9 +140,9 @@ impl LockDirectory {
         }
     }
 
-    /// Makes the fences (fencing tokens) of new lock files begin above `floor`. A directory that
-    /// was restored from a backup would otherwise repeat the fences granted since. This uses up
-    /// numbers as a daemon does, so it can never lower the directory's mark.
+    /// Makes the fences of new lock files begin above `floor`. A directory that was restored from a
+    /// backup would otherwise repeat the fences granted since. This uses up numbers as a daemon
+    /// does, so it can never lower the directory's mark.
     ///
     /// # Errors
     /// If the mark cannot be read or written.
@@ -193,8 +193,8 @@ impl LockDirectory {
     }
 
     /// Returns false if a lock file's size alone shows that it has to stay: it has another
-    /// program's content, or may have a fence (fencing token) that is still needed. Content that is
-    /// exactly as long as a fence cannot be told from one.
+    /// program's content, or may have a fence that is still needed. Content that is exactly as long
+    /// as a fence cannot be told from one.
     fn has_disposable_size(&self, metadata: &fs::Metadata) -> bool {
         // A process gives a file this size just before it deletes it.
         let is_marked_dead = metadata.len() == DEAD_BYTES.cast_unsigned();
@@ -206,8 +206,8 @@ impl LockDirectory {
         if metadata.len() != TEXT_BYTES as u64 {
             return false;
         }
-        // If the directory's upper bound of fences is missing, a fence is the evidence that there
-        // was one, and keeps fences from starting over.
+        // If the mark is missing, a fence is the evidence that there was one, and keeps fences from
+        // starting over.
         self.mark.exists()
     }
 
@@ -238,8 +238,8 @@ impl LockDirectory {
     }
 
     /// Returns true if deleting a lock file would lose nothing: it is empty, or has only the last
-    /// fence (fencing token) of its name, which is no longer needed. A file with another program's
-    /// content, or that cannot be read, has to stay.
+    /// fence of its name, which is no longer needed. A file with another program's content, or that
+    /// cannot be read, has to stay.
     fn has_disposable_content(&self, name: &LockName, metadata: &fs::Metadata) -> bool {
         match content_of(&self.path(name.as_str()), metadata.len(), OFlag::empty()) {
             Ok(Content::Nothing) => true,

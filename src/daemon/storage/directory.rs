@@ -138,9 +138,8 @@ impl Directory {
     }
 
     /// Keeps systemd-tmpfiles from deleting files here, which could admit a second holder. That
-    /// lasts until this process has ended, and the keeper process that outlives it after a crash,
-    /// and for as long as copies of the returned descriptors are open. This may wait for a file
-    /// server.
+    /// lasts until both this process and its keeper have ended, and for as long as copies of the
+    /// returned descriptors are open. This may wait for a file server.
     pub(crate) fn exclude_cleaners(&self) -> Vec<BorrowedFd<'static>> {
         cleaners::lock_directories(&self.daemon_dir(), &self.mount)
     }

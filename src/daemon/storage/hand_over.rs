@@ -34,9 +34,8 @@ impl OpenFile {
     /// file stays open and keeps its locks.
     #[must_use]
     pub(crate) fn hand_over(self) -> (HandedFile, OwnedFd) {
-        // The fences (fencing tokens) that this process has reserved are not handed over. The file
-        // contains the highest of them, so the next process continues above them, whichever release
-        // it is.
+        // The fences that this process has reserved are not handed over. The file contains the
+        // highest of them, so the next process continues above them, whichever release it is.
         let Self {
             kept,
             descriptor,
@@ -51,9 +50,9 @@ impl OpenFile {
             block: _,
             listing,
         } = self;
-        // These two protect the holders if this process dies: the keeper process keeps the file
-        // locked, and the roster shows its name to other daemons. Dropping them would end that, and
-        // the hand-over may still fail.
+        // These two protect the holders if this process dies: the keeper keeps the file locked, and
+        // the roster shows its name to other daemons. Dropping them would end that, and the
+        // hand-over may still fail.
         std::mem::forget(kept);
         std::mem::forget(listing);
         let handed = HandedFile { id, slots: slots.as_slice().into(), epoch, lost };
@@ -105,8 +104,7 @@ impl LockDirectory {
             listing: None,
         };
         // The holders keep working, and need protection in case this process dies. So its keeper
-        // process has to know the file, and other daemons have to find the name in the roster,
-        // their shared table of names in use.
+        // has to know the file, and other daemons have to find the name in the roster.
         file.publish_lock();
         if file.is_locked() {
             roster::list_unwritten(self, name, &mut file);

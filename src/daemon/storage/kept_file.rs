@@ -26,7 +26,7 @@ pub(crate) struct KeptLock {
 
 impl KeptLock {
     /// Takes over a lock file of the dead daemon, which stays locked until the result is dropped.
-    /// The keeper process does that while the daemon's clients may still work.
+    /// The keeper does that while the daemon's clients may still work.
     #[must_use]
     pub(crate) fn new(file: OwnedFd) -> Self {
         let name = lock_name_of(&file);
@@ -35,8 +35,8 @@ impl KeptLock {
 }
 
 /// Returns the name of the lock whose file is open at a descriptor, if /proc shows it. The keeper
-/// process has only the descriptors of its dead daemon, and needs the names to show other daemons
-/// what it holds, and to release a lock that an administrator kicks.
+/// has only the descriptors of its dead daemon, and needs the names to show other daemons what it
+/// holds, and to release a lock that an administrator kicks.
 fn lock_name_of(file: &OwnedFd) -> Option<LockName> {
     let path = path_of(file)?;
     LockDirectory::name_of(path.file_name()?.as_encoded_bytes())
@@ -63,15 +63,15 @@ pub(crate) struct KeptFile {
 
 impl KeptFile {
     /// Takes over the file in which a daemon that has just died described itself to the others. The
-    /// caller is its keeper process, which keeps its lock files locked until `until` at most.
+    /// caller is its keeper, which keeps its lock files locked until `until` at most.
     #[must_use]
     pub(crate) fn new(file: OwnedFd, until: Moment, in_roster: InRoster) -> Self {
         Self { file: file.into(), until, in_roster, is_announced: false }
     }
 
-    /// Shows other daemons which locks of the dead daemon this keeper process still holds, unless
-    /// that is done, so that they can explain the wait and end it on a kick. It writes their names,
-    /// and renames the file from `keeper-UUID` to `kept-UUID`.
+    /// Shows other daemons which locks of the dead daemon this keeper still holds, unless that is
+    /// done, so that they can explain the wait and end it on a kick. It writes their names, and
+    /// renames the file from `keeper-UUID` to `kept-UUID`.
     ///
     /// This needs /proc and room on the disk, so call it again from time to time. Until it
     /// succeeds, the others take the daemon for one that lives and does not answer. The locks are
@@ -148,9 +148,9 @@ impl KeptFile {
     }
 
     /// Calls a function with the directory and the current name of the dead daemon's file, after
-    /// which the marker files of kicks are named. The keeper process has only a descriptor, and
-    /// renames the file, so the path comes from /proc. Returns `None` without calling the function
-    /// if /proc does not show it.
+    /// which the marker files of kicks are named. The keeper has only a descriptor, and renames the
+    /// file, so the path comes from /proc. Returns `None` without calling the function if /proc
+    /// does not show it.
     fn with_folder_and_name<T>(&self, call: fn(&Path, &str) -> T) -> Option<T> {
         let path = path_of(&self.file)?;
         let folder = path.parent()?;

@@ -147,7 +147,7 @@ impl<'a> LocalExecutor<'a> {
     }
 
     /// Locks the file for shared holders. Their lock ends before the byte that each of them has to
-    /// lock exclusively in order to take a fence (fencing token).
+    /// lock exclusively in order to take a fence.
     fn lock_shared(&mut self) -> CallResult {
         let was_exclusive = self.file().locked == Some(Mode::Exclusive);
         let answer = self.lock(Some(Mode::Shared), SHARED);

@@ -45,8 +45,8 @@ pub(crate) fn reserve_descriptor(descriptor: Option<BorrowedFd<'_>>) {
 /// An open lock file. Dropping it closes it, and the kernel drops its lock.
 #[derive(Debug)]
 pub(crate) struct OpenFile {
-    /// The descriptor's tag for the keeper, the process that keeps files locked if the daemon dies.
-    /// It is declared before the descriptor, so that the tag is removed before the file is closed.
+    /// The descriptor's tag for the keeper. It is declared before the descriptor, so that the tag
+    /// is removed before the file is closed.
     pub(super) kept: KeptUntilDropped,
     pub(super) descriptor: OwnedFd,
     pub(super) path: CString,
@@ -78,9 +78,8 @@ pub(crate) struct OpenFile {
 pub(super) struct LockedSlots(Option<Box<Box<[u16]>>>);
 
 impl LockedSlots {
-    /// Stores the numbers of the slots (places of a name that admits several holders) that are
-    /// locked through a file, in ascending order. An empty list keeps no allocation, since most
-    /// open files have no slots.
+    /// Stores the numbers of the slots that are locked through a file, in ascending order. An empty
+    /// list keeps no allocation, since most open files have no slots.
     pub(super) fn new(mut slots: Vec<u16>) -> Self {
         if slots.is_empty() {
             return Self(None);
@@ -89,9 +88,8 @@ impl LockedSlots {
         Self(Some(Box::new(slots.into_boxed_slice())))
     }
 
-    /// Returns the numbers of the slots (seats of a counting semaphore) whose bytes are locked
-    /// through this file, in ascending order. They are remembered because the kernel does not
-    /// report an open file's own locks.
+    /// Returns the numbers of the slots whose bytes are locked through this file, in ascending
+    /// order. They are remembered because the kernel does not report an open file's own locks.
     pub(super) fn as_slice(&self) -> &[u16] {
         match &self.0 {
             Some(slots) => slots,
@@ -228,7 +226,7 @@ impl OpenFile {
     }
 
     /// Returns the lock file's descriptor, for calls on its content, such as reading and writing
-    /// its last fencing token.
+    /// its last fence.
     pub(super) fn descriptor(&self) -> &OwnedFd {
         &self.descriptor
     }
@@ -299,9 +297,8 @@ impl OpenFile {
     /// Shows whether the file is locked to the two things that protect its holders if this daemon
     /// dies. This must precede every grant.
     ///
-    /// The keeper is a process that keeps the files tagged here locked until their holders have
-    /// stopped. The roster is a shared table of the names in use, by which other daemons wait if
-    /// the keeper dies too.
+    /// The keeper keeps the files tagged here locked until their holders have stopped. The roster
+    /// is a shared table of the names in use, by which other daemons wait if the keeper dies too.
     pub(super) fn publish_lock(&self) {
         if self.is_locked() {
             keep(self.kept.0, Some(Kept::LockFile));
@@ -324,8 +321,7 @@ impl OpenFile {
 /// Calls on a local file system.
 impl OpenFile {
     /// Locks a range in `mode`, or unlocks it if `mode` is `None`. On success, this records that as
-    /// the state of the whole file, which then has no slots. It also tells the keeper, the process
-    /// that keeps the file locked if the daemon dies.
+    /// the state of the whole file, which then has no slots. It also tells the keeper.
     pub(super) fn lock(&mut self, mode: Option<Mode>, range: ByteRange, now: Moment) -> CallResult {
         let answer = self.set_lock(mode, range);
         if answer != CallResult::Yes {

@@ -26,7 +26,7 @@ impl LockDirectory {
     /// Opens a name's lock file, and lets `query` read the locks on it. Returns `None` if there is
     /// no file. `Err(No)` means that the file cannot be queried just now.
     ///
-    /// The file is opened anew because the kernel does not report the locks of the open file that
+    /// The file is opened again because the kernel does not report the locks of the open file that
     /// asks, and this daemon's own locks have to count too.
     pub(super) fn query_locks<T>(
         &self,

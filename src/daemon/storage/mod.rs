@@ -27,8 +27,19 @@
 //! [`network`] also has the times on which exclusion over a network rests, and tracks the lease and
 //! the server's restarts.
 //!
+//! These terms are used throughout:
+//!
+//! | term | meaning | see |
+//! |---|---|---|
+//! | keeper | the process that keeps a dead daemon's files locked until its holders have stopped | [`keeper_tag`] |
+//! | roster | the shared table that shows which daemons live, and which names they use | `roster` |
+//! | mark | the directory's upper bound of all granted fences (fencing tokens) | `fence` |
+//! | turn | the byte that lets one process at a time take slots | [`ranges`] |
+//! | gate | the file whose locks keep openings and deletions of a name apart | [`network`] |
+//! | anchor | the shared lock that keeps an open file from being deleted | [`network`] |
+//!
 //! The daemons keep their own files in `.distrilock/`, through one file layer, [`daemon_dir`]. The
-//! format of a feature's files, such as boards, queues or stamps, is in that feature's folder.
+//! format of a feature's files, such as boards, queues or stamps, is in that feature's module.
 
 mod cleaners;
 mod collect;

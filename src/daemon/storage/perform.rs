@@ -71,9 +71,9 @@ impl LockDirectory {
         let is_probe = matches!(op, FileOp::Probe(_) | FileOp::ProbeFence(_));
         if is_probe || is_try {
             // Both can lead to a grant (I3), and after a probe it comes without a call of `admit`.
-            // So the roster, the shared table of daemons, must learn here how long our holders need
-            // to stop if this daemon dies. The write fails only if the file server has dropped the
-            // roster. The lock is then lost as well, so the error needs no report of its own.
+            // So the roster must learn here how long our holders need to stop if this daemon dies.
+            // The write fails only if the file server has dropped the roster. The lock is then lost
+            // as well, so the error needs no report of its own.
             let _ = roster::write_delay(self);
         }
 
@@ -109,8 +109,7 @@ impl LockDirectory {
             Some(network) => NetworkExecutor::new(self, network, name, file).perform(op, search),
             None => LocalExecutor::new(self, name, file).perform(op, search),
         };
-        // The keeper, the process that keeps files locked if the daemon dies, must know of a lock
-        // before the engine grants it.
+        // The keeper must know of a lock before the engine grants it.
         if let Some(file) = &performed.file {
             file.publish_lock();
         }
@@ -182,9 +181,8 @@ impl LockDirectory {
         unlocked
     }
 
-    /// Builds the outcome of an operation that could not read the roster, the shared table of
-    /// daemons. It cannot tell whether a dead daemon's client still works under the name, so it
-    /// fails.
+    /// Builds the outcome of an operation that could not read the roster. It cannot tell whether a
+    /// dead daemon's client still works under the name, so it fails.
     fn roster_failed(&self, error: &io::Error) -> Outcome {
         let path = self.dir.path.join(ROSTER);
         Outcome::Failed(Fault::io(Operation::Read, path.to_string_lossy(), error))

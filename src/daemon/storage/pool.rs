@@ -100,9 +100,9 @@ impl OpenFile {
     /// Returns true if a few tests show that a large local pool has no free member for any of the
     /// requests that `op` is for, so that the caller can refuse it without carrying it out.
     ///
-    /// The tests do without the turn, the byte that lets one process at a time take from the pool.
-    /// Locking it costs more than the tests, and keeps other daemons out. A member that is freed
-    /// during the tests causes a wake-up, as it would during a turn.
+    /// These checks do not lock the turn. Locking it costs more than the tests, and keeps other
+    /// daemons out. A member that is freed during the tests causes a wake-up, as it would during a
+    /// turn.
     pub(super) fn lacks_members(&self, op: FileOp, search: &Search<'_>) -> bool {
         let joins_large_pool = matches!(op, FileOp::TakeFromPool { joins: true, is_long: true, .. });
         if !joins_large_pool {
@@ -126,8 +126,8 @@ impl OpenFile {
     /// Each is one byte of the lock file, its *place*, and the engine's plan in `search` chooses
     /// among the free ones. Locks nothing and returns `No` if no request can be served.
     ///
-    /// The caller has locked the turn, the byte that lets one process at a time take places. So a
-    /// place that is found free stays free: other processes can only give places back meanwhile.
+    /// The caller has locked the turn. So a place that is found free stays free: other processes
+    /// can only give places back meanwhile.
     pub(super) fn lock_part_of_pool(&self, search: &Search<'_>) -> CallResult {
         // A batch takes every free member only if no other process holds slots of the pool. If that
         // query fails, the general case below makes it again when it matters.

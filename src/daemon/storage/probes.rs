@@ -37,8 +37,8 @@ impl LockDirectory {
         Some(delay.time_left)
     }
 
-    /// Returns the damage that was last found in the file with the directory's upper bound of
-    /// fences (fencing tokens), if an operator has to repair it.
+    /// Returns the damage that was last found in the file with the mark, if an operator has to
+    /// repair it.
     pub(crate) fn fence_fault(&self) -> Option<Fault> {
         self.mark.damage()
     }

@@ -39,9 +39,8 @@ impl LockDirectory {
     /// find too few of them free, so that the caller can refuse it without carrying it out.
     ///
     /// This test costs the file server one call for each run of slots that others hold; a take
-    /// costs six more. But it does not lock the turn, the byte that lets one process at a time take
-    /// slots, and can miss a slot that is freed meanwhile. It is therefore made only if `is_poll`
-    /// says that the take is going to be repeated.
+    /// costs six more. But it does not lock the turn, and can miss a slot that is freed meanwhile.
+    /// It is therefore made only if `is_poll` says that the take is going to be repeated.
     pub(crate) fn lacks_slots(&self, op: FileOp, file: &OpenFile, is_poll: impl FnOnce() -> bool) -> bool {
         let FileOp::Take { of: total, take: wanted, joins, .. } = op else { return false };
         let Some(network) = self.network() else { return false };
@@ -66,13 +65,12 @@ impl LockDirectory {
 }
 
 impl OpenFile {
-    /// Locks the turn: the byte that lets one process at a time take slots. Returns `No` if another
-    /// process has locked that byte.
+    /// Locks the [`TURN`]. Returns `No` if another process has locked that byte.
     pub(super) fn lock_turn(&mut self) -> CallResult {
         self.lock_range(Mode::Exclusive, TURN)
     }
 
-    /// Unlocks the turn, the byte that lets one process at a time take slots, so that another can.
+    /// Unlocks the turn, so that another can.
     pub(super) fn unlock_turn(&mut self) -> CallResult {
         self.unlock_range(TURN)
     }
@@ -88,8 +86,8 @@ impl OpenFile {
     /// process has declared another number, or holds the name in another mode, this locks nothing
     /// and returns `Uses` with that process's mode.
     ///
-    /// The caller has locked the turn, the byte that lets one process at a time take slots. So
-    /// nobody can declare a number between our test and our lock.
+    /// The caller has locked the turn. So nobody can declare a number between our test and our
+    /// lock.
     pub(super) fn lock_number(&mut self, total: u16) -> CallResult {
         let own_number = number(total);
         let lower_numbers = ByteRange { start: NUMBERS.start, length: own_number.start - NUMBERS.start };
@@ -138,8 +136,7 @@ impl OpenFile {
 
     /// Locks the lowest `wanted` free slots of a name that has `total`, one byte each, and returns
     /// them as `Slots`. Locks none and returns `No` if too few are free. The caller has locked the
-    /// turn, the byte that lets one process at a time take slots, so a slot that is found free
-    /// stays free.
+    /// turn, so a slot that is found free stays free.
     ///
     /// If the name is a pool, `search` decides what to lock, and `wanted` is ignored.
     pub(super) fn lock_slots(&mut self, total: u16, wanted: u16, search: Option<&Search<'_>>) -> CallResult {

@@ -47,10 +47,9 @@ struct Link {
 }
 
 impl Search<'_> {
-    /// Returns one cycle of sessions that wait for each other, or `None` if no session is *stuck*
-    /// (certain to wait forever). The daemon breaks the cycle by refusing the victim: its youngest
-    /// request, which has the least waiting time to lose. `settle` must have run, or every waiter
-    /// still counts as stuck.
+    /// Returns one cycle of sessions that wait for each other, or `None` if no session is stuck.
+    /// The daemon breaks the cycle by refusing the victim: its youngest request, which has the
+    /// least waiting time to lose. `settle` must have run, or every waiter still counts as stuck.
     pub(super) fn find_deadlock(&self) -> Option<Deadlock> {
         let mut cycle = self.find_cycle()?;
         let (youngest, _) = cycle.iter().enumerate().max_by_key(|(_, link)| {
@@ -141,9 +140,9 @@ impl Search<'_> {
     }
 
     /// Returns the nested session because of which `stuck_holder` never releases its locks, or
-    /// `None` if `stuck_holder` itself waits forever (is *stuck*). An outer job holds its locks
-    /// until its inner jobs end, so a cycle of waits continues at the inner session. `stuck_holder`
-    /// must be in `stuck_holders`.
+    /// `None` if `stuck_holder` itself is stuck. An outer job holds its locks until its inner jobs
+    /// end, so a cycle of waits continues at the inner session. `stuck_holder` must be in
+    /// `stuck_holders`.
     fn stuck_within(&self, stuck_holder: SessionId) -> Option<SessionId> {
         if self.stuck.contains_key(&stuck_holder) {
             return None;
@@ -165,7 +164,7 @@ impl Search<'_> {
 
     /// Returns one reason why a wait can never end, which is the next step on the way round a
     /// deadlock's cycle: a holder that is in its way and will not release the name, or else a
-    /// waiter ahead of it that waits forever too (is *stuck*).
+    /// waiter ahead of it that waits forever too (is stuck).
     fn blocker_of(&self, wait: Position) -> Blocker {
         let kept = self.kept[wait.queue];
         if let Some(members) = self.member_searches.get(&wait.queue)

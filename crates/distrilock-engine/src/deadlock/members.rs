@@ -27,30 +27,29 @@ struct ByPlace {
 
 impl ByPlace {
     /// Records that the holder or waiter with this `index` has or could use the pool member at
-    /// `place` (its byte in the lock file). The search for deadlocks can then go from a member to
-    /// the sessions that compete for it.
+    /// `place`. The search for deadlocks can then go from a member to the sessions that compete for
+    /// it.
     fn insert(&mut self, place: u32, index: usize) {
         self.pairs.insert((place, index));
     }
 
     /// Forgets that the holder or waiter with this `index` has or could use the pool member at
-    /// `place` (its byte in the lock file), once it has turned out not to be deadlocked. Returns
-    /// whether that was recorded, in which case the member may have come within another waiter's
-    /// reach.
+    /// `place`, once it has turned out not to be deadlocked. Returns whether that was recorded, in
+    /// which case the member may have come within another waiter's reach.
     fn remove(&mut self, place: u32, index: usize) -> bool {
         self.pairs.remove(&(place, index))
     }
 
-    /// Returns the holders or waiters that have or could use the pool member at `place` (its byte
-    /// in the lock file), as ascending indexes into the lock's holders or waiters. The search for
-    /// deadlocks thus finds them without going through the whole queue.
+    /// Returns the holders or waiters that have or could use the pool member at `place`, as
+    /// ascending indexes into the lock's holders or waiters. The search for deadlocks thus finds
+    /// them without going through the whole queue.
     fn at(&self, place: u32) -> impl Iterator<Item = usize> {
         self.pairs.range((place, 0)..=(place, usize::MAX)).map(|(_, index)| *index)
     }
 
     /// Returns the index of the first holder or waiter that has or could use the pool member at
-    /// `place` (its byte in the lock file). Among waiters that is the earliest one. The search for
-    /// deadlocks uses this to find who keeps the member from a request.
+    /// `place`. Among waiters that is the earliest one. The search for deadlocks uses this to find
+    /// who keeps the member from a request.
     fn first_at(&self, place: u32) -> Option<usize> {
         self.at(place).next()
     }
@@ -138,9 +137,9 @@ impl Blocker {
 
 impl<'a> MemberSearch<'a> {
     /// Starts the search for deadlocks in the queue of one pool. Every waiter is assumed to be
-    /// *stuck* (to wait forever) until it is shown to continue. `is_stuck` says which holders keep
-    /// their members for now. Equal requests are grouped, so that only the first of each group
-    /// needs a costly matching against the members.
+    /// stuck until it is shown to continue. `is_stuck` says which holders keep their members for
+    /// now. Equal requests are grouped, so that only the first of each group needs a costly
+    /// matching against the members.
     pub(super) fn new(queue: &'a Queue, pool: &'a Pool, is_stuck: impl Fn(&Holder) -> bool) -> Self {
         let mut held = ByPlace::default();
         let mut has_unknown_members = false;
@@ -329,10 +328,9 @@ impl<'a> MemberSearch<'a> {
         self.groups[group].last_choice.is_some()
     }
 
-    /// Returns who keeps the pool member at `place` (its byte in the lock file) from a waiter for
-    /// good: a *stuck* holder, which is assumed to wait forever itself, or else an earlier stuck
-    /// waiter that could use the member. With `None`, the search for deadlocks counts the member as
-    /// available to this waiter.
+    /// Returns who keeps the pool member at `place` from a waiter for good: a stuck holder, or else
+    /// an earlier stuck waiter that could use the member. With `None`, the search for deadlocks
+    /// counts the member as available to this waiter.
     fn blocker(&self, place: u32, waiter: usize) -> Option<Blocker> {
         if let Some(holder) = self.held.first_at(place) {
             return Some(Blocker::Holder(holder));
@@ -431,9 +429,9 @@ impl<'a> MemberSearch<'a> {
     }
 }
 
-/// Returns every pool member that a request could use, as its *place* (its byte in the lock file).
-/// `kinds` has an entry for each sort of member that the request wants: how many, and which ones
-/// match. A member that matches several entries is repeated.
+/// Returns every pool member that a request could use, as its place. `kinds` has an entry for each
+/// sort of member that the request wants: how many, and which ones match. A member that matches
+/// several entries is repeated.
 fn places_in(kinds: &Kinds) -> impl Iterator<Item = u32> {
     kinds.iter().flat_map(|(_, places)| places).copied()
 }

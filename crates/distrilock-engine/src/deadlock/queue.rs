@@ -83,9 +83,9 @@ impl Holder {
         Self { session: claim.session, mode: claim.mode(), slots: claim.slots.count(), members, since: claim.since }
     }
 
-    /// Returns the *places* (bytes of the lock file) of the pool members that it holds, by which
-    /// the search for deadlocks tells whether it has one that a waiter needs. The list is empty if
-    /// it holds no members, or if they are not known.
+    /// Returns the places of the pool members that it holds, by which the search for deadlocks
+    /// tells whether it has one that a waiter needs. The list is empty if it holds no members, or
+    /// if they are not known.
     #[must_use]
     pub fn places(&self) -> Vec<u32> {
         match self.members.clone() {

@@ -47,8 +47,8 @@ pub(super) struct Search<'a> {
 
 impl<'a> Search<'a> {
     /// Prepares the search for deadlocks in a snapshot. It works by elimination, so it first
-    /// assumes that every waiting session is *stuck* (waits forever). The result means nothing
-    /// until [`Self::settle`] has taken out those that can continue.
+    /// assumes that every waiting session is stuck. The result means nothing until [`Self::settle`]
+    /// has taken out those that can continue.
     pub(super) fn new(queues: &'a [Queue], pools: &'a Pools, nesting: &'a Nesting) -> Self {
         let mut search = Self {
             queues,
@@ -67,9 +67,8 @@ impl<'a> Search<'a> {
     }
 
     /// Records where each session waits and holds, so that clearing it of a deadlock later touches
-    /// only those queues. Each that waits starts out as *stuck* (waiting forever). It is then a
-    /// stuck holder, which never releases its locks, and so are the outer jobs that wait for it to
-    /// finish.
+    /// only those queues. Each that waits starts out as stuck. It is then a stuck holder, which
+    /// never releases its locks, and so are the outer jobs that wait for it to finish.
     fn index_sessions(&mut self) {
         for (queue_index, queue) in self.queues.iter().enumerate() {
             for (index, waiter) in queue.waiters.iter().enumerate() {

@@ -85,9 +85,8 @@ impl<'a> Selections<'a> {
         kinds
     }
 
-    /// Returns whether the member at `place` (its byte in the lock file) is paused or reserved.
-    /// Such a member may go to a later waiter, so the search for deadlocks must not assume that an
-    /// earlier one blocks it.
+    /// Returns whether the member at `place` is paused or reserved. Such a member may go to a later
+    /// waiter, so the search for deadlocks must not assume that an earlier one blocks it.
     pub(super) fn is_paused(&self, place: u32) -> bool {
         let Some(members) = self.pool.members() else { return false };
         members.at(place).any(|index| members[index].service != Service::Open)

@@ -13,9 +13,8 @@ use crate::limits::{BLOCK_FENCES_MAX, FENCES_AHEAD, FENCES_BEFORE_BLOCKS, MARK_M
 
 /// Returns the next fence, and the least value that the directory's mark must have before that
 /// fence is granted. `last` is the number in the name's lock file, if it has one, and `mark` is the
-/// current mark, which is never below any fence that was granted. A fence is a fencing token, and
-/// must only increase for its name. The mark ensures that even after the lock file has been
-/// deleted.
+/// current mark, which is never below any fence that was granted. A fence must only increase for
+/// its name. The mark ensures that even after the lock file has been deleted.
 ///
 /// # Errors
 /// If the numbers cannot be trusted: the lock file's is above the mark, or the mark is near the
@@ -50,10 +49,10 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    /// Computes a reservation of the next `count` fences (fencing tokens), so that one write to the
-    /// disk serves many grants. `last` is the number in the lock file, and `mark` is the lock
-    /// directory's upper bound of all granted fences. It has fewer fences at the end of the
-    /// numbers, but at least one.
+    /// Computes a reservation of the next `count` fences, so that one write to the disk serves many
+    /// grants. `last` is the number in the lock file, and `mark` is the lock directory's upper
+    /// bound of all granted fences. It has fewer fences at the end of the numbers, but at least
+    /// one.
     ///
     /// # Errors
     /// Those of [`following`].
@@ -81,10 +80,10 @@ pub struct Block {
 }
 
 impl Block {
-    /// Returns how many fences (fencing tokens) to reserve with one write when the lock file has
-    /// the number `last`. A large block saves writes, but its rest is skipped once another daemon
-    /// takes a fence. So after a few single fences, it is as many as this daemon has taken in a row
-    /// up to its `previous` block, which never skips more numbers than were used.
+    /// Returns how many fences to reserve with one write when the lock file has the number `last`.
+    /// A large block saves writes, but its rest is skipped once another daemon takes a fence. So
+    /// after a few single fences, it is as many as this daemon has taken in a row up to its
+    /// `previous` block, which never skips more numbers than were used.
     #[must_use]
     pub fn count_after(previous: Option<Self>, last: Option<u64>) -> u64 {
         let streak = match previous {
@@ -94,10 +93,10 @@ impl Block {
         if streak < FENCES_BEFORE_BLOCKS { 1 } else { streak.min(BLOCK_FENCES_MAX) }
     }
 
-    /// Creates the block from which this daemon grants fences (fencing tokens) without further
-    /// writes, once `reservation` has replaced the number `last` on the disk. Its first fence
-    /// counts as taken. It continues the `previous` block's *streak* of fences in a row, which
-    /// sizes the next block, unless another process has taken a fence since.
+    /// Creates the block from which this daemon grants fences without further writes, once
+    /// `reservation` has replaced the number `last` on the disk. Its first fence counts as taken.
+    /// It continues the `previous` block's *streak* of fences in a row, which sizes the next block,
+    /// unless another process has taken a fence since.
     #[must_use]
     pub fn new(reservation: Reservation, previous: Option<Self>, last: Option<u64>) -> Self {
         let streak_start = match previous {
@@ -107,8 +106,8 @@ impl Block {
         Self { streak_start, taken: reservation.first, end: reservation.end }
     }
 
-    /// Returns whether any of the fences (fencing tokens) that this daemon has reserved in advance
-    /// is left. If none is, the next fence needs a write to the disk.
+    /// Returns whether any of the fences that this daemon has reserved in advance is left. If none
+    /// is, the next fence needs a write to the disk.
     #[must_use]
     pub fn has_more(&self) -> bool {
         self.taken < self.end

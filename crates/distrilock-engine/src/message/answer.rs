@@ -67,8 +67,7 @@ pub enum Answer {
         /// The fence of its grant.
         fence: Option<u64>,
     },
-    /// The session's lock is real. The value is the age of the name's stamp (the record of its
-    /// job's last run), if it has one.
+    /// The session's lock is real. The value is the age of the name's stamp, if it has one.
     Stamped(Option<Millis>),
     /// The session's lock has turned out to be lost, for this reason. It is no holder any more.
     Lost(&'static str),
@@ -90,8 +89,8 @@ impl Answer {
     }
 
     /// Returns the answer to a verify that has found the holder's lock *real*: a file operation has
-    /// just shown that it is still held. It includes the holder's slots and fence (fencing token)
-    /// for the reply, if it has any.
+    /// just shown that it is still held. It includes the holder's slots and fence for the reply, if
+    /// it has any.
     pub(crate) fn real(holder: &Claim) -> Self {
         let is_plain = holder.slots.count() == 0 && holder.fence.is_none();
         if is_plain { Self::Real } else { Self::RealWith { slots: holder.slots.clone(), fence: holder.fence } }

@@ -134,7 +134,7 @@ pub enum HoldEnd {
 /// How a wait ended without a grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum WaitEnd {
-    /// Its time ran out.
+    /// Its timeout has expired.
     TimedOut,
     /// Its session cancelled it.
     Cancelled,

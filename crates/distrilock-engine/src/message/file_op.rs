@@ -16,7 +16,7 @@ pub enum FileOp {
     /// Like [`Self::Try`], when all requests are willing to wait. If the lock is refused, no
     /// request is answered, so the refusal is not checked a second time.
     Retry(Mode),
-    /// Like [`Self::Try`], and also take a fence (a fencing token) under the lock.
+    /// Like [`Self::Try`], and also take a fence under the lock.
     TryFence(Mode),
     /// A *take*: lock slots in the file that the name currently refers to. If it `joins`, sessions
     /// here already hold slots through the open file, and those stay locked. Otherwise any lock
@@ -55,8 +55,8 @@ pub enum FileOp {
     Probe(Mode),
     /// A probe that also takes a fence, if the lock is real.
     ProbeFence(Mode),
-    /// A probe that then, if the lock is real, reads the name's stamp (the record of its job's last
-    /// run) for this session. If there is a run, it writes that into the stamp.
+    /// A probe that then, if the lock is real, reads the name's stamp for this session. If there is
+    /// a run, it writes that into the stamp.
     Stamp(Mode, SessionId, Option<Run>),
     /// Unlock the file and keep it open.
     Unlock,
@@ -104,8 +104,8 @@ impl FileOp {
         self.joins() || matches!(self, Self::Probe(_) | Self::ProbeFence(_) | Self::Stamp(..) | Self::Give { .. })
     }
 
-    /// Returns whether the operation also takes a fence (a fencing token) if it succeeds. That may
-    /// have to wait for the disk or for another process, even on a local file system.
+    /// Returns whether the operation also takes a fence if it succeeds. That may have to wait for
+    /// the disk or for another process, even on a local file system.
     pub(crate) fn takes_fence(self) -> bool {
         matches!(self, Self::TryFence(_) | Self::ProbeFence(_))
             || matches!(self, Self::Take { fence: true, .. } | Self::TakeFromPool { fence: true, .. })

@@ -63,7 +63,7 @@ pub enum Input<F> {
     /// The reservations of a name have changed, and the session's waiting request has this pass.
     Pass(LockName, SessionId, Pass),
     /// The file operation in flight for a pool has found that other processes hold the members at
-    /// these places (bytes of the lock file).
+    /// these places.
     HeldElsewhere(LockName, Vec<u32>),
     /// Another daemon says that it has released a member that belongs to this queue.
     MemberHint(LockName, u32),
@@ -155,7 +155,7 @@ pub enum Input<F> {
         /// How long it may take until all of them have stopped.
         stop_time: Millis,
     },
-    /// A timer that was armed has run out. A late or repeated one is a no-op.
+    /// A timer that was armed has expired. A late or repeated one is a no-op.
     Elapsed(Timer),
     /// Another daemon says that it has released a name. That is not believed: if somebody waits for
     /// the name, it is tried.
@@ -212,7 +212,7 @@ pub enum IfBusy {
 pub enum Withdrawal {
     /// Its session asked for it.
     Cancelled,
-    /// Its time ran out.
+    /// Its timeout has expired.
     TimedOut,
     /// It is part of a deadlock, which the text describes.
     Deadlock(Box<str>),

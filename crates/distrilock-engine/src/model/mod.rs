@@ -376,7 +376,7 @@ struct Scope {
 /// What the clock shows all the time: remote waiters have come before.
 const NOW_MS: u64 = 1;
 
-/// It goes before all but those with a priority, until its timer runs out.
+/// It goes before all but those with a priority, until its timer expires.
 const RIVAL: RemoteWaiter =
     RemoteWaiter { ranks: Ranks { first: 0, unshared: Some(0) }, slack: Millis(0), until: Moment(NOW_MS) };
 
@@ -453,7 +453,7 @@ impl World {
                     actions.push(Action::DaemonLeavesFile);
                 }
             }
-            // The daemon waits for those who are about to stop.
+            // The daemon waits for the holders that are about to stop.
             None if scope.hands_over && !self.engine.waits_for_stop() => actions.push(Action::HandOver),
             None => {}
         }

@@ -86,8 +86,7 @@ impl<F> Engine<F> {
     }
 
     /// Records the members that the file operation in flight has found held by other processes, by
-    /// their *places* (bytes of the lock file). The next operations for waiters skip them, which
-    /// saves a system call for each.
+    /// their places. The next operations for waiters skip them, which saves a system call for each.
     pub(crate) fn held_elsewhere(&mut self, name: &LockName, places: &[u32]) {
         let Some(members) = self.member_queue(name) else { return };
         for place in places {

@@ -72,7 +72,7 @@ impl MemberOrder {
     /// Forgets the waiters at other daemons in the member queues in which nobody waits here, and
     /// returns those queues. No updates are certain to come for them, so a new request could
     /// otherwise wait behind one that left long ago. The pool's next file operation learns them
-    /// anew.
+    /// again.
     pub(crate) fn forget_unwatched(&mut self) -> Vec<u32> {
         let mut forgotten = Vec::new();
         for queue in std::mem::take(&mut self.unwatched) {

@@ -61,9 +61,9 @@ pub(crate) struct MemberStates {
 
 impl MemberStates {
     /// Creates what the daemon knows of a pool's members: which are worth testing, and which has
-    /// been unused longest. Sessions here hold the *places* (bytes of the lock file) in `held`.
-    /// What was known `before` carries over to members at the same places, so that new settings or
-    /// an idle time do not restart the rotation of the members.
+    /// been unused longest. Sessions here hold the places in `held`. What was known `before`
+    /// carries over to members at the same places, so that new settings or an idle time do not
+    /// restart the rotation of the members.
     pub(crate) fn new(members: &Arc<Members>, held: &Spans, before: Option<Self>) -> Self {
         let before = match before {
             Some(unchanged) if Arc::ptr_eq(&unchanged.members, members) && held.is_empty() => return unchanged,

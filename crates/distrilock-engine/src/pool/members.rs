@@ -267,8 +267,8 @@ impl Members {
         self.has_paused
     }
 
-    /// Returns the indexes of the members at a *place*, a byte of the lock file. There is more than
-    /// one only if their names have the same hash.
+    /// Returns the indexes of the members at a place. There is more than one only if their names
+    /// have the same hash.
     pub(crate) fn at(&self, place: u32) -> Range<usize> {
         let start = self.list.partition_point(|placed| placed.place < place);
         let count = self.list[start..].iter().take_while(|placed| placed.place == place).count();
@@ -292,10 +292,9 @@ impl Members {
         *placed.member == *member && placed.service.admits(identity)
     }
 
-    /// Returns the queues in which requests wait for the member at a *place*, a byte of the lock
-    /// file. The first is that of its *block* (a group of similar members), if that is a separate
-    /// one, and the last is its own. A grant must not overtake a waiter in either, and a release
-    /// has to wake both.
+    /// Returns the queues in which requests wait for the member at a place. The first is that of
+    /// its *block* (a group of similar members), if that is a separate one, and the last is its
+    /// own. A grant must not overtake a waiter in either, and a release has to wake both.
     pub fn queues_at(&self, place: u32) -> impl Iterator<Item = u32> {
         let block_queues = self.at(place).map(|index| self[index].block_queue);
         block_queues.filter(move |queue| *queue != place).chain([place])
@@ -406,8 +405,7 @@ impl Members {
 
     /// Converts the members that match a request to the form that [`assign`] takes, so that it can
     /// decide whether there are enough different ones. Each entry has the wanted count of one kind
-    /// of member, and at most `places_max` *places* (bytes of the lock file), which identify the
-    /// members.
+    /// of member, and at most `places_max` places, which identify the members.
     fn places(&self, selection: &Selection, places_max: usize) -> Vec<(u32, Vec<u32>)> {
         let mut kinds = Vec::with_capacity(selection.len());
         for kind in selection {
@@ -419,7 +417,7 @@ impl Members {
 
     /// Lists the members that could serve a request, paused or not, for the search for deadlocks
     /// and to explain a refusal. For each *kind* that it wants (a count with its labels), this
-    /// returns the count and the *places* (bytes of the lock file) of all matching members.
+    /// returns the count and the places of all matching members.
     pub(super) fn all_places_for(&self, wanted: &Share) -> Vec<(u32, Vec<u32>)> {
         self.places(&self.select(wanted, &|_| true), usize::MAX)
     }

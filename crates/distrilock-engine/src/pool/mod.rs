@@ -136,8 +136,7 @@ impl Pool {
     /// with a size, the list is empty.
     ///
     /// A request can ask for several *kinds* of members, each with its own labels. Each entry has
-    /// the number wanted of one kind, and the *places* (bytes of the lock file) of its matching
-    /// members.
+    /// the number wanted of one kind, and the places of its matching members.
     #[must_use]
     pub fn places_for(&self, wanted: &Share) -> Vec<(u32, Vec<u32>)> {
         match self {

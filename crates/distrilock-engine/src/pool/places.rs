@@ -17,9 +17,9 @@ pub const MEMBERS: Range<u32> = SLOTS.end..SLOTS.end + (1 << 29);
 /// All places of a pool.
 pub const PLACES: Range<u32> = SLOTS.start..MEMBERS.end;
 
-/// Returns the *places* (bytes of the lock file) that must be locked for a session to hold the
-/// slots or members `taken`. Each slot and member has a fixed byte, so the kernel's byte-range
-/// locks keep two daemons from granting the same one (I1).
+/// Returns the places that must be locked for a session to hold the slots or members `taken`. Each
+/// slot and member has a fixed byte, so the kernel's byte-range locks keep two daemons from
+/// granting the same one (I1).
 #[must_use]
 pub fn places_of(taken: &Taken) -> Spans {
     let Some(share) = taken.share() else {

@@ -15,8 +15,7 @@ use crate::asker::Asker;
 use crate::limits::{BATCH_MAX, BLOCK_MEMBERS};
 use crate::spans::Spans;
 
-/// The requests that one *take* (the file operation that locks a part of a pool) is for, and the
-/// slots or members that each may get.
+/// The requests that one take is for, and the slots or members that each may get.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Plan {
     pub(super) supply: Supply,
@@ -272,9 +271,8 @@ impl Candidate {
         Some(share)
     }
 
-    /// Picks enough free members among those offered to this request, and returns their *places*
-    /// (bytes of the lock file), grouped by the request's kinds of members. Returns `None` if too
-    /// few are free.
+    /// Picks enough free members among those offered to this request, and returns their places,
+    /// grouped by the request's kinds of members. Returns `None` if too few are free.
     ///
     /// Each of the `held_slots` from the time when the pool had a size stands for some member in
     /// use, so that many more members have to be free. Their places come last, and are not granted.
@@ -294,9 +292,9 @@ impl Candidate {
         assign(&kinds, is_free)
     }
 
-    /// Turns the *places* (bytes of the lock file) that [`Self::pick_places`] has picked back into
-    /// members, whose names and labels the grant reports to the client. They come in the order of
-    /// the request's kinds of members, and within a kind in the order of the settings.
+    /// Turns the places that [`Self::pick_places`] has picked back into members, whose names and
+    /// labels the grant reports to the client. They come in the order of the request's kinds of
+    /// members, and within a kind in the order of the settings.
     fn members_at(&self, members: &Members, places: &[u32]) -> Vec<Member> {
         let mut places = places.iter();
         let mut found = Vec::new();

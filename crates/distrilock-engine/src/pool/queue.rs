@@ -218,8 +218,8 @@ impl<F> Record<F> {
         None
     }
 
-    /// Returns whether any of the requests that a planned file operation is for wants a fence (a
-    /// fencing token), so that the operation has to take one.
+    /// Returns whether any of the requests that a planned file operation is for wants a fence, so
+    /// that the operation has to take one.
     fn needs_fence(&self, plan: &Plan) -> bool {
         plan.askers().any(|asker| self.waiters.of(asker).is_some_and(|waiter| waiter.fence))
     }

@@ -21,9 +21,8 @@ impl<F> Engine<F> {
         }
     }
 
-    /// Moves the members at these *places* (bytes of the lock file) to the end of the order of
-    /// grants, one after another. That also applies to the [plan](Self::plan) of a take that is
-    /// about to make its calls.
+    /// Moves the members at these places to the end of the order of grants, one after another. That
+    /// also applies to the [plan](Self::plan) of a take that is about to make its calls.
     pub fn record_used_members(&mut self, name: &LockName, places: &[u32]) {
         let Some(states) = self.member_states(name) else { return };
         for place in places {

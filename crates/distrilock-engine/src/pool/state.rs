@@ -71,9 +71,8 @@ impl PoolState {
         }
     }
 
-    /// Records that no session of this daemon holds these *places* (the bytes of the lock file that
-    /// stand for slots or members) any more. File operations never choose what is recorded as held,
-    /// so this is what lets waiters have them.
+    /// Records that no session of this daemon holds these places any more. File operations never
+    /// choose what is recorded as held, so this is what lets waiters have them.
     pub(crate) fn release(&mut self, places: &Spans) {
         self.held = self.held.without(places);
         if !self.held_before_shrink.is_empty() {
@@ -99,8 +98,8 @@ impl PoolState {
     }
 
     /// Returns whether the pool has shrunk, or has lost its size, since a holder took the slots at
-    /// these *places* (bytes of the lock file). They may then exceed the new size, so a request
-    /// that still waits for its other locks has to take them again.
+    /// these places. They may then exceed the new size, so a request that still waits for its other
+    /// locks has to take them again.
     pub(crate) fn has_shrunk_under(&self, places: &Spans) -> bool {
         places.iter().any(|span| self.held_before_shrink.contains(span.start))
     }

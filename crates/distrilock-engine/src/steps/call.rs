@@ -90,8 +90,8 @@ pub(super) fn give_outcome(result: CallResult) -> Outcome {
 }
 
 /// Returns the outcome of an operation that has verified its lock and has then read or written the
-/// *stamp* (the record of the job's last run), with this result. A failure is wrapped in `Stamped`,
-/// since it concerns only the stamp: the lock stays valid.
+/// stamp, with this result. A failure is wrapped in `Stamped`, since it concerns only the stamp:
+/// the lock stays valid.
 pub(super) fn stamp_outcome(result: CallResult) -> Outcome {
     match result {
         CallResult::Stamp(age) => Outcome::Stamped(Ok(age)),
@@ -100,10 +100,9 @@ pub(super) fn stamp_outcome(result: CallResult) -> Outcome {
     }
 }
 
-/// Adds the result of taking a *fence* (a fencing token) to the outcome of an operation that has
-/// locked the file or verified its lock. A failure concerns only the fence, so the outcome still
-/// says that the file is locked: the engine has to know of that lock, and can grant it to requests
-/// that need no fence.
+/// Adds the result of taking a fence to the outcome of an operation that has locked the file or
+/// verified its lock. A failure concerns only the fence, so the outcome still says that the file is
+/// locked: the engine has to know of that lock, and can grant it to requests that need no fence.
 pub(super) fn with_fence(outcome: Outcome, result: CallResult) -> Outcome {
     let fence = match result {
         CallResult::Fence(number) => Ok(number),

@@ -103,8 +103,7 @@ fn a_full_queue() {
     assert_eq!(n.done(Outcome::Locked), [released(2), granted(4, Exclusive)]);
 }
 
-/// Those who wait for a name and those who share it leave in any order, and the order of the others
-/// stays.
+/// Waiters and shared holders leave in any order, and the order of the others stays.
 #[test]
 fn any_of_a_crowd_may_leave() {
     let mut n = Scenario::new();

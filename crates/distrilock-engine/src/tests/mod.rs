@@ -405,7 +405,7 @@ fn one_of_two_readers_releases() {
 }
 
 /// A lock should pass from readers to a writer, but a reader of another daemon is in the way: the
-/// release is answered, and the writer is tried again when the retry timer runs out.
+/// release is answered, and the writer is tried again when the retry timer expires.
 #[test]
 fn a_hand_on_is_refused() {
     let mut n = Scenario::new();
@@ -857,7 +857,7 @@ fn the_turn_is_broken() {
     assert_eq!(n.release(3), [Effect::Arm(turn(), Millis(TURN_MS)), file(FileOp::Try(Exclusive))], "a turn of its own");
 }
 
-/// Timers that are not needed any more run out: nothing happens.
+/// Timers that are not needed any more expire: nothing happens.
 #[test]
 fn stale_timers_are_no_ops() {
     let mut n = Scenario::new();
@@ -886,7 +886,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 10_000, ..ProptestConfig::default() })]
 
     /// Several sessions do anything they may with several names, while file operations complete in
-    /// any order with any outcome and timers run out at any time.
+    /// any order with any outcome and timers expire at any time.
     #[test]
     fn random_runs(linger: [bool; 2], steps in prop::collection::vec(any::<[u8; 3]>(), 0..200)) {
         run::run(linger, steps);

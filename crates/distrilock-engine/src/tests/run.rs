@@ -413,7 +413,7 @@ impl Run {
         }
     }
 
-    /// A timer runs out: one that is armed, or one that is stale.
+    /// A timer expires: one that is armed, or one that is stale.
     fn elapse(&mut self, which: u8, how: u8) {
         let timer = match how {
             0 => Timer::Retry,

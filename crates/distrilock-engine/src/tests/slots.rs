@@ -100,7 +100,7 @@ fn slots_are_first_come_first_served() {
 }
 
 /// Other daemons have the missing slots: a request that does not wait is refused; one that waits is
-/// tried again when the retry timer runs out, or at once when a slot is given back here.
+/// tried again when the retry timer expires, or at once when a slot is given back here.
 #[test]
 fn slots_are_held_elsewhere() {
     let mut n = Scenario::new();

@@ -68,9 +68,8 @@ impl MemberQueues {
         }
     }
 
-    /// Records that this daemon has unlocked a range of *places* (bytes that each stand for a
-    /// member) in a pool's file, and wakes the daemons that wait for the members that it had locked
-    /// there.
+    /// Records that this daemon has unlocked a range of places in a pool's file, and wakes the
+    /// daemons that wait for the members that it had locked there.
     pub(in crate::daemon::locks) fn freed(&self, peers: Option<&dyn Peers>, pool: &LockName, unlocked: Range<u32>) {
         let mut taken_by_pool = locked(&self.taken);
         let Some(taken_places) = taken_by_pool.get_mut(pool) else { return };

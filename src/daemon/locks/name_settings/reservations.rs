@@ -80,7 +80,7 @@ impl Locks {
         }
     }
 
-    /// Tells the engine anew which pauses each waiting request may pass (its *pass*), under the
+    /// Tells the engine again which pauses each waiting request may pass (its *pass*), under the
     /// current settings. That concerns only names with a *reservation*, a pause that admits certain
     /// identities, in those settings or in the `old` ones. Without this, a request would keep the
     /// pass that it got on arrival, even after its reservation was changed or removed.

@@ -44,9 +44,8 @@ pub(in crate::daemon::process) enum HandOverError {
     LeftBehind(usize),
 }
 
-/// Leaves all sessions and locks in the *store* (systemd's file descriptor store) for the next
-/// process. The store keeps the lock files open, so no lock is free in between. Afterwards, this
-/// process must not serve anyone.
+/// Leaves all sessions and locks in the store for the next process. The store keeps the lock files
+/// open, so no lock is free in between. Afterwards, this process must not serve anyone.
 ///
 /// `directory` is the [id](crate::daemon::storage::LockDirectory::directory_id) of the lock
 /// directory. The store also keeps `locked_directories` open, whose locks keep systemd-tmpfiles

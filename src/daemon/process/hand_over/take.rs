@@ -52,9 +52,9 @@ pub(in crate::daemon::process) fn take(shared: &Shared, store: &Store, directory
     }
 }
 
-/// Copies and checks the sessions and locks in the *store* (systemd's file descriptor store), and
-/// adopts what the previous process knew of the file server. Returns `None` if the store is empty.
-/// The store keeps its contents, so an error or a crash here frees no lock.
+/// Copies and checks the sessions and locks in the store, and adopts what the previous process knew
+/// of the file server. Returns `None` if the store is empty. The store keeps its contents, so an
+/// error or a crash here frees no lock.
 fn copy_from_store(shared: &Shared, store: &Store, directory_id: FileId) -> Result<Option<Taken>, UnusableError> {
     let bytes = match store.contents().map_err(StoreError::from)? {
         Contents::Nothing => return Ok(None),
@@ -168,8 +168,8 @@ fn attach_lock_files(
 /// Continues the sessions and locks where the previous process has stopped, and empties the store.
 ///
 /// The *store* is systemd's file descriptor store, which has kept the locks so far. It is emptied
-/// only when two others protect the holders from a crash of this process: the *keeper*, a process
-/// that outlives it, and the *roster*, a file that tells other daemons how long to wait.
+/// only when two others protect the holders from a crash of this process: the keeper and the
+/// roster.
 pub(in crate::daemon::process) fn take_over(
     shared: &Arc<Shared>,
     threads: &Arc<SessionThreads>,

@@ -35,7 +35,7 @@ impl Write for Socket<'_> {
     }
 }
 
-/// See the module.
+/// The TLS state of a connection that rustls encrypts, instead of the kernel.
 #[derive(Debug)]
 pub(super) struct InProcess(Mutex<TlsState>);
 

@@ -28,7 +28,7 @@ pub(super) struct HandedRequest {
     name: LockName,
     kind: HandedKind,
     to: HandedReplyTo,
-    /// When the wait runs out, as a moment in milliseconds.
+    /// When the wait expires, as a moment in milliseconds.
     deadline: Option<u64>,
     /// Whether it waits. Release 0.2 refuses a hand-over without it.
     #[serde(default)]

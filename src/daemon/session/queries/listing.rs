@@ -47,9 +47,9 @@ pub(in crate::daemon::session) struct Started {
     pub(crate) needs_boards: bool,
 }
 
-/// Starts a page of `list`. The boards (the files in which other daemons show their locks) and the
-/// records of job runs are read once for all pages of a list, so a request that continues the
-/// caller's previous page reuses the last reading while that is fresh.
+/// Starts a page of `list`. The boards and the records of job runs are read once for all pages of a
+/// list, so a request that continues the caller's previous page reuses the last reading while that
+/// is fresh.
 pub(in crate::daemon::session) fn start(caller: Caller<'_>, shared: &Shared, query: ListQuery) -> Started {
     let ListQuery { after, all, runs, of } = query;
     let boards = &shared.boards;

@@ -210,8 +210,8 @@ pub(crate) fn proc_path(file: &impl AsRawFd) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
-/// Returns the current path of an open file, if /proc shows it. The keeper, the process that
-/// outlives a dead daemon, needs this because it inherits only descriptors.
+/// Returns the current path of an open file, if /proc shows it. The keeper needs this because it
+/// inherits only descriptors.
 pub(crate) fn path_of(file: &impl AsRawFd) -> Option<PathBuf> {
     fs::read_link(proc_path(file)).ok()
 }

@@ -41,7 +41,7 @@
 //!   (`peer_sockets`). Each daemon on a local file system has one.
 //!
 //! `.distrilock/` has the mode of the lock directory, and shared files in it are readable and
-//! writable for those who may read and write the lock directory. So nobody can do more in it than
+//! writable for users who may read and write the lock directory. So nobody can do more in it than
 //! with the lock files themselves, and every daemon that can use the lock files can use
 //! `.distrilock/`.
 

@@ -62,9 +62,8 @@ impl OwnedFile {
         }
     }
 
-    /// Tells the keeper, the process that inherits this daemon's descriptors if it dies, what kind
-    /// of file this is, so that it can take care of the file. With `None`, the keeper just closes
-    /// it.
+    /// Tells the keeper what kind of file this is, so that it can take care of the file. With
+    /// `None`, the keeper just closes it.
     pub(crate) fn keep_as(&self, kept: Option<Kept>) {
         keep(self.kept.0, kept);
     }

@@ -110,8 +110,8 @@ impl SharedFile {
 }
 
 /// Notes that a daemon has just died in one of its files for others to read: the one with its
-/// holders and waiters, or its history. It then closes the file, which unlocks it. The keeper
-/// process, which outlives the daemon, calls this.
+/// holders and waiters, or its history. It then closes the file, which unlocks it. The keeper calls
+/// this.
 ///
 /// The note is a mode bit. Changing the mode sets the change time to now, and leaves the
 /// modification time, from which ages count (inode(7)).

@@ -132,9 +132,8 @@ struct Copies {
 }
 
 impl Copies {
-    /// Reads both copies of the *mark*, the directory's upper bound of all granted fences (fencing
-    /// tokens). There are two so that an interrupted write cannot destroy the number. The caller
-    /// needs both: it trusts the higher one, and overwrites the other.
+    /// Reads both copies of the mark. There are two so that an interrupted write cannot destroy the
+    /// number. The caller needs both: it trusts the higher one, and overwrites the other.
     fn read(file: &SharedFile) -> io::Result<Self> {
         let first = read_copy(file, FIRST_COPY)?;
         let second = read_copy(file, SECOND_COPY)?;
@@ -182,9 +181,9 @@ impl Drop for LockedFile {
 }
 
 impl Mark {
-    /// Describes the file in `dir` with the *mark*: a number that is never below any fence (fencing
-    /// token) granted in this directory. `suffix` is how the names of lock files end. No file is
-    /// touched until the first fence is needed.
+    /// Describes the file in `dir` with the *mark*: a number that is never below any fence granted
+    /// in this directory. `suffix` is how the names of lock files end. No file is touched until the
+    /// first fence is needed.
     pub(in crate::daemon::storage) fn new(dir: DaemonDir, suffix: &'static str) -> Self {
         Self {
             witness: Witness::new(dir.clone()),
@@ -199,8 +198,8 @@ impl Mark {
         }
     }
 
-    /// Returns a name's next `count` fences (fencing tokens). `last` is the one in the name's lock
-    /// file, whose path is needed only for an error.
+    /// Returns a name's next `count` fences. `last` is the one in the name's lock file, whose path
+    /// is needed only for an error.
     ///
     /// A lock file can be lost, and the name's fences must still increase. So the directory has a
     /// *mark*, a number on the disk above which the fences of new files start. This first raises
@@ -231,23 +230,21 @@ impl Mark {
     }
 
     /// Returns true if the lock directory is on a local file system. Only there may a daemon
-    /// reserve fences (fencing tokens) in advance: that relies on its lock, which a file server can
-    /// take away unnoticed.
+    /// reserve fences in advance: that relies on its lock, which a file server can take away
+    /// unnoticed.
     pub(super) fn is_local(&self) -> bool {
         !self.dir.is_remote
     }
 
-    /// Returns true if the file with the directory's upper bound of all granted fences (fencing
-    /// tokens) exists and is not empty. Without it, the collector must keep unused lock files that
-    /// contain a fence, or fences could start over.
+    /// Returns true if the file with the mark exists and is not empty. Without it, the collector
+    /// must keep unused lock files that contain a fence, or fences could start over.
     pub(in crate::daemon::storage) fn exists(&self) -> bool {
         lstat(&self.path()).is_ok_and(|stat| stat.st_size > 0)
     }
 
-    /// Returns why the latest attempt to raise the directory's upper bound of fences (fencing
-    /// tokens) has failed, if an operator has to repair its file. The daemon's health report shows
-    /// this, since fences are refused until then. A failed system call or a busy lock can pass by
-    /// itself, and does not count as damage.
+    /// Returns why the latest attempt to raise the mark has failed, if an operator has to repair
+    /// its file. The daemon's health report shows this, since fences are refused until then. A
+    /// failed system call or a busy lock can pass by itself, and does not count as damage.
     pub(in crate::daemon::storage) fn damage(&self) -> Option<Fault> {
         let fault = locked(&self.last_fault).clone()?;
         match fault.cause {
@@ -266,15 +263,13 @@ impl Mark {
         });
     }
 
-    /// Returns the path of `.distrilock/fence`. That file has the *mark*, a number that is never
-    /// below any fencing token granted in this lock directory.
+    /// Returns the path of `.distrilock/fence`. That file has the mark.
     fn path(&self) -> PathBuf {
         self.dir.path.join(FENCE_MARK)
     }
 
-    /// Turns a failure to reserve fences (fencing tokens) into a fault with a path, so that an
-    /// operator knows which file to repair: the lock file at fault, or otherwise the file with the
-    /// directory's upper bound of fences.
+    /// Turns a failure to reserve fences into a fault with a path, so that an operator knows which
+    /// file to repair: the lock file at fault, or otherwise the file with the mark.
     fn fault(&self, failure: MarkFailure) -> Fault {
         let path = match failure.lock_file {
             Some(lock_file) => lock_file,
@@ -283,10 +278,9 @@ impl Mark {
         Fault { cause: failure.cause, path: path.to_string_lossy().into() }
     }
 
-    /// Has the mark, the directory's upper bound of all granted fences, raised on the disk far
-    /// enough for `need`. Returns the value that it had before. A raise waits for the disk, so
-    /// threads that call this at the same time share one: one of them carries it out, and the
-    /// others wait for its result.
+    /// Has the mark raised on the disk far enough for `need`. Returns the value that it had before.
+    /// A raise waits for the disk, so threads that call this at the same time share one: one of
+    /// them carries it out, and the others wait for its result.
     ///
     /// A thread joins only a raise that has not begun. That raise reads the mark after the caller
     /// has read the lock file, so the mark that it finds is not below any fence that the name had.
@@ -320,10 +314,9 @@ impl Mark {
         }
     }
 
-    /// Raises the mark, the number on the disk that is never below any granted fence (fencing
-    /// token), far enough for all `needs`. It locks the mark's file, and first checks that the
-    /// number has not been lost or lowered, which would make fences repeat. Returns the value that
-    /// it had before, from which each thread computes its own fences.
+    /// Raises the mark far enough for all `needs`. It locks the mark's file, and first checks that
+    /// the number has not been lost or lowered, which would make fences repeat. Returns the value
+    /// that it had before, from which each thread computes its own fences.
     fn raise(&self, needs: &[Need]) -> Result<u64, MarkFailure> {
         let mut used = locked(&self.used);
         let locked_file = self.lock(used.as_ref())?;
@@ -374,9 +367,9 @@ impl Mark {
         Ok(mark)
     }
 
-    /// Checks that the locked `file` with the directory's upper bound of fences is still the one at
-    /// its path, and is the one that this process has `used` before, if any. Returns its identity.
-    /// Another file may have a lower number, and a lock on a deleted one excludes no other daemon.
+    /// Checks that the locked `file` with the mark is still the one at its path, and is the one
+    /// that this process has `used` before, if any. Returns its identity. Another file may have a
+    /// lower number, and a lock on a deleted one excludes no other daemon.
     fn check_not_replaced(&self, file: &SharedFile, used: Option<&UsedFile>) -> Result<FileId, Cause> {
         let stat = fstat(&file.0).map_err(errno_cause(Operation::Stat))?;
         let id = FileId::from(&stat);
@@ -394,9 +387,9 @@ impl Mark {
         Ok(id)
     }
 
-    /// Locks the file with the directory's upper bound of fences, so that one process at a time
-    /// raises it. It first opens the file unless that is still open, and creates it if there never
-    /// was one. Fails with `MarkBusy` if another process keeps it locked for too long.
+    /// Locks the file with the mark, so that one process at a time raises it. It first opens the
+    /// file unless that is still open, and creates it if there never was one. Fails with `MarkBusy`
+    /// if another process keeps it locked for too long.
     fn lock(&self, used: Option<&UsedFile>) -> Result<LockedFile, MarkFailure> {
         let file = match used {
             Some(UsedFile { file: Some(file), .. }) => Arc::clone(file),
@@ -425,9 +418,8 @@ impl Mark {
         }
     }
 
-    /// Opens the file with the directory's upper bound of fences (fencing tokens), or creates it if
-    /// there never was one. If this process has `used` a file that is now missing, it fails
-    /// instead: a new one would make fences start over.
+    /// Opens the file with the mark, or creates it if there never was one. If this process has
+    /// `used` a file that is now missing, it fails instead: a new one would make fences start over.
     fn open(&self, used: Option<&UsedFile>) -> Result<SharedFile, MarkFailure> {
         if let Some(file) = self.open_if_exists()? {
             return Ok(file);
@@ -438,16 +430,14 @@ impl Mark {
         self.create()
     }
 
-    /// Opens the file with the *mark*, the directory's upper bound of all granted fencing tokens.
-    /// Returns `None` if it is missing, and does not create it: a new mark in place of a lost one
-    /// would make the tokens start over.
+    /// Opens the file with the mark. Returns `None` if it is missing, and does not create it: a new
+    /// mark in place of a lost one would make the tokens start over.
     fn open_if_exists(&self) -> Result<Option<SharedFile>, Cause> {
         if_exists(self.dir.open(FENCE_MARK)).map_err(io_cause(Operation::Open))
     }
 
-    /// Creates the file for the directory's upper bound of fences (fencing tokens), which the
-    /// caller has found missing. Fails if fences were granted before, because a new file would make
-    /// them start over.
+    /// Creates the file for the mark, which the caller has found missing. Fails if fences were
+    /// granted before, because a new file would make them start over.
     fn create(&self) -> Result<SharedFile, MarkFailure> {
         if let Err(failure) = self.check_no_fence_was_granted() {
             // Another daemon may have created the file and granted the first fence meanwhile.
@@ -460,9 +450,9 @@ impl Mark {
         Ok(created.file)
     }
 
-    /// Checks that fences (fencing tokens) may start from 0, given that the file with their upper
-    /// bound is missing or empty. Fails if there is evidence that any were granted in this
-    /// directory: the note in `.distrilock/`, or a lock file with a fence.
+    /// Checks that fences may start from 0, given that the file with their upper bound is missing
+    /// or empty. Fails if there is evidence that any were granted in this directory: the note in
+    /// `.distrilock/`, or a lock file with a fence.
     fn check_no_fence_was_granted(&self) -> Result<(), MarkFailure> {
         // An NFS client's cache could hide evidence that another host has created.
         for directory in [&self.dir.lock_directory, &self.dir.path] {
@@ -485,7 +475,7 @@ impl Mark {
 
     /// Returns true if an entry of the lock directory is a lock file that contains a fence.
     ///
-    /// That shows that fences (fencing tokens) have been granted here, and must not start over.
+    /// That shows that fences have been granted here, and must not start over.
     fn is_lock_file_with_fence(&self, entry: &fs::DirEntry) -> Result<bool, Cause> {
         if !entry.file_name().as_bytes().ends_with(self.suffix.as_bytes()) {
             return Ok(false);
@@ -503,18 +493,18 @@ impl Mark {
         }
     }
 
-    /// Makes the new file with the directory's upper bound of fences (fencing tokens) survive a
-    /// loss of power, since without it fences could start over. That takes a sync of the file, of
-    /// its entry in `.distrilock/`, and of that directory's entry in the lock directory.
+    /// Makes the new file with the mark survive a loss of power, since without it fences could
+    /// start over. That takes a sync of the file, of its entry in `.distrilock/`, and of that
+    /// directory's entry in the lock directory.
     fn sync_new_file(&self, file: &SharedFile) -> io::Result<()> {
         file.sync_all()?;
         sync_directory(&self.dir.path)?;
         sync_directory(&self.dir.lock_directory)
     }
 
-    /// Creates and syncs a file which records that fences (fencing tokens) were granted, unless it
-    /// exists. A later process that finds this note, but not the file with their upper bound,
-    /// refuses fences instead of starting over.
+    /// Creates and syncs a file which records that fences were granted, unless it exists. A later
+    /// process that finds this note, but not the file with their upper bound, refuses fences
+    /// instead of starting over.
     fn write_note(&self) -> Result<(), Cause> {
         let create_and_sync = || {
             let file = match self.dir.folder()?.create_new(FENCE_NOTE, self.dir.file_mode()?) {
@@ -530,10 +520,9 @@ impl Mark {
     }
 }
 
-/// Returns the lowest value to which `mark`, the directory's upper bound of all granted fences, has
-/// to be raised to cover the fences that `needs` ask for. That is `mark` itself if it is high
-/// enough. Threads that need fences (fencing tokens) at the same time share one write to the disk,
-/// so this one value has to serve them all.
+/// Returns the lowest value to which `mark` has to be raised to cover the fences that `needs` ask
+/// for. That is `mark` itself if it is high enough. Threads that need fences at the same time share
+/// one write to the disk, so this one value has to serve them all.
 fn mark_needed_for(needs: &[Need], mark: u64) -> u64 {
     let mut needed = mark;
     for need in needs {
@@ -556,9 +545,9 @@ fn errno_cause(operation: Operation) -> impl Fn(Errno) -> Cause {
     move |errno| Cause::System { operation, errno: errno as i32 }
 }
 
-/// Reads the copy at `offset` of the directory's upper bound of fences. The file has two, and the
-/// higher one counts. Returns `None` if the file ends before the copy does, or if it was written
-/// only in part. A failed read is an error and not `None`: that copy may be the higher one.
+/// Reads the copy at `offset` of the mark. The file has two, and the higher one counts. Returns
+/// `None` if the file ends before the copy does, or if it was written only in part. A failed read
+/// is an error and not `None`: that copy may be the higher one.
 fn read_copy(file: &SharedFile, offset: u64) -> io::Result<Option<u64>> {
     let mut bytes = [0; TEXT_BYTES];
     let is_whole = file.fill(&mut bytes, offset)?;

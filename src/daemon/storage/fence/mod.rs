@@ -37,9 +37,8 @@ use mark::{Mark, PAUSES};
 use text::{Content, TEXT_BYTES, content, text};
 
 impl OpenFile {
-    /// Takes the name's next fence, a fencing token that is higher than all earlier ones, and
-    /// returns it as `Fence`. The file is locked in `mode`. This may wait for other processes and
-    /// for the disk.
+    /// Takes the name's next fence, which is higher than all earlier ones, and returns it as
+    /// `Fence`. The file is locked in `mode`. This may wait for other processes and for the disk.
     pub(super) fn take_fence(&mut self, mode: Mode, mark: &Mark) -> CallResult {
         // An exclusive lock already keeps every other process from taking a fence.
         if mode == Mode::Exclusive {
@@ -60,8 +59,8 @@ impl OpenFile {
     }
 
     /// Tries once to lock the byte that keeps holders of a shared name from reading the same last
-    /// fence (fencing token) and granting the same next one. Returns false if another process has
-    /// it; the caller then pauses and tries again.
+    /// fence and granting the same next one. Returns false if another process has it; the caller
+    /// then pauses and tries again.
     fn try_lock_fence_byte(&self) -> Result<bool, CallResult> {
         match self.lock_range(Mode::Exclusive, FENCE) {
             CallResult::Yes => Ok(true),
@@ -70,15 +69,15 @@ impl OpenFile {
         }
     }
 
-    /// Builds the result that says why no fence (fencing token) can be taken from this lock file,
-    /// with the file's path for the message.
+    /// Builds the result that says why no fence can be taken from this lock file, with the file's
+    /// path for the message.
     fn fence_failed(&self, cause: Cause) -> CallResult {
         CallResult::Failed(Fault { cause, path: self.path.to_string_lossy().into() })
     }
 
-    /// Returns the fence (fencing token) that follows the last one in the lock file, once the disk
-    /// has a number that is at least as high. The caller keeps all other processes from taking a
-    /// fence meanwhile.
+    /// Returns the fence that follows the last one in the lock file, once the disk has a number
+    /// that is at least as high. The caller keeps all other processes from taking a fence
+    /// meanwhile.
     ///
     /// To save writes for a busy name, this may reserve a *block* of fences: it writes the highest
     /// into the file, and later calls count up to it in memory. `mark` is the directory's upper
@@ -139,9 +138,9 @@ impl OpenFile {
         fdatasync(self.descriptor())
     }
 
-    /// Locks the file exclusively, unless it is locked so already, and returns the next fence
-    /// (fencing token), without waiting for the disk or for another process. That works only if an
-    /// earlier write has reserved a block of fences of which some are left.
+    /// Locks the file exclusively, unless it is locked so already, and returns the next fence,
+    /// without waiting for the disk or for another process. That works only if an earlier write has
+    /// reserved a block of fences of which some are left.
     ///
     /// After `None`, the caller falls back to the full file operation. The file may have been left
     /// locked then.
@@ -168,7 +167,7 @@ impl OpenFile {
     }
 
     /// Locks an unlocked file exclusively for the fast path, and returns the next of the fences
-    /// (fencing tokens) that an earlier write has reserved.
+    /// that an earlier write has reserved.
     ///
     /// Unlike [`try_fast_fence`](Self::try_fast_fence), this undoes its lock if it gets no fence.
     /// The request may then be refused before any file operation begins, and nothing would unlock
@@ -185,9 +184,9 @@ impl OpenFile {
         fence
     }
 
-    /// Returns the highest reserved fence (fencing token) from the lock file, which shows the fast
-    /// path whether another daemon has taken fences since our reservation. That path must not wait
-    /// for the disk, so this reads from the page cache.
+    /// Returns the highest reserved fence from the lock file, which shows the fast path whether
+    /// another daemon has taken fences since our reservation. That path must not wait for the disk,
+    /// so this reads from the page cache.
     ///
     /// Returns `None` if the read would wait, if it fails, or if the file has no fence. The full
     /// file operation then reads the file again, and reports any error.

@@ -46,9 +46,8 @@ enum RosterState {
 }
 
 impl Crashed {
-    /// Looks for daemons that were killed together with their keepers, the processes that would
-    /// have kept their lock files locked. Their clients may still be working, although the locks
-    /// are free. Returns `None` if there is no such daemon.
+    /// Looks for daemons that were killed together with their keepers. Their clients may still be
+    /// working, although the locks are free. Returns `None` if there is no such daemon.
     ///
     /// Each daemon has a *keeper file* in `.distrilock/`, which stays locked while it or its keeper
     /// lives, and is deleted at a clean end. So an unlocked one shows a crash. One that cannot be
@@ -156,7 +155,7 @@ impl Crashed {
 impl Crash {
     /// Works out how long the clients of a killed daemon may still work, from the unlocked file
     /// that it has left. It also says for how long this daemon has to hold names back by itself,
-    /// because the roster, the shared table of names in use, may lack them.
+    /// because the roster may lack them.
     ///
     /// `own` is the record of this process, with its host and boot ID.
     fn of(lock_dir: &LockDirectory, found: OtherKeeperFile, own: &KeeperRecord, roster: RosterState) -> Self {

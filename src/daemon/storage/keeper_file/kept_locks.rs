@@ -18,7 +18,7 @@ use distrilock_protocol::name::LockName;
 ///
 /// The name may be in the dead daemon's list of names (the roster), or be held back as a precaution
 /// since our start; the longer wait counts. This makes no file call, and so does not know of the
-/// locks that a dead daemon's keeper process still holds.
+/// locks that a dead daemon's keeper still holds.
 #[must_use]
 pub(crate) fn withheld_for(lock_dir: &LockDirectory, name: &LockName) -> Option<Millis> {
     let by_keeper_files = lock_dir.withheld.time_left(name);
@@ -28,8 +28,8 @@ pub(crate) fn withheld_for(lock_dir: &LockDirectory, name: &LockName) -> Option<
 }
 
 /// Lists the locks that nobody gets for now because their daemon has died and its clients may still
-/// work. Those are the names that this daemon refuses, and those that keepers hold: a keeper is the
-/// process that keeps a dead daemon's files locked. This may wait for a file server.
+/// work. Those are the names that this daemon refuses, and those that keepers hold. This may wait
+/// for a file server.
 ///
 /// Listings show these locks, and the clean-up of unused lock files waits for them to end.
 #[must_use]
@@ -46,17 +46,16 @@ pub(crate) fn kept_locks(lock_dir: &LockDirectory) -> Vec<KeptLocks> {
     all
 }
 
-/// Returns the names of the `kept-UUID` files that list this lock. Each is written by a keeper, a
-/// process that keeps a dead daemon's files locked until its clients have stopped. Each file is
-/// read when the iterator reaches it. A kick leaves a marker for each of them, which makes that
-/// keeper release the lock early.
+/// Returns the names of the `kept-UUID` files that list this lock. Each is written by a keeper.
+/// Each file is read when the iterator reaches it. A kick leaves a marker for each of them, which
+/// makes that keeper release the lock early.
 pub(in crate::daemon::storage) fn keepers_of(dir: &DaemonDir, name: &LockName) -> impl Iterator<Item = String> {
     let keeps_name = |file_name: &String| read_kept_file(dir, file_name).is_some_and(|kept| kept.locks.contains(name));
     kept_file_names(dir).into_iter().filter(keeps_name)
 }
 
-/// Lists the `kept-UUID` files: one for each keeper process that has outlived its daemon and holds
-/// its locks. They are only shown or kicked, and the locks hold either way, so whatever cannot be
+/// Lists the `kept-UUID` files: one for each keeper that has outlived its daemon and holds its
+/// locks. They are only shown or kicked, and the locks hold either way, so whatever cannot be
 /// listed is left out.
 fn kept_file_names(dir: &DaemonDir) -> Vec<String> {
     let mut names = Vec::new();
@@ -65,9 +64,8 @@ fn kept_file_names(dir: &DaemonDir) -> Vec<String> {
 }
 
 /// Reads which locks a keeper still holds, and for how much longer, so that listings can explain
-/// the wait and a kick can end it. A keeper is the process that keeps a dead daemon's files locked
-/// until its clients have stopped; it keeps this file locked too. Returns `None` if the keeper has
-/// ended, or the file cannot be read.
+/// the wait and a kick can end it. A keeper keeps this file locked for as long as it keeps the lock
+/// files locked. Returns `None` if the keeper has ended, or the file cannot be read.
 fn read_kept_file(dir: &DaemonDir, file_name: &str) -> Option<KeptLocks> {
     let found = OtherKeeperFile::read(dir, file_name).ok()?;
     if !found.is_locked {

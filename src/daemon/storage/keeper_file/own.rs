@@ -104,8 +104,8 @@ impl KeeperFile {
     /// to hold back, and for how long (`Crashed::find`). It reads them from this daemon's file in
     /// `.distrilock/`, so they have to be on the disk before the crash.
     ///
-    /// The facts come from the roster, the shared table of daemons and their names in use. If any
-    /// has changed, this writes and syncs the file, which may wait for the disk or a file server.
+    /// The facts come from the roster. If any has changed, this writes and syncs the file, which
+    /// may wait for the disk or a file server.
     pub(crate) fn sync_with_roster(&self, lock_dir: &LockDirectory) {
         // A holder may have been told that it keeps its locks for longer than usual, as by `kick
         // --after`. Others then have to wait until that moment.
@@ -265,8 +265,7 @@ fn is_unused(lock_dir: &LockDirectory) -> bool {
 /// working after its death. They take it for a crashed daemon's if it is unlocked and not empty, so
 /// it is locked before it is written.
 ///
-/// It is then tagged for the keeper, the process that keeps this daemon's files locked after a
-/// crash.
+/// It is then tagged for the keeper.
 fn create_locked_file(lock_dir: &LockDirectory, mut record: KeeperRecord) -> io::Result<OwnedFile> {
     let owned = OwnedFile::create(&lock_dir.dir, None, KEEPER_PREFIX, lock_dir.epoch())?;
     // The caller knows these two only from the last round of the roster's thread.
@@ -286,7 +285,7 @@ fn create_locked_file(lock_dir: &LockDirectory, mut record: KeeperRecord) -> io:
 }
 
 /// Deletes a file by which this daemon has told others to wait for its clients after a crash. It is
-/// untagged first, so that the keeper process does not take it over if the daemon dies.
+/// untagged first, so that the keeper does not take it over if the daemon dies.
 fn discard(owned: OwnedFile) {
     owned.keep_as(None);
     // It is emptied while it is locked, so that nobody takes it for that of a killed daemon. If

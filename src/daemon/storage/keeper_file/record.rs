@@ -127,9 +127,9 @@ pub(crate) struct OtherKeeperFile {
 
 impl OtherKeeperFile {
     /// Reads another daemon's keeper file, and finds out whether it is locked. Each daemon has such
-    /// a file, locked while it lives or while its keeper process keeps its lock files locked. So a
-    /// file that this finds unlocked and not empty shows that both were killed, and that clients
-    /// may still be working.
+    /// a file, locked while it lives or while its keeper keeps its lock files locked. So a file
+    /// that this finds unlocked and not empty shows that both were killed, and that clients may
+    /// still be working.
     pub(crate) fn read(dir: &DaemonDir, name: &str) -> io::Result<Self> {
         let file = dir.open(name)?;
         // The lock is tested before the read: a daemon that ends in between has emptied the file.

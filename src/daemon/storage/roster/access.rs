@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use super::state::OpenTable;
 use crate::daemon::storage::lock_directory::LockDirectory;
 
-/// Returns whether this daemon's entry in the roster, the shared table of daemons, can still be
-/// relied on, or the daemon has found that there is no table to join.
+/// Returns whether this daemon's entry in the roster can still be relied on, or the daemon has
+/// found that there is no table to join.
 ///
 /// The entry rests on a lock, which a file server drops if this host's lease expires. The lease's
 /// epoch rises whenever that may have happened, so a join counts only in its own epoch.
@@ -38,9 +38,9 @@ pub(super) fn with_table<T: Default>(
     Ok(T::default())
 }
 
-/// Returns whether an error from a call on the roster, the shared table of daemons, means that the
-/// file server has dropped the open file. The lock that shows this daemon as alive is then gone
-/// too, so this makes the next grant or periodic check join the roster again.
+/// Returns whether an error from a call on the roster means that the file server has dropped the
+/// open file. The lock that shows this daemon as alive is then gone too, so this makes the next
+/// grant or periodic check join the roster again.
 pub(super) fn note_if_table_lost(lock_dir: &LockDirectory, error: &io::Error) -> bool {
     let Some(network) = lock_dir.network() else {
         return false;

@@ -40,10 +40,9 @@ pub(crate) fn try_fast_admit(lock_dir: &LockDirectory, name: &LockName, file: &m
 
 /// Returns whether a name whose lock file has been found free may be granted.
 ///
-/// If a daemon is killed together with its keeper, the process that would keep its files locked,
-/// the kernel frees its locks while its clients may still be working. So daemons list the names
-/// that they use in a shared table, the roster, and a name that a dead daemon has listed is not
-/// granted until those clients have had time to stop.
+/// If a daemon is killed together with its keeper, the kernel frees its locks while its clients may
+/// still be working. So daemons list the names that they use in a shared table, the roster, and a
+/// name that a dead daemon has listed is not granted until those clients have had time to stop.
 ///
 /// `file` is the lock file that the caller has just locked, and its name gets listed for this
 /// daemon. A caller that only asks whether the name is free passes `None`, and lists nothing. An
@@ -70,8 +69,7 @@ pub(in crate::daemon::storage) fn admit(
 /// Returns true if no client of a dead daemon can still be working under `name`, so that granting
 /// it cannot make two jobs overlap. The caller has found the name's lock free.
 ///
-/// It consults the roster, the shared table in which each daemon lists the names that it uses and
-/// holds a lock while it lives. The engine's [`Step`]s prescribe the order of the checks, so that a
+/// It consults the roster. The engine's [`Step`]s prescribe the order of the checks, so that a
 /// model checker can test it; this function makes the calls. `file` is the lock file if the caller
 /// has locked it in order to grant it, and `None` if the caller only asks.
 #[inline]
@@ -120,9 +118,9 @@ fn run_crash_checks(lock_dir: &LockDirectory, name: &LockName, mut file: Option<
     }
 }
 
-/// Reads from the roster, the shared table of daemons, the indexes of the other daemons that may
-/// have a name in use, dead or alive. The table has only a bit for a whole class of names, so this
-/// can return too many. A grant has to test only these daemons for their death.
+/// Reads from the roster the indexes of the other daemons that may have a name in use, dead or
+/// alive. The table has only a bit for a whole class of names, so this can return too many. A grant
+/// has to test only these daemons for their death.
 #[inline]
 fn peers_that_may_use(lock_dir: &LockDirectory, name: &LockName) -> io::Result<Vec<usize>> {
     with_table(lock_dir, |open| open.table.other_users(Key::of(name), open.index))

@@ -18,9 +18,8 @@ use crate::systemd::ids;
 use distrilock_engine::time::{Millis, Moment};
 use distrilock_protocol::name::LockName;
 
-/// Records that the daemon at `index` of the roster, the shared table of daemons, has died. Its
-/// clients may still be working, so the names that it had in use are not granted here until they
-/// have had time to stop.
+/// Records that the daemon at `index` of the roster has died. Its clients may still be working, so
+/// the names that it had in use are not granted here until they have had time to stop.
 ///
 /// The caller has just found that nobody holds the lock by which that daemon shows that it lives.
 /// Nothing happens if the daemon has left in good order, or its death is known already.
@@ -78,7 +77,7 @@ pub(super) fn note_death(lock_dir: &LockDirectory, table: &Table, index: usize) 
 
 /// Reads the hashes of the names that the dead daemon with this ID had in use, from its own file.
 /// Returns `None` if that cannot be read or is damaged. The caller then uses the daemon's bits in
-/// the shared table, each of which covers a whole class of names.
+/// the roster, each of which covers a whole class of names.
 fn read_name_list(dir: &DaemonDir, id: u64) -> Option<HashSet<Key>> {
     let list = dir.open_to_read(&name_list::file_name(id)).ok()?;
     name_list::read(list.0)
@@ -130,8 +129,8 @@ pub(in crate::daemon::storage) fn is_delayed(lock_dir: &LockDirectory, name: &Lo
 }
 
 /// Returns the names of the `held-ID` files, in which daemons list the lock names that they use,
-/// whose daemons have no record in the roster, the shared table. That happens if somebody has
-/// deleted the table. If there are any, the table may lack a dead daemon, and cannot be relied on.
+/// whose daemons have no record in the roster. That happens if somebody has deleted the table. If
+/// there are any, the table may lack a dead daemon, and cannot be relied on.
 pub(in crate::daemon::storage) fn orphaned_name_lists(lock_dir: &LockDirectory) -> io::Result<Vec<String>> {
     let mut lists = lock_dir.dir.names(&[daemon_dir::HELD_PREFIX])?;
     let entries = with_table(lock_dir, |open| open.table.entries())?;
@@ -179,9 +178,9 @@ pub(super) struct GoneDaemon {
     pub(super) stopped_by: Moment,
 }
 
-/// Writes into a dead daemon's record in the shared table how much longer its clients may work, so
-/// that a daemon which finds the death later does not start that wait over. When no time is left,
-/// this frees the record for another daemon.
+/// Writes into a dead daemon's record in the roster how much longer its clients may work, so that a
+/// daemon which finds the death later does not start that wait over. When no time is left, this
+/// frees the record for another daemon.
 ///
 /// While the wait lasts, it also picks up the marker files by which an administrator has ended it
 /// for single names.
@@ -218,7 +217,7 @@ fn write_remaining_delay(dir: &DaemonDir, table: &Table, gone: GoneDaemon) -> io
 }
 
 /// Frees the record of a daemon whose clients have all stopped: clears the bits of its names in the
-/// shared table, and deletes its list of names and the markers of kicks. The caller has locked the
+/// roster, and deletes its list of names and the markers of kicks. The caller has locked the
 /// record.
 fn vacate(dir: &DaemonDir, table: &Table, gone: GoneDaemon) -> io::Result<()> {
     // The delay ends first, so that nobody finds an active record whose names are half removed.

@@ -55,9 +55,8 @@ pub(crate) fn join(lock_dir: &LockDirectory, delay: Millis, delay_max: Millis) {
     roster.sweeper.wake();
 }
 
-/// Makes sure that this daemon is in the roster, the shared table of daemons, and shows as alive
-/// there. It joins again if the file server may have dropped the lock that shows that, or if the
-/// table was found lost.
+/// Makes sure that this daemon is in the roster, and shows as alive there. It joins again if the
+/// file server may have dropped the lock that shows that, or if the table was found lost.
 ///
 /// Fails if the table cannot be read although other daemons may be in it.
 #[inline]
@@ -68,9 +67,9 @@ pub(super) fn ensure_joined(lock_dir: &LockDirectory) -> io::Result<()> {
     rejoin(lock_dir)
 }
 
-/// Opens the roster file, the shared table of daemons, and enters this daemon with all the names
-/// that it has in use. If the file is open already, this closes it first: its lock, which shows
-/// this daemon as alive, may have been lost.
+/// Opens the roster file, and enters this daemon with all the names that it has in use. If the file
+/// is open already, this closes it first: its lock, which shows this daemon as alive, may have been
+/// lost.
 ///
 /// Every failure is recorded for the health checks. It is returned only if the file could not be
 /// opened for a reason that may pass, since no grant can then be checked against dead daemons.
@@ -115,16 +114,15 @@ fn rejoin(lock_dir: &LockDirectory) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns whether an error from opening the roster, the shared table of daemons, means that there
-/// is none which this daemon could ever read. Refusing all locks for good would not help, so the
-/// daemon then grants without looking for dead daemons.
+/// Returns whether an error from opening the roster means that there is none which this daemon
+/// could ever read. Refusing all locks for good would not help, so the daemon then grants without
+/// looking for dead daemons.
 fn is_unavailable(error: &io::Error) -> bool {
     is_no_file(error) || is_one_of(error, &[Errno::ACCESS, Errno::PERM, Errno::ROFS, Errno::NOSPC, Errno::DQUOT])
 }
 
-/// Opens the roster file, the shared table of daemons, and creates it if it is missing. A daemon
-/// that cannot open it for writing opens it for reading, so that it can still wait for the clients
-/// of other daemons that die.
+/// Opens the roster file, and creates it if it is missing. A daemon that cannot open it for writing
+/// opens it for reading, so that it can still wait for the clients of other daemons that die.
 fn open_table(lock_dir: &LockDirectory) -> io::Result<OpenTable> {
     lock_dir.dir.create()?;
     let mut is_writable = true;
@@ -159,9 +157,9 @@ fn with_high_descriptor(file: SharedFile) -> SharedFile {
     file
 }
 
-/// Gives this daemon a record in the roster, the table that all daemons of the directory share,
-/// under a new random ID. It locks the record to show that the daemon lives, and writes which names
-/// the daemon has in use and how long its clients may work after its death.
+/// Gives this daemon a record in the roster under a new random ID. It locks the record to show that
+/// the daemon lives, and writes which names the daemon has in use and how long its clients may work
+/// after its death.
 ///
 /// If the daemon is killed, the others find the record unlocked, and do not grant those names for
 /// that long. `own` has what is to be written, and is updated with what has been.
@@ -177,13 +175,13 @@ fn register(lock_dir: &LockDirectory, open: &mut OpenTable, own: &mut Registrati
     table.allocate()?;
     let IndexedRecord { index, record: previous } = claim_index(table, former_id)?;
     // The record's previous owner has no holders left, or is this daemon, which lists its names
-    // anew below.
+    // again below.
     name_list::remove_file_of(&lock_dir.dir, previous.id);
     // Writes change only what differs, so they must start from what the index's last user left.
     own.written = Some(Written { index, record: previous, buckets: table.buckets(index)? });
     open.index = Some(index);
-    // The keeper is the process that keeps this daemon's files locked if it dies. It then holds the
-    // record's lock too, and gives the record up once the clients have stopped.
+    // If this daemon dies, its keeper holds the record's lock too, and gives the record up once the
+    // clients have stopped.
     let kept = u16::try_from(index).ok().map(|index| Kept::Roster { index });
     keep(open.kept.0, kept);
 
@@ -205,9 +203,9 @@ fn register(lock_dir: &LockDirectory, open: &mut OpenTable, own: &mut Registrati
     Ok(())
 }
 
-/// Claims a record in the roster, the shared table of daemons: the one that this daemon had under
-/// `own_id`, or otherwise the first free one. It takes the record's liveness lock, which shows
-/// other daemons that its owner runs. Returns the index, with the record that is there so far.
+/// Claims a record in the roster: the one that this daemon had under `own_id`, or otherwise the
+/// first free one. It takes the record's liveness lock, which shows other daemons that its owner
+/// runs. Returns the index, with the record that is there so far.
 ///
 /// The record of a dead daemon is not free while its clients may still work.
 fn claim_index(table: &Table, own_id: u64) -> io::Result<IndexedRecord> {
@@ -236,9 +234,9 @@ fn has_active_record(entries: &[IndexedRecord], index: usize) -> bool {
     entries.iter().any(|entry| entry.index == index && entry.record.is_active())
 }
 
-/// Takes this daemon out of the roster, the shared table of daemons, for good. Others then do not
-/// treat its end as a crash, and grant its names at once. So call it only when no holder is left,
-/// or the next process has them all.
+/// Takes this daemon out of the roster for good. Others then do not treat its end as a crash, and
+/// grant its names at once. So call it only when no holder is left, or the next process has them
+/// all.
 pub(crate) fn leave(lock_dir: &LockDirectory) {
     let roster = &lock_dir.roster;
     // This comes first, so that no other thread joins again.
@@ -254,10 +252,9 @@ pub(crate) fn leave(lock_dir: &LockDirectory) {
     }
 }
 
-/// Takes a dead daemon out of the roster, the shared table of daemons, so that others grant its
-/// names at once. The caller is the keeper, the process that has kept the daemon's files locked
-/// since its death, and the daemon's clients have stopped by now. `table` is the daemon's
-/// descriptor of the roster file, and `index` that of its record.
+/// Takes a dead daemon out of the roster, so that others grant its names at once. The caller is the
+/// keeper, and the daemon's clients have stopped by now. `table` is the daemon's descriptor of the
+/// roster file, and `index` that of its record.
 pub(crate) fn leave_as_keeper(table: OwnedFd, index: u16) {
     let table = Table(SharedFile(table.into()));
     let departure = write_departure(&table, usize::from(index));
@@ -270,9 +267,8 @@ pub(crate) fn leave_as_keeper(table: OwnedFd, index: u16) {
     }
 }
 
-/// Writes into the record at `index` of the shared table that its daemon has no holder left, so
-/// that nobody waits for it. Returns the daemon's ID. Another daemon clears the bits of its names
-/// later.
+/// Writes into the record at `index` of the roster that its daemon has no holder left, so that
+/// nobody waits for it. Returns the daemon's ID. Another daemon clears the bits of its names later.
 fn write_departure(table: &Table, index: usize) -> io::Result<u64> {
     let id = table.record(index)?.id;
     table.write_record(index, Record::left(id))?;

@@ -21,8 +21,8 @@ pub(crate) fn end_crash_delay(lock_dir: &LockDirectory, name: &LockName) {
 /// dead daemons' clients under these names have stopped.
 ///
 /// For each name, it creates an empty marker file for every dead daemon that had the name in use,
-/// and for every keeper process that still has it locked for a dead daemon. Other daemons, and
-/// those keepers, look for the markers.
+/// and for every keeper that still has it locked for a dead daemon. Other daemons, and those
+/// keepers, look for the markers.
 pub(super) fn write_kicks(lock_dir: &LockDirectory) {
     let kicked = std::mem::take(&mut *locked(&lock_dir.roster.kicked));
     for name in kicked {

@@ -3,7 +3,7 @@
 //!
 //! The state of an entry is a set of flags in one atomic byte. A new lock and a sweep therefore
 //! cannot both win: either the sweep finds the file locked and keeps the entry, or the lock finds
-//! the entry removed and lists the name anew.
+//! the entry removed and lists the name again.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -43,7 +43,7 @@ impl Listing {
 
     /// Records that the file is locked again, so that its name stays in this daemon's list of names
     /// in use, which other daemons read if it dies. Returns false if the background thread has
-    /// removed the name meanwhile; the caller must then list it anew before it grants it.
+    /// removed the name meanwhile; the caller must then list it again before it grants it.
     #[inline]
     pub(super) fn renew(&self) -> bool {
         let flags_before = self.0.flags.fetch_or(HELD | REUSED, Ordering::SeqCst);

@@ -27,7 +27,7 @@ use distrilock_engine::time::{Millis, Moment};
 const PROMISE_POLL_MS: u64 = 50;
 
 /// Runs the background work on the roster in the calling thread, for as long as the process lives.
-/// The roster is the shared table that shows which daemons live and which names they use.
+/// The roster shows which daemons live and which names they use.
 ///
 /// Each round removes released names from this daemon's list, and writes its changes. At intervals,
 /// a round also advances the heartbeat and checks the whole table, so that the wait for a dead
@@ -112,10 +112,10 @@ fn advance_heartbeat(own: &mut Registration, counter: &mut u16) {
     own.record.heartbeat = if needs_heartbeat { *counter } else { 0 };
 }
 
-/// Returns the time between two periodic checks of the shared table of daemons. They find dead
-/// daemons, so that the wait for their clients starts before anybody asks for their names. On a
-/// file server, each check also advances the heartbeat, from which others measure this host's
-/// silence against the lease, so the interval is a fraction of the lease.
+/// Returns the time between two periodic checks of the roster. They find dead daemons, so that the
+/// wait for their clients starts before anybody asks for their names. On a file server, each check
+/// also advances the heartbeat, from which others measure this host's silence against the lease, so
+/// the interval is a fraction of the lease.
 fn check_interval(lock_dir: &LockDirectory) -> Millis {
     match lock_dir.network().and_then(Network::timing) {
         Some(timing) => Millis(millis(timing.lease) / ROSTER_CHECKS_PER_LEASE),
@@ -123,9 +123,9 @@ fn check_interval(lock_dir: &LockDirectory) -> Millis {
     }
 }
 
-/// Reads the roster, the shared table of daemons, repairs this daemon's part of it, and deals with
-/// daemons that have died or left. If this daemon is missing from the table, or has no table, it
-/// joins again: otherwise nobody would wait for its clients if it died.
+/// Reads the roster, repairs this daemon's part of it, and deals with daemons that have died or
+/// left. If this daemon is missing from the table, or has no table, it joins again: otherwise
+/// nobody would wait for its clients if it died.
 fn check_roster(lock_dir: &LockDirectory) -> io::Result<()> {
     ensure_joined(lock_dir)?;
     let is_registered = with_table(lock_dir, |open| {
@@ -140,8 +140,8 @@ fn check_roster(lock_dir: &LockDirectory) -> io::Result<()> {
     ensure_joined(lock_dir)
 }
 
-/// Brings this daemon's part of the shared table up to date: clears the bits that stand for no name
-/// in use any more, and repeats writes that have failed.
+/// Brings this daemon's part of the roster up to date: clears the bits that stand for no name in
+/// use any more, and repeats writes that have failed.
 ///
 /// Returns false instead if other daemons cannot find its record, as when somebody has deleted the
 /// table. It then has to join again.
@@ -188,10 +188,10 @@ fn is_table_replaced(dir: &DaemonDir, table: &Table) -> io::Result<bool> {
     }
 }
 
-/// Deals with the other daemons in `entries`, the records just read from the shared table. It
-/// records those that have died, so that their names are not granted while their clients may still
-/// work. It writes back how much of that time is left, and frees the records of daemons that have
-/// left or whose time is over.
+/// Deals with the other daemons in `entries`, the records just read from the roster. It records
+/// those that have died, so that their names are not granted while their clients may still work. It
+/// writes back how much of that time is left, and frees the records of daemons that have left or
+/// whose time is over.
 fn watch_others(lock_dir: &LockDirectory, open: &OpenTable, entries: &[IndexedRecord]) -> io::Result<()> {
     let table = &open.table;
     let mut to_count_down = Vec::new();

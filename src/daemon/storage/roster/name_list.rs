@@ -162,7 +162,7 @@ impl NameList {
     }
 
     /// Returns the number of listed names whose hashes are in the same class, or bucket, as `key`.
-    /// The bucket's bit in the shared table may be cleared only when that is 0.
+    /// The bucket's bit in the roster may be cleared only when that is 0.
     fn bucket_count(&mut self, key: Key) -> &mut u32 {
         let bucket = key.bucket();
         let bit = bucket.mask.trailing_zeros() as usize;

@@ -38,8 +38,8 @@ impl Promises {
         Promise { _until: promised }
     }
 
-    /// Forgets the promised times that are over or whose holders have left, and works out anew when
-    /// the last of the others ends. Other daemons then need not wait as long if this one dies.
+    /// Forgets the promised times that are over or whose holders have left, and works out again
+    /// when the last of the others ends. Other daemons then need not wait as long if this one dies.
     pub(super) fn forget_ended(&self) {
         let now = clock::now();
         let mut last_until = Moment::BOOT;

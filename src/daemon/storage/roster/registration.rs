@@ -31,8 +31,8 @@ pub(super) struct Written {
 }
 
 impl Registration {
-    /// Returns the bits that the shared table has for this daemon, one for each class of names of
-    /// which it has any in use. Some may stand for names that have been released since.
+    /// Returns the bits that the roster has for this daemon, one for each class of names of which
+    /// it has any in use. Some may stand for names that have been released since.
     pub(super) fn written_buckets(&self) -> Buckets {
         match &self.written {
             Some(written) => written.buckets,
@@ -56,7 +56,7 @@ impl Registration {
     /// Creates the file from which other daemons learn, after this one's death, exactly which names
     /// it had in use, and writes the whole list. If either fails, the daemon goes on without it.
     /// The next [`write`](Self::write) says so in its record, and others then use its coarser bits
-    /// in the shared table.
+    /// in the roster.
     pub(super) fn create_name_list(&mut self, dir: &DaemonDir) {
         self.file = None;
         if let Ok(file) = dir.open_for_all(&name_list::file_name(self.record.id))
@@ -67,8 +67,8 @@ impl Registration {
     }
 
     /// Writes what has changed in the three things that other daemons read after this one's death:
-    /// its list of names in use, the bits that sum up that list in the shared table (`buckets`),
-    /// and its record there. A daemon that has no record in the table writes nothing.
+    /// its list of names in use, the bits that sum up that list in the roster (`buckets`), and its
+    /// record there. A daemon that has no record in the table writes nothing.
     pub(super) fn write(&mut self, table: &Table, buckets: &Buckets) -> io::Result<()> {
         let Some(written) = &mut self.written else {
             return Ok(());

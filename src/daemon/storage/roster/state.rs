@@ -167,21 +167,20 @@ impl DeadDaemon {
 }
 
 impl Roster {
-    /// Returns whether this daemon takes part in the roster, the shared table by which daemons wait
-    /// for the clients of a dead one: it has asked to join, and has not left.
+    /// Returns whether this daemon takes part in the roster, and has not left.
     #[inline]
     pub(super) fn is_used(&self) -> bool {
         self.delay_max_ms.load(Ordering::SeqCst) > 0
     }
 
-    /// Returns whether other daemons can tell from the shared table which names this one has in
-    /// use, and so would hold back just those if it died.
+    /// Returns whether other daemons can tell from the roster which names this one has in use, and
+    /// so would hold back just those if it died.
     pub(in crate::daemon::storage) fn shows_own_names(&self) -> bool {
         self.is_used() && self.current_fault().is_none()
     }
 
-    /// Returns why this daemon cannot keep its entry in the shared table of daemons, if it cannot.
-    /// Others might then not wait for its clients if it is killed.
+    /// Returns why this daemon cannot keep its entry in the roster, if it cannot. Others might then
+    /// not wait for its clients if it is killed.
     pub(super) fn current_fault(&self) -> Option<String> {
         locked(&self.fault).clone()
     }
@@ -198,14 +197,14 @@ impl Roster {
         self.open.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the open roster file (the shared table of daemons), if any, under a write guard, for
-    /// closing or replacing it. This takes no file lock.
+    /// Returns the open roster file, if any, under a write guard, for closing or replacing it. This
+    /// takes no file lock.
     pub(super) fn table_mut(&self) -> RwLockWriteGuard<'_, Option<OpenTable>> {
         self.open.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes the next grant, or the background thread, open the shared table of daemons again and
-    /// enter this daemon anew. Call it if other daemons may no longer see this one as alive.
+    /// Makes the next grant, or the background thread, open the roster again and enter this daemon
+    /// again. Call it if other daemons may no longer see this one as alive.
     pub(super) fn request_rejoin(&self) {
         self.opened_in.store(0, Ordering::SeqCst);
     }
@@ -245,9 +244,9 @@ impl Roster {
         }
     }
 
-    /// Records the result of an attempt to keep this daemon's entry in the shared table of daemons,
-    /// for the health checks. An error becomes the current fault, and a success clears it. Only the
-    /// first error in a row is logged.
+    /// Records the result of an attempt to keep this daemon's entry in the roster, for the health
+    /// checks. An error becomes the current fault, and a success clears it. Only the first error in
+    /// a row is logged.
     pub(super) fn report(&self, result: &io::Result<()>) {
         let fault = result.as_ref().err().map(ToString::to_string);
         let previous_fault = std::mem::replace(&mut *locked(&self.fault), fault);

@@ -109,9 +109,9 @@ impl Record {
         Self { id, ..Self::default() }
     }
 
-    /// Decodes a daemon's record in the shared table: the fields in their order, little-endian. A
-    /// damaged record may be that of a daemon whose clients still work. So it counts as one for
-    /// which others wait a default time, and whose list of names they do not trust.
+    /// Decodes a daemon's record in the roster: the fields in their order, little-endian. A damaged
+    /// record may be that of a daemon whose clients still work. So it counts as one for which
+    /// others wait a default time, and whose list of names they do not trust.
     fn decode(bytes: &[u8; RECORD_BYTES]) -> Self {
         let [id @ .., d0, d1, d2, d3, h0, h1, lacks_list, is_remote] = *bytes;
         let id = u64::from_le_bytes(id);
@@ -126,8 +126,8 @@ impl Record {
         Self { id, delay: Millis(delay_ms), heartbeat, lacks_list: lacks_list == 1, is_remote: is_remote == 1 }
     }
 
-    /// Encodes a daemon's record for the shared table: the fields in their order, little-endian.
-    /// The time for which others wait after its death is capped, and takes four bytes.
+    /// Encodes a daemon's record for the roster: the fields in their order, little-endian. The time
+    /// for which others wait after its death is capped, and takes four bytes.
     fn encode(self) -> Vec<u8> {
         let delay = self.delay.0.min(CRASH_DELAY_MS_MAX).to_le_bytes();
         let mut bytes = Vec::with_capacity(RECORD_BYTES);
@@ -139,9 +139,8 @@ impl Record {
         bytes
     }
 
-    /// Returns whether the daemon of this entry in the shared table of daemons runs, or has died
-    /// and its holders may still work. Otherwise nobody has to wait for it, and another daemon may
-    /// take the entry.
+    /// Returns whether the daemon of this entry in the roster runs, or has died and its holders may
+    /// still work. Otherwise nobody has to wait for it, and another daemon may take the entry.
     pub(super) fn is_active(self) -> bool {
         self.delay > Millis::ZERO
     }
@@ -159,8 +158,8 @@ pub(super) struct IndexedRecord {
 pub(super) struct Table(pub(super) SharedFile);
 
 impl Table {
-    /// Gives the shared table of daemons its full size when a daemon joins, and its blocks where
-    /// possible. Daemons can then still record their names in use if the disk fills up later.
+    /// Gives the roster its full size when a daemon joins, and its blocks where possible. Daemons
+    /// can then still record their names in use if the disk fills up later.
     pub(super) fn allocate(&self) -> io::Result<()> {
         if self.0.metadata()?.len() >= BYTES {
             return Ok(());
@@ -188,18 +187,18 @@ impl Table {
         Ok(entries)
     }
 
-    /// Reads what the shared table says of the daemon at `index` now: its ID, and how long its
-    /// clients may work after its death. Callers check with this that the index has not changed
-    /// hands before they act on it. The record of a vacant index is the default.
+    /// Reads what the roster says of the daemon at `index` now: its ID, and how long its clients
+    /// may work after its death. Callers check with this that the index has not changed hands
+    /// before they act on it. The record of a vacant index is the default.
     pub(super) fn record(&self, index: usize) -> io::Result<Record> {
         let mut bytes = [0; RECORD_BYTES];
         self.0.fill(&mut bytes, record_offset(index))?;
         Ok(Record::decode(&bytes))
     }
 
-    /// Writes the entry at `index` of the shared table of daemons, from which the others learn how
-    /// long that daemon's holders may work after its death. The caller must have
-    /// [locked](Self::lock_record) the entry.
+    /// Writes the entry at `index` of the roster, from which the others learn how long that
+    /// daemon's holders may work after its death. The caller must have [locked](Self::lock_record)
+    /// the entry.
     pub(super) fn write_record(&self, index: usize, record: Record) -> io::Result<()> {
         self.0.write_all_at(&record.encode(), record_offset(index))
     }
@@ -280,9 +279,9 @@ impl Table {
     }
 
     /// Returns whether the daemon at `index` still holds the lock on the second byte of its record,
-    /// which the kernel drops with the process. After a crash, the keeper process holds it for as
-    /// long as it keeps the daemon's lock files locked. If it is gone, a free lock file does not
-    /// prove that the daemon's clients have stopped working.
+    /// which the kernel drops with the process. After a crash, the keeper holds it for as long as
+    /// it keeps the daemon's lock files locked. If it is gone, a free lock file does not prove that
+    /// the daemon's clients have stopped working.
     pub(super) fn is_alive(&self, index: usize) -> io::Result<bool> {
         let liveness_byte = record_offset(index).cast_signed() + WRITE_LOCK_BYTES;
         let lock = ofd_lock::in_the_way(&*self.0, Mode::Shared, ByteRange::byte(liveness_byte))?;
@@ -290,8 +289,8 @@ impl Table {
     }
 }
 
-/// Returns the byte offset of a daemon's entry in the roster file, the shared table of daemons.
-/// Entries have a fixed size, so each can be locked and written without touching the others.
+/// Returns the byte offset of a daemon's entry in the roster file. Entries have a fixed size, so
+/// each can be locked and written without touching the others.
 fn record_offset(index: usize) -> u64 {
     (index * RECORD_BYTES) as u64
 }

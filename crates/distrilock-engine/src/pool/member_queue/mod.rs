@@ -349,9 +349,9 @@ impl MemberQueue {
         self.ready.extend(self.leaders.keys());
     }
 
-    /// Sets the status of the members at these *places* (bytes of the lock file), which a session
-    /// of this daemon has just been granted or has given up. File operations skip members that are
-    /// held here (I1), so a release also has to mark their first waiters for the next one.
+    /// Sets the status of the members at these places, which a session of this daemon has just been
+    /// granted or has given up. File operations skip members that are held here (I1), so a release
+    /// also has to mark their first waiters for the next one.
     pub(crate) fn set_status(&mut self, places: &Spans, status: Status) {
         for span in places.iter() {
             // Slots lie below the members, and there can be millions of them.
@@ -368,9 +368,8 @@ impl MemberQueue {
         }
     }
 
-    /// Records that the file operation in flight has found this *place* (the byte of the lock file
-    /// for a slot or a member) locked by another process. Waiters then skip that member until a
-    /// wake-up or a poll.
+    /// Records that the file operation in flight has found this place locked by another process.
+    /// Waiters then skip that member until a wake-up or a poll.
     pub(crate) fn record_held_elsewhere(&mut self, place: u32) {
         if SLOTS.contains(&place) {
             self.has_slots_elsewhere = true;

@@ -25,8 +25,8 @@ struct RankedMember {
 }
 
 impl MemberQueue {
-    /// Decides which requests the next *take* (the file operation that locks members) is for, and
-    /// which members it tests for each. Returns `None` if no request could be granted.
+    /// Decides which requests the next take is for, and which members it tests for each. Returns
+    /// `None` if no request could be granted.
     ///
     /// It considers only *ready leaders*, in their order: the first of each group of equal
     /// requests, if something has happened that may let it in. `gate` has the conditions of the

@@ -74,8 +74,8 @@ impl Steps {
         }
     }
 
-    /// Adds the `result` of the call that takes a fence (fencing token) to the operation's outcome:
-    /// the number for the grant, or the reason why there is none.
+    /// Adds the `result` of the call that takes a fence to the operation's outcome: the number for
+    /// the grant, or the reason why there is none.
     pub(super) fn record_fence(&mut self, result: CallResult) {
         self.outcome = with_fence(self.outcome.clone(), result);
     }

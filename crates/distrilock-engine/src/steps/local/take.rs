@@ -15,9 +15,8 @@ use crate::message::Outcome;
 use crate::steps::call::{CallResult, INITIAL_OUTCOME, Locks};
 
 impl Steps {
-    /// Returns the first call of a *take* (an operation that locks slots or members of a pool)
-    /// whose file is open. It begins by locking the *turn*, the byte that keeps other processes
-    /// from taking any meanwhile. A lock that no session here uses any more is dropped before that.
+    /// Returns the first call of a take whose file is open. It begins by locking the turn. A lock
+    /// that no session here uses any more is dropped before that.
     pub(super) fn first_call_of_take(&self) -> Call {
         // A lock that the previous holders have left on the file is of no use to this take.
         let has_stale_lock = self.is_locked() && !self.op.joins();

@@ -59,7 +59,7 @@ pub enum Call {
     Named,
     /// Mark the file dead; the server refuses that when the lock is gone.
     MarkDead,
-    /// Delete the name, from a process that is killed before the lease can run out.
+    /// Delete the name, from a process that is killed before the lease can expire.
     Unlink,
     /// Unlock everything but the anchor.
     Unlock,

@@ -11,7 +11,7 @@
 //! excludes every anchor, and only after it was marked dead. A process that has anchored a file and
 //! *then* found it alive and linked has the file that the name means, for as long as the anchor
 //! holds. The anchor holds as long as the lease does. Before each grant the steps ask whether the
-//! lease can have run out in the meantime ([`Call::Recent`]); if so, a read past the caches proves
+//! lease can have expired in the meantime ([`Call::Recent`]); if so, a read past the caches proves
 //! the lock ([`Call::Prove`]).
 //!
 //! Why a deletion can be believed: its request dies with the process that makes it (the daemon's
@@ -128,7 +128,7 @@ impl Steps {
     /// delete it.
     fn first_step(&mut self, start: Start) -> Next {
         match self.op {
-            // A file that has lost its anchor may have been deleted, so it is opened anew.
+            // A file that has lost its anchor may have been deleted, so it is opened again.
             _ if self.op.tries() && start.lost => self.close_then(AfterClose::StartOver),
             // A lock that the previous holders have left on the file is of no use to this take.
             FileOp::Take { .. } | FileOp::TakeFromPool { .. } if !self.op.joins() && self.is_locked() => {

@@ -13,9 +13,9 @@
 //!   whichever way they meet: so the file goes. It is taken for granted that an attempt is made
 //!   only when those that were in the way of the last one are over.
 //!
-//! The model takes for granted that a deletion has no effect once the lease has run out, because
+//! The model takes for granted that a deletion has no effect once the lease has expired, because
 //! its process is killed before that (measured, labs/nfs/README.md), and that a lease does not
-//! run out while it is relied on. That process outlives a host's daemon that is killed, and keeps
+//! expire while it is relied on. That process outlives a host's daemon that is killed, and keeps
 //! the gate locked.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,7 +55,7 @@ struct Open {
     lost: bool,
     /// The server has dropped the locks of this descriptor.
     dropped: bool,
-    /// Whether the locks were proven since the lease last ran out.
+    /// Whether the locks were proven since the lease last expired.
     recent: bool,
 }
 
@@ -66,7 +66,7 @@ struct Host {
     holds: Option<Mode>,
     /// Whether another host has held the name at some time since the try began.
     remote_waiter: bool,
-    /// Whether the lease has run out since the file's lock was last proven: it is too late to
+    /// Whether the lease has expired since the file's lock was last proven: it is too late to
     /// delete.
     late: bool,
     /// It has closed the file, and has to delete it.
@@ -90,7 +90,7 @@ struct World {
     /// The host on which a deletion goes on although its daemon was killed. It locks the gate as
     /// [`ORPHAN`].
     orphan: Option<usize>,
-    /// How many more leases run out, and processes die.
+    /// How many more leases expire, and processes die.
     mishaps: u8,
     /// A process was killed: what it has left is for the collector.
     killed: bool,
@@ -112,7 +112,7 @@ enum Action {
     OrphanEnds {
         deletes: bool,
     },
-    /// The lease of a host runs out, and the server drops its locks.
+    /// The lease of a host expires, and the server drops its locks.
     Expire(usize),
 }
 

@@ -138,9 +138,8 @@ impl Steps {
         }
     }
 
-    /// Updates which locks the operation has on the lock file and on the *gate* (the file that
-    /// keeps openings and deletions of a name apart), given the result of the last call, so that
-    /// the operation knows what it has to unlock and close when it ends.
+    /// Updates which locks the operation has on the lock file and on the gate, given the result of
+    /// the last call, so that the operation knows what it has to unlock and close when it ends.
     pub(super) fn record_locks(&mut self, result: &CallResult) {
         match (self.last_call, result) {
             (Call::Gate(Some(_)), CallResult::Yes) => self.gate = Gate::Locked,
@@ -194,7 +193,7 @@ impl Steps {
     }
 
     /// Asks for the first lock on a file that is open and anchored: the whole lock for a try. For
-    /// slots it is the *turn*, the byte that keeps other processes from taking any meanwhile.
+    /// slots it is the turn.
     pub(super) fn ask_first_lock(&mut self) -> Next {
         match self.op {
             FileOp::Try(mode) | FileOp::Retry(mode) | FileOp::TryFence(mode) => self.ask(Call::Lock(mode)),
@@ -222,8 +221,8 @@ impl Steps {
     }
 
     /// Ends an operation that could not get an answer, with this outcome. A file that has its
-    /// *anchor* (the shared lock that keeps an open file from being deleted) stays open, so that
-    /// this daemon deletes it later: this operation may have created it. Any other is closed.
+    /// anchor stays open, so that this daemon deletes it later: this operation may have created it.
+    /// Any other is closed.
     pub(super) fn give_up(&mut self, outcome: Outcome) -> Next {
         match self.phase {
             Phase::Fresh | Phase::Working => self.end_unlocked(outcome),
@@ -238,24 +237,21 @@ impl Steps {
         if self.is_locked() { self.ask(Call::Unlock) } else { self.end() }
     }
 
-    /// Ends with this outcome, after closing the file and unlocking the *gate*, the file that keeps
-    /// openings and deletions of a name apart.
+    /// Ends with this outcome, after closing the file and unlocking the gate.
     pub(super) fn end_closed(&mut self, outcome: Outcome) -> Next {
         self.outcome = outcome;
         self.close_then(AfterClose::End)
     }
 
-    /// Starts to close the file and unlock the *gate* (the file that keeps openings and deletions
-    /// of a name apart), and then continues as `after` says.
+    /// Starts to close the file and unlock the gate, and then continues as `after` says.
     pub(super) fn close_then(&mut self, after: AfterClose) -> Next {
         self.enter(Phase::Closing(after));
         self.closing_step(after)
     }
 
-    /// Returns the next step of closing: close the file, then unlock the *gate* (the file whose
-    /// locks keep openings and deletions of a name apart), and then do what `after` says. The gate
-    /// comes last because no file may be deleted while it is open on this host: the kernel would
-    /// rename it instead, by a request that can outlive the process.
+    /// Returns the next step of closing: close the file, then unlock the gate, and then do what
+    /// `after` says. The gate comes last because no file may be deleted while it is open on this
+    /// host: the kernel would rename it instead, by a request that can outlive the process.
     pub(super) fn closing_step(&mut self, after: AfterClose) -> Next {
         if self.file != File::Closed {
             return self.ask(Call::Close);

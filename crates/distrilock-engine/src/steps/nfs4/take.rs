@@ -94,8 +94,7 @@ impl Steps {
 
     /// Ends an attempt to lock slots that leads to no grant, with this outcome. If sessions here
     /// hold slots through the file, it unlocks only what it has locked itself (I2). Otherwise it
-    /// unlocks everything but the *anchor*, the shared lock that keeps the open file from being
-    /// deleted.
+    /// unlocks everything but the anchor.
     fn abandon_take(&mut self, outcome: Outcome) -> Next {
         if !self.op.joins() {
             return self.end_unlocked(outcome);
@@ -110,8 +109,7 @@ impl Steps {
     }
 
     /// Returns the next step of a take that gives up beside other holders of this daemon. It
-    /// unlocks its new slots range by range, and then the *turn*, the byte that kept other
-    /// processes from taking slots meanwhile.
+    /// unlocks its new slots range by range, and then the turn.
     fn undo_step(&mut self) -> Next {
         if let Some(span) = self.abandoned.pop_first() {
             return self.ask(Call::UnlockSlots(span.start, span.end - span.start));
