@@ -122,7 +122,8 @@ struct Acceptor {
 
 impl Acceptor {
     fn welcome(&self, shared: &Arc<Shared>, accepted: Accepted, peer: String, pool: DescriptorPool) {
-        let (transport, threads) = (self.transport, Arc::clone(&self.threads));
+        let transport = self.transport;
+        let threads = Arc::clone(&self.threads);
         let setup = ConnectionSetup { shared: Arc::clone(shared), site: Arc::clone(&self.site), transport, pool };
         let refill = Refill(Arc::clone(&self.spare));
         match (&self.handshakes, accepted) {

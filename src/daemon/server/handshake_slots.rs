@@ -30,9 +30,15 @@ pub(super) struct HandshakeSlots {
 struct OccupiedSlots {
     /// How many connections there ever were.
     entered: u64,
-    /// Those that have a place, in the order in which they give way: by whether their client has
-    /// spoken, and by their number.
-    slots: BTreeMap<(bool, u64), Arc<Notify>>,
+    /// The connections that have a place, in the order in which they give way.
+    slots: BTreeMap<EvictionOrder, Arc<Notify>>,
+}
+
+/// Connections whose client has not spoken give way first, and among equals the oldest does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct EvictionOrder {
+    has_spoken: bool,
+    number: u64,
 }
 
 /// The place of a connection, which is free again once this is dropped.
@@ -57,26 +63,30 @@ impl HandshakeSlots {
             first.notify_one();
         }
         taken.entered += 1;
-        let (number, gives_way) = (taken.entered, Arc::new(Notify::new()));
-        taken.slots.insert((false, number), Arc::clone(&gives_way));
+        let number = taken.entered;
+        let gives_way = Arc::new(Notify::new());
+        taken.slots.insert(EvictionOrder { has_spoken: false, number }, Arc::clone(&gives_way));
         HandshakeSlot { slots: Arc::clone(self), number, gives_way }
     }
 
     /// The oldest connection whose client has not spoken loses its place.
     pub(super) fn give_up_silent(&self) {
         let mut taken = locked(&self.taken);
-        if let Some(oldest) = taken.slots.first_entry().filter(|oldest| !oldest.key().0) {
+        if let Some(oldest) = taken.slots.first_entry()
+            && !oldest.key().has_spoken
+        {
             oldest.remove().notify_one();
         }
     }
 }
 
 impl HandshakeSlot {
-    /// The client has sent a whole request: those that have not give way first.
+    /// Records that the client has sent a whole request, so that silent ones give way before it.
     pub(super) fn has_spoken(&self) {
         let mut taken = locked(&self.slots.taken);
-        if let Some(gives_way) = taken.slots.remove(&(false, self.number)) {
-            taken.slots.insert((true, self.number), gives_way);
+        let silent = EvictionOrder { has_spoken: false, number: self.number };
+        if let Some(gives_way) = taken.slots.remove(&silent) {
+            taken.slots.insert(EvictionOrder { has_spoken: true, ..silent }, gives_way);
         }
     }
 
@@ -90,7 +100,7 @@ impl Drop for HandshakeSlot {
     fn drop(&mut self) {
         let mut taken = locked(&self.slots.taken);
         for has_spoken in [false, true] {
-            taken.slots.remove(&(has_spoken, self.number));
+            taken.slots.remove(&EvictionOrder { has_spoken, number: self.number });
         }
     }
 }

@@ -350,7 +350,8 @@ pub(super) async fn last_words(stream: &Stream, bytes: &[u8]) -> io::Result<bool
     }
     stream.finish();
     // On the heap: a local array would be part of every connection's task from the start.
-    let (mut scrap, mut dropped) = (vec![0; 1024], 0);
+    let mut scrap = vec![0; 1024];
+    let mut dropped = 0;
     while dropped < FAREWELL_BYTES_MAX {
         poll_fn(|cx| stream.poll_readable(cx)).await?;
         match stream.try_read(&mut scrap) {

@@ -140,7 +140,8 @@ pub(super) fn leave_reply(session: SessionId, stream: &Arc<Stream>, bytes: &[u8]
     BATCH.with_borrow_mut(|batch| {
         let number = batch.number;
         batch.bytes.extend_from_slice(bytes);
-        let (stream, waker) = (Arc::clone(stream), waker.clone());
+        let stream = Arc::clone(stream);
+        let waker = waker.clone();
         batch.replies.push(Reply { session, stream, length: bytes.len(), waker });
         batch.end_if_full();
         number

@@ -48,16 +48,19 @@ fn crypto_info(version: ProtocolVersion, (next, secrets): &(u64, ConnectionTraff
     Some(match secrets {
         ConnectionTrafficSecrets::Aes128Gcm { key, iv } => {
             let (salt, iv) = nonce(version, iv.as_ref())?;
-            let (info, key) = (info(libc::TLS_CIPHER_AES_GCM_128), key.as_ref().try_into().ok()?);
+            let info = info(libc::TLS_CIPHER_AES_GCM_128);
+            let key = key.as_ref().try_into().ok()?;
             TlsCryptoInfo::Aes128Gcm(libc::tls12_crypto_info_aes_gcm_128 { info, iv, key, salt, rec_seq })
         }
         ConnectionTrafficSecrets::Aes256Gcm { key, iv } => {
             let (salt, iv) = nonce(version, iv.as_ref())?;
-            let (info, key) = (info(libc::TLS_CIPHER_AES_GCM_256), key.as_ref().try_into().ok()?);
+            let info = info(libc::TLS_CIPHER_AES_GCM_256);
+            let key = key.as_ref().try_into().ok()?;
             TlsCryptoInfo::Aes256Gcm(libc::tls12_crypto_info_aes_gcm_256 { info, iv, key, salt, rec_seq })
         }
         ConnectionTrafficSecrets::Chacha20Poly1305 { key, iv } => {
-            let (info, key) = (info(libc::TLS_CIPHER_CHACHA20_POLY1305), key.as_ref().try_into().ok()?);
+            let info = info(libc::TLS_CIPHER_CHACHA20_POLY1305);
+            let key = key.as_ref().try_into().ok()?;
             let iv = iv.as_ref().try_into().ok()?;
             TlsCryptoInfo::Chacha20Poly1305(libc::tls12_crypto_info_chacha20_poly1305 {
                 info,

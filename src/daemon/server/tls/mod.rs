@@ -38,7 +38,10 @@ pub(crate) fn try_kernel_tls(listener: &impl AsFd) -> Result<KernelTlsEvidence, 
 
 /// Whether the kernel encrypts new connections; `None` if the daemon does not serve TLS.
 pub(super) fn is_by_kernel() -> Option<bool> {
-    KERNEL_ASKED.load(Ordering::Relaxed).then(|| KERNEL_SERVES.load(Ordering::Relaxed))
+    if !KERNEL_ASKED.load(Ordering::Relaxed) {
+        return None;
+    }
+    Some(KERNEL_SERVES.load(Ordering::Relaxed))
 }
 
 /// The kernel has not taken the keys of a connection: for want of the cipher, for example, it will

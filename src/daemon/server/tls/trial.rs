@@ -108,7 +108,8 @@ fn exchange<S: Read + Write>(
         pass_records(&mut client, &mut server)?;
         pass_records(&mut server, &mut client)?;
     }
-    let (mut client, mut server) = (StreamOwned::new(client, near), encrypted(server, far)?);
+    let mut client = StreamOwned::new(client, near);
+    let mut server = encrypted(server, far)?;
     pass_text(&mut server, &mut client)?;
     pass_text(&mut client, &mut server)
 }

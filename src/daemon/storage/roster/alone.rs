@@ -92,7 +92,7 @@ pub(crate) fn await_peers(lock_dir: &LockDirectory) {
 /// whether this one has died while its clients work. That takes time only just after this daemon
 /// has joined the roster.
 #[inline]
-pub(super) fn wait_until_known_to_peers(roster: &Roster, now: Moment) {
+fn wait_until_known_to_peers(roster: &Roster, now: Moment) {
     let known_from = Moment(roster.known_from_ms.load(Ordering::SeqCst));
     if now <= known_from {
         std::thread::sleep(clock::duration(known_from.since(now)));

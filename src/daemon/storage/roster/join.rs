@@ -8,12 +8,11 @@ use std::sync::atomic::Ordering;
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
 
 use super::access::is_join_current;
-use super::alone::{defer_grants_until_known, wait_until_known_to_peers};
+use super::alone::{await_peers, defer_grants_until_known};
 use super::name_list;
 use super::registration::{Registration, Written};
 use super::state::OpenTable;
 use super::table::{IndexedRecord, Record, Table};
-use crate::base::clock;
 use crate::base::sync::locked;
 use crate::daemon::storage::daemon_dir::{self, ROSTER, SharedFile, is_no_file, is_one_of};
 use crate::daemon::storage::keeper_tag::{Kept, KeptUntilDropped, keep};
@@ -49,7 +48,7 @@ pub(crate) fn join(lock_dir: &LockDirectory, delay: Millis, delay_max: Millis) {
     let _ = ensure_joined(lock_dir);
     if lock_dir.network().is_none() {
         // Otherwise the first grant would sleep, and a local grant runs on a session's thread.
-        wait_until_known_to_peers(roster, clock::now());
+        await_peers(lock_dir);
     }
     // The background thread sleeps while the roster is not used.
     roster.sweeper.wake();
