@@ -126,7 +126,7 @@ mod tests {
     proptest! {
         /// It is a set of places, however its ranges overlap or touch.
         #[test]
-        fn a_set(ranges in proptest::collection::vec((0_u32..40, 0_u32..8), 0..8), from in 0_u32..50, to in 0_u32..50) {
+        fn spans_behave_as_a_set(ranges in proptest::collection::vec((0_u32..40, 0_u32..8), 0..8), from in 0_u32..50, to in 0_u32..50) {
             let ranges = ranges.into_iter().map(|(first, count)| first..first + count);
             let (spans, set): (Spans, BTreeSet<u32>) = (ranges.clone().collect(), ranges.flatten().collect());
             prop_assert!(spans.iter().flatten().eq(set.iter().copied()));

@@ -292,7 +292,7 @@ mod tests {
 
     /// Dialects and ways are found by their numbers.
     #[test]
-    fn in_order() {
+    fn dialects_and_ways_are_found_by_number() {
         assert!(Dialect::ALL.iter().enumerate().all(|(index, dialect)| *dialect as usize == index));
         assert!(CONNECTION_KINDS.iter().enumerate().all(|(index, transport)| *transport as usize == index));
     }

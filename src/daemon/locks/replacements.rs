@@ -539,7 +539,7 @@ mod tests {
 
     /// Recent requests outlive their sessions, but not their time, and their number is bounded.
     #[test]
-    fn recent_requests() {
+    fn recent_requests_are_bounded_in_time_and_number() {
         let (replacements, later) = (Replacements::default(), clock::now() + Millis(3_600_000));
         let add = |key, since, all| {
             let newer = Supersede { key, since, all, by: String::new(), sequence: None };

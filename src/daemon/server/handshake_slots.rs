@@ -119,7 +119,7 @@ mod tests {
     /// All places are taken. The next connections get those of the silent ones, the oldest first,
     /// and then that of the oldest one whose client has asked something.
     #[test]
-    fn who_gives_way() {
+    fn silent_connections_give_way_first() {
         let slots = HandshakeSlots::new(3);
         let [asks, silent, asks_later] = [(); 3].map(|()| slots.enter());
         asks.has_spoken();

@@ -245,7 +245,7 @@ mod tests {
     /// What an idle session with a lock keeps stays small: put what few sessions need in a box. The
     /// benchmark `load` measures all of it.
     #[test]
-    fn sizes() {
+    fn an_idle_session_stays_small() {
         let size = size_of::<ConnectionTask>();
         // With tokio's own 104 bytes, that fills the 640 that it allocates; the next size is 768.
         assert!(size <= 536, "the task has grown to {size} bytes");

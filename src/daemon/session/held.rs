@@ -109,7 +109,7 @@ mod tests {
     proptest! {
         /// It is a set, in order, whatever comes and goes.
         #[test]
-        fn a_set(steps in proptest::collection::vec((0_u8..3, 0_u8..60), 0..200)) {
+        fn held_locks_behave_as_an_ordered_set(steps in proptest::collection::vec((0_u8..3, 0_u8..60), 0..200)) {
             let (mut held, mut expected) = (Held::default(), BTreeSet::new());
             for (comes, number) in steps {
                 let name = LockName::parse(format!("n{number}").as_bytes()).expect("a name");

@@ -272,7 +272,7 @@ proptest! {
     /// Whatever two clients ask, in whatever order, the indexes of their sessions say what their
     /// requests say. An empty request stands for the end of a time that a wait has.
     #[test]
-    fn indexes_agree(steps in proptest::collection::vec((any::<bool>(), requests()), 1..60)) {
+    fn indexes_agree_with_the_requests(steps in proptest::collection::vec((any::<bool>(), requests()), 1..60)) {
         let table = Table::new();
         let mut clients = [table.session(), table.session()];
         for (which, request) in steps {
@@ -898,7 +898,7 @@ fn a_repeated_stopping_gives_more_time_after_a_hand_over() {
 /// After a release, a cancel or a loss, nothing is left that could be replaced. A repeated acquire
 /// does not make a holder replaceable.
 #[test]
-fn consents_end() {
+fn nothing_stays_preemptible_after_its_end() {
     let table = Table::new();
     let (mut holder, mut client) = (table.session(), table.session());
     let is_empty = || table.shared.locks.replacements.is_empty();

@@ -429,7 +429,7 @@ mod tests {
     /// A file is locked at once if no other process locks it and the name still means it. Where
     /// that fails, it is not locked, and the operation finds out more.
     #[test]
-    fn at_once() {
+    fn the_fast_path_locks_only_a_free_current_file() {
         let directory = tempfile::tempdir().unwrap();
         let lock_dir = LockDirectory::new(directory.path().into());
         let name = LockName::parse(b"n").unwrap();

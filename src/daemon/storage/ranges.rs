@@ -183,7 +183,7 @@ mod tests {
     /// On CephFS no range reaches 2^31, none meets another that it did not meet before, and what is
     /// found there means the same.
     #[test]
-    fn low_ranges() {
+    fn ranges_on_cephfs_stay_low_and_apart() {
         let main = ByteRange { start: 0, length: 1 << 61 };
         let anchor = ByteRange::byte(1 << 61);
         let ranges = [HELD, main, anchor, TURN, number(0), number(SLOTS_MAX), slots(0, 7), slots(SLOTS_MAX, 1), FENCE];

@@ -160,7 +160,7 @@ mod tests {
     /// Whatever the numbers, the fence is above the last one and not above the mark that it needs,
     /// or there is none.
     #[test]
-    fn never_wraps() {
+    fn the_next_fence_never_wraps() {
         let edges = |number: u64| (0..=2 * FENCES_AHEAD).map(move |distance| number.saturating_sub(distance));
         let marks: Vec<u64> = edges(u64::MAX).chain(edges(1 << 63)).chain(edges(2 * FENCES_AHEAD)).collect();
         for mark in &marks {

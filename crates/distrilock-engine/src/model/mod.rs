@@ -951,7 +951,7 @@ fn ends_and_linger() {
 
 /// Released files linger, so that sessions can take the fast path.
 #[test]
-fn fast_paths() {
+fn the_fast_path_keeps_the_invariants() {
     explored(&Scope { contender: &[EXCLUSIVE], linger_ms: 2000, hands_over: false, ..PLAIN });
     explored(&Scope { sessions: 2, wants: &[SHARED, EXCLUSIVE], linger_ms: 2000, ..PLAIN });
 }
@@ -972,7 +972,7 @@ fn shared_and_exclusive() {
 
 /// Three sessions of one daemon share or exclude, without a contender: queues, turns, withdrawals.
 #[test]
-fn three_sessions() {
+fn three_sessions_keep_the_invariants() {
     explored(&Scope { sessions: 3, wants: &[SHARED, EXCLUSIVE], ends: true, ..PLAIN });
 }
 
@@ -993,7 +993,7 @@ fn files_deleted_by_hand() {
 
 /// The storage falls silent while sessions hold the name, and has kept their locks.
 #[test]
-fn silences() {
+fn silences_let_no_holders_overlap() {
     explored(&Scope { sessions: 2, wants: &[SHARED, EXCLUSIVE], silences: 2, ..PLAIN });
     explored(&Scope { contender: &[EXCLUSIVE], silences: 1, ..PLAIN });
     explored(&Scope { sessions: 2, wants: &[ONE_OF_TWO, EXCLUSIVE], silences: 1, ..PLAIN });
@@ -1001,7 +1001,7 @@ fn silences() {
 
 /// Deletions leave the file behind, while a session and a contender go on using the name.
 #[test]
-fn leftovers() {
+fn leftovers_let_no_holders_overlap() {
     explored(&Scope { contender: &[EXCLUSIVE], leftovers: 1, ..PLAIN });
     explored(&Scope { sessions: 2, wants: &[SHARED, EXCLUSIVE], linger_ms: 2000, leftovers: 2, ..PLAIN });
     explored(&Scope { sessions: 2, wants: &[ONE_OF_TWO, SHARED], leftovers: 2, ..PLAIN });
@@ -1072,7 +1072,7 @@ const SLOT_FENCED: Want = want(slots(2, 1), true);
 
 /// Fences rise regardless of who takes them and in which mode, while files are deleted at once.
 #[test]
-fn fences_rise() {
+fn fences_rise_in_every_mode() {
     explored(&Scope { wants: &[FENCED], contender: &[FENCED], fences: 3, ..PLAIN });
     explored(&Scope { sessions: 1, wants: &[FENCED], contender: &[FENCED], fences: 2, linger_ms: 2000, ..PLAIN });
     explored(&Scope { wants: &[SHARED_FENCED], contender: &[SHARED_FENCED], fences: 3, ..PLAIN });

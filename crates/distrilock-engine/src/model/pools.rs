@@ -319,13 +319,13 @@ const TRIES: Scope = Scope { daemons: [("1", &[]); 2], later: (&[], 0), waits: f
 /// Daemons disagree about the size, and one of them learns that it has grown or shrunk.
 #[test]
 #[ignore = "takes a while"]
-fn stale_sizes() {
+fn stale_sizes_grant_no_slot_twice() {
     explored(&Scope { daemons: [("2", &[&[ONE, TWO]]), ("2", &[&[ONE]])], later: (&["1", "3"], 1), ..TRIES });
 }
 
 /// Members are reordered, removed, added again and paused, and only one daemon knows.
 #[test]
-fn stale_members() {
+fn stale_members_are_not_granted_twice() {
     let daemons: Daemons = [("a b", &[&[ONE]]), ("b a", &[&[AN_A]])];
     explored(&Scope { daemons, later: (&["b", "b a", "a- b"], 1), ..TRIES });
 }
@@ -348,7 +348,7 @@ fn a_queue_for_members() {
 
 /// One take serves several waiters, any of whom may leave meanwhile, or lose its member to a pause.
 #[test]
-fn batches() {
+fn batches_grant_no_member_twice() {
     let daemons: Daemons = [("a- b-", &[&[ONE, AN_A], &[ONE]]), ("1", &[])];
     explored(&Scope { daemons, later: (&["a b", "a- b"], 2), waits: true, ends: true });
 }

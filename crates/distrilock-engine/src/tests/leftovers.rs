@@ -50,7 +50,7 @@ fn tried_until_it_is_gone() {
 /// A session uses the name before the file is due: then it is a file like any other, and the timer
 /// means nothing.
 #[test]
-fn wanted_again() {
+fn a_leftover_that_is_used_again_ignores_its_timer() {
     let mut n = Scenario::left();
     assert_eq!(n.wait(2, Exclusive), [first_try(Exclusive)]);
     assert_eq!(n.done(Outcome::Locked), [granted(2, Exclusive)]);

@@ -591,7 +591,7 @@ fn verify_without_a_lock() {
 /// A peek at a name that is held here needs no file; otherwise the file system says whether another
 /// process locks it.
 #[test]
-fn peeks() {
+fn a_peek_needs_the_file_only_if_nobody_holds_it_here() {
     let mut n = Scenario::new();
     let peek = [Effect::File { name: name("n"), op: FileOp::Peek, file: None }];
     let view = |holders: &[Claim], waiters: &[Claim], contender| {
@@ -628,7 +628,7 @@ fn peeks() {
 
 /// Each grant, each end of a hold and each wait without a grant comes with the time that it took.
 #[test]
-fn what_is_past() {
+fn grants_and_ends_are_reported_as_events() {
     let config = Config { emits_events: true, ..Scenario::new().engine.config };
     let mut n = Scenario::with(config.clone());
     let tells = |effects: &[Effect<_>], session, expected| {
@@ -748,7 +748,7 @@ fn a_lingering_file_is_used_again() {
 
 /// Without a linger, a released file goes at once, as does one that a refused try left open.
 #[test]
-fn no_linger() {
+fn without_a_linger_unused_files_go_at_once() {
     let mut n = Scenario::without_linger();
     n.held(1, Exclusive);
     assert_eq!(n.release(1), [file(FileOp::Retire)]);
@@ -888,7 +888,7 @@ proptest! {
     /// Several sessions do anything they may with several names, while file operations complete in
     /// any order with any outcome and timers expire at any time.
     #[test]
-    fn random_runs(linger: [bool; 2], steps in prop::collection::vec(any::<[u8; 3]>(), 0..200)) {
+    fn random_runs_keep_the_invariants(linger: [bool; 2], steps in prop::collection::vec(any::<[u8; 3]>(), 0..200)) {
         run::run(linger, steps);
     }
 }

@@ -22,7 +22,7 @@ impl Scenario {
 
 /// Higher priorities go first, equal ones in the order in which they came, and waiting raises one.
 #[test]
-fn priorities() {
+fn higher_priorities_go_first() {
     let mut n = Scenario::new();
     n.held(9, Exclusive);
     let later_ms = PRIORITY_STEP_MS.cast_unsigned() + 10;
@@ -110,7 +110,7 @@ fn slack_is_for_short_holds() {
 
 /// On a file server, a name that has not moved for long is tried rarely, but at once after word.
 #[test]
-fn backed_off_names() {
+fn backed_off_names_are_tried_rarely_until_a_wake_up() {
     let mut n = Scenario::with(Config { pace: Pace::NETWORK, emits_heads: true, ..Scenario::new().engine.config });
     n.wait(1, Exclusive);
     n.done(Outcome::Refused);

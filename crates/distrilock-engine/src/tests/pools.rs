@@ -236,7 +236,7 @@ fn the_whole_name_gets_its_turn_at_another_daemon() {
 
 /// What a pool could never grant is refused with the reason: a try at once, a waiter if it lasts.
 #[test]
-fn misfits() {
+fn what_a_pool_can_never_grant_is_refused() {
     let mut pool = Pooled::new(members("a1 b1"));
     assert_eq!(pool.ask(1, 1, "c", IfBusy::Refuse), "1:no member of the pool n has board=c; board can be a, b");
     assert_eq!(pool.ask(1, 2, "a", IfBusy::Refuse), "1:the pool n has 1 member with board=a, and 2 are wanted");
@@ -286,7 +286,7 @@ fn several_kinds_are_granted_together() {
 
 /// Only its owner gets a reserved member, and only a request with a pass gets a reserved name.
 #[test]
-fn reservations() {
+fn only_its_owner_gets_what_is_reserved() {
     let mut pool = Pooled::new(members("a1-ann b1"));
     let pass = |session, whole, who: &str| {
         Input::Pass(name("n"), SessionId(session), Pass { whole, identity: Some(who.into()), overtakes: false })

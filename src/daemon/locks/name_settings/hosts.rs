@@ -136,7 +136,7 @@ mod tests {
 
     /// Groups nest, even in a circle, and a host is known with its domain or without.
     #[test]
-    fn hosts() {
+    fn a_host_is_found_through_nested_groups() {
         let names = serde_json::json!([
             {"name": "job", "hosts": ["@backend", "web1.example.org"]},
             {"name": "backend", "hosts": ["db?", "@job", "*.lab.example.org"]},

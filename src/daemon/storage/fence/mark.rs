@@ -741,7 +741,7 @@ mod tests {
     /// The mark is missing at start: the note, or a lock file with a fence, shows that there was
     /// one. Without any of them fences start at 1.
     #[test]
-    fn witnesses() {
+    fn a_missing_mark_is_noticed_by_its_witnesses() {
         let directory = Directory::new();
         assert_eq!(directory.mark().next(None, LOCK_FILE), Ok(1));
         fs::remove_file(directory.path()).unwrap();

@@ -218,7 +218,7 @@ mod tests {
     /// A fence is taken at once only from a block, under the lock, in the file that the name means,
     /// and if nobody else has taken one.
     #[test]
-    fn at_once() {
+    fn a_fast_fence_comes_only_from_a_valid_block() {
         let directory = tempfile::tempdir().unwrap();
         let lock_dir = LockDirectory::new(directory.path().into());
         let name = LockName::parse(b"n").unwrap();

@@ -82,7 +82,7 @@ mod tests {
     /// A text is read as it was written, a torn one counts as nothing, and another program's is
     /// foreign.
     #[test]
-    fn texts() {
+    fn a_text_is_read_back_unless_torn_or_foreign() {
         for number in [0, 1, 91, u64::MAX] {
             let text = text(number);
             assert_eq!(text.len(), TEXT_BYTES);

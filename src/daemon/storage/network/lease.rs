@@ -213,7 +213,7 @@ mod tests {
 
     /// Silence invalidates earlier proofs, even if the server is heard again afterwards.
     #[test]
-    fn silence_breaks() {
+    fn silence_invalidates_earlier_proofs() {
         let lease = Lease::new(Moment(1000), Millis(100));
         let epoch = lease.epoch();
         assert!(lease.is_unbroken_since(epoch, Moment(1099)));

@@ -276,7 +276,7 @@ proptest! {
 
 /// A crowd behind a deadlock, and a dense graph without one: time grows with the input alone.
 #[test]
-fn large_graphs() {
+fn search_time_grows_only_with_the_input() {
     let names = 300;
     let waiters: Vec<String> = (10..60_u64).map(|session| session.to_string()).collect();
     let mut texts: Vec<String> = (0..names).map(|n| format!("n{n}: 1 < {}", waiters.join(" "))).collect();

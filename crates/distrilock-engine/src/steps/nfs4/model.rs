@@ -478,7 +478,7 @@ fn shared_and_exclusive() {
 
 /// The same with the steps of CephFS, where a host that is evicted loses its locks.
 #[test]
-fn on_cephfs() {
+fn on_cephfs_no_holders_overlap() {
     assert!(explored(World { locks_twice: false, ..World::new(2, 1) }, &[Mode::Shared, Mode::Exclusive]) > 1000);
 }
 
