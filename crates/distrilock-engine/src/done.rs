@@ -338,7 +338,7 @@ impl<F> Record<F> {
         assert!(is_possible, "{}: {outcome:?} is no outcome of a give", cx.name);
         self.file = File::locked(file, Mode::Slots(of));
         self.contention = Contention::Clear;
-        // After a failure, the slots stay locked until the last holder here has gone. That can keep
+        // After a failure, the slots stay locked until `failed_give` has tried again. That can keep
         // others waiting, but cannot give a slot two holders. If no holder is left, the releases
         // wait for the next operation, which unlocks the whole file.
         if let Outcome::Failed(fault) = outcome

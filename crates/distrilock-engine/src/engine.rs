@@ -19,6 +19,7 @@ use crate::pool::Pools;
 use crate::pool::member_states::MemberStates;
 use crate::pool::state::Announcement;
 use crate::record::Record;
+use crate::spans::Spans;
 use crate::state::{Contention, Leftover};
 use crate::time::{Millis, Moment};
 
@@ -71,6 +72,9 @@ pub(crate) struct Lists {
     pub(crate) contended: ContendedNames,
     /// For each pool that no session here is using: whose turn it is among its members.
     pub(crate) idle_pools: BTreeMap<LockName, MemberStates>,
+    /// For each name, the places that gives have failed to unlock. Each entry has its
+    /// [`Timer::Give`] armed.
+    pub(crate) failed_gives: BTreeMap<LockName, Spans>,
 }
 
 /// What remains to be done after a record has been settled. These steps need all records, so they

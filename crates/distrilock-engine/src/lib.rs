@@ -15,6 +15,7 @@
 //! | `record` | the facts of one name, with `file`, `query`, `state` and `waiters` |
 //! | `next` | decides which file operation comes next |
 //! | `done` | applies a completed operation, and grants |
+//! | `failed_give` | tries again to unlock released slots, after a failure |
 //! | `refuse` | the ways in which requests are refused |
 //! | `fast_path` | grants and releases an uncontended lock in one step |
 //! | `inspect` | reads the records for listings and monitors |
@@ -71,6 +72,7 @@ pub mod deadlock;
 mod dispatch;
 mod done;
 mod engine;
+mod failed_give;
 mod fast_path;
 pub mod fault;
 pub mod fence;

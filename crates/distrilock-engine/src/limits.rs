@@ -98,6 +98,10 @@ pub(crate) const DELETE_MS_MAX: u64 = 1_000_000;
 /// With this many doublings, both [`DELETE_MS`] and [`DELETE_MS_AT_ONCE`] exceed [`DELETE_MS_MAX`].
 pub(crate) const DELETE_DOUBLINGS_MAX: u8 = if cfg!(test) { 1 } else { 15 };
 
+/// How long the daemon waits before it tries again to unlock released slots or members, in
+/// milliseconds. Waiters lose little by it, and a failing file server gets few further calls.
+pub(crate) const GIVE_RETRY_MS: u64 = 1000;
+
 /// How often a *disturbed* try is repeated, every [`RETRY_MS_MIN`]. A try is disturbed if nobody
 /// holds the lock, but a process is deleting its file, or keeps others from taking slots while it
 /// waits for a fence.

@@ -226,7 +226,14 @@ impl<F> Engine<F> {
     /// the name, which may begin the next operation.
     pub(crate) fn complete_operation(&mut self, cx: &mut Context<'_, F>, completion: Completion<'_, F>) {
         let record = self.records.get_mut(cx.name).expect("a name with an operation in flight has a record (I10)");
+        let still_locked = record.places_of_failed_give(completion.outcome);
         record.complete_operation(cx, completion);
+        // Without holders, the whole file is unlocked before its next grant.
+        if let Some(places) = still_locked
+            && !record.holders.is_empty()
+        {
+            self.lists.retry_give_later(cx, places);
+        }
         let follow_up = self.lists.settle(&self.config, cx, record, None);
         self.finish_settling(cx, follow_up);
     }

@@ -41,6 +41,7 @@ impl<F> Engine<F> {
                 let asker = Asker { session: *session, request: *request };
                 self.refuse_deferred_try(&mut self.about(name, effects), asker);
             }
+            Timer::Give(name) => self.retry_give(&mut self.about(name, effects)),
             Timer::Quantum(name) => {
                 let Some(record) = self.records.get_mut(name) else { return };
                 record.turn.timer_expired();

@@ -36,4 +36,6 @@ pub enum Timer {
     ///
     /// [`Input::Elapsed`]: crate::Input::Elapsed
     Delete(LockName),
+    /// Released slots or members of this name could not be unlocked: it is time to try again.
+    Give(LockName),
 }

@@ -1,6 +1,7 @@
 //! Scenarios with slots and fences.
 
 use super::*;
+use crate::limits::GIVE_RETRY_MS;
 use crate::time::{Millis, Moment};
 
 const FOUR: Mode = Mode::Slots(4);
@@ -23,6 +24,10 @@ fn taken(slots: &[u16]) -> Outcome {
 
 fn has(session: u64, slots: &[u16], fence: Option<u64>) -> Effect<u32> {
     says(session, Answer::Granted { mode: FOUR, already: false, slots: slots.into(), fence })
+}
+
+fn give_later() -> Effect<u32> {
+    Effect::Arm(Timer::Give(name("n")), Millis(GIVE_RETRY_MS))
 }
 
 fn disagrees(session: u64, held: Mode, asked: Mode) -> Effect<u32> {
@@ -66,8 +71,63 @@ fn a_release_whose_slots_stay_locked_is_refused() {
     n.has_slots(2, &[1, 3]);
     n.release(2);
     let next_range = file(FileOp::Give { of: 4, first: 3, count: 1 });
-    assert_eq!(n.done(Outcome::Failed(fault.clone())), [says(2, Answer::Storage(fault)), next_range]);
+    assert_eq!(n.done(Outcome::Failed(fault.clone())), [says(2, Answer::Storage(fault)), give_later(), next_range]);
     assert_eq!(n.done(Outcome::Given), []);
+}
+
+/// Two ranges of slots cannot be unlocked while another session holds some. One timer has both
+/// tried again, for as long as that fails, and then a waiter gets them.
+#[test]
+fn a_failed_give_is_repeated_until_it_succeeds() {
+    let failed = || Outcome::Failed(Fault::system(Operation::Lock, "n", 37));
+    let give = |first| file(FileOp::Give { of: 4, first, count: 1 });
+    let mut n = Scenario::new();
+    n.has_slots(1, &[0]);
+    n.has_slots(2, &[1, 3]);
+    n.release(2);
+    n.done(failed());
+    assert_eq!(n.done(failed()), []);
+    assert_eq!(n.elapsed(Timer::Give(name("n"))), [give(1)]);
+    assert_eq!(n.done(Outcome::Given), [give(3)]);
+    assert_eq!(n.done(failed()), [give_later()]);
+
+    n.asks(3, some(3), true);
+    n.done(Outcome::Refused);
+    assert_eq!(n.elapsed(Timer::Give(name("n"))).last(), Some(&give(3)));
+    assert_eq!(n.done(Outcome::Given), [file(take(3, true))]);
+    assert_eq!(n.done(taken(&[1, 2, 3])), [has(3, &[1, 2, 3], None)]);
+    assert_eq!(n.elapsed(Timer::Give(name("n"))), []);
+}
+
+/// A give has failed, and its timer expires while a take is in flight that gets one of the same
+/// slots. Only the other slot is unlocked (I2).
+#[test]
+fn a_repeated_give_spares_slots_that_have_a_holder_again() {
+    let mut n = Scenario::new();
+    n.has_slots(1, &[0]);
+    n.has_slots(2, &[1, 2]);
+    n.release(2);
+    n.done(Outcome::Failed(Fault::system(Operation::Lock, "n", 37)));
+    n.asks(3, some(1), true);
+    assert_eq!(n.elapsed(Timer::Give(name("n"))), [give_later()]);
+    assert_eq!(n.done(taken(&[1])), [has(3, &[1], None)]);
+    assert_eq!(n.elapsed(Timer::Give(name("n"))), [file(FileOp::Give { of: 4, first: 2, count: 1 })]);
+}
+
+/// A give has failed, and the name is held exclusively by the time its timer expires. No byte of
+/// that lock is unlocked (I2).
+#[test]
+fn a_failed_give_is_forgotten_once_the_whole_file_was_unlocked() {
+    let mut n = Scenario::new();
+    n.has_slots(1, &[0]);
+    n.has_slots(2, &[1]);
+    n.release(2);
+    n.done(Outcome::Failed(Fault::system(Operation::Lock, "n", 37)));
+    n.release(1);
+    n.done(UNLOCKED);
+    n.asks(3, Want { extent: Extent::Exclusive, ..Want::PLAIN }, true);
+    n.done(Outcome::Locked);
+    assert_eq!(n.elapsed(Timer::Give(name("n"))), []);
 }
 
 /// Slots cannot be unlocked, but the last holder has released meanwhile. Unlocking the whole file
