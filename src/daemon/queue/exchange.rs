@@ -5,7 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
 
-use super::backoff::{BEAT_MS, KEEP_UP_MS, REST_MS_MAX, SHOWN_DEPTH_MAX, TENURE_MS, longest_rest_ms, rest_ms};
+use super::backoff::{
+    HEARTBEAT_MS, KEEP_UP_MS, READ_INTERVAL_MS_MAX, SHOWN_DEPTH_MAX, TENURE_MS, longest_read_interval_ms,
+    read_interval_ms,
+};
 use super::news_log::NewsWriter;
 use super::other_daemons::OtherDaemons;
 use super::overflow;
@@ -21,7 +24,7 @@ use distrilock_engine::{QueueHead, Ranks};
 const IDLE_MS: u64 = 30_000;
 
 /// How many daemons are woken when a name is released or a page changes: the next one, and those
-/// that may be next before they have looked again.
+/// that may be next before their next reading.
 const WOKEN_MAX: usize = 3;
 
 /// The rest of the daemon, as a round needs it. The simulation has daemons of its own.
@@ -34,10 +37,10 @@ pub(super) trait Host {
     /// Lets the engine know who waits elsewhere.
     fn learn(&self, reading: Reading);
 
-    /// Acts on what a page says about replacing.
+    /// Acts on the [`News`] of another daemon's page.
     fn hear(&self, page: &QueuePage, ahead_ms: i64);
 
-    /// What this daemon has to say about replacing.
+    /// The [`News`] that this daemon has to publish.
     fn news(&self) -> io::Result<Vec<News>>;
 
     /// Whether a request here can be replaced.
@@ -49,42 +52,70 @@ pub(super) trait Host {
     /// Whether the thread that makes the tries has run since the last call.
     fn is_responsive(&self) -> bool;
 
-    /// Wakes the daemon of a page, or all daemons of a local directory.
+    /// Wakes the daemon of a page. `None` wakes all daemons of a local directory.
     fn wake(&self, page: Option<&QueuePage>, wake_ups: &[WakeUp]);
 }
 
-/// The open file, and what was read and written.
+/// Why the file is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ReadCause {
+    /// Somebody needs to know now what the other daemons say ([`Round::is_asked`]).
+    Asked,
+    Routine,
+}
+
+/// Which daemons have to be woken after this daemon's page has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Audience {
+    /// All daemons, as far as they can be reached: only a local directory has a broadcast.
+    All,
+    /// Those that the changed heads concern.
+    Concerned,
+}
+
+/// The open queue file, and what was read and written. Moments are on this host's monotonic clock.
 pub(super) struct Exchange<H, F> {
     host: H,
     pub(super) table: PageTable<F>,
     others: OtherDaemons,
     heads: OwnHeads,
     standing: Standing,
-    /// The keys whose heads have changed since the last reading, and since the last writing.
-    unplaced: HashSet<u64>,
-    unwritten: HashSet<u64>,
-    /// What was written last, and whether the overflow file has any content.
-    page: QueuePage,
-    has_overflown: bool,
-    news_log: NewsWriter,
-    /// The estimate of the common clock, and the own page, by which heads were placed.
+
+    /// The keys whose heads have changed since the last reading.
+    changed_since_read: HashSet<u64>,
+    /// How far the common clock was ahead at the last reading.
     ahead_ms: i64,
-    placed_at: Option<usize>,
-    /// When the last reading began, and the last one that found anything new.
+    /// This daemon's page at the last reading. Its number breaks ties between equal ranks.
+    own_page_at_read: Option<usize>,
+    /// When the last reading began.
     read_ms: u64,
-    news_ms: u64,
+    /// When the last reading began that found a rewritten page.
+    saw_activity_ms: u64,
     /// When the standing last changed.
     moved_ms: u64,
-    /// When the last writing began, what it promised, and how long its round took.
-    written_ms: u64,
-    promised_ms: u64,
-    took_ms: u64,
-    /// Since when this daemon has its page, or from when on it may look for one.
-    page_ms: u64,
-    /// Whether it has something to say, and no page.
-    pub(super) lacks_page: bool,
     /// Whether this round has found that a daemon ahead of the waiters here is gone.
     has_passed_over: bool,
+
+    /// The keys whose heads have changed since the last write.
+    unwritten: HashSet<u64>,
+    /// What was written last.
+    page: QueuePage,
+    /// Whether the overflow file has any content.
+    has_overflown: bool,
+    news_log: NewsWriter,
+    /// When the last write began.
+    written_ms: u64,
+    /// The heartbeat interval that the last write has promised.
+    promised_interval_ms: u64,
+    /// How long the round of the last write took.
+    took_ms: u64,
+
+    /// When this daemon's tenure of its page began, if it has one.
+    tenure_since_ms: u64,
+    /// The earliest moment at which this daemon may try to take a page.
+    take_page_from_ms: u64,
+    /// Whether it has something to publish, and no page.
+    pub(super) lacks_page: bool,
 }
 
 impl<H: Host, F: PageFile> Exchange<H, F> {
@@ -96,60 +127,69 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
             others: OtherDaemons::default(),
             heads: OwnHeads::default(),
             standing: Standing::default(),
-            unplaced: HashSet::new(),
+            changed_since_read: HashSet::new(),
+            ahead_ms: 0,
+            own_page_at_read: None,
+            read_ms: 0,
+            saw_activity_ms: 0,
+            moved_ms: 0,
+            has_passed_over: false,
             unwritten: HashSet::new(),
             page: blank,
             has_overflown: false,
             news_log: NewsWriter::default(),
-            ahead_ms: 0,
-            placed_at: None,
-            read_ms: 0,
-            news_ms: 0,
-            moved_ms: 0,
             written_ms: 0,
-            promised_ms: 0,
+            promised_interval_ms: 0,
             took_ms: 0,
-            page_ms: 0,
+            tenure_since_ms: 0,
+            take_page_from_ms: 0,
             lacks_page: false,
-            has_passed_over: false,
         };
         exchange.set_heads(heads);
         exchange
     }
 
     fn set_heads(&mut self, heads: &[(u64, Option<QueueHead>)]) {
-        self.unplaced.extend(heads.iter().filter(|(key, head)| self.heads.set(*key, *head)).map(|(key, _)| key));
+        for (key, head) in heads {
+            let has_changed = self.heads.set(*key, *head);
+            if has_changed {
+                self.changed_since_read.insert(*key);
+            }
+        }
     }
 
-    /// Returns when the next round is due; `None` if the file is not needed any more.
-    pub(super) fn round(&mut self, Round { heads, is_asked, freed }: &Round) -> io::Result<Option<u64>> {
-        let (begun_ms, mut woken) = (self.host.now_ms(), HashSet::new());
-        self.wake_next(freed, &mut woken);
-        self.set_heads(heads);
-        // While nobody waits anywhere, releases cost one reading a second at most.
-        let is_quiet = (self.news_ms + KEEP_UP_MS..self.read_ms + KEEP_UP_MS).contains(&begun_ms);
-        let may_be_awaited = !freed.is_empty() && (!is_quiet || self.table.file.is_local());
-        let is_due = self.reading_ms().is_some_and(|due_ms| begun_ms >= due_ms);
-        if *is_asked || !heads.is_empty() || !self.unplaced.is_empty() || may_be_awaited || is_due {
-            self.read(heads, *is_asked)?;
-            self.wake_next(freed, &mut woken);
+    /// Runs one round. Returns when the next one is due, or `None` if the file is no longer needed.
+    pub(super) fn round(&mut self, round: &Round) -> io::Result<Option<u64>> {
+        let begun_ms = self.host.now_ms();
+        // The waiters that are known already need not wait for a reading.
+        let mut woken = HashSet::new();
+        self.wake_next(&round.freed, &mut woken);
+        self.set_heads(&round.heads);
+        if self.must_read(round, begun_ms) {
+            let cause = if round.is_asked { ReadCause::Asked } else { ReadCause::Routine };
+            self.read(&round.heads, cause)?;
+            self.wake_next(&round.freed, &mut woken);
         }
         self.write(begun_ms)?;
+
         // Waiters behind another daemon's are not announced to all (`concerns_all`). A daemon that
         // has passed over the same one earlier would go on believing that nobody waits.
-        let has_passed_over = std::mem::take(&mut self.has_passed_over);
-        if has_passed_over && self.table.file.is_local() {
+        if self.has_passed_over && self.table.file.is_local() {
             self.host.wake(None, &[WakeUp::Look]);
         }
-        let idle_ms = Some(self.read_ms + IDLE_MS).filter(|idle_ms| *idle_ms > begun_ms);
-        Ok([self.reading_ms(), self.beat_ms(), idle_ms].into_iter().flatten().min())
+        self.has_passed_over = false;
+
+        let idle_from_ms = self.read_ms + IDLE_MS;
+        let close_ms = if idle_from_ms > begun_ms { Some(idle_from_ms) } else { None };
+        Ok([self.next_read_ms(), self.next_heartbeat_ms(), close_ms].into_iter().flatten().min())
     }
 
-    /// Gives this daemon's page back.
+    /// Empties this daemon's logs, and gives its page back.
     pub(super) fn give_back(&mut self) -> io::Result<()> {
         if let Some(own) = self.table.own() {
             self.news_log.write(&self.table.file, own, &[])?;
-            if std::mem::take(&mut self.has_overflown) {
+            if self.has_overflown {
+                self.has_overflown = false;
                 self.table.file.write_log(Log::Heads(own), 0, &[])?;
             }
         }
@@ -160,77 +200,138 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
 
 /// Reading.
 impl<H: Host, F: PageFile> Exchange<H, F> {
-    /// How many daemons are ahead, for the name that has the fewest.
+    /// Whether the round that began at `begun_ms` has to read the file.
+    fn must_read(&self, round: &Round, begun_ms: u64) -> bool {
+        // While nobody waits anywhere, releases cost one reading a second at most.
+        let is_quiet = begun_ms >= self.saw_activity_ms + KEEP_UP_MS && begun_ms < self.read_ms + KEEP_UP_MS;
+        let may_have_to_wake = !round.freed.is_empty() && (!is_quiet || self.table.file.is_local());
+        let is_due = self.next_read_ms().is_some_and(|due_ms| begun_ms >= due_ms);
+        let have_heads_changed = !round.heads.is_empty() || !self.changed_since_read.is_empty();
+        round.is_asked || have_heads_changed || may_have_to_wake || is_due
+    }
+
+    /// How many daemons are ahead, for the name that has the fewest. Only names for which this
+    /// daemon is behind others count, and without any the result is 0.
     fn depth(&self) -> usize {
         self.standing.behind.first().map_or(0, |(ahead, _)| *ahead)
     }
 
-    /// The longest time between two readings, unless there is no need for any.
-    fn longest_rest_ms(&self) -> Option<u64> {
-        let keeps_up = self.standing.is_next
+    /// The longest time between two readings, or `None` if there is no need for any.
+    fn longest_read_interval_ms(&self) -> Option<u64> {
+        let depth = self.depth();
+        let must_keep_up = self.standing.is_next
             || self.page.has_news()
             || self.host.is_replaceable()
             || self.others.is_incomplete()
-            // Where it costs nothing: what a killed daemon has left keeps locks off the fast path.
-            || self.table.file.is_local() && self.depth() == 0 && self.others.pages().next().is_some();
-        let behind = (self.depth() > 0).then(|| longest_rest_ms(self.depth()));
-        behind.into_iter().chain(keeps_up.then_some(KEEP_UP_MS)).min()
+            // A page that a killed daemon has left keeps locks off the fast path. In a local
+            // directory it costs nothing to watch for that.
+            || (self.table.file.is_local() && depth == 0 && self.others.pages().next().is_some());
+        if must_keep_up {
+            Some(longest_read_interval_ms(depth).min(KEEP_UP_MS))
+        } else if depth > 0 {
+            Some(longest_read_interval_ms(depth))
+        } else {
+            None
+        }
     }
 
-    /// When the next reading is due.
-    fn reading_ms(&self) -> Option<u64> {
-        // In a local directory a daemon is woken when it comes near the front.
-        let still_ms = if self.table.file.is_local() { u64::MAX } else { self.read_ms - self.moved_ms };
-        let rest_ms = rest_ms(self.depth(), still_ms).min(self.longest_rest_ms()?);
-        // The daemon right behind the next one watches it; the others learn it in their own time.
-        let late_ms = self.others.due_ms().filter(|_| self.depth() == 1 || self.table.file.is_local());
-        Some(late_ms.filter(|_| self.depth() <= WOKEN_MAX).unwrap_or(u64::MAX).min(self.read_ms + rest_ms))
+    /// When the next reading is due, if any is.
+    fn next_read_ms(&self) -> Option<u64> {
+        let depth = self.depth();
+        let is_local = self.table.file.is_local();
+        // In a local directory a daemon is woken when it comes near the front, so it polls slowly.
+        let still_ms = if is_local { u64::MAX } else { self.read_ms - self.moved_ms };
+        let interval_ms = read_interval_ms(depth, still_ms).min(self.longest_read_interval_ms()?);
+        let due_ms = self.read_ms + interval_ms;
+
+        // The daemon right behind the next one watches its heartbeat, and in a local directory the
+        // first few do. The others learn of a hung daemon at their usual readings.
+        let watches_heartbeat = depth == 1 || (is_local && depth <= WOKEN_MAX);
+        if watches_heartbeat && let Some(deadline_ms) = self.others.earliest_deadline_ms() {
+            return Some(due_ms.min(deadline_ms));
+        }
+        Some(due_ms)
     }
 
-    /// The other daemons' heads for a key, on this host's clock.
+    /// The other daemons' pages and ranks for a key, on this host's clock, the next one first.
     fn line(&self, key: u64) -> Vec<(usize, Ranks)> {
-        // The engine defers only to ranks that are lower than its own.
-        let ahead_ms = |page| self.ahead_ms.saturating_add(self.placed_at.is_none_or(|own| page < own).into());
-        self.others.line(key).iter().map(|(page, head)| (*page, head.ranks(ahead_ms(*page)))).collect()
+        let on_own_clock = |(page, head): &(usize, WrittenHead)| {
+            // Of equal ranks, the lower page is first. The engine defers only to ranks that are
+            // lower than its own, so such a page gets a head start of one millisecond.
+            let wins_ties = self.own_page_at_read.is_none_or(|own| *page < own);
+            (*page, head.ranks(self.ahead_ms.saturating_add(i64::from(wins_ties))))
+        };
+        self.others.line(key).iter().map(on_own_clock).collect()
     }
 
-    /// The engine is told again about the keys of `heads`: it forgets while nobody waits.
-    fn read(&mut self, heads: &[(u64, Option<QueueHead>)], is_asked: bool) -> io::Result<()> {
+    /// Reads the file, and tells the engine who waits elsewhere. That includes the keys of `heads`
+    /// even if nothing has changed for them, because the engine forgets while nobody waits.
+    fn read(&mut self, heads: &[(u64, Option<QueueHead>)], cause: ReadCause) -> io::Result<()> {
         self.read_ms = self.host.now_ms();
         self.table.read()?;
-        if self.others.read(&self.table) {
-            self.news_ms = self.read_ms;
+        let is_any_rewritten = self.others.read(&self.table);
+        if is_any_rewritten {
+            self.saw_activity_ms = self.read_ms;
         }
+
+        // Reading the clock may cost calls to the file server.
         let needs_clock = self.heads.len() > 0 || self.others.pages().next().is_some();
         let ahead_ms = if needs_clock { self.host.ahead_ms()? } else { self.ahead_ms };
         if ahead_ms != self.ahead_ms {
-            self.unplaced.extend(self.heads.keys());
+            // Ranks are written on the common clock, so all heads have to be written again.
+            self.changed_since_read.extend(self.heads.keys());
         }
-        let mut keys = self.others.take_changed((ahead_ms, self.table.own()) != (self.ahead_ms, self.placed_at));
-        (self.ahead_ms, self.placed_at) = (ahead_ms, self.table.own());
-        keys.extend(heads.iter().map(|(key, _)| key).chain(&self.unplaced));
-        self.unwritten.extend(self.unplaced.drain());
-        let is_owned = |page| self.table.file.is_owned(page).unwrap_or(false);
-        if self.table.file.is_local() {
-            self.others.probe(self.read_ms, 0, is_owned);
-        } else if is_asked {
-            // A request for members also defers in queues where it has no head, and there `judge`
-            // would never find that a daemon has ended.
-            self.others.probe(self.read_ms, REST_MS_MAX, |page| self.table.file.is_owned(page).unwrap_or(true));
+        let mut keys = self.others.take_changed();
+        if ahead_ms != self.ahead_ms || self.table.own() != self.own_page_at_read {
+            // `line` depends on these two, so it changes for every key.
+            keys.extend(self.others.keys());
         }
+        self.ahead_ms = ahead_ms;
+        self.own_page_at_read = self.table.own();
+        keys.extend(heads.iter().map(|(key, _)| key).chain(&self.changed_since_read));
+        self.unwritten.extend(self.changed_since_read.drain());
+
+        self.probe_others(cause);
         if self.host.is_replaceable() {
-            self.others.news().for_each(|page| self.host.hear(page, ahead_ms));
+            for page in self.others.news() {
+                self.host.hear(page, ahead_ms);
+            }
         }
-        let (mut remote_waiters, mut has_moved) = (BTreeMap::new(), false);
+        let remote_waiters = self.update_standing(&mut keys);
+        let next_ms = self.next_read_ms().unwrap_or_default().max(self.host.now_ms());
+        self.host.learn(Reading { remote_waiters, begun_ms: self.read_ms, next_ms, own_page: self.own_page_at_read });
+        Ok(())
+    }
+
+    /// Checks whether some of the other daemons have ended. A file server is asked only seldom.
+    fn probe_others(&mut self, cause: ReadCause) {
+        let file = &self.table.file;
+        if file.is_local() {
+            self.others.probe(self.read_ms, 0, |page| file.is_owned(page).unwrap_or(false));
+        } else if cause == ReadCause::Asked {
+            // A request for members also defers in queues where it has no head, and there
+            // `check_heartbeats` would never find that a daemon has ended.
+            self.others.probe(self.read_ms, READ_INTERVAL_MS_MAX, |page| file.is_owned(page).unwrap_or(true));
+        }
+    }
+
+    /// Works out where the waiters here stand for these `keys`, which it drains, and passes over
+    /// daemons that are gone. Returns the first remote waiters for each key that it has handled.
+    fn update_standing(&mut self, keys: &mut HashSet<u64>) -> BTreeMap<u64, Option<Ranks>> {
+        let mut remote_waiters = BTreeMap::new();
+        let mut has_moved = false;
+        // When a daemon is passed over, another one becomes first, and may be gone too.
         loop {
-            keys.extend(self.others.take_changed(false));
+            keys.extend(self.others.take_changed());
             for key in keys.drain() {
                 let line = self.line(key);
-                has_moved |= self.heads.place(key, &line);
+                has_moved |= self.heads.update_position(key, &line);
                 remote_waiters.insert(key, line.into_iter().map(|(_, ranks)| ranks).reduce(Ranks::with));
             }
             self.standing = self.heads.standing();
-            if !self.others.judge(&self.standing.first_pages(), self.read_ms, is_owned) {
+            let is_owned = |page| self.table.file.is_owned(page).unwrap_or(false);
+            let is_any_gone = self.others.check_heartbeats(&self.standing.first_pages(), self.read_ms, is_owned);
+            if !is_any_gone {
                 break;
             }
             self.has_passed_over = true;
@@ -239,161 +340,224 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
             tracing::trace!("in the queue of all daemons: {:?}", self.standing);
             self.moved_ms = self.read_ms;
         }
-        let next_ms = self.reading_ms().unwrap_or_default().max(self.host.now_ms());
-        self.host.learn(Reading { remote_waiters, begun_ms: self.read_ms, next_ms, own_page: self.placed_at });
-        Ok(())
+        remote_waiters
     }
 }
 
-/// Writing, and waking.
+/// Writing.
 impl<H: Host, F: PageFile> Exchange<H, F> {
-    /// How long others may have to wait for a writing, once this daemon is next. In a local
-    /// directory it is told of that at once.
-    fn promised_ms(&self) -> u64 {
+    /// How long others may have to wait for a heartbeat, once this daemon is next. It first has to
+    /// notice that it is, which takes a reading, or in a local directory only a wake-up.
+    fn heartbeat_interval_ms(&self) -> u64 {
         let is_prompt = self.standing.leads || self.table.file.is_local();
-        if is_prompt { BEAT_MS } else { self.longest_rest_ms().unwrap_or_default() }
+        if is_prompt { HEARTBEAT_MS } else { self.longest_read_interval_ms().unwrap_or_default() }
     }
 
-    /// When the page is due although the waiters are the same.
-    fn beat_ms(&self) -> Option<u64> {
-        let is_due = self.standing.leads || self.promised_ms() != self.promised_ms;
-        (is_due && !self.page.heads.is_empty()).then_some(self.written_ms + BEAT_MS)
+    /// When the page has to be written although the waiters are the same: as a heartbeat, or to
+    /// promise another interval.
+    fn next_heartbeat_ms(&self) -> Option<u64> {
+        let is_needed = self.standing.leads || self.heartbeat_interval_ms() != self.promised_interval_ms;
+        if is_needed && !self.page.heads.is_empty() { Some(self.written_ms + HEARTBEAT_MS) } else { None }
     }
 
     fn written_head(&self, key: u64) -> Option<WrittenHead> {
         self.heads.ranks(key).map(|ranks| WrittenHead::new(key, ranks, self.ahead_ms))
     }
 
-    /// The page as it should be, but for its logs.
+    /// Whether a page shows some of this daemon's heads, but has no room for all.
+    fn is_overflowing(&self, page: &QueuePage) -> bool {
+        !page.heads.is_empty() && page.heads.len() < self.heads.len()
+    }
+
+    /// The page as it should be, except for the ends of its logs.
     fn filled_page(&self, news: &[News]) -> QueuePage {
         let is_far_back = !self.standing.is_next && self.depth() >= SHOWN_DEPTH_MAX;
-        let shown = if self.host.grants() && !is_far_back { usize::MAX } else { 0 };
+        let heads_max = if self.host.grants() && !is_far_back { usize::MAX } else { 0 };
         let mut page = self.page.clone();
-        page.fill(news.iter().cloned(), self.heads.keys().take(shown).filter_map(|key| self.written_head(key)));
-        if (1..self.heads.len()).contains(&page.heads.len()) {
-            // Daemons of release 0.3 read only the page: the names that they may want come first.
-            let theirs = self.others.pages().filter(|page| page.overflow.is_none()).flat_map(|page| &page.heads);
-            let wanted: BTreeSet<_> = theirs.filter_map(|it| Some((self.heads.ranks(it.0)?.first, it.0))).collect();
-            let first = wanted.iter().filter_map(|(_, key)| self.written_head(*key));
-            let rest = self.heads.keys().filter_map(|key| Some((self.heads.ranks(key)?.first, key)));
-            let rest = rest.filter(|head| !wanted.contains(head)).filter_map(|(_, key)| self.written_head(key));
-            page.fill(news.iter().cloned(), first.chain(rest));
+        page.fill(news.iter().cloned(), self.heads.keys().take(heads_max).filter_map(|key| self.written_head(key)));
+        if self.is_overflowing(&page) {
+            // Daemons of release 0.3 read only the page, so the names that they may want come
+            // first.
+            let contested = self.heads_wanted_by_short_pages();
+            let uncontested = self.heads.by_rank().filter(|head| !contested.contains(head));
+            let keys = contested.iter().copied().chain(uncontested).map(|(_rank, key)| key);
+            page.fill(news.iter().cloned(), keys.filter_map(|key| self.written_head(key)));
         }
         page
     }
 
-    /// Takes a page or gives it back, and returns its number. Pages are kept while there are
-    /// plenty.
-    fn keep_page(&mut self, is_needed: bool, now_ms: u64) -> io::Result<Option<usize>> {
-        match self.table.own() {
-            None if is_needed && now_ms >= self.page_ms => {
-                self.page_ms = if self.table.take()?.is_some() { now_ms } else { now_ms + REST_MS_MAX };
-            }
-            Some(_) if !is_needed && self.table.len() >= SHOWN_DEPTH_MAX => {
-                self.give_back()?;
-                self.wake_for_changes(false)?;
-            }
-            Some(_) if now_ms >= self.page_ms + TENURE_MS => {
-                self.page_ms = now_ms;
-                if self.table.is_full() {
-                    self.page_ms += 2 * REST_MS_MAX;
-                    self.give_back()?;
+    /// The rank and key of each head here whose name is also on another daemon's page that has no
+    /// overflow file. Such a daemon may be of release 0.3.
+    fn heads_wanted_by_short_pages(&self) -> BTreeSet<(i64, u64)> {
+        let mut wanted = BTreeSet::new();
+        for page in self.others.pages().filter(|page| page.overflow.is_none()) {
+            for theirs in &page.heads {
+                if let Some(own) = self.heads.ranks(theirs.key) {
+                    wanted.insert((own.first, theirs.key));
                 }
             }
-            _ => {}
+        }
+        wanted
+    }
+
+    /// Takes a page or gives it back, and returns its number. A page that is not needed is kept
+    /// while there are plenty.
+    fn take_or_give_back_page(&mut self, content: &QueuePage, now_ms: u64) -> io::Result<Option<usize>> {
+        let is_needed = !content.is_empty();
+        if self.table.own().is_none() {
+            if is_needed && now_ms >= self.take_page_from_ms {
+                match self.table.take()? {
+                    Some(_) => self.tenure_since_ms = now_ms,
+                    None => self.take_page_from_ms = now_ms + READ_INTERVAL_MS_MAX,
+                }
+            }
+        } else if !is_needed && self.table.len() >= SHOWN_DEPTH_MAX {
+            self.give_back()?;
+            self.wake_for_changes(Audience::Concerned)?;
+        } else if now_ms >= self.tenure_since_ms + TENURE_MS {
+            self.tenure_since_ms = now_ms;
+            // Daemons without a page would starve unless the owners took turns.
+            if self.table.is_full() {
+                self.take_page_from_ms = now_ms + 2 * READ_INTERVAL_MS_MAX;
+                self.give_back()?;
+            }
         }
         self.lacks_page = is_needed && self.table.own().is_none();
         Ok(self.table.own())
     }
 
+    /// Brings this daemon's logs and then its page up to date, and wakes the daemons that need to
+    /// know. `begun_ms` is when the round began.
     fn write(&mut self, begun_ms: u64) -> io::Result<()> {
         let news = self.host.news()?;
         let mut page = self.filled_page(&news);
-        let Some(own) = self.keep_page(!page.is_empty(), begun_ms)? else {
+        let Some(own) = self.take_or_give_back_page(&page, begun_ms)? else {
             self.unwritten.clear();
             return Ok(());
         };
-        if !(1..self.heads.len()).contains(&page.heads.len()) {
-            page.overflow = None;
-        } else if page.overflow.is_none() || !self.unwritten.is_empty() {
-            let end = page.overflow.filter(|end| overflow::is_compact(*end, self.heads.len()));
-            let keys: Vec<u64> =
-                if end.is_some() { self.unwritten.iter().copied().collect() } else { self.heads.keys().collect() };
-            let changes = keys.into_iter().map(|key| (key, self.written_head(key)));
-            page.overflow = Some(overflow::write(&self.table.file, own, end, changes)?);
-            self.has_overflown = true;
-        }
-        page.news =
-            self.news_log.write(&self.table.file, own, if page.news_len() < news.len() { &news } else { &[] })?;
-        let has_changed = page != self.page || self.table.is_spoilt;
-        let is_for_all = page.has_news() || self.table.is_spoilt;
+        self.write_overflow(own, &mut page)?;
+        let logged_news: &[News] = if page.news_len() < news.len() { &news } else { &[] };
+        page.news = self.news_log.write(&self.table.file, own, logged_news)?;
+
+        let is_damaged = self.table.is_own_page_damaged;
+        let has_changed = page != self.page || is_damaged;
+        let audience = if page.has_news() || is_damaged { Audience::All } else { Audience::Concerned };
         if self.page.heads.is_empty() && !page.heads.is_empty() {
+            // The heads were hidden so far, so all of them are new to the other daemons.
             self.unwritten.extend(self.heads.keys());
         }
-        if has_changed || self.beat_ms().is_some_and(|due_ms| self.host.now_ms() >= due_ms) {
+        if has_changed || self.next_heartbeat_ms().is_some_and(|due_ms| self.host.now_ms() >= due_ms) {
             self.written_ms = self.host.now_ms();
             // The main thread makes the tries: if it hangs, others must not wait for this daemon.
-            if self.host.is_responsive() || has_changed {
-                self.promised_ms = self.promised_ms();
-                // A slow server is no reason to lose one's place.
-                (page.beat, page.rest_ms) = (page.beat + 1, self.promised_ms.max(2 * self.took_ms));
-                self.table.write(own, &json(&page))?;
-                (self.page, self.took_ms) = (page, self.host.now_ms() - begun_ms);
+            let is_responsive = self.host.is_responsive();
+            if is_responsive || has_changed {
+                self.write_page(own, page, begun_ms)?;
             }
         }
         if has_changed {
-            self.wake_for_changes(is_for_all)?;
+            self.wake_for_changes(audience)?;
         }
         self.unwritten.clear();
         Ok(())
     }
 
-    /// Wakes the daemons that may be next for names that were released, each once.
+    /// Writes the overflow file if `page` has no room for all heads, and enters its end there.
+    fn write_overflow(&mut self, own: usize, page: &mut QueuePage) -> io::Result<()> {
+        if !self.is_overflowing(page) {
+            page.overflow = None;
+            return Ok(());
+        }
+        if page.overflow.is_some() && self.unwritten.is_empty() {
+            return Ok(());
+        }
+        // A log that is mostly outdated is replaced by one with all heads.
+        let append_at = page.overflow.filter(|end| overflow::is_compact(*end, self.heads.len()));
+        let keys: Vec<u64> = match append_at {
+            Some(_) => self.unwritten.iter().copied().collect(),
+            None => self.heads.keys().collect(),
+        };
+        let changes = keys.into_iter().map(|key| (key, self.written_head(key)));
+        page.overflow = Some(overflow::write(&self.table.file, own, append_at, changes)?);
+        self.has_overflown = true;
+        Ok(())
+    }
+
+    /// Writes the page with the next heartbeat, and with the promise of when another will come.
+    fn write_page(&mut self, own: usize, mut page: QueuePage, begun_ms: u64) -> io::Result<()> {
+        self.promised_interval_ms = self.heartbeat_interval_ms();
+        page.beat += 1;
+        // A slow server must not cost the waiters here their turn.
+        page.rest_ms = self.promised_interval_ms.max(2 * self.took_ms);
+        self.table.write(own, &json(&page))?;
+        self.took_ms = self.host.now_ms() - begun_ms;
+        self.page = page;
+        Ok(())
+    }
+}
+
+/// Waking.
+impl<H: Host, F: PageFile> Exchange<H, F> {
+    /// Wakes the daemons that may be next for names that were released. `woken` has the pairs of
+    /// page and key that this round has woken already.
     fn wake_next(&self, freed: &HashSet<u64>, woken: &mut HashSet<(usize, u64)>) {
         let mut wake_ups: BTreeMap<usize, Vec<WakeUp>> = BTreeMap::new();
         for key in freed {
-            for (place, (page, head)) in self.others.line(*key).iter().enumerate() {
-                // Those that share enter together.
-                if (place < WOKEN_MAX || head.2 != Some(0)) && woken.insert((*page, *key)) {
+            for (position, (page, head)) in self.others.line(*key).iter().enumerate() {
+                // Waiters that share the lock enter together, however far back they are.
+                if position >= WOKEN_MAX && !head.is_first_shared() {
+                    continue;
+                }
+                let is_new = woken.insert((*page, *key));
+                if is_new {
                     wake_ups.entry(*page).or_default().push(WakeUp::Freed(*key));
                 }
             }
         }
-        wake_ups.into_iter().for_each(|(page, wake_ups)| self.wake(page, &wake_ups));
+        for (page, wake_ups) in wake_ups {
+            self.wake(page, &wake_ups);
+        }
     }
 
-    /// Whether a change concerns daemons other than the first ones in its line.
+    /// Whether a change of this key's head concerns daemons other than the first ones in its line.
     fn concerns_all(&self, key: u64) -> bool {
         let line = self.line(key);
         match self.heads.ranks(key) {
             // A daemon at which nobody waits may hold the name, and has to know of the first
             // waiter.
             Some(own) => !line.iter().any(|(_, other)| other.unshared.is_some_and(|rank| rank < own.first)),
-            // Those that were too far back for a page have to come before the line ends.
+            // Daemons that were too far back for a page have to take one before the line ends.
             None => line.len().is_multiple_of(SHOWN_DEPTH_MAX / 2),
         }
     }
 
-    fn wake_for_changes(&mut self, is_for_all: bool) -> io::Result<()> {
+    fn must_wake_all(&self, audience: Audience) -> bool {
+        audience == Audience::All || self.unwritten.iter().any(|key| self.concerns_all(*key))
+    }
+
+    /// Asks other daemons to read the file, because this daemon's page has changed.
+    fn wake_for_changes(&mut self, audience: Audience) -> io::Result<()> {
         if self.table.file.is_local() {
-            let concerns_all = |this: &Self| is_for_all || this.unwritten.iter().any(|key| this.concerns_all(*key));
-            if !concerns_all(self) {
+            if !self.must_wake_all(audience) {
                 // The first waiter may have left just before this page was written.
-                self.read(&[], false)?;
+                self.read(&[], ReadCause::Routine)?;
             }
-            if concerns_all(self) {
+            if self.must_wake_all(audience) {
                 self.host.wake(None, &[WakeUp::Look]);
                 return Ok(());
             }
         }
-        let first = self.unwritten.iter().flat_map(|key| self.others.line(*key).iter().take(WOKEN_MAX));
-        let pages: BTreeSet<usize> = first.map(|(page, _)| *page).collect();
-        pages.into_iter().for_each(|page| self.wake(page, &[WakeUp::Look]));
+        let near_front = self.unwritten.iter().flat_map(|key| self.others.line(*key).iter().take(WOKEN_MAX));
+        let pages: BTreeSet<usize> = near_front.map(|(page, _)| *page).collect();
+        for page in pages {
+            self.wake(page, &[WakeUp::Look]);
+        }
         Ok(())
     }
 
-    fn wake(&self, page: usize, wake_ups: &[WakeUp]) {
-        self.others.page(page).into_iter().for_each(|page| self.host.wake(Some(page), wake_ups));
+    fn wake(&self, number: usize, wake_ups: &[WakeUp]) {
+        if let Some(page) = self.others.page(number) {
+            self.host.wake(Some(page), wake_ups);
+        }
     }
 }
 
@@ -465,11 +629,11 @@ mod tests {
     #[test]
     fn passing_over_a_hung_daemon_wakes_all() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().into());
+        let lock_dir = LockDirectory::new(directory.path().into());
         let hung = FakeDaemon::default();
         let later = FakeDaemon::default();
         let exchange_of = |host, id| {
-            Exchange::new(host, QueueFile::open(&files).unwrap(), QueuePage { id, ..QueuePage::default() }, &[])
+            Exchange::new(host, QueueFile::open(&lock_dir).unwrap(), QueuePage { id, ..QueuePage::default() }, &[])
         };
         let mut at_hung = exchange_of(&hung, 1);
         let mut at_later = exchange_of(&later, 2);

@@ -1,4 +1,5 @@
-//! [`Daemon`]: the real [`Host`] of the queue's rounds.
+//! [`Daemon`]: connects the queue's rounds to this daemon's locks, clock and sockets. It is the
+//! real [`Host`]; tests have others.
 
 use std::cell::RefCell;
 use std::io;
@@ -19,7 +20,7 @@ use crate::base::spawn;
 use crate::daemon::locks::{Locks, Source};
 use distrilock_engine::Input;
 
-/// This daemon.
+/// The parts of this daemon that the queue's thread uses.
 pub(super) struct Daemon {
     pub(super) locks: Arc<Locks>,
     pub(super) state: Arc<PeerState>,
@@ -35,8 +36,8 @@ impl Host for &Daemon {
     }
 
     fn ahead_ms(&self) -> io::Result<i64> {
-        let files = &self.locks.storage.lock_dir;
-        self.state.server_clock.common_ahead_ms(files, files.network().is_none())
+        let lock_dir = &self.locks.storage.lock_dir;
+        self.state.server_clock.common_ahead_ms(lock_dir, lock_dir.network().is_none())
     }
 
     fn learn(&self, reading: Reading) {
@@ -53,7 +54,9 @@ impl Host for &Daemon {
     }
 
     fn news(&self) -> io::Result<Vec<News>> {
-        let (newer, vacated) = (self.locks.replacements.recent(), self.locks.replacements.vacated());
+        let newer = self.locks.replacements.recent();
+        let vacated = self.locks.replacements.vacated();
+        // Reading the clock may cost calls to the file server.
         let ahead_ms = if newer.is_empty() && vacated.is_empty() { 0 } else { self.ahead_ms()? };
         Ok(supersede::written(newer, vacated, now_ms(), ahead_ms))
     }
@@ -67,6 +70,7 @@ impl Host for &Daemon {
     }
 
     fn is_responsive(&self) -> bool {
+        // The main thread has run if the empty task that the last call gave it has finished.
         let has_run = self.pulse.borrow().as_ref().is_none_or(JoinHandle::is_finished);
         if has_run {
             self.pulse.replace(Some(spawn::task(async {})));
@@ -76,7 +80,9 @@ impl Host for &Daemon {
 
     fn wake(&self, page: Option<&QueuePage>, wake_ups: &[WakeUp]) {
         if let (Some(socket), Some(QueuePage { wake: Some(address), id, .. })) = (&self.socket, page) {
-            wake_ups.iter().for_each(|wake_up| datagrams::send(socket, *address, *id, *wake_up));
+            for wake_up in wake_ups {
+                datagrams::send(socket, *address, *id, *wake_up);
+            }
         } else {
             let lines: String = wake_ups.iter().map(|wake_up| wake_up.line()).collect();
             self.state.connections.send(page.map(|page| page.id), &lines);

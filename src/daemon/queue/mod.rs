@@ -4,6 +4,10 @@
 //! often the further back they are. A daemon that releases a name wakes those that the pages show
 //! to be next, if it can reach them. One thread reads and writes the file, in rounds.
 //!
+//! A name's *head* is its first waiter at one daemon, and a head's *rank* is the time of its
+//! arrival. Between daemons, a name is known by its *key*, a hash. The *line* for a key is the list
+//! of the other daemons' heads, the lowest rank first.
+//!
 //! | file | job |
 //! |---|---|
 //! | `page` | **format that other releases read**: what a daemon says on its page |
@@ -77,7 +81,7 @@ use state::QueueConfig;
 use wake::datagrams;
 
 /// How long the file is left alone after a failure, in milliseconds.
-const AGAIN_MS: u64 = 3000;
+const RETRY_AFTER_MS: u64 = 3000;
 
 /// The pause after a round is as long as the round, up to this, so that changes are collected.
 const PAUSE_MAX: Duration = Duration::from_millis(5);
@@ -112,52 +116,91 @@ pub(crate) fn start(locks: Arc<Locks>, state: Arc<PeerState>, socket: Option<Udp
     spawn::thread("queue", serve).map(drop)
 }
 
+/// This daemon's use of the real queue file.
+type OpenExchange<'a> = Exchange<&'a Daemon, QueueFile<'a>>;
+
+/// Runs rounds until the daemon ends. The file is open only while it is needed and works.
 fn run(daemon: &Daemon, blank: &QueuePage) {
-    let (locks, queue) = (&daemon.locks, &daemon.state.queue);
-    let forget = |begun_ms| {
-        let reading = queue.state().nothing_read(begun_ms);
-        daemon.learn(reading);
-    };
-    let open = || {
-        let file = QueueFile::open(&locks.storage.lock_dir)?;
-        daemon.state.server_clock.expire();
-        // A new exchange only reports the waiters that it finds.
-        forget(0);
-        let heads = queue.state().shown();
-        io::Result::Ok(Exchange::new(daemon, file, blank.clone(), &heads))
-    };
-    let (mut exchange, mut again_ms, mut has_lacked_page) = (None::<Exchange<_, QueueFile<'_>>>, None, false);
+    let queue = &daemon.state.queue;
+    let mut exchange: Option<OpenExchange<'_>> = None;
+    // After a failure: when to use the file again.
+    let mut retry_at_ms: Option<u64> = None;
+    let mut has_reported_lack_of_page = false;
     let mut earliest = Instant::now();
     loop {
-        let (work, begun, mut next_ms) = (queue.begin_round(earliest), Instant::now(), None);
-        if again_ms.is_none_or(|again_ms| now_ms() >= again_ms) {
+        let work = queue.begin_round(earliest);
+        let begun = Instant::now();
+        let mut next_ms = None;
+        if retry_at_ms.is_none_or(|retry_at_ms| now_ms() >= retry_at_ms) {
             let round = || {
-                let mut open = exchange.take().filter(|it| it.table.file.is_valid()).map_or_else(open, Ok)?;
-                Ok((open.round(&work)?, open))
+                let mut open = reuse_or_open(daemon, blank, exchange.take())?;
+                let due_ms = open.round(&work)?;
+                Ok((due_ms, open))
             };
-            match locks.with_room(round) {
-                // The page is free without that, but takes longer to find.
-                Ok((None, mut idle)) => _ = idle.give_back(),
-                Ok((due_ms, open)) => (exchange, next_ms, again_ms) = (Some(open), due_ms, None),
-                Err(error) if again_ms.replace(now_ms() + AGAIN_MS).is_none() => report(&error),
-                Err(_) => {}
+            match daemon.locks.with_room(round) {
+                Ok((None, mut idle)) => {
+                    // If this fails, closing the file still frees the page, which then only takes
+                    // longer to find.
+                    let _ = idle.give_back();
+                }
+                Ok((Some(due_ms), open)) => {
+                    exchange = Some(open);
+                    next_ms = Some(due_ms);
+                    retry_at_ms = None;
+                }
+                Err(error) => {
+                    let is_first_failure = retry_at_ms.is_none();
+                    retry_at_ms = Some(now_ms() + RETRY_AFTER_MS);
+                    if is_first_failure {
+                        report(&error);
+                    }
+                }
             }
         }
-        let lacks_page = exchange.as_ref().is_some_and(|it| it.lacks_page);
-        if lacks_page && !std::mem::replace(&mut has_lacked_page, true) {
+
+        let lacks_page = exchange.as_ref().is_some_and(|open| open.lacks_page);
+        if lacks_page && !has_reported_lack_of_page {
+            has_reported_lack_of_page = true;
             report(&format_args!("more than {QUEUE_PAGES_MAX} daemons need a page there, and take turns"));
         }
-        queue.competes.store(lacks_page || again_ms.is_some(), Ordering::Relaxed);
+        queue.competes.store(lacks_page || retry_at_ms.is_some(), Ordering::Relaxed);
         if exchange.is_none() {
-            // After a failure no grant waits for a reading.
-            forget(again_ms.unwrap_or_default());
-            next_ms = again_ms.filter(|_| daemon.is_replaceable() || queue.state().has_shown());
+            // After a failure, this counts as a reading at the time of the retry, so that no grant
+            // waits for one until then.
+            forget_remote_waiters(daemon, retry_at_ms.unwrap_or_default());
+            if retry_at_ms.is_some() && (daemon.is_replaceable() || queue.state().has_shown()) {
+                next_ms = retry_at_ms;
+            }
         }
         queue.state().end_round(next_ms);
         earliest = Instant::now() + begun.elapsed().min(PAUSE_MAX);
     }
 }
 
+/// Returns the `previous` exchange if its file is still valid, and otherwise opens the file.
+fn reuse_or_open<'a>(
+    daemon: &'a Daemon,
+    blank: &QueuePage,
+    previous: Option<OpenExchange<'a>>,
+) -> io::Result<OpenExchange<'a>> {
+    if let Some(valid) = previous.filter(|open| open.table.file.is_valid()) {
+        return Ok(valid);
+    }
+    let file = QueueFile::open(&daemon.locks.storage.lock_dir)?;
+    daemon.state.server_clock.expire();
+    // A new exchange reports only the waiters that it finds, and not those that have left.
+    forget_remote_waiters(daemon, 0);
+    let heads = daemon.state.queue.state().shown();
+    Ok(Exchange::new(daemon, file, blank.clone(), &heads))
+}
+
+/// Tells the engine that nobody waits elsewhere, as if a reading at `read_ms` had shown that.
+fn forget_remote_waiters(daemon: &Daemon, read_ms: u64) {
+    let reading = daemon.state.queue.state().nothing_read(read_ms);
+    daemon.learn(reading);
+}
+
+/// Logs that the queue cannot be used.
 fn report(cause: &dyn std::fmt::Display) {
     tracing::warn!(
         "waiters here compete with those at other daemons, whoever came first: cannot use .distrilock/queue* in the \

@@ -1,6 +1,6 @@
-//! The news log of a page: all that a daemon has to say about replacing, while its page has no room
-//! for that. It is a format: each line is a [`News`] in JSON, and readers skip what they do not
-//! know. As for an `overflow` file, the page says how long the log is and has its checksum.
+//! The news log of a page: all of a daemon's [`News`], while its page has no room for them. It is a
+//! format: each line is one entry in JSON, and readers skip what they do not know. As for an
+//! `overflow` file, the page says how long the log is and has its checksum.
 
 use std::collections::HashSet;
 use std::io;
@@ -9,7 +9,7 @@ use super::overflow::{append, read_bytes};
 use super::page::{LogEnd, News, QueuePage, json};
 use super::queue_file::{Log, PageFile};
 
-/// What this daemon's log has.
+/// Writes this daemon's log, and remembers what is in it.
 #[derive(Debug, Default)]
 pub(super) struct NewsWriter {
     logged: HashSet<News>,
@@ -21,14 +21,17 @@ impl NewsWriter {
     /// majority: what they say is still true.
     pub(super) fn write(&mut self, file: &impl PageFile, page: usize, news: &[News]) -> io::Result<Option<LogEnd>> {
         let mut fresh: Vec<&News> = news.iter().filter(|news| !self.logged.contains(news)).collect();
-        if self.logged.len() > 2 * (news.len() - fresh.len()) {
-            (*self, fresh) = (Self::default(), news.iter().collect());
+        let still_current = news.len() - fresh.len();
+        if self.logged.len() > 2 * still_current {
+            // Without an end, `append` starts a new log.
+            *self = Self::default();
+            fresh = news.iter().collect();
         } else if fresh.is_empty() {
             return Ok(self.end);
         }
         let lines: Vec<u8> = fresh.iter().flat_map(|news| json(news).into_iter().chain([b'\n'])).collect();
         let end = append(file, Log::News(page), self.end, &lines)?;
-        self.end = Some(end).filter(|_| !news.is_empty());
+        self.end = if news.is_empty() { None } else { Some(end) };
         self.logged.extend(fresh.into_iter().cloned());
         Ok(self.end)
     }
@@ -43,21 +46,36 @@ pub(super) struct NewsReader {
 }
 
 impl NewsReader {
-    /// Reads on to `end`. If the log is being rewritten, the next call tries again.
-    pub(super) fn follow(&mut self, file: &impl PageFile, page: usize, end: Option<LogEnd>) {
+    /// Reads the log up to `end`, which is `None` if there is no log. If the log is being
+    /// rewritten, the next call tries again.
+    pub(super) fn catch_up(&mut self, file: &impl PageFile, page: usize, end: Option<LogEnd>) {
         if end == self.end {
             return;
         }
-        let read = |start| read_bytes(file, Log::News(page), start, end?);
-        let rest = self.end.and_then(|start| read(Some(start)));
-        if rest.is_none() {
+        let Some(end) = end else {
             *self = Self::default();
+            return;
+        };
+        if let Some(start) = self.end
+            && let Some(appended) = read_bytes(file, Log::News(page), Some(start), end)
+        {
+            self.add_lines(&appended, end);
+            return;
         }
-        if let Some(bytes) = rest.or_else(|| read(None)) {
-            let news = bytes.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok());
-            news.for_each(|news| self.page.push(news));
-            self.end = end;
+        // The log is new, or has been rewritten.
+        *self = Self::default();
+        if let Some(whole) = read_bytes(file, Log::News(page), None, end) {
+            self.add_lines(&whole, end);
         }
+    }
+
+    fn add_lines(&mut self, bytes: &[u8], end: LogEnd) {
+        for line in bytes.split(|byte| *byte == b'\n') {
+            if let Ok(news) = serde_json::from_slice(line) {
+                self.page.push(news);
+            }
+        }
+        self.end = Some(end);
     }
 }
 
@@ -71,8 +89,8 @@ mod tests {
     #[test]
     fn a_reader_follows_the_writer() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().into());
-        let file = QueueFile::open(&files).unwrap();
+        let lock_dir = LockDirectory::new(directory.path().into());
+        let file = QueueFile::open(&lock_dir).unwrap();
         let (mut writer, mut reader) = (NewsWriter::default(), NewsReader::default());
         let all = [
             News::Newer((u64::MAX, -2, true, "a\nb".into(), 3)),
@@ -84,7 +102,7 @@ mod tests {
             let end = writer.write(&file, 7, &all[current]).unwrap();
             let text = std::fs::read_to_string(directory.path().join(".distrilock/queue-local.7.replace")).unwrap();
             assert_eq!((text, end.is_none()), (lines[logged.clone()].concat(), logged.is_empty()));
-            reader.follow(&file, 7, end);
+            reader.catch_up(&file, 7, end);
             let mut expected = QueuePage::default();
             all[logged].iter().for_each(|news| expected.push(news.clone()));
             assert_eq!(reader.page, expected);

@@ -1,16 +1,18 @@
-//! [`OtherDaemons`]: what the other daemons say on their pages, and which of them are believed.
+//! [`OtherDaemons`]: the heads that the other daemons publish on their pages, sorted into one line
+//! for each key. A daemon that has ended or misses its heartbeat is taken out of all lines, until
+//! it writes its page again.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use super::backoff::{LATE_MS_MAX, REST_MS_MAX};
+use super::backoff::{LATE_MS_MAX, READ_INTERVAL_MS_MAX};
 use super::news_log::NewsReader;
 use super::overflow::{self, Change};
 use super::page::{LogEnd, QueuePage, WrittenHead};
-use super::page_table::PageTable;
+use super::page_table::{PageTable, PageText};
 use super::queue_file::PageFile;
 use crate::limits::QUEUE_OVERFLOW_BYTES_MAX;
 
-/// How many daemons a reading asks whether they have ended.
+/// For how many daemons a reading checks whether they have ended.
 const PROBES: usize = 4;
 
 /// The pages of other daemons, by their numbers.
@@ -18,44 +20,51 @@ const PROBES: usize = 4;
 pub(super) struct OtherDaemons {
     daemons: BTreeMap<usize, OtherDaemon>,
     lines: Lines,
-    /// The page that was last asked whether its daemon has ended.
-    probed: usize,
+    /// The page that [`Self::probe`] has checked last.
+    last_probed: usize,
 }
 
+/// What is known of the daemon that has one page.
 #[derive(Debug, Default)]
 struct OtherDaemon {
+    /// The first line of the page, whose checksum shows whether it was rewritten.
     frame: Vec<u8>,
     page: QueuePage,
+    /// Its heads by their keys, from the page or from its overflow file.
     heads: HashMap<u64, WrittenHead>,
-    /// How much of its overflow file `heads` has, and whether the last attempt to read on failed.
-    log: Option<LogEnd>,
-    has_failed: bool,
+    /// How much of its overflow file `heads` has.
+    overflow_end: Option<LogEnd>,
+    /// Whether the last attempt to read the overflow file has failed.
+    has_overflow_failed: bool,
     news: NewsReader,
-    /// Whether its daemon has written since the reading before, or has been seen to own the page
-    /// since it is next.
-    has_lived: bool,
-    /// By when it has to write again, since waiters here defer to it and it is next.
-    due_ms: Option<u64>,
-    /// From when on it may be probed again.
-    probe_ms: u64,
-    /// It has ended or hangs: what it says does not count, until it writes again.
+    /// Whether it has rewritten its page, or has been seen to own it, since it is next.
+    has_sign_of_life: bool,
+    /// While it is next and waiters here defer to it: by when it has to write again.
+    deadline_ms: Option<u64>,
+    /// The earliest moment at which it is probed again.
+    next_probe_ms: u64,
+    /// It has ended or hangs, so its heads are in no line.
     is_gone: bool,
 }
 
+/// The lines of all keys.
 #[derive(Debug, Default)]
 struct Lines {
-    /// For each key, the daemons at which sessions wait. Of equal ranks, the lower page is first.
+    /// For each key, the pages and heads of the daemons at which sessions wait, by rank. Of equal
+    /// ranks, the lower page is first.
     lines: HashMap<u64, Vec<(usize, WrittenHead)>>,
-    /// The keys whose lines have changed since somebody asked.
+    /// The keys whose lines have changed since [`OtherDaemons::take_changed`].
     changed: HashSet<u64>,
 }
 
 impl Lines {
-    fn set(&mut self, number: usize, (key, head): Change) {
+    /// Sets or removes the head that the page with this `number` has in the line of a key.
+    fn set(&mut self, number: usize, key: u64, head: Option<WrittenHead>) {
         let line = self.lines.entry(key).or_insert_with(|| Vec::with_capacity(1));
         line.retain(|(other, _)| *other != number);
         if let Some(head) = head {
-            line.insert(line.partition_point(|(other, it)| (it.1, *other) < (head.1, number)), (number, head));
+            let position = line.partition_point(|(page, other)| (other.rank, *page) < (head.rank, number));
+            line.insert(position, (number, head));
         } else if line.is_empty() {
             self.lines.remove(&key);
         }
@@ -63,87 +72,152 @@ impl Lines {
     }
 }
 
+/// Limits the total size of the logs that are kept in memory.
+struct LogBudget {
+    bytes_left: u32,
+}
+
+impl LogBudget {
+    /// Returns the end of a log if there is room for it, and takes that room.
+    fn admit(&mut self, end: Option<LogEnd>) -> Option<LogEnd> {
+        let end = end?;
+        self.bytes_left = self.bytes_left.checked_sub(end.length)?;
+        Some(end)
+    }
+}
+
+/// In these methods, `number` is the number of the daemon's page.
 impl OtherDaemon {
-    /// Takes in changes, or all heads that there are.
-    fn apply(&mut self, number: usize, lines: &mut Lines, mut changes: Vec<Change>, is_all: bool) {
-        if is_all {
-            let mut all: HashMap<_, _> = self.heads.keys().map(|key| (*key, None)).collect();
-            all.extend(changes);
-            changes = all.into_iter().collect();
+    /// Takes in the text of the page. Returns whether it has been rewritten, and is whole.
+    fn update_page(&mut self, number: usize, lines: &mut Lines, text: PageText<'_>) -> bool {
+        if self.frame == text.frame() {
+            return false;
         }
+        let Some(content) = text.content() else { return false };
+        let Ok(page) = serde_json::from_slice(content) else { return false };
+        // A page that is seen for the first time may have been left by a daemon that is long dead.
+        self.has_sign_of_life = !self.frame.is_empty();
+        self.deadline_ms = None;
+        self.frame = text.frame().into();
+        self.page = page;
+        self.mark_alive(number, lines);
+        true
+    }
+
+    /// Applies changes to its heads, and to the lines unless it is gone.
+    fn change_heads(&mut self, number: usize, lines: &mut Lines, changes: Vec<Change>) {
         for (key, head) in changes {
             let before = match head {
                 Some(head) => self.heads.insert(key, head),
                 None => self.heads.remove(&key),
             };
             if before != head && !self.is_gone {
-                lines.set(number, (key, head));
+                lines.set(number, key, head);
             }
         }
     }
 
-    fn set_gone(&mut self, number: usize, lines: &mut Lines, is_gone: bool) {
-        if std::mem::replace(&mut self.is_gone, is_gone) != is_gone {
-            self.heads.values().for_each(|head| lines.set(number, (head.0, (!is_gone).then_some(*head))));
+    /// Replaces all its heads: those that `changes` does not mention are removed.
+    fn replace_heads(&mut self, number: usize, lines: &mut Lines, changes: Vec<Change>) {
+        let mut all: HashMap<_, _> = self.heads.keys().map(|key| (*key, None)).collect();
+        all.extend(changes);
+        self.change_heads(number, lines, all.into_iter().collect());
+    }
+
+    /// Takes its heads out of the lines.
+    fn mark_gone(&mut self, number: usize, lines: &mut Lines) {
+        if !self.is_gone {
+            self.is_gone = true;
+            for head in self.heads.values() {
+                lines.set(number, head.key, None);
+            }
         }
     }
 
-    /// Brings `heads` up to date with the page, and with its overflow file up to `end`.
-    fn follow(&mut self, number: usize, lines: &mut Lines, file: &impl PageFile, end: Option<LogEnd>) {
+    /// Puts its heads back into the lines.
+    fn mark_alive(&mut self, number: usize, lines: &mut Lines) {
+        if self.is_gone {
+            self.is_gone = false;
+            for head in self.heads.values() {
+                lines.set(number, head.key, Some(*head));
+            }
+        }
+    }
+
+    /// Brings its heads up to date with its overflow file up to `end`, or else with its page.
+    fn sync_heads(&mut self, number: usize, lines: &mut Lines, file: &impl PageFile, end: Option<LogEnd>) {
         if let Some(end) = end {
-            let rest = self.log.and_then(|start| overflow::read(file, number, Some(start), end));
-            let is_all = rest.is_none();
-            if let Some(changes) = rest.or_else(|| overflow::read(file, number, None, end)) {
-                (self.log, self.has_failed) = (Some(end), false);
-                return self.apply(number, lines, changes, is_all);
+            if self.read_overflow(number, lines, file, end) {
+                self.overflow_end = Some(end);
+                self.has_overflow_failed = false;
+                return;
             }
-            // Its daemon may be writing it anew. After that, outdated heads are worse than few.
-            if !std::mem::replace(&mut self.has_failed, true) {
+            // The daemon may be rewriting the file, so the old heads stay for one more reading.
+            // After that, outdated heads are worse than the few on the page.
+            if !self.has_overflow_failed {
+                self.has_overflow_failed = true;
                 return;
             }
         }
-        (self.log, self.has_failed) = (None, end.is_some());
-        self.apply(number, lines, self.page.heads.iter().map(|head| (head.0, Some(*head))).collect(), true);
+        self.overflow_end = None;
+        self.has_overflow_failed = end.is_some();
+        let on_page = self.page.heads.iter().map(|head| (head.key, Some(*head))).collect();
+        self.replace_heads(number, lines, on_page);
+    }
+
+    /// Takes in what was appended to its overflow file, or else the whole file. Returns whether
+    /// either could be read.
+    fn read_overflow(&mut self, number: usize, lines: &mut Lines, file: &impl PageFile, end: LogEnd) -> bool {
+        if let Some(start) = self.overflow_end
+            && let Some(appended) = overflow::read(file, number, Some(start), end)
+        {
+            self.change_heads(number, lines, appended);
+            return true;
+        }
+        let Some(whole) = overflow::read(file, number, None, end) else { return false };
+        self.replace_heads(number, lines, whole);
+        true
     }
 }
 
 impl OtherDaemons {
-    /// Takes in what was read. Returns whether anything is new.
+    /// Takes in the pages that the table has read, and reads their logs. Returns whether any page
+    /// has been rewritten.
     pub(super) fn read(&mut self, table: &PageTable<impl PageFile>) -> bool {
-        let (mut is_any_new, mut room) = (false, QUEUE_OVERFLOW_BYTES_MAX);
+        let mut is_any_rewritten = false;
+        let mut budget = LogBudget { bytes_left: QUEUE_OVERFLOW_BYTES_MAX };
         let mut is_used = vec![false; table.len()];
         for (number, text) in table.others() {
             is_used[number] = true;
             let other = self.daemons.entry(number).or_default();
-            let page = (other.frame != text.frame()).then(|| serde_json::from_slice(text.content()?).ok()).flatten();
-            let is_new = page.is_some();
-            if let Some(page) = page {
-                (other.has_lived, other.due_ms) = (!other.frame.is_empty(), None);
-                (other.frame, other.page) = (text.frame().into(), page);
-                other.set_gone(number, &mut self.lines, false);
+            let is_rewritten = other.update_page(number, &mut self.lines, text);
+            is_any_rewritten |= is_rewritten;
+
+            let overflow_end = budget.admit(other.page.overflow);
+            let may_have_new_heads = overflow_end != other.overflow_end || (is_rewritten && overflow_end.is_none());
+            if may_have_new_heads && !other.is_gone {
+                other.sync_heads(number, &mut self.lines, &table.file, overflow_end);
             }
-            let mut fits = |end: &LogEnd| room.checked_sub(end.0).map(|left| room = left).is_some();
-            let end = other.page.overflow.filter(&mut fits);
-            if !other.is_gone && (end != other.log || is_new && end.is_none()) {
-                other.follow(number, &mut self.lines, &table.file, end);
-            }
-            other.news.follow(&table.file, number, other.page.news.filter(|end| !other.is_gone && fits(end)));
-            is_any_new |= is_new;
+            let news_end = if other.is_gone { None } else { budget.admit(other.page.news) };
+            other.news.catch_up(&table.file, number, news_end);
         }
+        // Forget the daemons that have given their pages back.
         self.daemons.retain(|number, other| {
-            let stays = is_used.get(*number) == Some(&true);
-            other.set_gone(*number, &mut self.lines, other.is_gone || !stays);
-            stays
+            let has_page = is_used.get(*number) == Some(&true);
+            if !has_page {
+                other.mark_gone(*number, &mut self.lines);
+            }
+            has_page
         });
-        is_any_new
+        is_any_rewritten
     }
 
-    /// The pages that count, and say anything.
+    /// The pages that are not empty, of the daemons that are not gone.
     pub(super) fn pages(&self) -> impl Iterator<Item = &QueuePage> {
         self.daemons.values().filter(|other| !other.is_gone && !other.page.is_empty()).map(|other| &other.page)
     }
 
-    /// What those daemons say about replacing, on their pages and in their logs.
+    /// The news of those daemons, from their logs and their pages.
     pub(super) fn news(&self) -> impl Iterator<Item = &QueuePage> {
         let daemons = self.daemons.values().filter(|other| !other.is_gone);
         daemons.flat_map(|other| [&other.news.page, &other.page]).filter(|page| page.has_news())
@@ -158,55 +232,77 @@ impl OtherDaemons {
         self.lines.lines.get(&key).map_or(&[], Vec::as_slice)
     }
 
-    /// The keys whose lines have changed since the last call, or `all`.
-    pub(super) fn take_changed(&mut self, all: bool) -> HashSet<u64> {
-        let mut changed = std::mem::take(&mut self.lines.changed);
-        if all {
-            changed.extend(self.lines.lines.keys());
-        }
-        changed
+    /// The keys that have a line.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &u64> {
+        self.lines.lines.keys()
+    }
+
+    /// Returns the keys whose lines have changed since the last call.
+    pub(super) fn take_changed(&mut self) -> HashSet<u64> {
+        std::mem::take(&mut self.lines.changed)
     }
 
     /// Whether an overflow file has to be read again.
     pub(super) fn is_incomplete(&self) -> bool {
-        self.daemons.values().any(|other| other.has_failed && !other.is_gone)
+        self.daemons.values().any(|other| other.has_overflow_failed && !other.is_gone)
     }
 
-    /// Asks of a few daemons, in turn, whether they have ended; of each, once in `interval_ms`.
+    /// Checks for a few daemons whether they still own their pages. They take turns, and each is
+    /// checked at most once in `interval_ms`.
     pub(super) fn probe(&mut self, now_ms: u64, interval_ms: u64, is_owned: impl Fn(usize) -> bool) {
-        let is_due = |other: &OtherDaemon| !other.is_gone && !other.page.is_empty() && other.probe_ms <= now_ms;
-        let mut numbers: Vec<_> = self.daemons.iter().filter(|(_, it)| is_due(it)).map(|(n, _)| *n).collect();
-        let asked = numbers.partition_point(|number| *number <= self.probed);
-        numbers.rotate_left(asked);
-        for number in numbers.into_iter().take(PROBES) {
-            self.probed = number;
-            self.daemons.entry(number).and_modify(|other| {
-                other.probe_ms = now_ms + interval_ms;
-                other.set_gone(number, &mut self.lines, !is_owned(number));
-            });
+        let mut due = Vec::new();
+        for (number, other) in &mut self.daemons {
+            if !other.is_gone && !other.page.is_empty() && other.next_probe_ms <= now_ms {
+                due.push((*number, other));
+            }
+        }
+        // Continue after the page at which the last call has stopped.
+        let done = due.partition_point(|(number, _)| *number <= self.last_probed);
+        due.rotate_left(done);
+        for (number, other) in due.into_iter().take(PROBES) {
+            self.last_probed = number;
+            other.next_probe_ms = now_ms + interval_ms;
+            if !is_owned(number) {
+                other.mark_gone(number, &mut self.lines);
+            }
         }
     }
 
-    /// Expects the pages that are `next` to be written, as of a reading that began at `read_ms`.
-    /// Returns whether one of their daemons has turned out to be gone.
-    pub(super) fn judge(&mut self, next: &BTreeSet<usize>, read_ms: u64, is_owned: impl Fn(usize) -> bool) -> bool {
+    /// Checks that the daemons whose pages are `next` live and write in time, as of a reading that
+    /// began at `read_ms`. Returns whether one of them is gone.
+    pub(super) fn check_heartbeats(
+        &mut self,
+        next: &BTreeSet<usize>,
+        read_ms: u64,
+        is_owned: impl Fn(usize) -> bool,
+    ) -> bool {
         let mut is_any_gone = false;
         for (number, other) in &mut self.daemons {
             if !next.contains(number) {
-                (other.due_ms, other.has_lived) = (None, false);
+                // Only a daemon that is next owes a heartbeat.
+                other.deadline_ms = None;
+                other.has_sign_of_life = false;
                 continue;
             }
-            other.has_lived = other.has_lived || is_owned(*number);
-            let due_ms = *other.due_ms.get_or_insert(read_ms + other.page.rest_ms.min(2 * REST_MS_MAX) + LATE_MS_MAX);
-            other.set_gone(*number, &mut self.lines, !other.has_lived || read_ms >= due_ms);
-            is_any_gone |= other.is_gone;
+            if !other.has_sign_of_life {
+                other.has_sign_of_life = is_owned(*number);
+            }
+            // The promise is capped, so that a forged page cannot hold up the queue for long.
+            let promised_ms = other.page.rest_ms.min(2 * READ_INTERVAL_MS_MAX);
+            let deadline_ms = *other.deadline_ms.get_or_insert(read_ms + promised_ms + LATE_MS_MAX);
+            if other.has_sign_of_life && read_ms < deadline_ms {
+                other.mark_alive(*number, &mut self.lines);
+            } else {
+                other.mark_gone(*number, &mut self.lines);
+                is_any_gone = true;
+            }
         }
         is_any_gone
     }
 
-    /// When the first of those that are next counts as hanging.
-    pub(super) fn due_ms(&self) -> Option<u64> {
-        self.daemons.values().filter_map(|other| other.due_ms).min()
+    /// The earliest moment at which a daemon that is next counts as hung.
+    pub(super) fn earliest_deadline_ms(&self) -> Option<u64> {
+        self.daemons.values().filter_map(|other| other.deadline_ms).min()
     }
 }
 
@@ -223,12 +319,12 @@ mod tests {
     /// Returns whether it counts after each reading.
     fn counts(readings: &[(QueuePage, u64)]) -> Vec<bool> {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().into());
-        let (mut table, mut others) = (PageTable::new(QueueFile::open(&files).unwrap(), 0), OtherDaemons::default());
+        let lock_dir = LockDirectory::new(directory.path().into());
+        let (mut table, mut others) = (PageTable::new(QueueFile::open(&lock_dir).unwrap(), 0), OtherDaemons::default());
         let counts = |(page, read_ms): &(QueuePage, u64)| {
             table.write(0, &json(page)).and_then(|()| table.read()).unwrap();
             others.read(&table);
-            others.judge(&[0].into(), *read_ms, |_| true);
+            others.check_heartbeats(&[0].into(), *read_ms, |_| true);
             !others.line(7).is_empty()
         };
         readings.iter().map(counts).collect()
@@ -236,9 +332,13 @@ mod tests {
 
     /// A daemon that is next counts while it writes, no longer when it is late, and again later.
     #[test]
-    fn a_daemon_hangs() {
-        let page =
-            |beat| QueuePage { beat, rest_ms: 300, heads: vec![WrittenHead(7, 5, None)], ..QueuePage::default() };
+    fn a_late_daemon_is_passed_over_until_it_writes() {
+        let page = |beat| QueuePage {
+            beat,
+            rest_ms: 300,
+            heads: vec![WrittenHead::from((7, 5, None))],
+            ..QueuePage::default()
+        };
         let readings = [(1, 0), (1, 649), (2, 5000), (2, 5649), (2, 5650), (2, 9000), (3, 9001)];
         let counted = counts(&readings.map(|(beat, read_ms)| (page(beat), read_ms)));
         assert_eq!(counted, [true, true, true, true, false, false, true]);
@@ -250,8 +350,9 @@ mod tests {
         /// A page that is forged once counts for seconds at most, whatever its numbers. One whose
         /// overflow file cannot be read counts for the names that it has itself.
         #[test]
-        fn forged_pages_run_out(rank: i64, behind: Option<u64>, rest_ms: u64, length: Option<u32>, shift in 0..32_u32) {
-            let (heads, overflow) = (vec![WrittenHead(7, rank, behind)], length.map(|it| LogEnd(it >> shift, 0)));
+        fn forged_pages_soon_expire(rank: i64, behind: Option<u64>, rest_ms: u64, length: Option<u32>, shift in 0..32_u32) {
+            let heads = vec![WrittenHead::from((7, rank, behind))];
+            let overflow = length.map(|length| LogEnd { length: length >> shift, checksum: 0 });
             let page = QueuePage { rest_ms, heads, overflow, ..QueuePage::default() };
             prop_assert_eq!(&counts(&[0, 1, 11_000].map(|read_ms| (page.clone(), read_ms)))[1..], [true, false]);
         }

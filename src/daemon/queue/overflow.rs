@@ -2,9 +2,8 @@
 //! changes. So a change costs the same beside any number of other names. The page says how long the
 //! log is and has its checksum, and is written after it.
 //!
-//! It is a format. A record is three little-endian numbers of 64 bits, those of a [`WrittenHead`].
-//! The highest rank stands for a name that nobody waits for any more, and the greatest distance for
-//! none.
+//! It is a format. A record is three little-endian numbers of 64 bits, the fields of a
+//! [`WrittenHead`]. Two values are reserved: [`RANK_OF_REMOVED`] and [`NO_UNSHARED`].
 
 use std::io;
 
@@ -13,6 +12,12 @@ use super::queue_file::{Log, PageFile};
 use crate::base::checksum::{fnv1a, fnv1a_after};
 
 const RECORD_BYTES: usize = 24;
+
+/// The rank in the record of a key for which nobody waits any more.
+const RANK_OF_REMOVED: i64 = i64::MAX;
+
+/// The third number in the record of a key whose waiters all share the lock.
+const NO_UNSHARED: u64 = u64::MAX;
 
 /// A key, and its head if it has one.
 pub(super) type Change = (u64, Option<WrittenHead>);
@@ -26,45 +31,58 @@ pub(super) fn write(
 ) -> io::Result<LogEnd> {
     let mut bytes = Vec::new();
     for (key, head) in changes {
-        let WrittenHead(_, rank, behind) = head.unwrap_or(WrittenHead(key, i64::MAX, None));
-        for number in [key, rank.cast_unsigned(), behind.unwrap_or(u64::MAX)] {
+        let head = head.unwrap_or(WrittenHead { key, rank: RANK_OF_REMOVED, unshared_after: None });
+        for number in [key, head.rank.cast_unsigned(), head.unshared_after.unwrap_or(NO_UNSHARED)] {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
     }
     append(file, Log::Heads(page), end, &bytes)
 }
 
-/// Writes bytes after `end`, or as a new log. Returns the new end.
-pub(super) fn append(file: &impl PageFile, log: Log, end: Option<LogEnd>, bytes: &[u8]) -> io::Result<LogEnd> {
-    let end = end.unwrap_or(LogEnd(0, fnv1a(b"")));
-    file.write_log(log, end.0, bytes)?;
-    let length = u32::try_from(end.0 as usize + bytes.len()).map_err(io::Error::other)?;
-    Ok(LogEnd(length, fnv1a_after(end.1, bytes)))
+/// The end of a log that has no bytes.
+fn empty_log() -> LogEnd {
+    LogEnd { length: 0, checksum: fnv1a(b"") }
 }
 
-/// The bytes from `start`, or from the beginning, to `end`. `None` if the log does not have them.
+/// Writes bytes after `end`, or as a new log. Returns the new end.
+pub(super) fn append(file: &impl PageFile, log: Log, end: Option<LogEnd>, bytes: &[u8]) -> io::Result<LogEnd> {
+    let end = end.unwrap_or(empty_log());
+    file.write_log(log, end.length, bytes)?;
+    let length = u32::try_from(end.length as usize + bytes.len()).map_err(io::Error::other)?;
+    Ok(LogEnd { length, checksum: fnv1a_after(end.checksum, bytes) })
+}
+
+/// Reads the bytes from `start`, or from the beginning, to `end`. Returns `None` if the log cannot
+/// be read, or has other bytes than the checksums say.
 pub(super) fn read_bytes(file: &impl PageFile, log: Log, start: Option<LogEnd>, end: LogEnd) -> Option<Vec<u8>> {
-    let start = start.unwrap_or(LogEnd(0, fnv1a(b"")));
-    let mut bytes = vec![0; end.0.checked_sub(start.0)? as usize];
-    file.read_log(log, start.0, &mut bytes).ok()?;
-    (fnv1a_after(start.1, &bytes) == end.1).then_some(bytes)
+    let start = start.unwrap_or(empty_log());
+    let mut bytes = vec![0; end.length.checked_sub(start.length)? as usize];
+    file.read_log(log, start.length, &mut bytes).ok()?;
+    if fnv1a_after(start.checksum, &bytes) == end.checksum { Some(bytes) } else { None }
 }
 
 /// Whether a log is worth continuing for this many heads: less than half of it is outdated.
 pub(super) fn is_compact(end: LogEnd, heads: usize) -> bool {
-    end.0 as usize <= 2 * heads * RECORD_BYTES
+    end.length as usize <= 2 * heads * RECORD_BYTES
 }
 
-/// The changes from `start`, or from the beginning, to `end`. `None` if the file does not have
-/// them.
+/// Reads the changes from `start`, or from the beginning, to `end`. Returns `None` if the file does
+/// not have them.
 pub(super) fn read(file: &impl PageFile, page: usize, start: Option<LogEnd>, end: LogEnd) -> Option<Vec<Change>> {
     let bytes = read_bytes(file, Log::Heads(page), start, end)?;
-    let change = |record: &[u8; RECORD_BYTES]| {
-        let number = |place: usize| u64::from_le_bytes(record.as_chunks().0[place]);
-        let head = WrittenHead(number(0), number(1).cast_signed(), Some(number(2)).filter(|it| *it != u64::MAX));
-        (head.0, (head.1 != i64::MAX).then_some(head))
-    };
-    Some(bytes.as_chunks().0.iter().map(change).collect())
+    let (records, _incomplete) = bytes.as_chunks();
+    Some(records.iter().map(parse_record).collect())
+}
+
+fn parse_record(record: &[u8; RECORD_BYTES]) -> Change {
+    let number = |index: usize| u64::from_le_bytes(record.as_chunks().0[index]);
+    let key = number(0);
+    let rank = number(1).cast_signed();
+    if rank == RANK_OF_REMOVED {
+        return (key, None);
+    }
+    let unshared_after = if number(2) == NO_UNSHARED { None } else { Some(number(2)) };
+    (key, Some(WrittenHead { key, rank, unshared_after }))
 }
 
 #[cfg(test)]
@@ -73,22 +91,23 @@ mod tests {
     use crate::daemon::queue::queue_file::QueueFile;
     use crate::daemon::storage::LockDirectory;
 
-    /// A log is read whole or from where the reader was, but not after it was begun anew.
+    /// A log is read whole or from where the reader was, but not after it was rewritten.
     #[test]
     fn a_log_is_continued_and_replaced() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().into());
-        let file = QueueFile::open(&files).unwrap();
-        let changes = [(1, Some(WrittenHead(1, -2, Some(3)))), (4, Some(WrittenHead(4, 5, None))), (1, None)];
+        let lock_dir = LockDirectory::new(directory.path().into());
+        let file = QueueFile::open(&lock_dir).unwrap();
+        let changes =
+            [(1, Some(WrittenHead::from((1, -2, Some(3))))), (4, Some(WrittenHead::from((4, 5, None)))), (1, None)];
         let first = write(&file, 7, None, changes[..1].iter().copied()).unwrap();
         let path = directory.path().join(".distrilock/queue-local.7");
         assert_eq!(std::fs::read(&path).unwrap(), [1_i64, -2, 3].map(i64::to_le_bytes).concat());
         let second = write(&file, 7, Some(first), changes[1..].iter().copied()).unwrap();
         assert_eq!(read(&file, 7, None, second).unwrap(), changes);
         assert_eq!(read(&file, 7, Some(first), second).unwrap(), changes[1..]);
-        let anew = write(&file, 7, None, changes.into_iter().rev()).unwrap();
-        assert_eq!([read(&file, 7, None, second), read(&file, 7, Some(first), anew)], [None, None]);
+        let rewritten = write(&file, 7, None, changes.into_iter().rev()).unwrap();
+        assert_eq!([read(&file, 7, None, second), read(&file, 7, Some(first), rewritten)], [None, None]);
         std::fs::remove_file(path).unwrap();
-        write(&file, 7, Some(anew), changes.into_iter()).unwrap_err();
+        write(&file, 7, Some(rewritten), changes.into_iter()).unwrap_err();
     }
 }

@@ -4,30 +4,56 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use distrilock_engine::{QueueHead, Ranks};
 
-/// The first waiter for each key.
+/// The first waiter for each key, and its position.
 #[derive(Debug, Default)]
 pub(super) struct OwnHeads {
     heads: HashMap<u64, QueueHead>,
+    /// The rank and the key of each head.
     by_rank: BTreeSet<(i64, u64)>,
-    /// Where each stands, and the rank of the first one elsewhere.
-    positions: HashMap<u64, (Position, Option<i64>)>,
-    /// How many stand where.
+    progress: HashMap<u64, Progress>,
+    /// How many heads have each position, so that [`Self::standing`] need not visit every head.
     counts: BTreeMap<Position, usize>,
 }
 
+/// Where a head stands among those of the other daemons. `first_page` is the page of the daemon
+/// that is first in the line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Position {
     /// It is the very first, and others wait behind it.
     Leads,
     /// No other daemon has a waiter.
     Alone,
-    /// The daemon with this page is first, but nobody is in its way: all ahead share the name.
-    Beside(usize),
-    /// So many daemons are ahead, and the first has this page.
-    Behind(usize, usize),
+    /// Another daemon is first, but nobody is in its way: it can share the lock with all ahead.
+    Beside { first_page: usize },
+    /// It has to wait for so many daemons `ahead`.
+    Behind { ahead: usize, first_page: usize },
 }
 
-/// Where the waiters of this daemon stand.
+/// How far a head has come. The queue has moved for it whenever this changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Progress {
+    position: Position,
+    /// If it is behind others: the rank of the first of them, which changes when that is served.
+    first_rank: Option<i64>,
+}
+
+impl Progress {
+    /// Compares a head with the `line` of the other daemons' pages and ranks.
+    fn of(head: &QueueHead, line: &[(usize, Ranks)]) -> Self {
+        let Some(&(first_page, first)) = line.first() else {
+            return Self { position: Position::Alone, first_rank: None };
+        };
+        let conflicting = line.iter().filter_map(|(_, ranks)| ranks.in_the_way(head.sharing));
+        let ahead = conflicting.filter(|rank| *rank < head.ranks.first).count();
+        if ahead > 0 {
+            return Self { position: Position::Behind { ahead, first_page }, first_rank: Some(first.first) };
+        }
+        let position = if head.ranks.first <= first.first { Position::Leads } else { Position::Beside { first_page } };
+        Self { position, first_rank: None }
+    }
+}
+
+/// Where this daemon stands, over all names for which its sessions wait.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Standing {
     /// For one of the names nobody is in its way.
@@ -56,14 +82,16 @@ impl Standing {
 }
 
 impl OwnHeads {
-    /// Returns whether that is a change.
+    /// Sets or removes the head of a key. Returns whether that is a change.
     pub(super) fn set(&mut self, key: u64, head: Option<QueueHead>) -> bool {
         let before = self.heads.remove(&key);
         if let Some(before) = before {
             self.by_rank.remove(&(before.ranks.first, key));
         }
-        self.heads.extend(head.map(|head| (key, head)));
-        self.by_rank.extend(head.map(|head| (head.ranks.first, key)));
+        if let Some(head) = head {
+            self.heads.insert(key, head);
+            self.by_rank.insert((head.ranks.first, key));
+        }
         before != head
     }
 
@@ -80,41 +108,46 @@ impl OwnHeads {
         self.by_rank.iter().map(|(_, key)| *key)
     }
 
-    /// Places the head of a key among those of other daemons, which come with their pages and the
-    /// next one first. Returns whether the queue has moved for it.
-    pub(super) fn place(&mut self, key: u64, line: &[(usize, Ranks)]) -> bool {
-        let position = self.heads.get(&key).map(|head| {
-            let [(next, ranks), ..] = line else { return (Position::Alone, None) };
-            let in_the_way = line.iter().filter_map(|(_, ranks)| ranks.in_the_way(head.sharing));
-            match in_the_way.filter(|rank| *rank < head.ranks.first).count() {
-                0 if head.ranks.first <= ranks.first => (Position::Leads, None),
-                0 => (Position::Beside(*next), None),
-                ahead => (Position::Behind(ahead, *next), Some(ranks.first)),
-            }
-        });
-        let before = self.positions.remove(&key);
-        if let Some((before, _)) = before {
-            let count = self.counts.remove(&before).unwrap_or_default();
-            self.counts.extend((count > 1).then(|| (before, count - 1)));
-        }
-        if let Some(position) = position {
-            self.positions.insert(key, position);
-            *self.counts.entry(position.0).or_default() += 1;
-        }
-        before != position
+    /// The rank and the key of each head, the oldest first.
+    pub(super) fn by_rank(&self) -> impl Iterator<Item = (i64, u64)> {
+        self.by_rank.iter().copied()
     }
 
+    /// Works out where the head of a key stands in the `line` of the other daemons' pages and
+    /// ranks. Returns whether the queue has moved for it.
+    pub(super) fn update_position(&mut self, key: u64, line: &[(usize, Ranks)]) -> bool {
+        let now = self.heads.get(&key).map(|head| Progress::of(head, line));
+        let before = self.progress.remove(&key);
+        if let Some(before) = before {
+            let count = self.counts.remove(&before.position).unwrap_or_default();
+            if count > 1 {
+                self.counts.insert(before.position, count - 1);
+            }
+        }
+        if let Some(now) = now {
+            self.progress.insert(key, now);
+            *self.counts.entry(now.position).or_default() += 1;
+        }
+        before != now
+    }
+
+    /// Sums up the positions of all heads.
     pub(super) fn standing(&self) -> Standing {
         let mut standing = Standing::default();
         for position in self.counts.keys() {
             match *position {
-                Position::Leads => (standing.is_next, standing.leads) = (true, true),
-                Position::Alone => standing.is_next = true,
-                Position::Beside(first) => {
+                Position::Leads => {
                     standing.is_next = true;
-                    standing.beside.insert(first);
+                    standing.leads = true;
                 }
-                Position::Behind(ahead, next) => _ = standing.behind.insert((ahead, next)),
+                Position::Alone => standing.is_next = true,
+                Position::Beside { first_page } => {
+                    standing.is_next = true;
+                    standing.beside.insert(first_page);
+                }
+                Position::Behind { ahead, first_page } => {
+                    standing.behind.insert((ahead, first_page));
+                }
             }
         }
         standing

@@ -13,22 +13,24 @@ use crate::limits::{QUEUE_PAGE_BYTES, QUEUE_PAGES_MAX};
 /// What a page of this version begins with.
 const HEAD: &str = "distrilock queue 1 ";
 
-/// How much a page can say.
+/// How many bytes of content a page can have.
 pub(super) const CONTENT_BYTES_MAX: usize = QUEUE_PAGE_BYTES - head_bytes(HEAD);
 
-/// How many written pages are looked at to find one whose daemon has ended: each takes a call.
+/// How many written pages are probed to find one whose daemon has ended: each takes a call.
 const PROBES: usize = 8;
 
 /// A daemon's view of the file.
 #[derive(Debug)]
 pub(super) struct PageTable<F> {
     pub(super) file: F,
+    /// The number of this daemon's page.
     own: Option<usize>,
     /// What was read last.
     text: Vec<u8>,
-    /// The first line of what was written last, and whether the last reading did not find it.
+    /// The first line of what this daemon wrote last.
     frame: Vec<u8>,
-    pub(super) is_spoilt: bool,
+    /// Whether the last reading found something else on this daemon's page.
+    pub(super) is_own_page_damaged: bool,
     /// The page that is probed next.
     cursor: usize,
 }
@@ -53,23 +55,29 @@ impl<F: PageFile> PageTable<F> {
     /// `seed` keeps daemons from probing the same pages.
     pub(super) fn new(file: F, seed: u64) -> Self {
         let cursor = usize::try_from(seed % QUEUE_PAGES_MAX as u64).unwrap_or_default();
-        Self { file, own: None, text: Vec::new(), frame: Vec::new(), is_spoilt: false, cursor }
+        Self { file, own: None, text: Vec::new(), frame: Vec::new(), is_own_page_damaged: false, cursor }
     }
 
     /// Reads all pages: with one call, unless the file has grown.
     pub(super) fn read(&mut self) -> io::Result<()> {
+        // With room for a few more pages, a short read shows that the file has ended.
         let mut pages = self.len() + 4;
         loop {
-            self.text.extend_from_slice(&vec![0; pages.min(QUEUE_PAGES_MAX) * QUEUE_PAGE_BYTES - self.text.len()]);
+            let missing_bytes = pages.min(QUEUE_PAGES_MAX) * QUEUE_PAGE_BYTES - self.text.len();
+            self.text.extend_from_slice(&vec![0; missing_bytes]);
             let count = self.file.read(&mut self.text)?;
-            if count < self.text.len() || pages >= QUEUE_PAGES_MAX {
+            let has_reached_end = count < self.text.len();
+            if has_reached_end || pages >= QUEUE_PAGES_MAX {
                 self.text.truncate(count);
-                let own = self.own.map(|own| self.text.get(own * QUEUE_PAGE_BYTES..).unwrap_or_default());
-                self.is_spoilt = own.is_some_and(|own| !own.starts_with(&self.frame));
-                return Ok(());
+                break;
             }
             pages = 4 * pages + 32;
         }
+        self.is_own_page_damaged = match self.own {
+            Some(own) => !self.text.get(own * QUEUE_PAGE_BYTES..).unwrap_or_default().starts_with(&self.frame),
+            None => false,
+        };
+        Ok(())
     }
 
     /// How many pages the file had, blank ones included.
@@ -88,12 +96,13 @@ impl<F: PageFile> PageTable<F> {
         self.own
     }
 
-    /// Takes a blank page or one without an owner, so that the file stays short; or a new one.
+    /// Takes a page, and returns its number. It prefers a blank page or one without an owner to a
+    /// new one, so that the file stays short. Returns `None` if it finds none.
     pub(super) fn take(&mut self) -> io::Result<Option<usize>> {
         let probes = self.probes();
         let blank = (0..self.len()).filter(|page| self.text[page * QUEUE_PAGE_BYTES] == 0);
         for page in blank.chain(probes).chain(self.len()..QUEUE_PAGES_MAX) {
-            if self.file.own(page, true)? {
+            if self.file.lock_page(page)? {
                 self.own = Some(page);
                 break;
             }
@@ -107,17 +116,21 @@ impl<F: PageFile> PageTable<F> {
         self.others().count() + 1 >= QUEUE_PAGES_MAX && self.probes().all(|page| is_taken(self, page))
     }
 
+    /// Returns the next few pages to probe. Successive calls go round the whole file.
     fn probes(&mut self) -> impl Iterator<Item = usize> + use<F> {
-        let (first, pages) = (self.cursor, self.len());
+        let first = self.cursor;
+        let pages = self.len();
         self.cursor += PROBES;
         (first..first + PROBES.min(pages)).map(move |page| page % pages)
     }
 
     /// Replaces the content of a page by at most [`CONTENT_BYTES_MAX`] bytes.
     pub(super) fn write(&mut self, page: usize, content: &[u8]) -> io::Result<()> {
-        let (text, mut whole) = (text(HEAD, content), [0; QUEUE_PAGE_BYTES]);
+        let text = text(HEAD, content);
+        let mut whole = [0; QUEUE_PAGE_BYTES];
         whole[..text.len()].copy_from_slice(&text);
-        (self.frame, self.is_spoilt) = (PageText(&text).frame().into(), false);
+        self.frame = PageText(&text).frame().into();
+        self.is_own_page_damaged = false;
         self.file.write(page, &whole)
     }
 
@@ -125,7 +138,7 @@ impl<F: PageFile> PageTable<F> {
     pub(super) fn give_back(&mut self) -> io::Result<()> {
         let Some(page) = self.own.take() else { return Ok(()) };
         self.file.write(page, &[0; QUEUE_PAGE_BYTES])?;
-        self.file.own(page, false).map(drop)
+        self.file.unlock_page(page)
     }
 }
 
@@ -137,10 +150,10 @@ mod tests {
 
     /// Daemons get a page each and read those of the others; pages that were left are used again.
     #[test]
-    fn a_page_for_each_daemon() {
+    fn each_daemon_gets_a_page_of_its_own() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().into());
-        let open = || PageTable::new(QueueFile::open(&files).unwrap(), 0);
+        let lock_dir = LockDirectory::new(directory.path().into());
+        let open = || PageTable::new(QueueFile::open(&lock_dir).unwrap(), 0);
         let mut daemons: Vec<_> = (0..QUEUE_PAGES_MAX).map(|_| open()).collect();
         for (number, daemon) in daemons.iter_mut().enumerate() {
             assert_eq!(daemon.take().unwrap(), Some(number));

@@ -1,4 +1,5 @@
-//! [`PeerState`]: where `locks` and the tasks that talk to other daemons meet.
+//! [`PeerState`]: implements the trait [`Peers`], by which `locks` asks who waits at other daemons
+//! and reports its own waiters and releases. It passes those on to the queue and the wake-ups.
 
 use super::shared::Queue;
 use super::wake::closes::Closes;
@@ -13,9 +14,9 @@ use distrilock_protocol::name::LockName;
 pub(crate) struct PeerState {
     /// Who is first for each name, here and at other daemons.
     pub(crate) queue: Queue,
-    /// What a wake-up for this daemon has to know.
+    /// A wake-up by UDP counts only if it carries this number.
     pub(super) nonce: Nonce,
-    /// Over which the other daemons of a local directory are woken.
+    /// The connections over which the other daemons of a local directory are woken.
     pub(super) connections: Connections,
     /// Whether closed lock files matter to a session.
     pub(super) closes: Closes,
@@ -60,7 +61,8 @@ impl Peers for PeerState {
 
     fn contended(&self, name: LockName) {
         self.closes.want();
-        if self.queue.contended(&name) {
+        let asks_for_holder = self.queue.contended(&name);
+        if asks_for_holder {
             // `wake::holder` answers.
             self.connections.send(None, &format!("ask {name}\n"));
         }
@@ -68,8 +70,12 @@ impl Peers for PeerState {
 
     fn freed(&self, name: &LockName, blocks: &[LockName]) {
         for block in blocks {
-            // A wake-up for the block has all its members tested, which pays only in a burst.
-            if !(self.queue.has_remote_waiter(block) && self.connections.send_rarely(&format!("member {name}\n"))) {
+            // `name` is a member of a large pool, whose waiters queue for blocks of members. A
+            // wake-up for a block has all its members tested, which pays only in a burst. So the
+            // member is named if possible.
+            let has_named_member =
+                self.queue.has_remote_waiter(block) && self.connections.send_rarely(&format!("member {name}\n"));
+            if !has_named_member {
                 self.queue.freed(block);
             }
         }

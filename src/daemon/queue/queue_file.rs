@@ -17,9 +17,9 @@ const OWNERS: i64 = 1 << 24;
 /// A file for what does not fit on a page, with the number of that page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Log {
-    /// See `queue::overflow`.
+    /// All of a daemon's heads (`queue::overflow`).
     Heads(usize),
-    /// See `queue::news_log`.
+    /// All of its news (`queue::news_log`).
     News(usize),
 }
 
@@ -34,9 +34,11 @@ pub(crate) trait PageFile {
     /// Replaces a page.
     fn write(&self, page: usize, text: &[u8]) -> io::Result<()>;
 
-    /// Takes ownership of a page by locking its byte, or gives it up if `owns` is false. Returns
-    /// false if another daemon owns it.
-    fn own(&self, page: usize, owns: bool) -> io::Result<bool>;
+    /// Takes ownership of a page by locking its byte. Returns false if another daemon owns it.
+    fn lock_page(&self, page: usize) -> io::Result<bool>;
+
+    /// Gives up the ownership of a page.
+    fn unlock_page(&self, page: usize) -> io::Result<()>;
 
     /// Whether another daemon owns a page, and so is not known to have ended.
     fn is_owned(&self, page: usize) -> io::Result<bool>;
@@ -51,7 +53,7 @@ pub(crate) trait PageFile {
 /// The open file of the queues. It is never deleted.
 #[derive(Debug)]
 pub(crate) struct QueueFile<'a> {
-    files: &'a LockDirectory,
+    lock_dir: &'a LockDirectory,
     file: SharedFile,
     /// The epoch in which it was opened. A lease that breaks later takes this daemon's page away.
     epoch: u64,
@@ -59,7 +61,7 @@ pub(crate) struct QueueFile<'a> {
 
 impl PageFile for QueueFile<'_> {
     fn is_local(&self) -> bool {
-        self.files.network().is_none()
+        self.lock_dir.network().is_none()
     }
 
     fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -70,8 +72,13 @@ impl PageFile for QueueFile<'_> {
         self.file.write_all_at(text, (page * QUEUE_PAGE_BYTES) as u64)
     }
 
-    fn own(&self, page: usize, owns: bool) -> io::Result<bool> {
-        if owns { self.file.lock_range(Mode::Exclusive, byte_of(page)) } else { self.file.unlock_range(byte_of(page)) }
+    fn lock_page(&self, page: usize) -> io::Result<bool> {
+        self.file.lock_range(Mode::Exclusive, byte_of(page))
+    }
+
+    fn unlock_page(&self, page: usize) -> io::Result<()> {
+        self.file.unlock_range(byte_of(page))?;
+        Ok(())
     }
 
     fn is_owned(&self, page: usize) -> io::Result<bool> {
@@ -80,13 +87,13 @@ impl PageFile for QueueFile<'_> {
 
     /// Opens the log's file, and fills the buffer from `offset` on. A log that is too short fails.
     fn read_log(&self, log: Log, offset: u32, buffer: &mut [u8]) -> io::Result<()> {
-        let file = self.files.dir.open(&log_file_name(self.files, log))?;
+        let file = self.lock_dir.dir.open(&log_file_name(self.lock_dir, log))?;
         file.read_exact_at(buffer, offset.into())
     }
 
     /// Writes `bytes` to the log's file at `offset`. An offset of 0 starts the log afresh.
     fn write_log(&self, log: Log, offset: u32, bytes: &[u8]) -> io::Result<()> {
-        let file = self.files.dir.open_or_create(&log_file_name(self.files, log))?.file;
+        let file = self.lock_dir.dir.open_or_create(&log_file_name(self.lock_dir, log))?.file;
         if offset == 0 {
             file.set_len(bytes.len() as u64)?;
         } else if file.metadata()?.len() < offset.into() {
@@ -102,32 +109,32 @@ impl<'a> QueueFile<'a> {
     ///
     /// # Errors
     /// Those of open(2).
-    pub(crate) fn open(files: &'a LockDirectory) -> io::Result<Self> {
+    pub(crate) fn open(lock_dir: &'a LockDirectory) -> io::Result<Self> {
         // The epoch is read first, so a lease that breaks during the open invalidates the file.
-        let epoch = files.epoch();
-        let file = files.dir.open_or_create(queue_file_name(files))?.file;
-        Ok(Self { files, file, epoch })
+        let epoch = lock_dir.epoch();
+        let file = lock_dir.dir.open_or_create(queue_file_name(lock_dir))?.file;
+        Ok(Self { lock_dir, file, epoch })
     }
 
     /// Returns whether the open file can still be used, as far as that is known without asking a
     /// file server. A broken lease invalidates it, and so does the deletion of a local file.
     #[must_use]
     pub(crate) fn is_valid(&self) -> bool {
-        match self.files.network() {
-            Some(_) => self.files.epoch() == self.epoch,
+        match self.lock_dir.network() {
+            Some(_) => self.lock_dir.epoch() == self.epoch,
             None => self.file.is_linked(),
         }
     }
 }
 
 /// Returns the name of the file of the queues, which differs between local and network mounts.
-fn queue_file_name(files: &LockDirectory) -> &'static str {
-    if files.dir.is_remote { QUEUE } else { LOCAL_QUEUE }
+fn queue_file_name(lock_dir: &LockDirectory) -> &'static str {
+    if lock_dir.dir.is_remote { QUEUE } else { LOCAL_QUEUE }
 }
 
 /// Returns the name of the file that has a log of one page.
-fn log_file_name(files: &LockDirectory, log: Log) -> String {
-    let queue = queue_file_name(files);
+fn log_file_name(lock_dir: &LockDirectory, log: Log) -> String {
+    let queue = queue_file_name(lock_dir);
     match log {
         Log::Heads(page) => format!("{queue}.{page}"),
         Log::News(page) => format!("{queue}.{page}.replace"),

@@ -11,19 +11,20 @@ use crate::limits::QUEUE_FRESH_MS;
 use distrilock_engine::{QueueHead, RemoteWaiter};
 use distrilock_protocol::name::LockName;
 
-/// See the module.
+/// The queue's [`State`] behind a mutex, with the clock and the signals between the threads.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     state: Mutex<State>,
     /// Usually nobody waits elsewhere, and then a grant or a release has nothing more to do.
     has_remote_waiters: AtomicBool,
-    /// Whether daemons of other hosts are woken: nobody announces their waiters.
+    /// Whether daemons of other hosts are woken by UDP. Their waiters may not be known yet, so
+    /// every release has to be reported to the rounds.
     pub(super) wakes_hosts: AtomicBool,
-    /// Whether the waiters here have no place in the queue.
+    /// Whether this daemon has no page or cannot use the file, so that its waiters have no rank.
     pub(super) competes: AtomicBool,
-    /// Wakes the thread.
+    /// Wakes the queue's thread.
     due: Condvar,
-    /// Wakes those who wait for a reading.
+    /// Wakes the threads that wait for a reading.
     read: Condvar,
 }
 
@@ -48,7 +49,11 @@ impl Queue {
 
     /// Another process uses the directory, so the thread has to run from now on.
     pub(crate) fn activate(&self) {
-        self.change(|state, now_ms| (!state.is_active).then(|| state.ask(now_ms)));
+        self.change(|state, now_ms| {
+            if !state.is_active {
+                state.ask(now_ms);
+            }
+        });
     }
 
     /// Requests a round, with a reading, at once.
@@ -60,11 +65,13 @@ impl Queue {
         self.state().own_page
     }
 
+    /// Reports the new first waiter for a name, or that nobody waits any more.
     pub(crate) fn set_head(&self, name: LockName, head: Option<QueueHead>) {
         self.change(|state, now_ms| state.set_head(name, head, now_ms));
     }
 
-    /// Returns whether it is time to ask who holds the name.
+    /// Reports that another process holds a name for which sessions wait. Returns whether it is
+    /// time to ask the other daemons who holds it.
     pub(crate) fn contended(&self, name: &LockName) -> bool {
         self.change(|state, now_ms| {
             state.contended(name, now_ms);
@@ -78,12 +85,16 @@ impl Queue {
     }
 
     pub(crate) fn has_remote_waiter(&self, name: &LockName) -> bool {
-        self.has_remote_waiters.load(Ordering::Relaxed) && {
-            let key = key_of(name);
-            self.state().is_awaited(key)
+        if !self.has_remote_waiters.load(Ordering::Relaxed) {
+            return false;
         }
+        // The hash is computed before the mutex is taken.
+        let key = key_of(name);
+        self.state().is_awaited(key)
     }
 
+    /// Returns what the engine has to know of the other daemons' waiters before it grants a name.
+    /// `is_wanted` says whether a session here waits for it.
     pub(crate) fn remote_waiter(&self, name: &LockName, is_wanted: impl FnOnce() -> bool) -> Option<RemoteWaiter> {
         if !self.has_remote_waiters.load(Ordering::Relaxed) || !is_wanted() {
             return None;
@@ -95,7 +106,8 @@ impl Queue {
     /// Waits for a reading unless the last one is recent, or the thread is late already.
     pub(crate) fn await_reading(&self) {
         let mut state = self.state();
-        let (now_ms, read_ms) = (now_ms(), state.read_ms);
+        let now_ms = now_ms();
+        let read_ms = state.read_ms;
         if now_ms > read_ms + QUEUE_FRESH_MS {
             state.ask(now_ms);
             self.due.notify_one();
@@ -104,12 +116,13 @@ impl Queue {
         }
     }
 
+    /// Reports a release, so that a round wakes the daemons that are next.
     pub(crate) fn freed(&self, name: &LockName) {
         let wakes_hosts = self.wakes_hosts.load(Ordering::Relaxed);
         if wakes_hosts || self.has_remote_waiters.load(Ordering::Relaxed) {
             let key = key_of(name);
             self.change(|state, now_ms| {
-                if wakes_hosts || state.config.is_woken && state.is_awaited(key) {
+                if wakes_hosts || (state.config.is_woken && state.is_awaited(key)) {
                     state.freed(key, now_ms);
                 }
             });
@@ -142,14 +155,18 @@ impl Queue {
         }
         drop(state);
         // Only now, so that an idle daemon wakes once for each round.
-        earliest.checked_duration_since(Instant::now()).into_iter().for_each(std::thread::sleep);
+        if let Some(pause) = earliest.checked_duration_since(Instant::now()) {
+            std::thread::sleep(pause);
+        }
         self.state().begin_round(now_ms())
     }
 
     /// Keeps what is known of other daemons. Returns what the engine has to learn.
     pub(super) fn learn(&self, reading: Reading) -> Vec<(LockName, Option<RemoteWaiter>)> {
         let mut state = self.state();
-        let (before, learned, awaited) = (state.awaited(), state.learn(reading), state.awaited());
+        let before = state.awaited();
+        let learned = state.learn(reading);
+        let awaited = state.awaited();
         self.has_remote_waiters.store(awaited > 0, Ordering::Relaxed);
         drop(state);
         self.read.notify_all();

@@ -23,7 +23,8 @@ const WAITER_FROM_MS: u64 = 100;
 /// each. Changes reach it at once, so the interval matters only if this daemon's rounds hang.
 const RENEWED_MS_PER_NAME: u64 = 3;
 
-/// What stands for a name between daemons. Nobody can choose a name that has the key of another.
+/// Returns the key that stands for a name between daemons. The hash is cryptographic, so nobody can
+/// choose a name that has the key of another.
 pub(super) fn key_of(name: &LockName) -> u64 {
     u64::from_be_bytes(*Sha256::digest(name.as_str()).first_chunk().expect("a digest has 32 bytes"))
 }
@@ -82,22 +83,28 @@ pub(super) struct State {
     pub(super) config: QueueConfig,
     /// Whether there has been any sign of another process. Until then there are no rounds.
     pub(super) is_active: bool,
+    /// The keys of the names in `heads`, so that each is hashed only once.
     keys: HashMap<LockName, u64>,
+    /// The name and the first waiter here, by key.
     heads: HashMap<u64, (LockName, QueueHead)>,
     /// The keys whose heads have changed, and from when on a round has to know.
     changed: HashMap<u64, u64>,
     /// The keys of the heads that rounds know of.
     shown: HashSet<u64>,
+    /// The first waiters of all other daemons together, by key.
     remote_waiters: HashMap<u64, Ranks>,
-    /// The names for which the engine knows of a remote waiter, and until when it believes that.
+    /// The names for which the engine knows of a remote waiter.
     announced: BTreeMap<u64, LockName>,
+    /// Until when the engine believes that, unless it is told again.
     until_ms: u64,
     /// When to ask next who holds a name that is polled.
     pub(super) ask_ms: HashMap<LockName, u64>,
+    /// For the next [`Round`].
     freed: HashSet<u64>,
     is_asked: bool,
-    /// When the next round is due, and when the one that is under way was.
+    /// When the next round is due.
     pub(super) due_ms: Option<u64>,
+    /// When the round began that is under way.
     round_ms: Option<u64>,
     /// When the last reading began.
     pub(super) read_ms: u64,
@@ -107,7 +114,7 @@ pub(super) struct State {
 
 /// The side of the engine.
 impl State {
-    /// Since when a round is expected, or when it will be.
+    /// When the present round began, or else when the next one is due.
     pub(super) fn expected_ms(&self) -> u64 {
         self.round_ms.or(self.due_ms).unwrap_or_default()
     }
@@ -126,6 +133,7 @@ impl State {
         self.expected_ms() + QUEUE_WAIT_MS_MAX
     }
 
+    /// Makes the next round due no later than this.
     fn begin_round_by(&mut self, due_ms: u64) {
         if self.is_active {
             self.due_ms = Some(self.due_ms.map_or(due_ms, |before_ms| before_ms.min(due_ms)));
@@ -134,15 +142,24 @@ impl State {
 
     /// Requests a round, with a reading, at once.
     pub(super) fn ask(&mut self, now_ms: u64) {
-        (self.is_active, self.is_asked) = (true, true);
+        self.is_active = true;
+        self.is_asked = true;
         self.begin_round_by(now_ms);
     }
 
-    /// Another request is first here, or none is.
+    /// Records the new first waiter for a name, or that nobody waits any more, and schedules the
+    /// round that publishes it.
     pub(super) fn set_head(&mut self, name: LockName, head: Option<QueueHead>, now_ms: u64) {
         let key = self.keys.remove(&name).unwrap_or_else(|| key_of(&name));
-        let has_queue = self.shown.contains(&key) || head.is_some() && self.remote_waiters.contains_key(&key);
-        let shown_ms = head.map(|head| (head.since.0 + self.config.shown_after_ms).max(now_ms));
+        let due_ms = match head {
+            // Other daemons may be deferring to the previous head.
+            _ if self.shown.contains(&key) => Some(now_ms),
+            // It has to line up with the waiters elsewhere at once.
+            Some(_) if self.remote_waiters.contains_key(&key) => Some(now_ms),
+            // Most waiters are served before the other daemons need to know of them.
+            Some(head) => Some((head.since.0 + self.config.shown_after_ms).max(now_ms)),
+            None => None,
+        };
         self.heads.remove(&key);
         self.changed.remove(&key);
         self.ask_ms.remove(&name);
@@ -150,14 +167,14 @@ impl State {
             self.keys.insert(name.clone(), key);
             self.heads.insert(key, (name, head));
         }
-        if let Some(due_ms) = has_queue.then_some(now_ms).or(shown_ms) {
+        if let Some(due_ms) = due_ms {
             self.changed.insert(key, due_ms);
             self.begin_round_by(due_ms);
         }
     }
 
-    /// Sessions wait for a name that another process holds. That process can only wake a waiter
-    /// that it knows of.
+    /// Records that sessions wait for a name that another process holds. That process can only wake
+    /// a waiter that it knows of, so the head is published at once.
     pub(super) fn contended(&mut self, name: &LockName, now_ms: u64) {
         if !self.is_active {
             self.ask(now_ms);
@@ -228,13 +245,19 @@ impl State {
         (key, self.heads.get(&key).map(|(_, head)| *head))
     }
 
+    /// Hands the changes that are due to a round.
     pub(super) fn begin_round(&mut self, now_ms: u64) -> Round {
         let keys: Vec<u64> = self.changed.extract_if(|_, due_ms| *due_ms <= now_ms).map(|(key, _)| key).collect();
         let heads: Vec<_> = keys.into_iter().map(|key| self.head(key)).collect();
         for (key, head) in &heads {
-            _ = if head.is_some() { self.shown.insert(*key) } else { self.shown.remove(key) };
+            if head.is_some() {
+                self.shown.insert(*key);
+            } else {
+                self.shown.remove(key);
+            }
         }
-        (self.due_ms, self.round_ms) = (self.changed.values().copied().min(), Some(now_ms));
+        self.due_ms = self.changed.values().copied().min();
+        self.round_ms = Some(now_ms);
         Round { heads, is_asked: std::mem::take(&mut self.is_asked), freed: std::mem::take(&mut self.freed) }
     }
 
@@ -247,43 +270,58 @@ impl State {
         !self.shown.is_empty()
     }
 
-    /// Returns what the engine has to learn: the changes, and now and then everything again.
+    /// Takes in a reading. Returns what the engine has to learn: the changes, and now and then
+    /// everything again.
     pub(super) fn learn(&mut self, reading: Reading) -> Vec<(LockName, Option<RemoteWaiter>)> {
         self.read_ms = reading.begun_ms;
         self.own_page = reading.own_page;
-        let mut names = BTreeMap::new();
+        let mut to_tell = BTreeMap::new();
+        // What the engine believes must not expire before the next reading.
         if self.until_ms < reading.next_ms + QUEUE_LATE_MS_MAX {
             let renewed_ms = QUEUE_RENEWED_MS.max(RENEWED_MS_PER_NAME * self.announced.len() as u64);
             self.until_ms = reading.next_ms + QUEUE_LATE_MS_MAX + renewed_ms;
-            names = std::mem::take(&mut self.announced);
+            to_tell = std::mem::take(&mut self.announced);
         }
         for (key, ranks) in reading.remote_waiters {
-            if self.remote_waiters.remove(&key).is_none() && ranks.is_some() && self.config.wakes_late {
-                self.freed(key, reading.begun_ms);
+            let was_awaited = self.remote_waiters.remove(&key).is_some();
+            if let Some(ranks) = ranks {
+                if !was_awaited && self.config.wakes_late {
+                    // The name may have been released before this waiter was known.
+                    self.freed(key, reading.begun_ms);
+                }
+                self.remote_waiters.insert(key, ranks);
             }
-            self.remote_waiters.extend(ranks.map(|ranks| (key, ranks)));
-            let name = self.announced.remove(&key).or_else(|| ranks.and_then(|_| self.name_of(key)));
-            names.extend(name.map(|name| (key, name)));
+            // The engine hears of a change in what it knows, and of a new rival of its waiters.
+            if let Some(name) = self.announced.remove(&key) {
+                to_tell.insert(key, name);
+            } else if ranks.is_some()
+                && let Some(name) = self.name_of(key)
+            {
+                to_tell.insert(key, name);
+            }
         }
-        let slack = Millis(self.config.slack_ms.into());
-        let until = Moment(self.until_ms);
-        let learned = |(key, name): (u64, LockName)| {
-            // Where nobody is first here, the engine gets no further news. It must therefore forget
-            // what it knows, and ask again before its next grant. A request for members can defer
-            // in such a queue, and would go on doing so after the remote waiter has left.
-            if !self.heads.contains_key(&key) {
-                return (name, None);
-            }
-            let ranks = self.remote_waiters.get(&key).copied();
-            if ranks.is_some() {
-                self.announced.insert(key, name.clone());
-            }
-            (name, ranks.map(|ranks| RemoteWaiter { ranks, slack, until }))
-        };
-        names.into_iter().map(learned).collect()
+        let mut learned = Vec::with_capacity(to_tell.len());
+        for (key, name) in to_tell {
+            let remote_waiter = self.announce(key, &name);
+            learned.push((name, remote_waiter));
+        }
+        learned
     }
 
-    /// The reading of a daemon that does not use the file.
+    /// Returns the remote waiter that the engine is to believe in, and notes that it does.
+    fn announce(&mut self, key: u64, name: &LockName) -> Option<RemoteWaiter> {
+        // Where nobody is first here, the engine gets no further news. It must therefore forget
+        // what it knows, and ask again before its next grant. A request for members can defer in
+        // such a queue, and would go on doing so after the remote waiter has left.
+        if !self.heads.contains_key(&key) {
+            return None;
+        }
+        let ranks = *self.remote_waiters.get(&key)?;
+        self.announced.insert(key, name.clone());
+        Some(RemoteWaiter { ranks, slack: Millis(self.config.slack_ms.into()), until: Moment(self.until_ms) })
+    }
+
+    /// A reading in which all remote waiters have left, for a daemon that does not use the file.
     pub(super) fn nothing_read(&self, begun_ms: u64) -> Reading {
         let remote_waiters = self.remote_waiters.keys().map(|key| (*key, None)).collect();
         Reading { remote_waiters, begun_ms, next_ms: 0, own_page: None }
@@ -292,7 +330,9 @@ impl State {
     /// The round is over, and the next one is due at this time, if at all.
     pub(super) fn end_round(&mut self, next_ms: Option<u64>) {
         self.round_ms = None;
-        next_ms.into_iter().for_each(|next_ms| self.begin_round_by(next_ms));
+        if let Some(next_ms) = next_ms {
+            self.begin_round_by(next_ms);
+        }
     }
 }
 

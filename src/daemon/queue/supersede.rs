@@ -25,8 +25,8 @@ pub(super) fn written(newer: Vec<Supersede>, vacated: Vec<Vacated>, now_ms: u64,
             None => news.push(News::Newer(request)),
         }
     }
-    for Vacated { key, heir_since: Moment(heir_ms), place: Moment(place_ms) } in vacated {
-        news.push(News::Vacated((key, to_page_clock(heir_ms, ahead_ms), to_page_clock(place_ms, ahead_ms))));
+    for Vacated { key, heir_since: Moment(newer_ms), place: Moment(place_ms) } in vacated {
+        news.push(News::Vacated((key, to_page_clock(newer_ms, ahead_ms), to_page_clock(place_ms, ahead_ms))));
     }
     rotate_onto_page(&mut news, now_ms);
     news
@@ -45,14 +45,14 @@ fn rotate_onto_page(news: &mut [News], now_ms: u64) {
     news.rotate_left(front_group * ENTRIES_PER_PAGE);
 }
 
-/// Acts on another daemon's page: passes its vacated places on to their heirs here, and lets its
-/// requests replace the older ones here. `now_ms` is the monotonic time, and the page's clock is
-/// `ahead_ms` ahead of that.
+/// Acts on another daemon's page: passes its vacated places on to the requests here that have
+/// replaced those waiters, and lets its requests replace the older ones here. `now_ms` is the
+/// monotonic time, and the page's clock is `ahead_ms` ahead of that.
 pub(super) fn hear(locks: &Locks, page: &QueuePage, now_ms: u64, ahead_ms: i64) {
-    for &(key, heir_ms, place_ms) in &page.vacated {
-        let heir_ms = to_own_clock(heir_ms, ahead_ms);
+    for &(key, newer_ms, place_ms) in &page.vacated {
+        let newer_ms = to_own_clock(newer_ms, ahead_ms);
         let place_ms = to_own_clock(place_ms, ahead_ms);
-        locks.inherit(Vacated { key, heir_since: Moment(heir_ms), place: Moment(place_ms) });
+        locks.inherit(Vacated { key, heir_since: Moment(newer_ms), place: Moment(place_ms) });
     }
     for request in &page.newer {
         hear_request(locks, request, None, now_ms, ahead_ms);
@@ -101,7 +101,7 @@ mod tests {
 
     /// A request is replaced by a later one, but neither by itself nor by one of the future.
     #[tokio::test]
-    async fn only_by_a_later_one() {
+    async fn a_request_is_replaced_only_by_a_later_one() {
         let directory = tempfile::tempdir().unwrap();
         let locks = Locks::of_directory(directory.path(), &tokio::runtime::Handle::current());
         let lock = LockName::parse(b"deploy").unwrap();

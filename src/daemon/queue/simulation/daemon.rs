@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
 
-use super::super::backoff::REST_MS_MAX;
+use super::super::backoff::READ_INTERVAL_MS_MAX;
 use super::super::exchange::{Exchange, Host};
 use super::super::page::{News, QueuePage};
 use super::super::state::{QueueConfig, Reading, State, key_of};
@@ -114,7 +114,8 @@ impl Daemon {
             emits_heads: true,
         };
         let mut state = State::default();
-        (state.config, state.is_active) = (config, true);
+        state.config = config;
+        state.is_active = true;
         let inside = Inside {
             server: Rc::clone(server),
             skew_ms: 100_000 + server.borrow_mut().dice.below(1 << 32),
@@ -143,12 +144,13 @@ impl Daemon {
         }
     }
 
-    /// What the engine has to learn from it waits for [`Self::submit`].
+    /// Runs a round of the queue. The engine learns its results at the next [`Self::submit`].
     pub(super) fn round(&mut self) {
         let Self { number, inside, exchange, .. } = self;
         let work = inside.state.borrow_mut().begin_round(inside.now_ms());
         let open = exchange.get_or_insert_with(|| {
-            let (file, heads) = (File(Rc::clone(&inside.server), *number), inside.state.borrow().shown());
+            let file = File(Rc::clone(&inside.server), *number);
+            let heads = inside.state.borrow().shown();
             Exchange::new(Rc::clone(inside), file, QueuePage { id: *number as u64, ..QueuePage::default() }, &heads)
         });
         let next_ms = open.round(&work).unwrap();
@@ -162,7 +164,8 @@ impl Daemon {
 
     /// Gives the engine an input, and carries out all that follows.
     pub(super) fn submit(&mut self, input: Option<Input<()>>) {
-        let (inside, mut effects) = (Rc::clone(&self.inside), Vec::new());
+        let inside = Rc::clone(&self.inside);
+        let mut effects = Vec::new();
         let now_ms = inside.now_ms();
         inside.inputs.borrow_mut().extend(input);
         self.engine.input(Input::Now(Moment(now_ms)), &mut effects);
@@ -197,14 +200,18 @@ impl Daemon {
         }
     }
 
+    /// Carries out a file operation. As in `locks`, one that may grant first waits for a fresh
+    /// reading.
     fn perform(&mut self, name: &LockName, op: FileOp) -> Outcome {
-        let (now_ms, is_local) = (self.inside.now_ms(), self.inside.server.borrow().is_local);
+        let now_ms = self.inside.now_ms();
+        let is_local = self.inside.server.borrow().is_local;
         let may_grant = op.tries() || op == FileOp::Probe(Mode::Shared);
         if may_grant && !is_local && now_ms > self.inside.state.borrow().read_ms + QUEUE_FRESH_MS {
             self.inside.state.borrow_mut().ask(now_ms);
             self.round();
         }
-        let (server, state) = (&mut *self.inside.server.borrow_mut(), &mut *self.inside.state.borrow_mut());
+        let server = &mut *self.inside.server.borrow_mut();
+        let state = &mut *self.inside.state.borrow_mut();
         match op {
             FileOp::Try(mode) | FileOp::Retry(mode) if server.lock(self.number, name, Some(mode)) => Outcome::Locked,
             FileOp::Try(_) | FileOp::Retry(_) => Outcome::Refused,
@@ -232,7 +239,7 @@ fn a_killed_daemon_stops_counting_with_nobody_behind_it() {
     killed.inside.state.borrow_mut().set_head(name.clone(), Some(head), killed.inside.now_ms());
     killed.round();
     let mut counts = || {
-        server.borrow_mut().now_ms += REST_MS_MAX;
+        server.borrow_mut().now_ms += READ_INTERVAL_MS_MAX;
         other.hear(WakeUp::Look);
         other.round();
         other.inside.state.borrow().is_awaited(key_of(&name))

@@ -192,7 +192,7 @@ fn twenty_hosts_make_twenty_calls_a_second_at_most() {
 /// Prints the table of docs/internals/benchmarks.md.
 #[test]
 #[ignore = "it takes a minute without optimization"]
-fn costs() {
+fn costs_are_printed_as_a_table() {
     println!("| hosts | at rest: calls/s | MB/s | a grant each second: calls/s | MB/s | out of order |");
     for hosts in [20, 100, 1000] {
         let (calls, bytes) = cost_at_rest(Medium::Network, hosts, 1000);

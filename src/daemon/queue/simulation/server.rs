@@ -32,10 +32,11 @@ pub(super) struct Server {
     /// and a stale one.
     fault_percent: u64,
     pages: Vec<u8>,
-    /// The page that was written last, and what it had before.
+    /// The offset of the page that was written last, and what it had before.
     former: Option<(usize, Vec<u8>)>,
     /// Writings that are on their way: when they arrive, in order.
     late: BTreeMap<usize, VecDeque<(u64, Vec<u8>)>>,
+    /// The daemon that owns each page.
     owners: BTreeMap<usize, usize>,
     overflows: BTreeMap<Log, Vec<u8>>,
     locks: BTreeMap<LockName, BTreeMap<usize, Mode>>,
@@ -58,10 +59,12 @@ impl Server {
         }
     }
 
+    /// Counts a call that carries so many bytes.
     fn call(&mut self, bytes: usize) {
         self.cost = Cost { calls: self.cost.calls + 1, bytes: self.cost.bytes + bytes as u64 };
     }
 
+    /// Decides by the seed whether a fault strikes.
     fn fails(&mut self) -> bool {
         self.dice.below(100) < self.fault_percent
     }
@@ -90,17 +93,20 @@ impl Server {
         stored.copy_from_slice(text);
     }
 
+    /// Stores the late writings whose time has come.
     fn catch_up(&mut self) {
         for (page, mut writings) in std::mem::take(&mut self.late) {
             while writings.front().is_some_and(|(due_ms, _)| *due_ms <= self.now_ms) {
                 self.store(page, &writings.pop_front().unwrap().1);
             }
-            self.late.extend((!writings.is_empty()).then_some((page, writings)));
+            if !writings.is_empty() {
+                self.late.insert(page, writings);
+            }
         }
     }
 }
 
-/// A daemon's open file. Closing it frees the page.
+/// A daemon's open file: the server, and the daemon's number. Closing it frees the page.
 pub(super) struct File(pub(super) Rc<RefCell<Server>>, pub(super) usize);
 
 impl Drop for File {
@@ -120,7 +126,8 @@ impl PageFile for File {
         let count = server.pages.len().min(buffer.len());
         server.call(count);
         buffer[..count].copy_from_slice(&server.pages[..count]);
-        let (is_torn, is_stale) = (server.fails(), server.fails());
+        let is_torn = server.fails();
+        let is_stale = server.fails();
         if let Some((start, former)) = server.former.as_ref().filter(|(start, _)| *start < count) {
             let from = if is_stale { 0 } else { usize::try_from(server.dice.below(150)).unwrap() };
             if is_torn || is_stale {
@@ -141,13 +148,17 @@ impl PageFile for File {
         Ok(())
     }
 
-    fn own(&self, page: usize, owns: bool) -> io::Result<bool> {
+    fn lock_page(&self, page: usize) -> io::Result<bool> {
         let server = &mut *self.0.borrow_mut();
         server.call(0);
-        if !owns {
-            return Ok(server.owners.remove(&page) == Some(self.1));
-        }
         Ok(*server.owners.entry(page).or_insert(self.1) == self.1)
+    }
+
+    fn unlock_page(&self, page: usize) -> io::Result<()> {
+        let server = &mut *self.0.borrow_mut();
+        server.call(0);
+        server.owners.remove(&page);
+        Ok(())
     }
 
     fn is_owned(&self, page: usize) -> io::Result<bool> {
@@ -160,9 +171,11 @@ impl PageFile for File {
         let server = &mut *self.0.borrow_mut();
         // It is opened and closed as well.
         [0, buffer.len(), 0].into_iter().for_each(|bytes| server.call(bytes));
-        let is_torn = server.fails();
+        if server.fails() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
         let bytes = server.overflows.get(&log).and_then(|bytes| bytes.get(offset as usize..)?.get(..buffer.len()));
-        buffer.copy_from_slice(bytes.filter(|_| !is_torn).ok_or(io::ErrorKind::UnexpectedEof)?);
+        buffer.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
 

@@ -94,7 +94,7 @@ impl World {
         }
     }
 
-    /// A number by the seed.
+    /// Draws a random number below the limit.
     pub(super) fn below(&self, limit: u64) -> u64 {
         self.server.borrow_mut().dice.below(limit)
     }
@@ -139,7 +139,7 @@ impl World {
                 self.plan(self.paused_ms[daemon], daemon, event);
             } else {
                 self.happen(now_ms, daemon, event);
-                self.follow(now_ms, daemon);
+                self.carry_out(now_ms, daemon);
             }
         }
         Report { cost: self.server.borrow().cost, ..self.report.clone() }
@@ -157,7 +157,8 @@ impl World {
     fn happen(&mut self, now_ms: u64, daemon: usize, event: Event) {
         match event {
             Event::Acquire(client) => {
-                let (asked, want) = (self.asked(client), self.clients[client].mode.into());
+                let asked = self.asked(client);
+                let want = self.clients[client].mode.into();
                 self.waiting.entry(asked.name.clone()).or_default().insert((now_ms, client));
                 self.since_ms[client] = Some(now_ms);
                 self.daemons[daemon].submit(Some(Input::Acquire { asked, want, wait: true }));
@@ -198,7 +199,7 @@ impl World {
     }
 
     /// Carries out what a daemon has left to do.
-    fn follow(&mut self, now_ms: u64, daemon: usize) {
+    fn carry_out(&mut self, now_ms: u64, daemon: usize) {
         for output in self.daemons[daemon].outputs() {
             match output {
                 Output::Arm(timer, after_ms) => {
@@ -230,8 +231,10 @@ impl World {
         Some(since_ms)
     }
 
+    /// Records a grant to a client, checks whether it has overtaken anybody, and plans its release.
     fn granted(&mut self, now_ms: u64, number: usize) {
-        let (since_ms, client) = (self.stop_waiting(number).unwrap(), &self.clients[number]);
+        let since_ms = self.stop_waiting(number).unwrap();
+        let client = &self.clients[number];
         // By how much a waiter may be overtaken, and after how long the others know of it.
         let (slack_ms, known_ms) = if self.medium == Medium::Local { (15, 20) } else { (510, 1500) };
         let earlier = self.waiting[&client.name].iter().take_while(|(other_ms, _)| other_ms + slack_ms < since_ms);

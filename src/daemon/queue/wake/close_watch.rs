@@ -40,12 +40,13 @@ impl WakeUpService {
         loop {
             closes.wanted().await;
             let mut opened = self.open();
+            // The watch ends after a whole period in which no name was contended.
             while closes.take_wanted() {
                 let period = Duration::from_millis(CLOSE_WATCH_MS);
                 match &opened {
                     Ok(events) => {
                         tracing::trace!("closed lock files are watched");
-                        if let Ok(Err(error)) = timeout(period, self.follow_closes(events)).await {
+                        if let Ok(Err(error)) = timeout(period, self.forward_closes(events)).await {
                             tracing::debug!("closed lock files are no longer watched: {error}");
                         }
                     }
@@ -64,9 +65,9 @@ impl WakeUpService {
         watched(self.locks.storage.lock_dir.watch_closes()?)
     }
 
-    /// Has each name tried whose file was closed. Events that overflow the kernel's queue are lost;
-    /// polling finds those releases.
-    async fn follow_closes(&self, events: &AsyncFd<OwnedFd>) -> io::Result<()> {
+    /// Tells the engine to try each name whose file is closed. Events that overflow the kernel's
+    /// queue are lost; polling finds those releases.
+    async fn forward_closes(&self, events: &AsyncFd<OwnedFd>) -> io::Result<()> {
         let mut room = [MaybeUninit::uninit(); EVENTS_BYTES];
         let mut reader = Reader::new(events.get_ref(), &mut room);
         let mut admitted = 0;
@@ -76,7 +77,10 @@ impl WakeUpService {
             loop {
                 let closed = match reader.next() {
                     Ok(event) => event.file_name().and_then(|name| LockDirectory::name_of(name.to_bytes())),
-                    Err(Errno::WOULDBLOCK) => break ready.clear_ready(),
+                    Err(Errno::WOULDBLOCK) => {
+                        ready.clear_ready();
+                        break;
+                    }
                     Err(error) => return Err(error.into()),
                 };
                 // Other files count too, for example the directory itself: anyone who can read it
@@ -120,7 +124,7 @@ mod tests {
                 File::open(directory.path()).and_then(|_| File::open(&other)).unwrap();
             }
             let begun = Instant::now();
-            let _ = timeout(Duration::from_millis(2 * MESSAGES_PERIOD_MS), service.follow_closes(&events)).await;
+            let _ = timeout(Duration::from_millis(2 * MESSAGES_PERIOD_MS), service.forward_closes(&events)).await;
             let periods = begun.elapsed().as_millis() / u128::from(MESSAGES_PERIOD_MS) + 2;
             let mut room = [MaybeUninit::uninit(); EVENTS_BYTES];
             let mut reader = Reader::new(events.get_ref(), &mut room);

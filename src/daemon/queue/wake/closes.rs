@@ -1,4 +1,5 @@
-//! [`Closes`]: whether it matters to a session that somebody closes a lock file.
+//! [`Closes`]: switches the inotify watch of `close_watch` on. The watch runs only while sessions
+//! wait for a name that another process holds, since a closed lock file may then mean a release.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -8,20 +9,22 @@ use tokio::sync::Notify;
 #[derive(Debug, Default)]
 pub(crate) struct Closes {
     wanted: AtomicBool,
-    first: Notify,
+    /// Signals that `wanted` has become true.
+    became_wanted: Notify,
 }
 
 impl Closes {
-    /// Sessions wait for a name that another process holds.
+    /// Records that sessions wait for a name that another process holds.
     pub(crate) fn want(&self) {
-        if !self.wanted.swap(true, Ordering::Relaxed) {
-            self.first.notify_one();
+        let was_wanted = self.wanted.swap(true, Ordering::Relaxed);
+        if !was_wanted {
+            self.became_wanted.notify_one();
         }
     }
 
     /// Waits until closed files matter.
     pub(crate) async fn wanted(&self) {
-        self.first.notified().await;
+        self.became_wanted.notified().await;
     }
 
     /// Whether they have mattered since this was last asked.

@@ -20,18 +20,23 @@ pub(crate) struct Connections {
     sent_ms: AtomicU64,
 }
 
-/// The number in a socket's name, if it has one, and the stream.
-type Connection = (Option<u64>, Arc<UnixStream>);
+/// A connection to one other daemon.
+#[derive(Debug)]
+struct Connection {
+    /// The lower half of that daemon's nonce, if the name of its socket has it.
+    number: Option<u64>,
+    stream: Arc<UnixStream>,
+}
 
 impl Connections {
     /// Whether a socket has no connection yet, and there is room for one.
-    pub(super) fn lack(&self, socket: &str) -> bool {
+    pub(super) fn should_connect(&self, socket: &str) -> bool {
         let connections = locked(&self.streams);
         connections.len() < PEERS_MAX && !connections.contains_key(socket)
     }
 
     pub(super) fn insert(&self, socket: &str, stream: Arc<UnixStream>) {
-        locked(&self.streams).insert(socket.to_owned(), (number_of(socket), stream));
+        locked(&self.streams).insert(socket.to_owned(), Connection { number: number_of(socket), stream });
     }
 
     pub(super) fn remove(&self, socket: &str) {
@@ -42,20 +47,25 @@ impl Connections {
     /// whether it has gone to anybody.
     pub(crate) fn send_rarely(&self, line: &str) -> bool {
         let now_ms = now_ms();
-        let sends = self.sent_ms.swap(now_ms, Ordering::Relaxed) != now_ms && !locked(&self.streams).is_empty();
-        if sends {
-            self.send(None, line);
+        let previous_ms = self.sent_ms.swap(now_ms, Ordering::Relaxed);
+        if previous_ms == now_ms || locked(&self.streams).is_empty() {
+            return false;
         }
-        sends
+        self.send(None, line);
+        true
     }
 
-    /// Sends lines to the daemon with this nonce, or to all: the sockets of release 0.3 have other
-    /// names. What a daemon has no room for is lost.
+    /// Sends lines to the daemon with this nonce, or to all daemons for `None`. If a daemon's
+    /// socket is full, the lines are lost.
     pub(crate) fn send(&self, nonce: Option<u64>, lines: &str) {
-        let (connections, wanted) = (locked(&self.streams), nonce.map(|nonce| nonce & u64::from(u32::MAX)));
-        let is_known = wanted.is_some() && connections.values().any(|(number, _)| wanted == *number);
-        for (_, stream) in connections.values().filter(|(number, _)| !is_known || wanted == *number) {
-            let _ = send(stream, lines.as_bytes(), SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
+        let connections = locked(&self.streams);
+        let wanted = nonce.map(|nonce| nonce & u64::from(u32::MAX));
+        // The sockets of release 0.3 have no nonce in their names, so only a broadcast reaches one.
+        let is_known = wanted.is_some() && connections.values().any(|connection| connection.number == wanted);
+        for connection in connections.values() {
+            if !is_known || connection.number == wanted {
+                let _ = send(&connection.stream, lines.as_bytes(), SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
+            }
         }
     }
 }

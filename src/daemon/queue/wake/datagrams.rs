@@ -1,7 +1,7 @@
-//! Wake-ups between hosts, by UDP. A datagram has the nonce of the daemon that it is for, which
-//! only those know who can read the lock directory or the traffic, and may have the key (a hash) of
-//! a name that was released. The receiver has published that nonce, with its address, in the lock
-//! directory. A datagram only makes it try the lock, and is never answered.
+//! Wake-ups between hosts, by UDP. A datagram begins with the receiver's nonce, which that daemon
+//! has published with its address on its page. So a sender has to be able to read the lock
+//! directory or the traffic. The key of a released name may follow. Both numbers have 64 bits and
+//! are big-endian. A datagram only causes a try of the lock or a reading, and is never answered.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -19,23 +19,28 @@ const PAUSE: Duration = Duration::from_micros(500);
 
 /// Wakes the daemon that has this address and this nonce.
 pub(crate) fn send(socket: &UdpSocket, address: SocketAddr, nonce: u64, wake_up: WakeUp) {
-    let key = if let WakeUp::Freed(key) = wake_up { Some(key) } else { None };
-    let datagram: Vec<u8> = [nonce].into_iter().chain(key).flat_map(u64::to_be_bytes).collect();
+    let mut datagram = nonce.to_be_bytes().to_vec();
+    if let WakeUp::Freed(key) = wake_up {
+        datagram.extend(key.to_be_bytes());
+    }
     if let Err(error) = socket.send_to(&datagram, address) {
         tracing::debug!("cannot wake the daemon at {address}: {error}");
     }
 }
 
-/// Takes wake-ups, in a thread of its own.
+/// Starts the thread that receives wake-ups.
 pub(crate) fn listen(locks: Arc<Locks>, state: Arc<PeerState>, socket: Arc<UdpSocket>) -> io::Result<()> {
     socket.set_nonblocking(false)?;
     socket.set_write_timeout(Some(PAUSE))?;
     let run = move || loop {
         let mut datagram = [0; 16];
         if let Ok(count) = socket.recv(&mut datagram)
-            && let Some(rest) = datagram[..count].strip_prefix(&state.nonce.0.to_be_bytes())
+            && let Some(after_nonce) = datagram[..count].strip_prefix(&state.nonce.0.to_be_bytes())
         {
-            let wake_up = rest.try_into().map_or(WakeUp::Look, |key| WakeUp::Freed(u64::from_be_bytes(key)));
+            let wake_up = match after_nonce.try_into() {
+                Ok(key) => WakeUp::Freed(u64::from_be_bytes(key)),
+                Err(_) => WakeUp::Look,
+            };
             hear(&locks, &state, &[wake_up], "a datagram");
         }
         thread::sleep(PAUSE);

@@ -1,8 +1,11 @@
-//! A waiter polls often unless it knows that its holder sends wake-ups. So it asks the daemons of a
-//! local directory, `ask NAME`, and the one that holds the name answers `held NAME`. That daemon
-//! remembers nothing: the queue says whom to wake. A wrong answer costs a second at most.
+//! The lines between the daemons of a local directory that spare a waiter its polling.
 //!
-//! The holder of a member of a large pool says `member QUEUE` when it has released that one.
+//! A waiter polls often unless it knows that the holder will send a wake-up. So its daemon sends
+//! `ask NAME` to all others, and the one that holds the name answers `held NAME`. That daemon
+//! remembers nothing, since the queue says whom to wake. A wrong answer costs a second at most.
+//!
+//! A daemon that has released a member of a large pool sends `member QUEUE`, so that the others try
+//! just that member.
 
 use std::sync::Arc;
 
@@ -15,7 +18,7 @@ use distrilock_protocol::name::LockName;
 pub(super) fn hear(locks: &Arc<Locks>, state: &PeerState, line: &[u8]) {
     let name_after = |word: &[u8]| LockName::parse(line.strip_prefix(word)?).ok();
     if let Some(name) = name_after(b"ask ") {
-        // Any other lock may have further holders, which send nothing.
+        // A lock that is not exclusive may have further holders, which send no wake-up.
         if state.queue.has_remote_waiter(&name) && locks.shards.holds_exclusively(&name) {
             state.connections.send(None, &format!("held {name}\n"));
         }

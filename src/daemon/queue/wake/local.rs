@@ -27,16 +27,16 @@ const SEARCH_PAUSE: Duration = Duration::from_millis(20);
 impl WakeUpService {
     /// Accepts the other daemons' connections, until the daemon ends.
     pub(super) async fn listen(self: Arc<Self>, listener: UnixListener) {
-        let places = Arc::new(Semaphore::new(PEERS_MAX));
+        let permits = Arc::new(Semaphore::new(PEERS_MAX));
         loop {
-            let place = Arc::clone(&places).acquire_owned().await.expect("nobody closes it");
+            let permit = Arc::clone(&permits).acquire_owned().await.expect("nobody closes it");
             match listener.accept().await {
                 Ok((stream, _)) => {
                     self.newcomer.notify_one();
                     let service = Arc::clone(&self);
                     spawn::task(async move {
                         service.receive(&stream).await;
-                        drop(place);
+                        drop(permit);
                     });
                 }
                 Err(error) => {
@@ -51,40 +51,59 @@ impl WakeUpService {
     pub(super) async fn connect(self: Arc<Self>) {
         let Some(peer_sockets) = self.peer_sockets.get() else { return };
         loop {
-            let others = peer_sockets.others().inspect_err(|fault| tracing::debug!("cannot look for daemons: {fault}"));
-            let mut has_failed = others.is_err();
-            for socket in others.into_iter().flatten().filter(|socket| self.state.connections.lack(socket)) {
-                match connect(peer_sockets, &socket).await {
-                    Ok(stream) => {
-                        let stream = Arc::new(stream);
-                        self.state.connections.insert(&socket, Arc::clone(&stream));
-                        spawn::task(Arc::clone(&self).follow(socket, stream));
-                    }
-                    Err(error) => {
-                        tracing::debug!("{socket}: {error}");
-                        has_failed = true;
-                    }
-                }
-            }
+            let has_reached_all = self.connect_to_new(peer_sockets).await;
             sleep(SEARCH_PAUSE).await;
-            let _ = timeout(if has_failed { BACK_OFF } else { Duration::MAX }, self.newcomer.notified()).await;
+            // A new daemon connects to this one, so only a failure needs a timer.
+            let retry_after = if has_reached_all { Duration::MAX } else { BACK_OFF };
+            let _ = timeout(retry_after, self.newcomer.notified()).await;
         }
     }
 
-    async fn follow(self: Arc<Self>, socket: String, stream: Arc<UnixStream>) {
+    /// Connects to each daemon that has no connection yet. Returns false if anything has failed.
+    async fn connect_to_new(self: &Arc<Self>, peer_sockets: &PeerSockets) -> bool {
+        let sockets = match peer_sockets.others() {
+            Ok(sockets) => sockets,
+            Err(fault) => {
+                tracing::debug!("cannot look for daemons: {fault}");
+                return false;
+            }
+        };
+        let mut has_reached_all = true;
+        for socket in sockets {
+            if !self.state.connections.should_connect(&socket) {
+                continue;
+            }
+            match connect(peer_sockets, &socket).await {
+                Ok(stream) => {
+                    let stream = Arc::new(stream);
+                    self.state.connections.insert(&socket, Arc::clone(&stream));
+                    spawn::task(Arc::clone(self).serve_outgoing(socket, stream));
+                }
+                Err(error) => {
+                    tracing::debug!("{socket}: {error}");
+                    has_reached_all = false;
+                }
+            }
+        }
+        has_reached_all
+    }
+
+    /// Serves a connection that this daemon has opened, until the other daemon ends it.
+    async fn serve_outgoing(self: Arc<Self>, socket: String, stream: Arc<UnixStream>) {
         tracing::debug!("{socket}: connected");
-        // It has missed the changes so far.
+        // The other daemon has missed the changes of this one's page so far.
         let _ = stream.writable().await.and_then(|()| stream.try_write(WakeUp::Look.line().as_bytes()));
         self.receive(&stream).await;
         self.state.connections.remove(&socket);
         drop(stream);
-        // Its locks are free, and its waiters gone.
+        // If that daemon has ended, its locks are free and its waiters are gone.
         self.locks.submit_to_all(|| Input::HintAll);
         self.state.queue.refresh();
         sleep(BACK_OFF).await;
         self.newcomer.notify_one();
     }
 
+    /// Acts on the messages of a connection until it ends.
     async fn receive(&self, stream: &UnixStream) {
         self.state.queue.activate();
         let hear = |wake_ups: &[WakeUp]| message::hear(&self.locks, &self.state, wake_ups, "a daemon");

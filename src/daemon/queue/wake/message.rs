@@ -44,7 +44,9 @@ impl WakeUp {
     }
 }
 
-/// A wake-up causes a try or a reading, and nothing else. One try does for all members of a pool.
+/// Acts on wake-ups: each causes a try of its lock if sessions wait for that, and otherwise a
+/// reading of the queue. One try is enough for all members of a pool. `medium` names the sender in
+/// the log.
 pub(super) fn hear(locks: &Arc<Locks>, state: &PeerState, wake_ups: &[WakeUp], medium: &str) {
     let mut tried = HashSet::new();
     for wake_up in wake_ups {
@@ -53,7 +55,8 @@ pub(super) fn hear(locks: &Arc<Locks>, state: &PeerState, wake_ups: &[WakeUp], m
         {
             let name = locks.lock_of_queue(queue.clone());
             tracing::trace!(LOCK = %name, "{medium} says that {name} is free");
-            if tried.insert(*key) {
+            let is_first = tried.insert(*key);
+            if is_first {
                 locks.submit(&queue, Input::Hint(queue.clone()), Source::Daemon);
             }
         } else {
@@ -82,7 +85,8 @@ pub(super) async fn read(
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
             Err(error) => return Err(error),
         }
-        let (mut start, mut wake_ups) = (0, Vec::new());
+        let mut start = 0;
+        let mut wake_ups = Vec::new();
         while let Some(length) = buffer[start..filled].iter().position(|byte| *byte == b'\n') {
             if admitted == 0 {
                 admitted = rate.admit().await;
@@ -96,6 +100,7 @@ pub(super) async fn read(
             start += length + 1;
         }
         hear(&wake_ups);
+        // An incomplete line waits at the front of the buffer for its end.
         buffer.copy_within(start..filled, 0);
         filled -= start;
         if filled >= LINE_BYTES_MAX {
@@ -142,7 +147,7 @@ mod tests {
 
     /// What is written is read, in its order, even if it fills the buffer many times over.
     #[test]
-    fn messages_arrive() {
+    fn messages_arrive_in_order() {
         let messages: Vec<_> = (0..200).chain([u64::MAX]).map(WakeUp::Freed).chain([WakeUp::Look]).collect();
         let lines: String = messages.iter().map(|message| message.line()).collect();
         assert_eq!(heard(lines.as_bytes()), (messages, false));

@@ -32,7 +32,7 @@ use peer_sockets::PeerSockets;
 use rate_limit::RateLimit;
 
 /// How long to wait before the next attempt, while the system has no resources or the disk fails.
-const ENTER_AGAIN: Duration = Duration::from_secs(3);
+const RETRY_AFTER: Duration = Duration::from_secs(3);
 
 /// The tasks that receive wake-ups in a local lock directory, and keep the connections.
 #[derive(Debug)]
@@ -63,9 +63,9 @@ impl WakeUpService {
     pub(crate) fn start(locks: Arc<Locks>, state: Arc<PeerState>) -> Arc<Self> {
         let service = Self::new(locks, state);
         spawn::task(Arc::clone(&service).watch_closes());
-        match service.enter() {
-            Ok(listener) => service.begin(listener),
-            Err(fault) if may_pass(&fault) => drop(spawn::task(Arc::clone(&service).enter_later(fault))),
+        match service.open_socket() {
+            Ok(listener) => service.spawn_tasks(listener),
+            Err(fault) if is_transient(&fault) => drop(spawn::task(Arc::clone(&service).open_socket_later(fault))),
             Err(fault) => report(&fault),
         }
         service
@@ -78,7 +78,8 @@ impl WakeUpService {
         }
     }
 
-    fn enter(&self) -> Result<UnixListener, Fault> {
+    /// Creates this daemon's socket in the lock directory, and listens on it.
+    fn open_socket(&self) -> Result<UnixListener, Fault> {
         let directory = self.locks.storage.lock_dir.directory();
         let (peer_sockets, listener) = PeerSockets::join(&self.locks.storage.lock_dir.dir, self.state.nonce.0)?;
         let watched = listener.set_nonblocking(true).and_then(|()| UnixListener::from_std(listener));
@@ -87,19 +88,19 @@ impl WakeUpService {
         Ok(listener)
     }
 
-    fn begin(self: &Arc<Self>, listener: UnixListener) {
+    fn spawn_tasks(self: &Arc<Self>, listener: UnixListener) {
         spawn::task(Arc::clone(self).listen(listener));
         spawn::task(Arc::clone(self).connect());
     }
 
-    /// Tries again until the trouble has passed.
-    async fn enter_later(self: Arc<Self>, fault: Fault) {
+    /// Reports why the socket could not be opened, and tries again while the fault is transient.
+    async fn open_socket_later(self: Arc<Self>, fault: Fault) {
         report(&fault);
         loop {
-            tokio::time::sleep(ENTER_AGAIN).await;
-            match self.enter() {
-                Ok(listener) => break self.begin(listener),
-                Err(fault) if may_pass(&fault) => {}
+            tokio::time::sleep(RETRY_AFTER).await;
+            match self.open_socket() {
+                Ok(listener) => break self.spawn_tasks(listener),
+                Err(fault) if is_transient(&fault) => {}
                 Err(fault) => break report(&fault),
             }
         }
@@ -107,7 +108,7 @@ impl WakeUpService {
 }
 
 /// Whether a later attempt may succeed without a change of the set-up.
-fn may_pass(fault: &Fault) -> bool {
+fn is_transient(fault: &Fault) -> bool {
     let Some(errno) = fault.errno() else { return false };
     let is_of_the_disk = [nix::libc::ENOSPC, nix::libc::EDQUOT, nix::libc::EIO].contains(&errno);
     is_of_the_disk || shortage::is_shortage(&std::io::Error::from_raw_os_error(errno))

@@ -24,7 +24,7 @@ use distrilock_engine::fault::{Fault, Operation};
 /// How often this daemon tries to create its socket.
 const ATTEMPTS_MAX: u8 = 5;
 
-/// How many sockets of other daemons are looked at: more than a daemon connects to, since some
+/// How many sockets of other daemons are listed: more than a daemon connects to, since some
 /// may be of daemons that are gone.
 const SOCKETS_MAX: usize = 4 * PEERS_MAX;
 
@@ -144,7 +144,7 @@ mod tests {
     /// Two daemons find each other however deep the directory is, and one that leaves is no longer
     /// found.
     #[test]
-    fn they_meet_in_a_deep_directory() {
+    fn daemons_meet_in_a_deep_directory() {
         let base = tempfile::tempdir().unwrap();
         let directory = base.path().join("d".repeat(120)).join("e".repeat(120));
         fs::create_dir_all(&directory).unwrap();
@@ -161,7 +161,7 @@ mod tests {
     /// A symbolic link to a socket elsewhere, another name of such a socket, a FIFO and a file are
     /// no sockets of daemons, and nothing outside is connected to.
     #[test]
-    fn nothing_leads_out_of_the_folder() {
+    fn nothing_leads_out_of_the_directory() {
         let base = tempfile::tempdir().unwrap();
         let (one, _listener) = PeerSockets::join(&local(base.path()), 1).unwrap();
         let folder = local(base.path()).path;
@@ -183,7 +183,7 @@ mod tests {
     /// If something else is where the directory should be, or a link to somewhere else, the fault
     /// names it.
     #[test]
-    fn no_folder_to_meet_in() {
+    fn a_link_in_place_of_the_directory_is_a_fault() {
         let base = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink("/", base.path().join(daemon_dir::NAME)).unwrap();
         let fault = PeerSockets::join(&local(base.path()), 1).unwrap_err();

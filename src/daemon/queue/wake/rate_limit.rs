@@ -1,6 +1,6 @@
-//! [`RateLimit`]: messages from outside are admitted at a bounded rate, so that a flood of them is
-//! no busy loop. The rate is that of all together, connections of other daemons and the watch over
-//! closed files, and they take turns.
+//! [`RateLimit`]: admits messages from outside at a bounded rate, so that a flood of them causes no
+//! busy loop. The connections of all other daemons and the watch over closed files share one rate,
+//! and take turns.
 
 use std::time::Duration;
 
@@ -18,7 +18,9 @@ pub(super) struct RateLimit(
 
 #[derive(Debug, Default)]
 struct Period {
+    /// `None` before the first period.
     ends: Option<Instant>,
+    /// How many more messages this period admits.
     left: u32,
 }
 
