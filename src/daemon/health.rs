@@ -25,10 +25,14 @@ impl Diagnosis {
     /// Examines a daemon, given a `checkup` of its lock directory. This never waits for the
     /// storage.
     pub(crate) fn of(shared: &Shared, checkup: &Health, lacks_descriptors: bool) -> Self {
-        let (locks, recorded) = (&shared.locks, &shared.telemetry.problems);
-        let (settings, files) = (locks.name_settings.current(), &locks.storage.lock_dir);
-        let when = |applies: bool| applies.then(String::new);
+        let locks = &shared.locks;
+        let recorded = &shared.telemetry.problems;
+        let settings = locks.name_settings.current();
+        let lock_dir = &locks.storage.lock_dir;
+        // For a problem that has no details.
+        let when = |applies: bool| if applies { Some(String::new()) } else { None };
         let renewal = shared.tls.get().and_then(|tls| tls.renewal_notice());
+        // Returns `None` if the daemon does not have the problem.
         let details = |problem| match problem {
             Problem::Descriptors => when(lacks_descriptors),
             Problem::Storage => checkup.storage.as_ref().err().map(ToString::to_string),
@@ -36,18 +40,19 @@ impl Diagnosis {
             Problem::SettingsDamaged => settings.fault().map(str::to_owned),
             Problem::SettingsStale => when(!settings.is_empty() && locks.name_settings.is_stale()),
             Problem::Draining => when(locks.is_draining()),
-            Problem::CrashDelay => files.all_withheld_for().map(|left| format!("{} left", time_in_words(left.0))),
+            Problem::CrashDelay => lock_dir.all_withheld_for().map(|left| format!("{} left", time_in_words(left.0))),
             Problem::AllPaused => settings.get("*").and_then(|all| all.pause()).map(ToString::to_string),
             Problem::KeeperFile => recorded.details(problem).or_else(|| checkup.survey.keeper_file.clone()),
-            Problem::Roster => roster::fault(files),
-            Problem::EarlierDaemons => checkup.survey.earlier_daemons.clone().filter(|_| !settings.is_empty()),
+            Problem::Roster => roster::fault(lock_dir),
+            Problem::EarlierDaemons if settings.is_empty() => None,
+            Problem::EarlierDaemons => checkup.survey.earlier_daemons.clone(),
             Problem::SettingsLost => when(shared.settings_store.has_lost_pools()),
             Problem::SettingsCopy => when(shared.settings_store.has_bad_copy()),
             Problem::Certificate => shared.tls.get().and_then(|tls| tls.invalidity()),
             Problem::CertificateExpiry => renewal.as_ref().map(|notice| notice.details.clone()),
             Problem::MissingToken => shared.access.missing_tokens(),
-            Problem::Fences => files.fence_fault().map(|fault| format!("{fault}: {}", fault.remedy())),
-            Problem::FencesFell => files.fences_fell_from().map(|fence| format!("they had reached {fence} or more")),
+            Problem::Fences => lock_dir.fence_fault().map(|fault| format!("{fault}: {}", fault.remedy())),
+            Problem::FencesFell => lock_dir.fences_fell_from().map(|fence| format!("they had reached {fence} or more")),
             Problem::StorageFull => when(checkup.survey.is_full),
             Problem::Records => checkup.survey.too_many_records(),
             Problem::RecordsUnwritable => shared.telemetry.unwritten_records.latest(),

@@ -32,9 +32,9 @@
 //!
 //! # The features
 //!
-//! Each has one folder, with the format of its files. None of them can grant a lock.
+//! Each has one directory, with the format of its files. None of them can grant a lock.
 //!
-//! | folder | what it does | what a mistake in it can do |
+//! | directory | what it does | what a mistake in it can do |
 //! |---|---|---|
 //! | `boards` | shows the other daemons who holds and who waits | a listing is wrong, or a deadlock is missed |
 //! | `history` | records who held and who waited | the history is wrong |

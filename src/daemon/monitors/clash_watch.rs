@@ -1,9 +1,9 @@
-//! The clash watch: looks for daemons whose hosts and this one introduce themselves to the NFS
+//! The clash watch: scans for daemons whose hosts and this one introduce themselves to the NFS
 //! server by the same name, and so wipe each other's locks.
 //!
-//! A look takes several calls for each daemon of the directory. On a slow server that adds up, so
-//! the clash watch has a thread of its own: the watch over the server must keep listening
-//! meanwhile, or the daemon would mistake its own looking for silence of the server.
+//! A scan takes several calls for each daemon of the directory. On a slow server that adds up, so
+//! the clash watch has a thread of its own. The watch over the lease must keep probing the server
+//! meanwhile, or the daemon would mistake its own scan for silence of the server.
 
 use std::io;
 use std::sync::Arc;
@@ -19,8 +19,8 @@ use crate::daemon::telemetry::Telemetry;
 use crate::daemon::telemetry::problem::Problem;
 use crate::systemd::ids;
 
-/// The clash watch looks for other daemons once in this many rounds of listening to the server.
-const ROUNDS_BETWEEN_LOOKS: u32 = 10;
+/// There is one scan in this many rounds of the watch over the lease.
+const ROUNDS_BETWEEN_SCANS: u32 = 10;
 
 struct ClashWatch {
     locks: Arc<Locks>,
@@ -29,20 +29,21 @@ struct ClashWatch {
     interval: Duration,
 }
 
-/// Looks now, after each interval, and when the server has forgotten this host. `round` is how
-/// often the daemon listens to the server.
+/// Starts the thread. It scans now, after each interval, and when the server has forgotten this
+/// host. `round` is how often the daemon probes the server.
 pub(crate) fn start(locks: Arc<Locks>, telemetry: Arc<Telemetry>, own: Announced, round: Duration) -> io::Result<()> {
-    let watch = ClashWatch { locks, telemetry, own, interval: round * ROUNDS_BETWEEN_LOOKS };
+    let watch = ClashWatch { locks, telemetry, own, interval: round * ROUNDS_BETWEEN_SCANS };
     spawn::thread("clash-watch", move || watch.run()).map(drop)
 }
 
 impl ClashWatch {
     fn run(self) {
-        let mut incomplete = 0_u32;
+        let mut incomplete_in_a_row = 0_u32;
         loop {
-            incomplete = if self.report_clashes() { 0 } else { incomplete.saturating_add(1) };
-            // A single look may have met a daemon that was just starting.
-            if incomplete == 2 {
+            let has_seen_all = self.report_clashes();
+            incomplete_in_a_row = if has_seen_all { 0 } else { incomplete_in_a_row.saturating_add(1) };
+            // A single scan may have met a daemon that was just starting.
+            if incomplete_in_a_row == 2 {
                 tracing::warn!(
                     MESSAGE_ID = ids::STORAGE_UNPROVEN,
                     "not all files of other daemons can be read, so a host that has this one's name may go unnoticed; \
@@ -56,11 +57,11 @@ impl ClashWatch {
         }
     }
 
-    /// Returns whether all other daemons were seen.
+    /// Scans once, and reports the clashes. Returns whether all other daemons were seen.
     fn report_clashes(&self) -> bool {
-        let files = &self.locks.storage.lock_dir;
-        let place = locked(&self.own.place).clone();
-        let others = match others(&files.dir, Some(&place)) {
+        let lock_dir = &self.locks.storage.lock_dir;
+        let own_path = locked(&self.own.place).clone();
+        let others = match others(&lock_dir.dir, Some(&own_path)) {
             Ok(others) => others,
             Err(error) => {
                 tracing::debug!("cannot look for other daemons: {error}");
@@ -72,6 +73,7 @@ impl ClashWatch {
             self.telemetry.log.clash(&other.node, other.pid, &other.client);
             clash = Some(format!("{} (pid {})", other.node, other.pid));
         }
+        // Only a complete scan may clear the problem.
         if clash.is_some() || others.is_complete {
             self.telemetry.problems.set(Problem::HostClash, clash);
         }

@@ -1,6 +1,6 @@
-//! `HealthCheck`: whether the storage answers just now. Somebody who asks waits for a thread that
-//! tries it out, with patience for a few seconds. If the storage hangs, so does that thread, and
-//! only one: the next one who asks is told for how long it has.
+//! [`HealthCheck`]: whether the storage answers just now. A caller waits a few seconds for a
+//! *checkup*, in which a thread creates and removes a file. If the storage hangs, so does that one
+//! thread, and further callers are told for how long it has.
 //!
 //! The thread checks at most once a second. If it hangs, `/metrics`, `/readyz` and `/api/v1/node`
 //! answer after 2 s and say so.
@@ -28,10 +28,12 @@ pub(crate) struct HealthCheck {
     locks: Arc<Locks>,
     /// A second thread can check the storage while the first one surveys it.
     worker: Arc<Worker<(), ()>>,
+    /// The latest [`Health::storage`], or `None` before the first checkup.
     checkup: Cached<Option<Result<Duration, Arc<str>>>>,
     survey: Cached<Survey>,
     state: Mutex<CheckState>,
-    patience: Duration,
+    /// How long a caller waits for the storage.
+    wait_max: Duration,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,44 +59,50 @@ pub(crate) struct Health {
 
 impl HealthCheck {
     pub(crate) fn new(locks: Arc<Locks>) -> Self {
-        let (checkup, survey, state) = Default::default();
         let worker = Worker::new("checkup", 2, 1, Some(Duration::ZERO));
         Self {
             locks,
             worker,
-            checkup,
-            survey,
-            state,
-            patience: Duration::from_millis(stretched_ms(CHECKUP_WAIT_MS_MAX)),
+            checkup: Cached::default(),
+            survey: Cached::default(),
+            state: Mutex::default(),
+            wait_max: Duration::from_millis(stretched_ms(CHECKUP_WAIT_MS_MAX)),
         }
     }
 
     /// Finds out whether the storage answers. A finding is good for a second, however many ask.
     pub(crate) async fn health(self: &Arc<Self>) -> Health {
-        let (earlier_survey, checkup) = (self.state().survey, self.refresh());
+        let earlier_survey = self.state().survey;
+        let checkup = self.refresh();
         let checked = async {
             self.checkup.wait(checkup).await;
-            if let Some(survey) = self.state().survey.filter(|survey| Some(*survey) != earlier_survey) {
+            // Wait for a survey only if this checkup has started it.
+            if let Some(survey) = self.state().survey
+                && Some(survey) != earlier_survey
+            {
                 self.survey.wait(survey).await;
             }
         };
-        let _ = timeout(self.patience, checked).await;
+        let _ = timeout(self.wait_max, checked).await;
         self.latest()
     }
 
     /// What is known without asking the storage. The daemon's start counts as a first checkup.
     pub(crate) fn latest(&self) -> Health {
         let state = locked(&self.state);
-        let storage = match state.started.map(|started| started.elapsed()).filter(|time| *time >= self.patience) {
-            Some(time) => Err(format!("the storage has not answered for {:.1} s", time.as_secs_f64()).into()),
-            None => self.checkup.latest().unwrap_or(Ok(Duration::ZERO)),
+        let storage = match state.started.map(|started| started.elapsed()) {
+            Some(time) if time >= self.wait_max => {
+                Err(format!("the storage has not answered for {:.1} s", time.as_secs_f64()).into())
+            }
+            _ => self.checkup.latest().unwrap_or(Ok(Duration::ZERO)),
         };
         Health { storage, descriptors: state.descriptors, survey: self.survey.latest() }
     }
 
     /// Starts a checkup, unless the last one is fresh or still under way.
     pub(crate) fn refresh(self: &Arc<Self>) -> Generation {
-        let (now, own) = (Instant::now(), Arc::clone(self));
+        let now = Instant::now();
+        let own = Arc::clone(self);
         self.checkup.refresh(now, Duration::from_millis(CHECKUP_EVERY_MS), || {
             locked(&self.state).started = Some(now);
             // With one checkup at a time, the queue is never full.
@@ -118,43 +126,52 @@ impl HealthCheck {
             locks.storage.lock_dir.check_fences();
             drop(done);
         });
-        let _ = timeout(self.patience, recorded).await;
+        let _ = timeout(self.wait_max, recorded).await;
     }
 
     fn state(&self) -> CheckState {
         *locked(&self.state)
     }
 
+    /// Runs one checkup, on the worker's thread.
     fn check(&self) {
         let descriptors = open_descriptors();
         locked(&self.state).descriptors = descriptors;
-        let (files, begun) = (&self.locks.storage.lock_dir, Instant::now());
-        let failed = |folder: &Path, error| format!("cannot create a file in {}: {error}", folder.display()).into();
-        let tried = files.time_ms().map_err(|error| failed(&files.directory().join(".distrilock"), error));
+        self.end(self.try_storage());
+    }
+
+    /// Creates a file in `.distrilock/`, and checks that the lock directory is writable too.
+    /// Returns how long the former took.
+    fn try_storage(&self) -> Result<Duration, Arc<str>> {
+        let lock_dir = &self.locks.storage.lock_dir;
+        let failed = |path: &Path, error| Arc::from(format!("cannot create a file in {}: {error}", path.display()));
+        let begun = Instant::now();
+        let created = lock_dir.time_ms();
         let took = begun.elapsed();
-        let tried = tried.and_then(|_| files.check_writable().map_err(|error| failed(files.directory(), error)));
-        self.end(tried.map(|()| took));
+        created.map_err(|error| failed(&lock_dir.directory().join(".distrilock"), error))?;
+        lock_dir.check_writable().map_err(|error| failed(lock_dir.directory(), error))?;
+        Ok(took)
     }
 
     /// Records how the storage has answered, and then surveys it if that is due. In this order, a
     /// slow survey never counts as silence of the storage.
     fn end(&self, storage: Result<Duration, Arc<str>>) {
-        let files = &self.locks.storage.lock_dir;
-        let rest = Duration::from_millis(files.network().map_or(0, |_| SURVEY_EVERY_MS));
+        let lock_dir = &self.locks.storage.lock_dir;
+        let survey_interval = Duration::from_millis(if lock_dir.network().is_some() { SURVEY_EVERY_MS } else { 0 });
         // Fences must not wait for the next survey: they would cause a checkup each second.
-        let are_fences_due = storage.is_ok() && files.fence_check_due_in_ms() == Some(0);
-        let mut is_due = false;
+        let are_fences_due = storage.is_ok() && lock_dir.fence_check_due_in_ms() == Some(0);
+        let mut is_survey_due = false;
         let mut state = locked(&self.state);
         if storage.is_ok() {
-            state.survey = Some(self.survey.refresh(Instant::now(), rest, || is_due = true));
+            state.survey = Some(self.survey.refresh(Instant::now(), survey_interval, || is_survey_due = true));
         }
         state.started = None;
         self.checkup.finish(Instant::now(), Some(Some(storage)));
         drop(state);
-        if is_due || are_fences_due {
-            files.check_fences();
+        if is_survey_due || are_fences_due {
+            lock_dir.check_fences();
         }
-        if is_due {
+        if is_survey_due {
             let survey = Survey::take(&self.locks, self.survey.latest());
             self.survey.finish(Instant::now(), Some(survey));
         }
@@ -165,16 +182,16 @@ impl HealthCheck {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const WAIT_MAX: Duration = Duration::from_secs(60);
 
     /// The storage does not answer: everybody who asks is told so in time, by one thread at most,
     /// and learns of it when the storage answers again.
     #[test]
-    fn a_storage_that_hangs() {
+    fn a_hung_storage_is_reported_in_time() {
         let directory = tempfile::tempdir().unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let locks = Locks::of_directory(directory.path(), runtime.handle());
-        let mut health_check = Arc::new(HealthCheck { patience: Duration::from_millis(20), ..HealthCheck::new(locks) });
+        let mut health_check = Arc::new(HealthCheck { wait_max: Duration::from_millis(20), ..HealthCheck::new(locks) });
         // The thread that hangs.
         health_check.checkup.reread(|| locked(&health_check.state).started = Some(Instant::now()));
         for _ in 0..3 {
@@ -182,7 +199,7 @@ mod tests {
             assert!(why.contains("not answered"), "{why}");
         }
         assert!(!directory.path().join(".distrilock").exists(), "nobody else tries");
-        Arc::get_mut(&mut health_check).unwrap().patience = PATIENCE;
+        Arc::get_mut(&mut health_check).unwrap().wait_max = WAIT_MAX;
         let answers = async {
             tokio::task::yield_now().await;
             locked(&health_check.state).descriptors = Some(7);
@@ -194,12 +211,12 @@ mod tests {
 
     /// The lock directory is gone: that is found out, and said.
     #[test]
-    fn a_directory_that_is_gone() {
+    fn a_missing_directory_is_reported() {
         let directory = tempfile::tempdir().unwrap();
         let gone = directory.path().join("gone");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let locks = Locks::of_directory(&gone, runtime.handle());
-        let health_check = Arc::new(HealthCheck { patience: PATIENCE, ..HealthCheck::new(locks) });
+        let health_check = Arc::new(HealthCheck { wait_max: WAIT_MAX, ..HealthCheck::new(locks) });
         let health = runtime.block_on(health_check.health());
         let why = health.storage.unwrap_err();
         assert!(why.contains("gone/.distrilock: No such file"), "{why}");

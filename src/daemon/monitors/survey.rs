@@ -23,9 +23,9 @@ impl Survey {
     /// Inspects the lock directory, with several file calls for each daemon. If the daemons cannot
     /// be listed, those of the `previous` survey still count.
     pub(super) fn take(locks: &Locks, previous: Self) -> Self {
-        let files = &locks.storage.lock_dir;
+        let lock_dir = &locks.storage.lock_dir;
         // A daemon that ignores the settings matters only if there are any.
-        let daemons = if locks.name_settings.any() { membership::live_daemons(files) } else { Ok(Vec::new()) };
+        let daemons = if locks.name_settings.any() { membership::live_daemons(lock_dir) } else { Ok(Vec::new()) };
         let keeper_file = keeper_file_fault(locks);
         let earlier_daemons = match daemons {
             Ok(daemons) => describe_earlier(&daemons),
@@ -34,11 +34,11 @@ impl Survey {
         let mut records = previous.records;
         for (kind, count) in RECORD_KINDS.into_iter().zip(&mut records) {
             // As above, an error leaves the previous result in force.
-            if let Ok(new_count) = kind.count(&files.dir, *count) {
+            if let Ok(new_count) = kind.count(&lock_dir.dir, *count) {
                 *count = new_count;
             }
         }
-        Self { keeper_file, earlier_daemons, is_full: files.is_full(), records }
+        Self { keeper_file, earlier_daemons, is_full: lock_dir.is_full(), records }
     }
 
     /// Whether it has found anything urgent. The daemon then repeats it, to notice the repair.

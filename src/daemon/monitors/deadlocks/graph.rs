@@ -23,10 +23,12 @@ pub(super) struct Node<'a> {
     pub(super) board: Option<&'a RemoteWaits>,
 }
 
-/// The sessions of all daemons. In what it returns, a session's number is its place among them.
+/// The sessions of all daemons. Their own ids are unique only within a daemon, so in this type's
+/// methods a [`SessionId`] is an index into `nodes`.
 #[derive(Debug)]
 pub(super) struct Graph<'a> {
     nodes: Vec<Node<'a>>,
+    /// The session that has each job key, by which other sessions say that they are within it.
     by_key: BTreeMap<Fingerprint, SessionId>,
 }
 
@@ -39,9 +41,15 @@ impl<'a> Graph<'a> {
         }
         nodes.sort_by_key(|node| (node.daemon, node.party.session));
         nodes.dedup_by_key(|node| (node.daemon, node.party.session));
-        let mut graph = Self { nodes, by_key: BTreeMap::new() };
-        graph.by_key = graph.nodes().filter_map(|(at, node)| Some((node.party.job.as_ref()?.key?.0, at))).collect();
-        graph
+        let mut by_key = BTreeMap::new();
+        for (index, node) in (0..).zip(&nodes) {
+            if let Some(job) = &node.party.job
+                && let Some((key, _)) = job.key
+            {
+                by_key.insert(key, SessionId(index));
+            }
+        }
+        Self { nodes, by_key }
     }
 
     pub(super) fn nodes(&self) -> impl Iterator<Item = (SessionId, Node<'a>)> {
@@ -49,14 +57,22 @@ impl<'a> Graph<'a> {
     }
 
     pub(super) fn node(&self, at: SessionId) -> Node<'a> {
-        self.nodes[usize::try_from(at.0).expect("it is a place in the list")]
+        self.nodes[usize::try_from(at.0).expect("it is an index of the list")]
     }
 
     /// The sessions that enclose this one.
     pub(super) fn enclosing(&self, at: SessionId) -> Vec<Enclosing> {
         let Some(inner) = &self.node(at).party.job else { return Vec::new() };
-        let outers = inner.within.iter().filter_map(|key| self.by_key.get(key)).filter(|outer| **outer != at);
-        outers.filter_map(|outer| Some(self.node(*outer).party.job.as_ref()?.around(*outer, inner))).collect()
+        let mut enclosing = Vec::new();
+        for key in &inner.within {
+            if let Some(&outer) = self.by_key.get(key)
+                && outer != at
+                && let Some(job) = &self.node(outer).party.job
+            {
+                enclosing.push(job.around(outer, inner));
+            }
+        }
+        enclosing
     }
 
     /// How a session holds a lock, if it does.
@@ -65,7 +81,7 @@ impl<'a> Graph<'a> {
         Some(hold.holder(session))
     }
 
-    /// The requests to refuse. A cycle is none if it may end by itself: through a wait with a time
+    /// Finds the deadlocks. A cycle is not one if it may end by itself: through a wait with a time
     /// limit, or a session that may release its locks before those within it have ended.
     pub(super) fn deadlocks(&self, pools: &Pools) -> Vec<Deadlock> {
         let waiting = self.nodes().filter(|(_, node)| !node.party.waits.is_empty());
@@ -77,6 +93,8 @@ impl<'a> Graph<'a> {
         victims(queues, pools, &enclosed, &moving)
     }
 
+    /// What orders a waiter among those of the same rank, if its board says so: its daemon's page,
+    /// and its order of arrival there.
     fn tie_break(&self, waiter: &Waiting) -> Option<(usize, u32)> {
         let waits = &self.node(waiter.session).party.waits;
         waits.iter().find(|wait| wait.request == waiter.request)?.tie_break
@@ -89,11 +107,13 @@ impl<'a> Graph<'a> {
         }
     }
 
+    /// Merges the waiters and holders of all daemons into one queue for each lock that is waited
+    /// for.
     fn queues(&self) -> Vec<Queue> {
         let mut queues: BTreeMap<&LockName, Queue> = BTreeMap::new();
         for (session, Node { party, board, .. }) in self.nodes() {
             // Daemons would not agree on which request is the youngest. Only those with an
-            // entangled session look for cycles, so one of these is refused.
+            // entangled session search for cycles, so such a session counts as younger.
             let since = Moment(u64::from(party.is_entangled()));
             for wait in &party.waits {
                 let rank = wait.rank.saturating_add(board.map_or(0, |board| board.behind_ms));
@@ -113,7 +133,9 @@ impl<'a> Graph<'a> {
         }
         for (session, node) in self.nodes() {
             for hold in &node.party.holds {
-                queues.get_mut(&hold.lock).into_iter().for_each(|queue| queue.holders.push(hold.holder(session)));
+                if let Some(queue) = queues.get_mut(&hold.lock) {
+                    queue.holders.push(hold.holder(session));
+                }
             }
         }
         for queue in queues.values_mut() {

@@ -1,5 +1,5 @@
-//! The deadlock detector: a thread that looks for sessions which keep each other waiting for good,
-//! and refuses a request of each such cycle (docs/internals/decisions/0020).
+//! The deadlock detector: a thread that searches for sessions which keep each other waiting for
+//! good, and refuses a request of each such cycle (docs/internals/decisions/0020).
 //!
 //! No request waits for it. A session that may have closed a cycle only calls
 //! [`Deadlocks::request_search`]. The detector waits briefly for further such calls, reads all
@@ -7,12 +7,12 @@
 //! A deadlock does not change. So the queues are read a second time, and a session that has changed
 //! meanwhile is not stuck. Afterwards the detector sleeps for a multiple of the time that it took.
 //!
-//! While a session may be part of a cycle, the detector repeats the search, looks at what other
-//! daemons show, and decides what has lasted (`lasting`; docs/internals/decisions/0035).
+//! While a session may be part of a cycle, the detector repeats the search, reads the boards of the
+//! other daemons, and acts on the `suspicions` that have lasted (docs/internals/decisions/0035).
 
 mod cycles;
 mod graph;
-mod lasting;
+mod suspicions;
 mod ties;
 
 use std::collections::BTreeSet;
@@ -34,21 +34,21 @@ use crate::limits::{
     BOARD_AFTER_MS, DEADLOCK_BATCH_MS, DEADLOCK_CALM_ROUND_MS, DEADLOCK_EAGER_MS, DEADLOCK_REST_FACTOR,
     DEADLOCK_REST_MS_MAX, DEADLOCK_ROUND_MS, DEADLOCKS_PER_SWEEP_MAX,
 };
-use cycles::{Enclosed, called, describe, nesting, victims};
+use cycles::{Enclosed, describe, nesting, session_label, victims};
 use distrilock_engine::deadlock::{Deadlock, Queue, changed, only, stuck};
 use distrilock_engine::pool::Pools;
 use distrilock_engine::{Asked, Input, Mode, SessionId, Withdrawal};
 use distrilock_protocol::name::LockName;
-use lasting::{Evidence, Lasting, Verdict};
+use suspicions::{Evidence, Remedy, Suspicions};
 
-/// How long the detector rests after a search.
+/// How long the detector sleeps after a search.
 const DUTY_CYCLE: DutyCycle = DutyCycle {
     factor: DEADLOCK_REST_FACTOR,
     shortest: Duration::ZERO,
     longest: Duration::from_millis(DEADLOCK_REST_MS_MAX),
 };
 
-/// The detector, and what sessions say to it.
+/// The deadlock detector's thread, and the flags by which sessions signal it.
 #[derive(Debug)]
 pub(crate) struct Deadlocks {
     locks: Arc<Locks>,
@@ -63,10 +63,16 @@ pub(crate) struct Deadlocks {
 }
 
 impl Deadlocks {
-    /// Of these locks. `access` says what a session may learn of the others.
+    /// Creates the detector for these locks. `access` says what a session may learn of the others.
     pub(crate) fn new(locks: Arc<Locks>, access: Arc<Access>) -> Self {
-        let (wanted, ended) = (AtomicBool::new(false), AtomicBool::new(false));
-        Self { locks, access, wanted, searching: AtomicBool::new(false), ended, detector: OnceLock::new() }
+        Self {
+            locks,
+            access,
+            wanted: AtomicBool::new(false),
+            searching: AtomicBool::new(false),
+            ended: AtomicBool::new(false),
+            detector: OnceLock::new(),
+        }
     }
 
     /// Starts the detector, before there are sessions. `boards` returns what other daemons show,
@@ -85,12 +91,17 @@ impl Deadlocks {
         Ok(())
     }
 
-    /// A session may have closed a cycle.
+    /// Asks for a search, because a session may have closed a cycle.
     ///
     /// The detector reads the flag before it locks the shards, and a session has locked its shard
-    /// before it looks at the flag. So a session that finds the flag set is seen by the detector.
+    /// before it reads the flag. So a session that finds the flag set is seen by the detector.
     pub(crate) fn request_search(&self) {
-        if !self.wanted.load(Ordering::Relaxed) && !self.wanted.swap(true, Ordering::SeqCst) {
+        // The load spares the hot path a write while a search is already wanted.
+        if self.wanted.load(Ordering::Relaxed) {
+            return;
+        }
+        let was_wanted = self.wanted.swap(true, Ordering::SeqCst);
+        if !was_wanted {
             self.wake();
         }
     }
@@ -112,54 +123,63 @@ impl Deadlocks {
         }
     }
 
+    /// The detector's thread. It searches when a session asks for that, and reviews its suspicions
+    /// periodically while a session may be part of a cycle.
     fn watch(&self, boards: &dyn Fn() -> Arc<RemoteLocks>, page: &dyn Fn() -> Option<usize>) {
-        let mut lasting = Lasting::default();
-        // When to look at what lasts, and when a session last asked for a search.
-        let (mut due, mut asked_ms): (Option<Instant>, u64) = (None, 0);
-        let round = Duration::from_millis(DEADLOCK_ROUND_MS);
+        let mut suspicions = Suspicions::default();
+        let mut review_at: Option<Instant> = None;
+        let mut last_requested_ms = 0;
+        let eager_interval = Duration::from_millis(DEADLOCK_ROUND_MS);
         while !self.ended.load(Ordering::SeqCst) {
             if self.wanted.load(Ordering::SeqCst) {
+                // One search serves all requests that come meanwhile.
                 thread::sleep(Duration::from_millis(DEADLOCK_BATCH_MS));
+                // In this order, `is_searching` stays true throughout.
                 self.searching.store(true, Ordering::SeqCst);
                 self.wanted.store(false, Ordering::SeqCst);
                 let begun = Instant::now();
-                if self.refuse() {
-                    self.request_search();
-                }
+                self.break_local_cycles();
                 self.searching.store(false, Ordering::SeqCst);
-                (due, asked_ms) = (due.into_iter().chain([begun + round]).min(), now_ms());
+                let soon = begun + eager_interval;
+                review_at = Some(review_at.map_or(soon, |planned| planned.min(soon)));
+                last_requested_ms = now_ms();
                 thread::sleep(DUTY_CYCLE.after(begun.elapsed()));
             } else {
-                match due {
+                match review_at {
                     Some(due) => thread::park_timeout(due.saturating_duration_since(Instant::now())),
                     None => thread::park(),
                 }
             }
+
             let begun = Instant::now();
-            if due.is_some_and(|due| due <= begun) {
-                let is_entangled = !self.ended.load(Ordering::SeqCst) && self.judge(&mut lasting, boards, page());
+            if review_at.is_some_and(|due| due <= begun) {
+                let is_entangled = !self.ended.load(Ordering::SeqCst) && self.review(&mut suspicions, boards, page());
                 // A session that holds nothing asks for no search, but may overtake one that does.
-                if is_entangled && self.refuse() {
-                    self.request_search();
+                if is_entangled {
+                    self.break_local_cycles();
                 }
-                let is_eager = lasting.suspects() || now_ms() < asked_ms + DEADLOCK_EAGER_MS;
-                let pause = if is_eager { round } else { Duration::from_millis(DEADLOCK_CALM_ROUND_MS) };
-                due = is_entangled.then(|| Instant::now() + pause.max(DUTY_CYCLE.after(begun.elapsed())));
+                let is_eager = !suspicions.is_empty() || now_ms() < last_requested_ms + DEADLOCK_EAGER_MS;
+                let pause = if is_eager { eager_interval } else { Duration::from_millis(DEADLOCK_CALM_ROUND_MS) };
+                review_at = None;
+                if is_entangled {
+                    review_at = Some(Instant::now() + pause.max(DUTY_CYCLE.after(begun.elapsed())));
+                }
             }
         }
     }
 
-    /// Looks for deadlocks at this daemon once, and refuses a request of each. Returns whether
-    /// there may be more.
-    fn refuse(&self) -> bool {
+    /// Searches once for deadlocks among the sessions of this daemon, and refuses a request of
+    /// each. If there may be more, it asks for another search.
+    fn break_local_cycles(&self) {
         let mut before = self.locks.shards.queues(|_| {});
         let enclosed = self.enclosed(&before);
-        // Between the two readings: what is the same in both was true together with these pools.
+        // The pools are read between the two readings of the queues. So what is the same in both
+        // was true together with these pools.
         let wants_pool = |queue: &&Queue| queue.waiters.iter().any(|waiter| waiter.mode == Mode::POOL);
         let pools = self.pools(before.iter().filter(wants_pool).map(|queue| &queue.name));
         let suspects = stuck(&before, &pools, &nesting(&enclosed, |_| true));
         if suspects.is_empty() {
-            return false;
+            return;
         }
         only(&mut before, &suspects);
         // Between the two readings, so that a wait whose limit ends meanwhile counts as changed.
@@ -167,61 +187,87 @@ impl Deadlocks {
             suspects.iter().copied().filter(|it| self.locks.mailboxes.has_deadline(*it)).collect();
         let after = self.locks.shards.queues(|queues| only(queues, &suspects));
         let moving = changed(&before, &after);
+
         // A time limit ends a cycle of jobs. A cycle of sessions alone is refused in spite of it.
-        let mut found =
-            if limited.is_empty() { Vec::new() } else { victims(before.clone(), &pools, &Enclosed::new(), &moving) };
+        let mut found = Vec::new();
+        if !limited.is_empty() {
+            found = victims(before.clone(), &pools, &Enclosed::new(), &moving);
+        }
         if found.is_empty() {
             found = victims(before, &pools, &enclosed, &(&moving | &limited));
         }
-        // Some cycles are looked for only when there are no others.
+        // Some cycles are searched for only when there are no others.
         let has_strangers = enclosed.values().flatten().any(|outer| !outer.is_same_identity);
-        let may_hide = (has_strangers || !limited.is_empty()) && !found.is_empty();
-        let more = !moving.is_empty() || found.len() == DEADLOCKS_PER_SWEEP_MAX || may_hide;
-        let called =
-            |session: SessionId| called(self.locks.mailboxes.description(session).name(), &session.to_string());
+        let may_hide_others = (has_strangers || !limited.is_empty()) && !found.is_empty();
+        let may_be_more = !moving.is_empty() || found.len() == DEADLOCKS_PER_SWEEP_MAX || may_hide_others;
+
+        let label_of =
+            |session: SessionId| session_label(self.locks.mailboxes.description(session).name(), &session.to_string());
         for Deadlock { victim, cycle, .. } in found {
-            let message = describe(&cycle, &self.access, &self.identity(victim.session), called);
+            let message = describe(&cycle, &self.access, &self.identity(victim.session), label_of);
             self.withdraw(victim, message);
         }
-        more
+        if may_be_more {
+            self.request_search();
+        }
     }
 
-    /// The sessions that are certain to keep their locks for those that wait in these queues.
+    /// For each session that waits in these queues: the enclosing sessions that are certain to keep
+    /// their locks until it has ended, if there are any.
     fn enclosed(&self, queues: &[Queue]) -> Enclosed {
-        let waiting = queues.iter().flat_map(|queue| &queue.waiters).map(|waiter| waiter.session);
-        let certain = |session| {
-            let mut enclosing = self.enclosing(session);
+        let mut enclosed = Enclosed::new();
+        for waiter in queues.iter().flat_map(|queue| &queue.waiters) {
+            let mut enclosing = self.enclosing(waiter.session);
             enclosing.retain(|outer| outer.is_certain);
-            (!enclosing.is_empty()).then_some((session, enclosing))
-        };
-        waiting.filter_map(certain).collect()
-    }
-
-    /// Decides what has lasted. Returns whether a session may still be part of a cycle.
-    fn judge(&self, lasting: &mut Lasting, boards: &dyn Fn() -> Arc<RemoteLocks>, page: Option<usize>) -> bool {
-        let (own, now_ms) = (Waits::read(&self.locks, page), now_ms());
-        let entangled = || own.sessions.iter().filter(|party| party.is_entangled());
-        // Short waits cost no reading, unless an enclosing session may be at another daemon.
-        let needs_boards = |party: &Party| {
-            party.waits.iter().any(|wait| wait.since_ms + BOARD_AFTER_MS <= now_ms)
-                || party.job.as_ref().is_some_and(|job| job.within.len() > self.enclosing(party.session).len())
-        };
-        // The thread of the boards waits until nobody has the previous reading.
-        let remote = entangled().any(needs_boards).then(boards).map(|remote| (Arc::clone(&remote.waits), remote.read));
-        let (boards, read) = remote.unwrap_or_default();
-        let (access, identity) = (&*self.access, &|session| self.identity(session));
-        let parties = boards.iter().flat_map(|board| &board.waits.sessions).chain(&own.sessions);
-        let for_pools = parties.flat_map(|party| &party.waits).filter(|wait| wait.mode == Mode::POOL);
-        let pools = &self.pools(for_pools.map(|wait| &wait.lock));
-        for verdict in lasting.judge(&Evidence { own: &own, boards: &boards, pools, read, now_ms, access, identity }) {
-            match verdict {
-                Verdict::Refuse(asked, message) => self.withdraw(asked, message),
-                Verdict::Promote(asked) => {
-                    self.locks.submit(&asked.name.clone(), Input::Promote(asked), Source::Daemon)
-                }
+            if !enclosing.is_empty() {
+                enclosed.insert(waiter.session, enclosing);
             }
         }
-        entangled().next().is_some()
+        enclosed
+    }
+
+    /// Compares the suspicions with what all daemons show now, and acts on those that are
+    /// confirmed. Returns whether a session here may still be part of a cycle.
+    fn review(&self, suspicions: &mut Suspicions, boards: &dyn Fn() -> Arc<RemoteLocks>, page: Option<usize>) -> bool {
+        let own = Waits::read(&self.locks, page);
+        let now_ms = now_ms();
+        let needs_boards = own.sessions.iter().any(|party| party.is_entangled() && self.needs_boards(party, now_ms));
+        let (boards, read) = if needs_boards {
+            // Only a part is kept: the thread of the boards waits until nobody has the previous
+            // reading.
+            let remote = boards();
+            (Arc::clone(&remote.waits), remote.read)
+        } else {
+            (Arc::default(), None)
+        };
+        let parties = boards.iter().flat_map(|board| &board.waits.sessions).chain(&own.sessions);
+        let waits_for_pools = parties.flat_map(|party| &party.waits).filter(|wait| wait.mode == Mode::POOL);
+        let pools = self.pools(waits_for_pools.map(|wait| &wait.lock));
+        let evidence = Evidence {
+            own: &own,
+            boards: &boards,
+            pools: &pools,
+            read,
+            now_ms,
+            access: &self.access,
+            identity: &|session| self.identity(session),
+        };
+        for remedy in suspicions.review(&evidence) {
+            match remedy {
+                Remedy::Refuse(asked, message) => self.withdraw(asked, message),
+                Remedy::Promote(asked) => self.locks.submit(&asked.name.clone(), Input::Promote(asked), Source::Daemon),
+            }
+        }
+        own.sessions.iter().any(|party| party.is_entangled())
+    }
+
+    /// Whether the boards have to be read for a session. A short wait is not worth that, unless a
+    /// session that encloses it may be at another daemon.
+    fn needs_boards(&self, party: &Party, now_ms: u64) -> bool {
+        if party.waits.iter().any(|wait| wait.since_ms + BOARD_AFTER_MS <= now_ms) {
+            return true;
+        }
+        party.job.as_ref().is_some_and(|job| job.within.len() > self.enclosing(party.session).len())
     }
 
     /// The pools among these names.
@@ -238,6 +284,7 @@ impl Deadlocks {
         self.locks.mailboxes.description(session).identity.as_deref().cloned().unwrap_or_default()
     }
 
+    /// Refuses a waiting request as a deadlock, unless the daemon ends.
     fn withdraw(&self, asked: Asked, message: String) {
         if !self.ended.load(Ordering::SeqCst) {
             let why = Withdrawal::Deadlock(message.into());
@@ -250,7 +297,7 @@ impl Deadlocks {
 mod tests {
     use super::*;
 
-    /// A look can last as long as the storage hangs, or as the process is stopped.
+    /// A search can last as long as the storage hangs, or as the process is stopped.
     #[test]
     fn a_stall_does_not_put_the_detector_to_sleep() {
         assert_eq!(DUTY_CYCLE.after(Duration::from_millis(100)), Duration::from_secs(1));

@@ -1,0 +1,306 @@
+//! [`Suspicions`]: deadlocks that are uncertain at first sight, and count only once they have
+//! lasted. There are two kinds: those that involve other daemons, whose boards are late, and those
+//! that rest on a session which may release its locks before the sessions within it have ended. It
+//! does no I/O and reads no clock.
+//!
+//! A daemon writes its board again and again while one of its sessions may be part of a cycle. Of
+//! two writes after a suspicion began, the second one was also collected after that. So if all
+//! sessions are the same until then, there was a moment at which all of them were stuck. A daemon
+//! that hangs confirms nothing, so its board gets nobody refused.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use super::cycles::{describe, session_label};
+use super::graph::{Graph, Node};
+use crate::access::{Access, Identity};
+use crate::daemon::locks::jobs::Enclosing;
+use crate::daemon::views::waits::{Party, RemoteWaits, Wait, Waits};
+use crate::limits::{DEADLOCK_CONFIRM_MS, RELEASE_GRACE_MS};
+use distrilock_engine::deadlock::{Deadlock, Holder, Selections, can_join, leave_no_room};
+use distrilock_engine::pool::Pools;
+use distrilock_engine::{Asked, SessionId};
+use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1::held_around;
+use distrilock_protocol::want::is_nested_rank;
+
+/// How often a board has to be written, and the boards to be read, after a suspicion began.
+const CONFIRMATIONS: usize = 2;
+
+/// What is to be done with a waiting request of this daemon.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Remedy {
+    /// It goes before all waiters.
+    Promote(Asked),
+    /// It is refused with this message.
+    Refuse(Asked, String),
+}
+
+/// Who holds and who waits at all daemons, at one moment.
+pub(super) struct Evidence<'a> {
+    pub(super) own: &'a Waits,
+    pub(super) boards: &'a [RemoteWaits],
+    /// The pools that sessions wait for, as this daemon knows them.
+    pub(super) pools: &'a Pools,
+    /// When the boards were read.
+    pub(super) read: Option<Instant>,
+    pub(super) now_ms: u64,
+    pub(super) access: &'a Access,
+    pub(super) identity: &'a dyn Fn(SessionId) -> Identity,
+}
+
+/// Sessions that seem to keep a request waiting for good.
+#[derive(Debug)]
+struct Suspicion {
+    /// Those sessions, each after the id of its daemon. Any change in them ends the suspicion.
+    parties: Vec<(u64, Party)>,
+    since_ms: u64,
+    /// The times of the first few readings of the boards that have shown it.
+    readings: BTreeSet<Option<Instant>>,
+    /// For each other daemon at which one of the sessions may be part of a cycle: the times of the
+    /// first few writes of its board that have shown it.
+    writings: BTreeMap<u64, BTreeSet<u64>>,
+}
+
+/// What a suspicion is about.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Subject {
+    /// This request waits for a lock that its own job holds.
+    OwnJob { session: SessionId, request: u64 },
+    /// This session is the victim of a cycle.
+    Cycle(SessionId),
+}
+
+/// What it takes to confirm a suspicion, besides the writes of the other daemons.
+#[derive(Clone, Copy, Debug)]
+struct Proof {
+    /// How long it has to last.
+    lasts_ms: u64,
+    /// How many readings of the boards have to show it after the first.
+    further_readings: usize,
+}
+
+/// The suspected deadlocks that wait for confirmation.
+#[derive(Debug, Default)]
+pub(super) struct Suspicions {
+    by_subject: BTreeMap<Subject, Suspicion>,
+}
+
+/// One pass over the evidence. The suspicions that it shows again move from `before` to `after`.
+struct Review<'a> {
+    evidence: &'a Evidence<'a>,
+    before: BTreeMap<Subject, Suspicion>,
+    after: &'a mut BTreeMap<Subject, Suspicion>,
+    selections: BTreeMap<&'a LockName, Selections<'a>>,
+    remedies: Vec<Remedy>,
+}
+
+impl Suspicions {
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_subject.is_empty()
+    }
+
+    /// Returns the remedies for what this evidence confirms. A suspicion that it does not show is
+    /// forgotten.
+    pub(super) fn review(&mut self, evidence: &Evidence<'_>) -> Vec<Remedy> {
+        let before = std::mem::take(&mut self.by_subject);
+        let selections = evidence.pools.iter().map(|(name, pool)| (name, Selections::new(pool))).collect();
+        let mut review = Review { evidence, before, after: &mut self.by_subject, selections, remedies: Vec::new() };
+        let graph = Graph::new(evidence.own, evidence.boards);
+        for (at, node) in graph.nodes().filter(|(_, node)| node.board.is_none()) {
+            let enclosing = graph.enclosing(at);
+            for wait in &node.party.waits {
+                review.check_wait_within_job(&graph, node, &enclosing, wait);
+            }
+        }
+        // A remedy changes the queues, so cycles have to wait for the next review.
+        if review.remedies.is_empty() {
+            // All daemons have to find the same victim, so this one uses only what it shows them.
+            let shown = evidence.own.shown(evidence.now_ms);
+            let graph = Graph::new(&shown, evidence.boards);
+            for deadlock in &graph.deadlocks(evidence.pools) {
+                review.check_cycle(&graph, deadlock);
+            }
+        }
+        review.remedies
+    }
+}
+
+impl<'a> Review<'a> {
+    /// Checks a wait of the session `inner` for a lock that its `enclosing` sessions may hold. The
+    /// request is refused if they leave no room for it, and promoted if it can join one of them.
+    fn check_wait_within_job(&mut self, graph: &Graph<'_>, inner: Node<'_>, enclosing: &[Enclosing], wait: &'a Wait) {
+        let mut holds = Vec::new();
+        for outer in enclosing {
+            if let Some(holder) = graph.holder(outer.session, &wait.lock) {
+                holds.push((*outer, holder));
+            }
+        }
+        let session = inner.party.session;
+        let is_certain = holds.iter().all(|(outer, _)| outer.is_certain);
+        if self.is_shut_out(wait, &holds) {
+            let outers: Vec<Node<'_>> = holds.iter().map(|(outer, _)| graph.node(outer.session)).collect();
+            let is_remote = outers.iter().any(|outer| outer.board.is_some());
+            // An enclosing session that is not certain to keep its locks gets time to release them.
+            let lasts_ms = if is_certain {
+                0
+            } else if is_remote {
+                DEADLOCK_CONFIRM_MS
+            } else {
+                RELEASE_GRACE_MS
+            };
+            let proof = Proof { lasts_ms, further_readings: usize::from(is_remote) };
+            let is_confirmed = self.record(Subject::OwnJob { session, request: wait.request.0 }, &outers, proof);
+            if is_confirmed {
+                self.remedies.push(Remedy::Refuse(asked(session, wait), held_around(&wait.lock)));
+            }
+        } else if !is_nested_rank(wait.rank, wait.since_ms) && self.may_join(session, wait, &holds) {
+            self.remedies.push(Remedy::Promote(asked(session, wait)));
+        }
+    }
+
+    /// Whether a wait cannot be granted as long as these enclosing sessions keep their holds.
+    fn is_shut_out(&mut self, wait: &'a Wait, holds: &[(Enclosing, Holder)]) -> bool {
+        let holders: Vec<Holder> = holds.iter().map(|(_, holder)| holder.clone()).collect();
+        if leave_no_room(&holders, wait.extent()) {
+            return true;
+        }
+        // The members of a pool count only if their holders are certain to keep them.
+        if holds.is_empty() || !holds.iter().all(|(outer, _)| outer.is_certain) {
+            return false;
+        }
+        let Some(pool) = self.selections.get_mut(&wait.lock) else { return false };
+        let Some(labels) = wait.labels() else { return false };
+        pool.leave_no_room(&holders, wait.take, labels)
+    }
+
+    /// Whether a waiting session could hold the lock beside an enclosing one that lets it pass the
+    /// other waiters.
+    fn may_join(&self, session: SessionId, wait: &Wait, holds: &[(Enclosing, Holder)]) -> bool {
+        let extent = wait.extent();
+        let evidence = self.evidence;
+        holds.iter().any(|(outer, holder)| {
+            can_join(holder, extent)
+                && outer.lets_pass(evidence.access, &(evidence.identity)(session), &wait.lock, extent)
+        })
+    }
+
+    /// Checks a cycle. Only the daemon of its victim breaks it.
+    fn check_cycle(&mut self, graph: &Graph<'_>, Deadlock { victim, cycle, stuck }: &Deadlock) {
+        let Node { party, board: None, .. } = graph.node(victim.session) else { return };
+        let nodes: Vec<Node<'_>> = stuck.iter().map(|at| graph.node(*at)).collect();
+        let is_remote = nodes.iter().any(|node| node.board.is_some());
+        let further_readings = if is_remote { CONFIRMATIONS } else { 0 };
+        let proof = Proof { lasts_ms: DEADLOCK_CONFIRM_MS, further_readings };
+        let is_confirmed = self.record(Subject::Cycle(party.session), &nodes, proof);
+        if !is_confirmed {
+            return;
+        }
+        let label_of = |at| {
+            let Node { party, board, .. } = graph.node(at);
+            let at_host = board.map(|board| format!(" at {}", board.node)).unwrap_or_default();
+            session_label(party.name.as_deref(), &format!("{}{at_host}", party.session))
+        };
+        let message = describe(cycle, self.evidence.access, &(self.evidence.identity)(party.session), label_of);
+        // All of the victim's waits are stuck, and each would take as long again to confirm.
+        for wait in &party.waits {
+            self.remedies.push(Remedy::Refuse(asked(party.session, wait), message.clone()));
+        }
+    }
+
+    /// Records that the evidence shows a suspicion that rests on these sessions. Returns whether it
+    /// is confirmed: they have stayed the same for the whole `proof`, and each of their daemons has
+    /// written its board often enough.
+    fn record(&mut self, subject: Subject, nodes: &[Node<'_>], proof: Proof) -> bool {
+        let now_ms = self.evidence.now_ms;
+        let parties: Vec<(u64, Party)> = nodes.iter().map(|node| (node.daemon, node.party.clone())).collect();
+        let mut suspicion = match self.before.remove(&subject) {
+            Some(known) if known.parties == parties => known,
+            _ => Suspicion { parties, since_ms: now_ms, readings: BTreeSet::new(), writings: BTreeMap::new() },
+        };
+        if suspicion.readings.len() <= CONFIRMATIONS {
+            suspicion.readings.insert(self.evidence.read);
+        }
+        for node in nodes.iter().filter(|node| node.party.is_entangled()) {
+            let Some(board) = node.board else { continue };
+            let writings = suspicion.writings.entry(node.daemon).or_default();
+            if writings.len() <= CONFIRMATIONS {
+                writings.insert(board.written_ms);
+            }
+        }
+        let is_confirmed = now_ms >= suspicion.since_ms + proof.lasts_ms
+            && suspicion.readings.len() > proof.further_readings
+            && suspicion.writings.values().all(|writings| writings.len() > CONFIRMATIONS);
+        self.after.insert(subject, suspicion);
+        is_confirmed
+    }
+}
+
+fn asked(session: SessionId, wait: &Wait) -> Asked {
+    Asked { name: wait.lock.clone(), session, request: wait.request }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// A session that holds one lock and waits for another.
+    fn party(holds: &str, waits: &str, request: u64) -> Value {
+        json!({"session": 1, "holds": [{"lock": holds, "mode": "Exclusive", "slots": 0, "since_ms": 0}],
+            "waits": [{"lock": waits, "mode": "Exclusive", "take": 0, "since_ms": 0, "request": request, "rank": 0}]})
+    }
+
+    fn waits(daemon: u64, party: &Value) -> Waits {
+        serde_json::from_value(json!({"daemon": daemon, "sessions": [party]})).unwrap()
+    }
+
+    /// The second at which daemon `own` refuses its session, if it reads the board of daemon 5 each
+    /// second for a minute. `board` says when that was written, and its request's number.
+    fn refused_at(own: u64, board: impl Fn(u64) -> (u64, u64)) -> Option<u64> {
+        let (mut suspicions, begun, access) = (Suspicions::default(), Instant::now(), Access::without_rules());
+        let own = waits(own, &party("a", "b", 0));
+        (0..60).find(|second| {
+            let (written_ms, request) = board(*second);
+            let waits = waits(5, &party("b", "a", request));
+            let boards = &[RemoteWaits { node: "db2".into(), written_ms, behind_ms: 0, waits }];
+            let (read, now_ms) = (Some(begun + Duration::from_secs(*second)), 10_000 + second * 1000);
+            let (pools, identity) = (&Pools::new(), &|_| Identity::default());
+            !suspicions
+                .review(&Evidence { own: &own, boards, pools, read, now_ms, access: &access, identity })
+                .is_empty()
+        })
+    }
+
+    /// Only one of two daemons refuses, and only after the other has confirmed its part twice.
+    #[test]
+    fn a_cycle_needs_confirmation() {
+        assert_eq!(refused_at(9, |second| (second, 0)), Some(DEADLOCK_CONFIRM_MS / 1000));
+        assert_eq!(refused_at(9, |second| (second / 10, 0)), Some(20));
+        assert_eq!(refused_at(1, |second| (second, 0)), None, "the other daemon refuses");
+    }
+
+    /// A job holds `a`, and a session within it waits for `b`, whose holder waits for `a`. That is
+    /// no deadlock if the job may release `a` first, or if a wait has a limit.
+    #[test]
+    fn a_cycle_that_may_end_by_itself_is_no_deadlock() {
+        for (encloses, has_deadline, count) in [("all", false, 1), ("some", false, 0), ("all", true, 0)] {
+            let (job, mut other) = (party("a", "b", 0), party("b", "a", 0));
+            other["has_deadline"] = json!(has_deadline);
+            let outer = json!({"session": 2, "holds": job["holds"], "job": {"identity": 0, "key": [7, encloses]}});
+            let inner = json!({"session": 3, "waits": job["waits"], "job": {"identity": 0, "within": [7]}});
+            let own = serde_json::from_value(json!({"daemon": 1, "sessions": [other, outer, inner]})).unwrap();
+            assert_eq!(Graph::new(&own, &[]).deadlocks(&Pools::new()).len(), count, "{encloses} {has_deadline}");
+        }
+    }
+
+    /// The board of a daemon that hangs refuses nobody, nor does a session that keeps asking again.
+    #[test]
+    fn stale_or_changing_boards_refuse_nobody() {
+        assert_eq!(refused_at(9, |second| (second.min(1), 0)), None);
+        assert_eq!(refused_at(9, |second| (second, second / 2)), None);
+    }
+}
