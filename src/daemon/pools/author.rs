@@ -13,9 +13,9 @@ const CLOCK_AHEAD_MS_MAX: u64 = 60_000;
 /// Who changes the settings.
 #[derive(Debug)]
 pub(crate) struct Author {
-    /// For people; it includes what the session says of itself.
+    /// Its name in messages, which includes what the session says of itself.
     pub(crate) by: String,
-    /// What is proven.
+    /// Its verified identity.
     pub(crate) identity: Identity,
     pub(crate) reservation_limits: ReservationLimits,
     /// Its hello names a process, but no command line. The libraries name both.
@@ -35,7 +35,7 @@ impl Author {
     /// if a change needs it. It may block, so call it before the files are locked.
     pub(super) fn resolve(&self, changes: &mut [Permitted]) -> Result<Option<String>, Refused> {
         let is_needed = changes.iter().any(|it| it.only_own || matches!(it.change, Change::Reserve { .. }));
-        let name = is_needed.then(|| self.identity.look_up_name()).flatten();
+        let name = if is_needed { self.identity.look_up_name() } else { None };
         for Permitted { change, .. } in changes {
             let Change::Reserve { allow, .. } = change else { continue };
             for who in allow.iter_mut() {
@@ -87,6 +87,7 @@ pub(super) fn count_reservations(names: &Names, owner: Option<&str>) -> usize {
     pauses.filter(|pause| pause.member.is_some() && pause.owner.as_deref() == owner && !pause.stops(owner)).count()
 }
 
+/// Converts `unix:NUMBER` to the identity with the name of that user, if it has one.
 fn user_by_number(who: &str) -> Option<String> {
     who.strip_prefix("unix:")?.parse::<u32>().ok()?;
     Identity::parse(who).ok()?.look_up_name()
@@ -116,8 +117,10 @@ pub(super) fn check_own(
     of_member: &[Pause],
     of_pool: &[Pause],
 ) -> Result<(), Refused> {
-    let (author, member) = (author.ok_or_else(unverified)?, reservable_member(change).unwrap_or_default());
+    let author = author.ok_or_else(unverified)?;
+    let member = reservable_member(change).unwrap_or_default();
     let is_own = |pause: &Pause| pause.member.is_some() && pause.owner.as_deref() == Some(author);
+    // Whether the change would end or replace a pause.
     let ends = |pause: &Pause| match change {
         Change::Reserve { reason, .. } | Change::Lift { reason, .. } => pause.reason == *reason,
         _ => true,

@@ -46,14 +46,14 @@ pub(super) struct DepartureCheck {
 impl DepartureCheck {
     /// Returns a finding for each departure about which something is certain. This may wait for a
     /// file server.
-    pub(super) fn run(&self, files: &LockDirectory, departures: &[&Departure]) -> Vec<Finding> {
+    pub(super) fn run(&self, lock_dir: &LockDirectory, departures: &[&Departure]) -> Vec<Finding> {
         let Some(newest) = departures.iter().map(|departure| departure.revision).max() else { return Vec::new() };
         // First, since a member that is free now could otherwise be granted a moment later.
-        let honoured = self.honoured_revision(files, newest);
+        let honoured = self.honoured_revision(lock_dir, newest);
         let mut findings = Vec::new();
         for departure in departures.iter().filter(|departure| departure.revision <= honoured) {
             let Ok(pool) = LockName::parse(departure.pool.as_bytes()) else { continue };
-            match files.members_in_use(&pool, &departure.members) {
+            match lock_dir.members_in_use(&pool, &departure.members) {
                 Ok(in_use) => {
                     findings.push(Finding { pool: departure.pool.clone(), revision: departure.revision, in_use });
                 }
@@ -65,25 +65,25 @@ impl DepartureCheck {
 
     /// Checks only a few, so that a change does not wait for thousands of files. It begins
     /// anywhere, so that long jobs do not keep it from the others.
-    pub(super) fn run_on_some(&self, files: &LockDirectory, departures: &[Departure]) -> Vec<Finding> {
+    pub(super) fn run_on_some(&self, lock_dir: &LockDirectory, departures: &[Departure]) -> Vec<Finding> {
         let mut some: Vec<&Departure> = departures.iter().collect();
         if some.len() > DEPARTURES_CHECKED_MAX {
             some.rotate_left(rand::random_range(0..departures.len()));
             some.truncate(DEPARTURES_CHECKED_MAX);
         }
-        self.run(files, &some)
+        self.run(lock_dir, &some)
     }
 
     /// A revision up to `wanted` that all daemons honour, or 0 if they cannot be asked.
-    fn honoured_revision(&self, files: &LockDirectory, wanted: u64) -> u64 {
+    fn honoured_revision(&self, lock_dir: &LockDirectory, wanted: u64) -> u64 {
         if self.honoured.load(Ordering::SeqCst) == wanted {
             return wanted;
         }
         // Those without a keeper file come first, since they may create one at any time.
-        if !membership::await_unlisted_daemons(files, wanted, 0, 0) {
+        if !membership::await_unlisted_daemons(lock_dir, wanted, 0, 0) {
             return 0;
         }
-        let Ok(daemons) = membership::live_daemons(files) else { return 0 };
+        let Ok(daemons) = membership::live_daemons(lock_dir) else { return 0 };
         // Releases that know no settings grant no members.
         let revisions = daemons.iter().filter(|it| it.release.honours_settings()).map(|it| it.settings_revision);
         let honoured = revisions.fold(wanted, u64::min);

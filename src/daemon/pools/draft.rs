@@ -10,33 +10,33 @@ use distrilock_protocol::v1::{Change, NameSettings, Pause, PoolMember};
 
 /// The settings of a name with its lists as maps, so that a step costs the same in any pool.
 pub(super) struct Draft {
-    /// Without members and pauses.
-    rest: NameSettings,
+    /// The settings without their members and pauses.
+    base: NameSettings,
     members: BTreeMap<String, PoolMember>,
     /// By their member.
     pauses: BTreeMap<Option<String>, Vec<Pause>>,
 }
 
 impl Draft {
-    pub(super) fn new(mut rest: NameSettings) -> Self {
-        let members = take(&mut rest.members).into_iter().map(|member| (member.name.clone(), member)).collect();
+    pub(super) fn new(mut base: NameSettings) -> Self {
+        let members = take(&mut base.members).into_iter().map(|member| (member.name.clone(), member)).collect();
         let mut pauses = BTreeMap::<_, Vec<_>>::new();
-        take(&mut rest.pauses)
-            .into_iter()
-            .for_each(|pause| pauses.entry(pause.member.clone()).or_default().push(pause));
-        Self { rest, members, pauses }
+        for pause in take(&mut base.pauses) {
+            pauses.entry(pause.member.clone()).or_default().push(pause);
+        }
+        Self { base, members, pauses }
     }
 
     /// Returns the settings, if any are left. A member that is out of service loses its failures.
     pub(super) fn finish(mut self) -> Option<NameSettings> {
-        let mut settings = take(&mut self.rest);
-        let counts = settings.pause_after.is_some();
-        settings
-            .failures
-            .retain(|it, _| counts && self.members.contains_key(it) && self.pauses_of(Some(it)).is_empty());
+        let mut settings = take(&mut self.base);
+        let counts_failures = settings.pause_after.is_some();
+        settings.failures.retain(|member, _| {
+            counts_failures && self.members.contains_key(member) && self.pauses_of(Some(member)).is_empty()
+        });
         settings.members = self.members.into_values().collect();
         settings.pauses = self.pauses.into_values().flatten().collect();
-        (settings.is_defined() || !settings.pauses.is_empty()).then_some(settings)
+        if settings.is_defined() || !settings.pauses.is_empty() { Some(settings) } else { None }
     }
 
     /// The pauses of a member, or of the whole name.
@@ -44,10 +44,13 @@ impl Draft {
         self.pauses.get(&member.map(str::to_owned)).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Pauses stay, even those of members: a broken one is still paused when a file brings it back.
+    /// Removes everything but the pauses. Even those of members stay, so that a broken one is still
+    /// paused when a file brings it back.
     pub(super) fn undefine(&mut self) {
-        let rest = &mut self.rest;
-        (rest.size, rest.hosts, rest.fixed_order, rest.pause_after) = (None, Vec::new(), false, None);
+        self.base.size = None;
+        self.base.hosts = Vec::new();
+        self.base.fixed_order = false;
+        self.base.pause_after = None;
         self.members.clear();
     }
 
@@ -61,20 +64,24 @@ impl Draft {
     ) -> Result<(), Refused> {
         let new_pause = |member, reason, until_unix_ms| {
             let mut pause = Pause::new(by.to_owned(), reason, now_unix_ms);
-            (pause.member, pause.until_unix_ms) = (member, until_unix_ms);
+            pause.member = member;
+            pause.until_unix_ms = until_unix_ms;
             pause
         };
         match change {
             Change::Set { size, members, hosts, .. } => {
-                self.rest.size = size.or(self.rest.size);
-                members.into_iter().for_each(|member| self.set_member(member));
+                self.base.size = size.or(self.base.size);
+                for member in members {
+                    self.set_member(member);
+                }
                 if let Some(hosts) = hosts {
-                    self.rest.hosts = hosts.into_iter().map(normalized).collect();
+                    self.base.hosts = hosts.into_iter().map(normalized).collect();
                 }
             }
             Change::Policy { fixed_order, pause_after, .. } => {
-                self.rest.fixed_order = fixed_order.unwrap_or(self.rest.fixed_order);
-                self.rest.pause_after = pause_after.or(self.rest.pause_after).filter(|count| *count > 0);
+                self.base.fixed_order = fixed_order.unwrap_or(self.base.fixed_order);
+                // A count of 0 switches it off.
+                self.base.pause_after = pause_after.or(self.base.pause_after).filter(|count| *count > 0);
             }
             Change::Remove { members, .. } if members.is_empty() => self.undefine(),
             Change::Remove { members, .. } => {
@@ -87,7 +94,8 @@ impl Draft {
             }
             Change::Reserve { member, reason, until_unix_ms, allow, .. } => {
                 let mut pause = new_pause(member, reason, until_unix_ms);
-                (pause.allow, pause.owner) = (allow, owner.map(str::to_owned));
+                pause.allow = allow;
+                pause.owner = owner.map(str::to_owned);
                 self.pause(pause)?;
             }
             Change::Lift { member, reason, .. } => {
@@ -96,14 +104,20 @@ impl Draft {
             Change::Resume { member, .. } => drop(self.pauses.remove(&member)),
             _ => unreachable!("a change with a name is one of these"),
         }
-        let other = match self.rest.size {
-            Some(_) if !self.members.is_empty() => "members",
-            Some(_) if self.rest.has_policy() => "an order of members or a pause after failures",
-            _ => return Ok(()),
-        };
-        Err(mismatch(format!("{} cannot have both a size and {other}; remove the pool first", self.rest.name)))
+        self.check_size_stands_alone()
     }
 
+    /// Refuses a pool that has a size together with what only a pool of members can have.
+    fn check_size_stands_alone(&self) -> Result<(), Refused> {
+        let other = match self.base.size {
+            Some(_) if !self.members.is_empty() => "members",
+            Some(_) if self.base.has_policy() => "an order of members or a pause after failures",
+            _ => return Ok(()),
+        };
+        Err(mismatch(format!("{} cannot have both a size and {other}; remove the pool first", self.base.name)))
+    }
+
+    /// Adds a member, or merges its labels into those that it has. An empty value removes a label.
     fn set_member(&mut self, new: PoolMember) {
         let labels = &mut self.members.entry(new.name).or_insert_with_key(|name| PoolMember::new(name.as_str())).labels;
         for (key, value) in new.labels {
@@ -115,6 +129,7 @@ impl Draft {
         }
     }
 
+    /// Adds a pause. It replaces one of the same member that has the same reason.
     fn pause(&mut self, mut pause: Pause) -> Result<(), Refused> {
         if let Some(unknown) = pause.member.as_ref().filter(|member| !self.members.contains_key(*member)) {
             return Err(self.no_member(unknown));
@@ -124,6 +139,7 @@ impl Draft {
         }
         let stack = self.pauses.entry(pause.member.clone()).or_default();
         if let Some(replaced) = stack.iter().find(|other| other.reason == pause.reason) {
+            // A reservation that replaces the pause of a broken member is for its repair.
             let was_out_of_service = replaced.member.is_some() && (replaced.allow.is_empty() || replaced.repair);
             pause.repair = was_out_of_service && !pause.allow.is_empty();
         }
@@ -133,13 +149,13 @@ impl Draft {
         if bytes(&&stack[1..]) <= STACKED_PAUSES_BYTES_MAX {
             return Ok(());
         }
-        let paused = stack[0].member.as_ref().unwrap_or(&self.rest.name);
+        let paused = stack[0].member.as_ref().unwrap_or(&self.base.name);
         let (word, message) = over_limit(paused, STACKED_PAUSES_BYTES_MAX, "bytes of pauses");
         Err((word, message + "; resume some"))
     }
 
     fn no_member(&self, member: &str) -> Refused {
-        mismatch(format!("{} has no member {member}", self.rest.name))
+        mismatch(format!("{} has no member {member}", self.base.name))
     }
 }
 

@@ -127,6 +127,7 @@ pub(super) fn apply(
             continue;
         }
         let Some(name) = change.name().map(str::to_owned) else {
+            // The only other change without a name clears all settings.
             drafts.values_mut().for_each(Draft::undefine);
             ended.undefined.extend(drafts.keys().cloned());
             continue;
@@ -140,8 +141,14 @@ pub(super) fn apply(
         draft.apply(change, &author.by, owner, now_unix_ms)?;
         touched.insert(name);
     }
-    names.extend(drafts.into_iter().filter_map(|(name, draft)| Some((name, draft.finish()?))));
-    touched.iter().filter_map(|name| names.get(name)).try_for_each(check_size)?;
+    for (name, draft) in drafts {
+        if let Some(settings) = draft.finish() {
+            names.insert(name, settings);
+        }
+    }
+    for settings in touched.iter().filter_map(|name| names.get(name)) {
+        check_size(settings)?;
+    }
     if let Some(reserved_before) = reserved_before {
         author.check_count(reserved_before, count_reservations(names, owner))?;
     }
@@ -150,26 +157,45 @@ pub(super) fn apply(
     Ok(ended)
 }
 
+/// A step of the depth-first search in [`check_groups`].
+enum Step<'a> {
+    Enter(&'a str),
+    Leave(&'a str),
+}
+
+/// How far that search is with a name.
+enum Visit {
+    /// The search is among the name's groups, so to meet it again closes a circle.
+    OnPath,
+    Done,
+}
+
 /// Refuses groups in a circle through one of these names. `--hosts @self,new` looks like a way to
 /// add a host, but would drop all others and end their jobs.
 fn check_groups(names: &Names, touched: &BTreeSet<String>) -> Result<(), Refused> {
-    let groups =
-        |name: &str| names.get(name).into_iter().flat_map(|it| &it.hosts).filter_map(|it| it.strip_prefix('@'));
-    // Whether the search has left a name again.
-    let mut is_left = BTreeMap::new();
-    let mut stack: Vec<_> = touched.iter().map(|name| (name.as_str(), false)).collect();
-    while let Some((name, leaves)) = stack.pop() {
-        match is_left.get(name) {
-            _ if leaves => _ = is_left.insert(name, true),
-            Some(true) => {}
-            Some(false) => {
+    let mut visits = BTreeMap::new();
+    let mut stack: Vec<Step<'_>> = touched.iter().map(|name| Step::Enter(name)).collect();
+    while let Some(step) = stack.pop() {
+        let name = match step {
+            Step::Enter(name) => name,
+            Step::Leave(name) => {
+                visits.insert(name, Visit::Done);
+                continue;
+            }
+        };
+        match visits.get(name) {
+            Some(Visit::Done) => {}
+            Some(Visit::OnPath) => {
                 let message = format!("the hosts of {name} would include @{name}; a new list replaces the old one");
                 return Err(mismatch(format!("{message}, so name all hosts")));
             }
             None => {
-                is_left.insert(name, false);
-                stack.push((name, true));
-                stack.extend(groups(name).map(|group| (group, false)));
+                visits.insert(name, Visit::OnPath);
+                stack.push(Step::Leave(name));
+                if let Some(settings) = names.get(name) {
+                    let groups = settings.hosts.iter().filter_map(|host| host.strip_prefix('@'));
+                    stack.extend(groups.map(Step::Enter));
+                }
             }
         }
     }
@@ -186,6 +212,7 @@ pub(super) fn only_pauses<'a>(names: impl Iterator<Item = &'a NameSettings>) -> 
     names.filter(|settings| !settings.pauses.is_empty()).map(pauses).collect()
 }
 
+/// Refuses a name's settings if a part of them exceeds its limit.
 fn check_size(NameSettings { name, members, hosts, .. }: &NameSettings) -> Result<(), Refused> {
     if members.len() > MEMBERS_MAX {
         return Err(over_limit(name, MEMBERS_MAX, "members"));
@@ -201,6 +228,7 @@ fn check_size(NameSettings { name, members, hosts, .. }: &NameSettings) -> Resul
     }
 }
 
+/// Refuses settings with too many names or patterns, or with a group that has no hosts.
 fn check_all(names: &Names) -> Result<(), Refused> {
     if names.len() > SETTINGS_NAMES_MAX {
         return Err((ErrorWord::Limit, format!("at most {SETTINGS_NAMES_MAX} names can have settings")));
@@ -248,21 +276,36 @@ pub(super) fn describe(old: &NameSettings, new: &NameSettings) -> String {
     }
     let removed = old.members.iter().filter(|member| new.member(&member.name).is_none());
     parts.extend(removed.map(|member| format!("removed {}", member.name)));
-    let whom = |pause: &Pause| pause.member.as_ref().map(|member| format!(" {member}")).unwrap_or_default();
-    let begun = new.pauses.iter().filter(|pause| !old.pauses_of(pause.member.as_deref()).contains(pause));
-    parts.extend(begun.map(|pause| match &pause.allow[..] {
-        [] => format!("paused{}: {:?}", whom(pause), pause.reason),
-        allow => format!("reserved{} for {}: {:?}", whom(pause), allow.join(" and "), pause.reason),
-    }));
-    parts.extend(old.pauses.iter().filter_map(|pause| match new.pauses_of(pause.member.as_deref()) {
-        [] => Some(format!("resumed{}", whom(pause))),
-        left if left.iter().any(|other| other.reason == pause.reason) => None,
-        _ => Some(format!("lifted the pause {:?}{}", pause.reason, whom(pause).replacen(' ', " of ", 1))),
-    }));
+    describe_pauses(old, new, &mut parts);
     parts.dedup();
-    if let Some(more @ 1..) = parts.len().checked_sub(SETTINGS_LOGGED_MAX) {
+    if parts.len() > SETTINGS_LOGGED_MAX {
+        let more = parts.len() - SETTINGS_LOGGED_MAX;
         parts.truncate(SETTINGS_LOGGED_MAX);
         parts.push(format!("and {more} more"));
     }
     parts.join("; ")
+}
+
+/// Adds a part for each pause that has begun, and then for each that has ended.
+fn describe_pauses(old: &NameSettings, new: &NameSettings, parts: &mut Vec<String>) {
+    let whom = |pause: &Pause| pause.member.as_ref().map(|member| format!(" {member}")).unwrap_or_default();
+    for pause in &new.pauses {
+        if old.pauses_of(pause.member.as_deref()).contains(pause) {
+            continue;
+        }
+        if pause.allow.is_empty() {
+            parts.push(format!("paused{}: {:?}", whom(pause), pause.reason));
+        } else {
+            parts.push(format!("reserved{} for {}: {:?}", whom(pause), pause.allow.join(" and "), pause.reason));
+        }
+    }
+    for pause in &old.pauses {
+        let remaining = new.pauses_of(pause.member.as_deref());
+        if remaining.is_empty() {
+            parts.push(format!("resumed{}", whom(pause)));
+        } else if remaining.iter().all(|other| other.reason != pause.reason) {
+            let of_member = pause.member.as_ref().map(|member| format!(" of {member}")).unwrap_or_default();
+            parts.push(format!("lifted the pause {:?}{of_member}", pause.reason));
+        }
+    }
 }

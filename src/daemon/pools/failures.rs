@@ -24,7 +24,8 @@ pub(super) struct JobOutcome {
 
 impl JobOutcome {
     pub(super) fn new(pool: &str, share: Share, status: u8) -> Self {
-        let kinds = Selector::parse(share.take, &share.labels).ok().filter(|_| share.take > 1).unwrap_or_default();
+        let kinds =
+            if share.take > 1 { Selector::parse(share.take, &share.labels).unwrap_or_default() } else { Vec::new() };
         Self { pool: pool.to_owned(), members: share.members.into_iter().map(|it| it.name).collect(), status, kinds }
     }
 
@@ -33,11 +34,12 @@ impl JobOutcome {
     fn depends_on(&self, member: &str, pool: &NameSettings, paused: &BTreeMap<&String, Pause>) -> bool {
         self.kinds.iter().any(|kind| {
             let of_kind = pool.members.iter().filter(|it| kind.matches(&it.name, &it.labels)).map(|it| &it.name);
-            of_kind.filter(|name| pool.member_pause(name).is_none() && !paused.contains_key(name)).eq([member])
+            let in_service = of_kind.filter(|name| pool.member_pause(name).is_none() && !paused.contains_key(name));
+            in_service.eq([member])
         })
     }
 
-    /// Whether it is a failure, or the first success after one.
+    /// Whether it changes a count: it is a failure, or the first success after one.
     pub(super) fn changes(&self, table: &SettingsTable) -> bool {
         let has_failed = |pool: &NameSettings| self.members.iter().any(|member| pool.failures.contains_key(member));
         self.status != 0 || table.get(&self.pool).is_some_and(has_failed)
@@ -46,24 +48,27 @@ impl JobOutcome {
 
 /// Counts outcomes in their order. Returns the indices of those that have paused a member.
 pub(super) fn count(names: &mut Names, jobs: &[JobOutcome], now_unix_ms: u64) -> BTreeSet<usize> {
-    let (mut by_pool, mut pausing) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
+    let mut pausing = BTreeSet::new();
+    let mut by_pool = BTreeMap::<_, Vec<_>>::new();
     for (index, job) in jobs.iter().enumerate() {
         by_pool.entry(&job.pool).or_default().extend(job.members.iter().map(|member| (index, member, job.status)));
     }
     for (name, outcomes) in by_pool {
-        let Some((limit, pool)) = names.get_mut(name).and_then(|pool| Some((pool.pause_after?, pool))) else {
-            continue;
-        };
+        let Some(pool) = names.get_mut(name) else { continue };
+        let Some(limit) = pool.pause_after else { continue };
         let in_service = pool.members.iter().filter(|member| pool.member_pause(&member.name).is_none()).count();
         let mut paused = BTreeMap::new();
         for (index, member, status) in outcomes {
+            // The count is taken out, and put back only if the member fails and stays in service.
             let failures = pool.failures.remove(member).unwrap_or(0).saturating_add(1).min(limit);
             // Whoever repairs or has reserved a member may fail as often as it takes.
             let is_paused = pool.member_pause(member).is_some() || paused.contains_key(member);
             if status == 0 || is_paused || pool.member(member).is_none() {
                 continue;
             }
-            if failures < limit || in_service - paused.len() == 1 || jobs[index].depends_on(member, pool, &paused) {
+            // Pausing the last member would block all jobs of the pool.
+            let is_last_in_service = in_service - paused.len() == 1;
+            if failures < limit || is_last_in_service || jobs[index].depends_on(member, pool, &paused) {
                 pool.failures.insert(member.clone(), failures);
                 continue;
             }

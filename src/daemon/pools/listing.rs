@@ -24,7 +24,8 @@ pub(super) type Pieces = BTreeMap<String, Vec<Piece>>;
 pub(super) struct Piece {
     /// How many members it has, after those of the earlier pieces. They stay in the table.
     members: usize,
-    rest: NameSettings,
+    /// Its settings without those members.
+    other_settings: NameSettings,
 }
 
 /// The settings at one moment.
@@ -45,10 +46,11 @@ impl Listing {
     /// One piece of a name in the table.
     pub(crate) fn piece(&self, whole: &NameSettings, part: u64) -> Option<NameSettings> {
         let (earlier, later) = self.pieces.get(&whole.name)?.split_at_checked(usize::try_from(part).ok()?)?;
-        let Piece { members, rest } = later.first()?;
+        let Piece { members, other_settings } = later.first()?;
         let start: usize = earlier.iter().map(|piece| piece.members).sum();
-        let mut piece = rest.clone();
+        let mut piece = other_settings.clone();
         piece.members = whole.members.get(start..start + members)?.to_vec();
+        // Leave out the pauses that have ended since the pieces were cut.
         piece.pauses.retain(|pause| whole.pauses_of(pause.member.as_deref()).contains(pause));
         Some(piece)
     }
@@ -71,16 +73,18 @@ pub(super) fn pieces(names: &mut Names, lists: &MemberLists) -> Arc<Pieces> {
     Arc::new(pieces)
 }
 
+/// Cuts one name's settings into pieces: first come its members, which have these sizes, and then
+/// its pauses.
 fn cut(mut first: NameSettings, member_bytes: &[usize]) -> Vec<Piece> {
     let pauses = std::mem::take(&mut first.pauses);
     first.failures.clear();
     let mut filled = bytes(&first);
-    let mut pieces = vec![Piece { members: 0, rest: first }];
+    let mut pieces = vec![Piece { members: 0, other_settings: first }];
     for item_bytes in member_bytes {
         with_room(&mut pieces, &mut filled, *item_bytes).members += 1;
     }
     for pause in pauses {
-        with_room(&mut pieces, &mut filled, bytes(&pause)).rest.pauses.push(pause);
+        with_room(&mut pieces, &mut filled, bytes(&pause)).other_settings.pauses.push(pause);
     }
     pieces
 }
@@ -88,7 +92,7 @@ fn cut(mut first: NameSettings, member_bytes: &[usize]) -> Vec<Piece> {
 /// The piece for the next item. `filled` counts the bytes of the last one.
 fn with_room<'a>(pieces: &'a mut Vec<Piece>, filled: &mut usize, item_bytes: usize) -> &'a mut Piece {
     if *filled + item_bytes > LIST_BYTES_ENOUGH {
-        pieces.push(Piece { members: 0, rest: NameSettings::new(&pieces[0].rest.name) });
+        pieces.push(Piece { members: 0, other_settings: NameSettings::new(&pieces[0].other_settings.name) });
         *filled = 0;
     }
     *filled += item_bytes + 1;

@@ -96,7 +96,9 @@ pub(crate) struct SettingsStore {
     /// Changes of this daemon take turns here, and not by polling the lock of the files. It has the
     /// moment at which the last one succeeded.
     writing: Mutex<Moment>,
+    /// The changes that sessions have sent so far, while more parts are to come.
     staged: Mutex<BTreeMap<SessionId, Staged>>,
+    /// Runs each `configure`.
     worker: Arc<Worker<Outcome>>,
     /// Counts the outcomes of jobs. An answer has a change if the job has paused a member.
     counter: Arc<Worker<Outcome, JobOutcome>>,
@@ -190,7 +192,11 @@ impl SettingsStore {
         more: bool,
     ) -> Result<Option<Vec<Permitted>>, Refused> {
         let mut all = locked(&self.staged);
-        let mut staged = all.remove(&session).filter(|_| part > 0).unwrap_or_default();
+        // Part 0 begins a new change, and discards what the session has sent before.
+        let mut staged = match all.remove(&session) {
+            Some(earlier) if part > 0 => earlier,
+            _ => Staged::default(),
+        };
         if staged.parts != part {
             let message = "the parts before this one are missing: one was refused, they took too long, or the daemon was \
                            restarted; send all of them again";
@@ -229,13 +235,18 @@ impl SettingsStore {
         share: Share,
         status: u8,
     ) -> Option<Result<impl Future<Output = Outcome> + use<>, Refused>> {
-        self.locks.name_settings.current().get(pool.as_str())?.pause_after.filter(|_| !share.members.is_empty())?;
-        let (store, counting) = (Arc::clone(self), Arc::clone(self));
+        let counts_failures = self.locks.name_settings.current().get(pool.as_str())?.pause_after.is_some();
+        if !counts_failures || share.members.is_empty() {
+            return None;
+        }
+        let store = Arc::clone(self);
+        let counting = Arc::clone(self);
         let job = JobOutcome::new(pool.as_str(), share, status);
         let counted =
             self.counter.run_in_batch(job, move |jobs| counting.count(jobs)).map_err(overloaded(JOB_OUTCOMES_MAX));
         Some(counted.map(|counted| async move {
-            store.confirmed(counted.await.expect("a worker answers every job that is awaited")?).await
+            let counted = counted.await.expect("a worker answers every job that is awaited")?;
+            store.confirmed(counted).await
         }))
     }
 
@@ -243,17 +254,22 @@ impl SettingsStore {
     fn count(&self, jobs: &[JobOutcome]) -> Vec<Outcome> {
         // A member's previous job may have failed at another daemon since the last poll.
         self.read();
-        let (table, mut pausing) = (self.locks.name_settings.current(), BTreeSet::new());
-        let written = match jobs.iter().any(|job| job.changes(&table)) {
-            true => self.write(DAEMON, &Scope::Any, &[], |names, _, now_ms| {
+        let table = self.locks.name_settings.current();
+        let mut pausing = BTreeSet::new();
+        let written = if jobs.iter().any(|job| job.changes(&table)) {
+            self.write(DAEMON, &Scope::Any, &[], |names, _, now_ms| {
                 pausing = failures::count(names, jobs, now_ms);
                 Ok(EndedByAuthor::default())
-            }),
-            false => Ok(Written { revision: table.revision, ..Written::default() }),
+            })
+        } else {
+            Ok(Written { revision: table.revision, ..Written::default() })
         };
-        let outcome =
-            |index| Ok(Configured::new(written.clone()?.revision, pausing.contains(&index).into(), Vec::new()));
-        (0..jobs.len()).map(outcome).collect()
+        let outcome_of = |index: usize| {
+            let revision = written.clone()?.revision;
+            let changed = usize::from(pausing.contains(&index));
+            Ok(Configured::new(revision, changed, Vec::new()))
+        };
+        (0..jobs.len()).map(outcome_of).collect()
     }
 
     /// Waits for the other daemons if a job has paused a member.
@@ -271,6 +287,7 @@ impl SettingsStore {
         Ok(counted)
     }
 
+    /// Makes a client's change, and waits until the other daemons honour it.
     fn apply(&self, mut changes: Vec<Permitted>, author: &Author) -> Outcome {
         let owner = author.resolve(&mut changes)?;
         let scope = Scope::of(&changes);
@@ -278,25 +295,25 @@ impl SettingsStore {
         // commands name the revision that they have compared.
         let names_revision = changes.iter().any(|it| matches!(it.change, Change::IfRevision { .. }));
         let is_old_apply = scope == Scope::Clear && author.may_be_the_command && !names_revision;
-        let mut mended = Vec::new();
-        let files = &self.locks.storage.lock_dir;
+        let mut restored = Vec::new();
+        let lock_dir = &self.locks.storage.lock_dir;
         // Members that have left a pool earlier, and are free by now, need no pause in another.
-        let findings = self.departure_check.run_on_some(files, &self.listing().moves.departures);
+        let findings = self.departure_check.run_on_some(lock_dir, &self.listing().moves.departures);
         let written = self.write(&author.by, &scope, &findings, |names, revision, now_ms| {
             let policies = Policies::of(revision, names.values());
             let ended = edit::apply(names, revision, changes, author, owner.as_deref(), now_ms)?;
             if is_old_apply {
-                mended = policies.put_back(names);
+                restored = policies.put_back(names);
             }
             Ok(ended)
         })?;
-        policies::log_mended(&mended);
-        let mut unconfirmed = write::await_daemons(files, written.revision);
+        policies::log_restored(&restored);
+        let mut unconfirmed = write::await_daemons(lock_dir, written.revision);
         // The reply means that the new pool grants a member that was free. If a daemon is silent,
         // nobody knows that, and the pause says so.
         if written.has_moved && unconfirmed.iter().all(|daemon| daemon.cause == Unconfirmed::EARLIER_RELEASE) {
             self.settle_moves();
-            unconfirmed = write::await_daemons(files, self.listing().table.revision);
+            unconfirmed = write::await_daemons(lock_dir, self.listing().table.revision);
         }
         Ok(Configured::new(written.revision, written.changed, unconfirmed))
     }
@@ -315,7 +332,7 @@ impl SettingsStore {
         });
     }
 
-    /// Looks for the jobs that moved members wait for, and writes what follows from that.
+    /// Checks whether moved members are still in use in their former pools, and writes the result.
     fn settle_moves(&self) {
         let known = self.listing().moves;
         let findings = self.departure_check.run(&self.locks.storage.lock_dir, &known.awaited());

@@ -108,7 +108,7 @@ impl Moves {
 
     /// Records the members that leave their pools in the change to `revision`, and pauses those
     /// that arrive in others.
-    pub(super) fn follow(&mut self, old: &Names, new: &Names, revision: u64, now_unix_ms: u64) {
+    pub(super) fn record_change(&mut self, old: &Names, new: &Names, revision: u64, now_unix_ms: u64) {
         if is_omitted("moved-member") {
             return;
         }

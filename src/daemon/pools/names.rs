@@ -1,5 +1,5 @@
-//! [`Names`]: the settings as the files of this folder work on them, the order of their pauses, and
-//! their size.
+//! [`Names`]: the settings of all names in the form that edits work on, with the order of their
+//! pauses and their size in JSON.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -26,6 +26,8 @@ pub(super) fn insert_pause(pauses: &mut Vec<Pause>, pause: Pause) {
     pauses.insert(position, pause);
 }
 
+/// Pauses of the whole name come first, then those of members by name. Within each, the one that
+/// ends last is first.
 fn order(pause: &Pause) -> (Option<&str>, Reverse<u64>) {
     (pause.member.as_deref(), Reverse(pause.until_unix_ms.unwrap_or(u64::MAX)))
 }

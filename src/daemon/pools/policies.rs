@@ -8,10 +8,10 @@ use super::names::Names;
 use crate::limits::SETTINGS_LOGGED_MAX;
 use distrilock_protocol::v1::{NameSettings, Pause};
 
-/// See the module.
+/// A copy of the settings that release 0.4 drops.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Policies {
-    /// Of the settings from which they were taken.
+    /// The revision of the settings from which they were taken.
     pub(super) revision: u64,
     /// The names that have any, without their other settings.
     pub(super) names: Vec<NameSettings>,
@@ -35,7 +35,7 @@ impl Policies {
     /// Gives them back to the pools and pauses that are still there. Returns the names that have
     /// lacked any.
     pub(super) fn put_back(&self, names: &mut Names) -> Vec<String> {
-        let mut mended = Vec::new();
+        let mut restored = Vec::new();
         for kept in &self.names {
             let Some(settings) = names.get_mut(&kept.name) else { continue };
             let mut has_lacked = false;
@@ -46,27 +46,27 @@ impl Policies {
             }
             for pause in &mut settings.pauses {
                 let reservations = kept.pauses_of(pause.member.as_deref());
-                if let Some(reservation) = reservations.iter().find(|it| is_rest_of(pause, it)) {
+                if let Some(reservation) = reservations.iter().find(|it| is_remnant_of(pause, it)) {
                     pause.clone_from(reservation);
                     has_lacked = true;
                 }
             }
             if has_lacked {
-                mended.push(kept.name.clone());
+                restored.push(kept.name.clone());
             }
         }
-        mended
+        restored
     }
 }
 
 /// Whether a plain pause is what 0.4 leaves of a reservation. If somebody has paused the name
 /// again, the new pause has another start, and allows nobody.
-fn is_rest_of(pause: &Pause, reservation: &Pause) -> bool {
+fn is_remnant_of(pause: &Pause, reservation: &Pause) -> bool {
     pause.allow.is_empty() && pause.since_unix_ms == reservation.since_unix_ms && pause.reason == reservation.reason
 }
 
 /// Logs the names whose policies were put back.
-pub(super) fn log_mended(names: &[String]) {
+pub(super) fn log_restored(names: &[String]) {
     for name in names.iter().take(SETTINGS_LOGGED_MAX) {
         tracing::warn!(
             LOCK = name.as_str(),

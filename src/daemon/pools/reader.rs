@@ -1,4 +1,5 @@
-//! [`Reader`]: keeps this daemon's settings those of the lock directory.
+//! [`Reader`]: polls the files of the settings, puts changes in force at this daemon, and confirms
+//! their revision to the other daemons.
 //!
 //! If both copies are damaged, any lock may be paused, so all are refused until somebody applies a
 //! file or deletes both. Deleting both removes the pools and hosts, and is logged. With either
@@ -42,18 +43,19 @@ pub(super) struct Reader {
     version: Option<FileVersion>,
     /// The version of the second copy, where that is cheap to know.
     copy_version: Option<FileVersion>,
-    /// It was read twice: a change in the same tick of the clock would have shown.
+    /// This version was read twice, so a change within the same tick of the clock would have shown.
     is_settled: bool,
     /// When the version was last known to be the one that was read.
     known_ms: Option<u64>,
+    /// When the next pause ends by itself.
     next_end_unix_ms: Option<u64>,
     /// The pauses of the settings that are over by this host's clock, which may yet be set back.
     ended: EndedPauses,
-    /// Of the settings that were read last.
+    /// The moves in the settings that were read last.
     moves: Arc<Moves>,
     /// Stands in for a keeper file that cannot be created.
     revision_lock: Option<RevisionLock>,
-    /// Of the settings that were read last.
+    /// The large names of those settings, cut up for listings.
     pieces: Arc<Pieces>,
     /// The table before the present one. The next one takes over its members, since to copy and
     /// free thousands would cost more than all the rest of a pause.
@@ -69,43 +71,52 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Looks for changes, and puts them in force. Returns when to do it again.
+    /// Polls for changes, puts them in force, and confirms them. Returns the pause until the next
+    /// round.
     pub(super) fn round(&mut self, locks: &Arc<Locks>) -> Duration {
-        let (files, begun_ms) = (&locks.storage.lock_dir, now_ms());
+        let lock_dir = &locks.storage.lock_dir;
+        let begun_ms = now_ms();
         // In this order, a change either is read by the poll or waits for this daemon.
         let polled = self.register(locks).and_then(|()| self.poll(locks));
         match &polled {
             Ok(()) => self.known_ms = Some(begun_ms),
             // Calls on lock files fail as well then, and say why. They may work again before the
             // next round, so the pauses have to be known.
-            Err(_) if self.known_ms.is_some() && !files.is_searchable() => {}
+            Err(_) if self.known_ms.is_some() && !lock_dir.is_searchable() => {}
+            // A brief failure refuses nobody.
             Err(_) if self.known_ms.is_some_and(|known_ms| begun_ms - known_ms < SETTINGS_FAULT_AFTER_MS) => {}
             Err(error) => {
-                let path = SettingsFiles::new(&files.dir).path(0);
+                let path = SettingsFiles::new(&lock_dir.dir).path(0);
                 let fault = format!("cannot read {}, so any lock may be paused: {error}", path.display());
                 self.fail(locks, format!("{fault}; run distrilock doctor on the daemon's host"));
                 self.is_settled = false;
             }
         }
         let table = locks.name_settings.current();
-        self.follow_clock(locks, &table);
-        let is_on_network = files.network().is_some();
+        self.apply_clock(locks, &table);
+        let is_on_network = lock_dir.network().is_some();
         if polled.is_ok() && is_on_network {
             locks.settings_checked(Moment(begun_ms));
         }
-        locks.keeper_file.get().inspect(|file| file.confirm_settings(table.revision));
-        self.revision_lock.as_ref().inspect(|lock| lock.confirm(table.revision));
-        let every_ms = match polled {
-            Err(_) if !is_on_network => SETTINGS_RETRY_MS,
-            _ if is_on_network => SETTINGS_NETWORK_POLL_MS,
-            _ => SETTINGS_POLL_MS,
+        if let Some(keeper_file) = locks.keeper_file.get() {
+            keeper_file.confirm_settings(table.revision);
+        }
+        if let Some(revision_lock) = &self.revision_lock {
+            revision_lock.confirm(table.revision);
+        }
+        let every_ms = if is_on_network {
+            SETTINGS_NETWORK_POLL_MS
+        } else if polled.is_err() {
+            SETTINGS_RETRY_MS
+        } else {
+            SETTINGS_POLL_MS
         };
         let to_end_ms = self.next_end_unix_ms.map_or(u64::MAX, |end_ms| end_ms.saturating_sub(unix_ms()));
         Duration::from_millis((begun_ms + every_ms).saturating_sub(now_ms()).min(to_end_ms))
     }
 
     /// Ends the pauses whose time is over, and takes up again those whose time is not.
-    fn follow_clock(&mut self, locks: &Arc<Locks>, table: &SettingsTable) {
+    fn apply_clock(&mut self, locks: &Arc<Locks>, table: &SettingsTable) {
         let now_ms = unix_ms();
         let has_ended = self.next_end_unix_ms.is_some_and(|end_ms| end_ms <= now_ms);
         let was_wrong = self.ended.is_any_in_force(now_ms);
@@ -135,32 +146,39 @@ impl Reader {
         self.publish(locks, SettingsTable::with_lists(revision, names.into_values(), lists, now_ms));
     }
 
-    /// This daemon has changed the files.
+    /// Makes the next round read the files, because this daemon may have changed them.
     pub(super) fn unsettle(&mut self) {
         self.is_settled = false;
     }
 
     /// Makes changes wait for this daemon: by its keeper file if possible, and otherwise by a lock.
     fn register(&mut self, locks: &Arc<Locks>) -> io::Result<()> {
-        let files = &locks.storage.lock_dir;
-        // Without the folder, the directory may be unmounted.
-        if locks.lacks_keeper_file() && SettingsFiles::new(&files.dir).has_folder() {
+        let lock_dir = &locks.storage.lock_dir;
+        // Without `.distrilock/`, the lock directory may be unmounted.
+        if locks.lacks_keeper_file() && SettingsFiles::new(&lock_dir.dir).has_directory() {
             locks.renew_keeper_file();
         }
         if !locks.lacks_keeper_file() {
             self.revision_lock = None;
         } else if self.revision_lock.is_none() {
-            // Changes may have returned since the last poll, so a failure counts at once.
-            self.revision_lock = membership::lock_revisions(files).inspect_err(|_| self.known_ms = None)?;
+            match membership::lock_revisions(lock_dir) {
+                Ok(lock) => self.revision_lock = lock,
+                Err(error) => {
+                    // Changes may have returned since the last poll, so a failure counts at once.
+                    self.known_ms = None;
+                    return Err(error);
+                }
+            }
         }
         Ok(())
     }
 
+    /// Reads the files unless they are known to be unchanged, and puts what they say in force.
     fn poll(&mut self, locks: &Arc<Locks>) -> io::Result<()> {
         let files = SettingsFiles::new(&locks.storage.lock_dir.dir);
         let version = files.version()?;
-        let copy_version = version.and_then(|_| files.local_copy_version());
-        let is_same = (version, copy_version) == (self.version, self.copy_version);
+        let copy_version = if version.is_some() { files.local_copy_version() } else { None };
+        let is_same = version == self.version && copy_version == self.copy_version;
         if is_same && self.is_settled {
             return Ok(());
         }
@@ -168,49 +186,32 @@ impl Reader {
             Some(_) => files.read()?,
             None => Copies { content: Some(Content::default()), bad: None },
         };
-        (self.version, self.copy_version) = (version, copy_version);
+        self.version = version;
+        self.copy_version = copy_version;
         self.is_settled = is_same || version.is_none();
         let known = locks.name_settings.current();
-        match copies.content.as_ref().map(|content| (content.revision, content)) {
-            // Deleting damaged copies is a remedy, and deleting both while no daemon runs is a
-            // reset. Otherwise another daemon knows the pauses, and is about to write them again.
-            Some((0, _))
-                if known.revision == 0
+        match &copies.content {
+            Some(content) if content.revision == 0 => {
+                // Deleting damaged copies is a remedy, and deleting both while no daemon runs is a
+                // reset. Otherwise another daemon knows the pauses, and is about to write them
+                // again.
+                let is_unexplained_loss = known.revision == 0
                     && known.fault() != Some(&files.damage())
                     && files.have_vanished()
-                    && others_may_know_settings(locks) =>
-            {
-                self.is_settled = false;
-                self.fail(locks, files.loss());
+                    && others_may_know_settings(locks);
+                if is_unexplained_loss {
+                    self.is_settled = false;
+                    self.fail(locks, files.loss());
+                } else {
+                    let was_noted = version.is_none() && files.clear_note();
+                    self.without_files(locks, was_noted);
+                }
             }
-            Some((0, _)) => self.without_files(locks, version.is_none() && files.clear_note()),
-            Some((revision, _)) if revision == known.revision && known.fault().is_none() => {
+            Some(content) if content.revision == known.revision && known.fault().is_none() => {
                 // A request may have been checked before the change, and granted after the search.
                 locks.enforce_hosts();
             }
-            Some((revision, content)) => {
-                match parse_whole(content, &known, self.spare.take().and_then(Arc::into_inner)) {
-                    Some((mut names, notes, unchanged)) => {
-                        if revision < known.revision {
-                            tracing::warn!(
-                                MESSAGE_ID = ids::SETTINGS_DAMAGED,
-                                "the settings were replaced by older ones; check the pauses: distrilock pool ls"
-                            );
-                        }
-                        self.lacks_policies = false;
-                        if is_of_earlier_release(content) {
-                            let policies = write::latest_policies(&files.note().unwrap_or_default(), &known);
-                            self.lacks_policies = !policies.put_back(&mut names).is_empty();
-                        }
-                        let lists = known.lists.next(&names, &unchanged);
-                        if !unchanged.is_empty() && lists == known.lists {
-                            self.spare = Some(Arc::clone(&known));
-                        }
-                        self.accept(locks, revision, names, notes, lists);
-                    }
-                    None => self.fail(locks, files.damage()),
-                }
-            }
+            Some(content) => self.load(locks, content, &known),
             None => self.fail(locks, files.damage()),
         }
         if self.lacks_policies {
@@ -218,7 +219,9 @@ impl Reader {
         }
         // At the first reading, a writer may be between the copies.
         self.has_bad_copy = is_same && copies.bad.is_some() && copies.content.is_some();
-        if let Some(bad) = copies.bad.filter(|_| self.has_bad_copy) {
+        if self.has_bad_copy
+            && let Some(bad) = copies.bad
+        {
             tracing::warn!(
                 MESSAGE_ID = ids::SETTINGS_DAMAGED,
                 "{} is damaged or missing; the other copy of the settings is used, and the next change writes both anew",
@@ -228,10 +231,38 @@ impl Reader {
         Ok(())
     }
 
+    /// Parses a whole copy, and puts it in force in place of the `known` table.
+    fn load(&mut self, locks: &Arc<Locks>, content: &Content, known: &Arc<SettingsTable>) {
+        let files = SettingsFiles::new(&locks.storage.lock_dir.dir);
+        let spare = self.spare.take().and_then(Arc::into_inner);
+        let Some((mut names, notes, unchanged)) = parse_whole(content, known, spare) else {
+            self.fail(locks, files.damage());
+            return;
+        };
+        if content.revision < known.revision {
+            tracing::warn!(
+                MESSAGE_ID = ids::SETTINGS_DAMAGED,
+                "the settings were replaced by older ones; check the pauses: distrilock pool ls"
+            );
+        }
+        self.lacks_policies = false;
+        if is_of_earlier_release(content) {
+            let policies = write::latest_policies(&files.note().unwrap_or_default(), known);
+            let restored = policies.put_back(&mut names);
+            self.lacks_policies = !restored.is_empty();
+        }
+        let lists = known.lists.next(&names, &unchanged);
+        if !unchanged.is_empty() && lists == known.lists {
+            self.spare = Some(Arc::clone(known));
+        }
+        self.accept(locks, content.revision, names, notes, lists);
+    }
+
     /// The directory has no settings. If it had some, the pauses that this daemon knows stay in
     /// force, and it writes them again for the daemons that start later.
     fn without_files(&mut self, locks: &Arc<Locks>, was_noted: bool) {
-        let (files, known) = (SettingsFiles::new(&locks.storage.lock_dir.dir), locks.name_settings.current());
+        let files = SettingsFiles::new(&locks.storage.lock_dir.dir);
+        let known = locks.name_settings.current();
         self.lacks_policies = false;
         let kept = SettingsTable::new(0, edit::only_pauses(known.iter()), unix_ms());
         self.has_lost_pools |= known.fault().is_none() && known.iter().any(|it| it.is_defined());
@@ -251,8 +282,8 @@ impl Reader {
         }
         if has_pauses {
             self.is_settled = false;
-            // Without the folder, the directory may be unmounted or about to be removed.
-            if files.has_folder()
+            // Without `.distrilock/`, the lock directory may be unmounted or about to be removed.
+            if files.has_directory()
                 && let Err((_, why)) =
                     write::change(locks, clock::now(), DAEMON, &Scope::Any, &[], |_, _, _| Ok(EndedByAuthor::default()))
             {
@@ -270,6 +301,7 @@ impl Reader {
         }
     }
 
+    /// Gives a table to `locks`, and to the sessions that list the settings.
     fn publish(&mut self, locks: &Arc<Locks>, table: SettingsTable) {
         self.has_lost_pools &= !table.iter().any(|it| it.is_defined());
         self.next_end_unix_ms = table.next_end_unix_ms();
@@ -280,6 +312,7 @@ impl Reader {
         });
     }
 
+    /// Refuses all new grants with this `fault`, because any name may be paused.
     fn fail(&mut self, locks: &Arc<Locks>, fault: String) {
         self.lacks_policies = false;
         let known = locks.name_settings.current();

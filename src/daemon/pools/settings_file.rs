@@ -156,9 +156,9 @@ impl<'a> SettingsFiles<'a> {
         version_of(&self.path(1)).unwrap_or(None)
     }
 
-    /// Whether the folder of the files exists.
+    /// Whether the directory of the files exists.
     #[must_use]
-    pub(crate) fn has_folder(&self) -> bool {
+    pub(crate) fn has_directory(&self) -> bool {
         self.dir.folder().is_ok()
     }
 
@@ -424,7 +424,7 @@ mod tests {
     use super::*;
 
     /// Wherever a write of either copy breaks off, the settings are the old or the new ones, and
-    /// the next change mends both.
+    /// the next change repairs both.
     #[test]
     fn a_write_that_breaks_off_loses_nothing() {
         let directory = tempfile::tempdir().unwrap();

@@ -250,7 +250,7 @@ mod tests {
 
     /// A lock is paused by its name or a pattern until the last of these ends, and not by a member.
     #[test]
-    fn pauses() {
+    fn a_lock_is_paused_by_its_name_or_a_pattern() {
         let pause =
             |reason, until_ms| json!({"by": "joe", "reason": reason, "since_unix_ms": 1, "until_unix_ms": until_ms});
         let names = json!([

@@ -35,9 +35,10 @@ pub(super) struct Notes {
     pub(super) of_removed_pools: OfRemovedPools,
 }
 
+/// An element of the stored JSON array.
 #[derive(Serialize)]
 #[serde(untagged)]
-enum Entry<'a> {
+enum StoredItem<'a> {
     Notes {
         name: &'a str,
         #[serde(flatten)]
@@ -95,13 +96,13 @@ pub(super) fn text(names: &Names, notes: &Notes, unknown: &Unknown) -> Vec<u8> {
     let twins: Vec<NameSettings> = names.values().filter_map(twin).collect();
     let mut all = Vec::new();
     if *notes != Notes::default() || !unknown.of_notes.is_empty() {
-        all.push(Entry::Notes { name: "", notes, unknown: &unknown.of_notes });
+        all.push(StoredItem::Notes { name: "", notes, unknown: &unknown.of_notes });
     }
-    all.extend(twins.iter().map(Entry::Settings));
+    all.extend(twins.iter().map(StoredItem::Settings));
     for settings in names.values() {
-        all.push(unknown.entry_of(settings).map_or(Entry::Settings(settings), Entry::WithUnknown));
+        all.push(unknown.entry_of(settings).map_or(StoredItem::Settings(settings), StoredItem::WithUnknown));
     }
-    all.extend(unknown.entries_beside(names).into_iter().map(Entry::WithUnknown));
+    all.extend(unknown.entries_beside(names).into_iter().map(StoredItem::WithUnknown));
     let mut text = to_json(&all);
     text.push(b'\n');
     text
@@ -112,6 +113,7 @@ pub(super) fn is_of_earlier_release(content: &Content) -> bool {
     !content.text.ends_with(b"\n")
 }
 
+/// Returns the copy of a pattern of paths that daemons of 0.4 can match, or `None` for other names.
 fn twin(settings: &NameSettings) -> Option<NameSettings> {
     let name = &settings.name;
     if !is_pattern(name) || !name.starts_with(['/', '*']) || !name.contains('/') {
@@ -120,7 +122,9 @@ fn twin(settings: &NameSettings) -> Option<NameSettings> {
     let encode = |byte: u8| if b"*?".contains(&byte) { char::from(byte).to_string() } else { escaped(&[byte]) };
     let mut twin = settings.clone();
     twin.name = name.bytes().map(encode).collect();
-    twin.pauses.iter_mut().for_each(|pause| pause.pattern = Some(name.clone()));
+    for pause in &mut twin.pauses {
+        pause.pattern = Some(name.clone());
+    }
     Some(twin)
 }
 
@@ -133,7 +137,7 @@ mod tests {
     /// A daemon of 0.4 finds a pattern of paths in a form that it matches. This release sees only
     /// the original, and its pauses in order.
     #[test]
-    fn both_releases_read_it() {
+    fn both_releases_read_a_pattern_of_paths() {
         let pause = |until_ms| json!({"by": "joe", "reason": "r", "since_unix_ms": 1, "until_unix_ms": until_ms});
         let settings = serde_json::from_value(json!({"name": "/my_jobs/*", "pauses": [pause(5), pause(9)]})).unwrap();
         let text = text(&Names::from([("/my_jobs/*".to_owned(), settings)]), &Notes::default(), &Unknown::default());
@@ -178,7 +182,7 @@ mod tests {
         let rig = new.get_mut("rig").unwrap();
         rig.members.remove(0);
         rig.pauses.remove(0);
-        unknown.follow(&old, &new);
+        unknown.forget_undefined(&old, &new);
         let rig = json!({"name": "rig", "members": [member("b")], "pauses": [pause("y")], "quota": [1]});
         assert_eq!(written(&new, &unknown), json!([stored[0], rig, stored[3]]));
     }

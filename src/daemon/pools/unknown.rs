@@ -12,7 +12,7 @@ use distrilock_protocol::v1::{NameSettings, Pause};
 /// Fields of a JSON object.
 pub(super) type Fields = Map<String, Value>;
 
-/// See the module.
+/// The stored fields that this release does not know, by what they belong to.
 #[derive(Debug, Default)]
 pub(super) struct Unknown {
     /// Those of the entry with the daemons' notes.
@@ -80,7 +80,7 @@ impl Unknown {
     }
 
     /// Forgets the own fields of the names whose definition a change has removed.
-    pub(super) fn follow(&mut self, old: &Names, new: &Names) {
+    pub(super) fn forget_undefined(&mut self, old: &Names, new: &Names) {
         let is_defined = |names: &Names, name: &str| names.get(name).is_some_and(NameSettings::is_defined);
         for (name, of_name) in &mut self.of_names {
             if is_defined(old, name) && !is_defined(new, name) {

@@ -120,7 +120,7 @@ impl Contents {
     /// wall-clock time `now_unix_ms`, and from those of moves. A name with nothing left is dropped.
     fn new(mut names: Names, notes: Notes, revision: u64, now_unix_ms: u64) -> Self {
         let mut ended = notes.ended;
-        // The clock that ended a pause may have been ahead, so this one decides anew about each.
+        // The clock that ended a pause may have been ahead, so this one decides again about each.
         ended.restore(&mut names, now_unix_ms);
         ended.collect(&mut names, now_unix_ms);
         let moves = Moves::take_from(&mut names, notes.departures, revision);
@@ -224,7 +224,7 @@ pub(super) fn change(
     // A pause that somebody has ended must not come back under a clock that is behind.
     new.ended.0.retain(|(name, pause)| !ended_by_author.ends(name, pause));
     new.moves.apply_findings(findings, now_unix_ms);
-    new.moves.follow(&old.names, &new.names, next_revision, now_unix_ms);
+    new.moves.record_change(&old.names, &new.names, next_revision, now_unix_ms);
     new.moves.lift(&ended_by_author);
 
     let changed = new.names_changed_from(&old);
@@ -233,7 +233,7 @@ pub(super) fn change(
         return Ok(Written { revision: base.revision, ..Written::default() });
     }
 
-    base.unknown.follow(&old.names, &new.names);
+    base.unknown.forget_undefined(&old.names, &new.names);
     let text = new.text(&base.unknown, &base.omitted)?;
     if let Some(error) = writer.write(next_revision, &text).map_err(failed)? {
         tracing::warn!(MESSAGE_ID = ids::SETTINGS_DAMAGED, "only one copy of the settings was written: {error}");
@@ -247,7 +247,7 @@ pub(super) fn change(
     }
     drop(writer);
 
-    policies::log_mended(&with_restored_policies);
+    policies::log_restored(&with_restored_policies);
     log_changes(&changed, &old.names, &new.names, by);
     log_moves(&old.moves, &new.moves);
     for warning in &warnings {
@@ -311,16 +311,16 @@ fn log_changes(changed: &BTreeSet<&String>, old: &Names, new: &Names, by: &str) 
 /// Waits until the daemons that run honour a revision, for [`SETTINGS_CONFIRMED_WITHIN_MS`] at
 /// most. Returns those that are not known to: first the daemons of releases that ignore the
 /// settings, which are not waited for, and then those that have not confirmed in time.
-pub(super) fn await_daemons(files: &LockDirectory, revision: u64) -> Vec<Unconfirmed> {
+pub(super) fn await_daemons(lock_dir: &LockDirectory, revision: u64) -> Vec<Unconfirmed> {
     let started = Instant::now();
-    let pause_ms = if files.network().is_some() { CONFIRMATION_PAUSE_NETWORK_MS } else { CONFIRMATION_PAUSE_MS };
+    let pause_ms = if lock_dir.network().is_some() { CONFIRMATION_PAUSE_NETWORK_MS } else { CONFIRMATION_PAUSE_MS };
     // Daemons without keeper files come first: one may create its file at any time, and an earlier
     // list of the daemons would then lack it.
     let wait_ms = stretched_ms(SETTINGS_CONFIRMED_WITHIN_MS);
-    let have_unlisted_confirmed = membership::await_unlisted_daemons(files, revision, wait_ms, pause_ms);
+    let have_unlisted_confirmed = membership::await_unlisted_daemons(lock_dir, revision, wait_ms, pause_ms);
 
     let daemons = loop {
-        match membership::live_daemons(files) {
+        match membership::live_daemons(lock_dir) {
             Ok(daemons) => break daemons,
             Err(_) if is_wait_over(started) => return vec![unidentified_daemon()],
             // A daemon that starts, or was killed just then, has files that cannot be read yet.
@@ -336,7 +336,7 @@ pub(super) fn await_daemons(files: &LockDirectory, revision: u64) -> Vec<Unconfi
             break;
         }
         std::thread::sleep(Duration::from_millis(pause_ms));
-        behind = behind.into_iter().map(|daemon| membership::refresh(&files.dir, daemon)).collect();
+        behind = behind.into_iter().map(|daemon| membership::refresh(&lock_dir.dir, daemon)).collect();
     }
 
     let mut unconfirmed = Vec::new();
