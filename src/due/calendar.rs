@@ -9,7 +9,7 @@ use distrilock_protocol::v1::{CalendarUnit, OnceRun};
 /// No month is longer, whatever the clocks do.
 const LENGTH_MS_MAX: u64 = 32 * 86_400_000;
 
-/// Why a run has no place in the calendar.
+/// Why a run's period cannot be found.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CalendarError {
     #[error("the daemon's host knows no such time zone; write it as in Europe/Paris or UTC, or install tzdata there")]
@@ -39,6 +39,7 @@ pub(crate) struct CalendarPeriod {
 }
 
 impl CalendarPeriod {
+    /// Finds the period in which a run begins. Bounds that the client has sent take precedence.
     pub(super) fn of(unit: CalendarUnit, run: &OnceRun) -> Result<Self, CalendarError> {
         let at_ms = run.at_ms.and_then(|at_ms| i64::try_from(at_ms).ok()).ok_or(CalendarError::Range)?;
         let at = Timestamp::from_millisecond(at_ms)?;

@@ -26,16 +26,18 @@ pub(crate) const CLOCK_SKEW_MS_MAX: u64 = 5 * MINUTE_MS;
 /// Ages rest on an estimate of the file system's clock.
 pub(crate) const CLOCK_ERROR_MS: u64 = 1000;
 
-/// A stamp does not say its zone. One beyond this offset is taken for a western zone a day earlier,
-/// which is right from Hawaii to New Zealand.
+/// UTC+13:30. A stamp does not record its zone. One that would lie further east is taken for that
+/// of a western zone a day earlier, which is right from Hawaii to New Zealand.
 const EASTMOST_OFFSET_MS: i64 = 27 * 30 * 60_000;
 
-/// What a run serves.
+/// What a run covers, so that no other run of its job is due for it.
 #[derive(Clone, Debug)]
 pub(crate) enum Serves {
     /// This many milliseconds from its start.
     Time(u64),
+    /// The hour, day, week or month in which it begins.
     Calendar(CalendarPeriod),
+    /// A key that the user states.
     Key(String),
 }
 
@@ -107,8 +109,8 @@ impl Serves {
         }
     }
 
-    /// How long a run that is due waits for its locks, unless the user says. The least outlasts a
-    /// lock delay. The most keeps a schedule that fires every few minutes from piling up runs.
+    /// How long a run that is due waits for its locks, unless the user says. The minimum outlasts a
+    /// lock delay. The maximum keeps a schedule that fires every few minutes from piling up runs.
     pub(crate) fn wait_ms(&self) -> u64 {
         self.period_ms().clamp(MINUTE_MS, HOUR_MS)
     }
@@ -134,14 +136,16 @@ impl Serves {
         if stamp.period_ms == 0 || !self.differs_from(stamp.period_ms) {
             return None;
         }
-        let (its, own) = (period_text(stamp.period_ms), period_text(self.period_ms()));
+        let its = period_text(stamp.period_ms);
+        let own = period_text(self.period_ms());
         Some(format!(
             "this job, which runs once per {own}, is skipped because the last run under its name was one per {its}; \
              if these are two jobs, give each a name of its own"
         ))
     }
 
-    /// Whether another period is more than this one's own variation away, as that of months.
+    /// Whether another period differs from this one by more than an eighth. Months, and days on
+    /// which the clocks change, differ by less.
     fn differs_from(&self, period_ms: u64) -> bool {
         let own_ms = self.period_ms();
         own_ms.abs_diff(period_ms) > own_ms.max(period_ms) / 8

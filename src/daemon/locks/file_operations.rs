@@ -276,7 +276,7 @@ impl Locks {
             self.telemetry.log.fault(name, fault);
             self.telemetry.unwritten_records.failed(name, fault);
         };
-        let step = LockedStep { call: &call, files: &self.storage.lock_dir, runner, log: &log };
+        let step = LockedStep { call: &call, lock_dir: &self.storage.lock_dir, runner, log: &log };
         let mut result = step.take();
         for _ in 0..SHEDS_PER_CALL_MAX {
             if !result.as_ref().is_err_and(|fault| self.shed_for(fault.errno())) {

@@ -19,16 +19,16 @@ use crate::daemon::storage::network::presence::{StatedVersion, others};
 ///
 /// # Errors
 /// If there may be daemons that the list would lack.
-pub(crate) fn live_daemons(files: &LockDirectory) -> io::Result<Vec<Daemon>> {
+pub(crate) fn live_daemons(lock_dir: &LockDirectory) -> io::Result<Vec<Daemon>> {
     // A daemon creates its socket after its keeper file, and removes it before. So the sockets are
     // listed first: otherwise a daemon that starts could be taken for one without a keeper file.
-    let file_names = files.dir.names(&[""])?;
-    let mut daemons = daemons_with_keeper_files(&files.dir)?;
-    if files.network().is_none() {
-        add_earlier_by_sockets(&files.dir, &file_names, &mut daemons);
+    let file_names = lock_dir.dir.names(&[""])?;
+    let mut daemons = daemons_with_keeper_files(&lock_dir.dir)?;
+    if lock_dir.network().is_none() {
+        add_earlier_by_sockets(&lock_dir.dir, &file_names, &mut daemons);
     }
     if file_names.iter().any(|name| name.starts_with(PRESENCE_PREFIX)) {
-        add_earlier_by_presence_files(&files.dir, &mut daemons)?;
+        add_earlier_by_presence_files(&lock_dir.dir, &mut daemons)?;
     }
     Ok(daemons)
 }

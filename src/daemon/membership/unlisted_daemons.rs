@@ -42,8 +42,8 @@ fn byte_of(revision: u64) -> i64 {
 
 /// Makes changes of the settings wait for this daemon, by locking the bytes of all revisions.
 /// Returns `None` on a network file system, and if the directory cannot be locked at all.
-pub(crate) fn lock_revisions(files: &LockDirectory) -> io::Result<Option<RevisionLock>> {
-    with_local_directory(files, |directory| {
+pub(crate) fn lock_revisions(lock_dir: &LockDirectory) -> io::Result<Option<RevisionLock>> {
+    with_local_directory(lock_dir, |directory| {
         // A directory cannot be opened for writing, so no write lock is ever in the way.
         directory.lock_range(Mode::Shared, ALL)?;
         Ok(RevisionLock(directory))
@@ -52,31 +52,31 @@ pub(crate) fn lock_revisions(files: &LockDirectory) -> io::Result<Option<Revisio
 
 /// Waits until each daemon honours a revision or has a keeper file, and looks every `pause_ms`.
 /// Returns false if that is still not certain after the duration `wait_ms`.
-pub(crate) fn await_unlisted_daemons(files: &LockDirectory, revision: u64, wait_ms: u64, pause_ms: u64) -> bool {
+pub(crate) fn await_unlisted_daemons(lock_dir: &LockDirectory, revision: u64, wait_ms: u64, pause_ms: u64) -> bool {
     let is_none_left = || -> Result<bool, ()> {
         // An error leaves the question open, so the wait goes on.
-        let may_have_one = has_unlisted_daemon(files, revision).unwrap_or(true);
+        let may_have_one = has_unlisted_daemon(lock_dir, revision).unwrap_or(true);
         Ok(!may_have_one)
     };
     poll(Millis(wait_ms), &(Millis(pause_ms)..=Millis(pause_ms)), is_none_left) == Ok(true)
 }
 
 /// Whether a daemon runs that has no keeper file, and is not known to honour a revision.
-fn has_unlisted_daemon(files: &LockDirectory, revision: u64) -> io::Result<bool> {
+fn has_unlisted_daemon(lock_dir: &LockDirectory, revision: u64) -> io::Result<bool> {
     let is_revision_locked =
-        with_local_directory(files, |directory| directory.is_locked(ByteRange::byte(byte_of(revision))))?;
+        with_local_directory(lock_dir, |directory| directory.is_locked(ByteRange::byte(byte_of(revision))))?;
     if is_revision_locked.unwrap_or(false) {
         return Ok(true);
     }
 
     // On a network file system, a presence file that no keeper file accounts for shows one.
-    let mut unmatched_pids = locked_pids(&files.dir)?;
+    let mut unmatched_pids = locked_pids(&lock_dir.dir)?;
     if unmatched_pids.is_empty() {
         return Ok(false);
     }
     // Host names can change, so files are matched by process number alone. Daemons of different
     // hosts may have the same one, so each keeper file accounts for only one presence file.
-    for daemon in daemons_with_keeper_files(&files.dir)? {
+    for daemon in daemons_with_keeper_files(&lock_dir.dir)? {
         // A keeper file that cannot be read may account for any: its daemon is awaited anyway.
         let could_be_its_pid = |pid: &u32| daemon.pid.is_none_or(|listed| listed == *pid);
         if let Some(position) = unmatched_pids.iter().position(could_be_its_pid) {
@@ -89,13 +89,13 @@ fn has_unlisted_daemon(files: &LockDirectory, revision: u64) -> io::Result<bool>
 /// Opens the lock directory itself, and passes it to `call`. Returns `None` on a network file
 /// system, and for a directory that never takes locks.
 fn with_local_directory<T>(
-    files: &LockDirectory,
+    lock_dir: &LockDirectory,
     call: impl FnOnce(SharedFile) -> io::Result<T>,
 ) -> io::Result<Option<T>> {
-    if files.network().is_some() {
+    if lock_dir.network().is_some() {
         return Ok(None);
     }
-    let result = File::open(files.directory()).and_then(|directory| call(SharedFile(directory)));
+    let result = File::open(lock_dir.directory()).and_then(|directory| call(SharedFile(directory)));
     match result {
         Ok(value) => Ok(Some(value)),
         Err(error) if is_one_of(&error, &NEVER_LOCKABLE) => Ok(None),
@@ -116,9 +116,9 @@ mod tests {
     #[test]
     fn a_revision_is_awaited_until_every_daemon_confirms_it() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().into());
-        let awaited = || [6, 7, 8, u64::MAX].map(|revision| has_unlisted_daemon(&files, revision).unwrap());
-        let [one, other] = [(); 2].map(|()| lock_revisions(&files).unwrap().unwrap());
+        let lock_dir = LockDirectory::new(directory.path().into());
+        let awaited = || [6, 7, 8, u64::MAX].map(|revision| has_unlisted_daemon(&lock_dir, revision).unwrap());
+        let [one, other] = [(); 2].map(|()| lock_revisions(&lock_dir).unwrap().unwrap());
         one.confirm(7);
         assert_eq!(awaited(), [true; 4]);
         other.confirm(u64::MAX);
@@ -129,19 +129,19 @@ mod tests {
     #[test]
     fn a_presence_file_without_a_keeper_file_is_awaited_while_it_is_locked() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().into());
+        let lock_dir = LockDirectory::new(directory.path().into());
         let announce = || {
-            let presence = OwnedFile::create(&files.dir, None, PRESENCE_PREFIX, 0).unwrap();
+            let presence = OwnedFile::create(&lock_dir.dir, None, PRESENCE_PREFIX, 0).unwrap();
             let info = DaemonInfo::of_this_process(directory.path(), "server").unwrap();
             (&*presence.file).write_all(&serde_json::to_vec(&info).unwrap()).unwrap();
             presence
         };
-        let (_listed, keeper_file) = (announce(), KeeperFile::new(&files, Millis::ZERO));
-        keeper_file.create(&files).unwrap();
-        assert!(await_unlisted_daemons(&files, 1, 0, 0));
+        let (_listed, keeper_file) = (announce(), KeeperFile::new(&lock_dir, Millis::ZERO));
+        keeper_file.create(&lock_dir).unwrap();
+        assert!(await_unlisted_daemons(&lock_dir, 1, 0, 0));
         let unlisted = announce();
-        assert!(!await_unlisted_daemons(&files, 1, 0, 0));
+        assert!(!await_unlisted_daemons(&lock_dir, 1, 0, 0));
         unlisted.file.unlock_range(ALL).unwrap();
-        assert!(await_unlisted_daemons(&files, 1, 0, 0));
+        assert!(await_unlisted_daemons(&lock_dir, 1, 0, 0));
     }
 }

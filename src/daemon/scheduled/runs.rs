@@ -3,6 +3,7 @@
 //! or those that match its patterns. Each of the three has its own thread, so a small question does
 //! not wait for a large one.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -28,7 +29,7 @@ use crate::limits::{
 use distrilock_protocol::name::LockName;
 
 /// A reader that finishes no file for this long counts as hung.
-const PATIENCE: Duration = Duration::from_millis(BOARD_WAIT_MS_MAX);
+const HUNG_AFTER: Duration = Duration::from_millis(BOARD_WAIT_MS_MAX);
 
 /// Whose runs are wanted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,24 +78,25 @@ pub(crate) struct Runs {
 
 impl Runs {
     pub(crate) fn new(locks: Arc<Locks>, peers: Arc<PeerState>) -> Self {
-        let (all, list_reader, list_progress, name_progress) = Default::default();
+        let all = Cached::default();
         let name_reader = Worker::new("runs", 1, RUNS_QUESTIONS_MAX, None);
         Self {
             locks,
             peers,
             all,
             is_of_scrape: AtomicBool::new(false),
-            list_reader,
+            list_reader: OnceLock::new(),
             name_reader,
             pattern_reader: Worker::new("runs", 1, RUNS_QUESTIONS_MAX, Some(Duration::ZERO)),
             by_patterns: PatternReadings::default(),
-            list_progress,
-            name_progress,
+            list_progress: AtomicU64::new(0),
+            name_progress: AtomicU64::new(0),
         }
     }
 
     /// Starts the two threads that it cannot do without, since the system may refuse them later.
     pub(crate) fn start(self: &Arc<Self>) -> io::Result<()> {
+        // A worker starts its thread for its first job, so it gets an empty one.
         if let Err(SubmitError::NoThread(error)) = self.name_reader.run(|| Err(RunsUnknownError::Slow)) {
             return Err(error);
         }
@@ -131,10 +133,11 @@ impl Runs {
         self.all.fresh(Instant::now(), Duration::from_millis(age_ms)).flatten()
     }
 
+    /// Has all runs read. If that is slow, it returns the previous reading unless that is stale.
     async fn read_again(&self) -> RunsAnswer {
         let read = self.all.wait(self.all.refresh(Instant::now(), Duration::ZERO, || self.wake()));
         let answer = match self.within(RUNS_STALE_MS - BOARD_WAIT_MS_MAX) {
-            Some(earlier) => timeout(stretched(PATIENCE), read).await.unwrap_or(Some(earlier)),
+            Some(earlier) => timeout(stretched(HUNG_AFTER), read).await.unwrap_or(Some(earlier)),
             None => unless_hung(&self.list_progress, read).await,
         };
         answer.unwrap_or(Err(RunsUnknownError::Slow))
@@ -152,7 +155,7 @@ impl Runs {
             return Ok(fresh);
         }
         self.is_of_scrape.store(true, Ordering::Relaxed);
-        match timeout(stretched(PATIENCE), self.read_again()).await {
+        match timeout(stretched(HUNG_AFTER), self.read_again()).await {
             Ok(answer) => answer,
             Err(_) => self.within(2 * (fresh_ms + RUNS_STALE_MS)).unwrap_or(Err(RunsUnknownError::Slow)),
         }
@@ -163,7 +166,7 @@ impl Runs {
     pub(crate) async fn answer(self: &Arc<Self>, question: RunsQuestion, boards: impl Future) {
         let progress = if matches!(question.of, RunsOf::Name(_)) { &self.name_progress } else { &self.list_progress };
         let mut read = pin!(async {
-            drop(timeout(stretched(PATIENCE), boards).await);
+            drop(timeout(stretched(HUNG_AFTER), boards).await);
             let runs = Arc::clone(self);
             let asked = Instant::now();
             let own_reading = match question.of {
@@ -179,15 +182,18 @@ impl Runs {
             question.answer.set(answer).ok()
         });
         // The boards may take all of the first period.
-        if timeout(stretched(PATIENCE), &mut read).await.is_err() {
+        if timeout(stretched(HUNG_AFTER), &mut read).await.is_err() {
             unless_hung(progress, read).await;
         }
     }
 
     fn wake(&self) {
-        self.list_reader.get().inspect(|thread| thread.unpark());
+        if let Some(thread) = self.list_reader.get() {
+            thread.unpark();
+        }
     }
 
+    /// The thread that reads all runs whenever they are wanted, and sleeps between two readings.
     fn serve_lists(&self) {
         loop {
             while !self.all.is_wanted() {
@@ -213,23 +219,29 @@ impl Runs {
         Ok(reading)
     }
 
+    /// Reads runs from the lock directory, and counts its progress. This may wait for a file
+    /// server.
     fn read(&self, of: RunsOf) -> RunsAnswer {
-        let files = &self.locks.storage.lock_dir;
+        let lock_dir = &self.locks.storage.lock_dir;
         let failed = |error| RunsUnknownError::Failed(Arc::new(error));
-        let ahead_ms = self.peers.server_clock.rough_ahead_ms(files).map_err(failed)?;
+        let ahead_ms = self.peers.server_clock.rough_ahead_ms(lock_dir).map_err(failed)?;
         let at = Instant::now();
         let time_ms = ahead_ms.saturating_add_unsigned(now_ms());
         let read_list = |is_wanted: &dyn Fn(&str) -> bool| {
-            read_all_runs(files, time_ms, |name| {
+            read_all_runs(lock_dir, time_ms, |name| {
                 self.list_progress.fetch_add(1, Ordering::Relaxed);
                 is_wanted(name.as_str())
             })
         };
         let read = match of {
             RunsOf::Name(name) => {
-                let run = read_run(files, &name, time_ms);
+                let run = read_run(lock_dir, &name, time_ms);
                 self.name_progress.fetch_add(1, Ordering::Relaxed);
-                run.map(|run| (run.map(|run| (name, run)).into_iter().collect(), 0))
+                match run {
+                    Ok(Some(run)) => Ok((BTreeMap::from([(name, run)]), 0)),
+                    Ok(None) => Ok((BTreeMap::new(), 0)),
+                    Err(error) => Err(error),
+                }
             }
             RunsOf::All => read_list(&|_| true),
             RunsOf::Matching(patterns) => {
@@ -245,9 +257,10 @@ async fn unless_hung<T>(progress: &AtomicU64, read: impl Future<Output = Option<
     let mut read = pin!(read);
     loop {
         let before = progress.load(Ordering::Relaxed);
-        match timeout(stretched(PATIENCE), &mut read).await {
+        match timeout(stretched(HUNG_AFTER), &mut read).await {
             Err(_) if progress.load(Ordering::Relaxed) != before => {}
-            result => return result.ok()?,
+            Err(_) => return None,
+            Ok(answer) => return answer,
         }
     }
 }

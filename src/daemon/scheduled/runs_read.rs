@@ -15,7 +15,7 @@ use distrilock_protocol::v1::{Attempt, LastRun};
 /// The runs under all names, or under one.
 #[derive(Debug)]
 pub(crate) struct RunsRead {
-    /// When they had the ages that they say.
+    /// The moment to which their ages refer.
     pub(crate) at: Instant,
     pub(crate) known: BTreeMap<LockName, KnownRun>,
     /// How many files could not be read.
@@ -50,11 +50,12 @@ impl RunsRead {
         let more_ms = self.age_ms();
         let now = |age_ms: u64| age_ms.saturating_add(more_ms);
         // A job that runs once for a key has no period.
-        let said = |period_ms: u64| Some(period_ms).filter(|period_ms| (1..FOREVER_MS).contains(period_ms));
-        let last = known.last.map(|(age_ms, period_ms)| LastRun { age_ms: now(age_ms), period_ms: said(period_ms) });
+        let shown_period = |period_ms: u64| if (1..FOREVER_MS).contains(&period_ms) { Some(period_ms) } else { None };
+        let last =
+            known.last.map(|(age_ms, period_ms)| LastRun { age_ms: now(age_ms), period_ms: shown_period(period_ms) });
         let attempt = known.latest.as_ref().map(|LatestRun { age_ms, period_ms, host, end }| Attempt {
             age_ms: now(*age_ms),
-            period_ms: said(*period_ms),
+            period_ms: shown_period(*period_ms),
             host: host.clone(),
             took_ms: end.map(|end| end.took_ms),
             status: end.map(|end| end.status),
@@ -65,6 +66,9 @@ impl RunsRead {
     /// Why runs may be missing.
     pub(crate) fn incomplete(&self) -> Option<String> {
         let unread = self.unread;
-        (unread > 0).then(|| format!("the daemon cannot read {unread} of the files in .distrilock/stamps and ends"))
+        if unread == 0 {
+            return None;
+        }
+        Some(format!("the daemon cannot read {unread} of the files in .distrilock/stamps and ends"))
     }
 }

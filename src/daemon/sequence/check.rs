@@ -107,7 +107,7 @@ impl Checker<'_> {
         let ignored = match &candidate.age {
             Age::Number(sequence) => {
                 for lock in &candidate.own {
-                    let recorded = records::read_sequence(self.files(), lock);
+                    let recorded = records::read_sequence(self.lock_dir(), lock);
                     if let Err(refusal) = self.admit_number(lock, *sequence, recorded) {
                         return refusal;
                     }
@@ -143,7 +143,7 @@ impl Checker<'_> {
     /// Answers the op `sequence` with the number that is recorded for a lock. For a reset, it also
     /// clears the record, and answers with the number that it had.
     pub(super) fn answer_sequence_op(&self, lock: &LockName, op: SequenceOp) -> SequenceVerdict {
-        let mut recorded = records::read_sequence(self.files(), lock);
+        let mut recorded = records::read_sequence(self.lock_dir(), lock);
         // A reset repairs a damaged record, but creates no file for a name that has no number.
         let has_no_number = matches!(recorded, Ok(None));
         if op == SequenceOp::Reset && !has_no_number {
@@ -161,7 +161,7 @@ impl Checker<'_> {
     /// Clears the recorded number of a lock. Returns the number that it had, which is `None` if the
     /// record was damaged. If the file is deleted for its age meanwhile, the number is gone too.
     fn reset_number(&self, lock: &LockName) -> Result<Option<Sequence>, RecordError> {
-        let file = SequenceFile::lock(self.files(), lock)?;
+        let file = SequenceFile::lock(self.lock_dir(), lock)?;
         file.write(None)?;
         Ok(file.recorded().unwrap_or_default())
     }
@@ -173,7 +173,7 @@ impl Checker<'_> {
         // are written, so that no other writer comes between the comparison and the write.
         let mut locked_records = Vec::new();
         for lock in &candidate.own {
-            let file = SequenceFile::lock(self.files(), lock).map_err(|error| self.storage_refusal(lock, &error))?;
+            let file = SequenceFile::lock(self.lock_dir(), lock).map_err(|error| self.storage_refusal(lock, &error))?;
             self.admit_number(lock, sequence, file.recorded())?;
             locked_records.push((lock, file));
         }
@@ -223,7 +223,7 @@ impl Checker<'_> {
 
         // Nothing is written unless every lock admits the request.
         for (lock, key) in candidate.own.iter().zip(keys) {
-            let recorded = match records::read_arrival(&self.files().dir, *key) {
+            let recorded = match records::read_arrival(&self.lock_dir().dir, *key) {
                 Ok(Some(recorded)) => recorded,
                 Ok(None) => continue,
                 Err(error) => {
@@ -238,7 +238,7 @@ impl Checker<'_> {
         }
         for (lock, key) in candidate.own.iter().zip(keys) {
             let own = Arrival { key: *key, time_ms, by: candidate.by.clone() };
-            if let Err(error) = records::record_arrival(self.files(), own, is_newer) {
+            if let Err(error) = records::record_arrival(self.lock_dir(), own, is_newer) {
                 self.log(lock, &error);
             }
         }
@@ -247,7 +247,7 @@ impl Checker<'_> {
 
     /// Returns by how much two daemons can disagree about their common clock, in milliseconds.
     fn clock_error_ms(&self) -> i64 {
-        match self.files().network().map(Network::backend) {
+        match self.lock_dir().network().map(Network::backend) {
             None => 0,
             Some(Backend::Nfs4(_)) => NFS_CLOCK_ERROR_MS,
             Some(Backend::Ceph | Backend::Unknown) => HOST_CLOCK_ERROR_MS,
@@ -261,7 +261,7 @@ impl Checker<'_> {
         let mut recorded = Vec::new();
         for key in keys {
             // A failure refuses nobody here. The grant reads the table again, and logs its failure.
-            if let Ok(Some(arrival)) = records::read_arrival(&self.files().dir, *key) {
+            if let Ok(Some(arrival)) = records::read_arrival(&self.lock_dir().dir, *key) {
                 recorded.push(arrival);
             }
         }
@@ -276,11 +276,11 @@ impl Checker<'_> {
     /// Returns how far the daemons' common clock is ahead of this process's monotonic clock, or
     /// `None` if it cannot be read. The queue reads the same clock, and logs such a failure.
     fn ahead_ms(&self) -> Option<i64> {
-        let is_local = self.files().network().is_none();
-        self.clock.common_ahead_ms(self.files(), is_local).ok()
+        let is_local = self.lock_dir().network().is_none();
+        self.clock.common_ahead_ms(self.lock_dir(), is_local).ok()
     }
 
-    fn files(&self) -> &LockDirectory {
+    fn lock_dir(&self) -> &LockDirectory {
         &self.locks.storage.lock_dir
     }
 

@@ -44,7 +44,7 @@ use records::Sequence;
 type Asker = (SessionId, RequestId);
 
 /// The pause between two polls is at least this many times as long as a poll.
-const REST_FACTOR: u32 = 10;
+const PAUSE_FACTOR: u32 = 10;
 
 /// Runs the checks of all sessions, and refuses waiters whose number has been overtaken.
 #[derive(Debug)]
@@ -190,7 +190,7 @@ impl Newest {
                     let _ = done.await;
                 }
             }
-            pause = started.elapsed().min(self.timeout) * REST_FACTOR;
+            pause = started.elapsed().min(self.timeout) * PAUSE_FACTOR;
             // This is decided under the mutex, so `watch` either is seen here or starts a new task.
             let mut waiting = locked(&self.waiting);
             if waiting.numbers.is_empty() {

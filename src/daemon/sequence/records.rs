@@ -147,7 +147,7 @@ fn lock_to_write(file: &SharedFile, record: u64) -> io::Result<bool> {
 
 /// The record of a name's sequence number, locked for writing.
 pub(crate) struct SequenceFile<'a> {
-    files: &'a LockDirectory,
+    lock_dir: &'a LockDirectory,
     named: NameFile<'a>,
     file: SharedFile,
     /// The file's content when it was locked.
@@ -157,8 +157,8 @@ pub(crate) struct SequenceFile<'a> {
 impl<'a> SequenceFile<'a> {
     /// Opens or creates the record of a name, locks it against other writers, and reads it. The
     /// lock lasts until the result is dropped.
-    pub(crate) fn lock(files: &'a LockDirectory, name: &LockName) -> Result<Self, RecordError> {
-        let named = NameFile::of(files, &SEQUENCES, name);
+    pub(crate) fn lock(lock_dir: &'a LockDirectory, name: &LockName) -> Result<Self, RecordError> {
+        let named = NameFile::of(lock_dir, &SEQUENCES, name);
         let path = named.path();
         let file = match named.open_or_create(&[&SEQUENCES]) {
             Ok(file) => file,
@@ -173,7 +173,7 @@ impl<'a> SequenceFile<'a> {
         }
         // The record is read only under the lock, so that it cannot change before it is written.
         let bytes = SEQUENCES.read(&file).map_err(failed(Operation::Read, &path))?;
-        Ok(Self { files, named, file, bytes })
+        Ok(Self { lock_dir, named, file, bytes })
     }
 
     /// Returns the number that the record had when it was locked.
@@ -202,7 +202,7 @@ impl<'a> SequenceFile<'a> {
         }
         self.file.sync_data()?;
         let is_new = self.bytes.is_empty();
-        if is_new && !self.files.dir.is_remote {
+        if is_new && !self.lock_dir.dir.is_remote {
             // The new directory entries must survive a power loss too. They are in `sequences/`,
             // in `.distrilock/` and in the lock directory.
             for directory in self.named.path().ancestors().skip(1).take(3) {
@@ -215,8 +215,8 @@ impl<'a> SequenceFile<'a> {
 
 /// Reads the highest sequence number of a name. It takes no lock, so a record that looks damaged
 /// may just be being written, and is read a few times before that is reported.
-pub(crate) fn read_sequence(files: &LockDirectory, name: &LockName) -> Result<Option<Sequence>, RecordError> {
-    let named = NameFile::of(files, &SEQUENCES, name);
+pub(crate) fn read_sequence(lock_dir: &LockDirectory, name: &LockName) -> Result<Option<Sequence>, RecordError> {
+    let named = NameFile::of(lock_dir, &SEQUENCES, name);
     let read = reread(READINGS_MAX, |_| {
         let bytes = named.read()?.unwrap_or_default();
         match parse(&bytes) {
@@ -241,17 +241,17 @@ pub(crate) fn read_arrival(dir: &DaemonDir, key: u64) -> Result<Option<Arrival>,
 /// Records a granted request in the table of arrivals, unless `is_newer` is true of the entry that
 /// its key already has.
 pub(crate) fn record_arrival(
-    files: &LockDirectory,
+    lock_dir: &LockDirectory,
     own: Arrival,
     is_newer: impl Fn(&Arrival) -> bool,
 ) -> Result<(), RecordError> {
-    update_page(files, own, is_newer).map_err(failed(Operation::Write, &files.dir.path.join(ARRIVALS)))
+    update_page(lock_dir, own, is_newer).map_err(failed(Operation::Write, &lock_dir.dir.path.join(ARRIVALS)))
 }
 
 /// Puts `own` first on the page of its key, unless the key's entry `is_newer`. If the page is full,
 /// the entries that were recorded longest ago are dropped.
-fn update_page(files: &LockDirectory, own: Arrival, is_newer: impl Fn(&Arrival) -> bool) -> io::Result<()> {
-    let file = files.dir.open_or_create(ARRIVALS)?.file;
+fn update_page(lock_dir: &LockDirectory, own: Arrival, is_newer: impl Fn(&Arrival) -> bool) -> io::Result<()> {
+    let file = lock_dir.dir.open_or_create(ARRIVALS)?.file;
     let key = own.key;
     // Many names share a page. A writer that stalls may be busy with another name, so after a
     // timeout this one goes on without the lock.
@@ -268,7 +268,7 @@ fn update_page(files: &LockDirectory, own: Arrival, is_newer: impl Fn(&Arrival) 
     }
     file.write_all_at(&json_text(ARRIVALS_HEAD, &page), offset_of(key))?;
     // A local table needs no sync: only waiting requests need it, and a power loss ends those.
-    if files.network().is_some() {
+    if lock_dir.network().is_some() {
         file.sync_data()?;
     }
     Ok(())
@@ -308,8 +308,8 @@ mod tests {
     #[test]
     fn a_writer_locks_the_agreed_byte() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().to_owned());
-        let _writer = SequenceFile::lock(&files, &LockName::parse(b"n").unwrap()).unwrap();
+        let lock_dir = LockDirectory::new(directory.path().to_owned());
+        let _writer = SequenceFile::lock(&lock_dir, &LockName::parse(b"n").unwrap()).unwrap();
         let other = SharedFile(fs::File::open(directory.path().join(".distrilock/sequences/n.seq")).unwrap());
         assert!(other.is_locked(ByteRange::byte(1 << 24)).unwrap());
     }
@@ -319,11 +319,11 @@ mod tests {
     #[test]
     fn a_damaged_number_is_unknown() {
         let directory = tempfile::tempdir().unwrap();
-        let (files, name) = (LockDirectory::new(directory.path().to_owned()), LockName::parse(b"n").unwrap());
+        let (lock_dir, name) = (LockDirectory::new(directory.path().to_owned()), LockName::parse(b"n").unwrap());
         let sequence = Sequence { sequence: 42, by: "ci".into() };
-        assert_eq!(read_sequence(&files, &name).unwrap(), None);
-        SequenceFile::lock(&files, &name).unwrap().write(Some(&sequence)).unwrap();
-        assert_eq!(read_sequence(&files, &name).unwrap(), Some(sequence));
+        assert_eq!(read_sequence(&lock_dir, &name).unwrap(), None);
+        SequenceFile::lock(&lock_dir, &name).unwrap().write(Some(&sequence)).unwrap();
+        assert_eq!(read_sequence(&lock_dir, &name).unwrap(), Some(sequence));
         let path = directory.path().join(".distrilock/sequences/n.seq");
         let text = fs::read_to_string(&path).unwrap().trim_end_matches('\0').to_owned();
         assert!(
@@ -332,23 +332,23 @@ mod tests {
         assert!((1..text.len()).all(|length| parse(&text.as_bytes()[..length]) == Parsed::Damaged));
         for damaged in [text.replace(":42", ":12"), "x".repeat(5000)] {
             fs::write(&path, damaged).unwrap();
-            assert!(matches!(read_sequence(&files, &name), Err(RecordError::Damaged(_))));
-            SequenceFile::lock(&files, &name).unwrap().write(None).unwrap();
-            assert_eq!(read_sequence(&files, &name).unwrap(), None);
+            assert!(matches!(read_sequence(&lock_dir, &name), Err(RecordError::Damaged(_))));
+            SequenceFile::lock(&lock_dir, &name).unwrap().write(None).unwrap();
+            assert_eq!(read_sequence(&lock_dir, &name).unwrap(), None);
         }
     }
 
     /// A full page forgets the key that was granted longest ago, and an older arrival never takes
     /// the place of a newer one.
     #[test]
-    fn the_table_of_arrivals() {
+    fn the_table_keeps_the_newest_arrivals() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().to_owned());
+        let lock_dir = LockDirectory::new(directory.path().to_owned());
         let record = |key, time_ms| {
-            record_arrival(&files, Arrival { key, time_ms, by: "x".repeat(96) }, |other| other.time_ms > time_ms)
+            record_arrival(&lock_dir, Arrival { key, time_ms, by: "x".repeat(96) }, |other| other.time_ms > time_ms)
                 .unwrap();
         };
-        let time = |key| read_arrival(&files.dir, key).unwrap().map(|arrival| arrival.time_ms);
+        let time = |key| read_arrival(&lock_dir.dir, key).unwrap().map(|arrival| arrival.time_ms);
         assert_eq!(time(7), None);
         let keys: Vec<u64> = (0..=ARRIVALS_PER_PAGE as u64).map(|n| u64::MAX - n * ARRIVAL_PAGES).collect();
         keys.iter().chain(&[7]).for_each(|key| record(*key, 50));

@@ -100,7 +100,7 @@ mod tests {
 
     /// Each job finds its own last run, and those of jobs that are unknown or had to make room.
     #[test]
-    fn whose_run_counts() {
+    fn each_job_finds_its_own_last_run() {
         let (shop, crm, new) = (JobKey(1), JobKey(2), JobKey(3));
         let mut runs = ByJob::default();
         let all = |runs: &ByJob, stamp_ms| [shop, crm, new].map(|job| runs.began_ms(stamp_ms, job));
@@ -124,7 +124,7 @@ mod tests {
 
     /// The order of names does not matter, and later versions get the same key.
     #[test]
-    fn keys() {
+    fn a_job_key_is_stable_and_ignores_order() {
         let key = |names: &str| {
             job_key(&names.split(',').map(|it| LockName::parse(it.as_bytes()).unwrap()).collect::<Vec<_>>())
         };

@@ -82,18 +82,23 @@ impl OnceCall {
             _ => None,
         };
         reply.due = Some(reply.why.is_none());
-        reply.message = reply.why.as_ref().map(|why| match (why, self.serves.key()) {
-            (SkipWord::Running, _) => "another run is under way".to_owned(),
-            (SkipWord::Ended, _) => "another run has ended while this one waited".to_owned(),
-            (_, Some(key)) => format!("the job has run for {key}"),
-            (_, None) => "the job has run within its period".to_owned(),
-        });
+        reply.message = reply.why.as_ref().map(|why| self.skip_message(why));
         reply.wait_ms = Some(self.serves.wait_ms());
         reply.age_ms = job.age_ms;
         reply.running = others.is_running;
         reply.ended_ms = others.ended.map(|(ended_ms, _)| ended_ms);
         reply.status = others.ended.map(|(_, status)| status);
         reply
+    }
+
+    /// Says in words why the run is skipped.
+    fn skip_message(&self, why: &SkipWord) -> String {
+        match (why, self.serves.key()) {
+            (SkipWord::Running, _) => "another run is under way".to_owned(),
+            (SkipWord::Ended, _) => "another run has ended while this one waited".to_owned(),
+            (_, Some(key)) => format!("the job has run for {key}"),
+            (_, None) => "the job has run within its period".to_owned(),
+        }
     }
 
     /// The start with which the run is recorded, on the file system's clock.
@@ -107,7 +112,7 @@ impl OnceCall {
         }
     }
 
-    /// What every step is told.
+    /// The part of the reply that is the same for every step.
     fn reply(&self) -> OnceReply {
         let mut reply = OnceReply::default();
         reply.lock = self.request.lock.to_string();
@@ -115,6 +120,7 @@ impl OnceCall {
         reply
     }
 
+    /// Whether a list is that of this job, with keys of this run's kind.
     fn is_own(&self, list: &KeyList) -> bool {
         self.serves.key().is_some() && list.job == self.job && list.per == self.request.run.per
     }
@@ -124,6 +130,7 @@ impl OnceCall {
         record.keys.lists.iter().find(|list| self.is_own(list) && is_remembered(record, list))
     }
 
+    /// Whether another run has served this run's key.
     fn has_key(&self, record: &RunFiles) -> bool {
         self.list(record).is_some_and(|list| list.keys.iter().any(|key| Some(key.as_str()) == self.serves.key()))
     }
@@ -152,7 +159,7 @@ fn is_remembered(record: &RunFiles, list: &KeyList) -> bool {
 /// A step that is taken under the name's lock.
 pub(crate) struct LockedStep<'a> {
     pub(crate) call: &'a OnceCall,
-    pub(crate) files: &'a LockDirectory,
+    pub(crate) lock_dir: &'a LockDirectory,
     pub(crate) runner: Runner<'a>,
     /// Takes the failures that do not keep the step from counting.
     pub(crate) log: &'a dyn Fn(&Fault),
@@ -201,6 +208,7 @@ impl LockedStep<'_> {
         Ok(call.reply())
     }
 
+    /// Reads the name's three files, and the file system's clock.
     fn read(&self) -> Result<RunFiles, Fault> {
         let failed = |kind| move |error: io::Error| self.fault(kind)(Cause::io(Operation::ReadStamp, &error));
         let read = |kind| self.file(kind).read().map(Option::unwrap_or_default).map_err(failed(kind));
@@ -210,7 +218,7 @@ impl LockedStep<'_> {
         let keys =
             read(&KEYS).and_then(|bytes| KeyFile::parse(&bytes).ok_or(Cause::ForeignStamp).map_err(self.fault(&KEYS)));
         let keys = self.unless_stamp_suffices(keys)?;
-        let now_ms = self.files.time_ms().map_err(failed(&STAMPS))?;
+        let now_ms = self.lock_dir.time_ms().map_err(failed(&STAMPS))?;
         Ok(read_files(now_ms, &stamp, &end, keys))
     }
 
@@ -244,12 +252,13 @@ impl LockedStep<'_> {
         }
         self.write_stamp(stamp_ms)?;
         self.write_keys(record, None, Some((KeyChange::Add, stamp_ms)))?;
-        keep_latest_shown(self.files, &call.request.lock, record, call.job, stamp_ms).map_err(self.fault(&ENDS))
+        keep_latest_shown(self.lock_dir, &call.request.lock, record, call.job, stamp_ms).map_err(self.fault(&ENDS))
     }
 
     fn write_stamp(&self, stamp_ms: i64) -> Result<(), Fault> {
         let OnceCall { request, job, serves, .. } = self.call;
-        write_stamp_at(self.files, &request.lock, stamp_ms, serves.period_ms(), Some(*job)).map_err(self.fault(&STAMPS))
+        write_stamp_at(self.lock_dir, &request.lock, stamp_ms, serves.period_ms(), Some(*job))
+            .map_err(self.fault(&STAMPS))
     }
 
     /// Writes the key file. With `began_ms`, this run becomes the latest one. A `change` comes with
@@ -291,16 +300,16 @@ impl LockedStep<'_> {
         }
         // A run that does not count yet has to learn now if there is no room for its success.
         let spare_bytes = if change.is_none() { SUCCESS_BYTES_MAX } else { 0 };
-        let written = update_keys(self.files, &call.request.lock, IfMissing::Create, file, spare_bytes);
+        let written = update_keys(self.lock_dir, &call.request.lock, IfMissing::Create, file, spare_bytes);
         self.unless_stamp_suffices(written.map_err(self.fault(&KEYS)))
     }
 
-    /// Writes the end file, which only people and waiting runs look at.
+    /// Writes the end file, which only people and waiting runs read.
     fn report(&self, record: &RunFiles, began_ms: i64, stamp_ms: Option<i64>, end: Option<RunEnd>) {
         let OnceCall { request, job, serves, .. } = self.call;
         let report =
             Report { job: *job, began_ms, period_ms: serves.period_ms(), stamp_ms, end, now_ms: record.now_ms };
-        self.tolerate(keep_report(self.files, &request.lock, &report, self.runner).map_err(self.fault(&ENDS)));
+        self.tolerate(keep_report(self.lock_dir, &request.lock, &report, self.runner).map_err(self.fault(&ENDS)));
     }
 
     /// Passes on a failure of the key file only to a run with the user's key. Any other run can do
@@ -315,6 +324,7 @@ impl LockedStep<'_> {
         }
     }
 
+    /// Logs a failure, and lets the step go on.
     fn tolerate(&self, result: Result<(), Fault>) {
         if let Err(fault) = result {
             (self.log)(&fault);
@@ -322,7 +332,7 @@ impl LockedStep<'_> {
     }
 
     fn file(&self, kind: &'static NameFileKind) -> NameFile<'_> {
-        NameFile::of(self.files, kind, &self.call.request.lock)
+        NameFile::of(self.lock_dir, kind, &self.call.request.lock)
     }
 
     /// Adds a file's path to the cause of a failure, for `map_err`.

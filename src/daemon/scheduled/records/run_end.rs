@@ -381,15 +381,15 @@ impl Written {
 ///
 /// # Errors
 /// If the file cannot be written. The stamp stays in force.
-pub(crate) fn keep_end(files: &LockDirectory, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<(), Fault> {
-    let file = NameFile::of(files, &ENDS, name);
+pub(crate) fn keep_end(lock_dir: &LockDirectory, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<(), Fault> {
+    let file = NameFile::of(lock_dir, &ENDS, name);
     let has_state = run.state.is_some();
     let counts_for_a_job = run.counts && run.job.is_some();
     let result = if !has_state && run.is_forgotten() {
-        let keys = update_keys(files, name, IfMissing::Skip, KeyFile::default(), 0);
+        let keys = update_keys(lock_dir, name, IfMissing::Skip, KeyFile::default(), 0);
         update(&file, IfMissing::Skip, |_| Written { counts: true, ..Written::default() }).and(keys)
     } else if has_state || counts_for_a_job {
-        match describe_run(files, name, run, runner) {
+        match describe_run(lock_dir, name, run, runner) {
             Ok(reported) => update(&file, IfMissing::Create, |recorded| merge(recorded, reported, run)),
             Err(cause) => Err(cause),
         }
@@ -420,21 +420,21 @@ fn merge(recorded: Written, reported: Written, run: &Run) -> Written {
 
 /// Converts a holder's report of a run to the form of the end file, with its ages turned into times
 /// on the file system's clock. The result has no runs of jobs; [`merge`] adds those.
-fn describe_run(files: &LockDirectory, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<Written, Cause> {
+fn describe_run(lock_dir: &LockDirectory, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<Written, Cause> {
     let failed = |error: io::Error| Cause::io(Operation::ReadStamp, &error);
     let mut end = None;
     let mut ended_ms = None;
     if let Some(RunState::Ended { took_ms, status }) = run.state {
         end = Some(RunEnd { took_ms: took_ms.into(), status });
-        ended_ms = Some(files.time_ms().map_err(failed)?);
+        ended_ms = Some(lock_dir.time_ms().map_err(failed)?);
     }
     let began_ms = if run.counts {
         // Readers match the two files by this time, so it must be exactly that of the stamp.
-        read_stamp_ms(files, name).map_err(failed)?.unwrap_or_default()
+        read_stamp_ms(lock_dir, name).map_err(failed)?.unwrap_or_default()
     } else {
         let now_ms = match ended_ms {
             Some(just_read_ms) => just_read_ms,
-            None => files.time_ms().map_err(failed)?,
+            None => lock_dir.time_ms().map_err(failed)?,
         };
         now_ms.saturating_sub(run.age_ms.into())
     };
@@ -464,7 +464,7 @@ pub(super) struct Report {
 
 /// Records such a report in the end file. The caller holds the name's lock.
 pub(super) fn keep_report(
-    files: &LockDirectory,
+    lock_dir: &LockDirectory,
     name: &LockName,
     report: &Report,
     runner: Runner<'_>,
@@ -480,7 +480,7 @@ pub(super) fn keep_report(
         by: Some((runner.session, runner.pid)),
         ..Written::default()
     };
-    update(&NameFile::of(files, &ENDS, name), IfMissing::Create, |recorded| {
+    update(&NameFile::of(lock_dir, &ENDS, name), IfMissing::Create, |recorded| {
         let mut jobs = recorded.jobs.clone();
         let latest = match report.stamp_ms {
             Some(stamp_ms) => {
@@ -497,13 +497,13 @@ pub(super) fn keep_report(
 /// shows a run only if it is later than the stamp, so a failure would be hidden unless the latest
 /// run moves along.
 pub(super) fn keep_latest_shown(
-    files: &LockDirectory,
+    lock_dir: &LockDirectory,
     name: &LockName,
     record: &RunFiles,
     job: JobKey,
     stamp_ms: i64,
 ) -> Result<(), Cause> {
-    update(&NameFile::of(files, &ENDS, name), IfMissing::Create, |mut run| {
+    update(&NameFile::of(lock_dir, &ENDS, name), IfMissing::Create, |mut run| {
         run.jobs.add(stamp_ms, job);
         if record.has_latest() {
             run.counts = false;
@@ -519,13 +519,13 @@ pub(super) fn keep_latest_shown(
 /// Replaces the content of a name's key file, and keeps `spare_bytes` for the next write. It
 /// refuses to overwrite somebody else's text. The caller holds the name's lock.
 pub(super) fn update_keys(
-    files: &LockDirectory,
+    lock_dir: &LockDirectory,
     name: &LockName,
     if_missing: IfMissing,
     keys: KeyFile,
     spare_bytes: usize,
 ) -> Result<(), Cause> {
-    let file = NameFile::of(files, &KEYS, name);
+    let file = NameFile::of(lock_dir, &KEYS, name);
     let Some(opened) = open_to_write(&file, if_missing)? else { return Ok(()) };
     let mut bytes = KEYS.read(&opened).map_err(|error| Cause::io(Operation::ReadStamp, &error))?;
     let recorded = KeyFile::parse(&bytes).ok_or(Cause::ForeignStamp)?;
@@ -550,8 +550,8 @@ pub(super) fn read_files(now_ms: i64, stamp: &[u8], end: &[u8], keys: KeyFile) -
 
 /// Reads from a name's end file when each job last ran. If the file is missing or cannot be read,
 /// the result is empty, and so the stamp counts for every job.
-pub(super) fn read_by_job(files: &LockDirectory, name: &LockName) -> ByJob {
-    let Ok(Some(bytes)) = NameFile::of(files, &ENDS, name).read() else {
+pub(super) fn read_by_job(lock_dir: &LockDirectory, name: &LockName) -> ByJob {
+    let Ok(Some(bytes)) = NameFile::of(lock_dir, &ENDS, name).read() else {
         return ByJob::default();
     };
     match content(&bytes) {
@@ -562,19 +562,20 @@ pub(super) fn read_by_job(files: &LockDirectory, name: &LockName) -> ByJob {
 
 /// Copies the time of a stamp that is about to be overwritten to the end file, if an unknown job
 /// wrote that stamp. Its run then goes on counting for every job of the name.
-pub(super) fn preserve_run_of_unknown_job(files: &LockDirectory, name: &LockName, stamp_ms: i64) {
-    let mut jobs = read_by_job(files, name);
+pub(super) fn preserve_run_of_unknown_job(lock_dir: &LockDirectory, name: &LockName, stamp_ms: i64) {
+    let mut jobs = read_by_job(lock_dir, name);
     let has_changed = jobs.note(stamp_ms);
     if has_changed {
         // Only the name's other jobs need this, so a failure must not hold up the current one.
         // `keep_end` writes the same file next, and reports its failure.
-        let _ = update(&NameFile::of(files, &ENDS, name), IfMissing::Create, |recorded| Written { jobs, ..recorded });
+        let _ =
+            update(&NameFile::of(lock_dir, &ENDS, name), IfMissing::Create, |recorded| Written { jobs, ..recorded });
     }
 }
 
 /// Reads the time in a name's stamp. Returns `None` if there is no whole stamp.
-fn read_stamp_ms(files: &LockDirectory, name: &LockName) -> io::Result<Option<i64>> {
-    let Some(bytes) = NameFile::of(files, &STAMPS, name).read()? else {
+fn read_stamp_ms(lock_dir: &LockDirectory, name: &LockName) -> io::Result<Option<i64>> {
+    let Some(bytes) = NameFile::of(lock_dir, &STAMPS, name).read()? else {
         return Ok(None);
     };
     match stamp_text::content(&bytes) {
@@ -590,20 +591,20 @@ fn read_stamp_ms(files: &LockDirectory, name: &LockName) -> io::Result<Option<i6
 /// # Errors
 /// If a directory cannot be read, or the system is short of resources.
 pub(crate) fn read_all_runs(
-    files: &LockDirectory,
+    lock_dir: &LockDirectory,
     now_ms: i64,
     is_wanted: impl Fn(&LockName) -> bool,
 ) -> io::Result<(BTreeMap<LockName, KnownRun>, usize)> {
     let mut runs = BTreeMap::<LockName, KnownRun>::new();
     // The stamps come first, because `add_end` compares with them.
-    let unread_stamps = STAMPS.read_each(&files.dir, &is_wanted, |name, bytes| {
+    let unread_stamps = STAMPS.read_each(&lock_dir.dir, &is_wanted, |name, bytes| {
         runs.entry(name).or_default().add_stamp(bytes, now_ms);
     })?;
-    let unread_ends = ENDS.read_each(&files.dir, &is_wanted, |name, bytes| {
+    let unread_ends = ENDS.read_each(&lock_dir.dir, &is_wanted, |name, bytes| {
         runs.entry(name).or_default().add_end(bytes, now_ms);
     })?;
     runs.retain(|_, known| known.has_run());
-    let unread_keys = KEYS.read_each(&files.dir, &is_wanted, |name, bytes| {
+    let unread_keys = KEYS.read_each(&lock_dir.dir, &is_wanted, |name, bytes| {
         if let Some(known) = runs.get_mut(&name) {
             known.files.keys.latest = KeyFile::parse(bytes).unwrap_or_default().latest;
         }
@@ -619,19 +620,19 @@ pub(crate) fn read_all_runs(
 ///
 /// # Errors
 /// If one of its files cannot be read.
-pub(crate) fn read_run(files: &LockDirectory, name: &LockName, now_ms: i64) -> io::Result<Option<KnownRun>> {
+pub(crate) fn read_run(lock_dir: &LockDirectory, name: &LockName, now_ms: i64) -> io::Result<Option<KnownRun>> {
     let mut known = KnownRun::default();
-    known.add_stamp(&read_or_empty(files, &STAMPS, name)?, now_ms);
-    known.add_end(&read_or_empty(files, &ENDS, name)?, now_ms);
-    known.files.keys = KeyFile::parse(&read_or_empty(files, &KEYS, name)?).unwrap_or_default();
+    known.add_stamp(&read_or_empty(lock_dir, &STAMPS, name)?, now_ms);
+    known.add_end(&read_or_empty(lock_dir, &ENDS, name)?, now_ms);
+    known.files.keys = KeyFile::parse(&read_or_empty(lock_dir, &KEYS, name)?).unwrap_or_default();
     known.schedule = known.files.schedule();
     if known.has_run() { Ok(Some(known)) } else { Ok(None) }
 }
 
 /// Reads a name's file. A missing file reads as empty, and so does a symbolic link or anything else
 /// that no daemon has put there.
-fn read_or_empty(files: &LockDirectory, kind: &'static NameFileKind, name: &LockName) -> io::Result<Vec<u8>> {
-    match NameFile::of(files, kind, name).read() {
+fn read_or_empty(lock_dir: &LockDirectory, kind: &'static NameFileKind, name: &LockName) -> io::Result<Vec<u8>> {
+    match NameFile::of(lock_dir, kind, name).read() {
         Ok(bytes) => Ok(bytes.unwrap_or_default()),
         Err(error) if daemon_dir::is_no_file(&error) && !daemon_dir::is_hard_link(&error) => Ok(Vec::new()),
         Err(error) => Err(error),
@@ -697,14 +698,14 @@ mod tests {
     /// More jobs share a name than its file has room for. The file stays one that earlier releases
     /// accept, no job forgets its run, and the latest six count for no other job.
     #[test]
-    fn many_jobs_under_one_name() {
+    fn many_jobs_under_one_name_keep_their_runs() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().to_owned());
+        let lock_dir = LockDirectory::new(directory.path().to_owned());
         let job = |number: u32| JobKey(u32::MAX - number);
         let has_run =
-            |job| read_or_write_stamp(&files, &name("n"), Some(Run::asking_for(job))) != CallResult::Stamp(None);
+            |job| read_or_write_stamp(&lock_dir, &name("n"), Some(Run::asking_for(job))) != CallResult::Stamp(None);
         for number in 0..30 {
-            tell(&files, "n", Run { job: Some(job(number)), ..ended(1000 + number, 900, 0) });
+            tell(&lock_dir, "n", Run { job: Some(job(number)), ..ended(1000 + number, 900, 0) });
             assert!((0..=number).map(job).all(has_run), "{number}");
             assert!(number >= 6 || !has_run(JobKey(0)), "{number}");
             assert!(fs::read(directory.path().join(".distrilock/ends/n.end")).unwrap().len() <= 512);
@@ -715,9 +716,9 @@ mod tests {
     #[test]
     fn a_shared_name_may_matter_beyond_its_period() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().to_owned());
+        let lock_dir = LockDirectory::new(directory.path().to_owned());
         let relevance_after = |job| {
-            tell(&files, "n", Run { job: Some(JobKey(job)), ..ended(1000, 900, 0) });
+            tell(&lock_dir, "n", Run { job: Some(JobKey(job)), ..ended(1000, 900, 0) });
             (ENDS.relevance)(&fs::read(end_of(directory.path())).unwrap())
         };
         assert!(matches!(relevance_after(1), Relevance::Scheduled { .. }));
@@ -734,16 +735,16 @@ mod tests {
     }
 
     /// A holder tells of a run, as a daemon has it carried out.
-    fn tell(files: &LockDirectory, lock: &str, run: Run) {
-        assert!(matches!(read_or_write_stamp(files, &name(lock), Some(run)), CallResult::Stamp(_)), "{run:?}");
-        keep_end(files, &name(lock), &run, on(Some("web2"))).unwrap();
+    fn tell(lock_dir: &LockDirectory, lock: &str, run: Run) {
+        assert!(matches!(read_or_write_stamp(lock_dir, &name(lock), Some(run)), CallResult::Stamp(_)), "{run:?}");
+        keep_end(lock_dir, &name(lock), &run, on(Some("web2"))).unwrap();
     }
 
     fn known(directory: &Path, lock: &str) -> Option<KnownRun> {
-        let files = LockDirectory::new(directory.to_owned());
-        let now_ms = files.time_ms().unwrap();
-        let known = read_run(&files, &name(lock), now_ms).unwrap();
-        let (mut all, unread) = read_all_runs(&files, now_ms, |_| true).unwrap();
+        let lock_dir = LockDirectory::new(directory.to_owned());
+        let now_ms = lock_dir.time_ms().unwrap();
+        let known = read_run(&lock_dir, &name(lock), now_ms).unwrap();
+        let (mut all, unread) = read_all_runs(&lock_dir, now_ms, |_| true).unwrap();
         assert_eq!((&all.remove(&name(lock)), unread), (&known, 0), "alone and among all");
         known
     }
@@ -757,15 +758,15 @@ mod tests {
     #[test]
     fn a_run_tells_how_it_goes() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().to_owned());
+        let lock_dir = LockDirectory::new(directory.path().to_owned());
         assert_eq!(known(directory.path(), "n"), None);
-        tell(&files, "n", Run { state: Some(RunState::Begun), ..Run::new(1000, DAY_MS) });
+        tell(&lock_dir, "n", Run { state: Some(RunState::Begun), ..Run::new(1000, DAY_MS) });
         let known_run = known(directory.path(), "n").unwrap();
         let latest = known_run.latest.as_ref().unwrap();
         assert_eq!((latest.host.as_deref(), latest.period_ms, latest.end), (Some("web2"), DAY_MS, None));
         assert_eq!(known_run.last, Some((latest.age_ms, DAY_MS)));
         assert!((1000..60_000).contains(&latest.age_ms) && known_run.is_of_job(), "{latest:?}");
-        tell(&files, "n", ended(13_000, 12_000, 3));
+        tell(&lock_dir, "n", ended(13_000, 12_000, 3));
         let latest = known(directory.path(), "n").unwrap().latest.unwrap();
         assert_eq!(latest.end, Some(RunEnd { took_ms: 12_000, status: 3 }));
         // Earlier releases accept exactly this.
@@ -774,7 +775,7 @@ mod tests {
         let [_, _, began, "00000000000086400000", ""] = &words[..] else { panic!("{stamp:?}") };
         assert!(stamp.starts_with("distrilock run ") && began.len() == 20, "{stamp:?}");
         assert!((13_000..70_000).contains(&latest.age_ms), "{latest:?}");
-        tell(&files, "n", Run::new(0, DAY_MS));
+        tell(&lock_dir, "n", Run::new(0, DAY_MS));
         assert!(matches!(known(directory.path(), "n").unwrap(), KnownRun { last: Some(_), latest: None, .. }));
     }
 
@@ -783,12 +784,12 @@ mod tests {
     #[test]
     fn a_late_end_moves_nothing() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().to_owned());
-        tell(&files, "n", Run { state: Some(RunState::Begun), ..Run::new(60_000, DAY_MS) });
+        let lock_dir = LockDirectory::new(directory.path().to_owned());
+        tell(&lock_dir, "n", Run { state: Some(RunState::Begun), ..Run::new(60_000, DAY_MS) });
         let stamp = fs::read(directory.path().join(".distrilock/stamps/n.run")).unwrap();
         let late = Run { counts: false, ..ended(1000, 900, 3) };
-        read_or_write_stamp(&files, &name("n"), Some(late));
-        keep_end(&files, &name("n"), &late, on(None)).unwrap();
+        read_or_write_stamp(&lock_dir, &name("n"), Some(late));
+        keep_end(&lock_dir, &name("n"), &late, on(None)).unwrap();
         assert_eq!(fs::read(directory.path().join(".distrilock/stamps/n.run")).unwrap(), stamp);
         let KnownRun { last: Some((last_ms, _)), latest: Some(latest), .. } = known(directory.path(), "n").unwrap()
         else {
@@ -803,23 +804,23 @@ mod tests {
     #[test]
     fn a_run_that_does_not_count() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().to_owned());
+        let lock_dir = LockDirectory::new(directory.path().to_owned());
         let failed = Run { counts: false, ..ended(5000, 4000, 1) };
-        tell(&files, "n", failed);
+        tell(&lock_dir, "n", failed);
         let known_run = known(directory.path(), "n").unwrap();
         assert!(known_run.last.is_none() && known_run.is_of_job());
         assert_eq!(known_run.latest.unwrap().end, Some(RunEnd { took_ms: 4000, status: 1 }));
-        assert_eq!(read_or_write_stamp(&files, &name("n"), None), CallResult::Stamp(None));
-        tell(&files, "n", ended(60_000, 60_000, 0));
-        tell(&files, "n", failed);
+        assert_eq!(read_or_write_stamp(&lock_dir, &name("n"), None), CallResult::Stamp(None));
+        tell(&lock_dir, "n", ended(60_000, 60_000, 0));
+        tell(&lock_dir, "n", failed);
         let KnownRun { last: Some((last_ms, _)), latest: Some(latest), .. } = known(directory.path(), "n").unwrap()
         else {
             panic!("both are known");
         };
         assert!(last_ms > latest.age_ms && latest.end.is_some_and(|end| end.status == 1), "{last_ms} {latest:?}");
-        tell(&files, "n", Run::new(u32::MAX, 0));
+        tell(&lock_dir, "n", Run::new(u32::MAX, 0));
         assert_eq!(known(directory.path(), "n"), None);
-        keep_end(&files, &name("other"), &Run::new(u32::MAX, 0), on(None)).unwrap();
+        keep_end(&lock_dir, &name("other"), &Run::new(u32::MAX, 0), on(None)).unwrap();
         assert!(!directory.path().join(".distrilock/ends/other.end").exists(), "there was nothing to forget");
     }
 
@@ -828,11 +829,11 @@ mod tests {
     #[test]
     fn runs_are_shown() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().to_owned());
-        let now_ms = files.time_ms().unwrap();
-        assert!(read_all_runs(&files, now_ms, |_| true).unwrap().0.is_empty());
-        read_or_write_stamp(&files, &name("n"), Some(Run::new(60_000, 90_000)));
-        read_or_write_stamp(&files, &name("forgotten"), Some(Run::new(u32::MAX, 1)));
+        let lock_dir = LockDirectory::new(directory.path().to_owned());
+        let now_ms = lock_dir.time_ms().unwrap();
+        assert!(read_all_runs(&lock_dir, now_ms, |_| true).unwrap().0.is_empty());
+        read_or_write_stamp(&lock_dir, &name("n"), Some(Run::new(60_000, 90_000)));
+        read_or_write_stamp(&lock_dir, &name("forgotten"), Some(Run::new(u32::MAX, 1)));
         let folder = directory.path().join(".distrilock/stamps");
         fs::write(folder.join("notes.run"), "my notes").unwrap();
         fs::write(folder.join("a b.run"), stamp_text::text(now_ms, 1)).unwrap();
@@ -840,7 +841,7 @@ mod tests {
         fs::write(directory.path().join("outside"), stamp_text::text(now_ms, 1)).unwrap();
         std::os::unix::fs::symlink(directory.path().join("outside"), folder.join("link.run")).unwrap();
         fs::write(folder.join("old.run"), text_without_period(now_ms)).unwrap();
-        let runs: Vec<_> = read_all_runs(&files, now_ms + 1000, |_| true).unwrap().0.into_iter().collect();
+        let runs: Vec<_> = read_all_runs(&lock_dir, now_ms + 1000, |_| true).unwrap().0.into_iter().collect();
         let [(n, KnownRun { last: Some((age_ms, 90_000)), latest: None, .. }), (old, of_old)] = &runs[..] else {
             panic!("{runs:?}")
         };
@@ -851,10 +852,10 @@ mod tests {
     /// A torn text says nothing, and the next run replaces it, as it does one of a later version. A
     /// text that somebody else wrote stays, and so does what a link leads to.
     #[test]
-    fn what_is_no_end() {
+    fn torn_ends_are_replaced_and_foreign_ones_stay() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().to_owned());
-        tell(&files, "n", ended(0, 0, 7));
+        let lock_dir = LockDirectory::new(directory.path().to_owned());
+        tell(&lock_dir, "n", ended(0, 0, 7));
         let path = end_of(directory.path());
         let whole = fs::read(&path).unwrap();
         let mut forged = whole.clone();
@@ -864,13 +865,13 @@ mod tests {
         for bytes in torn.chain([forged, later, vec![0; 100]]) {
             fs::write(&path, &bytes).unwrap();
             assert_eq!(known(directory.path(), "n").unwrap().latest, None, "{bytes:?}");
-            tell(&files, "n", ended(0, 0, 8));
+            tell(&lock_dir, "n", ended(0, 0, 8));
             assert!(known(directory.path(), "n").unwrap().latest.is_some(), "{bytes:?}");
         }
         let outside = directory.path().join("outside");
         fs::write(&outside, "").unwrap();
         let refused = |what: &str| {
-            let fault = keep_end(&files, &name("n"), &ended(0, 0, 9), on(None)).expect_err(what);
+            let fault = keep_end(&lock_dir, &name("n"), &ended(0, 0, 9), on(None)).expect_err(what);
             assert_eq!(known(directory.path(), "n").unwrap().latest, None, "{what}");
             assert!(fs::read(&outside).unwrap().is_empty() && fault.path.ends_with("ends/n.end"), "{what}");
             fault.cause
@@ -886,11 +887,11 @@ mod tests {
         refused("a link");
         fs::remove_file(&path).unwrap();
         fs::hard_link(&outside, &path).unwrap();
-        let fault = keep_end(&files, &name("n"), &ended(0, 0, 9), on(None)).unwrap_err();
+        let fault = keep_end(&lock_dir, &name("n"), &ended(0, 0, 9), on(None)).unwrap_err();
         assert!(fs::read(&outside).unwrap().is_empty() && fault.path.ends_with("ends/n.end"));
         // A file with a second name may be a true record, so readers report it.
-        assert!(daemon_dir::is_hard_link(&read_run(&files, &name("n"), 0).unwrap_err()));
-        let (all, unread) = read_all_runs(&files, 0, |_| true).unwrap();
+        assert!(daemon_dir::is_hard_link(&read_run(&lock_dir, &name("n"), 0).unwrap_err()));
+        let (all, unread) = read_all_runs(&lock_dir, 0, |_| true).unwrap();
         assert_eq!((&all[&name("n")].latest, unread), (&None, 1));
     }
 
@@ -907,14 +908,14 @@ mod tests {
     proptest::proptest! {
         /// No bytes make it panic, and what begins like no text of ours is left alone.
         #[test]
-        fn any_bytes(bytes: Vec<u8>) {
+        fn foreign_bytes_are_left_alone(bytes: Vec<u8>) {
             let is_ours = content(&bytes) != Content::Foreign;
             proptest::prop_assert!(!is_ours || bytes.iter().all(|byte| *byte == 0) || b"distrilock end ".starts_with(&bytes));
         }
 
         /// Every run is read as it was written, whatever was there before, and fits.
         #[test]
-        fn round_trip(
+        fn a_run_is_read_as_it_was_written(
             began_ms in 0..i64::MAX,
             period_ms: u64,
             counts: bool,

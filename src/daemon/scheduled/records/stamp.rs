@@ -27,16 +27,16 @@ use distrilock_protocol::want::JobKey;
 /// Performs the engine's `Stamp` call. If `run` counts as a run of the name, it is written to the
 /// stamp; otherwise the stamp is only read. Returns the age of the last run that counts. The caller
 /// holds the name's lock.
-pub(crate) fn read_or_write_stamp(files: &LockDirectory, name: &LockName, run: Option<Run>) -> CallResult {
-    let stamp = NameFile::of(files, &STAMPS, name);
+pub(crate) fn read_or_write_stamp(lock_dir: &LockDirectory, name: &LockName, run: Option<Run>) -> CallResult {
+    let stamp = NameFile::of(lock_dir, &STAMPS, name);
     let result = match run {
-        Some(run) if run.counts => write_stamp(files, name, run),
+        Some(run) if run.counts => write_stamp(lock_dir, name, run),
         // Only this job's success will count. It has to learn now if that could not be recorded.
         Some(Run { state: Some(RunState::Begun), job: Some(job), .. }) => {
-            reserve_stamp(&stamp).and_then(|()| read_age_ms(files, name, &stamp, Some(job)))
+            reserve_stamp(&stamp).and_then(|()| read_age_ms(lock_dir, name, &stamp, Some(job)))
         }
-        Some(run) => read_age_ms(files, name, &stamp, run.job),
-        None => read_age_ms(files, name, &stamp, None),
+        Some(run) => read_age_ms(lock_dir, name, &stamp, run.job),
+        None => read_age_ms(lock_dir, name, &stamp, None),
     };
     match result {
         Ok(age_ms) => CallResult::Stamp(age_ms.map(Millis)),
@@ -59,7 +59,7 @@ pub(super) fn reserve_stamp(stamp: &NameFile<'_>) -> Result<(), Cause> {
 /// Returns how long ago the last run under a name began, or `None` if none is remembered. With a
 /// `job`, runs that are known to be those of other jobs do not count.
 fn read_age_ms(
-    files: &LockDirectory,
+    lock_dir: &LockDirectory,
     name: &LockName,
     stamp: &NameFile<'_>,
     job: Option<JobKey>,
@@ -74,43 +74,43 @@ fn read_age_ms(
         Content::Foreign => return Err(Cause::ForeignStamp),
     };
     let began_ms = match job {
-        Some(job) => read_by_job(files, name).began_ms(stamp_ms, job),
+        Some(job) => read_by_job(lock_dir, name).began_ms(stamp_ms, job),
         None => Some(stamp_ms),
     };
     let Some(began_ms) = began_ms else {
         return Ok(None);
     };
-    let now_ms = files.time_ms().map_err(failed)?;
+    let now_ms = lock_dir.time_ms().map_err(failed)?;
     // A clock that was set back may be behind the stamp. The distance then counts as the age, so
     // that no stamp lasts forever.
     Ok(Some(now_ms.abs_diff(began_ms)))
 }
 
 /// Writes the beginning of `run` to a name's stamp, and returns the run's age.
-fn write_stamp(files: &LockDirectory, name: &LockName, run: Run) -> Result<Option<u64>, Cause> {
+fn write_stamp(lock_dir: &LockDirectory, name: &LockName, run: Run) -> Result<Option<u64>, Cause> {
     let failed = |error: io::Error| Cause::io(Operation::WriteStamp, &error);
     // The clock is read first, so that the time that it takes to make room does not move the run.
     let began_ms = if run.is_forgotten() {
         // No period reaches back to 1970.
         0
     } else {
-        let now_ms = files.time_ms().map_err(failed)?;
+        let now_ms = lock_dir.time_ms().map_err(failed)?;
         now_ms.saturating_sub(run.age_ms.into())
     };
-    write_stamp_at(files, name, began_ms, run.period_ms, run.job)?;
+    write_stamp_at(lock_dir, name, began_ms, run.period_ms, run.job)?;
     Ok(Some(run.age_ms.into()))
 }
 
 /// Writes a time to a name's stamp. It refuses to overwrite a file that is not a stamp.
 pub(super) fn write_stamp_at(
-    files: &LockDirectory,
+    lock_dir: &LockDirectory,
     name: &LockName,
     began_ms: i64,
     period_ms: u64,
     job: Option<JobKey>,
 ) -> Result<(), Cause> {
     let failed = |error: io::Error| Cause::io(Operation::WriteStamp, &error);
-    let stamp = NameFile::of(files, &STAMPS, name);
+    let stamp = NameFile::of(lock_dir, &STAMPS, name);
     let file = stamp.open_or_create(&RUN)?;
     let previous_bytes = STAMPS.read(&file).map_err(failed)?;
     let previous_ms = match content(&previous_bytes) {
@@ -120,7 +120,7 @@ pub(super) fn write_stamp_at(
     };
     if job.is_some() {
         // This comes first, because the stamp may be the only record of the previous run.
-        preserve_run_of_unknown_job(files, name, previous_ms);
+        preserve_run_of_unknown_job(lock_dir, name, previous_ms);
     }
     stamp.write(&file, text(began_ms, period_ms).as_bytes())
 }
@@ -133,8 +133,8 @@ mod tests {
     use super::*;
     use crate::limits::STAMPS_MAX;
 
-    fn stamp(files: &LockDirectory, age_ms: Option<u32>) -> CallResult {
-        read_or_write_stamp(files, &LockName::parse(b"n").unwrap(), age_ms.map(|age_ms| Run::new(age_ms, 90_000)))
+    fn stamp(lock_dir: &LockDirectory, age_ms: Option<u32>) -> CallResult {
+        read_or_write_stamp(lock_dir, &LockName::parse(b"n").unwrap(), age_ms.map(|age_ms| Run::new(age_ms, 90_000)))
     }
 
     /// A stamp has the age that it was given, and grows older from there. Another daemon of the
@@ -142,44 +142,44 @@ mod tests {
     #[test]
     fn a_stamp_is_found_again() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().to_owned());
-        assert_eq!(stamp(&files, None), CallResult::Stamp(None));
-        assert_eq!(stamp(&files, Some(60_000)), CallResult::Stamp(Some(Millis(60_000))));
+        let lock_dir = LockDirectory::new(directory.path().to_owned());
+        assert_eq!(stamp(&lock_dir, None), CallResult::Stamp(None));
+        assert_eq!(stamp(&lock_dir, Some(60_000)), CallResult::Stamp(Some(Millis(60_000))));
         let other = LockDirectory::new(directory.path().to_owned());
         let CallResult::Stamp(Some(Millis(age_ms))) = stamp(&other, None) else { panic!("no stamp") };
         assert!((60_000..120_000).contains(&age_ms), "{age_ms}");
         assert_eq!(stamp(&other, Some(0)), CallResult::Stamp(Some(Millis(0))));
-        let CallResult::Stamp(Some(Millis(age_ms))) = stamp(&files, None) else { panic!("no stamp") };
+        let CallResult::Stamp(Some(Millis(age_ms))) = stamp(&lock_dir, None) else { panic!("no stamp") };
         assert!(age_ms < 60_000, "{age_ms}");
     }
 
     /// A stamp of the future, left by a clock that was set back, is as old as it is far away. A
     /// torn one counts as none, and the next write completes it.
     #[test]
-    fn stamps_of_the_future_and_torn_ones() {
+    fn future_stamps_age_and_torn_ones_do_not_count() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().to_owned());
-        stamp(&files, Some(0));
+        let lock_dir = LockDirectory::new(directory.path().to_owned());
+        stamp(&lock_dir, Some(0));
         let path = directory.path().join(".distrilock/stamps/n.run");
-        let ahead = files.time_ms().unwrap() + 3_600_000;
+        let ahead = lock_dir.time_ms().unwrap() + 3_600_000;
         fs::write(&path, text(ahead, 0)).unwrap();
-        let CallResult::Stamp(Some(Millis(age_ms))) = stamp(&files, None) else { panic!("no stamp") };
+        let CallResult::Stamp(Some(Millis(age_ms))) = stamp(&lock_dir, None) else { panic!("no stamp") };
         assert!((3_000_000..=3_600_000).contains(&age_ms), "{age_ms}");
         for length in 0..TEXT_BYTES {
             let blank = vec![0; length];
             for torn in [&text(ahead, 0).as_bytes()[..length], &blank] {
                 fs::write(&path, torn).unwrap();
-                assert_eq!(stamp(&files, None), CallResult::Stamp(None), "{length}");
-                assert_eq!(stamp(&files, Some(7)), CallResult::Stamp(Some(Millis(7))), "{length}");
+                assert_eq!(stamp(&lock_dir, None), CallResult::Stamp(None), "{length}");
+                assert_eq!(stamp(&lock_dir, Some(7)), CallResult::Stamp(Some(Millis(7))), "{length}");
                 assert_eq!(fs::read(&path).unwrap().len(), TEXT_BYTES, "{length}");
             }
         }
         for far in [text(i64::MAX, u64::MAX), text_without_period(i64::MAX)] {
             fs::write(&path, &far).unwrap();
-            assert!(matches!(stamp(&files, None), CallResult::Stamp(Some(_))), "the end of time is far away");
+            assert!(matches!(stamp(&lock_dir, None), CallResult::Stamp(Some(_))), "the end of time is far away");
             // The first version's line was replaced by a longer one when the power was lost.
             fs::write(&path, format!("{far}{}", "\0".repeat(TEXT_BYTES - far.len()))).unwrap();
-            assert!(matches!(stamp(&files, None), CallResult::Stamp(_)), "{far}");
+            assert!(matches!(stamp(&lock_dir, None), CallResult::Stamp(_)), "{far}");
         }
     }
 
@@ -188,15 +188,15 @@ mod tests {
     /// elsewhere, a link, a FIFO that nobody reads, a directory; and a link in the place of the
     /// directory.
     #[test]
-    fn what_is_no_stamp() {
+    fn what_is_no_stamp_is_refused_and_left_alone() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().to_owned());
-        stamp(&files, Some(0));
+        let lock_dir = LockDirectory::new(directory.path().to_owned());
+        stamp(&lock_dir, Some(0));
         let path = directory.path().join(".distrilock/stamps/n.run");
         let outside = directory.path().join("outside");
         fs::write(&outside, text(0, 0)).unwrap();
         let refused = |what: &str| {
-            let causes = [None, Some(0)].map(|age_ms| match stamp(&files, age_ms) {
+            let causes = [None, Some(0)].map(|age_ms| match stamp(&lock_dir, age_ms) {
                 CallResult::Failed(fault) => fault.cause,
                 result => panic!("{what}: {result:?}"),
             });
@@ -232,13 +232,13 @@ mod tests {
     #[test]
     fn stamps_have_a_limit() {
         let directory = tempfile::tempdir().unwrap();
-        let files = LockDirectory::new(directory.path().to_owned());
-        stamp(&files, Some(0));
+        let lock_dir = LockDirectory::new(directory.path().to_owned());
+        stamp(&lock_dir, Some(0));
         for n in 1..STAMPS_MAX {
             File::create(directory.path().join(format!(".distrilock/stamps/x{n}.run"))).unwrap();
         }
-        assert_eq!(stamp(&files, Some(0)), CallResult::Stamp(Some(Millis(0))));
-        let new = read_or_write_stamp(&files, &LockName::parse(b"m").unwrap(), Some(Run::new(0, 0)));
+        assert_eq!(stamp(&lock_dir, Some(0)), CallResult::Stamp(Some(Millis(0))));
+        let new = read_or_write_stamp(&lock_dir, &LockName::parse(b"m").unwrap(), Some(Run::new(0, 0)));
         let CallResult::Failed(fault) = new else { panic!("too many") };
         assert_eq!(fault.cause, Cause::StampsFull);
     }
