@@ -11,7 +11,7 @@ pub(crate) enum Liveness {
     Alive,
     /// Its file is unlocked or gone, or nobody listens on its socket.
     Dead,
-    /// Its file or socket exists, but cannot be examined just now.
+    /// Its file or socket cannot be examined just now, or its file may have been replaced.
     Unknown,
 }
 
@@ -105,6 +105,14 @@ impl Daemon {
     /// The name of its host, as messages and replies show it: empty if it is not known.
     pub(crate) fn shown_host(&self) -> &str {
         self.host.as_deref().unwrap_or_default()
+    }
+
+    /// Whether both may be one process: neither their hosts nor their process numbers are known to
+    /// differ.
+    pub(super) fn may_be_same_process(&self, other: &Self) -> bool {
+        let hosts_differ = self.host.is_some() && other.host.is_some() && self.host != other.host;
+        let pids_differ = self.pid.is_some() && other.pid.is_some() && self.pid != other.pid;
+        !hosts_differ && !pids_differ
     }
 
     /// Whether it has the process number and the host name of this very process.

@@ -1,6 +1,10 @@
 //! Lists the daemons that may be alive. Each has a keeper file; those of releases up to 0.3 have
 //! only a presence file on a network file system, and a socket on a local one.
+//!
+//! A daemon replaces its keeper file by one of another name when a file server has dropped its
+//! locks. So a file that is gone or unlocked proves a death only if no other file is that daemon's.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use rustix::io::Errno;
@@ -14,6 +18,9 @@ use crate::daemon::storage::daemon_dir::{
 use crate::daemon::storage::keeper_file::OtherKeeperFile;
 use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::daemon::storage::network::presence::{StatedVersion, others};
+
+/// How often the keeper files are listed while further ones turn out to be gone or unlocked.
+const LISTINGS_MAX: usize = 10;
 
 /// All daemons that are alive or may be, this one among them. This may wait for a file server.
 ///
@@ -35,14 +42,35 @@ pub(crate) fn live_daemons(lock_dir: &LockDirectory) -> io::Result<Vec<Daemon>> 
 
 /// The daemons that have keeper files, and are alive or may be.
 pub(super) fn daemons_with_keeper_files(dir: &DaemonDir) -> io::Result<Vec<Daemon>> {
+    examine_listed(dir, || dir.names(&[KEEPER_PREFIX]))
+}
+
+/// Examines the keeper files that `list` returns. A file that is gone or unlocked may have been
+/// replaced since it was listed, so each such file causes another listing.
+fn examine_listed(dir: &DaemonDir, mut list: impl FnMut() -> io::Result<Vec<String>>) -> io::Result<Vec<Daemon>> {
     let mut daemons = Vec::new();
-    for keeper_file in dir.names(&[KEEPER_PREFIX])? {
-        let daemon = examine_keeper_file(dir, keeper_file);
-        if daemon.liveness.may_be_alive() {
-            daemons.push(daemon);
+    let mut living_files = BTreeSet::new();
+    let mut dead_files = BTreeSet::new();
+    for _ in 0..LISTINGS_MAX {
+        let dead_before = dead_files.len();
+        for keeper_file in list()? {
+            // The others are examined again, because a new file is unlocked for a moment.
+            if living_files.contains(&keeper_file) {
+                continue;
+            }
+            let daemon = examine_keeper_file(dir, keeper_file.clone());
+            if daemon.liveness.may_be_alive() {
+                living_files.insert(keeper_file);
+                daemons.push(daemon);
+            } else {
+                dead_files.insert(keeper_file);
+            }
+        }
+        if dead_files.len() == dead_before {
+            return Ok(daemons);
         }
     }
-    Ok(daemons)
+    Err(io::Error::other("the files of the daemons keep changing"))
 }
 
 /// Reads a daemon's keeper file again, to learn whether it has died or confirmed another revision.
@@ -53,10 +81,26 @@ pub(crate) fn refresh(dir: &DaemonDir, known: Daemon) -> Daemon {
         return known;
     };
     let current = examine_keeper_file(dir, keeper_file);
-    if current.liveness == Liveness::Dead || current.host.is_some() {
+    if current.liveness == Liveness::Dead {
+        return refresh_from_other_files(dir, known);
+    }
+    if current.host.is_some() {
         return current;
     }
     Daemon { liveness: current.liveness, ..known }
+}
+
+/// Searches for the new keeper file of a daemon whose known one is gone or unlocked. The daemon is
+/// dead if no file can be its own. If several can, the lowest of their revisions counts.
+fn refresh_from_other_files(dir: &DaemonDir, known: Daemon) -> Daemon {
+    let Ok(daemons) = daemons_with_keeper_files(dir) else {
+        return Daemon { liveness: Liveness::Unknown, ..known };
+    };
+    let candidates = daemons.iter().filter(|other| other.may_be_same_process(&known));
+    match candidates.map(|other| other.settings_revision).min() {
+        Some(settings_revision) => Daemon { liveness: Liveness::Unknown, settings_revision, ..known },
+        None => Daemon { liveness: Liveness::Dead, ..known },
+    }
 }
 
 /// Finds out from a keeper file whether its daemon lives, and who it is.
@@ -137,4 +181,60 @@ fn add_earlier_by_presence_files(dir: &DaemonDir, daemons: &mut Vec<Daemon>) -> 
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::daemon::storage::daemon_dir::OwnedFile;
+    use crate::daemon::storage::keeper_file::KeeperFile;
+    use distrilock_engine::time::Millis;
+
+    /// A change of the settings waits for a daemon, which replaces its keeper file, confirms the
+    /// change in the new one, and ends. A daemon of another host runs all the while.
+    #[test]
+    fn a_daemon_that_replaces_its_keeper_file_is_not_taken_for_dead() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock_dir = LockDirectory::new(directory.path().into());
+        let own = KeeperFile::new(&lock_dir, Millis::ZERO);
+        own.create(&lock_dir).unwrap();
+        own.confirm_settings(6);
+        let daemon = live_daemons(&lock_dir).unwrap().remove(0);
+        let other = OwnedFile::create(&lock_dir.dir, None, KEEPER_PREFIX, 0).unwrap();
+        fs::write(&other.path, format!(r#"{{"host":"another host","pid":{}}}"#, std::process::id())).unwrap();
+
+        own.create(&lock_dir).unwrap();
+        let daemon = refresh(&lock_dir.dir, daemon);
+        assert!(daemon.liveness.may_be_alive() && daemon.settings_revision == 6, "{daemon:?}");
+
+        own.confirm_settings(7);
+        let daemon = refresh(&lock_dir.dir, daemon);
+        assert!(daemon.liveness.may_be_alive() && daemon.settings_revision == 7, "{daemon:?}");
+
+        own.remove();
+        assert_eq!(refresh(&lock_dir.dir, daemon).liveness, Liveness::Dead);
+    }
+
+    /// A daemon replaces its keeper file after the directory was listed, and before the file is
+    /// read.
+    #[test]
+    fn a_keeper_file_that_is_replaced_after_the_listing_is_found() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock_dir = LockDirectory::new(directory.path().into());
+        let own = KeeperFile::new(&lock_dir, Millis::ZERO);
+        own.create(&lock_dir).unwrap();
+        let mut listings = 0;
+        let list = || {
+            let names = lock_dir.dir.names(&[KEEPER_PREFIX]);
+            listings += 1;
+            if listings == 1 {
+                own.create(&lock_dir).unwrap();
+            }
+            names
+        };
+        let daemons = examine_listed(&lock_dir.dir, list).unwrap();
+        assert!(daemons.len() == 1 && daemons[0].is_this_process(), "{daemons:?}");
+    }
 }
