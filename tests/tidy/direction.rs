@@ -253,7 +253,7 @@ const FILE_PLACES: [&str; 3] =
 const MARKER: &str = "cli/verbs/lock/detached/descriptor/marker.rs";
 
 /// What uses such a word elsewhere, by the file's end, and why.
-const FILE_WORDS_ELSEWHERE: [(&str, &str, &str); 19] = [
+const FILE_WORDS_ELSEWHERE: [(&str, &str, &str); 17] = [
     ("cli/verbs/cert/files.rs", "flock", "locks the folder in which it makes the files of clients"),
     ("cli/verbs/cert/files.rs", "remove_file", "removes a credential that a client no longer has"),
     ("cli/verbs/fence.rs", "fcntl", "where nix has the type for flock(2), which locks the records of fences"),
@@ -266,9 +266,7 @@ const FILE_WORDS_ELSEWHERE: [(&str, &str, &str); 19] = [
     ("cli/verbs/run/ci/stream.rs", "fcntl", "where nix has the flags of open(2)"),
     ("cli/verbs/run/ci/stream.rs", "OpenOptions", "opens a pseudo-terminal with O_NOCTTY"),
     ("cli/verbs/run/launcher.rs", "fcntl", "where nix has the flags of pipe2(2)"),
-    ("cli/verbs/run/launcher_link.rs", "fcntl", "where nix has the flags of open(2)"),
     ("cli/verbs/run/launcher_link.rs", "OpenOptions", "opens an inherited pipe anew, without blocking"),
-    ("cli/verbs/run/job.rs", "fcntl", "where nix has the flags of pipe2(2)"),
     ("systemd/sockets.rs", "fcntl", "names the call in an error of a socket"),
     ("daemon/process/resource_limits.rs", "fcntl", "duplicates a descriptor to a high number, so that the table grows"),
     ("daemon/process/bind.rs", "flock", "locks the folder in which it binds a Unix socket"),

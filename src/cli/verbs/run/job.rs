@@ -8,9 +8,8 @@ use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use nix::fcntl::OFlag;
 use nix::sys::signal::{Signal, kill, killpg};
-use nix::unistd::{Pid, pipe2};
+use nix::unistd::Pid;
 use tokio::net::unix::pipe::Receiver;
 
 use super::children::{self, Ending};
@@ -86,9 +85,9 @@ impl Job {
         given_signals: GivenSignals,
         environment: &LockEnvironment,
     ) -> io::Result<Self> {
-        let (ready, ready_end) = pipe2(OFlag::O_CLOEXEC)?;
-        let (gate_end, gate) = pipe2(OFlag::O_CLOEXEC)?;
-        let ready = Receiver::from_owned_fd(ready)?;
+        let (ready, ready_end) = io::pipe()?;
+        let (gate_end, gate) = io::pipe()?;
+        let ready = Receiver::from_owned_fd(ready.into())?;
         make_inheritable(&ready_end)?;
         make_inheritable(&gate_end)?;
         let mut command = exec_shim::command(given_signals, [ready_end.as_raw_fd(), gate_end.as_raw_fd()]);
@@ -111,7 +110,7 @@ impl Job {
             placement: Placement::Background,
             stopped_along: None,
             reaped: false,
-            gate: Some(gate),
+            gate: Some(gate.into()),
             shim_progress: ready,
             witness: None,
             sweep: Sweep::Unwatched,

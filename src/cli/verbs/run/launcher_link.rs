@@ -9,7 +9,7 @@ use std::os::fd::RawFd;
 use std::os::unix::fs::OpenOptionsExt;
 
 use nix::errno::Errno;
-use nix::fcntl::OFlag;
+use nix::libc::O_NONBLOCK;
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpgid, getppid};
@@ -70,8 +70,7 @@ impl LauncherLink {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
         let reports = take_inherited(report_writer, File::options().write(true))?;
-        let nonblocking = OFlag::O_NONBLOCK.bits();
-        let passed_on = take_inherited(signal_reader, File::options().read(true).custom_flags(nonblocking))?;
+        let passed_on = take_inherited(signal_reader, File::options().read(true).custom_flags(O_NONBLOCK))?;
         let user_job = UserJob { launcher, group: getpgid(Some(launcher)).unwrap_or(launcher) };
         Ok(Self {
             signals: watched(signals)?,
