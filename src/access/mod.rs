@@ -322,7 +322,7 @@ impl Access {
         who: &Identity,
         picked: Option<&Arc<Picked>>,
         peer: &str,
-        had_place: bool,
+        was_counted: bool,
     ) -> Result<Option<Box<Share>>, String> {
         let Some(Allowed { rules, picked }) = self.allowed(who, picked) else { return Ok(None) };
         let Some(limits) = picked.limits() else { return Ok(None) };
@@ -345,7 +345,7 @@ impl Access {
             }
         };
         drop(quotas);
-        let share = Share::new(quota, had_place).map_err(|limit| {
+        let share = Share::new(quota, was_counted).map_err(|limit| {
             let name = if who.is_known() { who.to_string() } else { key };
             format!("{name} already has {limit}")
         })?;
@@ -383,13 +383,13 @@ impl Allowed {
 
     /// Whether it may acquire every lock, in every way.
     #[must_use]
-    pub(crate) fn frees(&self) -> bool {
+    pub(crate) fn allows_every_acquire(&self) -> bool {
         self.rules.allows_every_acquire(&self.picked, None)
     }
 
     /// Whether it may acquire a lock in every way.
     #[must_use]
-    pub(crate) fn frees_lock(&self, lock: &LockName) -> bool {
+    pub(crate) fn allows_every_acquire_of(&self, lock: &LockName) -> bool {
         self.rules.allows_every_acquire(&self.picked, Some(lock))
     }
 }

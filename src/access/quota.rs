@@ -99,11 +99,11 @@ impl Quota {
 impl Share {
     /// Counts a session; an error names the limit that is reached. A session that was counted
     /// before stays, whatever the limit is now: it may hold locks.
-    pub(super) fn new(quota: std::sync::Arc<Quota>, had_place: bool) -> Result<Self, String> {
+    pub(super) fn new(quota: std::sync::Arc<Quota>, was_counted: bool) -> Result<Self, String> {
         let before = quota.sessions.fetch_add(1, Ordering::Relaxed);
         let share = Self { quota, locks: 0, waits: 0 };
         match share.quota.limits.sessions {
-            Some(sessions_max) if before >= sessions_max && !had_place => {
+            Some(sessions_max) if before >= sessions_max && !was_counted => {
                 Err(format!("{sessions_max} sessions, which is the limit (sessions in the access rules)"))
             }
             _ => Ok(share),

@@ -15,7 +15,7 @@ pub(crate) struct Host(Vec<String>);
 
 /// What a list says about a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict<'a> {
+pub(crate) enum HostMatch<'a> {
     /// An entry matches the host.
     Listed,
     /// No entry matches the host.
@@ -66,22 +66,22 @@ impl Host {
     /// Compares the host with entries in lower case, which may have `*` and `?` as wildcards. An
     /// entry matches one of its names, or the part of its own name before the first dot.
     #[must_use]
-    pub(crate) fn judge<'a>(&self, entries: impl IntoIterator<Item = &'a str>) -> Verdict<'a> {
+    pub(crate) fn judge<'a>(&self, entries: impl IntoIterator<Item = &'a str>) -> HostMatch<'a> {
         if self.0.is_empty() {
-            return Verdict::Unlisted;
+            return HostMatch::Unlisted;
         }
         let short = self.short_name();
         let has_domain = self.name_with_domain().is_some();
-        let mut verdict = Verdict::Unlisted;
+        let mut found = HostMatch::Unlisted;
         for entry in entries {
             if matches(entry, short) || self.0.iter().any(|name| matches(entry, name)) {
-                return Verdict::Listed;
+                return HostMatch::Listed;
             }
             if entry.split_once('.').is_some_and(|(first, _)| first == short) {
-                verdict = if has_domain { Verdict::OtherDomain(entry) } else { Verdict::UnknownDomain(entry) };
+                found = if has_domain { HostMatch::OtherDomain(entry) } else { HostMatch::UnknownDomain(entry) };
             }
         }
-        verdict
+        found
     }
 }
 

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use super::usage_error::UsageError;
 use super::values::ValueError;
 use crate::base::host::own_names;
-use crate::pool_rules::host_list::{Host, Verdict};
+use crate::pool_rules::host_list::{Host, HostMatch};
 use distrilock_client::host_names::normalized;
 
 /// Names of hosts, with `*` and `?` as wildcards; in small letters, and at least one.
@@ -45,9 +45,9 @@ pub(crate) fn entries(lists: &[HostList]) -> impl Iterator<Item = &str> {
 /// own.
 pub(crate) fn is_listed(host: &Host, lists: &[HostList]) -> Result<bool, UsageError> {
     match host.judge(entries(lists)) {
-        Verdict::Listed => Ok(true),
-        Verdict::Unlisted | Verdict::OtherDomain(_) => Ok(false),
-        Verdict::UnknownDomain(entry) => {
+        HostMatch::Listed => Ok(true),
+        HostMatch::Unlisted | HostMatch::OtherDomain(_) => Ok(false),
+        HostMatch::UnknownDomain(entry) => {
             Err(UsageError::UnknownDomain { pattern: entry.to_owned(), host: host.name().to_owned() })
         }
     }
@@ -66,7 +66,7 @@ pub(crate) fn never_matching<'a>(entries: impl IntoIterator<Item = &'a str>) -> 
 
 /// `aliases` are all names that /etc/hosts has for the host `here`.
 fn why_no_match(entry: &str, here: &Host, aliases: &[String]) -> Option<String> {
-    if entry.starts_with('@') || here.judge([entry]) == Verdict::Listed {
+    if entry.starts_with('@') || here.judge([entry]) == HostMatch::Listed {
         return None;
     }
     let is_address = entry.starts_with(|c: char| c.is_ascii_digit())

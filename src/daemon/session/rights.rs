@@ -83,7 +83,7 @@ impl Session {
         let allowed = self.shared.access.allowed(&identity, None);
         let picked = allowed.as_ref().map(Allowed::picked);
         let share = self.shared.access.share(&identity, picked, peer, has_place)?;
-        let is_free = allowed.as_ref().is_none_or(Allowed::frees);
+        let is_free = allowed.as_ref().is_none_or(Allowed::allows_every_acquire);
         let picked = if is_free { None } else { picked.cloned() };
         self.rights = Rights { generation, is_free, picked, has_place: true, share };
         self.charge();
@@ -157,7 +157,7 @@ impl Session {
     pub(super) fn recheck_held_locks(&mut self, after: Option<LockName>, out: &mut Vec<u8>) {
         let identity = self.mailbox.identity();
         let Some(allowed) = self.shared.access.allowed(&identity, None) else { return };
-        if allowed.frees() {
+        if allowed.allows_every_acquire() {
             return;
         }
         let mut last_checked = after;
@@ -179,7 +179,7 @@ impl Session {
     /// revokes the session. A rule can depend on the mode or the slots, so the engine is asked for
     /// those, unless the rules allow this lock in every way.
     fn may_keep(&self, allowed: &Allowed, lock: &LockName) -> bool {
-        if allowed.frees_lock(lock) {
+        if allowed.allows_every_acquire_of(lock) {
             return true;
         }
         allowed.allows(Demand { right: Right::Lock, lock: Some(lock), want: self.how_it_holds(lock) })

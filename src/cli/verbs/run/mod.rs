@@ -78,7 +78,7 @@ use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::{RunOptions, ServerOptions};
 use crate::cli::status;
 use crate::cli::text::output;
-use crate::pool_rules::host_list::{Host, ONLY_THE_DOMAIN_DIFFERS, Verdict};
+use crate::pool_rules::host_list::{Host, HostMatch, ONLY_THE_DOMAIN_DIFFERS};
 use plan::RunPlan;
 
 /// Does the work of one of the inner processes if this is one, and returns its exit status.
@@ -148,7 +148,7 @@ fn runs_here(options: &RunOptions) -> Result<bool, UsageError> {
     let runs_here = is_listed(&host, &options.only_on)?;
     if !runs_here {
         let why = match host.judge(entries(&options.only_on)) {
-            Verdict::OtherDomain(entry) => {
+            HostMatch::OtherDomain(entry) => {
                 format!("this host, {host}, is not in the list of --only-on, where {entry} {ONLY_THE_DOMAIN_DIFFERS}")
             }
             _ => format!("this host, {}, is not in the list of --only-on", host_name()),

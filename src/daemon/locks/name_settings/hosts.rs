@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::daemon::locks::{Locks, Source};
 use crate::daemon::pools::settings_table::SettingsTable;
 use crate::daemon::stop_time::{Cause, Revocation};
-use crate::pool_rules::host_list::{Host, ONLY_THE_DOMAIN_DIFFERS, Verdict};
+use crate::pool_rules::host_list::{Host, HostMatch, ONLY_THE_DOMAIN_DIFFERS};
 use distrilock_engine::time::{Millis, Moment};
 use distrilock_engine::{Asked, Hold, Input, SessionId, Withdrawal};
 use distrilock_protocol::limits::KICK_AFTER_MS;
@@ -71,14 +71,14 @@ impl Locks {
         }
         let host = self.host_of(session);
         match host.judge(hosts_of(table, lock)) {
-            Verdict::Listed => None,
-            Verdict::Unlisted => Some(format!("{host} is not one of the hosts of {lock}")),
-            Verdict::OtherDomain(entry) if !host.has_placeholder_domain() => {
+            HostMatch::Listed => None,
+            HostMatch::Unlisted => Some(format!("{host} is not one of the hosts of {lock}")),
+            HostMatch::OtherDomain(entry) if !host.has_placeholder_domain() => {
                 Some(format!("{host} is not one of the hosts of {lock}, where {entry} {ONLY_THE_DOMAIN_DIFFERS}"))
             }
             // The short name matches, and the host's real domain is unknown. Older clients never
             // send their domain, and a refusal would make their job run nowhere.
-            Verdict::UnknownDomain(entry) | Verdict::OtherDomain(entry) => {
+            HostMatch::UnknownDomain(entry) | HostMatch::OtherDomain(entry) => {
                 if self.name_settings.record_host_without_domain(&host) {
                     let host = host.name();
                     tracing::warn!(
@@ -146,10 +146,10 @@ mod tests {
         let judge = |host: &str| Host::named(&[host]).judge(hosts_of(&table, &job));
         assert_eq!(
             ["db1", "db2.example.com", "web1.example.org", "pi.lab.example.org"].map(judge),
-            [Verdict::Listed; 4]
+            [HostMatch::Listed; 4]
         );
-        assert_eq!(["db10", "web2", "pi", "backend"].map(judge), [Verdict::Unlisted; 4]);
-        assert_eq!(judge("web1.example.com"), Verdict::OtherDomain("web1.example.org"));
-        assert_eq!(judge("web1"), Verdict::UnknownDomain("web1.example.org"));
+        assert_eq!(["db10", "web2", "pi", "backend"].map(judge), [HostMatch::Unlisted; 4]);
+        assert_eq!(judge("web1.example.com"), HostMatch::OtherDomain("web1.example.org"));
+        assert_eq!(judge("web1"), HostMatch::UnknownDomain("web1.example.org"));
     }
 }
