@@ -25,6 +25,15 @@ use crate::settings::ClientCertificates;
 /// authority has a new list beside the old one.
 const SETS_MAX: usize = 16;
 
+/// When the state of the certificates is logged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Occasion {
+    /// The files have just been read, so everything is news.
+    Load,
+    /// Time has passed. Only what expires can have changed.
+    Reminder,
+}
+
 /// How clients are checked, and what an administrator has to know about it.
 #[derive(Clone, Debug)]
 pub(super) struct Clients {
@@ -105,9 +114,8 @@ impl Clients {
         Ok(Self { verifier, authorities: certificates.to_vec(), lists: newest_lists, without_list, unsupported })
     }
 
-    /// Warnings about revocation lists and authorities, as whole sentences. With `only_new`, only
-    /// those about expired lists: the others cannot change until the next reload.
-    pub(super) fn remarks(&self, only_new: bool) -> Vec<String> {
+    /// Warnings about revocation lists and authorities, as whole sentences.
+    pub(super) fn remarks(&self, occasion: Occasion) -> Vec<String> {
         let now = SystemTime::now();
         let mut remarks = Vec::new();
         for list in &self.lists {
@@ -121,7 +129,7 @@ impl Clients {
                 ));
             }
         }
-        if only_new {
+        if occasion == Occasion::Reminder {
             return remarks;
         }
         for name in &self.without_list {
@@ -351,7 +359,7 @@ mod tests {
             serials.iter().copied().filter(|serial| is_revoked(&clients, by, *serial, &[])).collect()
         };
         assert_eq!((refused(&one, &[11, 12, 13, 14]), refused(&two, &[11, 12, 13, 14])), (vec![11, 12], vec![13]));
-        let remarks = clients.remarks(true).join("\n");
+        let remarks = clients.remarks(Occasion::Reminder).join("\n");
         assert!(
             remarks.contains("of the authority two ran out at ") && !remarks.contains("authority one"),
             "{remarks}"
@@ -401,7 +409,7 @@ mod tests {
         let (one, two) = (authority("one", None), authority("two", None));
         let clients = clients(&[&one, &two], vec![list(&one, &[11], 0)]);
         assert!(is_revoked(&clients, &one, 11, &[]) && !is_revoked(&clients, &two, 11, &[]));
-        let remarks = clients.remarks(false).join("\n");
+        let remarks = clients.remarks(Occasion::Load).join("\n");
         assert!(remarks.contains("no revocation list of the authority two,"), "{remarks}");
     }
 

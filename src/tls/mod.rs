@@ -37,7 +37,7 @@ use crate::daemon::storage::daemon_dir::DaemonDir;
 use crate::settings::{ClientCertificates, Settings};
 use crate::systemd::ids;
 pub(crate) use certificate::Validity;
-use clients::Clients;
+use clients::{Clients, Occasion};
 pub(crate) use error::TlsError;
 pub(crate) use expiry::{Expiry, RenewalNotice, WARN_BEFORE};
 use expiry::{Role, directory_of_authority, is_announced, is_forgotten};
@@ -212,12 +212,20 @@ impl Tls {
         }
     }
 
-    /// Logs until when the certificate is valid, as a warning if that is soon. With `only_warn`, it
-    /// logs nothing otherwise.
-    pub(crate) fn log_validity(&self, only_warn: bool) {
+    /// Logs until when the certificate is valid, as a warning if that is soon.
+    pub(crate) fn log_validity(&self) {
+        self.log_state(Occasion::Load);
+    }
+
+    /// Warns of what has expired or soon will, and logs nothing otherwise.
+    pub(crate) fn warn_of_expiry(&self) {
+        self.log_state(Occasion::Reminder);
+    }
+
+    fn log_state(&self, occasion: Occasion) {
         let Loaded { paths, validity, own_authority, clients, .. } = locked(&self.loaded).clone();
         self.log_renewal_notice();
-        for remark in clients.remarks(only_warn) {
+        for remark in clients.remarks(occasion) {
             tracing::warn!("{remark}");
         }
         let path = paths.certificate.display();
@@ -236,7 +244,7 @@ impl Tls {
                 "the certificate {path} runs out at {validity}: replace it, then run systemctl reload distrilock, or \
                  send SIGHUP"
             ),
-            Some(_) if !only_warn => {
+            Some(_) if occasion == Occasion::Load => {
                 tracing::info!("the certificate {path} is valid until {}", validity.within(own_authority))
             }
             Some(_) => {}

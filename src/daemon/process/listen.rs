@@ -178,7 +178,7 @@ impl Listeners {
     fn load_tls(&self, settings: &Settings) -> Result<Option<Arc<Tls>>, StartError> {
         let Some(Listener::Tcp(listener)) = self.tls.iter().chain(&self.wss).next() else { return Ok(None) };
         let tls = Tls::load(settings)?;
-        tls.log_validity(false);
+        tls.log_validity();
         let encrypts = "the kernel encrypts sessions over TLS, and they survive a restart as all others do";
         match try_kernel_tls(listener) {
             Ok(KernelTlsEvidence::Records) => tracing::info!("{encrypts}; each cipher has passed a trial"),

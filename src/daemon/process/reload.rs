@@ -96,7 +96,7 @@ fn reload_certificate(shared: &Shared, tls: &Tls) {
     match tls.reload() {
         Ok(()) => {
             problems.set(Problem::TlsReload, None);
-            tls.log_validity(false);
+            tls.log_validity();
         }
         Err(error) => {
             problems.set(Problem::TlsReload, Some(error.to_string()));

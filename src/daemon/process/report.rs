@@ -78,7 +78,7 @@ pub(super) async fn watch_certificate(tls: Arc<Tls>) {
     days.tick().await;
     loop {
         days.tick().await;
-        tls.log_validity(true);
+        tls.warn_of_expiry();
     }
 }
 

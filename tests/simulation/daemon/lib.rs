@@ -43,7 +43,8 @@ mod tls {
             fn invalidity(&self) -> Option<String>;
             fn renewal_notice(&self) -> Option<RenewalNotice>;
             fn remember_clients(&self, _: crate::daemon::storage::daemon_dir::DaemonDir) -> ();
-            fn log_validity(&self, _: bool) -> ();
+            fn log_validity(&self) -> ();
+            fn warn_of_expiry(&self) -> ();
         }
     }
 }
