@@ -151,25 +151,27 @@ fn shows_network(sockets: &str) -> bool {
 fn certificate(settings: &Settings) -> Option<Finding> {
     const CHECK: &str = "certificate";
     const WHY: &str = "clients refuse a daemon whose certificate has run out";
-    let remedy = "replace it, then run systemctl reload distrilock, or send SIGHUP (docs/operating/tls.md)";
-    Some(match tls::examine(settings)? {
+    const REPLACE: &str = "replace it, then run systemctl reload distrilock, or send SIGHUP (docs/operating/tls.md)";
+    let tls::Examined { validity, authority } = match tls::examine(settings)? {
+        Ok(examined) => examined,
         Err(error) => {
-            Finding::wrong(CHECK, WHY, error.to_string(), "a daemon does not serve TLS with it (docs/operating/tls.md)")
+            let remedy = "a daemon does not serve TLS with it (docs/operating/tls.md)";
+            return Some(Finding::wrong(CHECK, WHY, error.to_string(), remedy));
         }
-        Ok(tls::Examined { validity, authority }) => match validity.left() {
-            None => Finding::wrong(CHECK, WHY, format!("ran out at {validity}"), remedy),
-            Some(left) if left < tls::WARN_BEFORE => {
-                Finding::warning(CHECK, WHY, format!("runs out at {validity}"), remedy)
-            }
-            Some(_) => match validity.within(authority) {
-                end if end.left().is_none_or(|left| left < tls::WARN_BEFORE) => {
-                    let remedy = "renew the authority, as docs/operating/tls.md describes";
-                    Finding::warning(CHECK, WHY, format!("its authority ends at {end}"), remedy)
-                }
-                end => Finding::ok(CHECK, WHY, format!("valid until {end}")),
-            },
-        },
-    })
+    };
+    let Some(left) = validity.left() else {
+        return Some(Finding::wrong(CHECK, WHY, format!("ran out at {validity}"), REPLACE));
+    };
+    if left < tls::WARN_BEFORE {
+        return Some(Finding::warning(CHECK, WHY, format!("runs out at {validity}"), REPLACE));
+    }
+    // A certificate is useless once its authority has expired.
+    let end = validity.within(authority);
+    if end.left().is_none_or(|left| left < tls::WARN_BEFORE) {
+        let remedy = "renew the authority, as docs/operating/tls.md describes";
+        return Some(Finding::warning(CHECK, WHY, format!("its authority ends at {end}"), remedy));
+    }
+    Some(Finding::ok(CHECK, WHY, format!("valid until {end}")))
 }
 
 /// Whether sessions over TLS survive a restart.

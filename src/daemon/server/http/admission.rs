@@ -80,21 +80,26 @@ impl Admission {
         };
         let is_null = origin.eq_ignore_ascii_case("null");
         let page: Option<Origin> = origin.parse().ok();
-        let is_listed = |allowed: &Origins| (page.is_some() || is_null) && allowed.admit(page.as_ref());
-        if self.origins.iter().any(|allowed| *allowed == Origins::Any || is_listed(allowed)) {
-            return Ok(());
-        }
-        // Anybody on the way can change a page that came without TLS. In front of a plain port,
-        // there may be a proxy that ends TLS.
-        let fits = |scheme: &str| !is_tls || scheme.eq_ignore_ascii_case("https");
-        let own = |scheme: &str| host.and_then(|host| format!("{scheme}://{host}").parse::<Origin>().ok());
-        match origin.split_once("://") {
-            Some((scheme, _)) if fits(scheme) && page.is_some() && own(scheme) == page => Ok(()),
-            _ => {
-                let text = format!("Forbidden: to admit pages of this origin, use --allow-origin {origin}");
-                Err((StatusCode::FORBIDDEN, text))
+        // `None` stands for the origin `null`. A malformed origin must not pass for that.
+        let is_well_formed = page.is_some() || is_null;
+        for allowed in &self.origins {
+            if *allowed == Origins::Any || (is_well_formed && allowed.admit(page.as_ref())) {
+                return Ok(());
             }
         }
+        // The daemon's own pages are admitted. Over TLS, such a page must have come over TLS too,
+        // since anybody on the way can change a plain one. A plain port takes both schemes: a
+        // proxy in front of it may end TLS.
+        if let Some((scheme, _)) = origin.split_once("://")
+            && (!is_tls || scheme.eq_ignore_ascii_case("https"))
+            && let Some(host) = host
+            && let Ok(own) = format!("{scheme}://{host}").parse::<Origin>()
+            && page == Some(own)
+        {
+            return Ok(());
+        }
+        let text = format!("Forbidden: to admit pages of this origin, use --allow-origin {origin}");
+        Err((StatusCode::FORBIDDEN, text))
     }
 }
 
