@@ -100,7 +100,7 @@ impl Session {
             Answer::QueueFull => {
                 let queue_max = if self.shared.locks.shards.pool(name).is_some() { POOL_QUEUE_MAX } else { QUEUE_MAX };
                 let message = format!(
-                    "{queue_max} requests wait for the lock {name}, or {QUERIES_MAX} queries about it, which is the \
+                    "{queue_max} requests wait for the lock {name}, or {QUERIES_MAX} questions about it, which is the \
                      limit for one lock; try again later"
                 );
                 Refused::new(ErrorWord::Limit, message)
