@@ -127,13 +127,13 @@ pub(crate) const BOARD_AFTER_MS: u64 = 1000;
 /// How often a daemon writes its board and reads those of others at most, in milliseconds.
 pub(crate) const BOARD_EVERY_MS: u64 = 1000;
 
-/// After reading the locks or the other boards, the thread of the board rests this many times as
-/// long as that took.
-pub(crate) const BOARD_REST_FACTOR: u32 = 10;
+/// After reading the locks or the other boards, the board's thread pauses this many times as long
+/// as that took.
+pub(crate) const BOARD_PAUSE_FACTOR: u32 = 10;
 
-/// How long it rests at most, in milliseconds. What took longer than a tenth of this mostly waited
-/// for the storage: after a minute without a file server, the board must not stay as it is for ten.
-pub(crate) const BOARD_REST_MS_MAX: u64 = 5000;
+/// The longest such pause, in milliseconds. A slow reading has mostly waited for the storage, and a
+/// minute without a file server must not leave the board stale for ten minutes.
+pub(crate) const BOARD_PAUSE_MS_MAX: u64 = 5000;
 
 /// For how long the boards of others are read again after a list or a refusal has needed them, in
 /// milliseconds. A `peek` causes one reading at most.
@@ -162,10 +162,10 @@ pub(crate) const RUNS_STALE_MS: u64 = 60_000;
 
 /// After reading all runs, the next such reading waits for as long as that took, but at most this
 /// many milliseconds: well below [`BOARD_WAIT_MS_MAX`], after which the storage seems to hang.
-pub(crate) const RUNS_REST_MS_MAX: u64 = 250;
+pub(crate) const RUNS_PAUSE_MS_MAX: u64 = 250;
 
-/// Waiting questions about the runs of one name. Only a hung lock directory lets so many pile up.
-pub(crate) const RUNS_QUESTIONS_MAX: usize = 65_536;
+/// Waiting queries about the runs of one name. Only a hung lock directory lets so many pile up.
+pub(crate) const RUNS_QUERIES_MAX: usize = 65_536;
 
 /// Readings of the runs that match patterns, which are kept for the next pages of their lists.
 pub(crate) const RUNS_READINGS_MAX: usize = 16;
@@ -303,7 +303,7 @@ pub(crate) const WATCH_LOCKS_MAX: usize = 16_384;
 pub(crate) const WATCH_NAMES_AT_ONCE: usize = 1024;
 
 /// How many names are compared between two readings of the clock: the access rules may take long.
-pub(crate) const WATCH_NAMES_PER_LOOK: usize = 64;
+pub(crate) const WATCH_NAMES_PER_STEP: usize = 64;
 
 /// For how long a page that was made for one session is shown to others who watch, in milliseconds:
 /// ages on it are as much too young.
@@ -321,7 +321,7 @@ pub(crate) const BOARD_SESSIONS_MAX: usize = 8;
 pub(crate) const PLACE_DOUBT_MS: i64 = 50;
 
 /// No places are derived from boards that were read longer ago than this, in milliseconds.
-pub(crate) const PLACE_AGE_MS_MAX: u64 = 2 * BOARD_REST_MS_MAX;
+pub(crate) const PLACE_AGE_MS_MAX: u64 = 2 * BOARD_PAUSE_MS_MAX;
 
 /// Other daemons' boards that are read: more than there are hosts with one lock directory.
 pub(crate) const BOARDS_MAX: usize = 256;
@@ -669,8 +669,8 @@ pub(crate) const HISTORY_EVENT_BYTES_MAX: usize = 56 * 1024;
 /// has them: a restart, and a second.
 pub(crate) const HISTORY_CONTINUED_MS: u64 = 30_000;
 
-/// Questions about the history that wait in a daemon.
-pub(crate) const HISTORY_QUESTIONS_MAX: usize = 256;
+/// Queries of the history that wait in a daemon.
+pub(crate) const HISTORY_QUERIES_MAX: usize = 256;
 /// How long each may wait, in milliseconds: less than an HTTP request may take.
 pub(crate) const HISTORY_ANSWER_MS_MAX: u64 = 15_000;
 /// For how long after the last one the daemon keeps in memory what it has read, in milliseconds.
@@ -705,13 +705,13 @@ pub(crate) const CHECK_FILE_AFTER_MS: u64 = 1000;
 /// wait one after the other cause one search. Nobody who waits for good notices such a delay.
 pub(crate) const DEADLOCK_BATCH_MS: u64 = 20;
 
-/// How many times as long as a search took the deadlock detector rests after it, so that searches
-/// of up to half a second take a tenth of a core.
-pub(crate) const DEADLOCK_REST_FACTOR: u32 = 10;
+/// After a search, the deadlock detector pauses this many times as long as the search took. So
+/// searches of up to half a second take a tenth of a core.
+pub(crate) const DEADLOCK_PAUSE_FACTOR: u32 = 10;
 
-/// How long it rests at most, in milliseconds. A search that took longer than a tenth of this has
-/// mostly waited, and a stall of a minute must not hide deadlocks for ten.
-pub(crate) const DEADLOCK_REST_MS_MAX: u64 = 5000;
+/// The longest such pause, in milliseconds. A slow search has mostly waited, and a stall of a
+/// minute must not hide deadlocks for ten minutes.
+pub(crate) const DEADLOCK_PAUSE_MS_MAX: u64 = 5000;
 
 /// How often the detector looks at other daemons and at jobs while a session may be part of a
 /// cycle: for [`DEADLOCK_EAGER_MS`] after a wait began, and while it suspects something.
@@ -721,7 +721,7 @@ pub(crate) const DEADLOCK_ROUND_MS: u64 = 250;
 pub(crate) const DEADLOCK_EAGER_MS: u64 = 8000;
 
 /// How often the detector searches otherwise. Each round reads all boards.
-pub(crate) const DEADLOCK_CALM_ROUND_MS: u64 = 5000;
+pub(crate) const DEADLOCK_IDLE_ROUND_MS: u64 = 5000;
 
 /// How long a cycle across daemons has to stay the same: longer than a lock takes to pass from one
 /// daemon to another, or a waiter at a silent daemon to be passed over.

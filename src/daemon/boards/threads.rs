@@ -25,16 +25,16 @@ use crate::daemon::views::snapshot::Snapshot;
 use crate::daemon::views::waits::{ShownWaits, Waits};
 use crate::explain::LockView;
 use crate::limits::{
-    BOARD_EVERY_MS, BOARD_LOCKS_PER_SHARD_MAX, BOARD_RENEWED_MS, BOARD_REST_FACTOR, BOARD_REST_MS_MAX,
+    BOARD_EVERY_MS, BOARD_LOCKS_PER_SHARD_MAX, BOARD_PAUSE_FACTOR, BOARD_PAUSE_MS_MAX, BOARD_RENEWED_MS,
     BOARD_WAIT_MS_MAX, WATCH_LOCKS_PER_SHARD_MAX,
 };
 use distrilock_protocol::v1::{DelayWord, LockDelay};
 
 /// How long each thread rests after a round.
 const DUTY_CYCLE: DutyCycle = DutyCycle {
-    factor: BOARD_REST_FACTOR,
+    factor: BOARD_PAUSE_FACTOR,
     shortest: Duration::ZERO,
-    longest: Duration::from_millis(BOARD_REST_MS_MAX),
+    longest: Duration::from_millis(BOARD_PAUSE_MS_MAX),
 };
 
 /// Starts both threads and those of the runs, before there are sessions.

@@ -87,8 +87,8 @@ use crate::daemon::locks::Locks;
 use crate::daemon::queue::peer_state::PeerState;
 use crate::daemon::telemetry::Telemetry;
 use crate::limits::{
-    BOARD_REST_FACTOR, BOARD_WAIT_MS_MAX, HISTORY_ANSWER_MS_MAX, HISTORY_BYTES, HISTORY_EVERY_MS,
-    HISTORY_QUESTIONS_MAX, HISTORY_READ_KEPT_MS, HISTORY_RETRY_MS,
+    BOARD_PAUSE_FACTOR, BOARD_WAIT_MS_MAX, HISTORY_ANSWER_MS_MAX, HISTORY_BYTES, HISTORY_EVERY_MS, HISTORY_QUERIES_MAX,
+    HISTORY_READ_KEPT_MS, HISTORY_RETRY_MS,
 };
 use crate::settings::Settings;
 use changes::Changes;
@@ -104,7 +104,7 @@ use writer::{Sources, Writer};
 /// Why a question about the history has no answer.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum HistoryError {
-    #[error("{HISTORY_QUESTIONS_MAX} questions about the history wait already, which is the limit; ask again later")]
+    #[error("{HISTORY_QUERIES_MAX} questions about the history wait already, which is the limit; ask again later")]
     TooMany,
     #[error("the history was not read in time: the storage is slow, or the daemon restarts; ask again")]
     Slow,
@@ -173,7 +173,7 @@ impl DirectoryHistory {
         let bytes = settings.history_bytes();
         let started_ms = now_ms();
         let keep_alive = Duration::from_millis(HISTORY_READ_KEPT_MS);
-        let reader = Worker::new("history-reader", 1, HISTORY_QUESTIONS_MAX, Some(keep_alive));
+        let reader = Worker::new("history-reader", 1, HISTORY_QUERIES_MAX, Some(keep_alive));
         Self {
             locks,
             peers,
@@ -252,7 +252,7 @@ impl DirectoryHistory {
             }
             let delay = match written {
                 // There was nothing to write, so a question need not wait a second for its round.
-                Ok(false) => begun.elapsed().saturating_mul(BOARD_REST_FACTOR).min(every),
+                Ok(false) => begun.elapsed().saturating_mul(BOARD_PAUSE_FACTOR).min(every),
                 Ok(true) => every,
                 Err(_) => Duration::from_millis(HISTORY_RETRY_MS),
             };

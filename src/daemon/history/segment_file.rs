@@ -9,7 +9,7 @@ use rustix::fs::fstatvfs;
 use rustix::io::Errno;
 
 use crate::daemon::storage::daemon_dir::{
-    DaemonDir, Folder, HISTORY, OwnedFile, SharedFile, modified_ms, timestamp_ms,
+    DaemonDir, HISTORY, OwnedFile, SharedFile, SubDir, modified_ms, timestamp_ms,
 };
 use crate::daemon::storage::keeper_tag::Kept;
 use crate::daemon::storage::lock_directory::LockDirectory;
@@ -89,7 +89,7 @@ pub(crate) struct OpenSegment {
 
 /// The directory of the segments, open.
 #[derive(Debug)]
-pub(crate) struct HistoryDirectory(Folder);
+pub(crate) struct HistoryDirectory(SubDir);
 
 impl HistoryDirectory {
     /// Opens the directory of the segments. Returns `None` if no daemon has written any history.

@@ -102,7 +102,7 @@ pub(crate) struct Vacated {
     pub(crate) key: u64,
     /// When the newer request arrived. The place is for it, or for a later one that replaces it in
     /// turn.
-    pub(crate) heir_since: Moment,
+    pub(crate) newer_since: Moment,
     /// When the replaced waiter counted as having arrived.
     pub(crate) place: Moment,
 }
@@ -298,7 +298,7 @@ impl Replacements {
     /// place. A place is listed for [`NEWER_KEPT_MS`] after that request has arrived.
     pub(crate) fn vacated(&self) -> Vec<Vacated> {
         let from = clock::now() - Millis(NEWER_KEPT_MS);
-        locked(&self.0).vacated.iter().filter(|vacated| vacated.heir_since >= from).copied().collect()
+        locked(&self.0).vacated.iter().filter(|vacated| vacated.newer_since >= from).copied().collect()
     }
 
     /// Returns whether this daemon has no request that can be replaced. Only while it has one does
@@ -406,7 +406,7 @@ impl Replacements {
         let Replaced { notices, place } = known.mark_older_replaced(newer, Origin::OtherDaemon);
         // The other daemon's request inherits the place once that daemon has read of it.
         if let Some(place) = place {
-            known.vacated.push_front(Vacated { key: newer.key, heir_since: newer.since, place });
+            known.vacated.push_front(Vacated { key: newer.key, newer_since: newer.since, place });
             known.vacated.truncate(NEWER_KEPT_MAX);
         }
         notices
@@ -417,7 +417,7 @@ impl Replacements {
     /// replaced. Returns the notice on which its session moves the request up, or nothing if no
     /// request here inherits the place.
     pub(super) fn inherit(&self, vacated: Vacated) -> Notices {
-        let Vacated { key, heir_since, place } = vacated;
+        let Vacated { key, newer_since, place } = vacated;
         let mut known = locked(&self.0);
         let Some((order, request)) = known.unreplaced.range_mut(Order::all_of(key)).next_back() else {
             return Vec::new();
@@ -425,7 +425,7 @@ impl Replacements {
         let successor = &mut request.preemptible;
         // The request that replaced the waiter may itself have been replaced before it learned of
         // the place, so one that arrived shortly after it counts too.
-        let is_successor = (heir_since..=heir_since + Millis(PLACE_PASSED_ON_MS)).contains(&order.since);
+        let is_successor = (newer_since..=newer_since + Millis(PLACE_PASSED_ON_MS)).contains(&order.since);
         let waits_further_back = successor.place.is_some_and(|own_place| own_place > place);
         if !is_successor || !waits_further_back {
             return Vec::new();
@@ -461,7 +461,7 @@ mod tests {
             let daemon = Replacements::default();
             let own = Supersede::new(&lock(), "anyone", None, Moment(since), Replaces::Waiters, "");
             daemon.replace_by(SessionId(1), RequestId(0), RequestState::Waiting, [(&lock(), &own)].into_iter());
-            let notices = daemon.inherit(Vacated { key: own.key, heir_since: Moment(1000), place: Moment(10) });
+            let notices = daemon.inherit(Vacated { key: own.key, newer_since: Moment(1000), place: Moment(10) });
             assert_eq!(!notices.is_empty(), inherits, "{since}");
         }
     }

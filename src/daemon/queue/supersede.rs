@@ -25,7 +25,7 @@ pub(super) fn written(newer: Vec<Supersede>, vacated: Vec<Vacated>, now_ms: u64,
             None => news.push(News::Newer(request)),
         }
     }
-    for Vacated { key, heir_since: Moment(newer_ms), place: Moment(place_ms) } in vacated {
+    for Vacated { key, newer_since: Moment(newer_ms), place: Moment(place_ms) } in vacated {
         news.push(News::Vacated((key, to_page_clock(newer_ms, ahead_ms), to_page_clock(place_ms, ahead_ms))));
     }
     rotate_onto_page(&mut news, now_ms);
@@ -52,7 +52,7 @@ pub(super) fn hear(locks: &Locks, page: &QueuePage, now_ms: u64, ahead_ms: i64) 
     for &(key, newer_ms, place_ms) in &page.vacated {
         let newer_ms = to_own_clock(newer_ms, ahead_ms);
         let place_ms = to_own_clock(place_ms, ahead_ms);
-        locks.inherit(Vacated { key, heir_since: Moment(newer_ms), place: Moment(place_ms) });
+        locks.inherit(Vacated { key, newer_since: Moment(newer_ms), place: Moment(place_ms) });
     }
     for request in &page.newer {
         hear_request(locks, request, None, now_ms, ahead_ms);

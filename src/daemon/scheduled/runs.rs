@@ -24,7 +24,7 @@ use crate::base::worker::{SubmitError, Worker};
 use crate::daemon::locks::Locks;
 use crate::daemon::queue::peer_state::PeerState;
 use crate::limits::{
-    BOARD_WAIT_MS_MAX, RUNS_FRESH_MS, RUNS_FRESH_MS_PER_NAME, RUNS_QUESTIONS_MAX, RUNS_REST_MS_MAX, RUNS_STALE_MS,
+    BOARD_WAIT_MS_MAX, RUNS_FRESH_MS, RUNS_FRESH_MS_PER_NAME, RUNS_PAUSE_MS_MAX, RUNS_QUERIES_MAX, RUNS_STALE_MS,
 };
 use distrilock_protocol::name::LockName;
 
@@ -79,7 +79,7 @@ pub(crate) struct Runs {
 impl Runs {
     pub(crate) fn new(locks: Arc<Locks>, peers: Arc<PeerState>) -> Self {
         let all = Cached::default();
-        let name_reader = Worker::new("runs", 1, RUNS_QUESTIONS_MAX, None);
+        let name_reader = Worker::new("runs", 1, RUNS_QUERIES_MAX, None);
         Self {
             locks,
             peers,
@@ -87,7 +87,7 @@ impl Runs {
             is_of_scrape: AtomicBool::new(false),
             list_reader: OnceLock::new(),
             name_reader,
-            pattern_reader: Worker::new("runs", 1, RUNS_QUESTIONS_MAX, Some(Duration::ZERO)),
+            pattern_reader: Worker::new("runs", 1, RUNS_QUERIES_MAX, Some(Duration::ZERO)),
             by_patterns: PatternReadings::default(),
             list_progress: AtomicU64::new(0),
             name_progress: AtomicU64::new(0),
@@ -203,7 +203,7 @@ impl Runs {
             let started = Instant::now();
             let answer = Some(self.read(RunsOf::All));
             self.all.finish(Instant::now(), Some(answer));
-            thread::sleep(started.elapsed().min(Duration::from_millis(RUNS_REST_MS_MAX)));
+            thread::sleep(started.elapsed().min(Duration::from_millis(RUNS_PAUSE_MS_MAX)));
         }
     }
 

@@ -12,7 +12,7 @@ use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::sys::stat::lstat;
 
-use super::daemon_dir::{Folder, SharedFile, safe_options, timestamp_ms, unix_time};
+use super::daemon_dir::{SharedFile, SubDir, safe_options, timestamp_ms, unix_time};
 use super::fence::text::{Content, TEXT_BYTES, content_of};
 use super::keeper_file::Crashed;
 use super::local::LocalExecutor;
@@ -133,7 +133,7 @@ impl LockDirectory {
     }
 
     /// Deletes a `file` of a name's record. `lock` is what [`Self::while_unused`] has locked.
-    pub(super) fn remove_under(&self, lock: &OpenFile, folder: &Folder, file: &str) -> io::Result<()> {
+    pub(super) fn remove_under(&self, lock: &OpenFile, folder: &SubDir, file: &str) -> io::Result<()> {
         match self.network() {
             Some(network) => unlink_record(network, lock, folder, file),
             None => Ok(folder.remove(file)?),

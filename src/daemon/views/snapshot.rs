@@ -22,7 +22,7 @@ use crate::base::sync::locked;
 use crate::base::time_slice::TimeSlice;
 use crate::explain::LockView;
 use crate::limits::{
-    LIST_BYTES_ENOUGH, WATCH_NAMES_AT_ONCE, WATCH_NAMES_PER_LOOK, WATCH_PAGE_FRESH_MS, WATCH_PAGES_MAX,
+    LIST_BYTES_ENOUGH, WATCH_NAMES_AT_ONCE, WATCH_NAMES_PER_STEP, WATCH_PAGE_FRESH_MS, WATCH_PAGES_MAX,
 };
 use distrilock_protocol::limits::LIST_LOCKS_MAX;
 use distrilock_protocol::name::LockName;
@@ -190,7 +190,7 @@ impl Snapshot {
             if is_full {
                 return Differences { changes, last: Some(name.clone()) };
             }
-            if compared % WATCH_NAMES_PER_LOOK == 0 && slice.is_over() {
+            if compared % WATCH_NAMES_PER_STEP == 0 && slice.is_over() {
                 break;
             }
         }

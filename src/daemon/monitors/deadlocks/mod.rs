@@ -31,8 +31,8 @@ use crate::daemon::locks::{Locks, Source};
 use crate::daemon::views::remote::RemoteLocks;
 use crate::daemon::views::waits::{Party, Waits};
 use crate::limits::{
-    BOARD_AFTER_MS, DEADLOCK_BATCH_MS, DEADLOCK_CALM_ROUND_MS, DEADLOCK_EAGER_MS, DEADLOCK_REST_FACTOR,
-    DEADLOCK_REST_MS_MAX, DEADLOCK_ROUND_MS, DEADLOCKS_PER_SWEEP_MAX,
+    BOARD_AFTER_MS, DEADLOCK_BATCH_MS, DEADLOCK_EAGER_MS, DEADLOCK_IDLE_ROUND_MS, DEADLOCK_PAUSE_FACTOR,
+    DEADLOCK_PAUSE_MS_MAX, DEADLOCK_ROUND_MS, DEADLOCKS_PER_SWEEP_MAX,
 };
 use cycles::{Enclosed, describe, nesting, session_label, victims};
 use distrilock_engine::deadlock::{Deadlock, Queue, changed, only, stuck};
@@ -43,9 +43,9 @@ use suspicions::{Evidence, Remedy, Suspicions};
 
 /// How long the detector sleeps after a search.
 const DUTY_CYCLE: DutyCycle = DutyCycle {
-    factor: DEADLOCK_REST_FACTOR,
+    factor: DEADLOCK_PAUSE_FACTOR,
     shortest: Duration::ZERO,
-    longest: Duration::from_millis(DEADLOCK_REST_MS_MAX),
+    longest: Duration::from_millis(DEADLOCK_PAUSE_MS_MAX),
 };
 
 /// The deadlock detector's thread, and the flags by which sessions signal it.
@@ -159,7 +159,7 @@ impl Deadlocks {
                     self.break_local_cycles();
                 }
                 let is_eager = !suspicions.is_empty() || now_ms() < last_requested_ms + DEADLOCK_EAGER_MS;
-                let pause = if is_eager { eager_interval } else { Duration::from_millis(DEADLOCK_CALM_ROUND_MS) };
+                let pause = if is_eager { eager_interval } else { Duration::from_millis(DEADLOCK_IDLE_ROUND_MS) };
                 review_at = None;
                 if is_entangled {
                     review_at = Some(Instant::now() + pause.max(DUTY_CYCLE.after(begun.elapsed())));
@@ -301,6 +301,6 @@ mod tests {
     #[test]
     fn a_stall_does_not_put_the_detector_to_sleep() {
         assert_eq!(DUTY_CYCLE.after(Duration::from_millis(100)), Duration::from_secs(1));
-        assert!(DUTY_CYCLE.after(Duration::from_secs(3600)) <= Duration::from_millis(DEADLOCK_CALM_ROUND_MS));
+        assert!(DUTY_CYCLE.after(Duration::from_secs(3600)) <= Duration::from_millis(DEADLOCK_IDLE_ROUND_MS));
     }
 }

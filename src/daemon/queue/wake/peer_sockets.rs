@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use nix::errno::Errno;
 use nix::unistd::{getegid, geteuid};
 
-use crate::daemon::storage::daemon_dir::{DaemonDir, Folder, NEW_SOCKET_SUFFIX, SOCKET_SUFFIX, names_in, proc_path};
+use crate::daemon::storage::daemon_dir::{DaemonDir, NEW_SOCKET_SUFFIX, SOCKET_SUFFIX, SubDir, names_in, proc_path};
 use crate::limits::PEERS_MAX;
 use distrilock_engine::fault::{Fault, Operation};
 
@@ -31,7 +31,7 @@ const SOCKETS_MAX: usize = 4 * PEERS_MAX;
 /// The directory of the daemons' sockets, with one of this daemon.
 #[derive(Debug)]
 pub(crate) struct PeerSockets {
-    folder: Folder,
+    folder: SubDir,
     /// The file name of this daemon's socket.
     own: String,
 }

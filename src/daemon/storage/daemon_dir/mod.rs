@@ -1,7 +1,7 @@
 //! `.distrilock/`, where the daemons of a lock directory keep their own files. This module has the
 //! names of those files, and the file layer through which all of them are used.
 //!
-//! [`DaemonDir`] and [`Folder`] open, create and list files, past the caches of an NFS client. What
+//! [`DaemonDir`] and [`SubDir`] open, create and list files, past the caches of an NFS client. What
 //! they open is a [`SharedFile`]. An [`OwnedFile`] belongs to one process, which keeps it locked.
 //! [`poll`] and [`reread`] wait for other writers.
 //!
@@ -46,7 +46,6 @@
 //! `.distrilock/`.
 
 mod errors;
-mod folder;
 pub(crate) mod framed_text;
 pub(crate) mod name_file;
 mod owned_file;
@@ -55,11 +54,10 @@ mod retry;
 pub(crate) mod room;
 mod root;
 mod shared_file;
+mod sub_dir;
 mod tally;
 
 pub(crate) use errors::{if_exists, is_hard_link, is_no_file, is_one_of};
-pub(crate) use folder::{Folder, names_in, path_of, refresh, safe_options, sync_directory};
-pub(crate) use folder::{proc_path, remove, unique_name};
 pub(crate) use owned_file::OwnedFile;
 pub(crate) use retry::{poll, reread};
 pub(super) use root::file_mode;
@@ -67,6 +65,8 @@ pub(crate) use root::{DaemonDir, OpenedFile};
 pub(crate) use shared_file::note_death;
 pub(crate) use shared_file::{SharedFile, modified_ms, timestamp_ms};
 pub(super) use shared_file::{modified_at, unix_time};
+pub(crate) use sub_dir::{SubDir, names_in, path_of, refresh, safe_options, sync_directory};
+pub(crate) use sub_dir::{proc_path, remove, unique_name};
 
 /// The name of the directory. No lock file can have this name.
 pub(crate) const NAME: &str = ".distrilock";

@@ -5,9 +5,9 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 
-use super::folder::{remove, unique_name};
 use super::root::DaemonDir;
 use super::shared_file::SharedFile;
+use super::sub_dir::{remove, unique_name};
 use crate::daemon::storage::keeper_tag::{Kept, KeptUntilDropped, keep};
 use crate::daemon::storage::ranges::ALL;
 use distrilock_engine::Mode;

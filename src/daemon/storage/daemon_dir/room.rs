@@ -4,7 +4,7 @@
 use super::name_file::{NameFile, NameFileKind, write_failed};
 use super::retention::{Relevance, Retention};
 use super::tally::Tally;
-use super::{Folder, SharedFile, if_exists, timestamp_ms, unix_time};
+use super::{SharedFile, SubDir, if_exists, timestamp_ms, unix_time};
 use crate::base::clock;
 use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::limits::{
@@ -52,7 +52,7 @@ impl NameFile<'_> {
     /// such files pile up, and their directory has a limit. This counts them, deletes a few expired
     /// ones if there are many, and fails with `StampsFull` if there is still no room. The caller
     /// stores the returned count, so that the next creation need not list the directory.
-    fn make_room_and_count(&self, folder: &Folder, record: &Record) -> Result<Tally, Cause> {
+    fn make_room_and_count(&self, folder: &SubDir, record: &Record) -> Result<Tally, Cause> {
         let entries = folder.names().map_err(write_failed)?;
         // Entries that cannot be read, or are not files of this kind, do not count.
         let names: Vec<LockName> = entries.flatten().filter_map(|entry| self.kind.name_of(&entry)).collect();
@@ -68,7 +68,7 @@ impl NameFile<'_> {
     }
 
     /// Deletes a few expired records of `names`, which have files in `folder`. Returns how many.
-    fn delete_old(&self, folder: &Folder, names: &[LockName], record: &Record, retention: Retention) -> usize {
+    fn delete_old(&self, folder: &SubDir, names: &[LockName], record: &Record, retention: Retention) -> usize {
         // Without the time, no file is known to have expired.
         let Ok(now) = self.lock_dir.dir.time() else {
             return 0;
@@ -98,7 +98,7 @@ impl NameFile<'_> {
     /// first. A client is waiting, so this cannot examine them all.
     fn sample_by_age<'n>(
         &self,
-        folder: &Folder,
+        folder: &SubDir,
         names: &'n [LockName],
         now: UnixTime,
     ) -> Vec<(UnixTime, &'n LockName)> {

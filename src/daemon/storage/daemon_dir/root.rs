@@ -10,8 +10,8 @@ use nix::fcntl::OFlag;
 use rustix::fs::{CWD, OFlags};
 
 use super::errors::{if_exists, is_no_file};
-use super::folder::{Folder, names_in, open_at, refresh, remove, unique_name};
 use super::shared_file::{SharedFile, modified_ms, unix_time};
+use super::sub_dir::{SubDir, names_in, open_at, refresh, remove, unique_name};
 use super::{CLOCK_PREFIX, NAME};
 use crate::daemon::storage::mount::Mount;
 use distrilock_engine::time::UnixTime;
@@ -79,25 +79,25 @@ impl DaemonDir {
     }
 
     /// Opens `.distrilock/` in order to open files in it. The descriptor cannot list the directory.
-    pub(crate) fn folder(&self) -> io::Result<Folder> {
-        Folder::at(&self.path, OFlags::PATH, self.open_flags)
+    pub(crate) fn folder(&self) -> io::Result<SubDir> {
+        SubDir::at(&self.path, OFlags::PATH, self.open_flags)
     }
 
     /// Opens `.distrilock/` for reading, for callers that need more than an `O_PATH` descriptor,
     /// for example to lock the directory. This fails unless the directory may be listed.
-    pub(crate) fn readable_folder(&self) -> io::Result<Folder> {
-        Folder::at(&self.path, OFlags::RDONLY, self.open_flags)
+    pub(crate) fn readable_folder(&self) -> io::Result<SubDir> {
+        SubDir::at(&self.path, OFlags::RDONLY, self.open_flags)
     }
 
     /// Opens an existing subdirectory of `.distrilock/`.
-    pub(crate) fn subfolder(&self, name: &str) -> io::Result<Folder> {
+    pub(crate) fn subfolder(&self, name: &str) -> io::Result<SubDir> {
         self.folder()?.subfolder(name)
     }
 
     /// Opens a subdirectory so that its listing includes what other hosts have just created, which
     /// an NFS client's cache could hide. Returns `None` if it does not exist: only the first write
     /// creates it, so there is then nothing to list.
-    pub(crate) fn subfolder_to_list(&self, name: &str) -> io::Result<Option<Folder>> {
+    pub(crate) fn subfolder_to_list(&self, name: &str) -> io::Result<Option<SubDir>> {
         let Some(folder) = if_exists(self.subfolder(name))? else { return Ok(None) };
         self.refresh_listing(&folder.descriptor, "")?;
         Ok(Some(folder))

@@ -12,7 +12,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use serde::{Deserialize, Serialize};
 
 use super::framed_text::{json_of, json_text};
-use super::{DaemonDir, Folder, TALLY_SUFFIX};
+use super::{DaemonDir, SubDir, TALLY_SUFFIX};
 use crate::limits::{STAMPS_MAX, STAMPS_TALLIED};
 
 /// What this version begins with.
@@ -35,7 +35,7 @@ pub(super) type Version = (u64, i64, i64);
 
 /// Returns the directory's inode and change time, or `None` if they cannot be read. They change
 /// when a file is added or deleted, and so show whether a stored count is outdated.
-pub(super) fn version(folder: &Folder) -> Option<Version> {
+pub(super) fn version(folder: &SubDir) -> Option<Version> {
     let found = folder.descriptor.metadata().ok()?;
     Some((found.ino(), found.ctime(), found.ctime_nsec()))
 }
@@ -59,7 +59,7 @@ impl Tally {
     /// `folder`. It shows that there is room for another without listing them. Returns `None` if
     /// the caller has to count: the stored count is missing, unreadable or outdated, or allows no
     /// more files.
-    pub(super) fn read(dir: &DaemonDir, folder_name: &str, folder: &Folder) -> Option<Self> {
+    pub(super) fn read(dir: &DaemonDir, folder_name: &str, folder: &SubDir) -> Option<Self> {
         let bytes = dir.open(&format!("{folder_name}{TALLY_SUFFIX}")).ok()?.read_record(0, BYTES_MAX).ok()?;
         let (tally, recorded_version): (Self, Version) = json_of(HEAD, &bytes)?;
         let has_credit = tally.credit > 0;
@@ -74,7 +74,7 @@ impl Tally {
     /// Stores the count of the files in `folder` after one has been added, so that the next
     /// creation need not list them. `mode` is for the file with the count. Failures are ignored:
     /// without a current count, the next creation lists the files.
-    pub(super) fn add(self, dir: &DaemonDir, folder_name: &str, folder: &Folder, mode: u32) {
+    pub(super) fn add(self, dir: &DaemonDir, folder_name: &str, folder: &SubDir, mode: u32) {
         // A small directory is counted each time.
         if self.files < STAMPS_TALLIED {
             return;

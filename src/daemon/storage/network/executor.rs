@@ -21,7 +21,7 @@ use super::backend::Backend;
 use super::unlink_helper;
 use super::{Network, Proof};
 use crate::base::clock;
-use crate::daemon::storage::daemon_dir::{Folder, refresh};
+use crate::daemon::storage::daemon_dir::{SubDir, refresh};
 use crate::daemon::storage::file_id::FileId;
 use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::daemon::storage::lock_file::{DeletionWatch, LockedSlots, OpenFile, Performed, failed};
@@ -521,7 +521,7 @@ impl<'a> NetworkExecutor<'a> {
 pub(in crate::daemon::storage) fn unlink_record(
     network: &Network,
     lock: &OpenFile,
-    folder: &Folder,
+    folder: &SubDir,
     file: &str,
 ) -> io::Result<()> {
     // The lease was alive when the proof was sent, not necessarily when it was answered.

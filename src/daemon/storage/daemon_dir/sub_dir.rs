@@ -1,4 +1,4 @@
-//! [`Folder`]: an open directory, and the calls on directories that have only a path.
+//! [`SubDir`]: an open directory, and the calls on directories that have only a path.
 //!
 //! Anyone who can write a directory can put anything there. So a symbolic link is never followed,
 //! and a FIFO is never waited for.
@@ -24,13 +24,13 @@ const SAFE: OFlag = OFlag::O_NOFOLLOW.union(OFlag::O_NONBLOCK).union(OFlag::O_NO
 /// An open directory: `.distrilock/`, or one in it. It stays the same directory even if it is
 /// renamed or replaced.
 #[derive(Debug)]
-pub(crate) struct Folder {
+pub(crate) struct SubDir {
     pub(crate) descriptor: File,
     /// The additional flags with which files are opened on this file system.
     open_flags: OFlag,
 }
 
-impl Folder {
+impl SubDir {
     /// Opens the directory at `path`. `access` is `PATH`, which costs a file server no call, or
     /// `RDONLY`. `open_flags` are for the files that are opened in it later.
     pub(super) fn at(path: &Path, access: OFlags, open_flags: OFlag) -> io::Result<Self> {
