@@ -16,6 +16,41 @@ fn a_folder_has_its_module_inside() {
     none(&offences, "a module with a folder is its mod.rs (main.rs for a test)");
 }
 
+/// A condition is hidden in a combinator (CONTRIBUTING.md, "Plain code").
+#[test]
+fn a_condition_is_written_as_if() {
+    let mut offences = Vec::new();
+    for source in sources() {
+        for (n, line) in source.code() {
+            if [".filter(|_|", ".then(", ".then_some("].iter().any(|idiom| line.contains(idiom)) {
+                offences.push(format!("{}:{n}", source.path));
+            }
+        }
+    }
+    none(&offences, "write these conditions with `if`");
+}
+
+/// A test's name is too short to say what has to hold.
+#[test]
+fn the_name_of_a_test_is_a_sentence() {
+    let mut offences = Vec::new();
+    for path in rust_files() {
+        let mut is_test = false;
+        for line in text(&path).lines().map(str::trim) {
+            if line == "#[test]" || line.starts_with("#[tokio::test") {
+                is_test = true;
+            } else if is_test && let Some((_, signature)) = line.split_once("fn ") {
+                is_test = false;
+                let name = signature.split('(').next().unwrap_or_default();
+                if name.split('_').count() < 3 {
+                    offences.push(format!("{path}: {name}"));
+                }
+            }
+        }
+    }
+    none(&offences, "a test's name says what has to hold, in three words or more");
+}
+
 /// A comment is wider than a reader's column.
 #[test]
 fn comments_wrap_at_100_columns() {

@@ -323,7 +323,7 @@ async fn clients_are_introduced() -> Outcome {
 
 /// A server that answers the hello with another version, which means another protocol, is refused.
 #[tokio::test]
-async fn another_version() -> Outcome {
+async fn a_server_of_another_version_is_refused() -> Outcome {
     for version in [0, 2, 99] {
         let (server, _script) = play(move |mut peer| {
             let hello = peer.expect("hello");
@@ -342,7 +342,7 @@ async fn another_version() -> Outcome {
 /// A list that never ends does not fill the memory, and pages that go back or stand still are not
 /// part of the protocol.
 #[tokio::test]
-async fn endless_lists() -> Outcome {
+async fn endless_lists_do_not_fill_the_memory() -> Outcome {
     let (server, script) = play(|mut peer| {
         peer.welcome("local");
         let mut pages = 0_u64;
@@ -412,7 +412,7 @@ async fn the_time_for_all_servers() -> Outcome {
 
 /// A list has as many pages as it needs.
 #[tokio::test]
-async fn long_lists() -> Outcome {
+async fn long_lists_are_read_whole() -> Outcome {
     let (_daemon, servers, _folder) = every_front();
     let client = Client::builder().note("x".repeat(250)).connect(&servers[1..]).await?;
     let mut held = Vec::new();
@@ -582,7 +582,7 @@ async fn strangers_are_told_apart() -> Outcome {
 /// Nobody listens: the error names each address, the reason, and the remedy. The next server is
 /// tried.
 #[tokio::test]
-async fn nobody_listens() -> Outcome {
+async fn an_unreachable_server_is_named_with_the_remedy() -> Outcome {
     let (daemon, servers, folder) = every_front();
     let port = VacantPort::reserve();
     let vacant = port.address();
@@ -850,7 +850,7 @@ async fn a_daemon_goes_mad() -> Outcome {
 
 /// The daemon's last words before it closes are the reason.
 #[tokio::test]
-async fn last_words() -> Outcome {
+async fn the_last_message_of_the_daemon_is_the_reason() -> Outcome {
     let (server, script) = play(|mut peer| {
         peer.welcome("local");
         let request = peer.expect("acquire");
