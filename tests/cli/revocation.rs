@@ -30,7 +30,7 @@ fn damaged(pem: &str) -> String {
 }
 
 /// A list with an entry that cannot be read stays in the file, and each verb that reads it warns
-/// once. The intact list of another authority gets no warning.
+/// once, or refuses. The intact list of another authority gets no warning.
 #[test]
 fn a_damaged_list_is_kept_with_a_warning() {
     let directory = tempfile::tempdir().unwrap();
@@ -48,9 +48,17 @@ fn a_damaged_list_is_kept_with_a_warning() {
 
     let damaged = damaged(&own_list);
     write("a/crl.pem", &damaged);
-    for words in ["revoke a y", "list a", "retire a y", "renew a"] {
+    for words in ["revoke a y", "list a", "retire a y"] {
         let err = cert(words);
         assert_eq!(err.matches(WARNING).count(), 1, "{words}: {err}");
     }
     assert!(read("a/crl.pem").contains(&damaged));
+
+    // A renewal would let x back in.
+    let authority = read("a/ca.pem");
+    let mut renew = Command::new(DISTRILOCK);
+    renew.args(["cert", "renew", "a"]).current_dir(&directory);
+    let refused = ended(renew);
+    assert!(refused.code() != 0 && refused.err.contains(WARNING), "{}", refused.err);
+    assert_eq!(read("a/ca.pem"), authority);
 }

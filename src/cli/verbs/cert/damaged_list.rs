@@ -1,7 +1,7 @@
-//! Warns of a revocation list whose entries cannot be read. Such a list is never rewritten or
+//! Finds a revocation list whose entries cannot be read. Such a list is never rewritten or
 //! dropped, since that would let its clients back in. Daemons refuse the file that contains it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustls::pki_types::CertificateRevocationListDer;
 use webpki::BorrowedCertRevocationList;
@@ -10,14 +10,21 @@ use super::files::{self, shown};
 use crate::cli::text::output::message;
 use crate::tls::pem::Contents;
 
-/// Warns if `crl.pem` has such a list. The callers report a file that cannot be read at all.
-pub(super) fn warn_if_any(directory: &Path) {
+/// The path of `crl.pem`, if it has such a list. The callers report a file that cannot be read at
+/// all.
+pub(super) fn find(directory: &Path) -> Option<PathBuf> {
     let path = directory.join("crl.pem");
-    let Ok(file) = files::read(&path) else { return };
-    let Ok(contents) = Contents::read(&file, "revocation list") else { return };
+    let file = files::read(&path).ok()?;
+    let contents = Contents::read(&file, "revocation list").ok()?;
     if contents.revocation_lists.iter().all(is_readable) {
-        return;
+        return None;
     }
+    Some(path)
+}
+
+/// Warns if `crl.pem` has such a list.
+pub(super) fn warn_if_any(directory: &Path) {
+    let Some(path) = find(directory) else { return };
     message(&format!(
         "warning: {} has a revocation list that cannot be read, so daemons refuse that file, and no new revocation \
          takes effect; restore that list, or delete it and revoke its clients again. Until then, this command treats \

@@ -30,6 +30,11 @@ pub(super) enum CertError {
     Authority(PathBuf),
     #[error("{}", error.of(path))]
     Pem { path: PathBuf, error: PemError },
+    #[error(
+        "{} has a revocation list that cannot be read, so its clients would be renewed too; restore that list, or \
+         delete it and revoke its clients again", .0.display()
+    )]
+    DamagedList(PathBuf),
     #[error("cannot make the certificate: {0}")]
     Make(#[from] rcgen::Error),
     #[error(

@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use super::certificates::{self, read_certificate};
+use super::damaged_list;
 use super::error::CertError;
 use super::files::{self, shown};
 use super::inventory::{self, Inventory, Issued, Standing};
@@ -29,6 +30,10 @@ struct Renewal<'a> {
 /// Renews everything in the directory. Returns what was done, and what to do next.
 pub(super) fn renew(directory: &Path) -> Result<String, CertError> {
     let _lock = files::lock_clients(directory)?;
+    // The clients on such a list would get new certificates, which no list revokes.
+    if let Some(path) = damaged_list::find(directory) {
+        return Err(CertError::DamagedList(path));
+    }
     let inventory = Inventory::read(directory)?;
     let until = certificates::renew_authority(directory)?;
     let mut renewal = Renewal {
