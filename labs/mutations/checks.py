@@ -12,14 +12,14 @@ from pathlib import Path
 from failures import Failure, Intermittent, Kill
 from weave import Program
 
-# These look at the sources or the manual, or only start programs that are listed here themselves.
-LEFT_OUT = {"tidy", "docs", "simulation", "campaign", "distrilock_testing", "distrilock_simulation"}
+# These have no tests, or only start programs that are listed here themselves.
+LEFT_OUT = {"simulation", "distrilock_testing", "distrilock_simulation"}
 
 # The programs without a harness.
 WHOLE = {"conformance", "fight"}
 
 # As in tests/simulation/tests.rs.
-SEEDS = range(200)
+SEEDS = range(80)
 HAND_OVERS = [str(seed) for seed in range(78)]
 HAND_OVERS += ["2 --stride 1", "1 --stride 10", "25 --count 4 --stride 60", "0 --stride 40"]
 
@@ -97,12 +97,13 @@ def simulation(tree: Path, target: Path) -> list[Check]:
 
 def tests(tree: Path, programs: list[Program]) -> list[Check]:
     slow = set((tree / "tests/slow").read_text().splitlines())
+    slow_programs = {line.split()[-1] for line in slow if line.startswith("--")}
     checks = []
     for program in programs:
         path = str(program.path)
         if program.name in WHOLE:
             checks.append(Check(program.name, [path], program.directory))
-        elif program.name not in LEFT_OUT:
+        elif program.name not in LEFT_OUT | slow_programs:
             for test in sorted(listed(path) - listed(path, "--ignored") - slow):
                 checks.append(Check(f"{program.name} {test}", [path, "--exact", test], program.directory))
     return checks

@@ -8,9 +8,16 @@ fn simulate(arguments: &str, omitted: &str) -> (bool, String) {
     (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
-/// The seeds pass, and not because nothing happens in them.
+/// As many seeds as `tests/run` has time for.
 #[test]
 fn the_first_seeds_pass() {
+    let (passed, printed) = simulate("0 --count 80 --jobs 2", "");
+    assert!(passed && printed.contains("grants: "), "{printed}");
+}
+
+/// The seeds pass, and not because nothing happens in them.
+#[test]
+fn two_hundred_seeds_pass_and_reach_every_case() {
     let (passed, printed) = simulate("0 --count 200 --jobs 2", "");
     assert!(passed, "{printed}");
     let refusals = ["busy", "cancelled", "closing", "deadlock", "mismatch", "replaced", "storage", "timeout"];
