@@ -322,12 +322,12 @@ class BaseHeld:
             if connection.is_forked():
                 connection.forget()
                 grant.lose(session.fork_error())
-            elif now >= session.deadline and now >= grant.first_deadline or now >= grant.until:
-                grant.lose(
-                    session.storage_timeout_error(now, grant)
-                    if now >= grant.until
-                    else session.silence_error(now, grant)
-                )
+            elif now >= min(session.deadline, grant.until):
+                # The connection's thread may not have run since the deadline.
+                if now >= grant.until:
+                    grant.lose(session.storage_timeout_error(now, grant))
+                else:
+                    grant.lose(session.silence_error(now))
                 connection.post(session.check)
                 connection.post(lambda _: session.report(grant))
         return grant.lost
@@ -347,8 +347,7 @@ class BaseHeld:
         """The same for this package's own use: the program learns of no loss by it."""
         if self._released or self._loss():
             return 0.0
-        deadline = max(self._connection.session.deadline, self._grant.first_deadline)
-        return max(min(deadline, self._grant.until) - clock(), 0.0)
+        return max(min(self._connection.session.deadline, self._grant.until) - clock(), 0.0)
 
     def pairs(self) -> Iterator[Tuple[Claim, HeldLock]]:
         """What was asked for, and what is held."""
@@ -415,7 +414,7 @@ class BaseHeld:
             session = self._connection.session
             self._has_seen_stop = _stops.is_seen(session.daemon, session.opened)
             self._grant.is_unaware = not (self._is_told or self._has_raised or self._has_seen_stop)
-            self._connection.release(self._grant, future, is_awaited)
+            self._connection.release(self._grant, future)
             # If a signal interrupts this before, the destructor does it again.
             self._release_posted = True
             _registry.pop(id(self), None)

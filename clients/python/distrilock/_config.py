@@ -197,5 +197,5 @@ def unquoted(text: str) -> str:
 
 
 def has_fast_paths() -> bool:
-    """Whether connections may be reused, and callers may use their sockets themselves."""
+    """Whether connections may be reused."""
     return os.environ.get("DISTRILOCK_NO_FAST_PATHS", "") in ("", "0")

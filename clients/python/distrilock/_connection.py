@@ -3,7 +3,7 @@ and the deadline.
 
 Other threads only leave work for that thread. So a signal or an exception that interrupts them
 cannot interrupt a change of the session, and a destructor, which may run at any moment in any
-thread, can release a lock. While the session is idle, they may borrow the socket: see `_loan`.
+thread, can release a lock.
 
 When Python ends, it stops that thread wherever it is, and then runs destructors and the ends of
 `with` blocks in generators. From then on, a caller that waits for a reply drives the connection
@@ -30,8 +30,7 @@ from typing import Any, Callable, Deque, Dict, Optional, Tuple, TypeVar
 
 from . import _descriptors, _stops, _threads
 from ._connect import Opened, streams
-from ._futures import Outcome, wait_for
-from ._loan import REPLY_WITHIN, Loan
+from ._futures import wait_for
 from ._session import FRAME_BYTES_MAX, Grant, PendingAcquire, Session
 from ._timing import clock
 
@@ -71,8 +70,6 @@ class Connection:
     is_kept = False
     _is_disowned = False
     _wakeup_pair: Tuple[socket.socket, ...] = ()
-    #: False once the program ends: then the session has to know of every lock.
-    may_lend = True
 
     def __init__(self, opened: Opened) -> None:
         self.session = Session(str(opened.server), opened.timing, opened.sent)
@@ -104,11 +101,6 @@ class Connection:
         self._read_at = clock()
         #: How many bytes have come. Even a part of a message is a sign of life.
         self.received_bytes = 0
-        #: The loan that is under way, and the one that begins when the session is idle.
-        self._loan: Optional[Loan] = None
-        self._next_loan: Optional[Loan] = None
-        #: Grants on a network file system expire, and only the session handles that.
-        self._is_local = "valid_ms_min" not in opened.welcome
         #: A time, and what the thread calls then. Set it before `start`.
         self.timer: Optional[Tuple[float, Callable[[], object]]] = None
         self.thread: Optional[threading.Thread] = None
@@ -158,9 +150,6 @@ class Connection:
         """False if the program has closed them while the connection was kept. From then on nothing
         uses or closes them. The thread ends when its timer wakes it."""
         if self.is_kept and not self._is_disowned and not self._finished and not self._descriptors.are_ours():
-            for loan in self._loan, self._next_loan:
-                if loan:
-                    _descriptors.abandon(loan)
             # This comes first: a thread that sees the flag closes what the sockets still refer to.
             self._descriptors.disown()
             self._is_broken = True
@@ -168,52 +157,19 @@ class Connection:
         return not self._is_disowned
 
     def wake(self) -> None:
-        """Wakes the thread, which ends a loan."""
+        """Wakes the thread."""
         self.post(lambda _: None)
 
     def acquire(self, ticket: PendingAcquire) -> None:
         """Sends an acquire. The caller must wait for it, or abandon it."""
-        loan = self._borrow()
-        if not (loan and loan.acquire(ticket)):
-            self.post(lambda now: self.session.acquire(now, ticket))
+        self.post(lambda now: self.session.acquire(now, ticket))
 
-    def release(self, grant: Grant, future: Outcome[None], is_awaited: bool) -> None:
+    def release(self, grant: Grant, future: Future[None]) -> None:
         """Sends a release."""
-        loan = self._borrow() if is_awaited else None
-        if not (loan and loan.release(grant, future)):
-            self.post(lambda now: self._release(now, grant, future))
-
-    def _borrow(self) -> Optional[Loan]:
-        """The loan, unless a request would overtake work that was posted before it."""
-        return None if self._posted or self.process != os.getpid() or sys.is_finalizing() else self._loan
-
-    def _release(self, now: float, grant: Grant, future: Outcome[None]) -> None:
-        session = self.session
-        session.release(now, grant, future)
-        if self._is_local and not (self._next_loan or session.held or session.ended or self.has_no_thread):
-            # After the reply, these system calls would let the caller run before the loan begins.
-            self._next_loan = Loan.prepare(self._stream, session)
-
-    def _read_reply(self, future: Outcome[Any], within: float) -> bool:
-        """Reads the reply to a request that was sent during a loan, or leaves it to the thread.
-        Returns whether the future is done."""
-        borrowed, future.borrowed, is_done = future.borrowed, None, False
-        if borrowed:
-            loan, exchange = borrowed
-            try:
-                is_done = bool(loan.replies.poll(within, 1) and loan.finish(exchange))
-            finally:
-                if not is_done:
-                    self.wake()
-        return is_done
+        self.post(lambda now: self.session.release(now, grant, future))
 
     def wait(self, future: Future[Any], within: Optional[float] = None) -> bool:
         """Waits until something that was posted has an outcome. Returns whether it has."""
-        if isinstance(future, Outcome) and future.borrowed:
-            began = time.monotonic()
-            if self._read_reply(future, REPLY_WITHIN if within is None or within > REPLY_WITHIN else within):
-                return True
-            within = within and max(within - (time.monotonic() - began), 0.0)
         if sys.is_finalizing() and not self._is_last:
             self._take_over()
         if self.has_no_thread:
@@ -223,8 +179,7 @@ class Connection:
 
     def result(self, future: Future[T]) -> T:
         """Waits for an answer that the daemon gives at once, and returns it."""
-        is_done = isinstance(future, Outcome) and self._read_reply(future, REPLY_WITHIN)
-        if not is_done and self.is_unattended() and not self.wait(future, AT_END_MAX):
+        if self.is_unattended() and not self.wait(future, AT_END_MAX):
             self._finish("the daemon does not answer, and this program ends")
         return future.result()
 
@@ -254,7 +209,6 @@ class Connection:
             _with_lock_delay.pop(id(self), None)
             self._stream.close()
             self._posted.clear()
-            self._loan = self._next_loan = None
             self.session.forget()
             # The threads that were about to use them are the parent's.
             self._waking.clear()
@@ -284,7 +238,6 @@ class Connection:
         """Whatever happened, nothing counts as held any more."""
         self.is_kept = False
         self.session.end(why)
-        self._next_loan = None
         if self.has_no_thread and self._is_parked:
             self.send_bye()
         _with_lock_delay.pop(id(self), None)
@@ -391,15 +344,10 @@ class Connection:
             if next_tick is not None:
                 within = min(max(next_tick - clock(), 0.0), WAIT_MAX, within)
             session.unread_for = 0.0
-            if is_lent := bool(self._next_loan and self._can_lend()):
-                self._lend(selector, within)
-            else:
-                self._select(selector, None if within == math.inf else within)
+            self._select(selector, None if within == math.inf else within)
             read_at, self._read_at = self._read_at, clock()
             if session.held and self._read_at - read_at > 2 * WAIT_MAX:
                 session.unread_for = self._read_at - read_at
-            if is_lent:
-                self._lines()
             if self._read():
                 return None
             why = "the daemon closed the connection"
@@ -408,32 +356,6 @@ class Connection:
         self._is_broken = True
         session.end(why)
         return why
-
-    def _can_lend(self) -> bool:
-        return self.may_lend and not (self.has_no_thread or self._input or self._posted) and self.session.is_idle()
-
-    def _lend(self, selector: selectors.BaseSelector, within: float) -> None:
-        """Sleeps, and lends the socket to callers meanwhile."""
-        loan, self._next_loan = self._next_loan, None
-        assert loan
-        selector.unregister(self._stream)
-        selector.register(loan.events, selectors.EVENT_READ)
-        loan.begin()
-        self._loan = loan
-        try:
-            self._select(selector, min(within, loan.until - clock()))
-        finally:
-            if not self._is_disowned:
-                selector.unregister(loan.events)
-                selector.register(self._stream, selectors.EVENT_READ)
-            self._end_loan(self.session.timing.silence_max)
-
-    def _end_loan(self, patience: float) -> None:
-        loan, self._loan = self._loan, None
-        if loan:
-            received = loan.end(patience)
-            self.received_bytes += len(received)
-            self._input += received
 
     def _select(self, selector: selectors.BaseSelector, within: Optional[float]) -> None:
         self._is_parked = True
@@ -473,7 +395,6 @@ class Connection:
             return
         self._drive_mutex = threading.Lock()
         self._waking.clear()
-        self._end_loan(0.0)
         self.session.detach_threads()
         if not self._is_parked:
             # Nobody knows what is sent and read already.
@@ -552,7 +473,6 @@ def _forget() -> None:
 def _wait_until_idle() -> None:
     """Waits until the I/O threads are idle, before Python stops them."""
     until = time.monotonic() + CHANGE_MAX
-    Connection.may_lend = False
     for connection in list(_open.values()):
         connection.wake()
         while not connection.is_idle() and time.monotonic() < until:

@@ -5,11 +5,7 @@ from __future__ import annotations
 
 import os
 import socket
-from contextlib import suppress
-from typing import List, Optional, Tuple
-
-#: The objects that must never close their descriptors.
-_abandoned: List[object] = []
+from typing import Optional, Tuple
 
 
 def _identity(stream: socket.socket) -> Optional[Tuple[int, int]]:
@@ -39,13 +35,3 @@ class Descriptors:
         for stream, identity in self._streams:
             if _identity(stream) != identity:
                 stream.detach()
-
-
-def abandon(owner: object) -> None:
-    """Keeps an object from ever closing its descriptors. An epoll object has no `detach`, and even
-    the end of Python would close it, perhaps before the program's file is flushed."""
-    _abandoned.append(owner)
-    with suppress(ImportError, AttributeError):
-        import ctypes
-
-        ctypes.pythonapi.Py_IncRef(ctypes.py_object(owner))

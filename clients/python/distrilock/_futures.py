@@ -8,7 +8,7 @@ from __future__ import annotations
 import concurrent.futures
 import threading
 from concurrent.futures import Future, InvalidStateError
-from typing import Any, Callable, List, Optional, Tuple, TypeVar
+from typing import Any, Callable, List, Optional, TypeVar
 
 T = TypeVar("T")
 
@@ -53,8 +53,6 @@ class Outcome(Latch, Future[T]):
 
     _value: T
     _error: Optional[BaseException] = None
-    #: The loan and the exchange, if the caller has to read the reply itself (see `_loan`).
-    borrowed: Optional[Tuple[Any, Any]] = None
 
     def __init__(self) -> None:
         self._sleepers = []

@@ -137,15 +137,9 @@ class QueueOptions(NamedTuple):
         return {**members, "replace": replace, "stop_ms": math.ceil(stop_within * 1000)}
 
 
-_NO_QUEUEING = QueueOptions()
-
-
 class AcquireParams:
     """A valid acquire."""
 
-    #: Whether it is for one exclusive lock, with no option but its wait. That is the usual request,
-    #: and it takes shortcuts.
-    is_plain = False
     #: Whether a wait has to reach the daemon before its turn: to replace the calls ahead of it, or
     #: to learn that a name is busy.
     is_immediate = False
@@ -162,12 +156,7 @@ class AcquireParams:
         stop_within: float = 0.0,
     ) -> None:
         self.fence, self.queueing = fence, queueing
-        if len(wanted) == 1 and not fence and queueing == _NO_QUEUEING and type(queueing.priority) is int:
-            self.is_plain = wanted[0][1:] == (False, None, None)
-        if self.is_plain:
-            self.names, self.wanted = [lock_name(wanted[0].name)], list(wanted)
-        else:
-            self._check_names(wanted)
+        self._check_names(wanted)
         #: The names that are not resources.
         self.own_names = self.names
         limit = seconds(wait)
@@ -176,11 +165,10 @@ class AcquireParams:
         self.waits, self.is_unlimited = wait_ms != 0, wait_ms is None
         #: For how many seconds.
         self.wait = math.inf if limit is None or wait_ms is None else float(limit)
-        self.request: Dict[str, Any] = {"op": "acquire", "lock": self.names[0]} if self.is_plain else self._request()
+        self.request: Dict[str, Any] = self._request()
         if self.waits:
             self.request["wait_ms"] = wait_ms
-        if not self.is_plain:
-            self.request.update(queueing.members(self.waits, stop_within))
+        self.request.update(queueing.members(self.waits, stop_within))
 
     def _check_names(self, wanted: Sequence[Claim]) -> None:
         self.names = [lock_name(each.name) for each in wanted]

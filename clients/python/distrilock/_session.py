@@ -91,8 +91,6 @@ def decode(line: bytes) -> Dict[str, Any]:
 class Grant:
     """Locks that were granted together and have not been released."""
 
-    #: The session's deadline by this grant alone, if it was made during a loan.
-    first_deadline = -math.inf
     #: The program releases it without having learnt of any loss, so its work ran to its end.
     is_unaware = False
 
@@ -247,10 +245,10 @@ class Session:
         text = f"{self.server}: the storage did not confirm the lock in time"
         return LostError(text, time_left=self._time_left(now, grant.until))
 
-    def silence_error(self, now: float, grant: Grant) -> LostError:
+    def silence_error(self, now: float) -> LostError:
         """The daemon is silent, and the thread that drives the connection has not noticed yet."""
         text = f"{self.server}: all locks of the connection are lost: the daemon answered nothing in time"
-        return LostError(text, time_left=self._time_left(now, max(self.deadline, grant.first_deadline)))
+        return LostError(text, time_left=self._time_left(now, self.deadline))
 
     def fork_error(self) -> LostError:
         """The error for a lock that a fork has inherited."""
@@ -371,10 +369,6 @@ class Session:
         """Whether it may acquire locks."""
         return not (self.ended or self._leaving or self._revoked)
 
-    def is_idle(self) -> bool:
-        """Whether nothing is held or under way, and any acquire would be sent at once."""
-        return not (self._is_busy() or self._names or self._tickets or self.outbox or self._refusal([]))
-
     def _unusable(self) -> Optional[DistrilockError]:
         if self._leaving and not self.ended:
             return DisconnectedError(f"{self.server}: this client was closed; connect again")
@@ -448,14 +442,6 @@ class Session:
         self.last_id -= 1
         self.acquire(sent, ticket)
         self.outbox.clear()
-
-    def adopt_grant(self, grant: Grant) -> None:
-        """Takes over a grant that was made during a loan."""
-        sent = grant.first_deadline - self.timing.silence_max
-        self._extend_deadline(sent)
-        self._next_ping = sent + self.timing.heartbeat
-        self._names.update(dict.fromkeys(grant.names, False))
-        self.held[grant] = None
 
     def _refusal(self, names: List[str]) -> Optional[DistrilockError]:
         """Why an acquire is not even sent."""

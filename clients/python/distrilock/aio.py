@@ -53,7 +53,6 @@ from ._election import Election
 from ._errors import LimitError, LostError, UnknownOpError
 from ._futures import Outcome
 from ._history import HistoryPages
-from ._loan import REPLY_WITHIN, Loan
 from ._once import LateAfter, Period, Schedule, ScheduledRun, Skipped
 from ._session import Grant
 from ._settings import Change, Configured, SettingsPages, configure_requests, configured
@@ -68,10 +67,6 @@ OnLost = Optional[Callable[[LostError], object]]
 T = TypeVar("T", bound=AsyncContextManager[Any])
 R = TypeVar("R")
 Function = TypeVar("Function", bound=Callable[..., Awaitable[Any]])
-
-#: How many turns of the loop a reply gets before the loop is asked to watch for it, which costs as
-#: much as these turns.
-_TURNS = 4
 
 #: The calls of `on_lost` that are under way. A loop keeps only weak references to its tasks.
 _callbacks: Set[asyncio.Task[Any]] = set()
@@ -117,16 +112,6 @@ async def _wait(connection: Optional[Connection], future: Future[Any], within: O
     if connection and not _can_wait(connection):
         connection.wait(future, within)
         return
-    if connection and isinstance(future, Outcome) and (borrowed := future.borrowed):
-        (loan, exchange), future.borrowed, is_done = borrowed, None, False
-        try:
-            is_done = await _has_reply(loan) and loan.finish(exchange)
-        finally:
-            if not is_done:
-                connection.wake()
-        if is_done or future.done():
-            return
-        del borrowed, loan  # with its descriptors
     loop = asyncio.get_running_loop()
     waiter: asyncio.Future[None] = loop.create_future()
     end = partial(_wake, waiter)
@@ -137,24 +122,6 @@ async def _wait(connection: Optional[Connection], future: Future[Any], within: O
     finally:
         if timer:
             timer.cancel()
-
-
-async def _has_reply(loan: Loan) -> bool:
-    """Waits briefly for the reply to a request that this task has sent during a loan."""
-    for _ in range(_TURNS):
-        await asyncio.sleep(0)
-        if loan.replies.poll(0, 1):
-            return True
-    loop, descriptor = asyncio.get_running_loop(), loan.replies.fileno()
-    waiter: asyncio.Future[None] = loop.create_future()
-    timer = loop.call_later(REPLY_WITHIN, _wake, waiter)
-    try:
-        loop.add_reader(descriptor, _wake, waiter)
-        await waiter
-    finally:
-        timer.cancel()
-        loop.remove_reader(descriptor)
-    return bool(loan.replies.poll(0, 1))
 
 
 def _wake(waiter: asyncio.Future[None], *_: object) -> None:

@@ -1,4 +1,4 @@
-"""Callers that borrow the socket: whatever happens meanwhile, it ends as if the thread had it."""
+"""Whatever interrupts a call or its reply, no lock is left behind and no loss is missed."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import gc
 import itertools
 import os
 import sys
-import threading
 import unittest
 import warnings
 from concurrent.futures import ThreadPoolExecutor
@@ -21,32 +20,11 @@ from support import PATIENCE, Daemon, eventually
 
 import distrilock
 import scripted
-from distrilock import _connection, _idle, _loan, _reuse, aio
-from distrilock._params import AcquireParams
-from distrilock._session import encode
+from distrilock import _idle, _reuse, aio
 
-#: With these, no timer ends a loan, a wait or a connection within a test.
+#: With these, no timer ends a wait or a connection within a test.
 HOUR = 3600.0
 SLOW: Any = {"silence_max": HOUR}
-
-
-def is_lent(client: Any) -> bool:
-    return client._connection._loan is not None
-
-
-def lend(client: Any) -> None:
-    """Lets the thread of an idle client lend its socket, as it does after a release."""
-    connection, is_prepared = client._connection, threading.Event()
-
-    def prepare(_: float) -> None:
-        is_prepared.wait()  # until the wake-up has been sent, which would end the loan
-        with suppress(BlockingIOError):
-            connection._woken.recv(4096)
-        connection._next_loan = _loan.Loan(connection._stream, connection.session)
-
-    connection.post(prepare)
-    is_prepared.set()
-    eventually("it is lent", lambda: not connection._posted and is_lent(client))
 
 
 def interrupt(step: int, handler: Callable[[], object], lock: Callable[[], distrilock.Held]) -> bool:
@@ -73,13 +51,11 @@ def throw(kind: type[BaseException]) -> None:
     raise kind
 
 
-class WithLongLoans(unittest.IsolatedAsyncioTestCase):
+class WithoutTimers(unittest.IsolatedAsyncioTestCase):
     def setUp(self) -> None:
-        timers = (_loan, "LENGTH_MAX"), (_connection, "REPLY_WITHIN"), (aio, "REPLY_WITHIN"), (_reuse, "AGE_MAX")
-        for module, name in timers:
-            patch = mock.patch.object(module, name, HOUR)
-            patch.start()
-            self.addCleanup(patch.stop)
+        patch = mock.patch.object(_reuse, "AGE_MAX", HOUR)
+        patch.start()
+        self.addCleanup(patch.stop)
         _idle.close_all(PATIENCE)
         self.addCleanup(_idle.close_all, PATIENCE)
         gc.freeze()  # so that collections are quick
@@ -91,35 +67,15 @@ class WithLongLoans(unittest.IsolatedAsyncioTestCase):
         asyncio.get_running_loop().set_debug(False)
 
 
-class RealTest(WithLongLoans):
+class RealTest(WithoutTimers):
     def setUp(self) -> None:
         super().setUp()
         self.daemon = Daemon("--dead-after", "1h")
         self.addCleanup(self.daemon.stop)
         self.client, self.other = (distrilock.Client(self.daemon.server, **SLOW) for _ in range(2))
-        lend(self.client)
 
     def is_free(self) -> bool:
         return not self.other.peek("a")["locked"]
-
-    async def test_the_thread_sleeps(self) -> None:
-        """A loop of locks soon needs the thread no more, whatever it asks for."""
-        client = await aio.connect(self.daemon.server, **SLOW)
-        post = mock.patch.object(_connection.Connection, "post", autospec=True, side_effect=_connection.Connection.post)
-        cases: List[Any] = [{}, {"wait": 0}, {"shared": True}, {"slots": 2, "fence": True}]
-        with post as posted:
-            for options in cases * 25:
-                with self.other.lock("a", "b", **options) as held:
-                    self.assertEqual(held.slot, 0 if "slots" in options else None)
-                async with client.lock("c", **options):
-                    pass
-        self.assertLess(posted.call_count, 100)
-
-    def test_the_requests_are_the_same(self) -> None:
-        """The shortcut for plain requests writes what the session would."""
-        for wait in None, True, False, 0, 1e-9, 60:
-            params = AcquireParams([distrilock.Wanted("a-1._")], wait)
-            self.assertEqual(_loan._acquire_line(7, params), encode(7, params.request))
 
     def test_a_signal_handler_comes_at_any_point(self) -> None:
         """It raises, or uses the client. The client lives on, and no lock is left."""
@@ -130,7 +86,6 @@ class RealTest(WithLongLoans):
                     if not interrupt(step, handler, partial(self.client.lock, "a")):
                         break
                     eventually(f"it is free after step {step}", lambda: self.is_free() or gc.collect() < 0)
-                    lend(self.client)
             self.assertGreater(step, 50)
 
     def test_a_signal_interrupts_the_modules_lock_at_any_point(self) -> None:
@@ -153,7 +108,6 @@ class RealTest(WithLongLoans):
 
         with self.other.lock("busy"):
             for name, turns in itertools.product(("a", "busy"), range(15)):
-                lend(client)
                 task = asyncio.create_task(visit(name))
                 for _ in range(turns):
                     await asyncio.sleep(0)
@@ -167,25 +121,24 @@ class RealTest(WithLongLoans):
         with self.other.lock("a"):
             waiting = self.threads.submit(self.client.lock, "a")
             eventually("it waits", lambda: self.other.peek("a")["waiters"])
-            self.assertTrue(is_lent(self.client))
             self.assertRaises(distrilock.AlreadyHeldError, self.client.lock, "a")
             self.client.lock("b").release()
         waiting.result(PATIENCE).release()
 
     def test_a_fork_does_not_hold_the_lock(self) -> None:
-        """The session has not heard of the lock yet."""
+        """The parent keeps it."""
         with self.client.lock("a") as held, warnings.catch_warnings():
             warnings.simplefilter("ignore", DeprecationWarning)
             child = os.fork()
             if not child:
                 os._exit(0 if held.lost else 1)
-            self.assertEqual((os.waitpid(child, 0)[1], is_lent(self.client)), (0, True))
+            self.assertEqual(os.waitpid(child, 0)[1], 0)
             held.verify()
 
 
-class ScriptedTest(WithLongLoans):
+class ScriptedTest(WithoutTimers):
     def acquire(self, reply: Callable[[bytes], bytes] = bytes, silence_max: float = HOUR) -> distrilock.Held:
-        """Acquires a lock during a loan. `reply` may change the daemon's line."""
+        """Acquires a lock. `reply` may change the daemon's line."""
         daemon = scripted.Daemon(dead_after_ms=10**7)
         self.addCleanup(daemon.close)
         connecting = self.threads.submit(distrilock.Client, daemon.server, silence_max=silence_max)
@@ -195,7 +148,6 @@ class ScriptedTest(WithLongLoans):
         assert hello
         self.peer.courtesy(hello)
         self.client = connecting.result(PATIENCE)
-        lend(self.client)
         self.losses: List[distrilock.LostError] = []
         held = self.threads.submit(self.client.lock, "a", wait=0, on_lost=self.losses.append)
         self.peer.send(reply(b'{"id":%d,"ok":true,"lock":"a"}\n' % self.peer.expect("acquire")["id"]))
@@ -205,14 +157,13 @@ class ScriptedTest(WithLongLoans):
         """The lock is lost or revoked, or the connection ends, and the holder calls nothing."""
         for event in "lost", "revoke", None:
             held = self.acquire()
-            self.assertTrue(is_lent(self.client))
             self.peer.say({"event": event, "lock": "a"}) if event else self.peer.close()
             eventually("on_lost is called", lambda: self.losses)
             self.peer.close()
             self.assertRaises(distrilock.LostError, held.release)
 
     def test_a_loss_comes_with_the_grant(self) -> None:
-        """The caller reads both, or a part of the event."""
+        """Both arrive in one read."""
         for reason in b"short", b"long" * 200:
             lost = b'{"event":"lost","lock":"a","reason":"%b"}\n' % reason
             held = self.acquire(partial(lambda event, grant: grant + event, lost))
@@ -240,6 +191,5 @@ class ScriptedTest(WithLongLoans):
         for is_refused in True, False:
             released = self.threads.submit(self.acquire().release)
             request = self.peer.expect("release")
-            self.assertTrue(is_lent(self.client))
             self.peer.no(request, "not_held") if is_refused else self.peer.close()
             self.assertIsInstance(released.exception(PATIENCE), distrilock.LostError)
