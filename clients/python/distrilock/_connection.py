@@ -137,14 +137,20 @@ class Connection:
         self._waking.append(None)
         try:
             if not self._finished and self.has_its_descriptors():
-                self._wake.send(b"!")
-        except OSError:
-            pass  # It is awake, or it has finished and does what is left.
+                self._send_wakeup()
         finally:
             self._waking.pop()
         if self._finished:
             self._close_wakeup_pair()
             self._work()
+
+    def _send_wakeup(self) -> None:
+        try:
+            self._wake.send(b"!")
+        except TimeoutError:
+            raise  # This socket never blocks, so the program's signal handler has raised it.
+        except OSError:
+            pass  # The thread is awake, or it has finished and does what is left.
 
     def has_its_descriptors(self) -> bool:
         """False if the program has closed them while the connection was kept. From then on nothing

@@ -88,6 +88,16 @@ class RealTest(WithoutTimers):
                     eventually(f"it is free after step {step}", lambda: self.is_free() or gc.collect() < 0)
             self.assertGreater(step, 50)
 
+    def test_a_timeout_from_a_signal_handler_reaches_the_caller(self) -> None:
+        """It is an OSError, and comes just before the call wakes the connection's thread."""
+        alarm = TimeoutError("alarm")
+        checks = itertools.chain([alarm], itertools.repeat(True))
+        patch = mock.patch.object(self.client._connection, "has_its_descriptors", side_effect=checks)
+        eventually("its thread sleeps", self.client._connection.is_idle)
+        with patch, self.assertRaises(TimeoutError) as raised:
+            self.client.lock("a", wait=0.1)
+        self.assertIs(raised.exception, alarm)
+
     def test_a_signal_interrupts_the_modules_lock_at_any_point(self) -> None:
         """The next call gets the lock."""
         lock = partial(distrilock.lock, "a", server=self.daemon.server, wait=PATIENCE)
