@@ -6,13 +6,15 @@ will release its lock by itself."""
 
 from __future__ import annotations
 
-import sys
 import threading
+from itertools import takewhile
 from types import FrameType
 from typing import Iterator, Optional
 
+from . import _threads
+
 #: The functions of `threading` in which a thread blocks. Futures and queues end up in them too.
-_WAITS = {"wait", "join", "_wait_for_tstate_lock"}
+_WAITS = {"wait", "join"}
 
 #: The methods with which a loop polls a future or a thread.
 _POLLS = {"done", "is_alive"}
@@ -31,18 +33,19 @@ def _stack(frame: Optional[FrameType]) -> Iterator[FrameType]:
         frame = frame.f_back
 
 
-def _is_pause(frame: Optional[FrameType]) -> bool:
+def _is_pause(frame: FrameType) -> bool:
     """Whether it is Event.wait() with a timeout, which programs use as a sleep that can be ended."""
-    return frame is not None and frame.f_code is threading.Event.wait.__code__ and bool(frame.f_locals["timeout"])
+    return frame.f_code is threading.Event.wait.__code__ and bool(frame.f_locals["timeout"])
 
 
 def thread_may_wait(ident: Optional[int]) -> bool:
     """Whether the thread with this id may be waiting for the calling one."""
-    frame = None if ident is None else sys._current_frames().get(ident)
+    frame = None if ident is None else _threads.frames().get(ident)
     if frame is None:
         return True  # It has ended, or it is a greenlet.
     if _module(frame) == "threading":
-        return frame.f_code.co_name in _WAITS and not _is_pause(frame.f_back)
+        calls = list(takewhile(lambda each: _module(each) == "threading", _stack(frame)))
+        return any(each.f_code.co_name in _WAITS for each in calls) and not any(map(_is_pause, calls))
     if _POLLS.intersection(frame.f_code.co_names):
         return True
     # An event loop, or a call of this package, can wait for anything. The calling thread is in one.

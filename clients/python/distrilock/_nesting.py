@@ -8,6 +8,7 @@ asks for it again."""
 from __future__ import annotations
 
 import gc
+import inspect
 import signal
 import sys
 import threading
@@ -18,13 +19,12 @@ from types import FrameType
 from typing import Any, Callable, Iterator, List, Mapping, Optional, Tuple
 
 from ._params import AcquireParams, Claim, Wanted
-from . import _job
+from . import _job, _threads
 from ._base import BaseClient, BaseHeld, held_by_thread, held_locks
 from ._errors import DeadlockError
 from ._job import OuterRun
 from ._pools import Pool, needs_one_of
 from ._session import PendingAcquire
-from ._threads import LibraryThread, are_green
 
 #: A free lock is granted within this time, so deadlock detection starts only afterwards.
 GRANTED_WITHIN = 0.05
@@ -69,7 +69,7 @@ def with_frame() -> Optional[FrameType]:
 
 def caller() -> Optional[FrameType]:
     """The innermost frame of the program, outside of this package."""
-    frame: Optional[FrameType] = sys._getframe(1)
+    frame = inspect.currentframe()
     while frame and str(frame.f_globals.get("__name__")).partition(".")[0] == __package__:
         frame = frame.f_back
     return frame
@@ -159,7 +159,7 @@ def _excludes(wanted: Claim, own: List[BaseHeld]) -> bool:
 def _is_on_stack(block: Optional[FrameType]) -> bool:
     """Whether this call is inside of a block. A generator with a block may have been left, and
     others may continue it."""
-    frame: Optional[FrameType] = sys._getframe(1)
+    frame = inspect.currentframe()
     while frame and frame is not block:
         frame = frame.f_back
     return frame is not None
@@ -168,7 +168,7 @@ def _is_on_stack(block: Optional[FrameType]) -> bool:
 def _may_be_interrupted() -> bool:
     """Whether other code of the program can run in this thread while it waits: a signal handler, or
     a greenlet if gevent has replaced the waits."""
-    if are_green():
+    if _threads.are_green():
         return True
     handlers = map(signal.getsignal, signal.valid_signals())
     return any(callable(each) and each is not signal.default_int_handler for each in handlers)
@@ -176,8 +176,8 @@ def _may_be_interrupted() -> bool:
 
 def _other_threads() -> bool:
     # Those that `_thread` or a C library has started are among the frames only.
-    ours = {each.ident for each in threading.enumerate() if isinstance(each, LibraryThread)}
-    return bool(sys._current_frames().keys() - ours - {threading.get_ident()})
+    ours = {each.ident for each in threading.enumerate() if isinstance(each, _threads.LibraryThread)}
+    return bool(_threads.frames().keys() - ours - {threading.get_ident()})
 
 
 # What an enclosing `distrilock run` holds, if it or the daemon does not know jobs

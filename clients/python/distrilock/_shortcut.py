@@ -72,16 +72,6 @@ class _ThreadLocal(threading.local):
 _thread_local = _ThreadLocal()
 
 
-_ENCODED_VARIABLES = [name.encode() if os.name == "posix" else name for name in _VARIABLES]
-
-
-def _variables() -> Tuple[object, ...]:
-    """Their values. `os.environ.get` raises and catches two exceptions for each one that is unset,
-    so this reads the dictionary behind it, if there is one."""
-    data = getattr(os.environ, "_data", None)
-    return tuple(map(data.get, _ENCODED_VARIABLES) if type(data) is dict else map(os.environ.get, _VARIABLES))
-
-
 def _may_reuse() -> bool:
     """Whether a new connection may serve later calls too. The greenlet that drives one stands still
     with its thread, so it could not tell a holder in another thread of a loss."""
@@ -116,7 +106,7 @@ class Shortcut:
             # A call that needs a busy or paused member must not hold up those that do not.
             names = repr(wanted)
         info = sorted([(name, repr(value)) for name, value in options.items() if name != "note" and value is not None])
-        variables = _variables()
+        variables = tuple(os.environ.get(name) for name in _VARIABLES)
         # A loop that is blocked or closed must not hold up anybody else.
         self._key = (names, loop, variables, *info)
         user = (os.geteuid(), os.getegid()) if os.name == "posix" else None

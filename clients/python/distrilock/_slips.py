@@ -6,7 +6,8 @@ import inspect
 import sys
 import time
 import warnings
-from typing import List, Optional, Set, Type, TypeVar
+from contextlib import asynccontextmanager, contextmanager
+from typing import AsyncIterator, Iterator, List, Optional, Set, Type, TypeVar
 
 R = TypeVar("R")
 
@@ -20,12 +21,28 @@ STAMPS_WITHIN = 60
 _said: Set[str] = set()
 
 
+@contextmanager
+def _sample_manager() -> Iterator[None]:
+    yield
+
+
+@asynccontextmanager
+async def _sample_async_manager() -> AsyncIterator[None]:
+    yield
+
+
+#: The classes in which those two decorators wrap a generator. They have no public names.
+_GENERATOR_MANAGERS = type(_sample_manager()), type(_sample_async_manager())
+
+
 def warn(text: str, kind: Type[Warning] = RuntimeWarning) -> None:
     """Issues a warning that points to the caller's line, outside this package. By default, Python
     shows it once for that line."""
-    frame, level = sys._getframe(), 1
-    while frame.f_back and frame.f_globals.get("__package__") == __package__:
-        frame, level = frame.f_back, level + 1
+    frame = inspect.currentframe()
+    level = 1
+    while frame and frame.f_back and frame.f_globals.get("__package__") == __package__:
+        frame = frame.f_back
+        level += 1
     warnings.warn(text, kind, stacklevel=level)
 
 
@@ -85,8 +102,7 @@ def finished(result: R) -> R:
         result.close()
         raise TypeError("a coroutine would run only after the release; it needs the module distrilock.aio")
     # Another decorator can hide a generator from `check_blocking`, as @contextmanager does.
-    lazy = getattr(result, "gen", None) if type(result).__module__ == "contextlib" else result
-    if inspect.isgenerator(lazy) or inspect.isasyncgen(lazy):
+    if inspect.isgenerator(result) or inspect.isasyncgen(result) or isinstance(result, _GENERATOR_MANAGERS):
         raise TypeError("a generator would run only after the release; it needs a lock inside it")
     return result
 

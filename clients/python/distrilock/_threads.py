@@ -6,12 +6,13 @@ process if a thread is left (Py_EndInterpreter). Isolated ones have no daemon th
 from __future__ import annotations
 
 import atexit
-import importlib
 import signal
 import sys
 import threading
 import time
-from typing import Any, Callable
+from concurrent.futures import Executor
+from types import FrameType
+from typing import Any, Callable, Dict, List, cast
 from weakref import WeakSet
 
 #: How long the end of a subinterpreter waits for a thread.
@@ -25,6 +26,12 @@ class LibraryThread(threading.Thread):
 
 
 _running: "WeakSet[LibraryThread]" = WeakSet()
+
+#: What makes the threads end, from `at_end`.
+_retirers: List[Callable[[], None]] = []
+
+#: See `_retire_at_shutdown`. Its worker would end with the last reference to it.
+_executors: List[Executor] = []
 
 
 def _may_be_daemons() -> bool:
@@ -42,6 +49,8 @@ def start(work: Callable[..., object], name: str, *arguments: Any) -> bool:
         return False
     thread = LibraryThread(target=work, args=arguments, name=name, daemon=MAY_BE_DAEMONS)
     try:
+        if not MAY_BE_DAEMONS and not _executors:
+            _retire_at_shutdown()
         thread.start()
     except RuntimeError as error:
         # Python 3.12.0 starts no threads any more when exit handlers run
@@ -68,33 +77,57 @@ def take_no_signals() -> None:
         signal.pthread_sigmask(signal.SIG_BLOCK, _ALL_SIGNALS - faults)
 
 
-def is_main_interpreter() -> bool:
-    """Whether this is no subinterpreter."""
-    for module in ("_interpreters", "_xxsubinterpreters"):  # the latter before Python 3.13
-        try:
-            interpreters = importlib.import_module(module)
-            return bool(interpreters.get_current() == interpreters.get_main())
-        except ImportError:
-            pass
+def frames() -> Dict[int, FrameType]:
+    """The innermost frame of each thread, by its id. Despite its name, the function is in Python's
+    library reference, and nothing else shows what another thread does."""
+    return sys._current_frames()
+
+
+def _is_main_thread_of_main_interpreter() -> bool:
+    """signal.signal() raises ValueError anywhere else. Its handler is invalid, so nothing is set."""
+    try:
+        signal.signal(signal.SIGINT, cast(Any, "no handler"))
+    except ValueError:
+        return False
+    except TypeError:
+        pass
     return True
 
 
 def at_end(of_program: Callable[[], None], of_subinterpreter: Callable[[], None]) -> None:
     """Registers what has to be done before Python, or this subinterpreter, ends. The latter has to
     make the threads end."""
-    if is_main_interpreter():
-        atexit.register(of_program)
-        return
+    _retirers.append(of_subinterpreter)
 
     def end() -> None:
+        if _is_main_thread_of_main_interpreter():
+            of_program()
+            return
         of_subinterpreter()
         until = time.monotonic() + JOIN_MAX
         for thread in list(_running):
             thread.join(max(until - time.monotonic(), 0.0))
 
-    # Exit handlers only run when all threads but daemons have ended.
-    register = atexit.register if MAY_BE_DAEMONS else getattr(threading, "_register_atexit", atexit.register)
-    register(end)
+    atexit.register(end)
+
+
+def _retire_at_shutdown() -> None:
+    """For an interpreter without daemon threads, whose exit handlers run only when all threads have
+    ended. Python ends the workers of executors before that, so an idle one signals the shutdown."""
+    # This import fails once Python shuts down, when a program may still import the package.
+    from concurrent.futures import ThreadPoolExecutor
+
+    executor = ThreadPoolExecutor(1, "distrilock shutdown", initializer=take_no_signals)
+    worker = executor.submit(threading.current_thread).result()
+
+    def retire_after_worker() -> None:
+        take_no_signals()
+        worker.join()
+        for retire in _retirers:
+            retire()
+
+    LibraryThread(target=retire_after_worker, name="distrilock shutdown").start()
+    _executors.append(executor)
 
 
 #: Whether this interpreter has daemon threads.

@@ -41,7 +41,7 @@ from typing import (
     cast,
 )
 
-from . import _holders, _keywords, _nesting, _slips, _stops, _threads, _work
+from . import _awaits, _holders, _keywords, _nesting, _slips, _stops, _threads, _work
 from ._pages import Pages
 from ._params import AcquireParams, Claim, Name, QueueOptions, Replace, Subset, Wait, wanted_of
 from ._base import BaseClient, BaseHeld
@@ -257,31 +257,7 @@ def _is_held_by_task(held: BaseHeld) -> bool:
     task = asyncio.current_task()
     if held._task is None:
         return held._caller is not None and held._caller() is task
-    todo: List[object] = [held._task]
-    seen = set()
-    while todo:
-        each = todo.pop()
-        if each is task:
-            return True
-        if each is not None and id(each) not in seen:
-            seen.add(id(each))
-            todo += _awaited_by(each)
-    return False
-
-
-def _awaited_by(future: object) -> List[object]:
-    """What a task or gather() awaits. asyncio has no public way to see that. Without these
-    attributes and variables, fewer cycles are reported."""
-    awaited = [getattr(future, "_fut_waiter", None), *getattr(future, "_children", ())]
-    coroutine: Any = future.get_coro() if isinstance(future, asyncio.Task) else None
-    while frame := getattr(coroutine, "cr_frame", None):
-        # TaskGroup, and wait_for() before Python 3.12, await a future in place of their tasks.
-        if frame.f_globals.get("__name__") == "asyncio.taskgroups":
-            awaited += getattr(frame.f_locals.get("self"), "_tasks", ())
-        elif frame.f_globals.get("__name__") == "asyncio.tasks" and frame.f_code.co_name == "wait_for":
-            awaited.append(frame.f_locals.get("fut"))
-        coroutine = coroutine.cr_await
-    return awaited
+    return _awaits.awaits(held._task, task)
 
 
 def _call_in_loop(loop: asyncio.AbstractEventLoop, callback: Callable[[Any], None], argument: object) -> None:
