@@ -22,13 +22,11 @@ compile("--module", "commonjs", "--moduleResolution", "node10", "--noCheck", "--
 writeFileSync("dist/cjs/package.json", '{ "type": "commonjs" }\n');
 
 // The thread's program ships as a string: a bundler would leave a file of its own behind.
-const inline = (path) => `((exports) => {\n${readFileSync(path, "utf8")}\nreturn exports; })({})`;
-const parts = ["thread.cjs", "standby.cjs"];
-const program = parts.map((part) => inline(`dist/node/${part}`)).join(";\n");
-const source = JSON.stringify(program.replace('require("./endpoints.js")', () => inline("dist/cjs/node/endpoints.js")));
+const program = `((exports) => {\n${readFileSync("dist/node/thread.cjs", "utf8")}\n})({})`;
+const source = JSON.stringify(program);
 writeFileSync("dist/node/thread-source.js", `export const source = ${source};\n`);
 writeFileSync("dist/cjs/node/thread-source.js", `exports.source = ${source};\n`);
-for (const folder of ["dist", "dist/cjs"]) for (const part of parts) rmSync(`${folder}/node/${part}`);
+for (const folder of ["dist", "dist/cjs"]) rmSync(`${folder}/node/thread.cjs`);
 
 // The TOML parser ships as a copy, so the tarball installs without a registry.
 cpSync(`${toml}/dist`, "dist/node/smol-toml", { recursive: true, filter: (path) => !/\.(ts|cjs)$/.test(path) });

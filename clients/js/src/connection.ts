@@ -103,7 +103,6 @@ export class Connection {
 
   #wake(): void {
     const { nextTick } = this.session;
-    this.#link.pulse?.();
     if (nextTick === undefined) {
       this.#waker?.cancel();
       this.#waker = undefined;

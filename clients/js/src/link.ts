@@ -29,8 +29,6 @@ export interface Link {
   send(lines: string[]): void;
   /** Sends heartbeats at this interval whenever the program sends nothing; 0 stops that. */
   setFallbackHeartbeat?(everyMs: number): void;
-  /** Is called by a timer while heartbeats are needed, to show that the program is not blocked. */
-  pulse?(): void;
   /** Whether the link keeps the process alive. */
   keepAlive?(keeps: boolean): void;
   /** Closes it, after a last line unless the connection has broken. */

@@ -1,4 +1,4 @@
-// The socket that the program shares with its thread, while the event loop is blocked.
+// What the thread of the sockets does while the event loop is blocked.
 
 import assert from "node:assert/strict";
 import { join } from "node:path";

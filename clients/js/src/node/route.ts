@@ -13,7 +13,6 @@ import type { ConnectOptions as Portable, Route } from "../route.js";
 import { truncated } from "../wire.js";
 import { tlsOptions } from "./certificates.js";
 import { type Config, readConfig, type Variables, warnIfClosed } from "./config.js";
-import { canLinkDirectly, DirectLink } from "./direct.js";
 import { orNothing, readText, within } from "./files.js";
 import { hostNames } from "./host-names.js";
 import { outerRuns } from "./outer-runs.js";
@@ -82,10 +81,7 @@ export function routeOf(options: ConnectOptions, env: Variables = process.env): 
     outerRuns: runs,
     enclosingLocks,
     reuses: hasFastPaths,
-    dial: (server) =>
-      hasFastPaths && canLinkDirectly(server)
-        ? new DirectLink(server)
-        : new SocketLink(server, server.transport === "tls" ? tlsOptions(ca, cert, key) : undefined),
+    dial: (server) => new SocketLink(server, server.transport === "tls" ? tlsOptions(ca, cert, key) : undefined),
   };
 }
 

@@ -1,6 +1,5 @@
-// The link for TLS, Bun and Deno, and wherever direct.ts does not apply: the program's end of a
-// socket that thread.cts owns. Its reports can be taken without the event loop, so even code that
-// never awaits learns of a loss.
+// The link for Node, Bun and Deno: the program's end of a socket that thread.cts owns. Its reports
+// can be taken without the event loop, so even code that never awaits learns of a loss.
 
 import { MessageChannel, type MessagePort, receiveMessageOnPort, Worker } from "node:worker_threads";
 import { isLoopback, type Server } from "../address.js";
@@ -9,7 +8,6 @@ import type { Link, LinkEvent } from "../link.js";
 import { LINE_BYTES_MAX, printable } from "../wire.js";
 import type { TlsOptions } from "./certificates.js";
 import { atExit, listenForExit, writtenFlag } from "./exit.js";
-import type { Standby } from "./standby.cjs";
 import type { Dial, ThreadCommand, ThreadEvent } from "./thread.cjs";
 import { source } from "./thread-source.js";
 import { hostClock, ThreadClock } from "./time.js";
@@ -53,16 +51,8 @@ function startThread(): Worker {
   return worker;
 }
 
-export function orderThread(order: Dial | Standby): void {
-  thread ??= startThread();
-  thread.postMessage(order, "reports" in order ? [order.channel, order.reports] : [order.channel]);
-}
-
-export const isThreadStarting = () => !isOnline;
-export const threadEnded = () => `the connection's thread ended: ${threadFailure}`;
-
 /** Reports the end of a link, with a remedy if its code has one. */
-export function closedEvent(why: string, code: string | undefined): LinkEvent {
+function closedEvent(why: string, code: string | undefined): LinkEvent {
   const remedy = REMEDIES.find(([codes]) => codes.test(code ?? ""));
   return { kind: "closed", why: printable(why.trim()) + (remedy ? `; ${remedy[1]}` : ""), code };
 }
@@ -88,12 +78,14 @@ export class SocketLink implements Link {
     const { port1, port2: channel } = new MessageChannel();
     const address = transport === "unix" ? { path: host } : { host, port };
     const { port1: received, port2: reports } = new MessageChannel();
-    orderThread({ channel, reports, address, tls, lineBytesMax: LINE_BYTES_MAX });
+    const dial: Dial = { channel, reports, address, tls, lineBytesMax: LINE_BYTES_MAX };
+    thread ??= startThread();
+    thread.postMessage(dial, [channel, reports]);
     this.#channel = port1;
     this.#reports = received;
     port1.on("message", () => this.onReady());
     port1.on("close", () => {
-      this.#last.push({ kind: "closed", why: threadEnded() });
+      this.#last.push({ kind: "closed", why: `the connection's thread ended: ${threadFailure}` });
       this.onReady();
     });
     listenForExit();
@@ -101,7 +93,7 @@ export class SocketLink implements Link {
   }
 
   get isStarting(): boolean {
-    return isThreadStarting();
+    return !isOnline;
   }
 
   take(): LinkEvent | undefined {

@@ -1,10 +1,10 @@
 // The thread that owns the sockets of socket.ts, so that heartbeats go on while the program's event
 // loop is blocked. It decides nothing: it reports what it sent and received, and when. It runs from
-// a string, so it can import only Node's modules and what build.mjs puts into that string.
+// a string, so it can import only Node's modules.
 
+import { statSync } from "node:fs";
 import { connect, isIP, type Socket } from "node:net";
 import { type MessagePort, parentPort } from "node:worker_threads";
-import { isSelfConnected, ownAddress } from "./endpoints.js";
 
 export interface Dial {
   /** Takes commands, and wakes the program. */
@@ -57,6 +57,32 @@ function dial({ address, tls }: Dial): Socket {
   // Loading TLS takes time, which most programs need not spend.
   const secure: typeof import("node:tls") = require("node:tls");
   return secure.connect({ ...options, ...tls, servername, rejectUnauthorized: true, minVersion: "TLSv1.2" });
+}
+
+function endpoint(ip: string | undefined, port: number | undefined): string | undefined {
+  const host = ip?.split("%")[0];
+  return host ? `${isIP(host) === 6 ? `[${host}]` : host}:${port}` : undefined;
+}
+
+/**
+ * Shows the daemon that no proxy is in between (docs/reference/protocol.md, the request `timing`).
+ */
+function ownAddress(socket: Socket, path: string | undefined): string | undefined {
+  if (path === undefined) {
+    const ends = [endpoint(socket.localAddress, socket.localPort), endpoint(socket.remoteAddress, socket.remotePort)];
+    return ends.every(Boolean) ? ends.join(" ") : undefined;
+  }
+  try {
+    const { ino, mtimeMs } = statSync(path, { bigint: true });
+    return `unix:${ino}:${mtimeMs / 1000n}`;
+  } catch {
+    return undefined; // An abstract socket has no file.
+  }
+}
+
+/** If nothing listens on a port of this host, the kernel may choose that port as the source. */
+function isSelfConnected(socket: Socket): boolean {
+  return !!socket.localPort && socket.localPort === socket.remotePort && socket.localAddress === socket.remoteAddress;
 }
 
 function failure(error: NodeJS.ErrnoException & { reason?: string }): ThreadEvent {
@@ -135,7 +161,6 @@ function serve(socket: Socket, dialed: Dial): void {
 }
 
 parentPort?.on("message", (order: Dial) => {
-  if (!("address" in order)) return;
   try {
     serve(dial(order), order);
   } catch (error) {
