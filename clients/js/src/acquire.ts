@@ -11,7 +11,6 @@ import { watchOuterRuns } from "./nesting.js";
 import { onAbort } from "./options.js";
 import { AcquireParams, type LockOptions } from "./params.js";
 import type { Session } from "./session.js";
-import { prepareControllers } from "./signal.js";
 import { checkFinished } from "./slips.js";
 import { messageOf } from "./wire.js";
 
@@ -64,7 +63,6 @@ async function obtain<T>(
     if (outerRuns && limit.waitMs === Infinity && !(connection.hasJobs && outerRuns.allHaveKeys)) {
       stops.push(watchOuterRuns(connection, params, outerRuns, abandon));
     }
-    prepareControllers();
     const grant = await connection.during(ticket.granted);
     // Other code has run since the grant. It may have aborted the wait, which releases the lock.
     connection.step();

@@ -7,7 +7,6 @@ import { BusyError, LockTimeoutError } from "./errors.js";
 import type { Resolvers } from "./grant.js";
 import { WaitLimit } from "./limit.js";
 import type { Lock } from "./lock.js";
-import { rememberLast } from "./memo.js";
 import { AcquireParams, type LockOptions, type Names, type Wanted } from "./params.js";
 import type { Route } from "./route.js";
 
@@ -19,36 +18,18 @@ let events = 0;
 /** Numbers events in their order. A browser's clock is too coarse for that. */
 export const nextEvent = () => ++events;
 
-/** Most programs use the same route for all calls. */
-const keysOfParts = rememberLast((...parts: unknown[]) => ({
-  daemon: JSON.stringify(parts.slice(0, 3)),
-  settings: JSON.stringify(parts.slice(3, 7)),
-  connection: JSON.stringify(parts),
-}));
-
+/** Keys for the daemon of a route, for its settings, and for all that a connection depends on. */
 function keysOf({ servers, certificates, identity, options, outlastsMs }: Route) {
   const { name, note, token, tokenInClear, connectTimeoutMs, silenceMaxMs, stopWithinMs } = options;
-  return keysOfParts(
-    servers,
-    token,
-    certificates,
-    tokenInClear,
-    connectTimeoutMs,
-    silenceMaxMs,
-    stopWithinMs,
-    name,
-    note,
-    identity,
-    outlastsMs,
-  );
+  const daemon = JSON.stringify([servers, token, certificates]);
+  const settings = JSON.stringify([tokenInClear, connectTimeoutMs, silenceMaxMs, stopWithinMs]);
+  const connection = daemon + settings + JSON.stringify([name, note, identity, outlastsMs]);
+  return { daemon, settings, connection };
 }
 
-/** A string that is used again has its hash already. */
-const queueKeyOf = rememberLast((daemon: string, names: string) => daemon + names);
-
 /** A call that needs a busy or paused member must not hold up those that do not. */
-function appendKey(key: string, { name, pool, take = 1, where }: Wanted): string {
-  return (key && `${key},`) + (pool ? JSON.stringify([name, take, where]) : name);
+function keyOf({ name, pool, take = 1, where }: Wanted): string {
+  return pool ? JSON.stringify([name, take, where]) : name;
 }
 
 /**
@@ -96,7 +77,7 @@ export class Call {
     const leading = leadingOf(this.params.wanted);
     this.common = leading[leading.length - 1];
     const { daemon, settings, connection } = keysOf(route);
-    this.queueKey = queueKeyOf(daemon, leading.reduce(appendKey, ""));
+    this.queueKey = daemon + leading.map(keyOf).join();
     this.settings = settings;
     this.connectionKey = connection;
   }

@@ -3,50 +3,20 @@
 //
 // A signal from `AbortSignal.any` does not catch up: it learns of a loss only when the loop runs.
 
-const HOOK = Symbol("catch up");
+/** The members through which code asks whether a signal has aborted. */
+const MEMBERS = ["aborted", "reason", "throwIfAborted"];
 
-/** Writing to a signal itself is slow: in Node 20, no two share a hidden class. */
-interface Hook {
-  catchUp: ((signal: AbortSignal) => void) | undefined;
-}
-
-type LiveSignal = AbortSignal & { [HOOK]?: Hook };
-
-const inherited = (signal: AbortSignal, name: string) => Reflect.get(Object.getPrototypeOf(signal), name, signal);
-
-const GETTERS = ["aborted", "reason", "throwIfAborted"].map((name) => {
-  function get(this: LiveSignal) {
-    if (!inherited(this, "aborted")) this[HOOK]?.catchUp?.(this);
-    return inherited(this, name);
+/** Makes a controller whose signal calls `catchUp` before each such question, until it aborts. */
+export function liveController(catchUp: (signal: AbortSignal) => void): AbortController {
+  const controller = new AbortController();
+  const { signal } = controller;
+  const inherited = (name: string) => Reflect.get(Object.getPrototypeOf(signal), name, signal);
+  for (const name of MEMBERS) {
+    const get = () => {
+      if (!inherited("aborted")) catchUp(signal);
+      return inherited(name);
+    };
+    Object.defineProperty(signal, name, { get, configurable: true });
   }
-  return { name, getter: { get, configurable: true } };
-});
-
-/** A batch of this size takes some 0.2 ms. */
-const BATCH_MAX = 32;
-
-/** Controllers that nobody has seen yet. */
-const spares: { controller: AbortController; hook: Hook }[] = [];
-let batch = 0;
-
-/**
- * Makes the next controllers. That is slow, so it is best done while a request is on its way. Most
- * of the time goes to cold caches, so a program that needs many gets them in growing batches.
- */
-export function prepareControllers(): void {
-  if (spares.length > 0) return;
-  batch = Math.min(batch + 1, BATCH_MAX);
-  while (spares.length < batch) {
-    const [controller, hook] = [new AbortController(), { catchUp: undefined }];
-    for (const { name, getter } of GETTERS) Object.defineProperty(controller.signal, name, getter);
-    (controller.signal as LiveSignal)[HOOK] = hook;
-    spares.push({ controller, hook });
-  }
-}
-
-export function liveController(catchUp: Hook["catchUp"]): AbortController {
-  prepareControllers();
-  const { controller, hook } = spares.pop() as (typeof spares)[number];
-  hook.catchUp = catchUp;
   return controller;
 }

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { liveController } from "../dist/signal.js";
 
-test("signals that are made in batches share nothing", () => {
+test("each signal catches up by itself, and has its own reason", () => {
   const seen: number[] = [];
   const controllers = Array.from({ length: 1000 }, (_, index) => liveController(() => seen.push(index)));
   for (const [index, controller] of controllers.entries()) {

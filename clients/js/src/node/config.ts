@@ -7,7 +7,6 @@ import { statSync } from "node:fs";
 import { userInfo } from "node:os";
 import { dirname, join, posix, resolve, win32 } from "node:path";
 import { parseServers, type Server } from "../address.js";
-import { rememberLast } from "../memo.js";
 import { warn } from "../slips.js";
 import { printable } from "../wire.js";
 import { lineAt, orNothing, readText, within } from "./files.js";
@@ -37,31 +36,18 @@ export function placesOf(env: Variables, platform: string = process.platform): {
   return { user: chosen.length > 0 ? chosen : user, host };
 }
 
-const placesUnder = rememberLast((XDG_CONFIG_HOME?: string, HOME?: string) => placesOf({ XDG_CONFIG_HOME, HOME }));
-const placesHere = (env: Variables) =>
-  process.platform === "win32" ? placesOf(env) : placesUnder(env.XDG_CONFIG_HOME, env.HOME);
-
-/**
- * Makes a function that reads the first file of a list on each call, and parses it if it has
- * changed.
- */
-function reader(): (paths: string[], env: Variables) => Config | undefined {
-  const parsed = rememberLast((text: string, path: string, HOME?: string, USERPROFILE?: string) =>
-    settingsOf(text, dirname(path), { HOME, USERPROFILE }),
-  );
-  return (paths, env) => {
-    const path = paths.find((each) => within(each, () => exists(each)));
-    return path ? within(path, () => parsed(readText(path), path, env.HOME, env.USERPROFILE)) : undefined;
-  };
+/** Reads the first of these files that exists. */
+function readFirst(paths: string[], env: Variables): Config | undefined {
+  const path = paths.find((each) => within(each, () => exists(each)));
+  if (!path) return undefined;
+  return within(path, () => settingsOf(readText(path), dirname(path), env));
 }
-
-const [readOfUser, readOfHost] = [reader(), reader()];
 
 /** The user's file counts where both say something. */
 export function readConfig(env: Variables, ofHost?: string): Config {
-  const places = placesHere(env);
-  const user = readOfUser(places.user, env);
-  const host = readOfHost(ofHost ? [ofHost] : places.host, env);
+  const places = placesOf(env);
+  const user = readFirst(places.user, env);
+  const host = readFirst(ofHost ? [ofHost] : places.host, env);
   return user ? { ...host, ...user, key: user.cert ? user.key : host?.key } : (host ?? {});
 }
 
@@ -70,7 +56,7 @@ export function readConfig(env: Variables, ofHost?: string): Config {
  * daemon: the file may name another, whose holders that one does not exclude.
  */
 export function warnIfClosed(env: Variables): void {
-  for (const path of placesHere(env).host) {
+  for (const path of placesOf(env).host) {
     try {
       if (statSync(path, { throwIfNoEntry: false })) return;
     } catch (error) {

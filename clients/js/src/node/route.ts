@@ -7,7 +7,6 @@ import { basename, isAbsolute, join } from "node:path";
 import { parseServer, parseServers, type Server, unquoted } from "../address.js";
 import { CONNECT_RULES, checkToken } from "../connect.js";
 import type { Lock } from "../lock.js";
-import { rememberLast } from "../memo.js";
 import { type Rules, TEXT } from "../options.js";
 import type { ConnectOptions as Portable, Route } from "../route.js";
 import { truncated } from "../wire.js";
@@ -39,21 +38,16 @@ const UNUSABLE = ["EACCES", "ECONNREFUSED", "ELOOP", "ENAMETOOLONG", "ENOENT", "
 
 const enclosingLocks = new AsyncLocalStorage<readonly Lock[]>();
 
-const serversOf = rememberLast((...texts: string[]) => parseServers(texts));
-const localServers = rememberLast((...sockets: string[]) =>
-  [...sockets.map((path) => `unix:${path}`), "tcp://127.0.0.1:40800"].map(parseServer),
-);
-const serversOfVariable = rememberLast((text: string) =>
-  unquoted(text) ? within("$DISTRILOCK_SERVER", () => parseServers(unquoted(text))) : undefined,
-);
+function serversOf({ server }: ConnectOptions, env: Variables, config: Config): Server[] | undefined {
+  if (server !== undefined) return parseServers(typeof server === "string" ? [server] : [...server]);
+  const variable = unquoted(env.DISTRILOCK_SERVER ?? "");
+  if (variable) return within("$DISTRILOCK_SERVER", () => parseServers(variable));
+  return config.servers;
+}
 
 /** Merges the options, the variables and the files. */
 export function settingsOf(options: ConnectOptions, env: Variables, config: Config) {
-  const { server } = options;
-  const servers =
-    server === undefined
-      ? (serversOfVariable(env.DISTRILOCK_SERVER ?? "") ?? config.servers)
-      : serversOf(...(typeof server === "string" ? [server] : server));
+  const servers = serversOf(options, env, config);
   if (options.key && !options.cert) throw new TypeError("key needs cert");
   const ca = options.ca || env.DISTRILOCK_CA || config.ca;
   // A key belongs to its certificate.
@@ -124,7 +118,8 @@ function tokenOf({ token, tokenFile }: ConnectOptions, env: Variables, config: C
 /** The addresses to try if nothing names a server. */
 export function ofThisHost(env: Variables): Server[] {
   const sockets = ["/run/distrilock/distrilock.sock", ownSocket(env.XDG_RUNTIME_DIR ?? "")];
-  return localServers(...sockets.filter((path): path is string => Boolean(path && statOf(path))));
+  const existing = sockets.filter((path) => path && statOf(path));
+  return [...existing.map((path) => `unix:${path}`), "tcp://127.0.0.1:40800"].map(parseServer);
 }
 
 /** The socket of a daemon that this user started by hand, if nobody else can write its folder. */
