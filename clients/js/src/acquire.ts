@@ -120,7 +120,14 @@ function together(lost: LostError, failure: unknown): LostError {
   return Object.assign(copyOf(lost), { message, cause: failure });
 }
 
-/** Such work has neither the signal nor the lock, so it learns of no loss from them. */
+/**
+ * Whether it is certain that the work has neither the signal nor the lock, so that they cannot have
+ * cut it short. In doubt, as for a bound function, this is false.
+ *
+ * Only the source text shows that, and ECMA-262 specifies it (Function.prototype.toString).
+ * `work.length` is 0 for `(...args)` too. Watching the signal would not do either: outside Node,
+ * `fetch` and `AbortSignal.any` use a signal without running any of its getters.
+ */
 function takesNoArguments(work: Work<unknown>): boolean {
   const text = Function.prototype.toString.call(work);
   return /^(async\s*)?(function\s*)?[\w$]*\s*\(\s*\)/.test(text) && !/arguments|\[native code\]/.test(text);

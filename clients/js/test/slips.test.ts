@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
+import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
@@ -85,6 +86,23 @@ test("the daemon stops: work that cannot have seen that is a success", async (t)
   await Promise.all([several.release(), single.release()]);
   await witness.waitLost();
   await assert.rejects(witness.release(), RevokedError);
+});
+
+test("the daemon stops: work that gets its signal through a wrapper is no success", async (t) => {
+  const inner = (signal: AbortSignal) => once(AbortSignal.any([signal]), "abort");
+  const wrappers: ((signal: AbortSignal) => unknown)[] = [
+    (...all) => inner(...all),
+    (signal = AbortSignal.abort()) => inner(signal),
+    inner.bind(undefined),
+  ];
+  for (const wrapper of wrappers) {
+    const { a, b, child } = await daemon(t);
+    const rejected = assert.rejects(a.run("x", wrapper), RevokedError);
+    await eventually(async () => (await b.peek("x")).locked);
+    await a.peek("x"); // The grant has come before this reply.
+    child.kill("SIGTERM");
+    await rejected;
+  }
 });
 
 test("the daemon stops: work that has seen that on another lock is no success", async (t) => {
