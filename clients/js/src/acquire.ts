@@ -11,7 +11,7 @@ import { watchOuterRuns } from "./nesting.js";
 import { onAbort } from "./options.js";
 import { AcquireParams, type LockOptions } from "./params.js";
 import type { Session } from "./session.js";
-import { checkFinished } from "./slips.js";
+import { checkFinished } from "./usage.js";
 import { messageOf } from "./wire.js";
 
 /** Work under a lock. It has to stop when the signal aborts. */

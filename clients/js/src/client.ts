@@ -28,7 +28,7 @@ import {
 } from "./params.js";
 import type { Opened, Route } from "./route.js";
 import { type Change, type Configured, configure, partsOf, readSettings, type Settings } from "./settings.js";
-import { checkSkip, refuseWork } from "./slips.js";
+import { checkSkip, refuseWork } from "./usage.js";
 import {
   type History,
   LIST_MAX,

@@ -9,8 +9,8 @@ import type { LinkEvent } from "./link.js";
 import { FLAG, milliseconds, onAbort, type Rules, SIGNAL, TEXT } from "./options.js";
 import type { AcquireParams } from "./params.js";
 import type { ConnectOptions, Opened, Route } from "./route.js";
-import { checkStopTime } from "./slips.js";
 import { SILENCE_MS_MIN } from "./timing.js";
+import { checkStopTime } from "./usage.js";
 import { messageOf } from "./wire.js";
 
 const DAY_MS = 86_400_000;

@@ -11,7 +11,8 @@ import type { Message } from "./message.js";
 import { onAbort } from "./options.js";
 import { AcquireParams, type LockOptions } from "./params.js";
 
-const LASTING_MS = 10_000;
+/** A cycle that lasts this long is reported, unless its holders are known to go on. */
+const CYCLE_MS_MAX = 10_000;
 const PAUSE_MS_MIN = 20;
 const PAUSE_MS_MAX = 500;
 
@@ -85,7 +86,7 @@ export async function outwaitCycle(
       refusal = error;
     }
     suspects = [];
-    if (monotonic() - began >= LASTING_MS) {
+    if (monotonic() - began >= CYCLE_MS_MAX) {
       const lasting = [...grants, ...enclosing].filter((grant) => session.held.has(grant));
       suspects = namesOf(lasting);
     }

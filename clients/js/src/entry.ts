@@ -11,7 +11,7 @@ import { checkOwnHolds, noteHold, within } from "./own-holds.js";
 import { checkModeApplies, LOCK_RULES, type LockOptions, type Names } from "./params.js";
 import { acquireInTurn } from "./queue.js";
 import type { ConnectOptions, Route } from "./route.js";
-import { refuseWork } from "./slips.js";
+import { refuseWork } from "./usage.js";
 
 export function entry<Options extends ConnectOptions>(
   rules: Rules<Options>,

@@ -4,7 +4,7 @@ import { DistrilockError, IncompleteHistoryError } from "./errors.js";
 import type { Message } from "./message.js";
 import { lockName } from "./names.js";
 import { checkOptions, FLAG, milliseconds, type Rules, TEXT } from "./options.js";
-import { checkAge, checkTimestamp } from "./slips.js";
+import { checkAge, checkTimestamp } from "./usage.js";
 import { type History, LIST_MAX, view } from "./views.js";
 import { type Ask, printable } from "./wire.js";
 

@@ -6,7 +6,7 @@ import { connectionOf, type Lock } from "./lock.js";
 import type { Rules } from "./options.js";
 import { LOCK_RULES, type LockOptions } from "./params.js";
 import { pause } from "./pause.js";
-import { warnAgain } from "./slips.js";
+import { warnAgain } from "./usage.js";
 import { messageOf } from "./wire.js";
 
 /** A leader connects again after a pause that doubles until it has the lock. */
@@ -14,7 +14,7 @@ const PAUSE_MS_FIRST = 1000;
 const PAUSE_MS_MAX = 8000;
 
 /** The codes of mistakes, which no further attempt would fix. */
-const LASTING = ["bad_name", "bad_request", "denied", "deadlock", "mismatch", "too_slow"];
+const PERMANENT = ["bad_name", "bad_request", "denied", "deadlock", "mismatch", "too_slow"];
 
 /** A leader waits without limit, and replaces nobody. */
 export type LeadOptions = Omit<LockOptions, "waitMs" | "replace" | "sequence">;
@@ -23,10 +23,10 @@ const { waitMs: _waitMs, replace: _replace, sequence: _sequence, ...others } = L
 export const LEAD_RULES: Rules<LeadOptions> = others;
 
 /** Whether an error is no reason to give up. `held` is the released lock, if it was granted. */
-function mayPass(error: unknown, held: Lock | undefined): boolean {
+function isTransient(error: unknown, held: Lock | undefined): boolean {
   // While the lock is held, any error is the work's, even the loss of another lock.
   if (held) return Boolean(held.lost ?? connectionOf(held).session.stop);
-  return error instanceof DistrilockError && !LASTING.includes(error.code);
+  return error instanceof DistrilockError && !PERMANENT.includes(error.code);
 }
 
 /** `serveTerm` acquires the lock, does the work under it, and settles after the release. */
@@ -47,7 +47,7 @@ export async function lead<T>(
         return work(lost, lock);
       });
     } catch (error) {
-      if (!mayPass(error, held)) throw error;
+      if (!isTransient(error, held)) throw error;
       signal?.throwIfAborted();
       // An outage takes one warning, however long it lasts.
       if (messageOf(error) !== warned) warnAgain(`a leader waits for its lock again: ${messageOf(error)}`);

@@ -65,15 +65,15 @@ export class WaitLimit {
     const { session } = connection;
     let [replies, silentMs] = [-1, 0];
     let timer: Timer | undefined;
-    const look = () => {
+    const poll = () => {
       connection.step(() => session.pingSoon());
       silentMs = replies === -1 || replies === session.replies ? silentMs + STEP_MS : 0;
       replies = session.replies;
       this.foundSilence = silentMs >= SILENCE_MS_MAX;
       if (this.foundSilence) giveUp(this.silence(session.server, name));
-      else timer = after(STEP_MS, look);
+      else timer = after(STEP_MS, poll);
     };
-    const cancel = this.onOver(look, STEP_MS);
+    const cancel = this.onOver(poll, STEP_MS);
     return () => {
       cancel();
       timer?.cancel();

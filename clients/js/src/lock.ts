@@ -6,7 +6,7 @@ import type { Grant } from "./grant.js";
 import type { Message } from "./message.js";
 import { checkOptions, integer, milliseconds, onAbort } from "./options.js";
 import type { HeldLock } from "./params.js";
-import { checkAge, checkStamps, warn } from "./slips.js";
+import { checkAge, checkStamps, warn } from "./usage.js";
 import type { Member, SlotRange } from "./views.js";
 
 /** As the age of a stamp, this means that no run is remembered. */

@@ -43,7 +43,7 @@ export function watchOuterRuns(
     const own = view<Peeked>(reply).holders.filter((holder) => runs.include(wanted.name, holder));
     return conflictsWith(wanted, own);
   };
-  const look = async (before?: string) => {
+  const poll = async (before?: string) => {
     // If the daemon does not say who holds a lock, nothing is certain, and the wait goes on.
     const held = await Promise.all(suspects.map((wanted) => isHeld(wanted).catch(() => false)));
     const name = suspects[held.indexOf(true)]?.name;
@@ -52,9 +52,9 @@ export function watchOuterRuns(
     if (name && name === before) {
       const text = `the distrilock run around this program holds the lock ${name}, and waits for this program to end`;
       refuse(jobDeadlock(`${text}; acquire it only once, here or there`, name));
-    } else if (name || monotonic() < until) timer = after(ASK_INTERVAL_MS, () => look(name));
+    } else if (name || monotonic() < until) timer = after(ASK_INTERVAL_MS, () => poll(name));
   };
-  if (suspects.length > 0) timer = after(GRANTED_WITHIN_MS, () => look());
+  if (suspects.length > 0) timer = after(GRANTED_WITHIN_MS, () => poll());
   return () => {
     isStopped = true;
     timer?.cancel();

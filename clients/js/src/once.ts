@@ -13,7 +13,7 @@ import { FLAG, milliseconds, onAbort, type Rules, SIGNAL, TEXT } from "./options
 import { AcquireParams } from "./params.js";
 import { pause } from "./pause.js";
 import type { Opened, Route } from "./route.js";
-import { warn } from "./slips.js";
+import { warn } from "./usage.js";
 import { printable } from "./wire.js";
 
 /** A run that waits looks at the record at intervals that double. */

@@ -7,7 +7,7 @@ import { lockName } from "./names.js";
 import { checkOptions, FLAG, integer, milliseconds, type Rules, SIGNAL, TEXT } from "./options.js";
 import { encode, KINDS, SELECTOR, type Selector } from "./selector.js";
 import { shareOf } from "./share.js";
-import { warn } from "./slips.js";
+import { warn } from "./usage.js";
 import type { Member, SlotRange } from "./views.js";
 import { printable, refused, unsigned } from "./wire.js";
 

@@ -83,10 +83,10 @@ class Queue {
         if (!each.sent) this.#urgent.add(each);
     }
     if (call.params.waits) {
-      let place = this.#waiting.length;
-      while (place > 0 && !this.#waiting[place - 1]?.isAheadOf(call)) place--;
-      if (place === this.#waiting.length) this.#waiting.push(call);
-      else this.#waiting.splice(place, 0, call);
+      let index = this.#waiting.length;
+      while (index > 0 && !this.#waiting[index - 1]?.isAheadOf(call)) index--;
+      if (index === this.#waiting.length) this.#waiting.push(call);
+      else this.#waiting.splice(index, 0, call);
     }
     // A call that is sent has its own listener, and the daemon enforces its limit.
     const stopListening = onAbort(call.options.signal, (reason) => call.sent || this.#refuse(call, reason));
@@ -104,9 +104,9 @@ class Queue {
   }
 
   #unqueue(call: Call): void {
-    const place = call.expired ? -1 : this.#waiting.indexOf(call);
-    if (place === 0) this.#waiting.shift();
-    else if (place > 0) this.#waiting.splice(place, 1);
+    const index = call.expired ? -1 : this.#waiting.indexOf(call);
+    if (index === 0) this.#waiting.shift();
+    else if (index > 0) this.#waiting.splice(index, 1);
     this.#urgent.delete(call);
     this.#triesOf(call).unsent.delete(call);
     this.#schedule();

@@ -32,7 +32,7 @@ export class SilenceWatch {
     this.#timer = after(PING_AFTER_MS, () => {
       const timeoutMs = answerMs(route, withinMs);
       connection.step(() => session.pingSoon());
-      // It has to come before the end of a wait's own patience, which counts from the call.
+      // It has to fire before the wait's own timeout, which counts from the call.
       const leftMs = Math.max(timeoutMs - 2 * PING_AFTER_MS, PING_AFTER_MS);
       this.#timer = after(leftMs, () => connection.step(() => giveUp(timeoutMs)));
     });

@@ -12,7 +12,7 @@ import { daemon, eventually, PACKAGE, queued } from "./support.js";
 
 const STATUS = 'document.querySelector("p").textContent';
 
-test("in Chromium", async (t) => {
+test("the package takes, keeps and loses locks in Chromium", async (t) => {
   const site = createServer(async (request, response) => {
     const { pathname } = new URL(request.url ?? "", "http://127.0.0.1");
     response.setHeader("content-type", pathname.endsWith(".js") ? "text/javascript" : "text/html");

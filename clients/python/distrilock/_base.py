@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from types import FrameType
 from typing import Any, Callable, Dict, Iterator, List, Optional, Sequence, Tuple
 
-from . import _config, _holders, _keywords, _slips, _stops
+from . import _config, _holders, _keywords, _stops, _usage
 from ._names import lock_name
 from ._params import AcquireParams, Claim, HeldLock
 from ._connect import Attempt, Credentials, Opened, Path, Servers, connect, client_info, introductions, servers_of
@@ -116,7 +116,7 @@ class BaseClient:
         silence_max = seconds(silence_max)
         stop_within = seconds(stop_within)
         timing = Timing(silence_max=silence_max, heartbeat=silence_max / 4)
-        _slips.check_flag("token_in_clear", token_in_clear)
+        _usage.check_flag("token_in_clear", token_in_clear)
         if stop_within is not None:
             if not stop_within >= 0:
                 raise ValueError(f"stop_within={stop_within!r}: give a number of seconds, or None for the default")
@@ -398,7 +398,7 @@ class BaseHeld:
             raise stop._refreshed()
         if self._grant.lost and self._is_told and not self._has_raised:
             text = f"the work under the lock {', '.join(self.names)} may have been cut short"
-            _slips.warn(f"{text}; call check() before the release to raise this: {self._grant.lost}")
+            _usage.warn(f"{text}; call check() before the release to raise this: {self._grant.lost}")
 
     def _release(self, is_awaited: bool = False) -> Future[None]:
         future: Outcome[None] = Outcome()
@@ -430,14 +430,14 @@ class BaseHeld:
     def _stamps(self, age: Optional[Seconds]) -> List[Future[Reply]]:
         self.check()
         age = seconds(age)
-        _slips.check_age(age)
+        _usage.check_age(age)
         age_ms = None if age is None else min(int(age * 1000), 2**32 - 1)
         return [self._client._ask("stamp", lock=name, age_ms=age_ms) for name in self._params.own_names]
 
     def _records(self, status: Optional[int], age: Seconds, period: Optional[Seconds]) -> List[Future[Reply]]:
         self.check()
         age = seconds(age)
-        _slips.check_age(age)
+        _usage.check_age(age)
         # The status is there even when it is null: the run has not ended.
         record: Dict[str, object] = {"op": "stamp", "age_ms": min(int(age * 1000), 2**32 - 2), "status": status}
         if period is not None:
@@ -459,5 +459,5 @@ class BaseHeld:
     def _min_age(replies: List[Reply], is_read: bool) -> Optional[float]:
         ages = [reply["age_ms"] / 1000 for reply in replies if isinstance(reply.get("age_ms"), int)]
         if is_read:
-            _slips.check_stamps(ages, len(replies))
+            _usage.check_stamps(ages, len(replies))
         return min(ages, default=None)

@@ -47,11 +47,11 @@ def text_of(data: bytes) -> bytes:
     text, rest = b"", data
     while is_binary(rest):
         label = _label(rest)
-        unsigned = next((unsigned for _, _, unsigned in elements(rest)), None)
-        if not unsigned:
+        whole = next((whole for _, _, whole in elements(rest)), None)
+        if not whole:
             raise ValueError(_UNKNOWN)
-        text += b"-----BEGIN %s-----\n%s-----END %s-----\n" % (label, base64.encodebytes(unsigned), label)
-        rest = rest[len(unsigned) :]
+        text += b"-----BEGIN %s-----\n%s-----END %s-----\n" % (label, base64.encodebytes(whole), label)
+        rest = rest[len(whole) :]
     if rest.strip():
         raise ValueError(
             "text and binary data that were joined; openssl x509 -inform DER -in PART -out NEW makes text of a "

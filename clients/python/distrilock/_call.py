@@ -46,7 +46,7 @@ def until(future: Future[Any], end: float) -> Steps:
 
 
 class Call:
-    """See the module. The caller must call `abandon` if a step raises."""
+    """An acquire with its limit and its retries. The caller must call `abandon` if a step raises."""
 
     #: Its connection was idle, and may have died before the call.
     may_be_stale = False
@@ -72,7 +72,7 @@ class Call:
         self.client: Optional[BaseClient] = None
         self._ticket: Optional[PendingAcquire] = None
 
-    def wait_anew(self, wait: Wait) -> None:
+    def restart_wait(self, wait: Wait) -> None:
         """After a refusal: the next steps ask for the same, with this limit."""
         self.params = AcquireParams(self.params.wanted, wait, self.params.fence, self.params.queueing)
         self.is_unlimited = self.params.is_unlimited

@@ -189,7 +189,7 @@ def _clean(label: str, body: bytes, at: int) -> str:
         der = b""
     if not der or b"=" in text.rstrip(b"="):
         raise _DamagedError(at, f"what begins here is incomplete or damaged; {_ANEW}")
-    if label == "CERTIFICATE" and [unsigned for _, _, unsigned in _binary.elements(der)] != [der]:
+    if label == "CERTIFICATE" and [whole for _, _, whole in _binary.elements(der)] != [der]:
         raise _DamagedError(at, f"what begins here is damaged: its length is wrong; {_ANEW}")
     lines = "\n".join(textwrap.wrap(text.decode(), 64))
     return f"-----BEGIN {label}-----\n{lines}\n-----END {label}-----\n"

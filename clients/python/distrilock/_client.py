@@ -13,7 +13,7 @@ from functools import partial, wraps
 from types import TracebackType
 from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple, Type, TypeVar, cast
 
-from . import _keywords, _nesting, _slips, _stops, _threads
+from . import _keywords, _nesting, _stops, _threads, _usage
 from ._pages import Pages
 from ._params import AcquireParams, Name, QueueOptions, Replace, Subset, Wait, wanted_of
 from ._base import BaseClient, BaseHeld, is_held_by_thread
@@ -24,7 +24,7 @@ from ._futures import Outcome, wait_for
 from ._history import HistoryPages
 from ._session import Grant, Notify
 from ._settings import Change, Configured, SettingsPages, configure_requests, configured
-from ._shortcut import Shortcut
+from ._dedicated import DedicatedCall
 from ._timing import DAY, Seconds, seconds
 from ._watch import Watch
 
@@ -89,7 +89,7 @@ class Held(ReleasedByBlock, BaseHeld):
         if self._again is None:
             raise TypeError("a client's lock is no decorator; the decorator is distrilock.locked")
         result = decorated(function, self._again)
-        _slips.warn("as a decorator, lock() also takes the lock where the function is defined: use locked() instead")
+        _usage.warn("as a decorator, lock() also takes the lock where the function is defined: use locked() instead")
         return result
 
     def release(self) -> None:
@@ -296,19 +296,19 @@ def as_current(held: Held) -> Iterator[None]:
 
 def decorated(function: Function, acquire: Callable[[], Held]) -> Function:
     """The same function, under locks that each call acquires."""
-    _slips.check_blocking(function)
+    _usage.check_blocking(function)
 
     @wraps(function)
     def holding(*arguments: Any, **keywords: Any) -> Any:
         with acquire() as held, as_current(held):
-            return _slips.finished(function(*arguments, **keywords))
+            return _usage.finished(function(*arguments, **keywords))
 
     return cast(Function, holding)
 
 
 def run_steps(call: Call, steps: _nesting.Steps, on_lost: Optional[Notify], poll: Optional[Poll] = None) -> Held:
     """Runs the steps of a call in this thread."""
-    _slips.check_on_lost(on_lost, can_await=False)
+    _usage.check_on_lost(on_lost, can_await=False)
     try:
         for future, within in steps:
             if poll:
@@ -345,11 +345,11 @@ def lock_dedicated(
         return connected
 
     call = Call(params, is_held_by_thread, is_cancellable=poll is not None)
-    shortcut = Shortcut(call, options, connect)
+    dedicated = DedicatedCall(call, options, connect)
     try:
-        return run_steps(call, shortcut.steps(), on_lost, poll)
+        return run_steps(call, dedicated.steps(), on_lost, poll)
     finally:
-        shortcut.close()
+        dedicated.close()
 
 
 @_keywords.checked("lock", Client.__init__)

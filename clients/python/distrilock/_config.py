@@ -13,7 +13,7 @@ import stat
 import sys
 from typing import Any, List, NamedTuple, Optional, Tuple, Union
 
-from . import _slips, _toml
+from . import _toml, _usage
 from ._errors import ConnectError, FileDeniedError, FileMissingError, SettingError, printable
 
 OF_HOST = "/etc/distrilock/client.toml"
@@ -81,7 +81,7 @@ def warn_if_closed() -> None:
             os.stat(path)
             return
         except PermissionError:
-            _slips.warn_once(
+            _usage.warn_once(
                 f"no permission to look for {path}, so this program asks this host's own daemon, which may be the "
                 f"wrong one; as root, run: chmod a+x {os.path.dirname(path)}"
             )

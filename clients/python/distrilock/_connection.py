@@ -64,7 +64,7 @@ class _Disowned(Exception):
 
 
 class Connection:
-    """See the module."""
+    """A socket to a daemon, with its session and the thread that drives both."""
 
     #: It is kept for a later call. Meanwhile the program knows nothing of its descriptors.
     is_kept = False

@@ -11,8 +11,8 @@ from ._errors import DeadlockError, DistrilockError, MismatchError, TooSlowError
 #: The first pause before a leader connects again, and the longest, in seconds.
 PAUSE_MIN, PAUSE_MAX = 1.0, 8.0
 
-#: Mistakes of the program or of its settings, which no further attempt would mend.
-_LASTING = (ValueError, PermissionError, FileNotFoundError, DeadlockError, MismatchError, TooSlowError)
+#: Mistakes of the program or of its settings, which no further attempt would fix.
+_PERMANENT = (ValueError, PermissionError, FileNotFoundError, DeadlockError, MismatchError, TooSlowError)
 
 _logger = logging.getLogger("distrilock")
 
@@ -36,7 +36,7 @@ class Election:
             # While the lock is held, any error is the work's, even the loss of another lock.
             why = held._grant.lost or held._connection.session.stop()
             self._pause, self._logged = PAUSE_MIN, ""
-        elif not isinstance(error, DistrilockError) or isinstance(error, _LASTING):
+        elif not isinstance(error, DistrilockError) or isinstance(error, _PERMANENT):
             why = None
         if why is None:
             return None

@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial, wraps
 from typing import Any, Callable, Dict, Optional, TypeVar
 
-from . import _keywords, _slips
+from . import _keywords, _usage
 from ._base import is_held_by_thread
 from ._call import Call
 from ._client import Client, Held, as_current, decorated, lock, lock_dedicated, run_steps
@@ -42,12 +42,12 @@ class Once:
         self, schedule: Schedule, on_lost: Optional[Callable[[LostError], object]], options: Dict[str, Any]
     ) -> None:
         self._schedule, self._on_lost, self._options = schedule, on_lost, options
-        self._unused = _slips.Unused("once() has run nothing: it is a decorator, or needs .run(work)")
+        self._unused = _usage.Unused("once() has run nothing: it is a decorator, or needs .run(work)")
 
     def __call__(self, function: Callable[..., R]) -> Callable[..., Optional[R]]:
         """Decorates a function. A call that is not due returns None."""
         self._unused.forget()
-        _slips.check_blocking(function)
+        _usage.check_blocking(function)
 
         @wraps(function)
         def when_due(*arguments: Any, **keywords: Any) -> Optional[R]:
@@ -60,7 +60,7 @@ class Once:
     def run(self, work: Callable[[Held], object]) -> bool:
         """Calls `work(held)` if the job is due, and returns whether it was."""
         self._unused.forget()
-        _slips.check_blocking(work)
+        _usage.check_blocking(work)
         try:
             self._run(work)
         except Skipped:
@@ -75,7 +75,7 @@ class Once:
             try:
                 held.check()
                 with as_current(held):
-                    result = _slips.finished(work(held))
+                    result = _usage.finished(work(held))
             except BaseException as error:
                 _complete(client, run.end(held, error))
                 raise
@@ -159,7 +159,7 @@ def lead(
     The other options are those of `lock`, but a leader waits without limit, and replaces nobody. An
     unreachable daemon is tried for ever, and the logger "distrilock" says why. Mistakes are raised,
     such as a wrong name or a denied token."""
-    _slips.check_blocking(work)
+    _usage.check_blocking(work)
     params = AcquireParams(wanted_of([lock_name], False, slots, None), None, fence, QueueOptions(priority))
     election = Election(params.names[0])
 
@@ -198,7 +198,7 @@ def _serve(held: Held, work: Callable[[Held], R]) -> R:
     with held, as_current(held):
         held.check()
         try:
-            result = _slips.finished(work(held))
+            result = _usage.finished(work(held))
         except SystemExit:
             # The end of the block would raise a loss in its place, and the program would go on.
             with suppress(LostError):

@@ -8,7 +8,7 @@ from typing import Any, Dict, List, Mapping, Optional, Set
 from ._errors import DistrilockError, IncompleteHistoryError, printable
 from ._names import lock_name
 from ._pages import LIST_MAX, unix_ms
-from ._slips import check_age
+from ._usage import check_age
 from ._timing import Seconds, seconds
 
 #: The highest whole number that all readers of JSON keep exact.

@@ -18,7 +18,7 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Any, Dict, Generator, List, Literal, Optional, Sequence, Union
 
-from . import _slips
+from . import _usage
 from ._base import BaseClient, BaseHeld
 from ._call import Call, until
 from ._errors import BusyError, DistrilockError, RefusedError, UnknownOpError, printable
@@ -68,7 +68,7 @@ def _local_zone(offset: int) -> Optional[str]:
     # The C library takes a zone that it cannot find for UTC (tzset(3)).
     folder = os.environ.get("TZDIR") or "/usr/share/zoneinfo"
     if offset == 0 and not os.path.exists(os.path.join(folder, name)):
-        _slips.warn_once(f"this host has no time zone {name}, so the job's period is that of UTC")
+        _usage.warn_once(f"this host has no time zone {name}, so the job's period is that of UTC")
     return name
 
 
@@ -110,7 +110,7 @@ class Schedule:
                 raise ValueError(f"zone= applies only to {', '.join(_UNITS)}")
             self._members["zone"] = zone
         for flag, is_set in ("success", success), ("join", join):
-            _slips.check_flag(flag, is_set)
+            _usage.check_flag(flag, is_set)
             if is_set:
                 self._members[flag] = True
         self.counts_only_success = bool(success or join)
@@ -133,7 +133,8 @@ class Schedule:
 
 
 class ScheduledRun:
-    """See the module. Make it before connecting: the run serves the period in which it began."""
+    """One run of a scheduled job. Make it before connecting: the run serves the period in which it
+    began."""
 
     _client: BaseClient
     _work_began: float
@@ -159,7 +160,7 @@ class ScheduledRun:
             # The runs of a paused job would pile up, and one of them start when the pause ends.
             if wait is None and busy.paused:
                 raise
-            call.wait_anew(self._default_wait if wait is None else wait)
+            call.restart_wait(self._default_wait if wait is None else wait)
             if not call.params.waits:
                 raise
             yield from self._wait(call)
@@ -216,7 +217,7 @@ class ScheduledRun:
         if any(reply["due"] for reply in replies):
             return
         if warning := next((reply["warning"] for reply in replies if reply.get("warning")), None):
-            _slips.warn(printable(str(warning)))
+            _usage.warn(printable(str(warning)))
         raise Skipped
 
     def _ask(self, step: str, **members: int) -> Generator[Step, None, List[Reply]]:

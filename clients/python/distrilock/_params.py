@@ -7,7 +7,7 @@ import re
 from datetime import timedelta
 from typing import Any, Collection, Dict, List, Literal, Mapping, NamedTuple, Optional, Sequence, Set, Tuple, Union
 
-from . import _slips
+from . import _usage
 from ._errors import BadRequestError, DeadlockError, DistrilockError, printable, refused
 from ._job import is_job_deadlock
 from ._names import lock_name
@@ -58,7 +58,7 @@ def wanted_of(names: Sequence[Name], shared: bool, slots: Optional[int], take: O
     if names and all(isinstance(name, Pool) for name in names) and (shared or slots is not None or take is not None):
         raise ValueError('shared=, slots= and take= do not apply to a pool: write Pool("rig", take=2)')
     if (shared or slots or take) and names and all(isinstance(name, (Wanted, Pool)) for name in names):
-        _slips.warn('shared=, slots= and take= apply only to names that are strings: write Wanted("gpu", slots=4)')
+        _usage.warn('shared=, slots= and take= apply only to names that are strings: write Wanted("gpu", slots=4)')
     return [name if isinstance(name, (Wanted, Pool)) else Wanted(name, shared, slots, take) for name in names]
 
 
@@ -228,7 +228,7 @@ class AcquireParams:
             mode["take"] = wanted.take if wanted.take > 1 else None
         else:
             if wanted.shared:
-                _slips.check_flag("shared", wanted.shared)
+                _usage.check_flag("shared", wanted.shared)
             mode = {"mode": "shared" if wanted.shared else None, "slots": wanted.slots, "take": wanted.take}
         members = {
             "lock": wanted.name,

@@ -35,7 +35,7 @@ def _version(path: str) -> Optional[Tuple[float, int, int, int]]:
 
 
 class Reuse:
-    """See the module."""
+    """Decides whether a connection may serve another call, by its age and its settings' files."""
 
     until = -math.inf
     #: Whether it may take the place of another process's connection.

@@ -152,7 +152,7 @@ def _nothing(*_: object) -> None:
 
 
 class Session:
-    """See the module."""
+    """The state of one connection: its requests, its locks and its deadline."""
 
     def __init__(self, server: str, timing: Timing, now: float) -> None:
         self.server, self.timing = server, timing

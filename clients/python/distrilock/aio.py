@@ -41,7 +41,7 @@ from typing import (
     cast,
 )
 
-from . import _awaits, _holders, _keywords, _nesting, _slips, _stops, _threads, _work
+from . import _awaits, _holders, _keywords, _nesting, _stops, _threads, _usage, _work
 from ._pages import Pages
 from ._params import AcquireParams, Claim, Name, QueueOptions, Replace, Subset, Wait, wanted_of
 from ._base import BaseClient, BaseHeld
@@ -56,7 +56,7 @@ from ._history import HistoryPages
 from ._once import LateAfter, Period, Schedule, ScheduledRun, Skipped
 from ._session import Grant
 from ._settings import Change, Configured, SettingsPages, configure_requests, configured
-from ._shortcut import Shortcut
+from ._dedicated import DedicatedCall
 from ._timing import Seconds
 from ._watch import BaseWatch
 from ._changes import Changes
@@ -305,7 +305,7 @@ class Opening(Generic[T]):
 
     def __del__(self) -> None:
         if not self._is_used and not sys.is_finalizing():
-            _slips.warn("a call of distrilock.aio was never awaited, and did nothing: use `async with` or `await`")
+            _usage.warn("a call of distrilock.aio was never awaited, and did nothing: use `async with` or `await`")
 
     def __call__(self, function: Function) -> Function:
         """Decorates an async function, so that each call holds the locks. Inside the function,
@@ -315,14 +315,14 @@ class Opening(Generic[T]):
 
         @wraps(function)
         async def holding(*arguments: Any, **keywords: Any) -> Any:
-            async with self._anew() as opened:
+            async with self._copy() as opened:
                 if not isinstance(opened, Held):
                     raise TypeError("only a lock is a decorator")
                 return await _as_current(opened, lambda _: function(*arguments, **keywords))
 
         return cast(Function, holding)
 
-    def _anew(self) -> Opening[T]:
+    def _copy(self) -> Opening[T]:
         """The same for another task, which then need not search the blocks of all others."""
         return Opening(self._begin)
 
@@ -474,7 +474,7 @@ def _locking(
 ) -> Opening[Held]:
     """Acquires locks over a client by these steps, or over a connection of their own with these
     options."""
-    _slips.check_on_lost(on_lost, can_await=True)
+    _usage.check_on_lost(on_lost, can_await=True)
     # wait_for() and gather() acquire in another task, on behalf of this one.
     task = _current_task()
     caller = weakref.ref(task) if task else None
@@ -505,8 +505,8 @@ def _locking(
         if isinstance(over, Client):
             acquired = await _run(call, steps_of(call, over))
         else:
-            with closing(Shortcut(call, over, partial(_connecting, over), loop)) as shortcut:
-                acquired = await _run(call, shortcut.steps())
+            with closing(DedicatedCall(call, over, partial(_connecting, over), loop)) as dedicated:
+                acquired = await _run(call, dedicated.steps())
         acquired._caller, acquired._is_told = caller, on_lost is not None
         held.append(weakref.ref(acquired))
         return acquired
@@ -618,7 +618,7 @@ class Once:
 
     def __init__(self, schedule: Schedule, on_lost: OnLost, options: Dict[str, Any]) -> None:
         self._schedule, self._on_lost, self._options = schedule, on_lost, options
-        self._unused = _slips.Unused("once() has run nothing: it is a decorator, or needs .run(work)")
+        self._unused = _usage.Unused("once() has run nothing: it is a decorator, or needs .run(work)")
 
     def __call__(self, function: Callable[..., Awaitable[R]]) -> Callable[..., Coroutine[Any, Any, Optional[R]]]:
         """Decorates an async function. A call that is not due returns None."""

@@ -58,7 +58,7 @@ from ._config import Config
 from ._connect import servers_of
 from ._errors import BusyError, DeniedError, LimitError, LostError
 from ._names import NAME_BYTES_MAX, escape
-from ._slips import warn
+from ._usage import warn
 
 __all__ = ["BaseFileLock", "FileLock", "Timeout", "name_of_path"]
 

@@ -7,7 +7,7 @@ import { statSync } from "node:fs";
 import { userInfo } from "node:os";
 import { dirname, join, posix, resolve, win32 } from "node:path";
 import { parseServers, type Server } from "../address.js";
-import { warn } from "../slips.js";
+import { warn } from "../usage.js";
 import { printable } from "../wire.js";
 import { lineAt, orNothing, readText, within } from "./files.js";
 import { parse, TomlError } from "./toml.js";

@@ -44,9 +44,9 @@ function keysOf(entries: string[]): string[] {
   const line = entries.length > 0 ? ancestry() : [];
   const keys = entries.flatMap((entry) => {
     const [, key, pid] = /^([0-9a-f]{32}):(\d{1,10})(:|$)/.exec(entry) ?? [];
-    const place = line.findIndex((each) => each.pid === Number(pid));
-    if (!key || place < 0) return [];
-    return !entry.split(":").includes("close") || isInForeground(line.slice(0, place)) ? [key] : [];
+    const depth = line.findIndex((each) => each.pid === Number(pid));
+    if (!key || depth < 0) return [];
+    return !entry.split(":").includes("close") || isInForeground(line.slice(0, depth)) ? [key] : [];
   });
   return keys.slice(0, KEYS_MAX);
 }

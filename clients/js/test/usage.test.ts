@@ -23,12 +23,12 @@ async function outcome(t: TestContext, call: () => Promise<unknown>): Promise<st
   return said.join("\n");
 }
 
-test("each slip is refused or warned of, and correct use is quiet", async (t) => {
+test("each usage error is refused or warned of, and correct use is quiet", async (t) => {
   const { a, b, server, unix } = await daemon(t);
   const admin = await connect(unix);
   await admin.configure({ do: "pause", name: "frozen", reason: "freeze" });
   const work = async () => {};
-  const slips: [() => Promise<unknown>, RegExp][] = [
+  const mistakes: [() => Promise<unknown>, RegExp][] = [
     [() => a.run(["x", { name: "y" }], { shared: true }, (_, held) => held.stamp(0)), /^$/],
     [() => a.run("x", () => b.tryLock("x")), /^$/],
     [() => a.lock(""), /BadNameError/],
@@ -57,7 +57,7 @@ test("each slip is refused or warned of, and correct use is quiet", async (t) =>
     [() => admin.configure({ do: "pause", name: "x", reason: "r", untilUnixMs: 2_000_000_000 }), /in the past/],
     [() => admin.configure({ do: "resume", name: "x", reason: "r" } as never), /no option reason/],
   ];
-  for (const [call, expected] of slips) {
+  for (const [call, expected] of mistakes) {
     const said = await outcome(t, call);
     assert.match(said, expected, `${call}: ${said}`);
   }

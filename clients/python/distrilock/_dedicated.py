@@ -50,7 +50,7 @@ from ._nesting import Step, Steps
 from ._pools import Pool
 from ._queue import Entry
 
-#: The variables that select the daemon, the identity, the fast paths and, last, the job.
+#: The variables that select the daemon, the identity, reuse and, last, the job.
 _VARIABLES = [
     *(f"DISTRILOCK_{name}" for name in ("SERVER", "TOKEN", "TOKEN_FILE", "CA", "CERT", "KEY")),
     "XDG_CONFIG_HOME",
@@ -66,7 +66,7 @@ _BEHIND = "another call of this program waits for it"
 
 class _ThreadLocal(threading.local):
     #: The call that is under way. The reference is weak, since a signal can interrupt `close`.
-    call: Optional[weakref.ref[Shortcut]] = None
+    call: Optional[weakref.ref[DedicatedCall]] = None
 
 
 _thread_local = _ThreadLocal()
@@ -85,8 +85,8 @@ def _recycle(key: Hashable, queue: Hashable, client: BaseClient) -> None:
         _idle.close_kept_for(queue)
 
 
-class Shortcut:
-    """See the module. The caller must call `close` afterwards."""
+class DedicatedCall:
+    """Queues a call, and finds it a connection. The caller must call `close` afterwards."""
 
     def __init__(
         self,
