@@ -30,16 +30,16 @@ def read(data: bytes) -> Union[_certificates.Contents, str]:
 
 
 class CertificatesTest(unittest.TestCase):
-    def test_forms(self) -> None:
+    def test_a_file_counts_whole_or_is_refused(self) -> None:
         """Whatever editors and `cat` do to a file, all of it counts, or it is refused. The daemon and
         the other clients have the same cases (src/pem.rs)."""
         self.check("forms.json")
 
-    def test_other_forms(self) -> None:
+    def test_der_is_read_and_other_forms_are_refused(self) -> None:
         """Files in DER are read, and those of other kinds are refused with the command that helps."""
         self.check("other-forms.json")
 
-    def test_switched_off(self) -> None:
+    def test_a_block_that_is_switched_off_does_not_count(self) -> None:
         """A block that is commented out or indented does not count."""
         self.check("switched-off.json")
 
@@ -76,7 +76,7 @@ class CertificatesTest(unittest.TestCase):
                     certificates = [ssl.PEM_cert_to_DER_cert(block) for block in found.certificates]
                     self.assertEqual("".join(chr(certificate[-1]) for certificate in certificates), case.get("has"))
 
-    def test_authorities(self) -> None:
+    def test_ssl_gets_every_authority_of_a_file(self) -> None:
         """ssl gets both authorities of a file that were joined without a newline, and a certificate
         with its key in a form that it does not read itself."""
         ca, client = (TLS / "ca.pem").read_bytes(), (TLS / "client.pem").read_bytes()
@@ -89,7 +89,7 @@ class CertificatesTest(unittest.TestCase):
             context = _certificates.context(both, own, None)
             self.assertEqual(context.cert_store_stats()["x509"], 2)
 
-    def test_words(self) -> None:
+    def test_errors_of_tls_are_explained(self) -> None:
         """What servers and OpenSSL say about certificates is explained, with what to do."""
         for reason, word in {
             "TLSV13_ALERT_CERTIFICATE_REQUIRED": "name yours with cert= and key=",

@@ -67,7 +67,7 @@ class VectorsTest(unittest.TestCase):
             with self.subTest(case["name"]), tempfile.TemporaryDirectory() as root:
                 self.play(json.loads(json.dumps(case).replace("{root}", root)), root)
 
-    def test_without_tomllib(self) -> None:
+    def test_files_read_the_same_without_tomllib(self) -> None:
         """Older versions of Python read the same."""
         with mock.patch.dict(sys.modules, {"tomllib": None}):
             self.test_with_the_parser_of_this_python()

@@ -240,7 +240,7 @@ class EndsTest(unittest.TestCase):
 
     if sys.version_info >= (3, 12):  # The module of older versions refuses to end one that has had threads.
 
-        def test_subinterpreters_end(self) -> None:
+        def test_a_subinterpreter_ends_while_it_holds_a_lock(self) -> None:
             """A subinterpreter ends while a generator holds a lock. A thread that is left would
             abort the process. Isolated ones have no daemon threads."""
             held = """
@@ -298,7 +298,7 @@ class EndsTest(unittest.TestCase):
                 self.assertEqual(process.returncode, -number)
                 eventually("its request ends", lambda: client.peek("wanted")["waiters"] == 0)
 
-    def test_programs_end(self) -> None:
+    def test_programs_end_and_leave_no_lock(self) -> None:
         """Each program ends by itself, says nothing else, and leaves no lock behind."""
         running = {name: self.begin(name, program) for name, (program, _) in PROGRAMS.items()}
         for name, process in running.items():

@@ -93,7 +93,7 @@ class ExamplesTest(unittest.TestCase):
         """A new example needs a row in CASES."""
         self.assertEqual({example(case.words) for case in CASES}, PROGRAMS)
 
-    def test_alone(self) -> None:
+    def test_each_example_works_with_a_new_daemon(self) -> None:
         """Each example works with a daemon that nobody has used."""
         for words, output in {case.words: case.output for case in CASES}.items():
             with self.subTest(words), new_competitor() as competitor:

@@ -96,7 +96,7 @@ class Behaviour:
         with self.lock(), self.assertRaises(self.module.Timeout):
             lock.acquire()
 
-    def test_threads(self: Any) -> None:
+    def test_each_thread_holds_an_instance_for_itself(self: Any) -> None:
         """By default, each thread holds an instance for itself, so a second one is refused; without
         that, they share it."""
         for thread_local, expected in ((True, "busy"), (False, 2)):
@@ -116,7 +116,7 @@ class Behaviour:
             self.assertEqual(seen, [expected])
             self.assertEqual(lock.is_thread_local(), thread_local)
 
-    def test_a_fork(self: Any) -> None:
+    def test_a_fork_does_not_hold_its_parents_lock(self: Any) -> None:
         """A child process does not hold what its parent holds, and takes nothing away from it."""
         context = multiprocessing.get_context("fork")
         result = context.Queue()
@@ -128,7 +128,7 @@ class Behaviour:
             with self.assertRaises(self.module.Timeout):
                 self.lock(timeout=0).acquire()
 
-    def test_wrong_arguments(self: Any) -> None:
+    def test_wrong_arguments_are_refused_at_once(self: Any) -> None:
         """They are refused when the lock is made, not when it is acquired."""
         for wrong, kind in (
             ({"timeuot": 5}, TypeError),
@@ -141,7 +141,7 @@ class Behaviour:
         ):
             self.assertRaises(kind, self.lock, **wrong)
 
-    def test_singletons(self: Any) -> None:
+    def test_a_path_has_one_singleton(self: Any) -> None:
         """There is one for a path. It is refused to those who ask for it with other arguments,
         which would have no effect."""
         lock = self.lock(2, is_singleton=True)
@@ -152,13 +152,13 @@ class Behaviour:
         self.assertRaises(ValueError, self.lock, is_singleton=True)
         self.assertIsNot(self.lock(), lock)
 
-    def test_a_lifetime(self: Any) -> None:
+    def test_a_lifetime_does_not_end_a_lock(self: Any) -> None:
         """A lock does not end while its holder works, and the program is told so."""
         with self.assertWarnsRegex(UserWarning, "lifetime is ignored for") as warned:
             lock = self.lock(lifetime=60)
         self.assertEqual((warned.filename, lock.lifetime), (__file__, None))
 
-    def test_on_acquired(self: Any) -> None:
+    def test_on_acquired_runs_once_for_each_grant(self: Any) -> None:
         """The program writes into the file who holds the lock, once for each time that it gets it.
         If that fails, it does not hold it."""
         written: List[int] = []
@@ -190,7 +190,7 @@ class Behaviour:
                 thread.submit(setattr, lock, "timeout", 8).result()
                 self.assertEqual((thread.submit(getattr, lock, "timeout").result(), lock.timeout), (8, expected))
 
-    def test_a_decorator(self: Any) -> None:
+    def test_a_decorated_function_runs_under_the_lock(self: Any) -> None:
         """A function that is decorated runs under the lock."""
         lock = self.lock()
 
@@ -235,7 +235,7 @@ class OursTest(Behaviour, unittest.TestCase):
             with old.lock(former, wait=0):
                 pass
 
-    def test_names(self) -> None:
+    def test_different_paths_get_different_valid_names(self) -> None:
         """Names are valid, and different for different paths, even for those that are too long to
         be one."""
         name = distrilock.filelock.name_of_path
@@ -292,7 +292,7 @@ class OursTest(Behaviour, unittest.TestCase):
         child.join(PATIENCE)
         self.assertEqual(child.exitcode, 0)
 
-    def test_other_arguments(self) -> None:
+    def test_our_own_arguments_are_checked_too(self) -> None:
         """Those of this package are refused at once as well, and count for singletons."""
         self.assertRaises(ValueError, self.lock, server="http://db1")
         lock = self.lock(is_singleton=True, note="a")

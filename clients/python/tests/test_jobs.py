@@ -91,7 +91,7 @@ class JobsTest(unittest.TestCase):
             self.assertIn("DeadlockError", run.communicate("\n", PATIENCE)[1])
             waiter.result(PATIENCE).release()
 
-    def test_wrong_arguments(self) -> None:
+    def test_wrong_arguments_are_refused_by_name(self) -> None:
         """Each is refused with its name."""
         wrong: Dict[str, List[Any]] = {
             "sequence": [-1, 2**53, True, "7", 1.5],

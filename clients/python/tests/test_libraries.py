@@ -130,22 +130,22 @@ class LibrariesTest(unittest.TestCase):
         self.assertGreater(len(errors), 10)
         self.assertEqual(errors - found(r"\w+", " ".join(cells)) - {"DistrilockError"}, set(), "not in the table")
 
-    def test_rust(self) -> None:
+    def test_the_table_matches_the_rust_library(self) -> None:
         """With and without async."""
         for names in rust(), rust(blocking=True):
             self.check("Rust", names, {name for name in names["AcquireError"] if name[0].isupper()})
 
-    def test_python(self) -> None:
+    def test_the_table_matches_the_python_library(self) -> None:
         """With and without await."""
         for names in python(distrilock.Client, distrilock.Held), python(aio.Client, aio.Held):
             self.check("Python", names, {name for name in names[""] if name.endswith("Error")})
 
-    def test_go(self) -> None:
+    def test_the_table_matches_the_go_library(self) -> None:
         """Its errors are variables."""
         names = go()
         self.check("Go", names, {name for name in names[""] if name.startswith("Err")})
 
-    def test_typescript(self) -> None:
+    def test_the_table_matches_the_typescript_library(self) -> None:
         """Its errors are classes."""
         names = typescript()
         self.check("TypeScript", names, {name for name in names[""] if name.endswith("Error")})

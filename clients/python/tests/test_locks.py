@@ -136,7 +136,7 @@ class ClientTest(unittest.TestCase):
                     other.lock("left")
             waiter.join(PATIENCE)
 
-    def test_stamps(self) -> None:
+    def test_stamps_outlive_their_lock(self) -> None:
         """A stamp outlives the lock, and has the age that it was given."""
         with distrilock.lock("daily", server=self.server) as held:
             self.assertIsNone(held.stamp())
@@ -144,7 +144,7 @@ class ClientTest(unittest.TestCase):
         with distrilock.lock("daily", server=self.server) as held:
             self.assertTrue(60 <= (held.stamp() or 0) < 60 + PATIENCE)
 
-    def test_records(self) -> None:
+    def test_records_show_how_a_run_goes(self) -> None:
         """Others see how a run goes: that it has begun, and how it ended. The next run finds the
         stamp."""
         with Client(self.server) as client, client.lock("job") as held:
@@ -340,7 +340,7 @@ class ClientTest(unittest.TestCase):
                 eventually("on_lost is called", lambda: reported)
             eventually("it is free", lambda: self.is_free("silent"))
 
-    def test_many_locks(self) -> None:
+    def test_a_list_in_several_parts_is_whole(self) -> None:
         """A list that comes in several parts is whole."""
         with Client(self.server) as client, Client(self.server) as other:
             held = [client.lock(*(f"many-{part:02}-{each:02}" for each in range(60))) for part in range(8)]

@@ -165,7 +165,7 @@ class NestingTest(unittest.TestCase):
             other.submit(next, request, None).result()
             waits.result(PATIENCE).release()
 
-    def test_tasks(self) -> None:
+    def test_a_task_is_refused_only_the_lock_of_its_own_block(self) -> None:
         """A task asks for the lock whose block it is in. Another task's lock is waited for."""
 
         async def nest() -> None:

@@ -90,7 +90,7 @@ class QueueTest(unittest.TestCase):
 
         asyncio.run(older())
 
-    def test_wrong_arguments(self) -> None:
+    def test_wrong_arguments_are_refused_with_a_remedy(self) -> None:
         """The message says what would be right."""
         cases: List[Tuple[Dict[str, Any], Type[Exception], str]] = [
             ({"priority": 101}, ValueError, "from -100 to 100"),

@@ -36,7 +36,7 @@ def standing(ticket: PendingAcquire) -> str:
 
 
 class ScriptsTest(unittest.TestCase):
-    def test_shared_scripts(self) -> None:
+    def test_the_session_follows_the_shared_scripts(self) -> None:
         scripts = json.loads((CONFORMANCE / "sessions.json").read_text(encoding="utf-8"))
         for title, steps in scripts.items():
             self.session = Session("tcp://db1:40800", Timing(stop_min=10.0), 0.0)

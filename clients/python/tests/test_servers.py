@@ -55,7 +55,7 @@ class ConnectTest(unittest.TestCase):
         self.addCleanup(daemon.close)
         return daemon.server, self.threads.submit(serve, daemon)
 
-    def test_addresses(self) -> None:
+    def test_addresses_are_read_or_refused(self) -> None:
         """Addresses are read, with the default ports, and what is none is refused with the forms
         that there are."""
         for text, shown in {
@@ -173,7 +173,7 @@ class ConnectTest(unittest.TestCase):
             with mock.patch.dict(os.environ, {"DISTRILOCK_SERVER": "db1:1"}):
                 self.assertEqual(servers_of(None), ["tcp://db1:1"])
 
-    def test_the_files(self) -> None:
+    def test_the_commands_files_name_the_daemon(self) -> None:
         """The files that name the daemon for the command name it for programs as well. The user's
         counts, and the host's has the rest. A mistake is an error, since another daemon might be
         asked otherwise."""
@@ -359,7 +359,7 @@ class ConnectTest(unittest.TestCase):
         self.assertIn("[token]", str(error))
         self.assertNotIn(TOKEN, str(error))
 
-    def test_tls(self) -> None:
+    def test_both_certificates_are_checked(self) -> None:
         """The server's certificate is checked, and its name; the client shows its own one."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(TLS / "server.pem")
@@ -380,7 +380,7 @@ class ConnectTest(unittest.TestCase):
                 pass
         served.result()
 
-    def test_no_tls(self) -> None:
+    def test_failures_of_tls_are_explained(self) -> None:
         """A certificate of an unknown authority, an authority without a file, and a server without
         TLS are errors with a remedy."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

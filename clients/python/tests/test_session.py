@@ -122,7 +122,7 @@ class SessionTest(unittest.TestCase):
         play.hear(5, id=3, ok=False, error="not_held", message="this session does not hold the lock a")
         self.assertIsInstance(released.exception(0), distrilock.LostError)
 
-    def test_whatever_comes(self) -> None:
+    def test_random_messages_and_calls_break_no_invariant(self) -> None:
         """Whatever the daemon says and the program does, nothing fails that must not. A held name
         is in use, once, and counts as held at most for the longest silence. Once the session has
         ended, nothing is held."""
@@ -204,7 +204,7 @@ class TimingTest(unittest.TestCase):
                 self.assertLess((fit.silence_max + fit.stop_within) * 1.001, dead_after * 0.999)
                 self.assertLess(fit.heartbeat * 3, fit.silence_max)
 
-    def test_short_leases(self) -> None:
+    def test_a_short_lease_limits_the_stop_time(self) -> None:
         """With a lease of 10 s, an unnamed time to stop is shortened, and one of 7 s is refused."""
         silence = 10 * 2 / 3
         stop, valid_min = 10 / 6, silence * 2 / 3

@@ -91,7 +91,7 @@ class QueueTest(WithDaemon):
             await self.waiters("a", 1)
         self.assertEqual(self.order, list(range(20)))
 
-    async def test_priorities_count(self) -> None:
+    async def test_a_higher_priority_goes_first(self) -> None:
         """All of a higher priority go first, although a lower one waits at the daemon."""
         with self.other.lock("a"):
             low = asyncio.create_task(self.job(9))
@@ -377,7 +377,7 @@ class LimitTest(unittest.IsolatedAsyncioTestCase):
         self.addCleanup(daemon.close)
         self.frozen = daemon.server
 
-    async def test_connecting_counts(self) -> None:
+    async def test_a_limit_includes_the_time_to_connect(self) -> None:
         """No call waits for the time to connect, nor for the limits of all calls before it."""
         options: Any = {"server": self.frozen, "shared": True}
         with ThreadPoolExecutor() as threads:

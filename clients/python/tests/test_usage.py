@@ -38,7 +38,7 @@ STYLES = [
 ]
 
 #: A program, and a pattern for its warnings and its error.
-SLIPS: List[Tuple[str, str]] = [
+MISTAKES: List[Tuple[str, str]] = [
     ("with lock('a', 'b', wait=PATIENCE, on_lost=print) as held: held.stamp(0)", "^$"),
     ("async def main():\n async with aio.lock('a'): pass", "^$"),
     ("lock('')", "BadNameError"),
@@ -102,7 +102,7 @@ SLIPS: List[Tuple[str, str]] = [
 ]
 
 
-class SlipsTest(unittest.TestCase):
+class UsageTest(unittest.TestCase):
     def setUp(self) -> None:
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
@@ -134,9 +134,9 @@ class SlipsTest(unittest.TestCase):
     def kick(self) -> None:
         self.admin._ask("kick", lock=self.name, reason="maintenance", after_ms=60_000).result()
 
-    def test_slips_are_told(self) -> None:
-        """Each slip is refused or warned of, and correct use is quiet."""
-        for program, expected in SLIPS:
+    def test_usage_errors_are_refused_or_warned_of(self) -> None:
+        """Each mistake is refused or warned of, and correct use is quiet."""
+        for program, expected in MISTAKES:
             with self.subTest(program):
                 self.assertRegex(self.outcome(program), expected)
 

@@ -43,7 +43,7 @@ class WatchTest(unittest.TestCase):
                 (end or watch.close)()
                 self.assertEqual(rest.result(PATIENCE), [])
 
-    def test_with_asyncio(self) -> None:
+    def test_a_cancelled_wait_misses_no_change(self) -> None:
         """A wait is cancelled, and the next one misses nothing."""
 
         async def main() -> None:
