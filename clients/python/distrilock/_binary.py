@@ -8,6 +8,9 @@ from typing import Iterator, Tuple
 _INTEGER, _BIT_STRING, _OCTET_STRING, _OBJECT_IDENTIFIER, _SEQUENCE, _VERSION = 2, 3, 4, 6, 0x30, 0xA0
 _TIMES = 0x17, 0x18
 
+#: How Java's key stores begin: JKS and JCEKS.
+_JAVA_MAGIC = b"\xfe\xed\xfe\xed", b"\xce\xce\xce\xce"
+
 _JAVA = (
     "a key store of Java; keytool -importkeystore -srckeystore FILE -destkeystore NEW -deststoretype pkcs12 makes a "
     "PKCS #12 file of it, and openssl pkcs12 -in NEW -nodes -out PEM a text"
@@ -21,8 +24,7 @@ _UNKNOWN = "binary data that is damaged, or neither a certificate nor a key"
 
 
 def elements(der: bytes) -> Iterator[Tuple[int, bytes, bytes]]:
-    """Elements, one after the other, until the end or until there is none: each with its tag, what
-    it has, and the same with tag and length."""
+    """The tag, the contents and the whole encoding of each element, up to the first damaged one."""
     while len(der) >= 2:
         head, length = 2, der[1]
         if length >= 0x80:
@@ -36,9 +38,9 @@ def elements(der: bytes) -> Iterator[Tuple[int, bytes, bytes]]:
 
 def is_binary(data: bytes) -> bool:
     """Whether a file is binary."""
-    if data[:4] in (b"\xfe\xed\xfe\xed", b"\xce\xce\xce\xce"):
+    if data[:4] in _JAVA_MAGIC:
         return True
-    # No text goes on like this after a zero, which is this byte in ASCII.
+    # The tag of a sequence is "0" in ASCII, but no text continues with these bytes.
     return len(data) > 2 and data[0] == _SEQUENCE and (data[1] >= 0x80 or data[2] == _INTEGER)
 
 
@@ -61,6 +63,7 @@ def text_of(data: bytes) -> bytes:
 
 
 def _label(data: bytes) -> bytes:
+    """The PEM label of the first element, judged by the tags of its parts."""
     if data[0] != _SEQUENCE:
         raise ValueError(_JAVA)
     if data[1] == 0x80:  # In BER, a length may be left open.
@@ -68,9 +71,13 @@ def _label(data: bytes) -> bytes:
     parts = [part for _, content, _ in list(elements(data))[:1] for part in elements(content)]
     tags = tuple(tag for tag, _, _ in parts[:3])
     if tags == (_SEQUENCE, _SEQUENCE, _BIT_STRING):
+        # It is signed. After the algorithm and the issuer, a certificate has its validity and a
+        # revocation list a time (RFC 5280).
         fields = [tag for tag, _, _ in elements(parts[0][1]) if tag not in (_VERSION, _INTEGER)]
         third = fields[2] if len(fields) > 2 else None
-        return b"CERTIFICATE" if third == _SEQUENCE else b"X509 CRL" if third in _TIMES else b"CERTIFICATE REQUEST"
+        if third == _SEQUENCE:
+            return b"CERTIFICATE"
+        return b"X509 CRL" if third in _TIMES else b"CERTIFICATE REQUEST"
     if tags[:2] == (_INTEGER, _SEQUENCE) and parts[0][1] == b"\3":
         raise ValueError(_PKCS_12)
     if tags[:1] == (_OBJECT_IDENTIFIER,):

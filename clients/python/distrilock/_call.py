@@ -122,7 +122,8 @@ class Call:
         self, client: BaseClient, is_try: bool = False, sent: Optional[Callable[[BaseClient], None]] = None
     ) -> Steps:
         """Acquires the locks. `sent` is called when the request is on its way."""
-        self.client, pause = client, PAUSE_MIN
+        self.client = client
+        pause = PAUSE_MIN
         cycle_end = math.inf
         suspects: List[Grant] = []
         while True:
@@ -139,16 +140,17 @@ class Call:
                 return
             if ticket.is_job_deadlock and isinstance(error, DeadlockError):
                 # A wait with a limit could only have timed out, which is what its caller handles.
-                raise (DeadlockError if self.is_unlimited else LockTimeoutError)(str(error), error.lock)
-            # A request with `replace` is not repeated: it might replace a newer one.
-            may_repeat = ticket.had_other_names and ticket.params.waits and not self.params.queueing.replace
+                kind = DeadlockError if self.is_unlimited else LockTimeoutError
+                raise kind(str(error), error.lock)
             if cycle_end == math.inf:
+                cycle_end = time.monotonic() + CYCLE_MAX
                 # Later grants cannot be the caller's, since it waits.
-                cycle_end, suspects = time.monotonic() + CYCLE_MAX, list(client._connection.session.held.copy())
-            lasting = suspects if time.monotonic() >= cycle_end else []
-            if not (may_repeat and isinstance(error, DeadlockError)) or (
-                yield from self._is_waited_for(client, lasting)
-            ):
+                suspects = list(client._connection.session.held.copy())
+            is_final = not self._may_be_false_cycle(ticket, error)
+            if not is_final:
+                is_overdue = time.monotonic() >= cycle_end
+                is_final = yield from self._is_waited_for(client, suspects if is_overdue else [])
+            if is_final:
                 # The error itself would refer to the program's frames, and these to it. Locks in
                 # them that nobody keeps would stay held until the next garbage collection.
                 raise self._with_request(copy.copy(error))
@@ -156,6 +158,14 @@ class Call:
             if not self.left():
                 raise self.timeout(f"{client.server} has granted it to others")
             pause = min(2 * pause, PAUSE_MAX)
+
+    def _may_be_false_cycle(self, ticket: PendingAcquire, error: BaseException) -> bool:
+        """Whether the refusal may be due to unrelated work on this connection, so that asking again
+        can succeed."""
+        if not isinstance(error, DeadlockError) or not ticket.had_other_names:
+            return False
+        # A request with `replace` is not repeated: it might replace a newer one.
+        return ticket.params.waits and not self.params.queueing.replace
 
     def make_ticket(self, is_try: bool, stop_within: float = 0.0) -> PendingAcquire:
         """An acquire for the time that is left. Only `replace` needs the stop time."""
@@ -204,13 +214,13 @@ class Call:
             if (is_late or connection.received_bytes == received) and not ticket.future.done():
                 raise self.timeout(f"{client.server} does not answer")
 
-    def _is_waited_for(self, client: BaseClient, lasting: List[Grant]) -> Generator[Step, None, bool]:
+    def _is_waited_for(self, client: BaseClient, suspects: List[Grant]) -> Generator[Step, None, bool]:
         """Whether this call can be a part of a cycle. The daemon takes a connection for one thread
         of work, so it sees cycles among unrelated ones. In a real cycle, somebody waits for a lock
-        that the caller holds. The holders of the `lasting` ones may be waiting for the caller."""
+        that the caller holds. The holders of the `suspects` may be waiting for the caller."""
 
         def stays_held(held: BaseHeld) -> bool:
-            return self._holds(held) or (held._grant in lasting and held._may_wait_for_caller())
+            return self._holds(held) or (held._grant in suspects and held._may_wait_for_caller())
 
         for name in _nesting.names_held(client, stays_held):
             peeked = client._peek(name, _job.has_jobs(client.welcome))  # It finds cycles across daemons.

@@ -506,14 +506,22 @@ def _handshake(
     attempt: Attempt,
 ) -> Opened:
     ticket = attempt.make_ticket() if attempt.make_ticket else None
-    lines = [credentials.hello(server, stream, info), *(_pipelined(server, stream, timing, ticket) if ticket else ())]
-    sent, attempt.owes_bye = clock(), ticket is not None
+    lines = [credentials.hello(server, stream, info)]
+    if ticket:
+        lines += _pipelined(server, stream, timing, ticket)
+    sent = clock()
+    attempt.owes_bye = ticket is not None
     stream.sendall(b"".join(lines))
     replies = _Replies(stream, until)
     welcome = replies.next(1)
     is_older = welcome.get("error") == "bad_request"
-    if ticket and not ((welcome["ok"] or is_older) and _is_agreed(replies, len(lines))):
-        ticket, attempt.owes_bye = None, False
+    if ticket:
+        # Any other refusal of the hello ends this attempt, so the further replies do not matter.
+        has_replies = welcome["ok"] or is_older
+        if not (has_replies and _is_agreed(replies, len(lines))):
+            # Nothing can be granted, so the call asks again after the handshake.
+            ticket = None
+            attempt.owes_bye = False
     if is_older and not ticket:
         # Daemons up to 0.2.0 know only these fields.
         older = {name: text for name, text in info.items() if name in ("name", "note")}

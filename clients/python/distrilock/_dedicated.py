@@ -30,7 +30,7 @@ import weakref
 from concurrent.futures import Future
 from functools import partial
 from operator import attrgetter
-from typing import Any, Callable, Dict, Generator, Hashable, Optional, Tuple
+from typing import Any, Callable, Dict, Generator, Hashable, Optional
 
 from . import _config, _idle, _job, _nesting, _queue, _threads
 from ._params import is_exclusive
@@ -50,7 +50,7 @@ from ._nesting import Step, Steps
 from ._pools import Pool
 from ._queue import Entry
 
-#: The variables that select the daemon, the identity, reuse and, last, the job.
+#: The variables that select the daemon, the identity, reuse and the job.
 _VARIABLES = [
     *(f"DISTRILOCK_{name}" for name in ("SERVER", "TOKEN", "TOKEN_FILE", "CA", "CERT", "KEY")),
     "XDG_CONFIG_HOME",
@@ -101,17 +101,21 @@ class DedicatedCall:
         # anyway. A request that shares its first name does not keep others from it.
         wanted = sorted(call.params.wanted, key=_name_of)
         self._is_exclusive = is_exclusive(wanted[0])
-        names = wanted[0].name if self._is_exclusive or len(wanted) == 1 else repr(wanted)
         if isinstance(wanted[0], Pool):
             # A call that needs a busy or paused member must not hold up those that do not.
+            names = repr(wanted)
+        elif self._is_exclusive or len(wanted) == 1:
+            names = wanted[0].name
+        else:
             names = repr(wanted)
         info = sorted([(name, repr(value)) for name, value in options.items() if name != "note" and value is not None])
         variables = tuple(os.environ.get(name) for name in _VARIABLES)
         # A loop that is blocked or closed must not hold up anybody else.
         self._key = (names, loop, variables, *info)
         user = (os.geteuid(), os.getegid()) if os.name == "posix" else None
+        job_keys = tuple(_job.keys())
         #: All that a connection depends on, apart from files.
-        self._idle_key = (variables, user, options.get("note"), variables[-1] and tuple(_job.keys()), *info)
+        self._idle_key = (variables, user, options.get("note"), job_keys, *info)
         self._has_sequence = call.params.queueing.sequence is not None
         self._entry: Optional[Entry] = None
         self._attempt: Optional[Attempt] = None
@@ -146,7 +150,8 @@ class DedicatedCall:
         if not self._call.is_task:
             if _thread_local.call and _thread_local.call():  # This is a signal handler or a destructor.
                 return True
-            self._is_outermost, _thread_local.call = True, weakref.ref(self)
+            self._is_outermost = True
+            _thread_local.call = weakref.ref(self)
         return self._call.is_unlimited and _nesting.is_nested(self._call.params)
 
     def _join(self, kind: str, priority: int = 0) -> Entry:
@@ -198,12 +203,13 @@ class DedicatedCall:
 
     def _try_behind_waiters(self) -> Steps:
         params = self._call.params
-        place = Entry((self._key, "wait"), params.queueing.priority, self._is_exclusive)
-        ahead = place.ahead()
+        # It never joins: it only shows where a waiter with this priority would stand.
+        probe = Entry((self._key, "wait"), params.queueing.priority, self._is_exclusive)
+        ahead = probe.ahead()
         # Until the first waiter has connected, there may be no daemon, which is no busy lock.
-        if not (ahead and ahead.is_connected and self._is_excluded(place)):
+        if not (ahead and ahead.is_connected and self._is_excluded(probe)):
             yield from self._try("try")
-            if not self._is_excluded(place):
+            if not self._is_excluded(probe):
                 return
         raise BusyError(f"the lock {params.names[0]} is busy: {_BEHIND} (busy)", params.names[0])
 
@@ -237,7 +243,8 @@ class DedicatedCall:
                 entry.is_connected = True
             client._is_dedicated = True
             client._recycle = recycle = partial(_recycle, self._idle_key, entry and entry.key)
-            call.client, self._attempt = client, None
+            call.client = client
+            self._attempt = None
             call.may_be_stale = idle is not None
             try:
                 yield from call.steps(client, is_try, sent)

@@ -3,7 +3,9 @@
 A connection serves one call at a time: whoever pops it from the dictionary owns it. That needs no
 mutex, so signal handlers and the connections' threads can do it too.
 
-Each connection has its own thread, and up to 32 stay idle."""
+Each connection has its own thread, and up to 32 stay idle. Reuse halves a call's CPU time on
+loopback. A loop of locks would otherwise also pay for a TCP or TLS handshake in each turn, and leave
+a port in TIME_WAIT."""
 
 from __future__ import annotations
 
@@ -56,7 +58,8 @@ def take(key: Hashable) -> Optional[BaseClient]:
         if kept[0] == key and (taken := _idle.pop(ident, None)) is not None:
             _kept_for.pop(ident, None)
             client = taken[1]
-            is_current = taken[0] == key and client._reuse and client._reuse.is_current()  # Ids are reused.
+            # Since the copy, another connection may have got this id, so the key is compared again.
+            is_current = taken[0] == key and client._reuse and client._reuse.is_current()
             connection = client._connection
             if is_current and connection.session.is_usable() and connection.has_its_descriptors():
                 connection.is_kept = False

@@ -70,10 +70,15 @@ def waits_for(run: int, closes: bool, line: List[Process]) -> bool:
         return False
     if not closes or not below:
         return True
-    return below[-1].group == below[-1].pid and not any(
-        child.session != parent.session or child.ignores_interrupt and not parent.ignores_interrupt
-        for child, parent in zip(below, below[1:])
-    )
+    command = below[-1]
+    if command.group != command.pid:
+        return False
+    for child, parent in zip(below, below[1:]):
+        # A shell makes its background commands ignore SIGINT.
+        is_in_background = child.ignores_interrupt and not parent.ignores_interrupt
+        if is_in_background or child.session != parent.session:
+            return False
+    return True
 
 
 def _entries() -> List[str]:

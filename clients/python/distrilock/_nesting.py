@@ -121,7 +121,10 @@ def _check_self_deadlock(client: BaseClient, ticket: PendingAcquire, is_task: bo
     else:
         wanted = _own_conflict(client, ticket, [held for held in held_by_thread(names) if _is_on_stack(held._block)])
     if wanted is None:
-        wanted = None if is_task else _own_conflict(client, ticket, held_by_thread(names))
+        # No block around this call holds it. Then it is certain only if nothing else can run.
+        if is_task:
+            return None
+        wanted = _own_conflict(client, ticket, held_by_thread(names))
         if wanted is None or _may_be_interrupted():
             return None
         if _other_threads():

@@ -11,6 +11,7 @@ earlier, and stops before the daemon gives it up."""
 from __future__ import annotations
 
 import copy
+import enum
 import json
 import math
 from concurrent.futures import Future, InvalidStateError
@@ -64,17 +65,19 @@ def fail(future: Optional[Future[T]], error: DistrilockError) -> None:
             pass
 
 
+def _settle_unless(future: Optional[Future[None]], error: Optional[DistrilockError]) -> None:
+    if error:
+        fail(future, error)
+    else:
+        settle(future, None)
+
+
 _to_json = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
 
 
 def encode(ident: int, request: Mapping[str, Any]) -> bytes:
     """The line of a request."""
     return f'{{"id":{ident},{_to_json(request)[1:]}\n'.encode()
-
-
-def release_request(names: List[str]) -> Dict[str, Any]:
-    """The request that releases these locks."""
-    return {"op": "release", "lock": names[0]} if len(names) == 1 else {"op": "release", "locks": names}
 
 
 def decode(line: bytes) -> Dict[str, Any]:
@@ -137,6 +140,15 @@ class PendingAcquire:
         self.pipelined_at = -math.inf
 
 
+class _NameState(enum.Enum):
+    """What the session does with a name."""
+
+    #: It holds the name, or waits for it.
+    WANTED = enum.auto()
+    #: The daemon has yet to confirm its release, or the end of its wait.
+    LEAVING = enum.auto()
+
+
 class _Pending(NamedTuple):
     """A request that has not been answered yet."""
 
@@ -186,8 +198,8 @@ class Session:
         self.last_id = 1  # the hello
         self._last_acquire = 0
         self._pending: Dict[int, _Pending] = {}
-        #: Names in use, and whether they are on their way to be released.
-        self._names: Dict[str, bool] = {}
+        #: The names in use.
+        self._names: Dict[str, _NameState] = {}
         #: Acquires without an outcome. Those without a request wait until a name of theirs is
         #: released.
         self._tickets: List[PendingAcquire] = []
@@ -357,7 +369,7 @@ class Session:
         self._tickets, self._pinging, self._probing = [], False, False
         if self._watched:
             self._watched.is_over, self._watched = True, None
-        self._names = {name: False for grant in self.held for name in grant.names}
+        self._names = {name: _NameState.WANTED for grant in self.held for name in grant.names}
         for grant in list(self.held):
             grant.reported = Latch()
 
@@ -399,8 +411,11 @@ class Session:
             return fail(future, why)
 
         def replied(_: float, reply: Reply, __: Optional[float]) -> None:
-            of_pool = request["op"] == "configure"
-            settle(future, reply) if reply["ok"] else fail(future, refused(self.server, reply, of_pool))
+            if reply["ok"]:
+                settle(future, reply)
+            else:
+                of_pool = request["op"] == "configure"
+                fail(future, refused(self.server, reply, of_pool))
 
         self._send(now, request, replied, lambda ended: fail(future, ended))
 
@@ -454,7 +469,7 @@ class Session:
                 f"and the file server's lease allows {self.timing.stop_allowed:.1f} s at most; lower the stop time, or "
                 "raise the lease time of the server (nfsd: lease-time= in /etc/nfs.conf)"
             )
-        taken = [name for name in names if self._names.get(name) is False]
+        taken = [name for name in names if self._names.get(name) is _NameState.WANTED]
         if taken:
             text = f"this client holds the lock {taken[0]} already, or is acquiring it"
             return AlreadyHeldError(f"{text}; connect another client for another holder", taken[0])
@@ -463,7 +478,7 @@ class Session:
     def _start(self, now: float, ticket: PendingAcquire) -> None:
         names = ticket.params.names
         if not any(name in self._names for name in names):
-            self._names.update(dict.fromkeys(names, False))
+            self._names.update(dict.fromkeys(names, _NameState.WANTED))
             ticket.had_other_names = len(self._names) > 1
             ticket.request = self._send(now, ticket.params.request, partial(self._acquired, ticket))
             self._last_acquire = ticket.request
@@ -528,7 +543,7 @@ class Session:
             if ticket.grant:
                 self.release(now, ticket.grant)
         elif ticket in self._tickets:
-            self._names.update(dict.fromkeys(ticket.params.names, True))
+            self._names.update(dict.fromkeys(ticket.params.names, _NameState.LEAVING))
             if ticket.params.waits:
                 self._send(now, {"op": "cancel", "request": ticket.request})
 
@@ -538,48 +553,55 @@ class Session:
         if grant not in self.held:
             return settle(future, None)
         # A revoked lock that is released in time was held until then. The daemon knows.
-        kept = not self.ended and len(grant.names) == len(grant.locks)
-        lost = None if isinstance(grant.lost, RevokedError) and kept else grant.lost
+        is_kept = isinstance(grant.lost, RevokedError) and not self.ended and len(grant.names) == len(grant.locks)
         # Nobody has chosen to end the work if the daemon stops. That is a loss, unless the work
         # cannot have been cut short.
-        stopped = grant.lost if grant.lost and grant.lost._stop else None
-        is_complete = stopped is not None and grant.is_unaware and now < grant.until
-        if lost:
-            fail(future, lost)
+        stop = grant.lost if grant.lost and grant.lost._stop else None
+        is_complete = stop is not None and grant.is_unaware and now < grant.until
+        if grant.lost and not is_kept:
+            # The caller learns of the loss at once. The names are released all the same.
+            fail(future, grant.lost)
             future = None
         grant.on_lost = None
         grant.reported.set()  # Nobody has to wait for a loss any more.
-        names = grant.names
-        if self.ended or not names or self._leaving:
-            fail(future, stopped) if stopped else settle(future, None)
+        if self.ended or not grant.names or self._leaving:
+            _settle_unless(future, stop)
         else:
-            self._names.update(dict.fromkeys(names, True))
-
-            def replied(now: float, reply: Reply, _: Optional[float]) -> None:
-                if len(names) > 1 and not reply["ok"]:
-                    # One of them was lost meanwhile, so the daemon has released none.
-                    for name in names:
-                        self._send(now, {"op": "release", "lock": name}, partial(self._released, name))
-                else:
-                    self._free(now, names)
-                if is_complete and (reply["ok"] or reply.get("message") == _STOPS):
-                    return settle(future, None)
-                if reply["ok"]:
-                    return fail(future, stopped) if stopped else settle(future, None)
-                error = refused(self.server, reply)
-                if isinstance(error, (LostError, NotHeldError)):  # so it was lost before
-                    grant.lose(LostError(str(error), error.lock or names[0]))
-                fail(future, grant.lost or error)
-
-            def ended(why: DisconnectedError) -> None:
-                # The end may be old news, and somebody else may have had the lock since.
-                if future is not None:
-                    text = f"the lock {names[0]} may have been lost, since its release was not confirmed: {why}"
-                    grant.lose(self._revoked or LostError(text, names[0]))
-                    fail(future, grant.lost or why)
-
-            self._send(now, release_request(names), replied, ended)
+            self._send_release(now, grant, future, stop, is_complete=is_complete)
         del self.held[grant]
+
+    def _send_release(
+        self, now: float, grant: Grant, future: Optional[Future[None]], stop: Optional[LostError], *, is_complete: bool
+    ) -> None:
+        """`stop` is the loss if the daemon stops. That fails the release unless `is_complete`."""
+        names = grant.names
+        self._names.update(dict.fromkeys(names, _NameState.LEAVING))
+
+        def replied(now: float, reply: Reply, _: Optional[float]) -> None:
+            if len(names) > 1 and not reply["ok"]:
+                # One of them was lost meanwhile, so the daemon has released none.
+                for name in names:
+                    self._send(now, {"op": "release", "lock": name}, partial(self._released, name))
+            else:
+                self._free(now, names)
+            if is_complete and (reply["ok"] or reply.get("message") == _STOPS):
+                return settle(future, None)
+            if reply["ok"]:
+                return _settle_unless(future, stop)
+            error = refused(self.server, reply)
+            if isinstance(error, (LostError, NotHeldError)):  # so it was lost before
+                grant.lose(LostError(str(error), error.lock or names[0]))
+            fail(future, grant.lost or error)
+
+        def ended(why: DisconnectedError) -> None:
+            # The end may be old news, and somebody else may have had the lock since.
+            if future is not None:
+                text = f"the lock {names[0]} may have been lost, since its release was not confirmed: {why}"
+                grant.lose(self._revoked or LostError(text, names[0]))
+                fail(future, grant.lost or why)
+
+        request: Dict[str, Any] = {"lock": names[0]} if len(names) == 1 else {"locks": names}
+        self._send(now, {"op": "release", **request}, replied, ended)
 
     def _released(self, name: str, now: float, *_: object) -> None:
         self._free(now, [name])
@@ -589,7 +611,10 @@ class Session:
             self._names.pop(name, None)
         for ticket in [ticket for ticket in self._tickets if not ticket.request]:
             why = self._refusal(ticket.params.names)
-            self._refuse(ticket, why) if why else self._start(now, ticket)
+            if why:
+                self._refuse(ticket, why)
+            else:
+                self._start(now, ticket)
 
     def verify(self, now: float, grant: Grant, future: Future[None]) -> None:
         """Asks whether everything that was granted is still real, name by name."""
@@ -606,7 +631,7 @@ class Session:
                     self.report(grant)
                 fail(future, grant.lost or error)
             elif not left:
-                fail(future, grant.lost) if grant.lost else settle(future, None)
+                _settle_unless(future, grant.lost)
 
         for name in grant.names:
             verified = partial(replied, name)
@@ -659,7 +684,9 @@ class Session:
 
     def _event(self, now: float, event: str, message: Mapping[str, Any]) -> None:
         if event == "locks":
-            return self._watched.add(message) if self._watched else None
+            if self._watched:
+                self._watched.add(message)
+            return
         if event == "revoke":
             return self._revoke(now, message)
         if event == "lost" and self._revoked:
