@@ -38,7 +38,8 @@ export interface WaitContext {
 }
 
 /**
- * Asks the daemon unless that is done, and makes the result of its grant. A failure holds nothing.
+ * Waits for a grant, and wraps it with `resultOf`. It sends the acquire, unless that went with the
+ * hello (`asked`). After a failure, nothing is held.
  */
 async function obtain<T>(
   connection: Connection,
@@ -56,8 +57,9 @@ async function obtain<T>(
     if (!asked) connection.step((session) => session.acquire(ticket));
     stops.push(onAbort(options.signal, abandon), limit.watch(connection, params.names[0], abandon));
     if (asked?.lagMs && params.waits) {
-      const expire = (session: Session) =>
-        asked.grant || session.abandon(asked, limit.timeout(session.server, params.names[0]));
+      const expire = (session: Session) => {
+        if (!asked.grant) session.abandon(asked, limit.timeout(session.server, params.names[0]));
+      };
       stops.push(limit.enforce(asked.lagMs, () => connection.step(expire)));
     }
     if (outerRuns && limit.waitMs === Infinity && !(connection.hasJobs && outerRuns.allHaveKeys)) {

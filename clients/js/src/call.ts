@@ -39,7 +39,8 @@ function keyOf({ name, pool, take = 1, where }: Wanted): string {
 function leadingOf(wanted: Wanted[]): Wanted[] {
   if (wanted.length === 1) return wanted;
   const sorted = [...wanted].sort((a, b) => (a.name < b.name ? -1 : 1));
-  return sorted.slice(0, sorted.findIndex(({ shared, slots, pool }) => !shared && !slots && !pool) + 1 || undefined);
+  const firstExclusive = sorted.findIndex(({ shared, slots, pool }) => !shared && !slots && !pool);
+  return firstExclusive < 0 ? sorted : sorted.slice(0, firstExclusive + 1);
 }
 
 export class Call {
@@ -130,8 +131,12 @@ export class Call {
   busy(server: string, refusal?: BusyError): BusyError {
     const name = refusal?.lock ?? this.common?.name;
     if (refusal?.paused) {
-      const [Kind, code] = this.params.waits ? [LockTimeoutError, "timeout"] : [BusyError, "busy"];
-      return Object.assign(new Kind(refusal.message.replace(/\(\w+\)$/, `(${code})`), name), { paused: true });
+      // The daemon's message says why it is paused. Only the code at its end may have to change.
+      const withCode = (code: string) => refusal.message.replace(/\(\w+\)$/, `(${code})`);
+      const error = this.params.waits
+        ? new LockTimeoutError(withCode("timeout"), name)
+        : new BusyError(withCode("busy"), name);
+      return Object.assign(error, { paused: true });
     }
     return this.params.waits
       ? this.limit.timeout(server, name)

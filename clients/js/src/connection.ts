@@ -2,7 +2,7 @@
 
 import { after, every, type Timer } from "./clock.js";
 import { type Grant, isStop, type Resolvers } from "./grant.js";
-import type { Link } from "./link.js";
+import type { Link, LinkEvent } from "./link.js";
 import type { Session } from "./session.js";
 import { liveController } from "./signal.js";
 import { StopNotice } from "./stops.js";
@@ -52,17 +52,9 @@ export class Connection {
   /** Catches up with the link and the clock, and then acts. Returns the time. */
   step(act?: (session: Session) => void): number {
     const { session } = this;
-    for (let report = this.#link.take(); report; report = session.ended ? undefined : this.#link.take()) {
-      session.present = this.#link.clock.now();
-      if (report.kind === "closed") session.end(report.why);
-      else if (report.kind === "pinged") session.pinged(report.id, report.at);
-      else if (report.kind === "unreadable") {
-        session.advance(this.#link.clock.now());
-        session.protocolError("an overlong or binary message");
-      } else if (report.kind === "line") {
-        session.advance(report.at);
-        session.receive(report.line);
-      }
+    for (let report = this.#link.take(); report; report = this.#link.take()) {
+      this.#apply(report);
+      if (session.ended) break;
     }
     const now = this.#link.clock.now();
     session.advance(now);
@@ -74,10 +66,37 @@ export class Connection {
       for (const controller of grant.controllers) this.#abort(controller, grant);
     }
     if (session.outbox.length > 0) this.#link.send(session.outbox.splice(0));
-    if (session.ended) for (const ended of this.onEnded) if (this.onEnded.delete(ended)) ended();
+    if (session.ended) {
+      for (const ended of this.onEnded) {
+        this.onEnded.delete(ended);
+        ended();
+      }
+    }
     this.#schedule(now);
     if (session.isOver) this.#link.close(session.owesBye ? BYE : undefined);
     return now;
+  }
+
+  #apply(report: LinkEvent): void {
+    const { session } = this;
+    session.present = this.#link.clock.now();
+    switch (report.kind) {
+      case "closed":
+        session.end(report.why);
+        break;
+      case "pinged":
+        session.pinged(report.id, report.at);
+        break;
+      case "unreadable":
+        session.advance(this.#link.clock.now());
+        session.protocolError("an overlong or binary message");
+        break;
+      case "line":
+        // It counts as of its arrival, so that a blocked program keeps a lock that was confirmed.
+        session.advance(report.at);
+        session.receive(report.line);
+        break;
+    }
   }
 
   #schedule(now: number): void {
@@ -90,7 +109,7 @@ export class Connection {
     if (nextTick === undefined) return;
     this.#waker ??= every(WAKE_MS, () => this.#wake()).unref();
     // A timer that fires early is cheaper than a new one for each request. But hidden tabs throttle
-    // chains of timers most, so there each reply sets this one anew. It is then in no chain,
+    // chains of timers most, so there each reply sets this one again. It is then in no chain,
     // provided that the waker leaves it alone until something is due.
     if (this.#link.setFallbackHeartbeat && now < this.#timerAt && this.#timerAt <= nextTick) return;
     this.#timer?.cancel();
@@ -136,7 +155,9 @@ export class Connection {
 
   /** Makes a controller that aborts when the grant is lost. */
   controllerOf(grant: Grant): AbortController {
-    const controller = liveController((signal) => signal === this.#aborting || this.step());
+    const controller = liveController((signal) => {
+      if (signal !== this.#aborting) this.step();
+    });
     grant.controllers = [...grant.controllers, controller];
     if (grant.lost) this.#abort(controller, grant);
     return controller;

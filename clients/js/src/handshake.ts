@@ -27,7 +27,7 @@ export class Handshake {
     private readonly next: () => Promise<LinkEvent>,
   ) {}
 
-  /** `first` makes the acquire to send along, once the link is open. */
+  /** `first` makes the acquire to pipeline, once the link is open. */
   async run(first?: () => AcquireParams): Promise<Opened> {
     const { route, link } = this;
     const { token, tokenInClear, stopWithinMs } = route.options;
@@ -39,18 +39,19 @@ export class Handshake {
       throw new Error("the token would be sent in clear; use tls:// or wss://, or allow it with tokenInClear");
     }
     const params = first?.();
-    const [silenceMs, stopMs] = [silenceMaxMs ?? SILENCE_MS_DEFAULT, stopWithinMs ?? STOP_MS_DEFAULT];
-    const along = params
+    const silenceMs = silenceMaxMs ?? SILENCE_MS_DEFAULT;
+    const stopMs = stopWithinMs ?? STOP_MS_DEFAULT;
+    const pipelined = params
       ? [...this.#introductions(), timingRequest(silenceMs, stopMs, address), { ...params.request, if_agreed: true }]
       : [];
     const sent = link.clock.now();
     this.hasAsked = params !== undefined;
     const stopNotice = new StopNotice();
-    const { welcome, agreement } = await this.#greet(along);
+    const { welcome, agreement } = await this.#greet(pipelined);
     stopNotice.setDaemon(welcome);
     const timing = new Timing(welcome, silenceMaxMs, stopWithinMs, outlastsMs);
     if (agreement && timing.stopWithin > timing.stopMax) throw new Error("it has agreed to times that do not fit");
-    const session = new Session(this.server, timing, along.length + 1);
+    const session = new Session(this.server, timing, pipelined.length + 1);
     const asked = params && agreement && newAcquire(params);
     session.advance(link.clock.now());
     if (asked) {
@@ -82,20 +83,20 @@ export class Handshake {
   /**
    * Sends the hello and these requests. With an agreement, the last of them is still unanswered.
    */
-  async #greet(along: Message[]): Promise<{ welcome: Message; agreement?: Message | undefined }> {
+  async #greet(pipelined: Message[]): Promise<{ welcome: Message; agreement?: Message | undefined }> {
     const { name, note, token } = this.route.options;
     const process = this.route.process?.();
     const said = { name: truncated(name || process?.name, 128), note: truncated(note, 256), token };
     const hello = { op: "hello", version: 1, ...said };
     const send = (requests: Message[]) =>
       this.link.send(requests.map((request, index) => JSON.stringify({ id: index + 1, ...request })));
-    send([{ ...hello, ...process?.fields }, ...along]);
+    send([{ ...hello, ...process?.fields }, ...pipelined]);
     const welcome = await this.#reply();
     if (!process || welcome.error !== "bad_request") {
-      return { welcome: this.#accepted(welcome), agreement: await this.#agreement(along.length) };
+      return { welcome: this.#accepted(welcome), agreement: await this.#agreement(pipelined.length) };
     }
     // Daemons up to 0.2.0 refuse what describes the process.
-    for (const _ of along) await this.#reply();
+    for (const _ of pipelined) await this.#reply();
     send([hello]);
     return { welcome: this.#accepted(await this.#reply()) };
   }
@@ -110,6 +111,7 @@ export class Handshake {
   async #agreement(requests: number): Promise<Message | undefined> {
     for (let left = requests; left > 0; left--) {
       const reply = await this.#reply();
+      // The last two requests are `timing` and the acquire. The hello had the id 1.
       if (left === 2 && reply.id === requests && reply.ok === true && reply.agreed === true) return reply;
       if (left === 1 && reply.ok !== false) throw new Error("it has not refused a lock whose times are not agreed");
     }

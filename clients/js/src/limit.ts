@@ -63,11 +63,14 @@ export class WaitLimit {
   watch(connection: Connection, name: string | undefined, giveUp: (why: DistrilockError) => void): () => void {
     if (this.silenceAllowedMs === Infinity) return () => {};
     const { session } = connection;
-    let [replies, silentMs] = [-1, 0];
+    /** The session's count at the previous poll. */
+    let replies: number | undefined;
+    let silentMs = 0;
     let timer: Timer | undefined;
     const poll = () => {
       connection.step(() => session.pingSoon());
-      silentMs = replies === -1 || replies === session.replies ? silentMs + STEP_MS : 0;
+      const hasAnswered = replies !== undefined && replies !== session.replies;
+      silentMs = hasAnswered ? 0 : silentMs + STEP_MS;
       replies = session.replies;
       this.foundSilence = silentMs >= SILENCE_MS_MAX;
       if (this.foundSilence) giveUp(this.silence(session.server, name));
@@ -88,7 +91,7 @@ export class WaitLimit {
     return lagMs > LAG_MS_MAX ? this.onOver(over, LAG_MS_MAX) : () => {};
   }
 
-  /** The error of a wait that has run out. */
+  /** The error of a wait that has expired. */
   timeout(server: string, name: string | undefined): LockTimeoutError {
     return new LockTimeoutError(`${server}: the lock ${name} did not become free in time (timeout)`, name);
   }

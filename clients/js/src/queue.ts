@@ -85,12 +85,16 @@ class Queue {
     if (call.params.waits) {
       let index = this.#waiting.length;
       while (index > 0 && !this.#waiting[index - 1]?.isAheadOf(call)) index--;
-      if (index === this.#waiting.length) this.#waiting.push(call);
-      else this.#waiting.splice(index, 0, call);
+      this.#waiting.splice(index, 0, call);
     }
     // A call that is sent has its own listener, and the daemon enforces its limit.
-    const stopListening = onAbort(call.options.signal, (reason) => call.sent || this.#refuse(call, reason));
-    const cancel = call.params.waits ? call.limit.onOver(() => call.sent || this.#expire(call)) : undefined;
+    const stopListening = onAbort(call.options.signal, (reason) => {
+      if (!call.sent) this.#refuse(call, reason);
+    });
+    const expire = () => {
+      if (!call.sent) this.#expire(call);
+    };
+    const cancel = call.params.waits ? call.limit.onOver(expire) : undefined;
     call.stop = () => {
       stopListening();
       cancel?.();
@@ -178,30 +182,34 @@ class Queue {
         this.#schedule();
       };
       // After the end of its connection, the call fails or is sent again.
-      const reject = (why: unknown) => why instanceof DisconnectedError || resolve();
+      const reject = (why: unknown) => {
+        if (!(why instanceof DisconnectedError)) resolve();
+      };
       sending.call.connection.step((session) => session.ask({ op: "ping" }, { resolve, reject }));
     }
   }
 
+  /** Asks over an idle connection, and over a new one if there is none or it has died. */
   async #send(call: Call): Promise<void> {
     const { route, options, limit } = call;
     const tries = this.#triesOf(call);
     this.#urgent.delete(call);
     tries.unsent.delete(call);
     call.sent = nextEvent();
-    const [began, leftMs] = [monotonic(), limit.leftMs];
+    const began = monotonic();
+    const { leftMs } = limit;
     const paramsNow = (stopWithinMs = 0) => {
       const usedMs = Math.max(monotonic() - began - CONNECT_MS_FREE, 0);
-      // A try replaces nobody.
-      const waitMs = call.expired ? Number(Boolean(options.replace)) : Math.max(leftMs - usedMs, limit.minimumMs);
-      return call.paramsFor(waitMs, stopWithinMs);
+      if (!call.expired) return call.paramsFor(Math.max(leftMs - usedMs, limit.minimumMs), stopWithinMs);
+      // A try replaces nobody, so `replace` needs the shortest wait.
+      return call.paramsFor(options.replace ? 1 : 0, stopWithinMs);
     };
     const context = { limit, outerRuns: route.outerRuns };
     /** What has ended a wait that was probably under way. It counts if the daemon is gone. */
     let broken: unknown;
     let pooled = this.#pool.take(call);
     const silence = pooled && new SilenceWatch(route, pooled.opened.connection, limit.connectMs);
-    for (; ; pooled = undefined) {
+    for (;;) {
       const reused = pooled?.opened.connection.session;
       const replies = reused?.replies;
       try {
@@ -228,6 +236,7 @@ class Queue {
           call.connection = undefined;
           if (this.#sending?.call === call) this.#sending = { call, isPinged: false };
           if (monotonic() - began >= CROSSING_MS && !silence?.hasGivenUp) broken = error;
+          pooled = undefined;
           continue;
         }
         this.#failed(call, error instanceof ConnectError ? (broken ?? error) : error, pooled);
@@ -252,6 +261,7 @@ class Queue {
       call.outcome.resolve(this.#pool.hold(pooled, grant, call.params));
       return;
     }
+    // A call with a higher priority has come meanwhile. This one gives way, and waits here again.
     void this.#pool.releaseUnseen(pooled, grant);
     call.sent = undefined;
     if (call.limit.leftMs === 0 || call.expired) this.#refuse(call, call.busy(pooled.opened.connection.session.server));
@@ -264,12 +274,14 @@ class Queue {
     const isBusy = error instanceof BusyError && !limit.foundSilence;
     const isLastTry = isBusy && call.expired && !options.replace;
     this.#refuse(call, isLastTry && call.params.waits ? call.busy(server, error) : error);
+    /** Refuses each unsent call for which `errorOf` returns an error. */
     const refuseOthers = (errorOf: (other: Call) => unknown) => {
       for (const other of this.#calls) {
         const why = !other.sent && errorOf(other);
         if (why) this.#refuse(other, why);
       }
     };
+    // The caller's own abort says nothing about the others.
     if (options.signal?.aborted) return;
     const isOverdue = (other: Call) => other.expired && other.params.waits;
     if (limit.foundSilence) {
@@ -281,6 +293,7 @@ class Queue {
         isOverdue(other) || (other.made < sent && other.limit.silenceAllowedMs <= limit.silenceAllowedMs);
       refuseOthers((other) => other.settings === call.settings && hadTime(other) && error);
     } else if (isLastTry) {
+      // The try was sent after the other's time was over, so it answers for both.
       const isAnswered = (other: Call) => other.shape === call.shape && other.expired && other.expired < sent;
       refuseOthers((other) => isAnswered(other) && other.busy(server, error));
     } else if (isJobDeadlock(error)) {

@@ -368,7 +368,8 @@ export class Session {
       const text = `this program needs ${stopWithin} ms to stop, and the file server's lease allows ${stopMax} ms`;
       return new TooSlowError(`${this.server}: ${text}; lower stopWithinMs, or raise the server's lease time`);
     }
-    const taken = names.find((name) => this.reserved.has(name) || (this.#names.get(name) ?? "leaving") !== "leaving");
+    const isWanted = (name: string) => this.#names.has(name) && this.#names.get(name) !== "leaving";
+    const taken = names.find((name) => this.reserved.has(name) || isWanted(name));
     if (taken === undefined) return undefined;
     const remedy = "to make tasks wait for each other, use the package's lock() or run()";
     return new AlreadyHeldError(`this client already holds the lock ${taken}, or is acquiring it; ${remedy}`, taken);
@@ -442,41 +443,44 @@ export class Session {
     // have been cut short.
     const isStopped = isStop(grant.lost);
     const isComplete = isStopped && isKept && grant.isUnaware;
-    const confirmed = () => (isStopped && !isComplete ? finish() : outcome?.resolve());
+    const confirmed = () => {
+      if (isStopped && !isComplete) finish();
+      else outcome?.resolve();
+    };
     // The end may be old news, and somebody else may have had the lock since.
     const ended = (why: DisconnectedError) => {
       const text = `the lock ${names[0]} may have been lost, since its release was not confirmed: ${why.message}`;
       this.#lose(grant, this.#revoked ? copyOf(this.#revoked, 0) : new LostError(text, names[0]));
       finish();
     };
+    const onPong = () => {
+      grant.claim.grants.delete(grant);
+      if (grant.lost instanceof RevokedError) confirmed();
+      else finish();
+    };
+    const onReleased: Replied = (reply) => {
+      if (reply.ok || (isComplete && reply.message === STOPS)) {
+        confirmed();
+      } else {
+        const error = this.#failure(reply, names[0]);
+        if (error instanceof LostError) this.#lose(grant, error);
+        outcome?.reject(grant.lost ?? error);
+      }
+      // If one of several was lost meanwhile, the daemon has released none.
+      if (reply.ok || names.length === 1) this.#free(names);
+      else for (const lock of names) this.#send({ op: "release", lock }, () => this.#free([lock]));
+    };
+
     if (this.#held.has(grant)) grant.claim.holders--;
-    if (!this.#held.has(grant) || this.#unusable() || names.length === 0) finish();
-    else if (grant.claim.holders > 0) {
-      // Others keep the lock. The daemon would report its loss before it answers.
-      const replied = () => {
-        grant.claim.grants.delete(grant);
-        if (grant.lost instanceof RevokedError) confirmed();
-        else finish();
-      };
-      this.#send({ op: "ping" }, replied, ended);
+    if (!this.#held.has(grant) || this.#unusable() || names.length === 0) {
+      finish();
+    } else if (grant.claim.holders > 0) {
+      // Others keep the lock. The daemon would report its loss before it answers a ping.
+      this.#send({ op: "ping" }, onPong, ended);
     } else {
       for (const name of names) this.#names.set(name, "leaving");
-      const replied: Replied = (reply) => {
-        if (reply.ok || (isComplete && reply.message === STOPS)) confirmed();
-        else {
-          const error = this.#failure(reply, names[0]);
-          if (error instanceof LostError) this.#lose(grant, error);
-          outcome?.reject(grant.lost ?? error);
-        }
-        // If one of several was lost meanwhile, the daemon has released none.
-        if (reply.ok || names.length === 1) this.#free(names);
-        else for (const lock of names) this.#send({ op: "release", lock }, () => this.#free([lock]));
-      };
-      this.#send(
-        names.length === 1 ? { op: "release", lock: names[0] } : { op: "release", locks: names },
-        replied,
-        ended,
-      );
+      const request = names.length === 1 ? { op: "release", lock: names[0] } : { op: "release", locks: names };
+      this.#send(request, onReleased, ended);
     }
     this.#held.delete(grant);
   }

@@ -21,7 +21,9 @@ export function shareOf(grant: Message, take: number, where: Labels | undefined)
   const members = [grant.members ?? []].flat().map(memberOf);
   const ranges = [grant.ranges ?? []].flat().map(rangeOf);
   const slots = ranges.reduce((sum, [, count]) => sum + count, 0);
-  const [kinds, rest] = [decode(take, where), [...members]];
+  const kinds = decode(take, where);
+  // The grant lists the members kind by kind, so each kind takes its own from the front.
+  const rest = [...members];
   const ofKinds = kinds.flatMap((kind) => rest.splice(0, kind.take).filter((member) => matches(kind, member)));
   const matching = new Set(ofKinds.map(({ name }) => name));
   const fits =

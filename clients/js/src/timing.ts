@@ -49,7 +49,8 @@ export class Timing {
   constructor(welcome: Message, silenceMax = SILENCE_MS_DEFAULT, stopWithin?: number, outlasts?: number) {
     const optional = (name: string) => (welcome[name] === undefined ? Infinity : unsigned(welcome[name], name));
     const deadAfter = unsigned(welcome.dead_after_ms, "dead_after_ms");
-    const [stop, validMin] = [optional("stop_ms"), optional("valid_ms_min")];
+    const stop = optional("stop_ms");
+    const validMin = optional("valid_ms_min");
     this.stopWithin = stopWithin ?? Math.min(STOP_MS_DEFAULT, stop + validMin / 2);
     this.stopMax = stop + validMin - Math.min(CERTAIN_MS_MIN, validMin / 2);
     this.#extraStopTime = Math.max(this.stopWithin - stop, 0);

@@ -39,7 +39,7 @@ const UNUSABLE = ["EACCES", "ECONNREFUSED", "ELOOP", "ENAMETOOLONG", "ENOENT", "
 const enclosingLocks = new AsyncLocalStorage<readonly Lock[]>();
 
 function serversOf({ server }: ConnectOptions, env: Variables, config: Config): Server[] | undefined {
-  if (server !== undefined) return parseServers(typeof server === "string" ? [server] : [...server]);
+  if (server !== undefined) return parseServers(server);
   const variable = unquoted(env.DISTRILOCK_SERVER ?? "");
   if (variable) return within("$DISTRILOCK_SERVER", () => parseServers(variable));
   return config.servers;
