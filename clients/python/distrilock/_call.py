@@ -46,7 +46,7 @@ def until(future: Future[Any], end: float) -> Steps:
 
 
 class Call:
-    """An acquire with its limit and its retries. The caller must call `abandon` if a step raises."""
+    """An acquire with its limit and retries. The caller must call `abandon` if a step raises."""
 
     #: Its connection was idle, and may have died before the call.
     may_be_stale = False

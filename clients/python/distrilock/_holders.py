@@ -34,7 +34,7 @@ def _stack(frame: Optional[FrameType]) -> Iterator[FrameType]:
 
 
 def _is_pause(frame: FrameType) -> bool:
-    """Whether it is Event.wait() with a timeout, which programs use as a sleep that can be ended."""
+    """Whether it is Event.wait() with a timeout, which programs use as an interruptible sleep."""
     return frame.f_code is threading.Event.wait.__code__ and bool(frame.f_locals["timeout"])
 
 

@@ -84,7 +84,7 @@ def frames() -> Dict[int, FrameType]:
 
 
 def _is_main_thread_of_main_interpreter() -> bool:
-    """signal.signal() raises ValueError anywhere else. Its handler is invalid, so nothing is set."""
+    """signal.signal() raises ValueError anywhere else. The handler is invalid, so none is set."""
     try:
         signal.signal(signal.SIGINT, cast(Any, "no handler"))
     except ValueError:

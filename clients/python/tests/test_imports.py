@@ -19,7 +19,7 @@ PRIVATE = {"_awaits": {"_fut_waiter", "_children", "_tasks"}}
 
 
 def imports(source: str) -> Set[str]:
-    """The package's modules that a source imports, even inside a function or under TYPE_CHECKING."""
+    """The package's modules that a source imports, even in a function or under TYPE_CHECKING."""
     names = []
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Import):
