@@ -137,6 +137,8 @@ export class SocketLink implements Link {
   close(lastLine?: string): void {
     if (!atExit.delete(this.#exited)) return;
     if (lastLine) this.#channel.postMessage({ last: `${lastLine}\n`, written: writtenFlag() } satisfies ThreadCommand);
+    // The thread sees the channel close only once this event loop runs, which may be blocked.
+    this.#channel.postMessage("close" satisfies ThreadCommand);
     this.#channel.close();
     this.#reports.close();
   }

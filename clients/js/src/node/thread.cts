@@ -22,7 +22,9 @@ export type ThreadCommand =
   /** The time between heartbeats, or 0 for none. */
   | number
   /** A last text, and a flag to set when it is written. */
-  | { last: string; written: Int32Array };
+  | { last: string; written: Int32Array }
+  /** Closes the socket. */
+  | "close";
 
 /**
  * The clocks of two threads may have different origins, as in Bun and Deno, and an error must never
@@ -133,8 +135,20 @@ function serve(socket: Socket, dialed: Dial): void {
     }
     if (input.length > lineBytesMax) tell({ kind: "unreadable" });
   });
+  let isClosed = false;
+  const close = () => {
+    if (isClosed) return;
+    isClosed = true;
+    dialed.reports.close();
+    clearInterval(heartbeat);
+    // Closing with unread bytes would reset the connection, which may overtake the last text.
+    if (isClosing) setTimeout(() => socket.destroy(), DRAIN_MS);
+    else socket.destroy();
+  };
   channel.on("message", (order: ThreadCommand) => {
-    if (typeof order === "number") {
+    if (order === "close") {
+      close();
+    } else if (typeof order === "number") {
       clearInterval(heartbeat);
       heartbeat = order > 0 ? setInterval(ping, order * GRACE) : undefined;
     } else if ("text" in order) {
@@ -151,13 +165,7 @@ function serve(socket: Socket, dialed: Dial): void {
       else done();
     }
   });
-  channel.on("close", () => {
-    dialed.reports.close();
-    clearInterval(heartbeat);
-    // Closing with unread bytes would reset the connection, which may overtake the last text.
-    if (isClosing) setTimeout(() => socket.destroy(), DRAIN_MS);
-    else socket.destroy();
-  });
+  channel.on("close", close);
 }
 
 parentPort?.on("message", (order: Dial) => {
