@@ -53,7 +53,9 @@ pub(crate) struct ConnectionInfo {
     pub(crate) server: Server,
     pub(crate) welcome: Welcome,
     pub(crate) lock_delay: Option<Duration>,
+    /// See [`Client::is_token_unused`].
     pub(crate) is_token_unused: bool,
+    /// The key of this session's job, if it is a run that encloses other sessions.
     pub(crate) key: Option<OwnKey>,
     pub(crate) redial: Redial,
 }
@@ -65,7 +67,8 @@ impl Client {
 
     /// The connection itself, for a program that passes it on: the daemon keeps the locks as long
     /// as any process has it open. Reading from it or writing to it breaks the client, and dropping
-    /// the client ends it for all of them. If no client is left to say bye, connect
+    /// the client ends it for all of them. If the client will be gone before the last of those
+    /// processes, nobody says bye at the end, so connect
     /// [`without_lock_delay`](crate::Builder::without_lock_delay).
     ///
     /// ```
@@ -106,9 +109,9 @@ impl Client {
         self.shared().with(|session, _| session.is_settled())
     }
 
-    /// For the command: whether an older client that takes a fence in `DISTRILOCK_TOKEN` for its
-    /// credential comes to no harm here. That holds if the daemon accepts no tokens, and the
-    /// connection does not cross a network in the clear.
+    /// For the command: whether it is harmless to put a fence into `DISTRILOCK_TOKEN`, which an
+    /// older client would present as its credential. It is harmless if the daemon accepts no
+    /// tokens, and the connection does not cross a network in the clear.
     #[doc(hidden)]
     #[must_use]
     pub fn is_token_unused(&self) -> bool {

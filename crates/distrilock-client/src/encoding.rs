@@ -1,5 +1,13 @@
 //! Any text, and paths, as lock names: an encoding into the characters that every daemon accepts.
 //! docs/internals/client-formats.md specifies it for all clients.
+//!
+//! | what | its lock name |
+//! |---|---|
+//! | the valid name `backup` | `backup` |
+//! | the text `envs/prod` | `_t-envs__prod` |
+//! | the text `a b` | `_t-a_20b` |
+//! | a text that is too long | `_t-`, its escaped beginning, `_-`, 32 digits of its SHA-256 |
+//! | the path `/tmp/backup.lock` | `__tmp__backup.lock` |
 
 use std::borrow::Cow;
 
@@ -73,6 +81,7 @@ pub fn name_of_text(text: &str) -> Result<LockName, NameError> {
 #[must_use]
 pub fn shown_name(name: &str) -> Cow<'_, str> {
     let Some(text) = text_of_name(name) else { return path_of_name(name).map_or(name.into(), Cow::Owned) };
+    // Without the prefix, such a text would be read back as a path, another text or a plain name.
     let is_ambiguous =
         text.starts_with('/') || text.starts_with(TEXT_PREFIX) || LockName::parse(text.as_bytes()).is_ok();
     if is_ambiguous { format!("{TEXT_PREFIX}{text}").into() } else { text.into() }
@@ -89,6 +98,7 @@ pub fn text_of_name(name: &str) -> Option<String> {
         return if is_its_name { Some(text) } else { None };
     }
     let (beginning, digest) = body.rsplit_once(DIGEST_MARK)?;
+    // A text is cut only where its next character does not fit, so its name is nearly full.
     let is_cut = name.len() + ESCAPE_BYTES_MAX > NAME_BYTES_MAX && is_hexadecimal(digest, DIGEST_DIGITS);
     if !is_cut {
         return None;

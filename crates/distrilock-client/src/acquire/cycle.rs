@@ -22,9 +22,10 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// What an acquire has noted at its first refusal for a cycle.
 pub(crate) struct Cycle {
     since: BootTime,
-    /// The key and the names of each grant that the session held then. Later grants cannot be the
-    /// caller's, since it has been waiting.
+    /// The grants that the session held then, each with its key and its names. Only these can
+    /// belong to the waiting task, which has acquired nothing since.
     grants: Vec<(u64, Vec<LockName>)>,
+    /// The pause before the next request.
     pause: Duration,
 }
 
@@ -33,14 +34,17 @@ impl Cycle {
         shared.with(|session, since| Self { since, grants: session.grants(), pause: PAUSE_MIN })
     }
 
-    /// Whether the time is over, and somebody may be waiting for a lock that was held throughout.
+    /// Whether the cycle counts as a deadlock: [`DEADLOCK_AFTER`] has passed, and somebody may be
+    /// waiting for a lock that the session has held all that time.
     pub(crate) async fn has_lasted(&mut self, handle: &Handle) -> bool {
         if BootTime::now() < self.since + DEADLOCK_AFTER {
             return false;
         }
+        // Forget the grants that have been released meanwhile.
         handle.shared.with(|session, _| self.grants.retain(|(key, _)| session.watch(*key).is_some()));
         for (_, names) in &self.grants {
             for name in names {
+                // If the daemon does not say, assume that there are waiters.
                 if waiters(handle, name).await != Some(0) {
                     return true;
                 }
@@ -53,6 +57,7 @@ impl Cycle {
     pub(crate) async fn pause(&mut self, shared: &Arc<Shared>, left: Option<Duration>) {
         let pause = self.pause.min(left.unwrap_or(Duration::MAX));
         self.pause = (2 * self.pause).min(PAUSE_MAX);
+        // The end of the session notifies `changed`. Subscribe before checking for that end.
         let changed = shared.changed.notified();
         if shared.with(|session, _| session.ended().is_none()) {
             tokio::select! {

@@ -39,12 +39,14 @@ pub struct HeldLock {
     pub share: Option<Share>,
 }
 
-/// Reads the grant of what was asked for, and nothing less: a program that asked for a lock of its
-/// own must not go on with a shared one, nor without the fence that it is going to use.
+/// Parses the reply that grants an acquire, and checks that it grants exactly what was asked for: a
+/// program that asked for a lock of its own must not go on with a shared one, nor without the fence
+/// that it is going to use.
 ///
 /// # Errors
 /// What is wrong with it.
 pub(crate) fn read(text: &[u8], asked: &AcquireRequest) -> Result<Vec<HeldLock>, String> {
+    // The most frequent reply is read without serde.
     if let Some(name) = asked.plain_lock()
         && plain::read_reply(text).is_some_and(|(_, lock)| lock == name.as_str().as_bytes())
     {
@@ -76,11 +78,13 @@ fn held_lock(grant: v1::Grant<'_>, name: &LockName, wanted: &Wanted, fence: bool
         Some((take, labels)) => Some(share(&grant, Share::wanted(take, labels))?),
         None => None,
     };
+    // A grant lists its slots in `taken`, or names its only one in `slot`.
     let taken = grant.taken.unwrap_or_default();
     let slots = if taken.is_empty() { grant.slot.into_iter().collect() } else { taken.into_owned() };
     if slots.iter().collect::<HashSet<_>>().len() != slots.len() {
         return Err(format!("a grant of {name} that names a slot twice"));
     }
+    // The daemon leaves the mode out for slots and for an exclusive lock.
     let mode = grant.mode.unwrap_or(if wanted.slots.is_some() { ModeWord::Slots } else { ModeWord::Exclusive });
     let asked = if share.is_some() {
         ModeWord::POOL.into()
@@ -107,7 +111,9 @@ fn held_lock(grant: v1::Grant<'_>, name: &LockName, wanted: &Wanted, fence: bool
     Ok(HeldLock { name: name.clone(), slots, fence: grant.fence, share })
 }
 
-/// Fills in the part of a pool, if it is as large as was asked for and each member is of its kind.
+/// Completes `share`, the part of a pool that was asked for, with the slots or members of the
+/// grant. Fails unless their number is right and each member meets the conditions of its
+/// [`Selector`].
 fn share(grant: &v1::Grant<'_>, mut share: Share) -> Result<Share, String> {
     let take = share.take;
     let kinds = Selector::parse(take, &share.labels).unwrap_or_default();
@@ -119,7 +125,9 @@ fn share(grant: &v1::Grant<'_>, mut share: Share) -> Result<Share, String> {
     let matching = in_order.zip(&share.members).filter(|(kind, member)| kind.matches(&member.name, &member.labels));
     let distinct_matching = matching.map(|(_, member)| &member.name).collect::<HashSet<_>>().len();
     let fits = match share.members.len() {
+        // A pool with a size grants slots, which cannot meet any conditions.
         0 => slots == u64::from(take) && share.labels.is_empty(),
+        // A pool with members grants `take` different ones, and no slots.
         count => slots == 0 && count == distinct_matching && u32::try_from(count) == Ok(take),
     };
     if fits { Ok(share) } else { Err(format!("a grant of another part of the pool {} than was asked for", grant.lock)) }

@@ -49,7 +49,7 @@ pub struct Held {
     /// Dropped before the handle, the last one of which closes the connection.
     grant: GrantGuard,
     handle: Arc<Handle>,
-    /// The names that get no stamps.
+    /// The names that are [resources](crate::Wanted::resource). No runs are recorded under them.
     resources: Vec<LockName>,
     /// Whether the program has learnt of a loss, and so may have stopped its work early.
     is_told: AtomicBool,
@@ -185,7 +185,8 @@ impl Held {
         standing
     }
 
-    /// Call this after reading something from which the program can learn of a loss.
+    /// If the locks are lost, remembers that the program now knows it; [`release`](Self::release)
+    /// depends on that. Call this after every read that can show the program a loss.
     fn note_loss(&self) {
         if let Standing::Lost(lost) = &*self.standing.borrow() {
             self.is_told.store(true, Ordering::Relaxed);
@@ -423,7 +424,8 @@ impl Held {
         }
     }
 
-    /// Asks for the stamp of each name that is not a resource, or writes it.
+    /// Reads the stamp (the record of the last run) of each name that is not a resource, or writes
+    /// `run` to it. Returns the age from each reply.
     async fn stamp(&self, run: Option<Run>) -> Result<Vec<Option<Duration>>, RequestError> {
         let mut ages = Vec::new();
         for name in self.names().filter(|name| !self.resources.contains(name)) {
@@ -515,7 +517,9 @@ impl Held {
             }
         });
         let answer = answer.await.map_err(|_| DisconnectedError::Dropped)?;
-        // Another connection may have heard of the stop first, and the release crossed ours.
+        // The program learnt of the stop through another connection, and may have cut its work
+        // short. The daemon accepted this release only because it crossed this connection's
+        // `revoke`.
         if has_seen_stop
             && answer.is_ok()
             && let Some(stop) = self.handle.shared.with(|session, _| session.stop())

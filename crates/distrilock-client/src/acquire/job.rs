@@ -1,8 +1,13 @@
-//! The job that this process belongs to: the runs around it that wait for it to end, and the key by
-//! which a run encloses others (docs/reference/protocol.md, "job").
+//! Finds the job that this process belongs to: the `distrilock run`s around it that wait for it to
+//! end. Each run gets a key from its daemon, and passes it down in [`VARIABLE`]. A session that
+//! presents those keys lets the daemon refuse a wait for a lock of its own job
+//! (docs/reference/protocol.md, "job").
 //!
-//! Processes that a run does not wait for inherit its environment too. A run counts only if it is
-//! an ancestor: its guard is a subreaper, so that stays true of all that its command starts.
+//! Processes that a run does not wait for inherit its environment too. So a run counts only if its
+//! guard, the process that supervises its command, is an ancestor of this one. The guard is a
+//! subreaper (prctl(2)), so it remains an ancestor even of orphans.
+//!
+//! Inside two runs, of which the inner one has `--close`, the variable is `KEY:PID:close KEY:PID`.
 
 use std::sync::Mutex;
 use std::{env, fs, iter, process};
@@ -44,6 +49,8 @@ pub enum HoldsUntil {
 }
 
 impl HoldsUntil {
+    /// What the daemon is told: whether the run keeps its locks until all enclosed sessions have
+    /// ended, or may release them while some still run.
     pub(crate) fn encloses(self) -> Encloses {
         if self == Self::AllHaveEnded { Encloses::All } else { Encloses::Some }
     }
@@ -171,6 +178,8 @@ impl Process {
         let (name, fields) = stat.split_once('(')?.1.rsplit_once(')')?;
         let fields: Vec<&str> = fields.split_whitespace().collect();
         let switches_user = USER_SWITCHERS.contains(&name);
+        // `fields` begins with field 3 of the man page, the state. Then come the parent, the
+        // process group and the session. Index 30 is field 33, `sigignore`.
         let number = |at: usize| fields.get(at)?.parse().ok();
         let ignored = fields.get(30).and_then(|mask| mask.parse().ok()).unwrap_or_default();
         Some(Self { pid, parent: number(1)?, group: number(2)?, session: number(3)?, ignored, switches_user })
@@ -206,7 +215,8 @@ pub(crate) fn is_above(pid: u32) -> bool {
     ancestry().iter().any(|above| above.pid == pid)
 }
 
-/// Whether a run waits for the first process of this line of ancestors.
+/// Whether a run waits for the process `line[0]`. The rest of `line` are its ancestors, parent
+/// first.
 fn waits_for(run: &EnclosingRun, line: &[Process]) -> bool {
     let Some(index) = line.iter().position(|above| above.pid == run.pid) else { return false };
     if !run.closes {
@@ -215,8 +225,10 @@ fn waits_for(run: &EnclosingRun, line: &[Process]) -> bool {
     // With `--close`, the run waits only for its command and that command's foreground.
     let guard = &line[index];
     let below = &line[..index];
+    // `child` is the guard's child on this line. There is none if this process is the run itself.
     let Some(child) = below.last() else { return true };
-    // The command leads a process group in the guard's session; its other children are orphans.
+    // The command leads a process group in the guard's session. Any other child of the guard is an
+    // orphan that it has adopted.
     let is_command = child.group == child.pid && child.session == guard.session;
     is_command && !below.windows(2).any(|pair| pair[0].is_detached_from(&pair[1]))
 }

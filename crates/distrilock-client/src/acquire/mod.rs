@@ -331,10 +331,12 @@ impl Acquire {
         let asked = AcquireRequest::new(&self.wanted, self.wait, self.fence)?
             .queued(self.priority, replacing)?
             .numbered(self.sequence)?;
+        // This ends if the client has to give the wait up without an answer of the daemon.
         let given_up = async {
             match self.wait {
                 Wait::No => std::future::pending().await,
                 Wait::Millis(millis) => wait_limit::exceeded(shared, Duration::from_millis(millis)).await,
+                // The daemon knows all runs around this program, and refuses such a wait itself.
                 Wait::NoLimit if self.handle.knows_jobs && !outer_run::lacks_key() => std::future::pending().await,
                 Wait::NoLimit => outer_run::in_the_way(shared, &asked).await,
             }
@@ -375,7 +377,8 @@ impl Acquire {
         }
     }
 
-    /// Sends the request, and repeats it while it is refused for a cycle that may end by itself.
+    /// Sends the request, unless it has gone out with the hello, and returns the answer. An
+    /// [independent](Self::independent) acquire repeats it while it is refused for a [`Cycle`].
     async fn obtain(&self, asked: &AcquireRequest) -> Result<Held, AcquireError> {
         let began = BootTime::now();
         let remaining = || asked.after(BootTime::now().saturating_since(began));
@@ -388,7 +391,8 @@ impl Acquire {
         };
         let shared = &self.handle.shared;
         let mut cycle = None;
-        // A repeated request with `replace` might replace a newer one.
+        // A request with `replace` is not repeated, since it might then replace a newer one. A
+        // cycle through a run around this program (`is_about_job`) never ends by itself.
         while let Err(AcquireError::Deadlock { message, lock }) = &answer
             && self.is_independent
             && self.replace.is_none()
@@ -413,14 +417,17 @@ impl Acquire {
         if let Wait::Millis(millis) = self.wait { Some(Duration::from_millis(millis)) } else { None }
     }
 
-    /// Waits for the acquire that went out with the hello. `None`: it has to be sent again.
+    /// Takes over the acquire that went out with the hello, and waits for its answer. Returns
+    /// `None` if a new request has to be sent; dropping `_waiting` then withdraws the pipelined
+    /// one.
     async fn adopt(&self, asked: &AcquireRequest, pipelined: Pipelined) -> Option<Result<Held, AcquireError>> {
         let shared = &self.handle.shared;
         let _waiting = Waiting { shared: Arc::clone(shared), id: pipelined.id };
         if !pipelined.asked.is_like(asked) {
             return None;
         }
-        // If the daemon has read the request late, its limit ends late too. Keep the limit here.
+        // The daemon counts a limit from when it reads the request. If connecting was slow, it may
+        // have read it late, so the client times the rest of the wait itself.
         let mut own_limit = None;
         if let Some(limit) = self.limit()
             && BootTime::now().saturating_since(pipelined.sent) > OVERRUN_MAX
@@ -445,7 +452,9 @@ impl Acquire {
         answer: oneshot::Receiver<Result<GrantGuard, AcquireError>>,
     ) -> Result<Held, AcquireError> {
         let grant = answer.await.unwrap_or(Err(AcquireError::Disconnected(DisconnectedError::Dropped)))?;
-        // `distrilock hold` marks its resources with stamps too.
+        // A library user records no runs under resources. The command, which is the only one
+        // without `checks_waits`, needs stamps there too: `distrilock hold` leaves its marks in
+        // them.
         let resources = if self.handle.checks_waits { asked.resources() } else { Vec::new() };
         Held::new(grant, Arc::clone(&self.handle), resources)
     }

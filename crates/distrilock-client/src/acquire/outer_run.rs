@@ -1,6 +1,6 @@
 //! Refuses a wait without limit for a lock that a `distrilock run` around this program holds: that
-//! run waits for the program to end. The daemon does that by itself, unless it or the run is of a
-//! release without the op `job`.
+//! run waits for the program to end. The daemon normally refuses such a wait itself. This is the
+//! fallback for a daemon or a run that is too old for the op `job`.
 //!
 //! The environment names the run's locks and session. But processes that the run does not wait for
 //! inherit it too, and the same name may be another lock at another daemon. So the daemon has to
@@ -33,6 +33,7 @@ pub(crate) fn holds_any<'a>(mut names: impl Iterator<Item = &'a str>) -> bool {
 
 /// Whether a run around this program has no key, so that no daemon knows that it encloses others.
 pub(crate) fn lacks_key() -> bool {
+    // The innermost run sets `DISTRILOCK_HELD`, and lists those further out in `DISTRILOCK_OUTER`.
     let runs = usize::from(own_variable("DISTRILOCK_HELD") == "1");
     let runs = runs + own_variable("DISTRILOCK_OUTER").split_whitespace().count();
     runs > 0 && job::runs_with_key() < runs
@@ -78,7 +79,8 @@ fn sessions_holding(name: &str, variable: impl Fn(&str) -> String) -> Vec<String
     sessions
 }
 
-/// A run may be about to release its lock (`run --close`), so it has to be seen twice.
+/// Whether two peeks in a row show that `sessions`, the runs around this program, leave no room for
+/// what is wanted. One peek is not enough: a run may be about to release its lock (`run --close`).
 async fn stays_in_the_way(shared: &Arc<Shared>, name: &LockName, wanted: &Wanted, sessions: &[String]) -> bool {
     let is_run =
         |holder: &SessionInfo| sessions.contains(&holder.session) && holder.introduction.pid.is_some_and(is_above);
@@ -110,12 +112,15 @@ async fn holders_of(shared: &Arc<Shared>, name: &LockName) -> Option<Vec<Session
 /// Whether these holders alone leave no room for what is wanted.
 fn leave_no_room(holders: &[SessionInfo], wanted: &Wanted) -> bool {
     if wanted.pool.is_some() {
-        // The daemon knows what else the pool has.
+        // A run that holds a part of the pool may leave enough, and only the daemon can tell. A run
+        // that holds the name in another mode is in the way.
         return holders.iter().any(|holder| holder.mode != ModeWord::POOL);
     }
     let Some(slots) = wanted.slots else {
+        // Only shared holders leave room, and only for a shared request.
         return holders.iter().any(|holder| !wanted.shared || holder.mode != ModeWord::Shared);
     };
+    // Only slots are counted: the runs are in the way if they hold some, and too few remain.
     let taken: usize = holders.iter().map(|holder| holder.taken.len()).sum();
     taken > 0 && taken + usize::from(wanted.take.unwrap_or(1)) > usize::from(slots)
 }

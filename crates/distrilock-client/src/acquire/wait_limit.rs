@@ -11,13 +11,14 @@ use crate::error::AcquireError;
 /// The silence is counted in steps, so that a pause of this program is not blamed on the daemon.
 const STEP: Duration = Duration::from_millis(350);
 
-/// Together they allow for one lost packet (a second, RFC 6298), and end less than two seconds
-/// after the limit.
+/// The daemon is given up after this many steps in a row without a reply. That allows for one lost
+/// packet (a second, RFC 6298), and still ends less than two seconds after the limit.
 const SILENT_STEPS_MAX: u32 = 4;
 
 /// Ends when `limit` is over and the daemon is silent.
 pub(crate) async fn exceeded(shared: &Arc<Shared>, limit: Duration) -> AcquireError {
     shared.sleep(limit.saturating_add(STEP)).await;
+    // Sends a heartbeat unless one is under way, and returns how many replies have come so far.
     let probe = || shared.with(|session, now| session.probe(now));
     let mut replies_before = probe();
     let mut silent_steps = 0;

@@ -31,12 +31,14 @@ use distrilock_protocol::v1::{LockObject, ModeWord, Replacing, RequestObject, Wa
 pub struct Wanted {
     pub(crate) name: String,
     pub(crate) shared: bool,
+    /// How many slots the lock has, if slots are wanted.
     pub(crate) slots: Option<u16>,
+    /// How many of those slots are wanted; `None` means one.
     pub(crate) take: Option<u16>,
-    /// How much of it, if it is a pool.
+    /// How many slots or members are wanted, if the lock is a pool.
     pub(crate) pool: Option<u32>,
-    /// The conditions on members, one entry for each kind; empty without any. The count of the
-    /// first kind is in `pool`.
+    /// The conditions on a pool's members; empty without any. Each [`Selector`] is one kind of
+    /// member, such as "a board" or "a probe". The count of the first kind is in `pool`.
     kinds: Vec<Selector>,
     no_wait: bool,
     is_resource: bool,
@@ -141,7 +143,8 @@ impl Wanted {
         &mut self.kinds[last]
     }
 
-    /// The `take` and the `where` of the request, if it is for a pool.
+    /// For a pool, the request's fields `take` (the count of all kinds together) and `where` (their
+    /// conditions).
     pub(crate) fn selection(&self) -> Option<(u32, Labels)> {
         let take = self.pool?;
         let mut kinds = self.kinds.clone();
@@ -237,8 +240,9 @@ impl<T: Into<String>> From<T> for Wanted {
     }
 }
 
-/// The option that a daemon of 0.4 has refused with `message`, if any. It takes these keys of
-/// `where` for labels, and quotes them.
+/// The builder method that a daemon of 0.4 does not know, judging by its refusal `message`. Such a
+/// daemon takes the special keys of `where` (see [`Selector`]) for labels, finds no such member,
+/// and quotes the keys.
 fn unknown_selector(message: &str) -> Option<&'static str> {
     let keys = [("1/@take=", "plus"), (" @member=", "among"), (" @except=", "except")];
     keys.into_iter().find(|(key, _)| message.contains(key)).map(|(_, option)| option)
@@ -281,6 +285,7 @@ impl AcquireRequest {
             wanted.check_kinds().map_err(|message| bad(message, Some(name.clone())))?;
             locks.push((name, wanted.clone()));
         }
+        // If no lock may be waited for, the whole acquire is a try.
         let wait = if wanted.iter().all(|wanted| wanted.no_wait) { Wait::No } else { wait };
         Ok(Self { locks: locks.into(), wait, fence, priority: 0, replacing: None, sequence: None, is_pipelined: false })
     }
@@ -309,8 +314,8 @@ impl AcquireRequest {
         Ok(Self { sequence, ..self })
     }
 
-    /// Whether it marks a lock as a resource. Older daemons refuse the member, so it is left out
-    /// where it changes nothing.
+    /// Whether the request marks this lock as a resource. Older daemons refuse that field, so it is
+    /// sent only where it matters: with `replace` or `sequence`.
     fn marks(&self, wanted: &Wanted) -> bool {
         wanted.is_resource && (self.replacing.is_some() || self.sequence.is_some())
     }
@@ -331,7 +336,8 @@ impl AcquireRequest {
 
     /// The option for which an older daemon has refused this request with `message`, if any.
     fn unknown_option(&self, message: &str) -> Option<&'static str> {
-        // This does not say which member of an entry of `locks` is unknown, so the request has to.
+        // This is serde's message for an entry of `locks` with an unknown field. It does not name
+        // the field, so the option is inferred from what the request uses.
         let has_bad_entry = message.contains("untagged enum Entry");
         let names_pool = message.contains("unknown field `where`") || message.contains(r#""mode" is "pool""#);
         if (has_bad_entry || names_pool) && self.locks.iter().any(|(_, wanted)| wanted.pool.is_some()) {
@@ -382,7 +388,7 @@ impl AcquireRequest {
 
     /// Whether both ask for the same, apart from the length of a limited wait.
     pub(crate) fn is_like(&self, other: &Self) -> bool {
-        // After the longest time, all limited waits have the same rest.
+        // `after(Duration::MAX)` shortens every limited wait to 1 ms, so the limits compare equal.
         let [one, other] = [self, other].map(|asked| Self { is_pipelined: false, ..asked.after(Duration::MAX) });
         one.request() == other.request()
     }

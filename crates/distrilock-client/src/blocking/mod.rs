@@ -90,6 +90,8 @@ impl Builder {
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let (to, opened) = oneshot::channel();
         let servers = servers.to_vec();
+        // The connection's own thread connects, hands the client over, and then drives the
+        // connection until it ends.
         let life = async move {
             match self.open(&servers).await {
                 Ok((client, driver)) => {
@@ -279,7 +281,7 @@ impl Client {
         block_on(self.0.verify(name))
     }
 
-    /// The same for the sessions that hold a lock; see
+    /// Ends the sessions that hold a lock, by default without overlap of work; see
     /// [`Client::kick_holders_with`](crate::Client::kick_holders_with).
     ///
     /// # Errors

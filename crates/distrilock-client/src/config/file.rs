@@ -35,7 +35,8 @@ impl Settings {
         }
     }
 
-    /// Reads a text whose lines end with LF. An error has the number of the line.
+    /// Parses a text whose lines end with LF. `resolve` turns a path as it is written into the one
+    /// to open. An error is the number of the line, and what is wrong there.
     pub(super) fn parse(text: &str, resolve: &dyn Fn(&str) -> PathBuf) -> Result<Self, (usize, String)> {
         let text = normalized(text);
         let line_at = |offset: usize| text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
@@ -73,10 +74,10 @@ pub(super) fn with_key(certificate: Option<PathBuf>, key: Option<PathBuf>) -> Op
     certificate.map(|certificate| (certificate.clone(), key.unwrap_or(certificate)))
 }
 
-/// At least one server.
+/// Parses a list of servers, and refuses an empty one.
 pub(super) fn servers_in(text: &str) -> Result<Vec<Server>, ParseServerError> {
     let servers = Server::parse_list(unquoted(text))?;
-    // The error of an empty address says what to write.
+    // Parsing "" always fails, with a message that says how to write an address.
     if servers.is_empty() { "".parse().map(|server| vec![server]) } else { Ok(servers) }
 }
 
@@ -124,8 +125,8 @@ fn syntax_error(message: &str, line: &str) -> String {
     format!("{}; {remedy}", shown(message))
 }
 
-/// Makes TOML of what editors and web pages leave in a file: comments go, and other white space
-/// becomes a space. Strings and the numbers of lines stay.
+/// Removes what editors and web pages leave in a file and TOML forbids. Outside strings, each
+/// comment, byte order mark and white space other than LF becomes a space. Line numbers stay.
 fn normalized(mut rest: &str) -> String {
     let mut text = String::new();
     while let Some(first) = rest.chars().next() {
@@ -146,6 +147,7 @@ fn normalized(mut rest: &str) -> String {
 /// the rest, for the parser to refuse.
 fn string_length(text: &[u8]) -> usize {
     let quote = text[0];
+    // Counts the quotes in a row at a position. No more than five matter: see below.
     let quotes_at = |at: usize| text[at..].iter().take(5).take_while(|byte| **byte == quote).count();
     let is_multi_line = quotes_at(0) >= 3;
     let mut at = if is_multi_line { 3 } else { 1 };
@@ -154,6 +156,7 @@ fn string_length(text: &[u8]) -> usize {
             1.. if !is_multi_line => return at + 1,
             // Up to two quotes before the closing three belong to the string.
             quotes @ 3.. => return at + quotes,
+            // Only strings in double quotes have escapes. Skip the escaped character.
             _ if quote == b'"' && text[at] == b'\\' => at += 2,
             _ => at += 1,
         }

@@ -1,5 +1,6 @@
-//! The host's `client.toml`, which every user has to be able to read. A user who cannot find it
-//! takes locks from this host's daemon, and those exclude nobody at the daemon that it names.
+//! The host's `client.toml`, which every user has to be able to read. A user who cannot find the
+//! file falls back to this host's own daemon. Locks taken there do not exclude the other users, who
+//! use the daemon that the file names.
 
 use std::fs;
 use std::io::{self, ErrorKind, Write};

@@ -83,7 +83,8 @@ impl Sources<'_> {
         }
     }
 
-    /// Reads both files, and the variables that name files.
+    /// Merges the sources. For each setting, a variable wins over the user's file, and that over
+    /// the host's file.
     pub(crate) fn settings(&self) -> Result<Settings, ConfigError> {
         let absolute = |variable| self.path(variable).filter(|path| path.is_absolute());
         let directory = match absolute("XDG_CONFIG_HOME") {
@@ -95,6 +96,7 @@ impl Sources<'_> {
             None => Settings::default(),
         };
         let of_variables = Settings {
+            // `Self::servers` reads `DISTRILOCK_SERVER` by itself.
             servers: None,
             ca: self.path("DISTRILOCK_CA"),
             own: file::with_key(self.path("DISTRILOCK_CERT"), self.path("DISTRILOCK_KEY")),
@@ -106,7 +108,8 @@ impl Sources<'_> {
 
     /// The token of the variable, or of the file that the settings name.
     pub(crate) fn token(&self, settings: &Settings) -> Result<Option<Token>, ConfigError> {
-        // `distrilock run --fence` may set both variables to the fence.
+        // `distrilock run --fence` may put the fence into `DISTRILOCK_TOKEN` as well as into
+        // `DISTRILOCK_FENCE`. A value that is in both is therefore no credential.
         if let Some(text) = self.text("DISTRILOCK_TOKEN")
             && self.text("DISTRILOCK_FENCE").as_ref() != Some(&text)
         {
@@ -125,6 +128,7 @@ impl Sources<'_> {
         if unquoted(&text).is_empty() { None } else { Some(text) }
     }
 
+    /// Reads one `client.toml`. A file that does not exist has no settings.
     fn read(&self, path: &Path) -> Result<Settings, ConfigError> {
         use io::ErrorKind::{InvalidInput, NotADirectory, NotFound, PermissionDenied};
         let text = match fs::metadata(path) {

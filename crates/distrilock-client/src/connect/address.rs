@@ -86,6 +86,7 @@ impl Server {
         Self::at_first([Some(LOCAL_SOCKET.into()), own_socket::path()].into_iter().flatten())
     }
 
+    /// The first of these sockets that is usable, or else this host's TCP port.
     fn at_first(mut sockets: impl Iterator<Item = PathBuf>) -> Self {
         sockets.find(|socket| is_usable(socket)).map_or_else(|| Self::Tcp(LOCAL_PORT.into()), Self::Unix)
     }
@@ -160,10 +161,11 @@ fn has_scheme(text: &str, scheme: &str) -> bool {
     text.get(..scheme.len()).is_some_and(|start| start.eq_ignore_ascii_case(scheme))
 }
 
-/// Whether a process listens on a Unix socket, and lets this one connect. A file that a daemon left
-/// behind, or one for a group that the user is not in, says nothing about a daemon's TCP port. But
-/// a daemon that listens and does not answer is the one to talk to: another one might use another
-/// lock directory.
+/// Whether a process listens on a Unix socket, and lets this one connect.
+///
+/// A socket file that a daemon left behind, or that belongs to another group, is not usable, and
+/// the caller tries the next address. Any other failure, such as a full queue, counts as usable:
+/// that daemon is the right one even if it is slow, and another might use another lock directory.
 fn is_usable(path: &Path) -> bool {
     use Errno::{EACCES, ECONNREFUSED, ELOOP, ENAMETOOLONG, ENOENT, ENOTDIR, EPERM, EPROTOTYPE};
     let unusable = [EACCES, ECONNREFUSED, ELOOP, ENAMETOOLONG, ENOENT, ENOTDIR, EPERM, EPROTOTYPE];
@@ -182,6 +184,7 @@ fn connect_nonblocking(path: &Path) -> nix::Result<()> {
 #[cfg(target_vendor = "apple")]
 fn connect_nonblocking(path: &Path) -> nix::Result<()> {
     let connected = std::os::unix::net::UnixStream::connect(path);
+    // An error without an errno comes from std's own check of the path.
     connected.map(drop).map_err(|error| error.raw_os_error().map_or(Errno::ENAMETOOLONG, Errno::from_raw))
 }
 

@@ -17,6 +17,7 @@ use distrilock_protocol::v1::Wait;
 #[must_use = "nothing is requested before `connect_and_acquire`"]
 pub struct FirstAcquire {
     wanted: Vec<Wanted>,
+    /// The longest wait. Zero means a single try, and [`Duration::MAX`] no limit.
     limit: Duration,
     fence: bool,
     priority: i8,
@@ -52,6 +53,7 @@ impl FirstAcquire {
     /// Acquires on a client that took this long to connect.
     pub(crate) async fn acquire(self, client: &Client, elapsed: Duration) -> Result<Held, AcquireError> {
         let left = match wait_of(self.limit) {
+            // Keep at least a millisecond, since zero would turn the wait into a try.
             Wait::Millis(_) => self.limit.saturating_sub(elapsed).max(Duration::from_millis(1)),
             Wait::No | Wait::NoLimit => self.limit,
         };
@@ -98,7 +100,7 @@ impl Builder {
     /// for the same, and otherwise withdraws it. Not part of the library's interface.
     #[doc(hidden)]
     pub fn pipelining(mut self, first: &FirstAcquire) -> Self {
-        // If the request is invalid, that acquire says why.
+        // An invalid request is not pipelined. The client's first acquire then reports the mistake.
         let asked = AcquireRequest::new(&first.wanted, wait_of(first.limit), first.fence);
         let asked = asked.and_then(|asked| asked.queued(first.priority, None));
         self.first_acquire = asked.ok().map(|asked| (asked, Instant::now()));

@@ -17,8 +17,9 @@ pub fn normalized(name: &str) -> String {
     name.trim_end_matches('.').to_lowercase()
 }
 
-/// The names to send after a hello with this `host`, unless they add nothing. A program that names
-/// another host is taken at its word.
+/// The names for the request `host_names`, or `None` if it is needless. `said` is the `host` of the
+/// hello. If that is this host's only name, the daemon has it already. If it is another host's
+/// name, the program is taken at its word.
 pub(crate) fn to_announce(said: Option<&str>) -> Option<Vec<String>> {
     let names = of_this_host();
     let own = names.first()?;
@@ -27,8 +28,11 @@ pub(crate) fn to_announce(said: Option<&str>) -> Option<Vec<String>> {
     if is_this_host && names.len() > 1 { Some(names) } else { None }
 }
 
-/// Only names with the host's own first label count: its line (hosts(5)) may also have names that
-/// every host has, such as localhost.
+/// `host`, followed by its other names in the text of a hosts(5) file. For `db1` and the line
+/// `127.0.1.1 db1.example.com db1 localhost`, they are `db1` and `db1.example.com`.
+///
+/// A name counts only if it shares a line and its first label with `host`, since that line may also
+/// have names that every host has.
 fn names_in(host: &str, hosts: &str) -> Vec<String> {
     let host = normalized(host);
     let prefix = format!("{}.", host.split('.').next().unwrap_or_default());

@@ -102,7 +102,9 @@ pub struct Builder {
     token: Option<Token>,
     token_in_clear: bool,
     asks_for_lock_delay: bool,
+    /// See [`Builder::without_wait_checks`].
     checks_waits: bool,
+    /// Set if the session is that of a run; see [`Builder::enclosing`].
     holds_until: Option<HoldsUntil>,
     /// The acquire that goes out with the hello, and when its wait began.
     pub(crate) first_acquire: Option<(AcquireRequest, Instant)>,
@@ -483,6 +485,7 @@ impl Builder {
         let began = Instant::now();
         for (tried, server) in (0_u32..).zip(servers) {
             let alarm = Alarm::new()?;
+            // Each server that is still to be tried gets an equal share of the remaining time.
             let left = u32::try_from(servers.len()).unwrap_or(u32::MAX) - tried;
             let share = self.connect_within_in_all.map(|in_all| in_all.saturating_sub(began.elapsed()) / left);
             let within = share.map_or(self.connect_within, |share| share.min(self.connect_within));
@@ -495,7 +498,12 @@ impl Builder {
         Err(if attempts.is_empty() { ConnectError::NoServer } else { ConnectError::Unreachable(attempts) })
     }
 
-    /// Connects to one server, and exchanges the hello.
+    /// Connects to one server, and exchanges the hello. Returns the client, and the future that
+    /// drives its connection.
+    ///
+    /// Three requests may precede the first acquire: `host_names`, `job` and `timing`. They
+    /// normally wait for the reply to the hello, which says whether the daemon knows them. With a
+    /// [`first_acquire`](Self::first_acquire), they and the acquire follow the hello at once.
     async fn open_one(
         &self,
         server: &Server,
@@ -510,12 +518,13 @@ impl Builder {
         )
         .await?;
         let connection = link.descriptor().map_err(ServerError::Io)?;
-        let is_readable = !server.is_encrypted() && !is_on_this_host(&connection);
-        if self.token.is_some() && !self.token_in_clear && is_readable {
+        let is_in_clear = !server.is_encrypted() && !is_on_this_host(&connection);
+        if self.token.is_some() && !self.token_in_clear && is_in_clear {
             return Err(ServerError::TokenInClear);
         }
         let shared = Arc::new(Shared::new(self.timing, Some(link), connection));
         let checks_waits = self.checks_waits;
+        // What the daemon knows is filled in below, from its reply to the hello.
         let mut handle = Handle {
             shared: Arc::clone(&shared),
             checks_waits,
@@ -531,6 +540,8 @@ impl Builder {
         let hello = shared.with(|session, now| session.hello(now, &self.hello()));
         let mut key = None;
         let mut is_pipelined = false;
+        // A pipelined acquire counts only after `timing`, which asks for a lock delay. So a client
+        // that wants no delay cannot pipeline.
         if let Some((asked, began)) = &self.first_acquire
             && self.asks_for_lock_delay
         {
@@ -574,7 +585,7 @@ impl Builder {
             self.announce_host(&shared);
         }
         // A daemon without `lock_delay_ms` is too old to say whether it has tokens.
-        let is_token_unused = lock_delay_ms.is_some() && !tokens && !is_readable;
+        let is_token_unused = lock_delay_ms.is_some() && !tokens && !is_in_clear;
         handle.has_settings = settings;
         handle.knows_once = once;
         handle.stop_notice.set_daemon(&welcome);
@@ -642,8 +653,9 @@ impl Builder {
         builder.stop_within(Duration::ZERO).connect(std::slice::from_ref(&redial.server)).await
     }
 
-    /// Says which runs enclose this session, and asks for its own key. Nothing waits for the reply,
-    /// which comes before that of any acquire.
+    /// Sends `job`, which says which runs enclose this session. If the session is a run itself,
+    /// that also asks for its own key, which is returned. Sends nothing if neither applies. Nothing
+    /// waits for the reply, which comes before that of any acquire.
     fn join_job(&self, handle: &mut Handle) -> Option<OwnKey> {
         let keys = enclosing_keys();
         let within = if keys.is_empty() { None } else { Some(keys) };
@@ -657,8 +669,11 @@ impl Builder {
     }
 }
 
-/// What the daemon sees of this connection if no proxy is between them: the client's own end or
-/// both ends, or the socket file that it has connected to.
+/// The `address` of the request `timing`: this connection as the daemon sees it if no proxy is
+/// between them. By comparing, the daemon learns whether the connection is direct.
+///
+/// It is `unix:INODE:MTIME` of the socket file, or the client's own `IP:PORT`. With `both_ends`,
+/// for a daemon that accepts it, a space and the far end's `IP:PORT` follow.
 fn own_address(server: &Server, connection: &OwnedFd, both_ends: bool) -> Option<String> {
     if let Server::Unix(path) = server {
         return std::fs::metadata(path).ok().map(|file| format!("unix:{}:{}", file.ino(), file.mtime()));
@@ -680,6 +695,7 @@ fn is_on_this_host(connection: &OwnedFd) -> bool {
     peer.is_ok_and(|peer| match (peer.as_sockaddr_in(), peer.as_sockaddr_in6()) {
         (Some(peer), _) => peer.ip().is_loopback(),
         (_, Some(peer)) => peer.ip().to_canonical().is_loopback(),
+        // Without an IP address, it is a Unix socket.
         _ => true,
     })
 }

@@ -1,4 +1,8 @@
 //! Ends the lock delay of a broken connection, by sending `stopped` over a new one.
+//!
+//! When a connection breaks, the daemon keeps its locks closed for a while, since the holder may
+//! still work. A holder that has stopped can say so with its session's secret stop key, and spare
+//! the next one that wait (docs/reference/protocol.md, "stopped").
 
 use std::time::Duration;
 
@@ -19,6 +23,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn end_own_delay(self, within: Duration) {
         let Some(keyed) = self.handle.shared.with(|session, _| session.stop_key()) else { return };
+        // Connecting again reads the TLS files again, which could block if one is a pipe.
         #[cfg(feature = "tls")]
         if self.server().is_encrypted() && !self.info.redial.has_regular_files() {
             return;

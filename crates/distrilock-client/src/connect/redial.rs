@@ -39,7 +39,7 @@ impl Redial {
     }
 }
 
-/// On failure the path is empty, so it cannot name a wrong file.
+/// The absolute form of a path. On failure it is empty, so that it cannot name a wrong file.
 fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_default()
 }

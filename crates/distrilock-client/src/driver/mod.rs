@@ -37,9 +37,11 @@ pub(crate) async fn drive(shared: Arc<Shared>, mut alarm: Alarm) {
     close_after_stop_time(&shared, &mut alarm).await;
 }
 
-/// Closes the connection of an ended session once the program's time to stop is over. If the daemon
-/// has died, its keeper holds the locks until this end is closed. A program that never releases its
-/// lost locks must not keep it waiting for longer.
+/// Closes the connection of an ended session once the program's time to stop is over.
+///
+/// If the daemon has died, its keeper (the process that outlives it to protect holders) holds the
+/// locks until the client closes its end. That normally happens when the program releases its lost
+/// locks. This sets a limit for a program that never does.
 async fn close_after_stop_time(shared: &Arc<Shared>, alarm: &mut Alarm) {
     let over = shared.with(|session, _| session.closes_at(BootTime::now()));
     while shared.with(|session, _| session.is_waited_for()) {
@@ -75,11 +77,13 @@ async fn run(shared: &Arc<Shared>, alarm: &mut Alarm) -> Result<(), Disconnected
                 ControlFlow::Continue(next) => next,
                 ended => return Poll::Ready(Ok(ended)),
             };
-            // Each request moves the next tick on. An alarm that is too early does no harm.
+            // Set the alarm again only if it has to ring earlier. Each request postpones the next
+            // tick, and an alarm that rings too early does no harm.
             if next.is_some_and(|next| alarm_at.is_none_or(|at| next < at)) {
                 return Poll::Ready(Ok(ControlFlow::Continue(next)));
             }
             ready!(fired.as_mut().poll(context))?;
+            // The alarm has rung. Start over without one; the next exchange says when to wake.
             Poll::Ready(Ok::<_, DisconnectedError>(ControlFlow::Continue(None)))
         });
         let ControlFlow::Continue(next) = new_alarm.await? else { return Ok(()) };

@@ -76,7 +76,8 @@ impl Shared {
         let is_over_now = session.is_over() && !was_over;
         let final_bye = if is_over_now { session.final_bye() } else { None };
         drop(session);
-        // A child that was forked off shares the connection, which is its parent's.
+        // Only the process that connected may close. A forked child shares the socket, and would
+        // end its parent's session.
         if is_over_now && self.process == id() {
             self.close(final_bye);
         }
@@ -92,8 +93,9 @@ impl Shared {
         locked(&self.link).as_mut().map(act)
     }
 
-    /// Ends the connection for every process that has a copy of it. Errors are ignored: they mean
-    /// that the daemon has ended it already.
+    /// Ends the connection for every process that has a copy of it, after sending the line
+    /// `final_bye` if there is one. Errors are ignored: they mean that the daemon has ended it
+    /// already.
     pub(crate) fn close(&self, final_bye: Option<Vec<u8>>) {
         let link = locked(&self.link).take();
         let socket = self.connection.as_raw_fd();
@@ -128,8 +130,8 @@ impl Shared {
         next
     }
 
-    /// A receiver that has gone away does not take what is sent. A grant that is not taken releases
-    /// itself.
+    /// Carries out an effect of the session. Sending fails if the receiver has gone away, which is
+    /// fine: a grant that nobody takes is dropped, and so releases itself.
     fn run_effect(self: &Arc<Self>, effect: Effect) {
         match effect {
             Effect::Granted { to, key, locks } => {
@@ -173,7 +175,7 @@ pub(crate) struct Handle {
     pub(crate) knows_jobs: bool,
     /// Whether it knows the op `once`.
     pub(crate) knows_once: bool,
-    /// Whether it was told of runs around this program.
+    /// Whether the daemon was told of runs around this program.
     pub(crate) is_enclosed: bool,
     /// Whether any name had settings when the session began.
     pub(crate) has_settings: bool,

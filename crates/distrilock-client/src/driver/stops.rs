@@ -1,4 +1,4 @@
-//! Which stops of daemons the program has learnt of.
+//! Remembers which daemons the program has seen shut down in order (a "stop").
 //!
 //! A stop takes all locks of that daemon, on every connection. A program that sees it on one lock
 //! may end the work of any other early, so none of their releases may then pass for a success.
@@ -48,7 +48,8 @@ impl StopNotice {
     /// Records that the program learns of the daemon's stop through this connection.
     pub(crate) fn record(&self) {
         let mut latest = LATEST.lock().unwrap_or_else(PoisonError::into_inner);
-        // An old lock that is read again says nothing about the daemon's next process.
+        // Count each connection only once. Otherwise, reading an old lost lock again would make the
+        // stop count for connections to the restarted daemon too.
         let was_recorded = self.is_recorded.swap(true, Ordering::SeqCst);
         if !was_recorded {
             let count = COUNT.fetch_add(1, Ordering::SeqCst) + 1;
@@ -58,6 +59,7 @@ impl StopNotice {
 
     /// Whether the program has learnt of the daemon's stop, through any connection.
     pub(crate) fn is_seen(&self) -> bool {
+        // The usual case, without the mutex: no daemon has stopped since this connection began.
         if COUNT.load(Ordering::SeqCst) == self.count_before {
             return false;
         }

@@ -115,7 +115,9 @@ impl Builder {
 /// Decides whether to wait for the locks again, and when.
 #[derive(Default)]
 pub(crate) struct Election {
+    /// The previous pause, which the next one doubles. Zero before the first.
     last_pause: Duration,
+    /// The reason that was last printed, so that it is not repeated.
     last_warning: String,
 }
 
@@ -136,7 +138,8 @@ impl Election {
         Ok(self.pause_after(error.to_string()))
     }
 
-    /// Releases the locks, once the work has ended. It has no result only if they are lost.
+    /// Releases the locks once the work has ended, and decides whether to lead again. `result` is
+    /// that of the work, or `None` if a loss dropped the work or kept it from starting.
     pub(crate) async fn end_term<T>(&mut self, held: Held, result: Option<T>) -> TermEnd<T> {
         let standing = held.standing();
         let released = held.release().await;
@@ -147,6 +150,7 @@ impl Election {
             (_, Ok(()), Some(result)) => return TermEnd::Finished(result),
             (_, Ok(()), None) => unreachable!("a lost lock stays lost"),
         };
+        // The locks were granted, so any earlier outage is over: start with the shortest pause.
         *self = Self::default();
         TermEnd::Lost { pause: self.pause_after(why) }
     }

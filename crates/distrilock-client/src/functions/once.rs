@@ -116,6 +116,7 @@ impl Builder {
 pub(crate) struct ScheduledRun {
     names: Vec<LockName>,
     description: OnceRun,
+    /// The program's own limit for the wait, if it has set one.
     wait: Option<Duration>,
     began: BootTime,
 }
@@ -143,9 +144,9 @@ impl ScheduledRun {
         if !client.knows_once() {
             return Err(OnceError::TooOld);
         }
-        let asked = BootTime::now();
-        let Some(held) = self.obtain(client, asked).await? else { return Ok(None) };
-        let checked = self.ask(client, OnceStep::Check { waited_ms: ms_since(asked) }).await?;
+        let wait_began = BootTime::now();
+        let Some(held) = self.obtain(client, wait_began).await? else { return Ok(None) };
+        let checked = self.ask(client, OnceStep::Check { waited_ms: ms_since(wait_began) }).await?;
         if is_skipped(client, &checked)? {
             // Nothing was done under the locks, so their loss would not matter.
             let _ = held.release().await;
@@ -169,11 +170,14 @@ impl ScheduledRun {
         {
             outcome = Err(OnceError::Lost(lost));
         }
+        // As an exit status: 0 or 1. The duration is at least 1 ms, since zero marks work that has
+        // not started.
         let status = u8::from(outcome.is_err());
         let recorded = self.ask(client, OnceStep::End { status, took_ms: ms_since(work_began).max(1) }).await;
         let released = held.release().await;
         let result = outcome?;
-        // Such a run counts only once its success is recorded.
+        // With `success` or `join`, a run counts only once its end is recorded, so failing to
+        // record it is an error. Any other run has counted since `begin`.
         if self.description.success || self.description.join {
             recorded?;
         }
@@ -182,23 +186,25 @@ impl ScheduledRun {
     }
 
     /// Acquires the locks, unless the run is skipped.
-    async fn obtain(&self, client: &Client, asked: BootTime) -> Result<Option<Held>, AcquireError> {
+    async fn obtain(&self, client: &Client, wait_began: BootTime) -> Result<Option<Held>, AcquireError> {
         let request = client.locks(self.description.names.clone());
         let busy = match request.clone().acquire().await {
             Err(busy @ AcquireError::Busy { .. }) => busy,
             acquired => return acquired.map(Some),
         };
-        let Precheck::Wait(suggested) = self.precheck(client, asked).await else { return Ok(None) };
+        let Precheck::Wait(suggested) = self.precheck(client, wait_began).await else { return Ok(None) };
         let limit = match self.wait {
             Some(Duration::ZERO) => return Err(busy),
             Some(limit) => limit,
             None if self.description.join => Duration::MAX,
-            // The runs of a paused job would pile up, and one of them start when the pause ends.
+            // Do not wait for a paused job: its runs would pile up, and one of them would start
+            // when the pause ends.
             None if busy.is_paused() => return Err(busy),
             None => suggested,
         };
-        // One request keeps its position in the queue. A precheck is never dropped half-way, since
-        // the daemon takes one step at a time.
+        // Wait with a single request, which keeps its position in the queue, and precheck now and
+        // then. The precheck is outside `select!` so that it is never dropped half-way: the daemon
+        // takes one step at a time.
         let mut acquiring = pin!(request.wait_at_most(limit).acquire());
         let mut pause = PAUSE_MIN;
         let acquired = loop {
@@ -207,13 +213,14 @@ impl ScheduledRun {
                 acquired = &mut acquiring => break acquired,
                 () = client.handle.shared.sleep(pause) => {}
             }
-            if let Precheck::Skipped = self.precheck(client, asked).await {
+            if let Precheck::Skipped = self.precheck(client, wait_began).await {
                 return Ok(None);
             }
             pause = (2 * pause).min(PAUSE_MAX);
         };
+        // A timeout is no failure if another run has served the period since the last precheck.
         if matches!(acquired, Err(AcquireError::Timeout { .. }))
-            && let Precheck::Skipped = self.precheck(client, asked).await
+            && let Precheck::Skipped = self.precheck(client, wait_began).await
         {
             return Ok(None);
         }
@@ -222,8 +229,8 @@ impl ScheduledRun {
 
     /// Asks whether the run is due, without the locks. The answer can only end a wait, never start
     /// the job. After an error, the wait goes on.
-    async fn precheck(&self, client: &Client, asked: BootTime) -> Precheck {
-        let Ok(replies) = self.ask(client, OnceStep::Look { waited_ms: ms_since(asked) }).await else {
+    async fn precheck(&self, client: &Client, wait_began: BootTime) -> Precheck {
+        let Ok(replies) = self.ask(client, OnceStep::Look { waited_ms: ms_since(wait_began) }).await else {
             return Precheck::Wait(WAIT_DEFAULT);
         };
         if matches!(is_skipped(client, &replies), Ok(true)) {
@@ -244,12 +251,14 @@ impl ScheduledRun {
     }
 }
 
-/// Whether the run is due under none of its names. It passes on a warning about that.
+/// Whether the run is due under none of its names. If so, it prints the daemon's warning, if there
+/// is one. A reply without a verdict ends the connection.
 fn is_skipped(client: &Client, replies: &[OnceReply]) -> Result<bool, RequestError> {
     if replies.iter().any(|reply| reply.due.is_none()) {
         return Err(client.garbage("it does not say whether the job is due".into()));
     }
-    // A run is recorded under each name of its job, so a record under only some is another's.
+    // A run is recorded under every name of its job. If only some names have a record, it is that
+    // of another job, and this one is still due.
     if replies.iter().any(|reply| reply.due == Some(true)) {
         return Ok(false);
     }

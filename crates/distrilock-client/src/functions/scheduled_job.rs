@@ -23,7 +23,7 @@ pub enum CalendarUnit {
 #[derive(Clone, Debug)]
 #[must_use = "nothing runs before `once`"]
 pub struct ScheduledJob {
-    /// The description of each of its runs, but for the time of day.
+    /// What each run tells the daemon. A run adds only its own start time, `at_ms`.
     pub(super) run: OnceRun,
     pub(super) wait: Option<Duration>,
 }

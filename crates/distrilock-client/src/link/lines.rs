@@ -39,8 +39,8 @@ impl Lines {
         self.out.append(lines);
     }
 
-    /// Sends what the socket takes. Writing fails once the daemon has closed the connection. What
-    /// it said before that can still be read, and then its end.
+    /// Sends as much as the socket takes. A failure to write is ignored: it means that the daemon
+    /// has closed the connection, and reading then finds its last messages and that end.
     pub(super) fn send(&mut self, context: &mut Context<'_>) {
         let mut stream = Pin::new(&mut self.stream);
         while !self.out.is_empty()
@@ -54,7 +54,7 @@ impl Lines {
         }
     }
 
-    /// Takes what is there.
+    /// Reads from the socket once, and hands each line that is now whole to `take`.
     pub(super) fn poll_receive(
         &mut self,
         context: &mut Context<'_>,

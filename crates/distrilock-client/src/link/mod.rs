@@ -44,8 +44,8 @@ pub(crate) enum Link {
 }
 
 impl Link {
-    /// Connects, and does the handshake if the transport has one. The caller ends it after
-    /// `within`, which the addresses of the host share.
+    /// Connects, and does the handshake if the transport has one. The caller enforces the time
+    /// limit `within`; here it is only divided among the host's addresses.
     ///
     /// # Cancel safety
     /// Dropping the future closes what it has opened.
@@ -62,6 +62,7 @@ impl Link {
             }
             #[cfg(feature = "tls")]
             Server::Tls(host) => {
+                // The last argument is the protocol's name for ALPN (RFC 7301).
                 let stream = tls.handshake(connect(host, within).await?, host, "distrilock").await?;
                 Ok(Self::Lines(Lines::new(Socket::Tls(stream))))
             }
@@ -132,7 +133,8 @@ impl Link {
     /// may be about to exit.
     pub(crate) fn end_with(mut self, mut line: Vec<u8>) {
         if self.push(&mut line).is_ok() {
-            // A task that has used up its budget would be told to come back later.
+            // Poll once, by hand. Without `unconstrained`, tokio would refuse the write inside a
+            // task that has used up its budget.
             let sent = unconstrained(poll_fn(|context| {
                 self.send(context);
                 Poll::Ready(())

@@ -85,6 +85,8 @@ impl WebSocket {
         let mut taken = false;
         loop {
             let next = Pin::new(&mut *self.stream).poll_next(context);
+            // Report progress, so that the driver makes another round and sends what these messages
+            // cause.
             if taken && next.is_pending() {
                 return Poll::Ready(Ok(LinkState::Open));
             }

@@ -1,4 +1,5 @@
-//! DNS for a program that contains glibc, on a system without a getent(1) that knows the name.
+//! Looks a host up in DNS from a program with a statically linked glibc. This is the last resort,
+//! after /etc/hosts and getent(1).
 //!
 //! From 2.34 on, the modules `files` and `dns` are part of glibc itself (nss_module.c). Told to
 //! use only these, getaddrinfo(3) loads nothing, and follows resolv.conf(5) as in any program.
@@ -21,6 +22,7 @@ pub(super) fn addresses(host: &str) -> io::Result<Vec<IpAddr>> {
     Ok((host, 0).to_socket_addrs()?.map(|address| address.ip()).collect())
 }
 
+/// Restricts glibc's lookups of hosts to its built-in modules. Returns whether that has worked.
 #[expect(unsafe_code, reason = "no crate wraps this call of <nss.h>")]
 fn use_built_in_modules() -> bool {
     unsafe extern "C" {

@@ -95,7 +95,7 @@ pub(super) fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     Ok(found.into_iter().map(|address| SocketAddr::new(address, port)).collect())
 }
 
-/// A link-local address, which is one of an interface.
+/// Parses a link-local IPv6 address with its interface, such as `fe80::1%eth0`.
 fn in_zone(address: &str, interface: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let invalid = |_| io::Error::new(ErrorKind::InvalidInput, format!("{address}%{interface} is no address"));
     let address: Ipv6Addr = address.parse().map_err(invalid)?;
@@ -121,7 +121,8 @@ fn in_hosts(text: &str, host: &str) -> Vec<IpAddr> {
 fn getent(database: &str, key: &str) -> io::Result<Vec<u8>> {
     // glibc's getent would take such a key for an option, but Alpine's takes `--` for a key.
     let end_of_options = if key.starts_with('-') { Some("--") } else { None };
-    // The daemon's units may not open /dev/null (DevicePolicy=strict).
+    // Standard input is a pipe, since the daemon's units may not open /dev/null
+    // (DevicePolicy=strict).
     let output = Command::new("getent").arg(database).args(end_of_options).arg(key).stdin(Stdio::piped()).output();
     output.map(|output| output.stdout).or_else(nothing_if_absent)
 }

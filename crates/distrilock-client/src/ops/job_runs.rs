@@ -12,9 +12,9 @@ use distrilock_protocol::want::{Run, RunState, may_have_begun};
 /// The status of a command that could not be started (sysexits.h(3head)).
 const EX_UNAVAILABLE: u8 = 69;
 
-/// The recorded runs of a job. A job is a set of names: `db-shop` with `tape` is another one than
-/// `db-crm` with `tape`, or than `tape` alone. Runs that do not say whose they are, as those of
-/// [`Held::record`](crate::Held::record) and of releases up to 0.3, count for a job if they are
+/// The recorded runs of a job. A job is a set of names: `db-shop` with `tape`, `db-crm` with
+/// `tape`, and `tape` alone are three different jobs. Runs that do not say whose they are, as those
+/// of [`Held::record`](crate::Held::record) and of releases up to 0.3, count for a job if they are
 /// recorded under all of its names.
 ///
 /// ```
@@ -90,13 +90,14 @@ impl JobRuns {
     /// which began `previous` ago. The runs of other jobs under the same names stay.
     #[doc(hidden)]
     pub async fn take_back(&self, previous: Option<Duration>, period: Duration) -> Result<(), RequestError> {
+        // The age `u32::MAX` tells the daemon to forget the last run.
         let age_ms = match previous {
             // A run that is too old to be expressed is forgotten, so that the job stays due.
             Some(age) => u32::try_from(age.as_millis()).unwrap_or(u32::MAX),
             None => u32::MAX,
         };
-        // Without a state, forgetting would apply to all jobs. With one that has ended, the next
-        // record is not taken for the end of this one.
+        // The record needs a state: without one, the daemon would forget the runs of all jobs under
+        // the name. The state is `Ended`, so that the next record is not taken for this run's end.
         let state = Some(RunState::Ended { took_ms: 0, status: EX_UNAVAILABLE });
         self.stamp(Some(Run { age_ms, state, ..run(Duration::ZERO, Some(period)) })).await.map(drop)
     }
@@ -114,11 +115,13 @@ impl JobRuns {
                 peeked => peeked?,
             });
         }
+        // The most recent end under any of the names.
         let ended = all.iter().filter_map(|one| Some((Duration::from_millis(one.ended_ms?), one.status?))).min();
         Ok(JobState { last_run: oldest(&all), is_running: all.iter().all(|one| one.running), ended })
     }
 
-    /// Daemons up to 0.3 know of a run only its host, and not its job.
+    /// Works out the stamp of a name from a list of locks. Daemons up to 0.3 cannot peek at a
+    /// stamp, and know of a run only its host, not its job.
     async fn peek_at_older_daemon(&self, name: &LockName) -> Result<PeekedStamp, RequestError> {
         let list = Op::List { after: name.predecessor(), all: true, runs: RunsListed::Also };
         let listing: Listing = self.client.ask(&RequestObject::from(&list)).await?;
@@ -144,7 +147,8 @@ impl JobRuns {
         Ok(stamp)
     }
 
-    /// Asks for the stamp of each name, or writes it.
+    /// Reads the job's stamp (the record of its last run) under each name, or writes `run` to it.
+    /// An older daemon has only one stamp for a name, whatever the job.
     async fn stamp(&self, run: Option<Run>) -> Result<Vec<PeekedStamp>, RequestError> {
         let mut all = Vec::new();
         for lock in &self.names {
@@ -161,13 +165,14 @@ impl JobRuns {
     }
 }
 
-/// A run is recorded under each name of its job, so a younger record under only some is another's.
+/// The age of the job's last run, given its stamps; `None` if any name has none. A run is recorded
+/// under every name of its job, so the oldest stamp counts: a younger one is another job's.
 fn oldest(all: &[PeekedStamp]) -> Option<Duration> {
     let ages: Option<Vec<u64>> = all.iter().map(|one| one.age_ms).collect();
     ages?.into_iter().max().map(Duration::from_millis)
 }
 
-/// Whether the daemon does not know a member of the request.
+/// Whether the request is too new for the daemon, which refuses unknown fields as `bad_request`.
 fn is_too_new(error: &RequestError) -> bool {
     matches!(error, RequestError::Refused { word: ErrorWord::BadRequest, .. })
 }

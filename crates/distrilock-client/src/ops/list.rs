@@ -1,4 +1,9 @@
 //! Lists of locks: their pages, and what is missing from them.
+//!
+//! A daemon lists its locks in pages, in the order of their names; a request says after which name
+//! to go on. To begin at a given name, a request therefore names its
+//! [predecessor](LockName::predecessor). An older daemon refuses an option that it does not know as
+//! `bad_request`, and most calls then fall back to a simpler request.
 
 use crate::client::Client;
 use crate::error::RequestError;
@@ -266,8 +271,8 @@ impl Client {
         let mut why = None;
         for name in &names {
             let page = match self.list_one(name).await {
-                // The daemon is too old, or cannot read the runs. The whole list has whatever can
-                // be known then.
+                // The daemon is too old, or cannot read the runs. Fall back to the whole list,
+                // which copes with both.
                 Err(RequestError::Refused { word: ErrorWord::BadRequest | ErrorWord::Storage, .. }) => {
                     return self.pick_from_whole_list(&names).await;
                 }
@@ -289,8 +294,10 @@ impl Client {
         complete(locks, why)
     }
 
-    /// Why holders may be missing from a page about one name. The locks that other daemons do not
-    /// show hide none if the lock is free, or if its exclusive holder is shown.
+    /// Why holders of `name` may be missing from a page about it, or `None` if none can be.
+    ///
+    /// Other daemons may have more locks than they show. That hides no holder of this lock if its
+    /// exclusive holder is on the page, or if a peek finds it free.
     async fn missing_of(&self, name: &LockName, page: &Listing) -> Option<String> {
         let why = missing(page)?;
         let has_sole_holder = page.locks.iter().flat_map(|lock| &lock.holders).any(|it| it.mode == ModeWord::Exclusive);
@@ -299,7 +306,8 @@ impl Client {
         if is_whole { None } else { Some(why) }
     }
 
-    /// A page with one name and its runs, or none. Daemons up to 0.3 cannot be asked for one name.
+    /// A page with only this name and its runs, or an empty one. Daemons up to 0.3 cannot be asked
+    /// for one name, so they are asked for the page that begins with it.
     async fn list_one(&self, name: &LockName) -> Result<Listing, RequestError> {
         let mut page: Listing = match self.ask(&RequestObject::from(&Op::ListOne(name.clone()))).await {
             Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => {
@@ -323,7 +331,8 @@ impl Client {
             let runs_of = || Some(patterns.iter().map(|pattern| Text::from(*pattern)).collect());
             let request = || RequestObject { all: Some(true), runs_of: runs_of(), ..RequestObject::new("list") };
             match self.list_pages(request, missing).await {
-                // The daemon is of 0.5 or earlier, or the whole list has whatever can be known.
+                // The daemon is of 0.5 or earlier, or cannot read the runs. Fall back to the whole
+                // list, which copes with both.
                 Err(RequestError::Refused { word: ErrorWord::BadRequest | ErrorWord::Storage, .. }) => {}
                 listed => return listed,
             }

@@ -12,7 +12,7 @@ use distrilock_protocol::v1::{
     SettingsQuery,
 };
 
-/// How much of a request its changes may fill.
+/// How much of a request its changes may fill. The rest is room for its other fields.
 const PART_BYTES_MAX: usize = FRAME_BYTES_MAX - 256;
 
 /// More pages than the settings of any daemon fill, even if reading has to restart a few times.
@@ -82,6 +82,7 @@ impl Client {
             let Some(page) = self.whole_page(&query).await? else { continue };
             let has_changed = revision.is_some_and(|before| before != page.revision);
             revision = Some(page.revision);
+            // The earlier pages are out of date: start again from the first name.
             if has_changed && !names.is_empty() {
                 names.clear();
                 continue;
@@ -98,8 +99,9 @@ impl Client {
         Err(RequestError::EndlessList { locks: names.len() })
     }
 
-    /// Reads a page, in pieces if its name is too large for one message. Returns `None` if the
-    /// settings change between two of them.
+    /// Reads a page. If the settings of its first name are too large for one message, the daemon
+    /// refuses with `limit`; they are then read in numbered pieces, and joined. Returns `None` if
+    /// the settings change between two pieces.
     async fn whole_page(&self, query: &SettingsQuery) -> Result<Option<SettingsPage>, RequestError> {
         let refusal = match self.settings_page(query.clone()).await {
             Err(refusal @ RequestError::Refused { word: ErrorWord::Limit, .. }) => refusal,
@@ -159,13 +161,16 @@ impl Client {
         let send = async |configure: Configure| self.ask(&RequestObject::from(&Op::Configure(configure.into()))).await;
         let mut small = Vec::new();
         changes.into_iter().for_each(|change| split(change, &mut small));
-        // No other change may come between the parts of one that takes several requests.
+        // No other `configure` may come between the parts of one that takes several requests. So
+        // that one locks `configuring` exclusively, and any other shares it, until this function
+        // returns.
         let (_alone, _beside_others);
         if small.iter().map(item_bytes).sum::<usize>() > PART_BYTES_MAX {
             _alone = self.handle.configuring.write().await;
         } else {
             _beside_others = self.handle.configuring.read().await;
         }
+        // Fill one request after another. All but the last have `more`.
         let mut next = Configure::default();
         let mut bytes = 0;
         for change in small {
@@ -203,7 +208,8 @@ fn split(change: Change, changes: &mut Vec<Change>) {
     }
 }
 
-/// Divides items into lists of which two fit into a request. None is empty.
+/// Divides items into lists of at most a third of a request, so that two changes with such lists
+/// fit into one. A larger item gets a list of its own. No list is empty.
 fn chunks<T: Serialize>(items: Vec<T>) -> Vec<Vec<T>> {
     let mut chunks = Vec::<Vec<T>>::new();
     let mut bytes = 0;

@@ -51,8 +51,9 @@ impl RunRecord {
         Self { state: RunState::Ended { took_ms: millis(began_ago), status }, ..Self::begun(began_ago) }
     }
 
-    /// How long the run took, if it began later than what [`ended`](Self::ended) says: the next run
-    /// may have to keep its distance from when the job was due.
+    /// Sets how long the work took, if that is less than the age given to [`ended`](Self::ended). A
+    /// run may be dated from when it was due, so that the next one keeps its distance from then,
+    /// although its work started later.
     #[must_use]
     pub fn took(mut self, took: Duration) -> Self {
         if let RunState::Ended { took_ms, .. } = &mut self.state {
@@ -68,8 +69,8 @@ impl RunRecord {
         self
     }
 
-    /// The run is only shown, and [`Held::last_run`](crate::Held::last_run) does not know of it: as
-    /// long as a run has not succeeded, if only those that succeed count.
+    /// The run is shown, but [`Held::last_run`](crate::Held::last_run) ignores it. If only
+    /// successful runs are to count, use this for a run that has just begun or has failed.
     #[must_use]
     pub fn not_counted(mut self) -> Self {
         self.counts = false;
@@ -81,7 +82,8 @@ impl RunRecord {
         Run { state: Some(self.state), counts: self.counts, ..run(self.began_ago, self.period) }
     }
 
-    /// The same without what older daemons refuse; `None` if nothing is left.
+    /// The record for an older daemon, which knows only when a run that counts began. `None` for a
+    /// run that does not count.
     pub(crate) fn plain(&self) -> Option<Run> {
         if self.counts { Some(run(self.began_ago, self.period)) } else { None }
     }

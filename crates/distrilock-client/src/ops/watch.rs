@@ -26,7 +26,8 @@ use distrilock_protocol::v1::{Changes, ChangesWithDelays};
 #[derive(Debug)]
 pub struct Watch {
     handle: Arc<Handle>,
-    /// As long as it exists, the session watches, and sends heartbeats.
+    /// A clone of the session's `watchers`. While it exists, the session keeps the changes that
+    /// arrive, and sends heartbeats.
     _share: Arc<()>,
 }
 
@@ -57,6 +58,7 @@ impl Watch {
     pub async fn next_with_delays(&mut self) -> Result<ChangesWithDelays, RequestError> {
         let shared = &self.handle.shared;
         loop {
+            // Subscribe first, so that a change right after the check is not missed.
             let changed = shared.changed.notified();
             let (changes, ended) = shared.with(|session, _| (session.take_changes(), session.ended().cloned()));
             match (changes, ended) {

@@ -36,7 +36,8 @@ pub enum Standing {
 /// Locks that were granted together and have not been released.
 #[derive(Debug)]
 pub(super) struct HeldGrant {
-    /// The ones that the daemon still keeps for the session.
+    /// The locks that the daemon still keeps for the session. One that it reports as lost is
+    /// removed.
     pub(super) names: Vec<LockName>,
     /// Until when the storage is certain to keep them, if that is known.
     pub(super) proven_until: Option<BootTime>,

@@ -39,8 +39,8 @@ pub(crate) type ReplyResult = Result<Vec<u8>, RequestError>;
 /// Where a grant goes.
 pub(crate) type GrantSender = oneshot::Sender<Result<GrantGuard, AcquireError>>;
 
-/// What has to be done once the session is not locked: what is sent may be dropped at once, and
-/// come back as a release.
+/// What the caller has to do after unlocking the session. It cannot be done earlier: a grant that
+/// nobody receives is dropped at once, and its release locks the session again.
 #[derive(Debug)]
 pub(crate) enum Effect {
     Granted {
@@ -74,7 +74,7 @@ struct Pending {
 enum RequestKind {
     /// A heartbeat.
     Ping,
-    /// Its answer is not needed, even if it is a refusal.
+    /// A request whose answer is not needed, even if it is a refusal: `cancel` or `stopping`.
     Notice,
     /// The first hello. Its reply sets the times, before a grant right behind it is read.
     Hello {
@@ -129,13 +129,15 @@ enum LockDelay {
     Requested,
 }
 
-/// What the event `revoke` has said: the daemon takes all locks away.
+/// What the event `revoke` has said: the daemon takes all locks away after some time. The client
+/// does not know how long the event was under way, so it keeps two estimates of that moment.
 #[derive(Debug)]
 struct Revocation {
     lost: LostError,
-    /// When the time to stop is over if the event came without delay.
+    /// When the work has to have stopped, if the event came without delay.
     stop_by: BootTime,
-    /// When it can be over at the earliest: the daemon sent the event after its last reply.
+    /// The same if the event was delayed as long as possible. The daemon cannot have sent it before
+    /// the last request that it answered was sent.
     stop_by_min: BootTime,
     /// Until when the program was told that it keeps its locks, which may be beyond its stop time.
     promised_until: BootTime,
@@ -185,7 +187,7 @@ pub(crate) struct ClientSession {
     now: BootTime,
     /// What has changed among the locks, for a program that watches them.
     watched: Watched,
-    /// Whoever watches has a share of it.
+    /// A counter of the program's watches: each [`Watch`](crate::Watch) has a clone.
     watchers: Arc<()>,
     ended: Option<DisconnectedError>,
     pub(crate) effects: Vec<Effect>,
@@ -227,15 +229,17 @@ impl ClientSession {
         self.ended.is_some() && (self.held.is_empty() || self.has_sent_bye)
     }
 
-    /// Whether the daemon has ended its side, and waits for the client's end to free the locks.
+    /// Whether the daemon has closed its side, and keeps the locks until the client closes its own,
+    /// which the client has not done yet. Only a session with a lock delay is waited for.
     pub(crate) fn is_waited_for(&self) -> bool {
         matches!(self.lock_delay, LockDelay::Requested)
             && self.ended == Some(DisconnectedError::Closed)
             && !self.is_over()
     }
 
-    /// When to close a connection that has ended just `now`, if the program keeps its locks. That
-    /// frees them, so it must not be within the time that a revocation has promised.
+    /// When to close a connection that has ended just `now`, if the program does not release its
+    /// locks: after its stop time. Closing frees the locks, so this also waits out the time that a
+    /// revocation has promised.
     pub(crate) fn closes_at(&self, now: BootTime) -> BootTime {
         let stopped_by = now + self.stop_within();
         match &self.revoked {
@@ -251,7 +255,8 @@ impl ClientSession {
         if is_owed { Some(RequestObject::from(&Op::Bye).line(self.last_id + 1)) } else { None }
     }
 
-    /// The stop key, if the program has released everything and the daemon may not have learned so.
+    /// The secret with which a new connection can end this session's lock delay. `None` unless the
+    /// session has ended, the program has released everything, and the daemon may not know that.
     pub(crate) fn stop_key(&self) -> Option<KeyedTimingReply> {
         let keyed = self.timing_reply.as_ref()?;
         // The key frees all locks of the session, so no work may still depend on one.
@@ -271,7 +276,8 @@ impl ClientSession {
         if may_be_delayed { Some(keyed.clone()) } else { None }
     }
 
-    /// Whether no answer is under way, and no grant that nobody takes.
+    /// Whether no request waits for its answer, and the program has taken every grant. A grant that
+    /// it has taken has a [`Held`](crate::Held), which subscribes to its standing.
     pub(crate) fn is_settled(&self) -> bool {
         self.pending.is_empty() && self.held.values().all(|held| held.standing.receiver_count() > 0)
     }
@@ -458,8 +464,10 @@ impl ClientSession {
     fn stop_by_after_end(&self) -> BootTime {
         let stop_by = self.stop_by_now();
         let Some(revoked) = &self.revoked else { return stop_by };
-        // The daemon closes the connection of a revoked session when its time is over. An end that
-        // comes too early for that has another cause, and a lock delay covers it.
+        // The daemon closes the connection of a revoked session when its time is over, so an end
+        // may mean just that, and the earliest estimate applies. But an end before even that
+        // estimate has another cause. With a lock delay, the locks then stay closed, and the later
+        // estimate is safe.
         let is_covered = matches!(self.lock_delay, LockDelay::Requested) && self.now < revoked.stop_by_min;
         if is_covered { stop_by.min(revoked.stop_by) } else { stop_by.min(revoked.stop_by_min) }
     }
@@ -506,6 +514,7 @@ impl ClientSession {
     /// Sends a request whose reply changes nothing in the session.
     pub(crate) fn ask(&mut self, now: BootTime, request: &RequestObject<'_>) -> oneshot::Receiver<ReplyResult> {
         let (to, answer) = oneshot::channel();
+        // Measure it with the longest possible id.
         let bytes = request.line(u64::MAX).len();
         match self.unusable() {
             Some(why) => self.reply_to(to, Err(RequestError::Disconnected(why))),
@@ -554,8 +563,9 @@ impl ClientSession {
         Ok(id)
     }
 
-    /// Whether a name was granted to an acquire that was abandoned before the grant was confirmed.
-    /// It is released once that has happened.
+    /// Whether a name was granted to an acquire that was abandoned while the grant waited for its
+    /// confirming heartbeat. The reply to that releases the grant, so a new acquire can wait for
+    /// it.
     fn is_unwanted(&self, name: &LockName) -> bool {
         self.pending.values().any(|pending| match &pending.kind {
             RequestKind::Confirm { key, to, .. } if to.is_closed() => {
@@ -571,6 +581,7 @@ impl ClientSession {
         for name in asked.names() {
             self.names.insert(name, NameState::Leaving);
         }
+        // A try is answered without waiting in a queue, so there is nothing to cancel.
         if asked.waits() {
             self.send(now, &RequestObject::from(&Op::Cancel(Id::Number(id))), RequestKind::Notice);
         }
@@ -676,7 +687,7 @@ impl ClientSession {
         answer
     }
 
-    /// Watches what was granted under `key`.
+    /// Subscribes to the standing of the grant `key`; `None` once that is released.
     pub(crate) fn watch(&self, key: u64) -> Option<watch::Receiver<Standing>> {
         self.held.get(&key).map(|held| held.standing.subscribe())
     }

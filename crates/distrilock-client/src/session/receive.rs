@@ -86,15 +86,18 @@ impl ClientSession {
         }
     }
 
-    /// Everything is lost, and the daemon learns that this holder can be reached.
+    /// Handles the event `revoke`: all locks count as lost, and the program has `after` to stop.
     fn revoke(&mut self, now: BootTime, lost: LostError, after: Duration) {
         let stop_by = self.stop_by_now().min(now + after);
         self.held.values().for_each(|held| held.lose(lost.clone(), stop_by));
         let before = self.revoked.take();
+        // Answer the first `revoke`. Without `stopping`, the daemon has to assume that the event
+        // has not arrived, and keeps the locks closed for longer.
         if before.is_none() && matches!(self.lock_delay, LockDelay::Requested) && !self.has_sent_bye {
             self.send(now, &RequestObject::from(&Op::Stopping), RequestKind::Notice);
         }
-        // The daemon counts from when it sent the event, which was after its last reply.
+        // The daemon counts `after` from when it sent the event, which was later than
+        // `confirmed_at`. A repeated `revoke` can only make this estimate earlier.
         let stop_by_min = before.map_or(stop_by, |before| before.stop_by_min).min(self.confirmed_at + after);
         self.revoked = Some(Revocation { lost, stop_by, stop_by_min, promised_until: now + after });
     }
@@ -102,7 +105,8 @@ impl ClientSession {
     /// What the program watches has changed.
     fn changed(&mut self, changes: ChangesWithDelays) {
         if !self.is_watched() {
-            // The daemon shows them until the connection ends.
+            // The program has dropped its watch, but the daemon sends changes until the connection
+            // ends. Discard them.
             self.watched = Watched::default();
             return;
         }
@@ -163,6 +167,7 @@ impl ClientSession {
                 }
                 self.reply_to(to, body.map(<[u8]>::to_vec).map_err(RequestError::from));
             }
+            // `timing` was pipelined, and the hello has since shown that there is no lock delay.
             RequestKind::Timing if matches!(self.lock_delay, LockDelay::Off) => {}
             RequestKind::Timing => self.timing_reply = body.ok().and_then(|text| serde_json::from_slice(text).ok()),
             RequestKind::Acquire { asked, to } => match body {
@@ -179,7 +184,8 @@ impl ClientSession {
             RequestKind::Verify { key, to } => self.verified(key, body, to),
             RequestKind::Release { names, to } => {
                 if body.is_err() && names.len() > 1 {
-                    // One of them was lost meanwhile, so the daemon has released none.
+                    // One of them was lost meanwhile, so the daemon has released none. Release them
+                    // one by one.
                     names.iter().for_each(|name| self.send_release(now, slice::from_ref(name), None));
                 } else {
                     self.free(&names);
@@ -204,7 +210,8 @@ impl ClientSession {
         }
     }
 
-    /// Fits the times to the daemon's. If they do not fit, connecting fails.
+    /// Fits the client's times to the daemon's. If they cannot fit, they stay as they are;
+    /// `Builder::open_one` finds the same, and fails.
     fn welcomed(&mut self, sent: BootTime, hello: &HelloReply) {
         self.timing = self.timing.fit(hello.into()).unwrap_or(self.timing);
         self.next_ping = self.next_ping.min(sent + self.timing.heartbeat);
@@ -230,9 +237,13 @@ impl ClientSession {
         self.effects.push(Effect::Freed);
     }
 
-    /// Takes a grant. From here on it counts as held, even before it is delivered. If the storage
-    /// has a deadline, that of a grant after a long wait counts from when the request was sent,
-    /// long ago. One more heartbeat renews it.
+    /// Handles the reply that grants an acquire. From here on the locks count as held, even before
+    /// the program has them.
+    ///
+    /// On a file server, `valid_until` says how long they are certain, counted from when the
+    /// request was `sent`. After a long wait, that time may be over already. So the grant of a
+    /// request that could wait is delivered only after one more heartbeat (`Confirm`), which brings
+    /// a fresh time.
     fn granted(
         &mut self,
         now: BootTime,
@@ -267,7 +278,8 @@ impl ClientSession {
         }
         let proven_until = if needs_confirmation { None } else { valid_until };
         let names = asked.names();
-        // The daemon may have granted it just before it refused what waits.
+        // A grant can cross a `revoke`. It is then lost from the start, like the session's other
+        // locks.
         let revoked = self.revoked.as_ref();
         let standing = watch::Sender::new(revoked.map_or(Standing::Held, |it| Standing::Lost(it.lost.clone())));
         let stop_by = Cell::new(revoked.map(|revoked| revoked.stop_by));

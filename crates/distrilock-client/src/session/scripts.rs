@@ -73,6 +73,8 @@ impl Release for Dropped {
 }
 
 impl Stage {
+    /// Advances the clock, and does what a step says: the daemon sends an event or an answer, or
+    /// the program acquires, releases or abandons a lock.
     fn act(&mut self, step: &Value) {
         self.now = step["at"].as_u64().map_or(self.now, at);
         self.session.check(self.now);
@@ -129,6 +131,8 @@ impl Stage {
         }
     }
 
+    /// Checks what a step expects: the requests sent (`says`), the state of each acquire (`is`),
+    /// how long it is valid (`until`), the next tick, and whether the session has ended.
     fn compare(&mut self, step: &Value, what: &str) {
         let said = mem::take(&mut self.session.outbox);
         let said: Vec<Value> = said.split_inclusive(|byte| *byte == b'\n').map(parsed).collect();

@@ -14,14 +14,17 @@ const GONE_BYTES: usize = 100;
 /// Changes that add up until the program takes them.
 #[derive(Debug, Default)]
 pub(super) struct Watched {
+    /// Whether the daemon has started over, so that `locks` replaces all that the program knows.
     reset: bool,
     /// What each name has become; `None`: nobody holds it or waits for it any more.
     locks: BTreeMap<String, Option<WithDelay<Listed>>>,
     /// About how much room `locks` takes.
     bytes: usize,
+    /// How many locks other daemons have, but do not show.
     unlisted: usize,
+    /// Why locks may be missing, if the daemon says so.
     incomplete: Option<String>,
-    /// The changes of one moment are complete.
+    /// Whether the last event was the final one of its batch. Until then, the program gets nothing.
     is_complete: bool,
 }
 

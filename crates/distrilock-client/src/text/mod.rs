@@ -12,6 +12,7 @@ use std::io;
 /// What the file is saved as instead of UTF-8, and in which line.
 pub fn decoded(bytes: Vec<u8>) -> io::Result<String> {
     let wrong = |what: String| Err(io::Error::new(io::ErrorKind::InvalidData, what));
+    // UTF-16 shows by its byte order mark, or else by the zero byte in each ASCII character.
     if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") || bytes.contains(&0) {
         return wrong("it is saved as UTF-16; save it as UTF-8".into());
     }

@@ -49,8 +49,9 @@ mod timerfd {
         pub(crate) async fn wait_until(&mut self, at: Option<BootTime>) -> io::Result<()> {
             let Some(at) = at else { return std::future::pending().await };
             loop {
-                // Each request moves the time on. Waking early once is cheaper than a system call
-                // for each of them.
+                // A timer that is set for an earlier time is left alone, and the loop sets it again
+                // when it fires. Each request postpones `at`, and waking early once is cheaper than
+                // a system call for each.
                 if self.armed.is_none_or(|armed| at < armed) {
                     self.arm(at)?;
                     self.armed = Some(at);

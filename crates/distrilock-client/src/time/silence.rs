@@ -1,5 +1,5 @@
-//! From a silence of the network that a job has to outlast (`--silence-max`, and `silence_max` in
-//! `client.toml`) to the client's deadline, which is about twice as long
+//! Computes the client's deadline from the longest network outage that a job has to outlast
+//! (`--silence-max`, and `silence_max` in `client.toml`). The deadline is about twice as long
 //! (docs/internals/decisions/0055).
 
 use std::ops::RangeInclusive;

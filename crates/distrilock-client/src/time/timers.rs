@@ -14,6 +14,7 @@ pub(crate) type TimerKey = (BootTime, u64);
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
     set: BTreeMap<TimerKey, oneshot::Sender<()>>,
+    /// The number in the latest [`TimerKey`].
     last: u64,
     /// When the driver next wakes. It stays when its timer is cancelled, so that a series of short
     /// calls does not wake the driver for each timer.
