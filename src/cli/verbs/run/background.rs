@@ -34,7 +34,7 @@ impl BackgroundReports {
     pub(super) fn start(lock: &GuardedLock, options: &RunOptions) -> Self {
         let client = lock.acquired.client.clone();
         let mut connection = None;
-        if lock.is_restricted {
+        if lock.job_inherits_connection {
             connection = fs::read_link(format!("/proc/self/fd/{}", client.connection().as_raw_fd())).ok();
         }
         let reporter = Reporter { client, connection, guard: ProcessHandle::this(), hides_names: options.no_argv };

@@ -16,8 +16,8 @@ use distrilock_protocol::v1::CalendarUnit;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// A daily job may have a period of somewhat less than a day. More frequent jobs would flood the
-/// mailbox.
+/// The shortest period for which a job warns: more frequent jobs would flood the mailbox. It is
+/// less than a day because a daily job's period may be, too.
 const DAILY_FROM: Duration = Duration::from_secs(20 * 3600);
 
 /// Makes the connections of a daily or rarer job warn, once in this process.
@@ -31,8 +31,8 @@ pub(super) fn add_to(builder: Builder, options: &RunOptions) -> Builder {
     })))
 }
 
-/// How long before an end a job with this period warns: a week, or up to a month if it may not run
-/// in that week.
+/// How long before a certificate expires a job with this period starts to warn: its period, but at
+/// least a week and at most a month. `None` if it never warns.
 fn notice_for(period: &Period) -> Option<Duration> {
     let length = match period {
         Period::Time(time) => *time,

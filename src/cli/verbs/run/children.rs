@@ -1,5 +1,5 @@
-//! The children of this process, as the kernel reports them (wait(2)), whether or not /proc shows
-//! them.
+//! Reaps the children of this process, and finds out which of them live. It asks the kernel
+//! (wait(2)), so it also works for children that /proc does not show.
 
 use std::fs;
 use std::sync::atomic::{AtomicI32, Ordering};
@@ -79,7 +79,7 @@ pub(super) fn next_event() -> Result<ChildEvent, Errno> {
 
 /// Reaps the children that have ended. Returns true if no children are left, and so no descendants
 /// either.
-pub(super) fn reap() -> Result<bool, Errno> {
+pub(super) fn none_left_after_reaping() -> Result<bool, Errno> {
     loop {
         match next_event()? {
             ChildEvent::NoChildren => return Ok(true),
@@ -106,6 +106,8 @@ pub(super) fn wait_for(child: Pid) -> Option<Ending> {
 pub(super) fn is_living_child(pid: Pid) -> bool {
     let Some(pid) = process::Pid::from_raw(pid.as_raw()) else { return false };
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    // `None` means a child that has not ended, and a process that is not our child gives an error.
+    // NOWAIT leaves a child that has ended to be reaped later.
     matches!(process::waitid(WaitId::Pid(pid), options), Ok(None))
 }
 
@@ -115,8 +117,8 @@ pub(super) fn all_living() -> Vec<Pid> {
     (1..=pid_max()).map(Pid::from_raw).filter(|pid| is_living_child(*pid)).collect()
 }
 
-/// The highest number that a process can have here. Without /proc, it is the one that was found
-/// last.
+/// The highest number that a process can have here. If /proc cannot be read, this returns the value
+/// of the last successful reading, or else [`PID_MAX`].
 pub(super) fn pid_max() -> i32 {
     static FOUND: AtomicI32 = AtomicI32::new(PID_MAX);
     let text = fs::read_to_string("/proc/sys/kernel/pid_max");

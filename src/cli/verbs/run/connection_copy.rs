@@ -15,15 +15,17 @@ use crate::cli::process::descriptor_passing;
 use crate::cli::process::exec::inheritable_copy;
 use distrilock_client::{Client, Server};
 
-/// The lowest number of CMD's copy, and that under a low limit. Scripts use 3 to 9 without asking,
-/// and so do protocols like that of sd_listen_fds(3).
+/// CMD's copy gets the first free descriptor from 100 on, or from 10 on if that fails under a low
+/// `ulimit -n`. Scripts use 3 to 9 without asking, and so do protocols like that of
+/// sd_listen_fds(3).
 const JOB_COPY_FROM: [RawFd; 2] = [100, 10];
 
 /// The launcher's copy.
 pub(super) struct ConnectionCopy {
     connection: OwnedFd,
-    /// Whether the daemon waits for a bye, and the launcher can say it: it has no part in the
-    /// guard's TLS or WebSocket.
+    /// Whether to send `bye` before closing. A daemon with a lock delay waits for that. The
+    /// launcher can send it only on a plain socket, since it lacks the guard's TLS or WebSocket
+    /// state.
     says_bye: bool,
 }
 
@@ -54,8 +56,8 @@ pub(super) fn send(socket: RawFd, client: &Client) {
     let _ = descriptor_passing::send(socket, client.connection().as_raw_fd(), u8::from(says_bye));
 }
 
-/// Takes the copy out of the socket: a user may have only so many descriptors on their way
-/// (unix(7), ETOOMANYREFS).
+/// Receives the launcher's copy. It should not stay in the socket's queue, since a user may have
+/// only so many descriptors in flight (unix(7), ETOOMANYREFS).
 pub(super) fn receive(socket: impl AsFd) -> Option<ConnectionCopy> {
     let (connection, says_bye) = descriptor_passing::receive(socket).ok()?;
     Some(ConnectionCopy { connection, says_bye: says_bye == 1 })

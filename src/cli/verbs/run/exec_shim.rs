@@ -1,5 +1,9 @@
-//! The last step before CMD: a process of our own that does to itself what std::process::Command
-//! cannot do for its child without unsafe code, and then becomes CMD by execve(2).
+//! The exec shim: a process of our own program that prepares itself, waits for the guard's
+//! go-ahead, and then becomes CMD by execve(2). It arranges to die with the guard, and restores the
+//! signal state that the user started us with. `std::process::Command` cannot do that for a child
+//! without unsafe code.
+//!
+//! The go-ahead is the *gate*: a pipe whose other end the guard closes.
 
 use std::ffi::OsString;
 use std::fs::File;

@@ -7,6 +7,17 @@
 //! system can be unmounted. It then has no standard streams, so it ends processes silently; the
 //! daemon logs the loss. It stays in its caller's cgroup, so a service manager or a container that
 //! ends all processes of a job ends it, too.
+//!
+//! [`Guard::run`] takes these steps:
+//!
+//! 1. Acquire the lock, and handle the user's signals meanwhile.
+//! 2. Start the exec shim, which will become CMD. It waits at its *gate*, a pipe that we close.
+//! 3. Confirm that the user still wants CMD, and that the lock is still held.
+//! 4. Open the gate, and hand over to the [`Supervisor`].
+//!
+//! The user's signals go to the launcher, which passes them on. So at any moment one may be on its
+//! way here. To rule that out, the guard *catches up* ([`LauncherLink::catch_up`]): it sends the
+//! launcher a question, which the launcher answers after it has passed on all earlier signals.
 
 use std::cell::Cell;
 use std::ffi::OsString;
@@ -87,7 +98,8 @@ async fn guard(arguments: &GuardArguments, inherited: &[RawFd]) -> io::Result<()
     };
     let elects = matches!(line.verb, Verb::Elect(_));
     if elects {
-        // A key at the terminal then ends all of us, and not CMD alone.
+        // With its input from /dev/null, CMD does not get the terminal at its start. Ctrl-C then
+        // reaches the launcher and ends `elect`, instead of ending only this round's CMD.
         empty_stdin()?;
     }
     let plan = RunPlan::new(options, &line.servers, elects).map_err(|_| io::ErrorKind::InvalidInput)?;
@@ -96,6 +108,8 @@ async fn guard(arguments: &GuardArguments, inherited: &[RawFd]) -> io::Result<()
         Guard { plan, given_signals, inherited, copy_sender, start_delay, link, suspension: Suspension::new() };
     let ended = guard.run().await;
     if ended.is_err() {
+        // The launcher would take an end without a report for a failure of the guard, and clean up
+        // in its place. If it has had a report already, this one is dropped.
         let _ = guard.link.report(Ending::Status(status::SYSTEM), GuardAfterwards::Ends);
     }
     ended
@@ -143,10 +157,14 @@ struct Guard<'a> {
     inherited: &'a [RawFd],
     /// Where the launcher takes a copy of the connection.
     copy_sender: RawFd,
-    /// The time between the grant and CMD, in which an earlier cancel of a CI job will show.
-    /// Zero once it has passed.
+    /// How long CMD's start still has to be put off after the grant. Under `--ci`, a runner may
+    /// hide a cancel for this long; any other run has no delay. A scheduled job waits in
+    /// [`Self::rule_out_cancel`], which sets this to zero. Other jobs wait in
+    /// [`Self::confirm_start`].
     start_delay: Cell<Duration>,
     link: LauncherLink,
+    /// Tells the request for the lock whether the user's job is suspended, as by Ctrl-Z.
+    /// [`Self::handle_signals_during`] keeps it up to date.
     suspension: Suspension,
 }
 
@@ -168,9 +186,11 @@ impl Guard<'_> {
                 (None, LockEnvironment::without_lock())
             }
         };
+        // If there is a lock, the launcher's copy has been sent. CMD must not inherit this socket.
         close_inherited(&[self.copy_sender]);
-        // The delay must not use up --max-hold.
-        let granted_at = Instant::now() + self.start_delay.get();
+        // `--min-hold` and `--max-hold` count from the end of the start delay, which may still be
+        // ahead.
+        let hold_counts_from = Instant::now() + self.start_delay.get();
         let mut job = match self.prepare_job(&environment, lock.as_ref()).await {
             Ok(job) => job,
             Err(error) => {
@@ -196,6 +216,7 @@ impl Guard<'_> {
                 NotStarted::Error(error) => {
                     let status = report_not_acquired(options, &error);
                     match error {
+                        // The lock was granted and then lost, so `--lost-exit-code` applies.
                         CommandError::Lost { lost, .. } => Ending::Status(options.lost_status(&lost)),
                         _ => Ending::Status(status),
                     }
@@ -207,22 +228,25 @@ impl Guard<'_> {
             job.watch_for_sweep();
         }
         if lock.is_some() {
+            // Tell nested runs of this lock, even if their environment has been cleared.
             let waits_for = if options.close { WaitsFor::Command(job.pid()) } else { WaitsFor::AllDescendants };
             inner_runs::answer(&environment, waits_for);
         }
         job.open_gate();
-        Supervisor::new(&self.plan, &mut self.link, job, lock, granted_at).run().await
+        Supervisor::new(&self.plan, &mut self.link, job, lock, hold_counts_from).run().await
     }
 
     /// Starts the process that will become CMD. It waits at its gate.
     async fn prepare_job(&self, environment: &LockEnvironment, lock: Option<&GuardedLock>) -> io::Result<Job> {
-        // getent(1) may still be resolving a server we gave up on. It must not count as CMD's.
-        if !children::reap()? {
+        // A child at this point is a getent(1) that still resolves the name of a server that we
+        // gave up on. End it, or it would count as one of CMD's processes.
+        if !children::none_left_after_reaping()? {
             kill_all().await?;
         }
-        // Read this now, since CMD may unmount /proc.
+        // This caches the value while it can be read: CMD may unmount /proc.
         children::pid_max();
-        let lock = lock.filter(|lock| lock.is_restricted && !is_omitted("copy"));
+        // Only a test build can omit the copy, to show that the tests notice.
+        let lock = lock.filter(|lock| lock.job_inherits_connection && !is_omitted("copy"));
         // The job inherits this copy of the connection. Ours is closed when we return.
         let _inherited = lock.and_then(|lock| connection_copy::for_job(&lock.acquired.client));
         Job::prepare(self.link.user_job(), &self.plan, self.given_signals, environment).await
@@ -259,7 +283,7 @@ impl Guard<'_> {
             None if options.skip_if_busy => (skip::obtain(locks, options).await?, None),
             None => (locks.obtain().await?, None),
         };
-        let is_restricted = self.restrict(&lock).await?;
+        let job_inherits_connection = self.restrict(&lock).await?;
         // This is the last request before CMD starts: once the connection has ended, a recorded
         // start cannot be taken back.
         if let Some(due_run) = &mut due_run {
@@ -270,29 +294,38 @@ impl Guard<'_> {
             }
         }
         connection_copy::send(self.copy_sender, &lock.client);
-        let lock = GuardedLock::new(lock, is_restricted, due_run);
+        let lock = GuardedLock::new(lock, job_inherits_connection, due_run);
         let environment = lock.environment();
         Ok((Some(lock), environment))
     }
 
-    /// Waits until an earlier cancel of a CI job would have shown, so that such a job is not
-    /// recorded as a run. The cancel comes as a signal, before the launcher's answer.
+    /// Under `--ci`, waits until an earlier cancel would have shown, so that a cancelled job is not
+    /// recorded as a run. A cancel arrives as a signal, at which [`Self::handle_signals_during`]
+    /// drops this future.
     async fn rule_out_cancel(&self) {
         if self.plan.options.ci {
             sleep(self.start_delay.take()).await;
+            // The result does not matter. Asking makes the guard catch up with the launcher, which
+            // passes on a cancel before it answers.
             self.suspension.is_suspended().await;
         }
     }
 
-    /// Takes the session's rights away, since CMD may become another user. Returns whether CMD gets
-    /// a copy of the connection. With -o, only CMD itself needs the lock, and it dies with this
-    /// process.
+    /// Prepares the connection for being inherited by CMD (`connection_copy`): CMD may become
+    /// another user, so the session gives up all rights except to keep and release its locks.
+    /// Returns whether CMD gets a copy. It gets none in these cases:
+    ///
+    /// - with `-o`, where only CMD itself needs the lock, and dies with this process;
+    /// - if the daemon has no lock delay;
+    /// - if the daemon refuses to restrict the session.
+    ///
+    /// Fails if the connection has ended meanwhile.
     async fn restrict(&self, lock: &AcquiredLock) -> Result<bool, CommandError> {
         if self.plan.options.close || lock.client.lock_delay().is_none() {
             return Ok(false);
         }
-        let is_restricted = lock.client.restrict().await.is_ok();
-        if lock.client.ended().is_some() { Err(lock.lost().await) } else { Ok(is_restricted) }
+        let job_inherits_connection = lock.client.restrict().await.is_ok();
+        if lock.client.ended().is_some() { Err(lock.lost().await) } else { Ok(job_inherits_connection) }
     }
 
     /// Makes sure, at the last moment, that the user still wants CMD and that the lock is held.
@@ -321,9 +354,11 @@ impl Guard<'_> {
                     continue;
                 }
             };
+            // An answer during the delay is to an earlier question, and proves nothing yet.
             if received.is_caught_up() && !is_delayed {
                 self.link.put_back(for_later);
-                // By the clock as it is now: this process may have been frozen.
+                // This process may have been frozen past the session's deadline without `lost`
+                // having noticed yet. `standing` reads the clock now.
                 let is_lost = lock.is_some_and(|lock| matches!(lock.held().standing(), Standing::Lost(_)));
                 return if is_lost { Err(NotStarted::Error(lost.await)) } else { Ok(()) };
             }
@@ -334,27 +369,38 @@ impl Guard<'_> {
         }
     }
 
-    /// Does this work before CMD runs, and handles signals meanwhile. It also tells the
-    /// [`Suspension`] whether the user's job is suspended.
+    /// Does `work` before CMD runs, and drops it if a signal means that CMD must not start.
+    ///
+    /// Meanwhile it keeps the [`Suspension`] up to date. To learn the state of the user's job,
+    /// `work` sets it to [`JobState::Asked`], and waits until this function sets another one:
+    ///
+    /// | event | what this function does |
+    /// |---|---|
+    /// | the state becomes `Asked` | asks the launcher to catch up, unless a question is open |
+    /// | the launcher answers | sets the state that the last SIGTSTP or SIGCONT implies |
+    /// | no answer, and /proc shows the launcher as stopped | sets `Suspended` |
+    /// | SIGTSTP | sets `Suspended`, and stops the launcher |
+    /// | SIGCONT | turns `Suspended` into `Asked`, since a SIGTERM may have come with it |
     async fn handle_signals_during<T>(
         &self,
         work: impl Future<Output = Result<T, CommandError>>,
     ) -> Result<T, NotStarted> {
         let mut work = std::pin::pin!(work);
         // What the last SIGTSTP or SIGCONT has made of the user's job.
-        let mut user_job = JobState::Running;
-        let mut is_launcher_asked = false;
+        let mut state_by_signals = JobState::Running;
+        // Whether we have asked the launcher to catch up, and have no answer yet.
+        let mut awaits_launcher = false;
         loop {
             let received = tokio::select! {
                 biased;
                 received = self.link.next_signal() => received.map_err(cannot_read_signals)?,
-                () = self.suspension.becomes(JobState::Asked), if !is_launcher_asked => {
-                    is_launcher_asked = true;
+                () = self.suspension.becomes(JobState::Asked), if !awaits_launcher => {
+                    awaits_launcher = true;
                     self.link.catch_up();
                     continue;
                 }
-                // Nothing tells us of SIGSTOP.
-                () = sleep(ANSWER_INTERVAL), if is_launcher_asked && self.suspension.state() == JobState::Asked => {
+                // A launcher that got SIGSTOP can neither pass that on nor answer, so poll /proc.
+                () = sleep(ANSWER_INTERVAL), if awaits_launcher && self.suspension.state() == JobState::Asked => {
                     if is_parent_stopped() {
                         self.suspension.set(JobState::Suspended);
                     }
@@ -364,14 +410,14 @@ impl Guard<'_> {
             };
             self.check_start_allowed(received)?;
             if received.is_caught_up() {
-                is_launcher_asked = false;
-                self.suspension.set(user_job);
+                awaits_launcher = false;
+                self.suspension.set(state_by_signals);
             } else if received.signal == Signal::SIGTSTP {
-                user_job = JobState::Suspended;
-                self.suspension.set(user_job);
+                state_by_signals = JobState::Suspended;
+                self.suspension.set(state_by_signals);
                 self.link.stop_launcher();
             } else if received.signal == Signal::SIGCONT {
-                user_job = JobState::Running;
+                state_by_signals = JobState::Running;
                 self.suspension.continued();
             }
         }
@@ -379,15 +425,18 @@ impl Guard<'_> {
 
     /// Returns an error if this signal means that CMD must not start.
     fn check_start_allowed(&self, received: ArrivedSignal) -> Result<(), NotStarted> {
-        // Of signals that may have an echo, only the kernel's have none: the terminal is gone.
+        // HUP, USR1 and USR2 have an echo time unless the kernel has sent them (`EchoTime::of`).
+        // The kernel sends HUP when the terminal is gone.
         let by_kernel = received.echo_time == EchoTime::None;
         match received.signal {
             LAUNCHER_DIED if self.link.launcher_died() => Err(NotStarted::LauncherDied),
-            // They are for CMD, on the host that leads.
+            // Under `elect`, these signals are meant for CMD on the host that leads. A host that
+            // still waits for the lock ignores them.
             Signal::SIGHUP | Signal::SIGUSR1 | Signal::SIGUSR2 if self.plan.elects && !by_kernel => Ok(()),
             Signal::SIGINT | Signal::SIGTERM | Signal::SIGHUP | Signal::SIGQUIT | Signal::SIGUSR1 | Signal::SIGUSR2 => {
                 Err(NotStarted::Signal(received.signal))
             }
+            // Under `--ci`, a cancel arrives as `--term-signal`, which may be any signal.
             signal if self.plan.options.ci && signal == self.plan.options.term_signal() => {
                 Err(NotStarted::Signal(signal))
             }

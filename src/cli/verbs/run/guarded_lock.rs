@@ -26,7 +26,8 @@ use distrilock_client::{Held, LostError, Standing};
 /// The pause after a failed accept, for example when descriptors run out.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// How long an answer may come after a revocation that has overtaken it.
+/// How long [`GuardedLock::confirm`] still waits for the daemon's answer once it has learned of a
+/// loss. A revocation can arrive just before that answer.
 const ANSWER_AFTER_LOSS: Duration = Duration::from_millis(500);
 
 /// How many queries wait for the next answer: more than a command asks at once.
@@ -36,9 +37,10 @@ const QUERIES_MAX: usize = 64;
 pub(super) struct GuardedLock {
     pub(super) acquired: Arc<AcquiredLock>,
     verify_socket: Option<VerifySocket>,
+    /// Says after a loss how much time the job has to stop.
     pub(super) clock: StopClock,
-    /// Whether the session has given up its rights, so that CMD may inherit the connection.
-    pub(super) is_restricted: bool,
+    /// Whether CMD gets a copy of the connection. If so, the session has given up its other rights.
+    pub(super) job_inherits_connection: bool,
     /// The run of a scheduled job, whose end has to be recorded.
     pub(super) due_run: Option<DueRun>,
 }
@@ -59,14 +61,15 @@ struct VerifySocket {
 }
 
 impl GuardedLock {
-    /// Starts to answer. If that fails, CMD still runs, but cannot ask.
-    pub(super) fn new(lock: AcquiredLock, is_restricted: bool, due_run: Option<DueRun>) -> Self {
+    /// Starts to answer the queries of `distrilock verify`. If the socket cannot be opened, CMD
+    /// still runs, but cannot verify its lock.
+    pub(super) fn new(lock: AcquiredLock, job_inherits_connection: bool, due_run: Option<DueRun>) -> Self {
         let lock = Arc::new(lock);
         let verify_socket = listen().ok().map(|(address, listener)| VerifySocket {
             address,
             task: spawn::task(answer_all(listener, Arc::clone(&lock))),
         });
-        Self { acquired: lock, verify_socket, clock: StopClock::start(), is_restricted, due_run }
+        Self { acquired: lock, verify_socket, clock: StopClock::start(), job_inherits_connection, due_run }
     }
 
     /// What is held.
@@ -88,10 +91,11 @@ impl GuardedLock {
             lost = self.held().lost() => timeout(ANSWER_AFTER_LOSS, answer).await.map_err(|_| lost)?,
         };
         match (answer, self.held().standing()) {
-            // A revoked session keeps its locks for as long as it is answered.
+            // A revoked or replaced session keeps its locks until the daemon ends it. The answer
+            // shows that it has not ended, so nobody else has had the lock.
             (Ok(()), Standing::Lost(LostError::Revoked { .. } | LostError::Replaced { .. })) => Ok(()),
             (_, Standing::Lost(lost)) => Err(lost),
-            // Even a refusal is an answer.
+            // Even a refusal of the ping shows that the session lives.
             (_, Standing::Held | Standing::Suspect(_)) => Ok(()),
         }
     }
@@ -122,6 +126,7 @@ impl GuardedLock {
             socket.task.abort();
             let _ = socket.task.await;
         }
+        // The release needs the only reference, which is why the task above had to end first.
         let Some(lock) = Arc::into_inner(self.acquired) else { return };
         match own_delay {
             OwnDelay::Keep => lock.release().await,
@@ -139,9 +144,9 @@ fn listen() -> io::Result<(GuardAddress, UnixListener)> {
     Ok((address, UnixListener::from_std(listener)?))
 }
 
-/// Answers everyone who may ask. Queries that come while the daemon is asked share the next
-/// answer, so that many of them cost no more round trips than two, and none of them waits longer.
-/// What is beyond the limit stays in the socket's queue.
+/// Answers everyone who may ask. An answer must come from a request to the daemon that was sent
+/// after the query arrived. So queries that arrive during one request are collected, and share the
+/// next one. Beyond [`QUERIES_MAX`], they stay in the socket's queue.
 async fn answer_all(listener: UnixListener, lock: Arc<AcquiredLock>) {
     let owner = Uid::effective();
     let mut waiting: Vec<UnixStream> = Vec::new();
@@ -187,7 +192,7 @@ async fn next_query(listener: &UnixListener, owner: Uid) -> Option<UnixStream> {
 /// Sends an answer without waiting: a line fits into the buffer of a new socket.
 fn send(stream: &UnixStream, answer: &VerifyAnswer) {
     let line = serde_json::to_string(answer).expect("a number and a text are JSON") + "\n";
-    // A stream counts as writable for tokio only once that was asked for.
+    // Write directly: tokio's `try_write` would fail until the stream has been polled as writable.
     let _ = nix::unistd::write(stream, line.as_bytes());
 }
 

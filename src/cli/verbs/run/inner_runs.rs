@@ -1,4 +1,6 @@
-//! The guard's answer to inner runs whose environment has been cleared (`cleared_environment`).
+//! Tells a nested `distrilock` command about the run around it, if something like `env -i` has
+//! cleared the variables that would say so. The guard listens on a local socket, and sends those
+//! variables to any process of its job that connects. `cleared_environment` is the side that asks.
 
 use std::io::Write;
 use std::time::Duration;
@@ -22,11 +24,12 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy)]
 pub(super) enum WaitsFor {
     AllDescendants,
-    /// `-o`: this process, and so perhaps for what descends from it.
+    /// `-o`: only CMD. Its descendants get an answer too, since CMD may be waiting for them.
     Command(Pid),
 }
 
-/// Starts to answer, until this process ends. If that fails, inner runs wait like strangers.
+/// Starts to answer, until this process ends. If that fails, an inner run without the variables
+/// does not know that it is nested, and waits for the lock like any other.
 pub(super) fn answer(environment: &LockEnvironment, waits_for: WaitsFor) {
     let Some(guard) = ProcessHandle::this() else { return };
     let Ok(listener) = local_socket::listen(&socket_name(guard)) else { return };
@@ -61,7 +64,8 @@ fn is_of_job(stream: &UnixStream, guard: ProcessHandle, waits_for: WaitsFor) -> 
     let Ok(peer) = stream.peer_cred() else { return false };
     let Some(pid) = peer.pid().map(Pid::from_raw) else { return false };
     let Some(asker) = ProcessHandle::of(pid) else {
-        // /proc may hide other users' processes. These two could read the key there anyway.
+        // /proc may hide other users' processes, so descent cannot be checked. Root and our own
+        // user could read the key from /proc anyway.
         let uid = Uid::from_raw(peer.uid());
         return uid.is_root() || uid == Uid::effective();
     };

@@ -1,5 +1,8 @@
-//! CMD as a job: how it is started, which signals reach it, and who has the terminal while it runs,
-//! stops and ends.
+//! [`Job`]: starts CMD, sends it signals, and moves the terminal between CMD and the user's job.
+//!
+//! CMD runs in its own process group, which the user's shell does not know. The shell knows only
+//! the [`UserJob`]. So the guard does for CMD what a shell does for a job, and makes the user's job
+//! stop and continue with CMD, so that Ctrl-Z, `fg` and `bg` work as they would without distrilock.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
@@ -35,7 +38,9 @@ pub(super) struct UserJob {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reached {
     Nobody,
+    /// CMD's process group.
     Group,
+    /// All descendants, even those that have left that group.
     All,
 }
 
@@ -143,6 +148,7 @@ impl Job {
 
     /// Whether the exec shim has ended without becoming CMD. Call this once, after its end.
     pub(super) fn has_failed_to_start(&self) -> bool {
+        // The shim writes one byte when it is ready, and a second one if it fails.
         let mut progress = [0; 2];
         self.shim_progress.try_read(&mut progress).is_ok() && progress.contains(&exec_shim::FAILED)
     }
@@ -152,9 +158,9 @@ impl Job {
         !self.asked_to_end.is_empty()
     }
 
-    /// Who counts as stopping. `term_signal` counts for good: a program that has had it is stopping
-    /// or ignores it. Another signal counts for as long as a stop may take, since shells and
-    /// editors survive Ctrl-C.
+    /// Which of CMD's processes count as stopping, because a signal has asked them to end.
+    /// `term_signal` counts for ever: a program that has had it is stopping or ignores it. Any
+    /// other signal counts only for `kill_after`, since shells and editors survive Ctrl-C.
     pub(super) fn stopping(&self, term_signal: Signal, kill_after: Duration) -> Reached {
         let mut reached = Reached::Nobody;
         for (signal, request) in &self.asked_to_end {
@@ -165,13 +171,14 @@ impl Job {
         reached
     }
 
-    /// These processes have had a signal that asks them to end.
+    /// Records that the `reached` processes have had a signal that asks them to end.
     pub(super) fn was_asked_to_end(&mut self, signal: Signal, reached: Reached) {
         let before = self.asked_to_end.get(&signal).map_or(Reached::Nobody, |request| request.reached);
         self.asked_to_end.insert(signal, EndRequest { reached: before.max(reached), at: Instant::now() });
     }
 
-    /// A child other than CMD has been reaped.
+    /// Handles the end of a child other than CMD. If that was a witness, its end shows which signal
+    /// CMD has got from somebody else.
     pub(super) fn other_ended(&mut self, child: Pid, how: Ending) {
         if self.witness.as_ref().is_some_and(|witness| witness.is(child)) {
             self.witness = None;
@@ -212,6 +219,8 @@ impl Job {
 
     /// Sends a signal to all processes of CMD's group, as a terminal or `kill %1` does.
     pub(super) fn signal(&self, signal: Signal) {
+        // Once CMD is reaped, a stranger's group may get its number. Then only descendants of ours
+        // are signalled, one by one.
         if self.reaped {
             process_tree::signal_group(self.pid, signal);
         } else {
@@ -220,7 +229,7 @@ impl Job {
         }
     }
 
-    /// Whether CMD lives on though the signal would have ended it.
+    /// Whether this signal cannot have reached CMD: it would have ended CMD, and yet CMD lives.
     pub(super) fn missed(&self, signal: Signal) -> bool {
         !self.reaped && process_tree::would_end(self.pid, signal)
     }
@@ -271,6 +280,8 @@ impl Job {
         }
         self.stopped_along = Some(StoppedAlong::Launcher);
         if self.terminal_of(self.pid).is_some() {
+            // Whoever has sent CMD SIGSTOP may continue CMD alone. The whole group that is stopped
+            // below then has to be continued by us.
             if signal == Signal::SIGSTOP {
                 self.stopped_along = Some(StoppedAlong::UserGroup);
             }
@@ -306,7 +317,8 @@ impl Job {
         self.signal(Signal::SIGCONT);
     }
 
-    /// Gives CMD the terminal if the user's job has it.
+    /// Gives CMD the terminal if the user's job has it. Ctrl-C then bypasses the guard, so a
+    /// [`Witness`] joins CMD's group first, unless CMD has ended or is known to have been asked to.
     fn give_terminal(&mut self) {
         if self.witness.is_none() && !self.reaped && !self.has_been_asked_to_end() {
             self.witness = Witness::start(self.pid);

@@ -29,16 +29,20 @@ const PAUSED_WITHIN: Duration = Duration::from_secs(5);
 /// daemon answers, the run ends as it would have.
 pub(super) async fn report(held: &Held, exit_status: u8) {
     let has_members = held.locks().iter().flat_map(|lock| &lock.share).any(|share| !share.members.is_empty());
-    // A signal may have gone to CMD alone.
+    // The supervisor reports nothing for a cancel that it has seen. A signal that went to CMD alone
+    // shows only in the status.
     let is_cancelled = CANCELLING.into_iter().any(|signal| Ending::Signal(signal).status() == exit_status);
     if is_cancelled || (has_members && NOT_STARTED.contains(&exit_status)) {
         return;
     }
+    // This failure may pause the members. Wait for the answer, so that the release does not hand
+    // them to the next job first.
     if has_members && exit_status != status::DONE {
         let _ = timeout(stretched(PAUSED_WITHIN), held.report(exit_status)).await;
         return;
     }
-    // One poll sends it, so the release follows without a round trip.
+    // No other answer matters. Polling the request once sends it, so the release can follow without
+    // a round trip.
     tokio::select! {
         biased;
         _ = held.report(exit_status) => {}

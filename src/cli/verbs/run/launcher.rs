@@ -69,7 +69,8 @@ impl VerbError for NoProcError {
 
 /// Runs the guard with these arguments of `distrilock run`, and ends as it reports.
 pub(super) fn main(arguments: &[OsString]) -> Result<ExitCode, CommandError> {
-    // It ends when CMD does, whatever a signal was meant for.
+    // Unlike `elect`, a single run need not know whether a signal asked it to end: it ends with
+    // CMD.
     let (_, ending) = run_guard(arguments, None, None)?;
     Ok(end_as(ending))
 }
@@ -118,7 +119,7 @@ fn shells() -> Option<[Pid; 2]> {
 fn asks_to_end(received: ReceivedSignal) -> bool {
     match received.signal {
         Signal::SIGTERM | Signal::SIGINT | Signal::SIGQUIT => true,
-        // The terminal is gone. From others, it is for CMD, on the host that leads.
+        // The kernel's HUP means that the terminal is gone. Anybody else's is meant for CMD.
         Signal::SIGHUP => received.by_kernel,
         _ => false,
     }
@@ -133,7 +134,8 @@ pub(super) fn check_system() -> Result<(), CommandError> {
     check_descriptors(RUN_DESCRIPTORS)
 }
 
-/// Runs the guard to its report, and returns how it says that we have to end.
+/// Starts a guard and waits for its report. Returns the launcher's state, and how it has to end.
+/// Only `elect` has [`shells`], and only `--ci` has a `step`.
 fn run_guard(
     arguments: &[OsString],
     shells: Option<[Pid; 2]>,
@@ -160,9 +162,10 @@ struct Launcher {
     /// How the guard has ended, once it is reaped: its number may be another process's then.
     guard_reaped: Option<Ending>,
     signals: SignalReader,
-    /// Where the guard reads the signals that are passed on, each as a byte. Through kill(2), one
-    /// that the guard itself got at the same time would hide ours.
+    /// The pipe through which the guard gets our signals, each as a byte. kill(2) would not do: the
+    /// kernel merges a signal with an equal one that is pending, and the guard has to see both.
     passed_on: File,
+    /// The pipe for the guard's [`Report`]. Its end without a report shows that the guard has died.
     reports: File,
     /// The shells whose HUP may mean that the terminal is gone.
     shells: Option<[Pid; 2]>,
@@ -192,7 +195,7 @@ impl Launcher {
         };
         // If the guard is killed, its children become ours, and we end them.
         set_child_subreaper(true)?;
-        let others = if children::reap()? { Vec::new() } else { descendants() };
+        let others = if children::none_left_after_reaping()? { Vec::new() } else { descendants() };
         let signals = SignalReader::block(&[Signal::SIGCHLD, CATCH_UP])?;
         let (reports, report_writer) = pipe2(OFlag::O_CLOEXEC)?;
         let (signal_reader, passed_on) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
@@ -252,7 +255,8 @@ impl Launcher {
             return self.pass_on(CATCH_UP, EchoTime::None);
         }
         if !self.asked_to_end {
-            // A service manager that stops the runner signals every process, CMD included.
+            // The step has ended, which cancels the job. The guard should wait for an echo: a
+            // service manager that stops the runner signals every process, CMD included.
             self.pass_on(step.signal, EchoTime::Long);
         }
         self.step = CiStep::Cancelled;
@@ -275,12 +279,14 @@ impl Launcher {
             Signal::SIGCHLD => self.reap()?,
             // CMD has stopped.
             Signal::SIGTSTP if received.sender == self.guard => self.stop()?,
-            // Pending signals are read by their numbers, and those that end a process are lower.
+            // The guard asks whether we have passed on all signals so far. We have, as far as they
+            // matter: pending signals are read in the order of their numbers, and those that ask a
+            // job to end come before this one. Under `--ci`, the step has to answer first.
             CATCH_UP => match &self.step {
                 CiStep::Running(step) => step.ask(),
                 CiStep::Absent | CiStep::Cancelled => self.pass_on(CATCH_UP, EchoTime::None),
             },
-            // CMD has had its one signal.
+            // The cancel has been passed on already, and CMD must not get a second signal.
             _ if matches!(self.step, CiStep::Cancelled) && asks_to_end(received) => {}
             // The guard has signalled our process group, which includes us.
             _ if received.sender == self.guard => {}
@@ -295,8 +301,9 @@ impl Launcher {
         self.pass_on(received.signal, EchoTime::of(received));
     }
 
-    /// Pauses, while no guard runs, or one that only keeps the lock for what CMD has left behind.
-    /// Returns a signal that ends this process.
+    /// Pauses between two rounds of `elect`. Returns early with a signal that ends `elect`. No
+    /// signal is passed on: the last guard has ended, or only keeps the lock for what CMD has left
+    /// behind.
     fn sleep(&mut self, time: Duration) -> io::Result<Option<Signal>> {
         let end = Instant::now() + time;
         loop {
@@ -347,9 +354,9 @@ impl Launcher {
                 self.pass_on_received(received);
             }
         }
-        // The kernel does not stop a process whose shell is gone (an orphaned process group,
-        // setpgid(2)). Then nobody could continue CMD but us. If it stops again and again, once a
-        // second is enough.
+        // No SIGCONT has come, so we never stopped: the kernel does not stop a process whose shell
+        // is gone (an orphaned process group, setpgid(2)). Then only we can continue CMD. The pause
+        // prevents a busy loop if CMD stops again at once.
         if !continued {
             thread::sleep(Duration::from_secs(1));
             self.pass_on(Signal::SIGCONT, EchoTime::None);

@@ -1,5 +1,6 @@
-//! The guard's side of what joins it to the launcher: the signals that the launcher passes on, its
-//! death, and the report at the end.
+//! [`LauncherLink`]: the guard's end of its connection to the launcher. Through it the guard
+//! receives the signals that the launcher passes on, notices the launcher's death, and sends its
+//! report at the end.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -32,6 +33,7 @@ pub(super) const LAUNCHER_DIED: Signal = Signal::SIGURG;
 pub(super) struct ArrivedSignal {
     pub(super) signal: Signal,
     pub(super) source: Source,
+    /// How long to wait for the same signal from the other source.
     pub(super) echo_time: EchoTime,
 }
 

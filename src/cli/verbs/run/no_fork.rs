@@ -1,6 +1,8 @@
 //! `-F`: this process becomes CMD and leaves the connection open, so that the lock lasts as long as
 //! any process that inherits it, like a descriptor under flock(1). No process is left to send
 //! heartbeats, to notice a loss, or to end CMD.
+//!
+//! [`report_not_acquired`] and [`empty_stdin`] serve the other kinds of run as well.
 
 use std::fs::File;
 use std::io::{self, IsTerminal};
@@ -87,9 +89,12 @@ async fn settle(AcquiredLock { client, held }: &AcquiredLock) -> Result<(), Comm
 /// nothing if somebody else works under the lock.
 pub(super) fn report_not_acquired(options: &RunOptions, error: &CommandError) -> u8 {
     let busy = options.busy_status();
+    // Nobody else is doing the job: the lock is paused or in a lock delay, or this host may not use
+    // a resource. That is never silent.
     if error.is_closed() || lacks_resource(options, error) {
         return output::report(&BlockedError::new(options, error).into(), busy);
     }
+    // The job itself is for other hosts, which is routine.
     if error.is_wrong_host() {
         other_host::report(options, &error.to_string());
         return status::DONE;

@@ -1,5 +1,6 @@
-//! A run on a host that its job is not for. That is routine for a crontab that all hosts share, so
-//! nothing is printed for cron to mail; but the job's owner must be able to find out.
+//! Reports a run that is skipped because its job is for other hosts. That is routine for a crontab
+//! that all hosts share, so nothing is printed for cron to mail; but the job's owner must be able
+//! to find out.
 //!
 //! The run reports the skip only at a terminal, in CI and with `--verbose`. Each daemon records
 //! such a skip once an hour for a name and a host, and 1,024 an hour at most.

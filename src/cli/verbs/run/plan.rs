@@ -45,7 +45,7 @@ impl<'a> RunPlan<'a> {
 
     /// Waits for `--jitter`, so that hosts that start together do not all ask at once.
     pub(super) async fn jitter(&self) {
-        // The runtime counts in milliseconds, and would wait for one even with nothing to wait for.
+        // Without the option, do not sleep at all: tokio would round even zero up to a millisecond.
         if let Some(time_max) = self.options.jitter {
             tokio::time::sleep(time_max.mul_f64(rand::random())).await;
         }

@@ -45,8 +45,8 @@ fn is_in(process: &Descendant, group: Pid) -> bool {
     getpgid(Some(process.pid)) == Ok(group)
 }
 
-/// Whether this descendant lives on though the signal would have ended it, so that it cannot have
-/// got it.
+/// Whether this descendant is alive and would have been ended by the signal. If so, the signal
+/// cannot have reached it.
 pub(super) fn would_end(pid: Pid, signal: Signal) -> bool {
     descendants().iter().any(|process| process.pid == pid && process.handles(signal) == Some(false))
 }
@@ -64,7 +64,7 @@ pub(super) struct KillAll {
     searches: u32,
     /// The children that /proc does not show, and that were killed.
     hidden: Vec<Pid>,
-    /// The children that lived on after the last attempt.
+    /// The living children that [`KillAll::has_survivors`] has found last.
     survivors: Vec<Pid>,
 }
 
@@ -80,7 +80,8 @@ const SHORT_PAUSES: u32 = 100;
 /// After these attempts, some ten seconds, the user learns what we wait for.
 const ATTEMPTS_SILENT: u32 = 300;
 
-/// A child that has just been killed, or has just ended, is reaped within these attempts.
+/// After this many attempts in a row that kill nothing, the remaining children count as hidden or
+/// unkillable. One that has merely just ended would have been reaped by then.
 const FRUITLESS_MAX: u32 = 3;
 
 /// How often children that /proc does not show are searched for. Each search goes one generation
@@ -110,7 +111,7 @@ impl KillAll {
             }
         }
         // Only the kernel's "no children" proves that all are gone: /proc may miss some.
-        if children::reap()? {
+        if children::none_left_after_reaping()? {
             return Ok(None);
         }
         self.hidden.retain(|pid| children::is_living_child(*pid));
@@ -137,6 +138,7 @@ impl KillAll {
                 return Ok(Some(self.next_pause(&[])));
             }
         } else if refused.is_empty() {
+            // The searches are used up. Report whatever still lives.
             refused = self.living_children();
         }
         refused.sort_unstable();
@@ -151,9 +153,10 @@ impl KillAll {
 
     /// Whether processes are left that could not be killed.
     pub(super) fn has_survivors(&mut self) -> Result<bool, Errno> {
-        if children::reap()? {
+        if children::none_left_after_reaping()? {
             return Ok(false);
         }
+        // There are children. Unless some are spared, all of them are survivors.
         if self.others.is_empty() {
             return Ok(true);
         }

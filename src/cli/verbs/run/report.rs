@@ -1,4 +1,10 @@
-//! What the guard reports to the launcher at the end.
+//! [`Report`]: the guard's last message, which tells the launcher how to end. It has three bytes:
+//!
+//! | byte | value |
+//! |---|---|
+//! | 0 | `e` for an exit status, `s` for a signal |
+//! | 1 | the status, or the signal's number |
+//! | 2 | 1 if the guard stays in the background, otherwise 0 |
 
 use nix::sys::signal::Signal;
 

@@ -43,7 +43,7 @@ pub(super) enum Source {
     Elsewhere,
 }
 
-/// How long after a signal its echo may come.
+/// How long after a signal its *echo* may come: the same signal from the other [`Source`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EchoTime {
     /// No echo is awaited: a key at the terminal reaches a single process group, and other signals
@@ -75,7 +75,8 @@ impl EchoTime {
         }
     }
 
-    /// The signal with its time as a byte, for the pipe between launcher and guard.
+    /// Packs a signal and its echo time into a byte, for the pipe between launcher and guard. The
+    /// low five bits are the signal's number, and the bits above them are the variant.
     pub(super) fn to_byte(self, signal: Signal) -> u8 {
         let number = u8::try_from(signal as i32).expect("signals are below 32");
         number | (self as u8) << 5
@@ -93,7 +94,8 @@ impl EchoTime {
 pub(super) enum Pass {
     /// CMD has to get it.
     On(Signal),
-    /// CMD has got it, unless it lives on without a handler for it.
+    /// The signal had an echo, so CMD has probably got it directly. Send it only if CMD is alive
+    /// although the signal would have ended it.
     IfMissed(Signal),
 }
 
@@ -127,8 +129,9 @@ impl SignalForwarding {
                 waiting.echoed = true;
                 None
             }
-            // The next one before the first has waited long enough. An echo of the first may still
-            // come; it is treated as one of the second.
+            // The same source repeats the signal while the first one still waits. Decide on the
+            // first now, and let the second wait in its place. A late echo of the first then counts
+            // as the second's.
             Some(waiting) => {
                 let before = std::mem::replace(waiting, Waiting { signal, source, echoed: false, until });
                 Some(if before.echoed { Pass::IfMissed(signal) } else { Pass::On(signal) })

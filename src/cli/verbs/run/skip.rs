@@ -37,6 +37,8 @@ pub(super) async fn obtain(plan: LockPlan<'_>, run: &RunOptions) -> Result<Acqui
     let options = plan.options;
     let names: &[_] = &Vec::from_iter(options.names.0.iter().chain(options.names.all_former()).cloned());
     let markers: &[_] = &Vec::from_iter(options.names.0.iter().map(marker));
+    // Without resources there is nothing to wait for. The request cannot travel with the hello,
+    // since `check_free` comes first.
     let plan = LockPlan { nonblock: options.resources().next().is_none(), pipelines: false, ..plan };
     // The request tries either the names or the markers. The `others` have to be free as well.
     let names_come_first = options.resources().all(|resource| names.iter().all(|name| name < resource));
@@ -70,11 +72,13 @@ async fn attempt(plan: &LockPlan<'_>, others: &[LockName], run: &RunOptions) -> 
     });
     acquired.await.map_err(|error| match &error {
         _ if error.is_closed() => error,
+        // What is busy is not a resource, so the job is running already: a skip.
         CommandError::Acquire { error: AcquireError::Busy { lock, .. }, .. }
             if plan.options.resources().all(|resource| Some(resource) != lock.as_ref()) =>
         {
             error
         }
+        // Name the option that the user has typed, instead of the protocol's field.
         CommandError::Acquire { server, error: AcquireError::TooOld { option: "no_wait" } } => {
             CommandError::Acquire { server: server.clone(), error: AcquireError::TooOld { option: "--skip-if-busy" } }
         }
@@ -83,8 +87,9 @@ async fn attempt(plan: &LockPlan<'_>, others: &[LockName], run: &RunOptions) -> 
     })
 }
 
-/// Takes locks for a moment, which needs no other right than the run has. A run that is skipped
-/// because of that moment leaves the job to this one, so this one's host has to be allowed first.
+/// Checks that `names` are free by taking and releasing them, which needs no right beyond those of
+/// the run itself. Another run that finds them busy in that moment skips the job and leaves it to
+/// this one. So this first makes sure that this host may run the job at all.
 async fn check_free(
     client: &Client,
     names: &[LockName],
@@ -114,6 +119,7 @@ async fn check_free(
 fn marker(name: &LockName) -> LockName {
     let name = name.as_str();
     let text = if name.len() + MARKER_SUFFIX.len() > NAME_BYTES_MAX {
+        // Leave room for the hash's 8 hexadecimal digits.
         let start = &name[..NAME_BYTES_MAX - MARKER_SUFFIX.len() - 8];
         format!("{}{:08x}{MARKER_SUFFIX}", start, fnv1a(name.as_bytes()))
     } else {

@@ -32,6 +32,7 @@ pub(super) fn main(arguments: &[std::ffi::OsString]) -> u8 {
     let _ = set_name(name_for(signal));
     let mut others = SigSet::all();
     others.remove(signal);
+    // Block all other signals. The witnessed one is not handled, so it ends this process.
     while others.thread_set_mask().is_ok() && die_with(guard) {
         pause();
     }

@@ -42,6 +42,8 @@ pub(crate) fn detach(arguments: &[OsString]) -> Option<u8> {
         // A shell script cannot catch a signal that the runner left ignored. execve(2) resets a
         // signal that has a handler to its default.
         let given = GivenSignals::of_this_process();
+        // The runner may have left signals ignored, and a shell script cannot catch those. So give
+        // each a handler: execve(2) resets a signal that has one to its default.
         for ignored in Signal::iterator().filter(|one| given.is_ignored(*one)) {
             let _ = signal(SignalKind::from_raw(ignored as i32));
         }
@@ -71,6 +73,7 @@ fn relay(step: StepArguments, arguments: &[OsString]) -> io::Result<()> {
     let mut streams = start_launcher(arguments, step.terminal_use)?;
     let signals = SignalReader::block(&[Signal::SIGCHLD])?;
     let mut to_step = take_inherited(step.to_step, File::options().write(true))?;
+    // The launcher has inherited what the run needs. The relay keeps none of it open.
     close_inherited(&inherited);
     empty_stdin()?;
     let _ = chdir("/");

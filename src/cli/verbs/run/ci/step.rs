@@ -66,7 +66,8 @@ fn start(arguments: &[OsString], signal: Signal, cancel: &Cancel) -> io::Result<
 
 /// Answers the launcher until the run has ended or the job is cancelled.
 fn wait(mut messages: PipeReader, mut answers: PipeWriter, cancel: &Cancel) -> io::Result<Ending> {
-    // Their default action would not end process 1 of a container.
+    // Read the cancelling signals instead of dying of them: their default action would not end
+    // process 1 of a container. Those that the runner has left ignored stay so.
     let given = GivenSignals::of_this_process();
     let signals = SignalReader::block_only(&CANCELLING.into_iter().filter(|one| !given.is_ignored(*one)).collect())?;
     loop {
@@ -82,7 +83,8 @@ fn wait(mut messages: PipeReader, mut answers: PipeWriter, cancel: &Cancel) -> i
             messages.read_exact(&mut message).map_err(|_| io::Error::other("it ended without a status"))?;
             match message {
                 [ENDED, status] => return Ok(Ending::Status(status)),
-                // The launcher asks whether the job is wanted. If it has died, its status follows.
+                // The launcher asks whether the job is still wanted, and any byte means yes. The
+                // write fails only if nobody reads any more; the run's status then follows.
                 _ => _ = answers.write_all(&[0]),
             }
         }

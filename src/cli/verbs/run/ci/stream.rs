@@ -1,5 +1,5 @@
-//! Output on its way from the run to the runner. The run writes to a pipe or a pseudo-terminal of
-//! the relay, which stays open when the runner closes its own.
+//! [`Stream`] carries the run's output to the CI runner. The run writes to a pipe or a
+//! pseudo-terminal of the relay, which stays open when the runner closes its own.
 //!
 //! Output without a reader is dropped, so CMD gets neither SIGPIPE nor EIO. The pseudo-terminal has
 //! the size of the step's terminal. CMD cannot read keys from it, and its stdin is unchanged.

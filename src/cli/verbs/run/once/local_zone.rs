@@ -1,5 +1,6 @@
-//! This host's time zone, as date(1) finds it (tzset(3)). jiff knows most of its forms, and would
-//! take the others for UTC without a word.
+//! Finds this host's time zone as date(1) does (tzset(3)). The crate jiff knows most forms of `TZ`
+//! and /etc/localtime, but would silently take the others for UTC. This module resolves those, or
+//! reports them.
 
 use std::{env, fs};
 
@@ -42,15 +43,18 @@ pub(super) fn local_zone() -> Result<TimeZone, UnknownZoneError> {
     resolve(&name).ok_or(UnknownZoneError(name))
 }
 
+/// Resolves forms such as `/usr/share/zoneinfo/posix/Europe/Paris`, `Etc/UTC` and `CET-1CEST`.
 fn resolve(name: &str) -> Option<TimeZone> {
     let mut bare = name.rsplit("zoneinfo/").next().unwrap_or(name);
-    // The first two hold the same zones, the second with leap seconds. UTC needs no data at all.
+    // These directories repeat the same zones, `right/` with leap seconds.
     for directory in ["posix/", "right/"] {
         bare = bare.strip_prefix(directory).unwrap_or(bare);
     }
+    // UTC works even on a host without zone data.
     if ["UTC", "GMT", "UCT", "Universal", "Zulu"].contains(&bare.strip_prefix("Etc/").unwrap_or(bare)) {
         return Some(TimeZone::UTC);
     }
+    // Both a zone's name and a POSIX rule such as `<+03>-3` begin like this.
     if !bare.starts_with(|first: char| first.is_ascii_alphabetic() || first == '<') {
         return None;
     }

@@ -97,7 +97,9 @@ struct JobRecord {
 }
 
 impl JobRecord {
-    /// A run is recorded under each name of its job, so one under only some is another job's.
+    /// Combines the replies for the job's names. A run is recorded under each name of its job, so
+    /// one that only some names have is another job's. Hence a fact counts only if all names report
+    /// it, and the last run is as old as the oldest.
     fn of(replies: &[OnceReply]) -> Self {
         let others = OtherRuns {
             have_served: replies.iter().all(|reply| reply.served),
@@ -110,7 +112,8 @@ impl JobRecord {
     }
 }
 
-/// Acquires the locks if CMD is due. The caller records its start.
+/// Acquires the locks if CMD is due. The caller records its start. `asked` is the request as the
+/// user's options describe it. A skip is returned as a [`NotDueError`].
 pub(super) async fn obtain(
     asked: LockPlan<'_>,
     plan: &RunPlan<'_>,
@@ -121,6 +124,7 @@ pub(super) async fn obtain(
         .map_err(|error| CommandError::System { what: "read the calendar", error: std::io::Error::other(error) })?;
     let run =
         Run { options, schedule, asked: BootTime::now(), saw_no_end: Cell::new(false), has_warned: Cell::new(false) };
+    // With `-w` or `--join`, the user has said how long to wait. Otherwise a limit is chosen below.
     let has_own_limit = asked.waits() && (options.join || asked.wait.is_some());
     // It connects as any other run does. The schedule's limit is only for the wait in the queue.
     let connecting = LockPlan { pipelines: false, ..asked.clone() };
@@ -153,7 +157,8 @@ struct Run<'a> {
     schedule: Schedule,
     /// When it began to wait, after `--jitter`.
     asked: BootTime,
-    /// Whether a query has found no run that had ended, so that any end comes from later on.
+    /// Whether a query has found no ended run in the record. Any end that a later query finds has
+    /// then happened during our wait, whatever the clocks say.
     saw_no_end: Cell<bool>,
     /// Whether the user has been told that detached processes are in the way.
     has_warned: Cell<bool>,
@@ -248,9 +253,11 @@ impl Run<'_> {
         let not_due = match waiter.reason_to_skip(others) {
             Some(SkipWord::Served) => return Some(self.served(found)),
             Some(SkipWord::Ended) => return Some(NotDueError::Ended(names)),
+            // The only other reason is `Running`.
             Some(_) => Some(NotDueError::Runs(names)),
             None => None,
         };
+        // The last run's command has ended, but its background processes still keep the lock.
         if others.is_running && others.ended.is_some() {
             self.warn_of_detached(client).await;
         }
@@ -277,7 +284,8 @@ impl Run<'_> {
     async fn latest_never_started(&self, client: &Client) -> Result<bool, RequestError> {
         let Some(name) = self.options.acquire.names.0.first() else { return Ok(false) };
         let attempt = client.look_with_runs(name.as_str()).await?.and_then(|lock| lock.attempt);
-        // If yet another run has begun meanwhile, the next query finds it.
+        // A duration of zero marks a command that never started. Without a duration, yet another
+        // run has begun meanwhile, which the next query finds.
         Ok(attempt.is_some_and(|attempt| matches!(attempt.took_ms, Some(0) | None)))
     }
 
@@ -307,10 +315,12 @@ impl Run<'_> {
         )));
     }
 
-    /// What follows from the age of the job's stamp alone.
+    /// Builds the record from the age of the job's stamp alone. A stamp is the time of the last
+    /// run, and is what a daemon without the op `once` keeps.
     fn by_stamp(&self, last_run: Option<Duration>) -> JobRecord {
         let mut found = JobRecord { last_run, ..JobRecord::default() };
         if let Some(age) = last_run {
+            // What counts is the stamp's age when this run began, not now.
             let age_ms = millis(age.saturating_sub(self.schedule.age()));
             let stamp = Stamp { age_ms, period_ms: 0, is_of_calendar: false };
             found.others.have_served = self.schedule.serves.is_served_by(stamp);
@@ -350,6 +360,7 @@ impl Run<'_> {
         if found.others.have_served {
             return Err(self.served(&found).into());
         }
+        // The last run's age when this one began. It is restored if CMD does not start.
         let previous = found.last_run.map(|age| age.saturating_sub(self.schedule.age()));
         let not_due = if checked.is_some() {
             self.reason_to_skip(client, &found, waited_ms).await
@@ -366,7 +377,8 @@ impl Run<'_> {
         }
     }
 
-    /// Repeats the query while the lock directory is slow, for half of the time allowed.
+    /// Like [`Self::query`], but repeats it after a refusal for storage, for up to half of
+    /// [`RECORD_TIME_MAX`].
     async fn query_with_retries(&self, client: &Client) -> Result<Option<NotDueError>, RequestError> {
         let asked = BootTime::now();
         loop {

@@ -4,6 +4,10 @@
 //! make the job run twice. But a command that never starts has not run. If that can be foreseen,
 //! the start is not recorded, so no other host is misled even for a moment. Otherwise the record is
 //! taken back.
+//!
+//! A record *counts* if it makes other runs skip the job; any other is only shown to people. Each
+//! write has two forms: an [`OnceStep`] for a daemon that knows the op `once`, and a [`RunRecord`]
+//! for an older one.
 
 use std::ffi::OsStr;
 use std::time::Duration;
@@ -67,8 +71,9 @@ impl DueRun {
             self.is_counted = true;
             return Ok(());
         }
-        // This also makes the daemon keep room for the success. A slow daemon does not cost the job
-        // its run.
+        // Under `--once-per-success` the start does not count. Recording it still makes the daemon
+        // keep room for the success. Only a refusal for storage stops the run: a slow daemon does
+        // not.
         let begun = self.record(client, OnceStep::Begin, RunRecord::begun(self.schedule.age()).not_counted());
         match timeout(stretched(RECORD_TIME_MAX), begun).await {
             Ok(Err(error @ RequestError::Refused { word: ErrorWord::Storage, .. })) => {
@@ -134,8 +139,9 @@ impl DueRun {
         }
     }
 
-    /// Makes this run the job's last one. `record` builds its record for an earlier release from an
-    /// age.
+    /// Writes the record that counts, and so makes this run the job's last one. `consequence` is
+    /// for the message if no answer comes. For an older daemon, `record` builds the stamp from the
+    /// run's age.
     async fn count(
         &self,
         client: &Client,
@@ -148,6 +154,8 @@ impl DueRun {
             return Ok(());
         }
         let runs = self.schedule.runs(client);
+        // The daemon is too old for steps. For a calendar, the stamp is dated back to just before
+        // the period's start.
         let stamp = record(self.schedule.age() + Duration::from_millis(serves.backdating_ms()));
         bounded(client, consequence, runs.record(stamp.every(self.schedule.length()))).await?;
         if let Serves::Calendar(_) = serves {

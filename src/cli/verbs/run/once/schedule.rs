@@ -1,4 +1,5 @@
-//! [`Schedule`]: what the options mean for one run, and how that is put to a daemon.
+//! [`Schedule`] turns the options of a scheduled run into requests of the op `once`. The run sends
+//! one for each [`OnceStep`], such as the check whether it is due, its start and its end.
 
 use std::time::Duration;
 
@@ -18,12 +19,15 @@ use distrilock_protocol::v1::{OnceReply, OnceRequest, OnceRun, OnceStep};
 /// One run of a scheduled job.
 #[derive(Clone, Debug)]
 pub(super) struct Schedule {
+    /// Whether every start counts as a run, or only a success.
     pub(super) once: Once,
+    /// The time, calendar period or key for which this run makes others needless.
     pub(super) serves: Serves,
     /// When `distrilock run` began.
     pub(super) began: BootTime,
     /// The NAMEs, which are the job. Its resources have no record.
     names: Vec<LockName>,
+    /// The description of the run that goes with each request.
     run: OnceRun,
 }
 

@@ -43,13 +43,19 @@ use distrilock_client::LostError;
 /// A state of the diagram above. An [`Ending`] says how the launcher has to end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Phase {
+    /// CMD runs.
     Running,
+    /// CMD has ended, and the guard checks that the lock has lasted until then.
     Confirming(Ending),
+    /// The run's end is being recorded.
     Recording(Ending),
+    /// The guard waits for the rest of `--min-hold`.
     MinHold(Ending),
     /// The launcher has ended, and processes that CMD left behind keep the lock, as under flock(1).
     Kept,
+    /// The lock is lost, and the guard has not sent `--term-signal` yet.
     Lost(Outcome, Awaited),
+    /// The job has been asked to end, and has until `--kill-after` to do so.
     Stopping(Outcome),
     /// All that we may kill is gone.
     Killed(Outcome),
@@ -58,7 +64,8 @@ pub(super) enum Phase {
     Released,
 }
 
-/// The statuses to record and to report once the job is killed.
+/// The statuses to record and to report once the job is killed. `record` is `None` if the run's end
+/// is recorded already, or must not be. `report` is `None` if no launcher waits for one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Outcome {
     record: Option<u8>,
@@ -70,6 +77,7 @@ pub(super) struct Outcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Awaited {
     Nothing,
+    /// The echoes of signals that have arrived: see `signal_forwarding`.
     Echoes,
     /// Echoes, and the SIGTERM that every process gets if the daemon stops because its host does.
     Shutdown,
@@ -202,11 +210,11 @@ impl Phase {
                 }
             }
 
-            // A loss that the job is to survive leaves nothing to keep.
+            // The last process has ended, or the lock is lost and `--on-lost` lets the job go on.
             (Self::Kept, _) if !facts.has_processes || !facts.holds_lock => (Self::Released, vec![Action::Release]),
             (Self::Kept, Elapsed(Timer::MaxHold)) => (Self::Stopping(Outcome::default()), vec![Action::Terminate]),
 
-            // A first signal would start the job's clean-up beside the next holder.
+            // Skip `--term-signal`: the job would clean up while the next holder already works.
             (Self::Lost(outcome, _), _) if facts.is_out_of_time => outcome.kill(),
             (Self::Lost(_, awaited), Progress | CmdEnded(_)) if awaited.is_pending(facts) => stay(vec![]),
             (Self::Lost(outcome, _), Progress | CmdEnded(_) | Elapsed(Timer::Grace)) => {
@@ -218,7 +226,8 @@ impl Phase {
             // Under --max-hold, the lock is still held, and somebody may take it away sooner.
             (Self::Stopping(_), Event::Lost(lost)) => stay(vec![Action::StartStopTime(lost)]),
 
-            // Even after a loss, a release would let the next job start sooner than it has to.
+            // Processes that we may not kill are left. Do not release, even after a loss: that
+            // would let the next job start sooner than it has to.
             (Self::Killed(outcome), _) if facts.has_processes => {
                 (Self::Survivors, outcome.report_after(Action::Detach, GuardAfterwards::Stays))
             }
@@ -259,8 +268,8 @@ impl Awaited {
 }
 
 impl Outcome {
-    /// A revoked session can still record a status. That of `--lost-exit-code 0` would look like a
-    /// success.
+    /// Reports this status, and records it unless it is 0. A revoked session can still record one,
+    /// and the status of `--lost-exit-code 0` would look like a successful run.
     fn of(status: u8) -> Self {
         let record = if status == status::DONE { None } else { Some(status) };
         Self { record, report: Some(status) }

@@ -5,6 +5,9 @@
 //! even if the shell ended before the run began. Except under GitLab and GitHub, that does not
 //! apply to a run that was started with `&` or `setsid`. A script whose parent has ended belongs to
 //! a cancelled step only if no shell is left that could have started it.
+//!
+//! A runner's *mark* is a variable that it sets for the processes of a step. The step's shell is
+//! found by going up the ancestors for as long as they were started with that mark.
 
 use std::time::Duration;
 
@@ -69,6 +72,8 @@ impl Cancel {
     /// that survives it. That subshell exports the variables, so /proc shows them only below it.
     fn of_gitlab(this: ProcessHandle) -> Option<Self> {
         let mark = variable(GITLAB_MARK)?;
+        // Go up to that subshell: the first ancestor that lacks the mark, or else the last one in
+        // our session.
         let mut script = this;
         for ancestor in this.ancestors().take_while(|ancestor| ancestor.shares_session_with(this)) {
             script = ancestor;
@@ -98,6 +103,7 @@ impl Cancel {
         if is_left_behind(outermost) && !is_in_background() && !has_living_shell(outermost, GITHUB_MARK, 0) {
             return Some(Self::Already);
         }
+        // Without a marked ancestor, this is the step's first process, and gets the signal itself.
         let shell = *ancestors.last()?;
         Some(Self::ShellEnds { shells: vec![shell], delay: INT_DELAY, is_exec_faster: true })
     }
@@ -110,13 +116,16 @@ impl Cancel {
             return None;
         }
         let outermost = ancestors.last().copied().unwrap_or(this);
+        // The chain of ancestors is broken. That is a cancel only if the step's shell is gone too.
         if is_left_behind(outermost) {
             if has_living_shell(outermost, runner.mark, runner.own_processes) {
                 return Some(Self::OnlyBySignal);
             }
             return Some(Self::Already);
         }
+        // Counted from the top, the runner's own processes come first, and then the shell.
         let shell = *ancestors.iter().rev().nth(runner.own_processes)?;
+        // The run was started with setsid(1).
         if !shell.shares_session_with(this) {
             return None;
         }
@@ -144,7 +153,7 @@ fn marked_ancestors(process: ProcessHandle, mark: &str) -> Option<Vec<ProcessHan
     Some(process.ancestors().take_while(|ancestor| ancestor.started_with(mark, &value)).collect())
 }
 
-/// Whether the process of a step that started this one has ended.
+/// Whether this process has lost its parent, and has not left the step on purpose.
 fn is_left_behind(process: ProcessHandle) -> bool {
     // A server that has forked twice to leave the step is an orphan on purpose.
     process.was_adopted() && !process.has_lost_session_leader()

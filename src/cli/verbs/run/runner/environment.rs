@@ -1,4 +1,5 @@
-//! The variables that identify the runners.
+//! Names the *mark* of each CI runner: a variable that it sets for a job's processes, and by which
+//! `run --ci` recognises the runner.
 
 use std::env;
 

@@ -15,6 +15,7 @@ mod pod;
 
 use environment::{AZURE_MARK, GITHUB_MARK};
 
-/// The variables by which runners find the processes that they end.
+/// The variables by which runners find leftover processes to end. `run --ci` removes them from the
+/// environment of its detached processes.
 pub(super) const MARKS: [&str; 5] =
     [GITHUB_MARK, AZURE_MARK, "JENKINS_SERVER_COOKIE", "JENKINS_NODE_COOKIE", "HUDSON_COOKIE"];

@@ -29,9 +29,10 @@ impl PodShell {
         }
     }
 
-    /// A cancel ends only the shell's children, so a script further down goes on as an orphan. The
+    /// Searches all processes, since no ancestor is the job's shell. That happens after a cancel,
+    /// which ends only the shell's children: a script further down goes on as an orphan. The
     /// process that started the shell waits for that script's output, and its command line still
-    /// contains the path.
+    /// contains the path. So if the path appears, but not as a shell's script, the shell has ended.
     fn among_all_processes(path_end: &str) -> Self {
         let mut found = Self::NotFound;
         for process in ProcessHandle::all() {
@@ -54,6 +55,7 @@ fn script_path_end() -> Option<String> {
     Some(format!("/scripts-{}-{}/step_script", variable("CI_PROJECT_ID")?, variable("CI_JOB_ID")?))
 }
 
+/// Whether the process's command line is a shell and one of the [`STAGES`].
 fn runs_a_stage(process: ProcessHandle) -> bool {
     match process.arguments().as_slice() {
         [_shell, script] => STAGES.iter().any(|stage| Path::new(script).ends_with(stage)),
