@@ -6,6 +6,15 @@
 //! that lock with the process: a board that nobody has locked says what was last known. It is
 //! written in place as a whole, and is a JSON object (`framed_text`). So a reader can tell a torn
 //! board, and anything that is no board of its version. What the object means is not known here.
+//!
+//! A board goes through these states:
+//!
+//! | state | how it shows |
+//! |---|---|
+//! | its daemon runs | the file is locked |
+//! | *orphaned*: its daemon has died | it is not locked |
+//! | *reported*: another daemon has claimed it for the history | its name ends with `-reported` |
+//! | deleted | any reader removes a dead daemon's board that is empty, too old, or one too many |
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -129,7 +138,8 @@ struct BoardFile<C> {
     died_ms: Option<i64>,
     /// `None` if the file is no board, or was read while it was written.
     board: Option<Arc<C>>,
-    /// Whether a daemon has made the file: it is empty, or begins like a board of any version.
+    /// Whether some distrilock daemon has made the file: it is empty, or begins like a board of any
+    /// version. No other file is ever pruned.
     is_ours: bool,
     /// Whether its content was skipped because the budget of bytes was used up.
     is_left_out: bool,
@@ -271,6 +281,7 @@ fn prune_and_collect<C: BoardContent>(dir: &DaemonDir, found: Vec<BoardFile<C>>,
         let age_ms = elapsed_ms(found.written_ms(), now_ms);
         let lived_ms = found.alive_ms().abs_diff(found.written_ms()).min(age_ms);
         let counts_toward_limit = found.board.is_some() || (found.is_ours && found.is_left_out);
+        // The difference is the time since its daemon was last known to live.
         let is_too_old = age_ms - lived_ms > BOARDS_KEPT_MS;
         let is_one_too_many = counts_toward_limit && dead_kept >= BOARDS_KEPT_MAX;
         let is_empty = found.board.as_ref().is_some_and(|board| board.is_empty());
@@ -410,6 +421,7 @@ impl<C: BoardContent> BoardFile<C> {
             }
             self.read(bytes_left, cache)?;
             let is_torn = self.is_missed() && !self.is_left_out;
+            // `None` makes `reread` try again.
             if is_torn { Ok(None) } else { Ok(Some(())) }
         })?;
         if self.has_unread_content() && !self.is_left_out {
