@@ -13,7 +13,8 @@ use crate::cli::options::usage_error::UsageError;
 use crate::cli::status;
 use crate::settings::Settings;
 
-/// Where the pages of the verbs lead: the manual's sections are in distrilock.1 (packaging/build).
+/// The last section of each verb's page, in roff. It points to distrilock.1, to which
+/// packaging/build adds the manual's sections.
 const SEE_ALSO: &str =
     ".SH \"SEE ALSO\"\n\\fBdistrilock\\fR(1), for the exit status, the environment, files and examples\n";
 
@@ -39,7 +40,7 @@ pub(super) fn main(directory: &Path) -> Result<u8, CommandError> {
     Ok(status::DONE)
 }
 
-/// What stands before the sections of the manual.
+/// Renders the generated start of a page, to which the manual's sections are added later.
 fn beginning(man: &Man, page: &mut dyn Write) -> io::Result<()> {
     man.render_title(page)?;
     man.render_name_section(page)?;

@@ -45,8 +45,10 @@ pub(super) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
     run::run_as_helper(arguments).or_else(|| lock::run_as_helper(arguments))
 }
 
-/// Whether the verb has to know of a run around it, even behind a cleared environment. A wait with
-/// a limit ends by itself, and scripts rely on the status with which it does.
+/// Whether the verb must find out if it is nested in a `distrilock run`, even if the variables that
+/// say so have been cleared. `--reenter` needs that, and so does a wait without a limit, which
+/// could wait for the outer run's lock for ever. A wait with a limit ends by itself, and scripts
+/// rely on the status with which it does.
 fn needs_outer_run(verb: &Verb) -> bool {
     match verb {
         Verb::Run(run) | Verb::Elect(run) => {
@@ -69,6 +71,7 @@ pub(super) fn main(line: CommandLine, arguments: &[OsString]) -> ExitCode {
     warnings::warn(&line, arguments);
     let servers = &line.servers;
     let ended = match line.verb {
+        // The last argument says whether the verb is `elect`.
         Verb::Run(options) => return run::main(&options, servers, &arguments[1..], false),
         Verb::Elect(options) => return run::main(&options, servers, &arguments[1..], true),
         Verb::Lock(options) => lock::main(&options, servers, &arguments[1..]),

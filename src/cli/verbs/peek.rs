@@ -66,7 +66,8 @@ async fn report_on(
         Depth::Brief => holders::peek(client, &options.names, name).await?,
     };
     let mut known = LockDetails::of(client, lock).await;
-    // Even if nobody seems to wait: only a list says whether something may be missing.
+    // Ask for the waiters even if the peek shows none: only a list says whether some may be
+    // missing.
     if in_full || options.json || known.lock.is_locked() {
         known.add_waiters(client, &options.names, name).await?;
     }
@@ -81,6 +82,7 @@ async fn report_on(
     let status = if is_taken(options, &known) {
         status::BUSY
     } else if options.sequence.is_some() && !knows_sequence {
+        // Without the recorded number, we cannot say whether `--sequence` would be granted.
         status::SYSTEM
     } else {
         status::DONE
@@ -119,7 +121,9 @@ fn request(options: &PeekOptions, lock: &LockView) -> LockRequest {
     LockRequest { mode, take, labels, sequence: options.sequence }
 }
 
-/// Whether the status says busy.
+/// Whether the exit status is "busy". If the options select from a pool or give a sequence number,
+/// that means that such a request would be refused now. Otherwise it means that the lock is paused,
+/// that its storage has failed, or that it is held and the request could not join its holders.
 fn is_taken(options: &PeekOptions, LockDetails { lock, own }: &LockDetails) -> bool {
     let request = request(options, lock);
     if options.selection().is_some() || options.sequence.is_some() {
@@ -128,6 +132,8 @@ fn is_taken(options: &PeekOptions, LockDetails { lock, own }: &LockDetails) -> b
     // Scripts ask about the lock itself, from any host and through any daemon. So a refusal that
     // concerns only this host or this daemon does not count, unless the storage has failed.
     let refusal = lock.refusal.clone().filter(|refusal| refusal.cause == CauseWord::Storage);
+    // With `--shared` or `--slots`, a held lock is not busy if its holders are known and nothing is
+    // in the request's way.
     let may_join = (options.shared || options.slots.is_some()) && !lock.holders.is_empty();
     let for_any_host = LockView { refusal, ..lock.clone() };
     match for_any_host.obstacle_for(&request, own.as_ref()).map(|obstacle| obstacle.cause) {
@@ -170,6 +176,7 @@ fn everything(LockDetails { lock, own }: &LockDetails) -> Vec<String> {
 
 /// Says that the lock is free, or who holds it and what else is in the way. Not escaped.
 fn state(lock: &LockView, depth: Depth) -> Vec<String> {
+    // A pool's member and the lock of the same name are independent, so say which is meant.
     let which = if lock.settings.member_of.is_empty() { "" } else { "the separate lock " };
     let name = format!("{which}{}", shown(&lock.lock));
     let mut lines = Vec::new();
@@ -231,6 +238,8 @@ fn state(lock: &LockView, depth: Depth) -> Vec<String> {
 /// The members that are neither held nor paused, if that is known.
 fn free_members(lock: &LockView, own: &NameSettings) -> Option<String> {
     let used = lock.pool.as_ref()?;
+    // The reply must name every member in use. A lock that is held with none in use has a holder
+    // whose members are unknown.
     let is_known = lock.unnamed_in_use() == 0 && (used.in_use > 0 || !lock.is_locked());
     if !is_known {
         return None;

@@ -1,5 +1,5 @@
-//! `distrilock verify`: whether the lock under which this process runs is still held, and real, by
-//! the very session that it was granted to. That session belongs to the guard of the surrounding
+//! `distrilock verify` checks that the lock under which this process runs is still held, by the
+//! very session that it was granted to. That session belongs to the guard of the surrounding
 //! `distrilock run`, so the guard is asked. If runs are nested, that is the guard of the run that
 //! holds the name.
 
@@ -52,6 +52,7 @@ pub(super) fn main(options: &VerifyOptions) -> Result<u8, CommandError> {
     for run in asked {
         let verdict = match &run.verifier {
             Verifier::Guard(address) => guard_socket::ask(address)?,
+            // `run -F` leaves no guard to ask, only the connection's descriptor.
             Verifier::Descriptor(number) => {
                 let name = run.names.first().cloned().unwrap_or_default();
                 return Err(AskGuardError::NoFork { descriptor: number.clone(), name }.into());

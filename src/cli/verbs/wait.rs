@@ -26,7 +26,9 @@ pub(super) fn main(options: &WaitOptions, servers: &ServerOptions) -> Result<u8,
     block_on(async {
         let limit = TimeLimit::at_most(options.wait);
         let client = connect(only_asking(), &introduction(None, None), servers, &limit).await?;
+        // A path with a link in it is also held under its former name (`options::names`).
         let names: Vec<LockName> = options.names.0.iter().chain(options.names.all_former()).cloned().collect();
+        // `waiting::show` displays the wait and never returns. Its `false` is for "not verbose".
         let free = async {
             tokio::select! {
                 free = poll_until_free(&client, &names, options, &limit) => free,

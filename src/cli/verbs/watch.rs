@@ -27,9 +27,11 @@ pub(super) fn main(options: &WatchOptions, servers: &ServerOptions) -> Result<u8
                 Ok(update) => {
                     let was_complete = snapshot.missing.is_none();
                     let mut changed = snapshot.update(update);
+                    // Warn only when the list becomes incomplete, not at each update while it is.
                     if was_complete {
                         lists::warn(snapshot.missing.as_deref());
                     }
+                    // A path with a link in it is held under two names. People see it under one.
                     if !options.json {
                         snapshot.add_aliased(&mut changed);
                         former_names::leave_out(&mut changed);
@@ -39,6 +41,7 @@ pub(super) fn main(options: &WatchOptions, servers: &ServerOptions) -> Result<u8
                     has_begun = true;
                     has_failed = false;
                 }
+                // A daemon that is away from the start is an error. Later, the watch reconnects.
                 Err(error) if !has_begun => return Err(error),
                 Err(error) => {
                     if !has_failed {

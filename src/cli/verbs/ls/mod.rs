@@ -29,7 +29,8 @@ pub(super) fn main(options: &LsOptions, servers: &ServerOptions) -> Result<u8, C
         let client = connect_to_ask(servers).await?;
         let (locks, missing) = list(&client, options).await?;
         let printed = print(&text(options, &locks));
-        // Even if the reader has gone, as head(1) does.
+        // `missing` says why the list may be incomplete. That is reported, and decides the status,
+        // even if the reader of stdout has gone, as head(1) does.
         lists::warn(missing.as_deref());
         match printed {
             Ok(()) | Err(CommandError::ReaderGone) if missing.is_some() => Ok(status::SYSTEM),

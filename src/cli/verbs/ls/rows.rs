@@ -1,4 +1,6 @@
-//! The table of locks: a row for each holder and each waiter.
+//! Builds the table of `ls`: a row for each holder and each waiter of a lock, and further rows for
+//! its settings, its lock delay and its last run. If the terminal is too narrow for the commands,
+//! each gets a line of its own.
 
 use crate::cli::lock::holders::SHOWN_WITHIN;
 use crate::cli::options::invocation::DISTRILOCK;
@@ -29,6 +31,7 @@ pub(super) fn table(locks: &[LockView], columns_max: Option<usize>) -> String {
         add_lock(lock, &mut rows);
     }
     let Some(columns_max) = columns_max else { return columns(&rows, None) };
+    // The end of a state may be cut off, so a failure moves to its start.
     for [_, state, ..] in &mut rows {
         if let Some(reordered) = jobs::failure_first(state) {
             *state = reordered;
@@ -67,6 +70,7 @@ fn add_lock(lock: &LockView, rows: &mut Vec<Row>) {
             row_without_session(&name, delay::length(delay), String::new());
         rows.push([name, state, age, holder, pid, command, delay.reason().to_owned()]);
     } else if lock.contender && lock.holders.iter().all(|holder| holder.node.is_none()) {
+        // Another process holds the lock file, and no other daemon shows a holder.
         rows.push(row_without_session(&name, "elsewhere".to_owned(), String::new()));
     }
     let total = lock.waiter_count();
@@ -75,7 +79,7 @@ fn add_lock(lock: &LockView, rows: &mut Vec<Row>) {
         rows.push(row(&name, format!("waits{wanted}{}", sessions::how_it_waits(waiter, total)), waiter));
     }
     rows.extend(row_for_unlisted(&name, "waits", lock.waiters_total, lock.waiters.len()));
-    // What began just now at another daemon is not shown yet.
+    // A run that has just begun at another daemon has no visible holder yet. It counts as running.
     let is_new = lock.attempt.as_ref().is_some_and(|attempt| u128::from(attempt.age_ms) < SHOWN_WITHIN.as_millis());
     let is_held = is_new || lock.contender || lock.is_worked_under();
     if let Some(job) = Job::of(lock, is_held) {

@@ -16,6 +16,7 @@ use distrilock_client::readiness::watched;
 
 /// Switches to the alternate screen, hides the cursor, and turns line wrapping off.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
+/// Undoes [`ENTER`].
 const LEAVE: &str = "\x1b[?7h\x1b[?25h\x1b[?1049l";
 
 /// The alternate screen of the terminal at stdout. Dropping it restores the shell's screen.
@@ -41,8 +42,8 @@ impl Screen {
         if is_in_background() {
             self.leave()?;
             raise(Signal::SIGTTOU).map_err(CommandError::system("stop in the background"))?;
-            // It was continued there. Or the kernel does not stop it, since its shell is gone and
-            // nobody could continue it (setpgid(2)).
+            // Still in the background: `bg` has continued it, or the kernel has not stopped it,
+            // since its shell is gone and nobody could continue it (setpgid(2)).
             if is_in_background() {
                 return Ok(());
             }
@@ -56,7 +57,8 @@ impl Screen {
             lines[rows - 1] = &rest;
         }
         let enter = if self.is_shown { "" } else { ENTER };
-        // Each line replaces the one that was there, so that nothing flickers.
+        // Go to the top left (`H`), and overwrite the old lines instead of clearing the screen, so
+        // that nothing flickers. `K` erases the rest of a line, and `J` the rest of the screen.
         print(&format!("{enter}\x1b[H{}\x1b[K\x1b[J", lines.join("\x1b[K\n")))?;
         self.is_shown = true;
         Ok(())

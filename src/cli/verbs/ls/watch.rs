@@ -28,6 +28,7 @@ pub(super) async fn main(options: &LsOptions, servers: &ServerOptions) -> Result
     loop {
         match &mut screen {
             Some(screen) => screen.show(&shown.on_screen())?,
+            // A pipe or a file gets no stale list while the daemon is away.
             None if shown.failure.is_some() => {}
             None => {
                 print(&format!("{}{}", if is_first || options.json { "" } else { "\n" }, shown.list()))?;

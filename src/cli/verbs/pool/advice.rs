@@ -1,4 +1,5 @@
-//! Warnings about settings, and the names that people may have meant.
+//! Helps the verbs of `pool` to word their warnings: quotes names for suggested commands, finds the
+//! pools of a member, and guesses which known name a mistyped one stands for.
 
 use crate::cli::options::names::{as_argument, shown};
 use crate::cli::text::output::{escaped, message};
@@ -10,12 +11,14 @@ pub(super) fn warn(text: &str) {
     message(&format!("warning: {}", escaped(text)));
 }
 
-/// A name or a pattern of the settings, as it is typed into a shell.
+/// Returns what a user has to type into a shell to mean this stored name or pattern. One that would
+/// be taken for an option, or is neither a path nor a valid name, gets the prefix `name:`.
 pub(super) fn argument(name: &str) -> String {
     let is_plain = name.contains('/') || LockName::parse(name.replace(['*', '?'], "_").as_bytes()).is_ok();
     let typed = match as_argument(name) {
         _ if name.starts_with('-') || !is_plain => format!("{TEXT_PREFIX}{name}"),
-        // A text with a wildcard would be taken for a pattern.
+        // The decoded form has a wildcard and would be taken for a pattern, so keep the stored
+        // form.
         typed if is_pattern(&typed) => name.to_owned(),
         typed => typed,
     };
@@ -55,7 +58,8 @@ pub(super) fn is_typo(typed: &str, known: &str) -> bool {
     let (one, suffix) = one.split_at(one.len() - suffix_bytes);
     let other = &other[..other.len() - suffix_bytes];
 
-    // A letter that stands alone, or a digit, numbers a series.
+    // A difference in a digit, or in a letter that stands alone, numbers a series. A typo has at
+    // least two letters around it.
     let letters_before = prefix.iter().rev().take_while(|byte| byte.is_ascii_alphabetic()).count();
     let letters_after = suffix.iter().take_while(|byte| byte.is_ascii_alphabetic()).count();
     let is_in_word = letters_before + letters_after >= 2;

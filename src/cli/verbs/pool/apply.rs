@@ -44,6 +44,8 @@ pub(super) async fn apply(
     dry_run: bool,
     reply: ReplyOptions,
 ) -> Result<u8, CommandError> {
+    // One request clears the settings and sets them again. With a `revision`, the daemon refuses it
+    // as busy if the settings have changed since then.
     let send = async |revision: Option<u64>| {
         let first = [Change::clear()].into_iter().chain(revision.map(Change::if_revision));
         client.configure(first.chain(wanted.iter().flat_map(file::changes))).await

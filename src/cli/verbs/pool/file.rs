@@ -1,5 +1,23 @@
 //! The settings as a TOML file, for `pool export` and `pool apply`. It has no pauses: these come
 //! and go between two commits, and a file from git must not lift or revive one.
+//!
+//! An export looks like this:
+//!
+//! ```toml
+//! # distrilock export: complete only with the line "end of export" below
+//!
+//! [licence]
+//! size = 8
+//!
+//! [rig]
+//! hosts = ["lab*"]
+//! members.rig1 = { board = "rpi4" }
+//!
+//! # end of export
+//! ```
+//!
+//! Applying a file removes whatever it lacks, so an export that was cut short is refused. A long
+//! file is first checked in pieces (`file_pieces`), which needs little memory.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -98,7 +116,8 @@ pub(super) fn read(text: &str) -> Result<Vec<NameSettings>, FileError> {
     if is_cut(text) {
         return Err(FileError::Cut);
     }
-    // An editor may leave a whole file like this, too.
+    // An export of 0.4 has no end line, so a missing line break is the only sign of a cut. An
+    // editor may leave a whole file like this too, so it gets only a warning.
     if text.starts_with(HEADER) && !text.ends_with('\n') {
         warn("the last line of this export has no line break; check that the file was not cut short");
     }
@@ -113,7 +132,7 @@ pub(super) fn read(text: &str) -> Result<Vec<NameSettings>, FileError> {
 fn check_pieces(text: &str) -> Result<(), FileError> {
     let mut totals = Totals::default();
     for piece in Pieces::new(text) {
-        // A long text or comment cannot be cut.
+        // A long string or comment cannot be cut, so even a piece may be too large to parse.
         if piece.text.len() > 2 * PIECE_BYTES {
             check_memory(&piece.text)?;
         }
@@ -128,7 +147,7 @@ fn check_pieces(text: &str) -> Result<(), FileError> {
 fn mistake_at(text: &str, offset: usize, mut what: String) -> FileError {
     let lines_before = text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
     let line = text.lines().nth(lines_before).unwrap_or_default();
-    // It comes with text that is copied from a web page, and cannot be seen.
+    // A no-break space comes with text that is copied from a web page, and cannot be seen.
     if line.contains('\u{a0}') {
         what.push_str("; the line has a no-break space");
     }
@@ -158,7 +177,9 @@ fn is_cut(text: &str) -> bool {
     if has_line(END) {
         return false;
     }
-    // A shell may have added a line break to what was left, but a lone # is a comment.
+    // The cut may lie within the first lines, so that the text is only a prefix of them. Ignore a
+    // line break that a shell has added. But `#` with a line break is a whole file: one that has
+    // only a comment, and removes all settings.
     let remnant = if text.trim() == "#" { text } else { text.trim_end() };
     let is_cut_within = |header: &str| header.trim_end().strip_prefix(remnant).is_some_and(|rest| !rest.is_empty());
     has_line(BEGIN) || is_cut_within(BEGIN) || is_cut_within(HEADER)

@@ -1,4 +1,14 @@
-//! The members of a pool in a file of settings, in the forms in which people write them.
+//! Reads the members of a pool from a file of settings. It accepts each of these forms:
+//!
+//! ```toml
+//! members.rig1 = { board = "rpi4" }
+//! members.rig1 = ["linux", "ram=8"]
+//! members = "rig1, rig2"
+//! members = ["rig1", "rig2"]
+//! members = [{ name = "rig1", board = "rpi4" }]
+//! ```
+//!
+//! A label without a value, such as `linux`, gets the value `true`.
 
 use std::collections::BTreeMap;
 
@@ -93,13 +103,15 @@ fn check(pool: &str, at: &Value<'_>, member: &PoolMember) -> Result<(), Mistake>
     Ok(())
 }
 
-/// Whether `check` is sure to refuse a member, so that the rest of a long text need not be read.
+/// Whether [`check`] is sure to refuse a member, so that the rest of a long text need not be read.
+/// Each label takes at least a byte, so their number can be compared with the limit of bytes.
 fn has_too_many_labels(member: &PoolMember) -> bool {
     member.labels.len() > NAME_SETTINGS_BYTES_MAX
 }
 
-/// The members in one text. Spaces separate them only if nothing else does, and if the words are
-/// alike: "Pixel 7" is one name. One more than a pool can have is enough to be refused.
+/// Splits one text into members. Spaces separate them only if no comma, semicolon or line break
+/// does, and if the words are alike: "Pixel 7" is one name. It stops at one more than a pool can
+/// have, which is enough for a refusal.
 fn member_names(list: &str) -> Vec<&str> {
     if list.trim().contains([',', ';', '\n']) || mixes_numbers_and_words(list) {
         return list
@@ -128,8 +140,9 @@ fn labelled(name: &str, labels: &DeTable<'_>, part: Part) -> Result<PoolMember, 
                     member = with_list(member, value)?;
                     continue;
                 }
-                // The text is a label as well: jobs may read it, and select by it.
-                // One that is too long for a label is refused later.
+                // `labels = "a b"` gives the labels `a` and `b`. Below, it also becomes the label
+                // `labels` itself, which jobs may read and select by. A text that is too long for
+                // that is refused later.
                 DeValue::String(list) if list.len() <= LABEL_VALUE_BYTES_MAX => add_valid(&mut member, list, part),
                 _ => {}
             }

@@ -4,6 +4,13 @@
 //! A piece ends at the end of a line, or at a comma within brackets. It repeats the heading and the
 //! brackets that are open at its start, and closes those that are open at its end. So each piece of
 //! a valid text is valid, and has a part of its values.
+//!
+//! For example, a cut at the comma turns the first text into the other two:
+//!
+//! ```text
+//! [rig]                   [rig]                [rig]
+//! members = ["a", "b"]    members = ["a",]     members=[ "b"]
+//! ```
 
 use toml_parser::Source;
 use toml_parser::lexer::{Lexer, TokenKind};
@@ -11,7 +18,8 @@ use toml_parser::lexer::{Lexer, TokenKind};
 /// A piece ends as soon as it can after this many bytes.
 pub(super) const PIECE_BYTES: usize = 64 * 1024;
 
-/// No key with its value has this many tokens. A text that does is cut anywhere, and then refused.
+/// No valid text has this many tokens between two places at which a piece can end. A text that does
+/// is cut right there, and the parser then refuses the piece.
 const ENTRY_TOKENS_MAX: usize = 1024;
 
 /// A part of the file, completed so that it can be parsed by itself.
@@ -57,33 +65,37 @@ impl<'a> Pieces<'a> {
     /// Reads up to the next offset at which a piece can end, and returns that. Returns `None` at
     /// the end of the text.
     fn next_boundary(&mut self) -> Option<usize> {
-        // The tokens since the last bracket of a value, without spaces and comments.
-        let mut entry = String::new();
+        // The text since the last boundary or the last opening bracket of a value, without spaces
+        // and comments. If such a bracket follows, this is its key, as in `members=`. If the line
+        // ends and this begins with `[`, it is a heading.
+        let mut pending = String::new();
         let mut token_count = 0;
         for token in self.tokens.by_ref() {
             let span = token.span();
-            let is_in_heading = self.open.is_empty() && (entry.is_empty() || entry.starts_with('['));
+            // Outside all values, a `[` that starts a line opens a heading and not an array. The
+            // other square brackets of that line belong to the heading too.
+            let brackets_are_of_heading = self.open.is_empty() && (pending.is_empty() || pending.starts_with('['));
             match token.kind() {
                 TokenKind::Newline if self.open.is_empty() => {
-                    if entry.starts_with('[') {
-                        self.heading = entry;
+                    if pending.starts_with('[') {
+                        self.heading = pending;
                     }
                     return Some(span.end());
                 }
                 TokenKind::Comma if !self.open.is_empty() => return Some(span.end()),
                 TokenKind::Whitespace | TokenKind::Comment | TokenKind::Newline => continue,
-                TokenKind::LeftSquareBracket if !is_in_heading => {
-                    let opening = std::mem::take(&mut entry) + "[";
+                TokenKind::LeftSquareBracket if !brackets_are_of_heading => {
+                    let opening = std::mem::take(&mut pending) + "[";
                     self.open.push(OpenBracket { opening, closing: ']' });
                 }
                 TokenKind::LeftCurlyBracket => {
-                    let opening = std::mem::take(&mut entry) + "{";
+                    let opening = std::mem::take(&mut pending) + "{";
                     self.open.push(OpenBracket { opening, closing: '}' });
                 }
-                TokenKind::RightSquareBracket | TokenKind::RightCurlyBracket if !is_in_heading => {
+                TokenKind::RightSquareBracket | TokenKind::RightCurlyBracket if !brackets_are_of_heading => {
                     self.open.pop();
                 }
-                _ => entry.push_str(&self.text[span.start()..span.end()]),
+                _ => pending.push_str(&self.text[span.start()..span.end()]),
             }
             token_count += 1;
             if token_count > ENTRY_TOKENS_MAX {
@@ -109,7 +121,8 @@ impl Iterator for Pieces<'_> {
             self.start = self.next_boundary().unwrap_or(self.text.len());
         }
         text.push_str(&self.text[start..self.start]);
-        // A bracket that the file itself leaves open is a mistake.
+        // Close the open brackets, except in the last piece: one that the file itself leaves open
+        // is a mistake, which the parser has to see.
         if self.start < self.text.len() {
             text.extend(self.open.iter().rev().map(|bracket| bracket.closing));
         }

@@ -26,6 +26,7 @@ pub(super) enum TooLarge {
     Memory(usize),
 }
 
+/// How many members and hosts one name has so far.
 #[derive(Default)]
 struct Counts {
     members: usize,
@@ -90,7 +91,8 @@ fn is_new(seen: &mut HashSet<u64>, what: impl Hash) -> bool {
 /// it would abort. No limit of the settings covers a flood of empty lines or comments.
 pub(super) fn check_memory(text: &str) -> Result<(), TooLarge> {
     let tokens = Source::new(text).lex().count();
-    // This is how `Lexer::into_vec` sizes its list.
+    // Mirror how the TOML parser's `Lexer::into_vec` sizes its list of tokens: a first guess from
+    // the text's length, which doubles until all fit.
     let mut capacity = (text.len() / 7 * 2).max(1);
     while capacity < tokens {
         capacity *= 2;

@@ -8,6 +8,7 @@ use toml::de::DeValue;
 
 use super::advice::warn;
 
+/// The hint for an unexpected table: TOML reads an unquoted `backup.db` as `db` within `backup`.
 pub(super) const QUOTE_DOTS: &str = "a name with a dot needs quotes, as in \"backup.db\"";
 
 /// How much of a file is being read.

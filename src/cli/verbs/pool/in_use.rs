@@ -1,5 +1,6 @@
-//! Whether a job is still on what `pause` has just paused or reserved. A pause ends no job, so
-//! somebody who wants to work on a rig by hand has to know.
+//! Finds out whether a job still uses what `pause` has just paused or reserved, and waits for its
+//! end under `--wait`. A pause ends no job, so somebody who wants to work on a device by hand has
+//! to know.
 
 use std::time::Duration;
 
@@ -54,8 +55,9 @@ pub(super) async fn describe(
     Ok(lines)
 }
 
-/// The former pool from which a job may still have `member`, or any member if none is given. The
-/// daemons pause a member that has moved until they find it free there.
+/// The pool from which `member` has moved here, if a job may still have it from there. Without a
+/// `member`, any member counts. The daemons pause a moved member until they find it free in its
+/// former pool, and that pause names the pool.
 fn awaited_pool<'a>(pool: &'a LockView, member: Option<&str>) -> Option<&'a str> {
     let pauses = pool.settings.pauses.iter();
     pauses.filter(|pause| member.is_none() || pause.member.as_deref() == member).find_map(former_pool)

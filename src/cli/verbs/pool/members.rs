@@ -73,7 +73,8 @@ impl<'a> Additions<'a> {
 
     /// Refuses to move a member to another pool while a job has it.
     pub(super) async fn refuse_moves_in_use(&self, client: &Client) -> Result<(), SettingsError> {
-        // A job keeps its device when the member moves, whatever the hosts of the new pool are.
+        // A job keeps its device when the member moves, whatever the hosts of the new pool are. But
+        // a name such as `gpu1` may be another device on each host, so it gets only a warning.
         let found = self.moves_in_use(client).await.moves.into_iter().find(|it| !is_local(&it.member));
         let Some(Move { member, from, to }) = found else { return Ok(()) };
         let advice = if is_listed(&self.before, &from, &member) {
@@ -84,7 +85,8 @@ impl<'a> Additions<'a> {
         Err(SettingsError::InUse { member, from: shown(&from), to: shown(&to.name), advice })
     }
 
-    /// The pool to which a member takes the pauses that it has in this one.
+    /// The pool to which `member` moves from the pool `from`, taking its pauses along. `None` if it
+    /// stays, or if no other pool gains it as the same device.
     pub(super) fn destination(&self, from: &NameSettings, member: &str) -> Option<&'a NameSettings> {
         if is_listed(&self.after, &from.name, member) {
             return None;
@@ -119,7 +121,8 @@ impl<'a> Additions<'a> {
         let paused = by_name(&paused);
         warn_of_unprotected_moves(moves, &paused);
         self.warn_of_new_pauses(&paused);
-        // It may have left its old pool by an earlier change.
+        // The list of holders was incomplete. Any new member may then be in use, even one that no
+        // pool loses now: it may have left its old pool by an earlier change.
         if let Some(why) = incomplete
             && let Some(member) = self.added.keys().next()
         {
@@ -157,6 +160,8 @@ impl<'a> Additions<'a> {
     /// Warns if a device was paused in one pool, and another pool now grants it without that pause.
     fn warn_of_pauses_left_behind(&self, paused: &ByName<'_>, stage: Stage) {
         for Namesake { member, listed_in: from, added_to: to } in self.namesakes(&self.before) {
+            // A dry run has to predict it: a member's own pause moves with it, and a pool's does
+            // not.
             let is_carried = |pause: &Pause| match stage {
                 Stage::DryRun => pause.member.is_some() && self.destination(from, member).is_some(),
                 Stage::Done => pauses_in(paused, to, member).contains(pause),

@@ -50,6 +50,7 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions)
 
     // Other pauses may keep out the people whom a reservation allows.
     let paused = if is_reservation { client.pauses().await.unwrap_or_default() } else { Vec::new() };
+    // There is always a first target, and it stands for all in the checks that concern the name.
     let whole_name = pauses_of_whole_name(targets[0], &paused);
     let until = options.until.map_or_else(|| "it is resumed".to_owned(), pause::moment);
     let lacks_right = lacks_right_to_lock(client, targets[0], options).await;
@@ -106,7 +107,8 @@ async fn send_pauses(
     all: &[NameSettings],
 ) -> Result<(Configured, EarlierPauses), CommandError> {
     let pauses = || targets.iter().map(|it| Change::pause(it.name, it.member, &options.reason, options.until));
-    // This changes nothing, but reveals a daemon of 0.4, whose pauses do not stack.
+    // The pause that follows replaces what this lifts, so it changes nothing. But a daemon of 0.4,
+    // which keeps only one pause for a target, does not know `lift` and refuses the request.
     let probe = Change::lift(targets[0].name, targets[0].member, &options.reason);
     match client.configure([probe].into_iter().chain(pauses())).await {
         Err(error) if is_unknown_change(&error) => {}
@@ -141,6 +143,7 @@ async fn lacks_right_to_lock(client: &Client, target: Target<'_>, options: &Paus
     }
     let Ok(peeked) = client.peek_with_delay(target.name, false).await else { return false };
     let Some(settings) = peeked.settings else { return false };
+    // The daemon sets `allowed_as` if a pause of this lock lets the asking session pass.
     settings.allowed_as.is_none() && settings.pauses.iter().any(|pause| pause.reason == options.reason)
 }
 
@@ -218,7 +221,8 @@ fn warn_of_other_pauses(targets: &[Target<'_>], reason: &str, paused: &[NameSett
 /// What to pause. A name is always its lock, and also the member if one pool has such a member.
 fn targets<'a>(options: &'a PauseOptions, all: &'a [NameSettings]) -> Result<Vec<Target<'a>>, SettingsError> {
     let mut targets = Target::named(&options.what, all)?;
-    // Locks are known by the path without links, and one entry is easier to resume than two.
+    // A pattern of paths can have a second form. Locks are known by the path without links, and one
+    // entry is easier to resume than two, so keep only the first.
     if options.what.configured.typed.starts_with('/') {
         let real = targets[0].name;
         targets.retain(|it| it.name == real);
@@ -227,7 +231,7 @@ fn targets<'a>(options: &'a PauseOptions, all: &'a [NameSettings]) -> Result<Vec
     let is_reservation = !options.allow.is_empty();
     match pools_of(all, name)[..] {
         [] => {}
-        // The right `reserve` does not cover the lock.
+        // Reserve only the member: the right `reserve` does not cover the lock of that name.
         [pool] if is_reservation => return Ok(vec![Target::new(&pool.name, Some(name))]),
         [pool] => {
             let member = Target::new(&pool.name, Some(name));
@@ -240,6 +244,7 @@ fn targets<'a>(options: &'a PauseOptions, all: &'a [NameSettings]) -> Result<Vec
             let commands = format!("{commands}or write {TEXT_PREFIX}{name} for the lock of that name");
             return Err(SettingsError::Ambiguous { member: name.to_owned(), commands });
         }
+        // Several pools have such a member. Only the lock is paused, and `main` warns of that.
         _ => {}
     }
     Ok(targets)
@@ -304,6 +309,7 @@ fn warn_of_members(Target { name, member, .. }: Target<'_>, reason: &str, all: &
         return;
     }
     let text = member_named(name);
+    // The name is an encoded text or path, and a pool has a member that is called like that text.
     if text != name
         && let Some(pool) = pools_of(all, &text).first()
     {

@@ -35,6 +35,7 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &ResumeOptions
     let targets = named_and_implied(&options.what, &named, &namesakes, &before);
 
     let mut text = describe_ended(&targets, reason, &before);
+    // A *lift* ends the one pause that has a given reason, while a resume ends all of a target's.
     let mut lifts = Vec::new();
     for member in &namesakes {
         for pause in member.pauses(&before) {
@@ -60,7 +61,8 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &ResumeOptions
             warn_of_unknown_member(*target, &before);
         }
     }
-    // A user who resumes a whole pattern does not ask whether some lock is still paused.
+    // A remaining pause makes the status "busy", except after a whole pattern was resumed: that
+    // user does not ask whether some lock is still paused.
     let is_busy = is_paused && (reason.is_some() || !is_pattern(named[0].name));
     Ok(if is_busy { status.max(status::BUSY) } else { status })
 }
@@ -123,7 +125,8 @@ fn implied<'a>(what: &'a PausedOptions, named: Target<'a>, all: &'a [NameSetting
         return lock_paused_with(named, all);
     }
     if is_pattern(named.name) {
-        // A pattern of paths has a second entry for daemons of 0.4, and those show it.
+        // For daemons of 0.4, a pattern of paths is stored a second time, under another name. The
+        // pause of that entry names the pattern.
         let (entry, _) = each_pause(all).find(|(_, pause)| pause.pattern.as_deref() == Some(named.name))?;
         return Some(entry);
     }
@@ -166,7 +169,8 @@ async fn send(
             Err(error) if is_unknown_change(&error) => {}
             done => return done.map_err(failure(client)),
         }
-        // Ending all pauses has the same effect, unless one has another reason.
+        // The daemon knows no lifts. Ending all pauses has the same effect, unless one has another
+        // reason.
         if targets.iter().flat_map(|target| target.pauses(all)).any(|pause| pause.reason != reason) {
             return Err(SettingsError::Unsupported(client.server().clone(), "would end the other pauses too").into());
         }
@@ -218,6 +222,7 @@ async fn report_remaining_pauses(client: &Client, targets: &[Target<'_>], left: 
         };
         let Some(affected) = affected else { continue };
         let mut pause = pause.clone();
+        // If the pause is a pattern's, have its description name that pattern.
         pause.pattern = if owner.name == affected.name { None } else { Some(owner.name.to_owned()) };
         let who = Target::new(affected.name, owner.member);
         let command = resume_command(owner, &pause, left);

@@ -70,6 +70,7 @@ pub(super) async fn change_one(
     }
     let additions = Additions::new(&before, &after);
     additions.refuse_moves_in_use(client).await?;
+    // Only `pool set` has a policy, and it has just put its pool last in `after`.
     let lacks_members = !policy.is_empty() && after.last().is_some_and(|pool| pool.members.is_empty());
     let done = client.configure([change.clone()].into_iter().chain(policy)).await.map_err(failure_of_pools(client))?;
     let status = report(&done, reply, String::new())?;
@@ -88,7 +89,8 @@ pub(super) async fn change_one(
     Ok(status)
 }
 
-/// The members and hosts that a name will have.
+/// The members and hosts that a name will have after `pool set`. Members and labels add to the old
+/// ones, and an empty value removes a label. Hosts replace the old ones.
 fn merged(mut settings: NameSettings, members: &[PoolMember], hosts: Option<&[String]>) -> NameSettings {
     let mut all = BTreeMap::new();
     for member in settings.members.iter().chain(members) {
@@ -134,7 +136,8 @@ fn warn_of_name(name: &str, change: &Change, has_changed: bool, all: &[NameSetti
 /// Warns of members and labels that were probably meant as something else.
 fn warn_of_members(old: &NameSettings, members: &[PoolMember], hosts: &[String]) {
     let pool = argument(&old.name);
-    // A pool with a size refuses members, so there is nothing to undo.
+    // The start of a suggested command line, which removes the member again. A pool with a size
+    // refuses members, so there is nothing to undo.
     let undo = |member: &str| {
         if old.size.is_some() {
             String::new()
@@ -167,7 +170,8 @@ fn warn_of_members(old: &NameSettings, members: &[PoolMember], hosts: &[String])
             ));
         }
         for (key, value) in labels {
-            // As in `board=rpi4,ram=8`.
+            // As in `board=rpi4,ram=8`: the value has no `=` before its first comma, and one after
+            // it.
             let has_second_label = value.split(',').map(|part| part.contains('=')).take(2).eq([false, true]);
             if value.is_empty() && !has_member(old, name) {
                 warn(&format!("{name} gets no label {key}, because the value is empty"));

@@ -26,6 +26,7 @@ pub(super) fn table(names: &[NameSettings]) -> String {
         for member in in_order(&settings.members) {
             add(&member.name, labels(member), settings.pauses_of(Some(&member.name)));
         }
+        // A pause can outlive its member's removal from the pool.
         for pause in &settings.pauses {
             if let Some(gone) = pause.member.as_ref().filter(|name| !has_member(settings, name)) {
                 add(gone, "removed".to_owned(), std::slice::from_ref(pause));
@@ -35,7 +36,7 @@ pub(super) fn table(names: &[NameSettings]) -> String {
     columns(&rows, None)
 }
 
-/// Members as people count them: 2 before 10.
+/// Sorts members by name, and compares numbers by their value: `rig2` comes before `rig10`.
 pub(super) fn in_order(members: &[PoolMember]) -> Vec<&PoolMember> {
     let mut members = Vec::from_iter(members);
     members.sort_by(|one, other| natural_order(&one.name, &other.name));

@@ -26,7 +26,8 @@ impl<'a> Target<'a> {
         Self { name, member }
     }
 
-    /// What a command line names literally; at least one.
+    /// The targets that a command line names literally; at least one. Warns if the shell may have
+    /// expanded a pattern, and fails if a name or member is not valid.
     pub(super) fn named(what: &'a PausedOptions, all: &[NameSettings]) -> Result<Vec<Self>, SettingsError> {
         let typed = &what.configured.typed;
         let members = match &what.member {
@@ -48,11 +49,12 @@ impl<'a> Target<'a> {
                 "{typed} is also a file here; if the shell has expanded a pattern, put the pattern in quotes"
             ));
         }
+        // The change is built only to check the names; it is not sent.
         targets.iter().try_for_each(|it| Change::resume(it.name, it.member).check())?;
         Ok(targets)
     }
 
-    /// The settings of its name.
+    /// The settings of its name. `all` must be sorted by name, as the daemon sends it.
     pub(super) fn settings(self, all: &[NameSettings]) -> Option<&NameSettings> {
         all.binary_search_by(|settings| settings.name.as_str().cmp(self.name)).ok().map(|index| &all[index])
     }
@@ -72,6 +74,7 @@ impl<'a> Target<'a> {
         let reason = reason.map(|reason| format!(" --reason={}", shell::word(reason))).unwrap_or_default();
         let name = argument(self.name);
         match self.member.map(shell::word) {
+            // Without `--`, such a member would be taken for an option.
             Some(member) if self.member.is_some_and(|it| it.starts_with('-')) => {
                 format!("{DISTRILOCK} {verb}{reason} -- {name} {member}")
             }

@@ -1,7 +1,8 @@
 //! Warns of a pause whose name nobody seems to use: after a typo, the jobs would go on.
 //!
-//! Locks need no definition, and brief holds leave no trace, so an unknown name may be right. Cron
-//! therefore hears of it only if a similar name is in use.
+//! Locks need no definition, and brief holds leave no trace, so an unknown name may be right. The
+//! warning therefore always appears at a terminal and in CI, but elsewhere, as under cron, only if
+//! a similar name is in use.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -64,7 +65,8 @@ async fn search(client: &Client, pattern: &str, used: &mut BTreeSet<String>) -> 
     query.age_ms = Some(HISTORY_AGE_MS);
     while !used.iter().any(|name| matches(pattern, name)) {
         let page = client.history(&query).await?;
-        // A pause alone also gives a name a summary.
+        // A pause alone also gives a name a summary, so count only names that a job has held or
+        // given up on.
         used.extend(page.summaries.into_iter().filter(|it| it.runs > 0 || it.gave_up > 0).map(|it| it.lock));
         if page.next.is_none() {
             break;
