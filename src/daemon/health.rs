@@ -17,7 +17,8 @@ use distrilock_protocol::v1::{HealthReport, Impact, ProblemReport};
 #[derive(Debug)]
 pub(crate) struct Diagnosis {
     problems: Vec<(Problem, String)>,
-    /// It has the remedy of [`Problem::CertificateExpiry`], which depends on the daemon's files.
+    /// The notice that has the remedy for [`Problem::CertificateExpiry`]. Unlike the other
+    /// remedies, that one depends on the daemon's files.
     renewal: Option<RenewalNotice>,
 }
 
@@ -38,6 +39,7 @@ impl Diagnosis {
             Problem::Storage => checkup.storage.as_ref().err().map(ToString::to_string),
             Problem::LeaseLost => when(locks.storage.server().is_some_and(|server| server.margin_ms == 0)),
             Problem::SettingsDamaged => settings.fault().map(str::to_owned),
+            // Stale settings, and daemons that ignore them, are reported only if any exist.
             Problem::SettingsStale => when(!settings.is_empty() && locks.name_settings.is_stale()),
             Problem::Draining => when(locks.is_draining()),
             Problem::CrashDelay => lock_dir.all_withheld_for().map(|left| format!("{} left", time_in_words(left.0))),
@@ -70,8 +72,9 @@ impl Diagnosis {
         self.problems.iter().map(|(problem, _)| *problem)
     }
 
-    /// The report for a client. Details name hosts, users and rules, so a client that may not look
-    /// at all locks gets only those of failures, which a refusal shows as well.
+    /// Returns the report for a client. Details name hosts, users and rules, so they need the right
+    /// to look at all locks (`may_look`). The details of failures are the exception, since a
+    /// refusal shows them anyway.
     pub(crate) fn report(&self, may_look: bool) -> HealthReport {
         let report = |(problem, details): &(Problem, String)| {
             let mut message = problem.summary().to_owned();

@@ -31,14 +31,15 @@ const SERVER_BYTES_MAX: usize = 300;
 /// The longest text of a version, with what a distribution adds.
 const VERSION_BYTES_MAX: usize = 64;
 
-/// What a daemon shows. Whoever writes one gives the locks to [`Board::json`], as text.
+/// What one daemon shows to the others. The writer leaves `locks` empty, and passes the cached
+/// [`LockText`]s to [`Board::json`] instead.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Board {
     /// Its host.
     pub(super) node: String,
     /// Its process.
     pub(super) pid: u32,
-    /// Whether it records the history, or records that it does not. Up to release 0.3 none does.
+    /// Whether its release has the history: true from 0.4 on, even with `--history-bytes 0`.
     #[serde(default)]
     pub(super) history: bool,
     /// Where other hosts can reach it, as clients name a server.
@@ -83,13 +84,14 @@ pub(super) struct Board {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct LockText {
     whole: Box<[u8]>,
-    /// With only the first waiters and members, if it has many.
+    /// A shorter text, with only the first waiters and members. `None` if `whole` is short already.
     cut: Option<Box<[u8]>>,
     pub(super) has_waiters: bool,
 }
 
 impl CachedLock for LockText {
     fn cached(lock: LockView, _: &[Self]) -> Self {
+        // A board has no obstacles, since each reader works them out for itself.
         let mut lock = LockView { obstacle: None, ..lock }.into_wire();
         let has_waiters = !lock.waiters.is_empty();
         let has_long_queue = lock.waiters.len() > BOARD_SESSIONS_MAX;
@@ -101,6 +103,7 @@ impl CachedLock for LockText {
         if !has_long_queue && whole.len() <= LIST_BYTES_ENOUGH {
             return Self { whole, cut: None, has_waiters };
         }
+        // The conversion back from the wire form works out an obstacle, so clear it again.
         let mut lock = LockView { obstacle: None, ..LockView::from(lock) };
         lock.waiters.truncate(BOARD_SESSIONS_MAX);
         Self { whole, cut: Some(json_of(&lock.into_reply()).into()), has_waiters }
@@ -133,8 +136,9 @@ impl Board {
         self.renew_ms.is_some_and(|renew_ms| age_ms > renew_ms.saturating_add(BOARD_LATE_MS))
     }
 
-    /// Returns the board as it is written, with as much as there is room for. Long queues are cut
-    /// first. After that, either the waits or the locks are halved until it fits.
+    /// Returns the JSON to write, within [`BOARD_BYTES_MAX`]. If it is too long, all locks first
+    /// switch to their cut texts. After that, either the waits or the locks are halved until it
+    /// fits.
     pub(super) fn json<'a>(mut self, locks: impl IntoIterator<Item = &'a LockText>) -> Vec<u8> {
         let mut locks = Vec::from_iter(locks);
         let mut form = Form::Whole;
@@ -146,6 +150,8 @@ impl Board {
             if form == Form::Whole {
                 form = Form::Cut;
             } else if self.waits.sessions.len() > locks.len() / 8 {
+                // The waits give way first, down to one session for eight locks, so that a full
+                // board keeps some of both. The most relevant sessions are in front, and stay.
                 self.waits.sessions.truncate(self.waits.sessions.len() / 2);
             } else {
                 let half = locks.len() / 2;
@@ -159,7 +165,7 @@ impl Board {
     fn with_locks(&self, locks: &[&LockText], form: Form) -> Vec<u8> {
         let texts = || locks.iter().map(|lock| lock.text(form));
         let mut json = json_of(self);
-        // The closing brace.
+        // Remove the closing brace, to append one more member.
         json.pop();
         json.extend(b",\"locks\":[");
         json.reserve_exact(texts().map(|text| text.len() + 1).sum::<usize>() + 2);
@@ -193,6 +199,8 @@ impl BoardContent for Board {
             sanitize_lock(lock, board.now_ms);
         }
         board.waits = Waits::bounded(board.waits.daemon, board.waits.sessions);
+        // No real session is within more than `ENCLOSING_MAX` others, so this drops only forged
+        // entries. The search for deadlocks then knows nothing of such a session.
         board.waits.sessions.retain(|party| party.job.as_ref().is_none_or(|job| job.within.len() <= ENCLOSING_MAX));
         for name in board.waits.sessions.iter_mut().filter_map(|party| party.name.as_mut()) {
             clean(name, HELLO_NAME_BYTES_MAX);
@@ -200,6 +208,7 @@ impl BoardContent for Board {
         Some(board)
     }
 
+    /// Whether the board has nothing to say once its daemon is gone.
     fn is_empty(&self) -> bool {
         self.locks.is_empty() || self.handed_over
     }
@@ -207,6 +216,7 @@ impl BoardContent for Board {
 
 /// Bounds a lock of a board that was written at `now_ms`, and turns its times into ages.
 fn sanitize_lock(lock: &mut LockView, now_ms: u64) {
+    // A delay whose cause this release does not know is dropped.
     let delay = lock.delay.take().filter(|delay| !matches!(delay.cause, DelayWord::Other(_)));
     lock.delay = delay.map(|delay| shortened(delay, now_ms));
     if let Some(proxy) = lock.delay.as_mut().and_then(|delay| delay.proxy.as_mut()) {
@@ -215,6 +225,7 @@ fn sanitize_lock(lock: &mut LockView, now_ms: u64) {
     lock.alias_of.take_if(|name| LockName::parse(name.as_bytes()).is_err());
     lock.mode.take_if(|mode| !is_known(mode));
     if let Some(pool) = &mut lock.pool {
+        // The size comes from the reading daemon's own settings. A board only says what is in use.
         pool.size = None;
         sanitize_members(&mut pool.members_in_use);
     }
@@ -233,6 +244,7 @@ fn sanitize_lock(lock: &mut LockView, now_ms: u64) {
     lock.last_known = Vec::new();
 }
 
+/// Whether this release knows a mode. [`ModeWord::POOL`] is one of the `Other` words.
 fn is_known(mode: &ModeWord) -> bool {
     !matches!(mode, ModeWord::Other(_)) || *mode == ModeWord::POOL
 }

@@ -1,5 +1,7 @@
-//! [`Cursors`]: the lists that sessions are paging through. Only the first page of a list waits for
-//! a reading: one for each page would make its cost grow with the square of its length.
+//! [`Cursors`]: remembers which sessions are paging through a list of locks.
+//!
+//! Only the first page of a list waits for a fresh reading of the boards. A reading for each page
+//! would make the cost of a list grow with the square of its length.
 
 use std::sync::Mutex;
 use std::time::Instant;
@@ -11,11 +13,11 @@ use crate::limits::{LIST_CURSOR_MS, LIST_CURSORS_MAX};
 use distrilock_engine::SessionId;
 use distrilock_protocol::name::LockName;
 
-/// Where a list goes on.
+/// Where a session's next page of a list begins.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Cursor {
     pub(crate) session: SessionId,
-    /// The last name that it was given.
+    /// The last name on the session's previous page.
     pub(crate) after: LockName,
     /// Whose runs were read for the list, if any.
     pub(crate) runs_of: Option<RunsOf>,
@@ -26,7 +28,8 @@ pub(crate) struct Cursor {
 pub(crate) struct Cursors(Mutex<Vec<(Cursor, Instant)>>);
 
 impl Cursors {
-    /// A session was given a page, and more follow.
+    /// Records that a session was given a page and that more follow. At the limit, the oldest
+    /// cursor is dropped.
     pub(crate) fn keep(&self, cursor: Cursor) {
         let mut cursors = locked(&self.0);
         if cursors.len() >= LIST_CURSORS_MAX {

@@ -1,4 +1,8 @@
 //! Merges the boards that were read into one view of the other daemons, [`RemoteLocks`].
+//!
+//! For each lock, the holders of all boards are joined, and the waiters are sorted by their *rank*:
+//! the time of the request, shifted by its priority. The lowest rank is served first. The boards of
+//! dead daemons contribute only the last known holders.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -40,7 +44,8 @@ impl RemoteLocks {
             let mut lock = LockView::free(name.to_string());
             reading.add_holders(&shown, &mut lock);
             let queue = reading.add_waiters(&shown, &mut lock);
-            // A full board without this lock may have left out a part of its queue.
+            // Positions in the queue are known only if every full board shows this lock. One that
+            // does not may have left out some of its waiters.
             if shown.iter().filter(|shown| is_full(shown.found)).count() == full_boards {
                 elsewhere.queues.insert(name.clone(), queue);
             }
@@ -52,7 +57,8 @@ impl RemoteLocks {
         elsewhere
     }
 
-    /// Adds the locks that stay closed after their daemons have died.
+    /// Adds the locks that keepers still hold after their daemons have died, each with the delay
+    /// that is left.
     pub(super) fn add_kept(&mut self, kept: Vec<KeptLocks>) {
         for KeptLocks { locks, time_left } in kept {
             for name in locks {
@@ -97,8 +103,11 @@ fn is_full(found: &FoundBoard<Board>) -> bool {
     found.runs && found.board.unlisted > 0
 }
 
-/// The boards of daemons whose waiters may have no place in the queue. Release 0.3 has a place for
-/// as many names as fit on its page.
+/// Returns the boards of running daemons whose waiters may *compete*: they try for a lock without a
+/// place in the queue of all daemons.
+///
+/// Either the board says so, or its daemon is of release 0.3 (it has waiters, but no `ahead_ms`)
+/// and waits for more names than fit on its page of the queue.
 fn competing(boards: &[FoundBoard<Board>]) -> Vec<&Board> {
     const PAGE_NAMES: usize = 90;
     let mut competing = Vec::new();
@@ -179,6 +188,7 @@ impl ReadContext<'_> {
             }
         }
         all.mode = all.holders.first().map(|holder| holder.mode.clone());
+        // A pool can have more holders than are listed, so it gets their total as well.
         if all.mode == Some(ModeWord::POOL.into()) {
             let of_pool = of_running(shown).filter(|shown| shown.lock.pool.is_some());
             let total = of_pool.map(|shown| shown.lock.holder_count()).fold(0, usize::saturating_add);
@@ -186,8 +196,9 @@ impl ReadContext<'_> {
         }
     }
 
-    /// When a board was written, on this process's clock: as the queue converts times, so that both
-    /// have the same ranks; or else by the stamp of the file.
+    /// Returns when a board was written, on this process's clock. If both daemons know their
+    /// offsets to the queue's clock, those are used, so that the ranks here match the queue's.
+    /// Otherwise the file's modification time is used.
     fn written_ms(&self, found: &FoundBoard<Board>) -> i64 {
         match found.board.ahead_ms.zip(self.ahead_ms) {
             Some((theirs, ours)) => theirs.saturating_sub(ours).saturating_add_unsigned(found.board.now_ms),
@@ -195,7 +206,8 @@ impl ReadContext<'_> {
         }
     }
 
-    /// Lists the first waiters of all boards, and counts the others.
+    /// Lists the first waiters of all running daemons in `all`, and counts all of them. Returns the
+    /// ranks by board, from which positions in the queue are computed. Competing waiters have none.
     fn add_waiters(&self, shown: &[OnBoard<'_>], all: &mut LockView) -> Queue {
         let mut queue = Queue::EMPTY;
         let mut waiters = Vec::new();
@@ -209,7 +221,8 @@ impl ReadContext<'_> {
             let written_ms = self.written_ms(found);
             let queues = !self.competing.iter().any(|board| std::ptr::eq(*board, &*found.board));
             for (index, waiter) in lock.waiters.iter().enumerate() {
-                // It may have come before this host's clock began.
+                // `since_ms` is the waiter's age when the board was written. The rank is signed,
+                // since the request may have come before this host's clock began.
                 let rank = rank(0, waiter.priority).saturating_add(written_ms).saturating_sub_unsigned(waiter.since_ms);
                 if queues {
                     ranks.push(rank);

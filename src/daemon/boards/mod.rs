@@ -67,7 +67,8 @@ use daemons::DaemonList;
 
 const FRESH: Duration = Duration::from_millis(BOARD_FRESH_MS);
 
-/// What sessions and the thread of the boards know of each other.
+/// The state that sessions share with the threads of the boards. A *reading* is one pass over the
+/// boards of all other daemons.
 #[derive(Debug)]
 pub(crate) struct Boards {
     locks: Arc<Locks>,
@@ -76,7 +77,7 @@ pub(crate) struct Boards {
     node: String,
     /// Whether this daemon shows its locks to others.
     writes: bool,
-    /// What other daemons show.
+    /// The latest reading.
     shown: Cached<Arc<RemoteLocks>>,
     daemons: Cached<Arc<DaemonList>>,
     pub(crate) runs: Arc<Runs>,
@@ -89,7 +90,7 @@ pub(crate) struct Boards {
     /// How often this daemon has written its board, and how often that has failed.
     written: AtomicU64,
     failed: AtomicU64,
-    /// This daemon's board.
+    /// The path of this daemon's board, if it has one to remove.
     own: Mutex<Option<PathBuf>>,
     /// The request for the board that goes with a hand-over.
     last_board: Mutex<Option<LastBoard>>,
@@ -154,7 +155,8 @@ impl Boards {
         self.last_read()
     }
 
-    /// What a session has to wait for, if anything, before it answers from the boards and `runs`.
+    /// Returns the future that a session must await before it answers from the boards, and about
+    /// the `runs` of jobs if it asks for those. Returns `None` if there is nothing to wait for.
     pub(crate) fn reading(self: &Arc<Self>, runs: Option<RunsQuestion>) -> Option<impl Future<Output = ()> + use<>> {
         let is_ready = runs.is_none() && self.is_fresh();
         if is_ready || self.has_ended() {
@@ -228,6 +230,7 @@ impl Boards {
         self.ended.load(Ordering::SeqCst)
     }
 
+    /// Whether anybody needs readings: a recent question, a pending request, or a watcher.
     fn is_asked(&self) -> bool {
         let asked_ms = self.asked_ms.load(Ordering::Relaxed);
         let recently = asked_ms > 0 && now_ms().saturating_sub(asked_ms) < BOARD_ASKED_MS;

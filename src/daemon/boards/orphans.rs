@@ -1,5 +1,6 @@
-//! Holds that ended with their daemon. A daemon that is killed logs nothing, but its board stays:
-//! the next daemon of the host adds what it shows to the history (docs/internals/decisions/0042).
+//! Records the holds that ended with their daemon. A daemon that is killed logs nothing, but its
+//! board stays. The next daemon of the host adds the holds on it to the history
+//! (docs/internals/decisions/0042).
 //!
 //! A board has the holds of at least a second, and a daemon with `--no-board` has none. The next
 //! daemon logs them when it starts. On a local file system, one that already runs does so as soon
@@ -21,7 +22,7 @@ use distrilock_protocol::pool::{Labels, Member, Share};
 /// Adds the holds of this host's dead daemons to the history, unless another daemon has done that.
 pub(super) fn report(boards: &Boards) {
     let lock_dir = &boards.locks.storage.lock_dir;
-    // The host's name may be that of a container, and a local directory has only one host.
+    // In a local directory, every board is of this host, even if it has a container's host name.
     let is_of_this_host = |board: &Board| lock_dir.network().is_none() || board.node == boards.node;
     for orphaned in claim_orphaned_boards(lock_dir, is_of_this_host) {
         for lock in &orphaned.board.locks {
@@ -34,10 +35,13 @@ pub(super) fn report(boards: &Boards) {
 
 /// Reconstructs the event of a hold from a board. Returns `None` if the board's texts are invalid.
 fn hold_of(orphaned: &OrphanedBoard<Board>, holder: &Claimant, lock: &LockView) -> Option<RecordedEvent> {
+    // `ago_ms` is how long ago the hold ended.
     let (ago_ms, ended) = match orphaned.died_ago_ms {
         Some(ago_ms) => (ago_ms, "its daemon died"),
         None => (orphaned.age_ms, "its daemon died, at this time or later"),
     };
+    // `holder.since_ms` is an age. This turns it back into the moment of the grant on the dead
+    // daemon's clock, which is part of the hold's id in the history.
     let since_ms = orphaned.board.now_ms.saturating_sub(holder.since_ms);
     let mut claim = Claim::new(holder.session.parse().ok()?, holder.lock_mode().into(), Moment(since_ms));
     claim.slots = holder.taken.clone().into();
@@ -52,6 +56,7 @@ fn hold_of(orphaned: &OrphanedBoard<Board>, holder: &Claimant, lock: &LockView) 
         orphan: Some(Orphan { node: Some(orphaned.board.node.clone()), ago_ms }),
         introduction: Some(holder.introduction.clone().into()),
         identity: holder.identity.clone(),
+        // Its age at the board's last write, plus the time from that write to the death.
         held_ms: Some(holder.since_ms.saturating_add(orphaned.age_ms.saturating_sub(ago_ms))),
         waited_ms: None,
         ended: Some(ended.to_owned()),

@@ -1,5 +1,5 @@
-//! Two threads of the boards: one writes this daemon's board and reads those of others, the other
-//! takes the snapshots for watchers.
+//! Runs the two threads of the boards. One writes this daemon's board and reads those of others.
+//! The other takes snapshots of all locks for the sessions that watch them.
 
 use std::io;
 use std::sync::Arc;
@@ -60,6 +60,7 @@ fn take_snapshots(boards: &Boards) {
         let are_old_ones_left = boards.watchers.drop_old_snapshots();
         if !boards.watchers.is_watched() {
             shards = ShownShards::new();
+            // Wake up again only if there are old snapshots still to drop.
             if are_old_ones_left {
                 thread::park_timeout(every)
             } else {
@@ -99,13 +100,15 @@ struct BoardThread {
     is_unwritten: bool,
     /// Whether the board says that this daemon is drained.
     draining: bool,
-    /// When it last changed, and when it is written again without a change, on this host's clock.
+    /// When the board last changed, on this host's clock.
     changed_ms: u64,
+    /// When the board is written again even without a change, on the same clock.
     renew_at_ms: u64,
     /// Writing failed the last time, which was logged.
     fails: bool,
     /// Whether the waiters here have no place in the queue of all daemons.
     competes: bool,
+    /// The boards of others as they were last read.
     read: ReadBoards<Board>,
     /// How many boards of daemons that do not run were found the last time.
     dead: usize,
@@ -151,12 +154,14 @@ impl BoardThread {
             let earliest = Instant::now() + DUTY_CYCLE.after(begun.elapsed());
             // A reading between two writings does not postpone the second one.
             let due = earliest.max(last_scan.unwrap_or(begun) + every);
-            // Only a reading delays the next one: what is known may be of any age otherwise.
+            // The duty cycle applies only after a reading. After a round without one, the last
+            // reading may be of any age, so a request is served at once.
             let earliest = if reads { earliest } else { begun };
             let is_awaited = || boards.shown.is_wanted() || (boards.watchers.has_new_watcher() && !boards.is_fresh());
             rest(&boards, earliest, due, is_awaited);
         }
-        // The board stays locked until the process ends: an unlocked one is that of a dead daemon.
+        // The daemon is ending. This thread stays to serve a hand-over, and to keep the board
+        // locked until the process ends: an unlocked one is that of a dead daemon.
         loop {
             let request = locked(&boards.last_board).take();
             let Some(LastBoard { free_at_ms, to }) = request else {
@@ -173,7 +178,8 @@ impl BoardThread {
     /// Updates the locks and the waits that the board shows, and notes whether they have changed.
     fn scan_locks(&mut self) {
         let locks_differ = self.shards.collect(&self.boards.locks, BOARD_LOCKS_PER_SHARD_MAX);
-        // What has lasted for long enough to be among the waits is among the locks, too.
+        // The board shows a wait only if it also shows its lock. So if it had no locks and still
+        // has none, there are no waits to collect.
         if !locks_differ && self.shards.locks().next().is_none() {
             return;
         }
@@ -197,6 +203,7 @@ impl BoardThread {
             let mut lock = LockView::clone(lock);
             lock.waiters = Vec::new();
             lock.waiters_total = None;
+            // In the file, a delay has the moment of its end, not a duration.
             lock.delay = Some(LockDelay::new(DelayWord::Restart, free_at_ms));
             LockText::cached(lock, &[])
         };
@@ -212,6 +219,7 @@ impl BoardThread {
 
     /// Writes this daemon's board, if it has changed or is due to be renewed.
     fn publish(&mut self) {
+        // A board that is no longer valid, as after a broken lease, is replaced by a new file.
         if self.own.as_ref().is_some_and(|own| !own.is_valid(&self.boards.locks.storage.lock_dir)) {
             self.own = None;
             self.boards.leave();
@@ -309,9 +317,10 @@ impl BoardThread {
         let begun_ms = now_ms();
         let here_ms = i64::try_from(begun_ms).unwrap_or(i64::MAX);
         let ahead_ms = self.state.server_clock.rough_ahead_ms(lock_dir).ok();
-        // Without a clock nothing is old.
+        // The time on the clock that stamps files, from which the ages of the boards are computed.
+        // If that clock is unknown, `i64::MIN` makes no board look old.
         let now_ms = ahead_ms.map_or(i64::MIN, |ahead_ms| here_ms + ahead_ms);
-        // While resources are short, what was read before is all that is known.
+        // If the boards cannot be read just now, the previous reading stays.
         let Ok(found) = read_boards(&lock_dir.dir, self.own.as_ref(), now_ms, &mut self.read) else {
             self.boards.shown.finish(Instant::now(), None);
             return;
@@ -319,7 +328,8 @@ impl BoardThread {
         let dead = found.iter().filter(|found| !found.runs).count();
         let has_new_death = dead > self.dead;
         self.dead = dead;
-        // On a file server, the board of a living daemon also loses its lock, with the lease.
+        // Only in a local directory does an unlocked board prove a death. On a file server, a
+        // living daemon's board is also unlocked if its lease breaks.
         if has_new_death && lock_dir.network().is_none() {
             orphans::report(&self.boards);
         }
@@ -348,7 +358,8 @@ impl BoardThread {
     }
 }
 
-/// After how long a board is written again that has been the same for this long.
+/// Returns how long to wait before renewing a board: a quarter of the time for which it has been
+/// unchanged, within [`BOARD_RENEWED_MS`]. If the host crashes, the last write dates its death.
 fn renewal_ms(unchanged_ms: u64) -> u64 {
     (unchanged_ms / 4).clamp(*BOARD_RENEWED_MS.start(), *BOARD_RENEWED_MS.end())
 }

@@ -23,12 +23,13 @@ pub(super) struct Appender {
     pruned_ms: u64,
 }
 
-/// What is written at once.
+/// The input of one write. Its times are on the directory's clock.
 pub(super) struct Batch<'a> {
     pub(super) lines: &'a [u8],
     /// When this process started, and what time it is.
     pub(super) started_ms: u64,
     pub(super) now_ms: u64,
+    /// Set if this is the process's last write.
     pub(super) closing: Option<Closing>,
 }
 
@@ -54,7 +55,9 @@ impl Appender {
         self.segment.is_some()
     }
 
-    /// Writes once. After a failure, the next lines begin another segment.
+    /// Appends a batch in one write. Before that, it prunes old segments if a check is due, and
+    /// creates a segment if there is none. After a failed write, the next batch begins another
+    /// segment.
     pub(super) fn append(&mut self, lock_dir: &LockDirectory, batch: &Batch<'_>) -> io::Result<()> {
         let mut text = if self.segment.is_some() { Vec::new() } else { self.head.clone() };
         text.extend(batch.lines);
@@ -73,7 +76,8 @@ impl Appender {
         let mut segment = match self.segment.take() {
             Some(segment) => segment,
             None => {
-                // What goes on is repeated in each segment, which must not take most of the room.
+                // A new segment begins by repeating all holds and waits that go on. It gets at
+                // least twice that size, so that the repetition does not fill it.
                 self.full_bytes = self.bound.segment_bytes().max(2 * text.len() as u64);
                 OwnSegment::create(lock_dir, batch.started_ms)?
             }
@@ -94,6 +98,7 @@ impl Appender {
             return Err(error);
         }
         self.pruned_ms = 0;
+        // A closed segment is dropped here, which unlocks it.
         if closing.is_none() {
             self.segment = Some(segment);
         }

@@ -50,8 +50,9 @@ impl Changes {
         joined
     }
 
-    /// Keeps one record of each pause, which has one for its beginning and may have several for its
-    /// end. The daemon that ended it knows best, and then the first one that noticed the end.
+    /// Keeps one record for each id. A pause has a record of its beginning, and may have several of
+    /// its end. The best one sorts first: the one that says who ended the pause, or else the one
+    /// with the earliest end.
     fn keep_best_records(&mut self) {
         self.all.sort_by_key(|(id, change)| (*id, change.ended_by.is_none(), change.ended_at_ms.unwrap_or(u64::MAX)));
         self.all.dedup_by_key(|(id, _)| *id);
@@ -114,6 +115,7 @@ fn supply_end(pause: &mut HistoryChange, now_ms: u64) {
     if now_ms.saturating_sub(pause.at_ms) < HISTORY_CONTINUED_MS {
         return;
     }
+    // Its real end is unknown, so it counts with a length of 0.
     pause.ended_at_ms = Some(pause.at_ms);
     pause.ended = Some(NO_END.to_owned());
 }

@@ -1,6 +1,6 @@
-//! Finds the gaps in the history that daemons of releases up to 0.3 cause, which write none. They
-//! do write a board once they have held a lock for a second, which is when the history begins to
-//! miss something.
+//! Finds the gaps in the history that are caused by daemons of releases up to 0.3, which write no
+//! history. They do write a board once they have held a lock for a second, which is when the
+//! history begins to miss something.
 
 use std::io;
 

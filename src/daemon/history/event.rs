@@ -1,4 +1,7 @@
 //! Converts events to the form in which the lock directory stores them.
+//!
+//! Stored times are on the *directory's clock*: the one that stamps files, which all hosts share.
+//! Each event has an id that every process computes alike, so that a reader can match its records.
 
 use distrilock_engine::time::Moment;
 use sha2::{Digest, Sha256};
@@ -23,9 +26,10 @@ pub(super) fn id_of(node: &str, name: &LockName, claim: &Claim, is_held: bool) -
     id_of_text(&format!("{node} {name} {session} {since_ms} {is_held}"))
 }
 
+/// Returns the first 48 bits of a text's SHA-256.
 fn id_of_text(text: &str) -> u64 {
     let digest = Sha256::digest(text);
-    // JSON tools keep 53 bits.
+    // Many JSON tools round integers of more than 53 bits.
     digest[..6].iter().fold(0, |id, byte| id << 8 | u64::from(*byte))
 }
 
@@ -54,7 +58,8 @@ impl Encoder<'_> {
         let RecordedEvent { name, claim, held_ms, waited_ms, orphan, .. } = event;
         let took_ms = held_ms.or(*waited_ms).unwrap_or(0);
         let since_ms = match orphan {
-            // Its claim's times are on the clock of another process.
+            // An orphan's claim has times of another process's clock, so count back from the moment
+            // at which it was found: first to its end, and then to its beginning.
             Some(orphan) => self.at(event.at_ms).saturating_sub(orphan.ago_ms).saturating_sub(took_ms),
             None => self.at(claim.since.0),
         };
@@ -84,8 +89,9 @@ impl Encoder<'_> {
     }
 }
 
-/// Moves a change to a clock that is ahead of the wall clock. Returns it with its id, at which all
-/// daemons arrive for the same pause.
+/// Converts the times of a change from the wall clock to the directory's clock, which is `ahead_ms`
+/// ahead. Returns it with its id. That is computed before the conversion, so that all daemons get
+/// the same id for the same pause.
 pub(super) fn encode_change(mut change: v1::HistoryChange, ahead_ms: i64) -> (u64, v1::HistoryChange) {
     let v1::HistoryChange { lock, what, at_ms, member, text, .. } = &change;
     let id = id_of_text(&format!("{lock} {what} {at_ms} {} {text}", member.as_deref().unwrap_or_default()));
@@ -96,7 +102,8 @@ pub(super) fn encode_change(mut change: v1::HistoryChange, ahead_ms: i64) -> (u6
     (id, change)
 }
 
-/// Returns the records of an event, on a clock that is ahead of the wall clock.
+/// Returns the records of a change of settings. The directory's clock is `ahead_ms` ahead of the
+/// wall clock. A long list of members takes several records.
 pub(super) fn encode_settings(event: SettingsEvent, ahead_ms: i64) -> Vec<Extension> {
     match event {
         SettingsEvent::Change(change) => {
@@ -119,6 +126,7 @@ fn add_extent(claim: &Claim, event: &mut v1::HistoryEvent) {
         Extent::Slots { of, take } => {
             event.slots = Some(of.into());
             event.taken = claim.slots.iter().map(|slot| u32::from(*slot)).collect();
+            // A waiter has no slots yet, so the event says how many it wants.
             if event.taken.is_empty() {
                 event.take = Some(take.into());
             }

@@ -20,13 +20,14 @@ pub(super) struct Location {
 /// What a hold or a wait is found and ordered by, and where its lines are.
 #[derive(Clone, Debug)]
 pub(super) struct IndexEntry {
-    /// This pointer is half the size of a `LockName`.
+    /// The lock's name. There is an entry for each event, and this pointer is half the size of a
+    /// `LockName`.
     pub(super) lock: Arc<LockName>,
     pub(super) id: u64,
     pub(super) asked_at_ms: u64,
     /// `u64::MAX` while it goes on.
     pub(super) ended_at_ms: u64,
-    /// A summary by member reads only such events.
+    /// Whether the event names members of a pool. A summary by member reads only such events.
     pub(super) has_members: bool,
     pub(super) location: Location,
 }
@@ -53,7 +54,8 @@ pub(super) struct Index {
 }
 
 impl Index {
-    /// Adds an event. Returns `None` if no daemon can have written it.
+    /// Adds an event. Returns `None`, and adds nothing, if no daemon can have written it: its times
+    /// are out of order, or its lock's name is invalid.
     pub(super) fn add(&mut self, id: u64, event: &HistoryEvent, location: Location) -> Option<()> {
         let asked_at_ms = event.asked_at_ms;
         let ended_at_ms = event.ended_at_ms.unwrap_or(u64::MAX);
@@ -80,7 +82,7 @@ impl Index {
         Some(())
     }
 
-    /// Forgets the entries of other segments, and the names that only they had.
+    /// Keeps only the entries whose segment `is_kept`, and the names that they use.
     pub(super) fn keep_segments(&mut self, is_kept: impl Fn(u32) -> bool) {
         self.entries.retain(|entry| is_kept(entry.location.segment));
         self.names.retain(|name| Arc::strong_count(name) > 1);

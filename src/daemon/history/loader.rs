@@ -41,7 +41,8 @@ impl Loader {
         }
     }
 
-    /// Keeps an event that no file has in this form.
+    /// Stores an event that was pieced together from several records, and returns its location in
+    /// memory. Returns `None` if that does not fit the 32 bits of a [`Location`].
     pub(super) fn keep(&mut self, id: u64, event: &HistoryEvent) -> Option<Location> {
         let line = Record::End(id, event.clone()).line();
         let line = line.trim_ascii_end();

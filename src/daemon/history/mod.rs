@@ -238,7 +238,8 @@ impl DirectoryHistory {
         let mut earliest = Instant::now();
         loop {
             let due = earliest.max(Instant::now() + every);
-            // In this order, an idle daemon wakes once for each round.
+            // First wait until a round is due or asked for, and then until the delay after the last
+            // round is over. In this order, an idle daemon wakes only once for each round.
             drop(self.wait(due, |state| state.closing.is_some() || state.awaited > state.begun));
             let mut state = self.wait(earliest, |state| state.closing.is_some());
             let closing = state.closing.take();
@@ -300,8 +301,9 @@ impl DirectoryHistory {
         }
     }
 
-    /// Reads the history, unless all questions are for further pages of what was read. Returns it,
-    /// and how far the directory's clock is ahead.
+    /// Updates `reading` to cover the periods of all `queries`. Returns it, and how far the
+    /// directory's clock is ahead of this process's. If they all ask for further pages of what was
+    /// read, the old reading is used as it is.
     fn refresh<'a>(
         &self,
         reader: &mut Reader,
@@ -311,12 +313,14 @@ impl DirectoryHistory {
         let lock_dir = &self.locks.storage.lock_dir;
         let ahead_ms = self.peers.server_clock.rough_ahead_ms(lock_dir)?;
         let at = |here_ms: u64| here_ms.saturating_add_signed(ahead_ms);
+        // The earliest time that any query asks for; 0 if one asks for everything.
         let asked_ms = queries.iter().map(|query| since_ms(query, at(now_ms())).unwrap_or(0)).min().unwrap_or(0);
         let are_further_pages = queries.iter().all(|query| query.after.is_some());
         if let Some(known) = reading.take_if(|known| are_further_pages && known.since_ms <= asked_ms) {
             return Ok((reading.insert(known), ahead_ms));
         }
-        // Somebody else may be paging through a longer period.
+        // If the old reading covers a longer period that was asked for recently, somebody may still
+        // be paging through it. The new reading then covers that period too.
         let longer = reading
             .take()
             .filter(|known| known.since_ms < asked_ms && now_ms() - known.needed_ms < HISTORY_READ_KEPT_MS);
@@ -327,9 +331,12 @@ impl DirectoryHistory {
             needed_ms = longer.needed_ms;
         }
 
-        // In this order: the round records the end of each pause that these settings lack.
+        // Take the settings before the writer's round. A pause that they lack has then ended before
+        // the round, which records that end.
         let settings = self.locks.name_settings.current();
         let fails_since_ms = self.await_round();
+        // Read up to twice the bound, and at least twice the default one: other daemons may have a
+        // larger bound than this one.
         let bytes_max = self.bytes.max(HISTORY_BYTES).saturating_mul(2);
         let scope = Scope { since_ms, now_ms: at(now_ms()), started_ms: at(self.started_ms), bytes_max };
         let mut new = reader.read(lock_dir, scope)?;
@@ -358,7 +365,7 @@ impl DirectoryHistory {
         let until = Instant::now() + Duration::from_millis(HISTORY_RETRY_MS);
         let state = self.wait(until, |state| state.finished >= state.awaited || state.fails_since_ms.is_some());
         if state.fails_since_ms.is_none() && state.finished < state.awaited {
-            // The writer hangs, and nothing says since when.
+            // The writer hangs, and nothing says since when, so assume since this process started.
             return Some(self.started_ms);
         }
         state.fails_since_ms

@@ -19,10 +19,11 @@ use distrilock_protocol::v1::HistoryEvent;
 #[derive(Default)]
 pub(super) struct Ongoing {
     by_id: HashMap<u64, Box<OpenEvent>>,
-    /// Since when more has been going on than `by_id` has room for, on the directory's clock.
-    unlisted_ms: Option<u64>,
-    /// The value of `unlisted_ms` that the current segment has.
-    written_unlisted_ms: Option<u64>,
+    /// The moment since which there have been more holds and waits than `by_id` has room for, on
+    /// the directory's clock. `None` if it has all. Segments store it in an `Unlisted` record.
+    overflow_since_ms: Option<u64>,
+    /// The value of `overflow_since_ms` that the current segment has.
+    written_overflow_since_ms: Option<u64>,
     /// How often the locks had changed before the last scan. `None` forces the next scan.
     scanned_changes: Option<u64>,
 }
@@ -67,10 +68,12 @@ impl Ongoing {
 
         let mut by_id = HashMap::new();
         for NamedClaim { name, mut claim, is_held } in locks.shards.claims().flatten() {
-            history.marks.of(&name, &claim).correct(&mut claim, is_held);
+            let mark = history.marks.of(&name, &claim);
+            mark.remove_inherited_wait(&mut claim, is_held);
+            // A hold also counts, however young it is, if the wait for it was long enough.
             let lasted_ms = now_ms.saturating_sub(claim.since.0).max(claim.waited.0);
             if lasted_ms < HISTORY_FROM_MS {
-                // It will become old enough without any change of the locks.
+                // It may become old enough without any change of the locks, so scan again.
                 self.force_next_scan();
                 continue;
             }
@@ -100,7 +103,7 @@ impl Ongoing {
 
     /// Whether a scan has found exactly what is known already.
     pub(super) fn agrees_with(&self, scan: &Scan) -> bool {
-        scan.is_complete == self.unlisted_ms.is_none()
+        scan.is_complete == self.overflow_since_ms.is_none()
             && scan.by_id.len() == self.by_id.len()
             && scan.by_id.keys().all(|id| self.by_id.contains_key(id))
     }
@@ -110,7 +113,12 @@ impl Ongoing {
         self.by_id.remove(&id);
     }
 
-    /// Removes what a scan no longer finds, although no end has come. Returns it with its ids.
+    /// Removes the holds and waits that a scan no longer finds although no end has come from the
+    /// backlog, and returns them with their ids.
+    ///
+    /// A hold that is returned gets recorded as ended, so it has two safeguards. A wait needs
+    /// neither: the writer only withdraws its `Open` record, and a later scan that finds it adds it
+    /// again.
     pub(super) fn remove_vanished(&mut self, scan: &Scan, encoder: &Encoder<'_>) -> Vec<(u64, HistoryEvent)> {
         let mut vanished = Vec::new();
         let mut needs_second_scan = false;
@@ -138,8 +146,9 @@ impl Ongoing {
         vanished
     }
 
-    /// Adds what is new in a scan and has not `ended` since, until the lines of all that goes on
-    /// take `bytes_max`. If anything is left out, that counts as unlisted from `from_ms` on.
+    /// Adds the new holds and waits of a scan, except those that have `ended` since. It stops when
+    /// the lines of all that goes on take `bytes_max`. If it or the scan has left anything out, an
+    /// overflow begins at `from_ms`, unless there is one already.
     pub(super) fn add_new(
         &mut self,
         scan: Scan,
@@ -165,15 +174,15 @@ impl Ongoing {
             self.by_id.insert(id, open);
         }
         if has_all {
-            self.unlisted_ms = None;
-        } else if self.unlisted_ms.is_none() {
-            self.unlisted_ms = Some(from_ms);
+            self.overflow_since_ms = None;
+        } else if self.overflow_since_ms.is_none() {
+            self.overflow_since_ms = Some(from_ms);
         }
     }
 
     /// Whether the current segment lacks the latest `Unlisted` record.
     pub(super) fn has_unwritten_overflow(&self) -> bool {
-        self.unlisted_ms != self.written_unlisted_ms
+        self.overflow_since_ms != self.written_overflow_since_ms
     }
 
     /// Whether the current segment lacks an `Open` record.
@@ -184,7 +193,7 @@ impl Ongoing {
     /// Appends the records that the current segment lacks to `lines`.
     pub(super) fn encode_unwritten(&self, encoder: &Encoder<'_>, lines: &mut Vec<u8>) {
         if self.has_unwritten_overflow() {
-            lines.extend(Record::Unlisted(self.unlisted_ms).line());
+            lines.extend(Record::Unlisted(self.overflow_since_ms).line());
         }
         for (id, open) in &self.by_id {
             if !open.is_written {
@@ -198,7 +207,7 @@ impl Ongoing {
         for open in self.by_id.values_mut() {
             open.is_written = true;
         }
-        self.written_unlisted_ms = self.unlisted_ms;
+        self.written_overflow_since_ms = self.overflow_since_ms;
     }
 
     /// Notes that a new segment begins, which has nothing yet.
@@ -206,7 +215,7 @@ impl Ongoing {
         for open in self.by_id.values_mut() {
             open.is_written = false;
         }
-        self.written_unlisted_ms = None;
+        self.written_overflow_since_ms = None;
     }
 }
 

@@ -12,7 +12,8 @@ use super::loader::{BATCH_BYTES_MAX, Loader};
 use super::segment::Provisional;
 use distrilock_protocol::v1::HistoryEvent;
 
-/// With how many holds of the same id a record is compared.
+/// With how many holds of the same id a record is compared at most. Each stands for another boot of
+/// the host.
 const REBOOTS_MAX: usize = 16;
 
 /// How far two processes may differ on when a hold began: each estimates the file server's clock.
@@ -80,6 +81,8 @@ impl OpenHolds {
             return;
         };
         let known = &mut holds[position];
+        // Keep the record with the higher rank. If that lacks the client's address, as one made
+        // from a board does, take the details from the other.
         let worse = if rank > known.rank { std::mem::replace(known, offered) } else { offered };
         if !known.details.has_peer && worse.details.has_peer {
             known.details = worse.details;

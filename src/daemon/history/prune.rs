@@ -1,5 +1,5 @@
-//! The bound of the history. Every daemon that writes deletes the oldest segments, whoever has
-//! written them, so that the bound holds however many daemons come and go.
+//! Keeps the history within `--history-bytes`. Every daemon that writes deletes the oldest
+//! segments, whoever has written them, so that the bound holds however many daemons come and go.
 
 use std::io;
 
@@ -11,13 +11,14 @@ use crate::limits::{HISTORY_SEGMENT_BYTES_MIN, HISTORY_SEGMENTS_MAX};
 pub(super) struct Bound(pub(super) u64);
 
 impl Bound {
-    /// A segment is closed once it has this much. The oldest part goes a segment at a time.
+    /// The size at which a segment is closed. It is a small part of the bound, since pruning
+    /// deletes whole segments.
     pub(super) fn segment_bytes(self) -> u64 {
         (self.0 / 128).max(HISTORY_SEGMENT_BYTES_MIN)
     }
 
-    /// What a daemon writes at once at most, of what has ended and of what goes on: a flood does
-    /// not wipe out the history within seconds.
+    /// The most that one write may have of ended events, and again of ongoing ones, so that a flood
+    /// cannot wipe out the history within seconds.
     pub(super) fn write_bytes(self) -> usize {
         usize::try_from(self.0 / 32).unwrap_or(usize::MAX)
     }
@@ -27,17 +28,19 @@ impl Bound {
         self.0 / 1024
     }
 
-    /// What is left after pruning: 128 daemons can write unchecked before the bound is reached.
+    /// The size to which pruning reduces the history. The eighth that stays free lets 128 daemons
+    /// each write their [`Self::unchecked_bytes`] before the bound is reached.
     fn target_bytes(self) -> u64 {
         self.0 - self.0 / 8
     }
 
-    /// The target size, given the `used` and `free` bytes. The history stops growing before it
-    /// has more than is left, since fences and stamps need room on the same file system.
+    /// The target size if the history has `used` bytes and the file system has `free` ones. The
+    /// history takes at most half of their sum, since fences and stamps need room there too.
     fn target_bytes_beside(self, used: u64, free: Option<u64>) -> u64 {
         let Some(free) = free else { return self.target_bytes() };
         let half_of_room = used.saturating_add(free) / 2;
-        // If others fill the file system, the history gives up only as much as it writes.
+        // If other files fill the file system, the history is not cut to that half at once. It
+        // shrinks only by what is written between two checks.
         let nearly_all = used.saturating_sub(self.unchecked_bytes());
         self.target_bytes().min(half_of_room.max(nearly_all))
     }
@@ -95,6 +98,7 @@ pub(super) fn prune(
             }
             bytes = bytes.saturating_sub(size(&segment));
             count -= 1;
+            // A locked segment has the holds that go on, so the loss reaches up to now.
             let lost_until_ms = if is_locked { now_ms } else { segment.written_ms.min(now_ms) };
             *pruned_ms = (*pruned_ms).max(lost_until_ms);
         }

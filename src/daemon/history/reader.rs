@@ -34,12 +34,14 @@ impl FoundSegment {
         if self.is_locked { now_ms } else { self.listed.written_ms.max(self.died_ms.unwrap_or(0)) }
     }
 
-    /// Whether it may have anything of the period that is asked for.
+    /// Whether it may have anything of the period that is asked for. Its holds can count as going
+    /// on for [`HISTORY_CONTINUED_MS`] after its last write.
     fn is_needed(&self, scope: Scope) -> bool {
         self.alive_ms(scope.now_ms).saturating_add(HISTORY_CONTINUED_MS) >= scope.since_ms
     }
 
-    /// When and how its holds have ended that have no end in any segment; `None` if they go on.
+    /// Returns the end to assume for those of its holds that have no end in any segment, or `None`
+    /// if they go on. `closing` is what the segment's last line says, if it has such a line.
     fn implied_end(&self, closing: Option<Closing>, now_ms: u64) -> Option<ImpliedEnd> {
         let at_ms = self.listed.written_ms.max(self.died_ms.unwrap_or(0));
         let how = match closing {
@@ -69,7 +71,7 @@ impl FoundSegment {
             gaps.push(gap(self.listed.started_ms, GapCause::Damaged));
         }
         if segment.closing.is_none()
-            && let Some(from_ms) = segment.unlisted_ms
+            && let Some(from_ms) = segment.overflow_since_ms
         {
             gaps.push(gap(from_ms, GapCause::Missed));
         }
@@ -80,7 +82,7 @@ impl FoundSegment {
         let end = self.implied_end(segment.closing, now_ms);
         let rank = Rank { is_late: false, goes_on: end.is_none(), alive_ms: self.alive_ms(now_ms) };
         for record in segment.open.values() {
-            // A wait that outlasts a closed segment is repeated in the next one.
+            // Waits in a closed segment are skipped: one that goes on is repeated in the next.
             if record.is_hold || segment.closing.is_none() {
                 open_holds.offer(*record, end, rank);
             }
@@ -123,6 +125,7 @@ impl Reader {
         let Scope { since_ms, now_ms, started_ms, bytes_max } = scope;
         let mut reading = Reading::new(since_ms, started_ms, Loader::new(lock_dir.dir.clone()));
         let unread = |from_ms, until_ms| Gap { from_ms, until_ms, cause: GapCause::Unread, node: String::new() };
+        // Segments that are no longer listed stay in `before`, and are dropped with it.
         let mut before = std::mem::take(&mut self.found);
         if let Some(history) = HistoryDirectory::find(&lock_dir.dir)? {
             let mut bytes_left = bytes_max;
@@ -182,8 +185,8 @@ impl Reader {
         scope: Scope,
         bytes_left: &mut u64,
     ) -> io::Result<FoundSegment> {
-        // An NFS client may list a file as it was a minute ago, so one in use is opened in any
-        // case.
+        // A segment that was unlocked and is listed as before cannot have changed. One that was
+        // locked is always opened, since an NFS client may list it as it was a minute ago.
         let is_final = before.as_ref().is_some_and(|found| !found.is_locked && found.listed == listed);
         let before = match before {
             Some(found) if is_final && !found.is_needed(scope) => return Ok(FoundSegment { content: None, ..found }),
@@ -208,6 +211,8 @@ impl Reader {
             found.content = before.content;
         }
         if found.content.is_none() {
+            // A new number makes `join` drop the index entries of the previous parse. Number 0 is
+            // skipped, since the loader uses it for events in memory.
             self.last_number = self.last_number.checked_add(1).unwrap_or(1);
             found.content = Some(Segment::parse(open.into_content(), self.last_number, Rc::make_mut(&mut self.index))?);
         }

@@ -83,17 +83,20 @@ impl Reading {
         now_ms: u64,
     ) -> HistoryPage {
         let asked_ms = since_ms(query, now_ms);
+        // The moment from which the history is still there.
         let kept_ms = self.begins_ms.max(self.pruned_ms);
         let mut page = HistoryPage::default();
         page.now_ms = now_ms;
         page.until_ms = query.until_ms.unwrap_or(now_ms).min(now_ms);
         page.since_ms = asked_ms.unwrap_or(0).max(kept_ms).min(page.until_ms);
         let is_wanted = |lock: &LockName| query.lock.as_ref().is_none_or(|wanted| wanted == lock) && sees(Some(lock));
-        // Another daemon's estimate of the clock may be a little ahead.
+        // Unlike the page's period, this one is not cut off at `now_ms`: another daemon's estimate
+        // of the clock may be a little ahead, and its latest events should still show.
         let asked = asked_ms.unwrap_or(0)..=query.until_ms.unwrap_or(u64::MAX);
         if query.settings {
             let is_shown = |change: &HistoryChange| match &query.lock {
                 Some(lock) => name_pattern::matches(&change.lock, lock.as_str()) && sees(Some(lock)),
+                // A pattern is no lock name, so its pauses need the right to see all locks.
                 None => sees(LockName::parse(change.lock.as_bytes()).ok().as_ref()),
             };
             self.add_changes(query, &asked, &is_shown, bytes, &mut page);
@@ -125,6 +128,7 @@ impl Reading {
         mut bytes: usize,
         page: &mut HistoryPage,
     ) {
+        // The cursor: the time and id of the previous page's last event. This page has older ones.
         let before = query.last_event().unwrap_or((u64::MAX, u64::MAX));
         let entries = &self.index.entries;
         let earlier = self.distinct(entries.partition_point(|entry| entry.order() < before));
@@ -192,7 +196,7 @@ impl Reading {
         })
     }
 
-    /// Returns each name from this one on, with its part of [`Self::by_name`].
+    /// Returns each name from `first` on, with the range that its events have in [`Self::by_name`].
     fn names_from(&self, first: &str) -> impl Iterator<Item = (&LockName, Range<usize>)> {
         let name_at = move |position: usize| &*self.index.entries[position].lock;
         let mut end = self.by_name().partition_point(|position| name_at(*position).as_str() < first);
@@ -203,8 +207,8 @@ impl Reading {
         })
     }
 
-    /// Returns the needed events in a part of [`Self::by_name`]. It reads ahead into the next
-    /// names that are wanted.
+    /// Loads the events in a range of [`Self::by_name`] for which `is_needed` holds. The loader
+    /// reads ahead beyond that range, into the following names for which `is_wanted` holds.
     fn events_in(
         &self,
         part: Range<usize>,

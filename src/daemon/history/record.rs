@@ -1,5 +1,6 @@
-//! [`Record`]: a line of a segment: eight digits of a checksum, a space, and a JSON value. A line
-//! that is torn or damaged costs only itself.
+//! [`Record`]: one line of a segment. It has eight hexadecimal digits of the FNV-1a checksum of a
+//! JSON value, a space, and that value, such as `{"closed":"stop"}`. A reader skips a line that is
+//! torn or damaged, and can still use the others.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,8 +9,9 @@ use crate::base::checksum::fnv1a;
 use crate::limits::HISTORY_LINE_MEMBERS_BYTES_MAX;
 use distrilock_protocol::v1::{HistoryChange, HistoryEvent};
 
-/// Times are milliseconds since 1970 on the clock that stamps files. The number beside an event is
-/// the same in all records of one hold or wait, whichever process writes them.
+/// A line of a segment. Times are milliseconds since 1970 on the clock that stamps files. The
+/// number beside an event is its id, which is the same in all records of one hold or wait,
+/// whichever process writes them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Record {
@@ -17,14 +19,15 @@ pub(super) enum Record {
     Head {
         node: String,
         is_off: bool,
-        /// Set in later lines only. Release 0.4 reports unknown records as damage, but ignores
-        /// unknown fields.
+        /// Never set in the first line. Later `Head` lines carry the newer kinds of record here,
+        /// because release 0.4 reports unknown records as damage, but ignores unknown fields.
         #[serde(skip_serializing_if = "Option::is_none")]
         extension: Option<Extension>,
     },
     /// A hold or a wait goes on. Each segment repeats those that its process had before.
     Open(u64, HistoryEvent),
-    /// A wait is over: another record says what became of it, if that is worth one.
+    /// Withdraws the `Open` record of a wait. If the wait was granted, its hold has a record of its
+    /// own.
     Over(u64),
     /// All of a hold, or of a wait without a grant.
     End(u64, HistoryEvent),
@@ -32,7 +35,8 @@ pub(super) enum Record {
     Late(u64, HistoryEvent),
     /// Something is missing in this period.
     Gap(Gap),
-    /// Since this time, more goes on than has an `Open`; `None`: no longer.
+    /// Since this time, some holds and waits have had no `Open` record, for lack of room. `None`
+    /// says that all have one again.
     Unlisted(Option<u64>),
     /// Segments were deleted that had been written until this time.
     Pruned(u64),
@@ -57,7 +61,8 @@ impl Extension {
     }
 }
 
-/// Returns how much room a member's name takes in a JSON list. It has no control characters.
+/// Returns how many bytes a member's name takes in a JSON list, with its escapes, two quotes and a
+/// comma. Names have no control characters, which would need longer escapes.
 pub(super) fn member_bytes(name: &str) -> usize {
     name.len() + name.matches(['"', '\\']).count() + 3
 }

@@ -16,6 +16,7 @@ pub(super) struct Provisional {
     /// When the hold began, or else the wait.
     pub(super) began_ms: u64,
     pub(super) is_hold: bool,
+    /// Whether it has the client's address, which a record made from a board lacks.
     pub(super) has_peer: bool,
     pub(super) location: Location,
 }
@@ -30,12 +31,13 @@ impl Provisional {
 /// The records of one file, other than the complete events, which are in the index.
 #[derive(Debug, Default)]
 pub(super) struct Segment {
-    /// What the locations of its records call it.
+    /// The number by which a [`Location`] refers to it.
     pub(super) number: u32,
     /// Its daemon's host, unless the first line is damaged.
     pub(super) node: String,
+    /// Whether its daemon has the history turned off.
     pub(super) is_off: bool,
-    /// What has no end in this segment.
+    /// The holds and waits that have an `Open` record and no end in this segment, by their ids.
     pub(super) open: HashMap<u64, Provisional>,
     /// The holds that ended without a proper record, as they were reconstructed later.
     pub(super) late: Vec<Provisional>,
@@ -45,7 +47,7 @@ pub(super) struct Segment {
     members: HashMap<u64, u32>,
     pub(super) gaps: Vec<Gap>,
     /// Since when its daemon has had more holds and waits than it could list.
-    pub(super) unlisted_ms: Option<u64>,
+    pub(super) overflow_since_ms: Option<u64>,
     /// Up to when its daemon has deleted segments; 0 if it has deleted none.
     pub(super) pruned_ms: u64,
     pub(super) closing: Option<Closing>,
@@ -110,7 +112,7 @@ impl Segment {
             }
             Record::Late(id, event) => self.late.push(Provisional::new(id, &event, location)),
             Record::Gap(gap) => self.gaps.push(gap),
-            Record::Unlisted(from_ms) => self.unlisted_ms = from_ms,
+            Record::Unlisted(from_ms) => self.overflow_since_ms = from_ms,
             Record::Pruned(until_ms) => self.pruned_ms = self.pruned_ms.max(until_ms),
             Record::Closed(closing) => self.closing = Some(closing),
         }

@@ -1,6 +1,6 @@
-//! The files of the history, in `.distrilock/history/` (decision 42). Each is a segment: one
-//! process appends to it, and has it locked for as long as it does. What the bytes mean is not
-//! known here.
+//! Creates, lists, reads and deletes the files in `.distrilock/history/` (decision 42). Each is a
+//! *segment*: one process appends to it, and keeps it locked for as long as it does. Its name
+//! begins with that process's start time and a `-`. `record` defines the content.
 
 use std::io::{self, BufRead, BufReader, Read};
 use std::os::unix::fs::{FileExt, MetadataExt};

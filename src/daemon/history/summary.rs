@@ -12,8 +12,8 @@ use crate::limits::HISTORY_USERS_MAX;
 use distrilock_protocol::limits::HELLO_NAME_BYTES_MAX;
 use distrilock_protocol::v1::{HistoryChange, HistoryEvent, HistorySummary, HistoryUser};
 
-/// A hold has the size that its daemon knew when it wrote the record. That may be this many
-/// milliseconds behind the settings, or after the end.
+/// A hold's record has the pool's size as its daemon knew it when writing. That can be the size of
+/// up to this many milliseconds before the hold began, or after it ended.
 const SIZE_LAG_MS: u64 = 10_000;
 
 /// The name and the period that are summed up.
@@ -85,8 +85,10 @@ impl Subject<'_> {
                 tally.usage.add(Span::MemberTaken(*number), held.from_ms, held.until_ms);
             }
         }
+        // Only pools have their size in the settings, so only their changes count.
         let has_size = add_sizes(if is_pool { &changes[..] } else { &[] }, sized_holds, &mut tally.usage);
         let mut summary = self.finish(tally);
+        // A name that was last held as a whole shows no size, even if it had slots before.
         let shows_size = has_size && (last_hold_had_slots || is_pool);
         if !shows_size {
             summary.slots = None;
@@ -99,6 +101,7 @@ impl Subject<'_> {
         let absences = self.absences();
         let covers_period =
             |absence: &Interval| absence.from_ms <= *self.period.start() && absence.until_ms > *self.period.end();
+        // A member that was in the pool during the period gets a summary even if nobody held it.
         let present = absences.iter().filter(|(_, absences)| !absences.iter().any(covers_period));
         let mut tallies: BTreeMap<String, Tally> =
             present.map(|(name, _)| ((*name).into(), Tally::default())).collect();
@@ -140,6 +143,7 @@ impl Subject<'_> {
         for change in self.changes.memberships(self.lock) {
             for member in &change.members {
                 let absences = all.entry(member).or_default();
+                // Joining ends the member's last absence. Leaving begins one, unless one is open.
                 if change.is_added {
                     match absences.last_mut() {
                         Some(last) => last.until_ms = last.until_ms.min(change.at_ms),
@@ -157,7 +161,8 @@ impl Subject<'_> {
         all
     }
 
-    /// Adds the pauses among these changes. Returns the numbers that it has given their members.
+    /// Adds the pauses among these changes to `usage`, which knows members by number. Returns the
+    /// number of each member that has a pause.
     fn add_pauses<'a>(&self, changes: &[&'a HistoryChange], usage: &mut Usage) -> HashMap<&'a str, usize> {
         let mut numbers = HashMap::new();
         for pause in changes.iter().copied().filter(|change| change.is_pause()) {
@@ -170,7 +175,8 @@ impl Subject<'_> {
             };
             usage.add(span, pause.at_ms, ended_ms(pause));
         }
-        // A pause outlasts the removal of its member.
+        // A pause outlasts the removal of its member, but keeps no slot idle while the member is
+        // absent. So absences count as taken.
         let absences = if numbers.is_empty() { HashMap::new() } else { self.absences() };
         for (member, number) in &numbers {
             let Some(absences) = absences.get(*member) else {
@@ -185,7 +191,8 @@ impl Subject<'_> {
         numbers
     }
 
-    /// Adds an event that had `count` slots, or all. Returns its hold, if the period has that.
+    /// Adds an event to a tally. It had `count` slots, or the whole lock for `None`. Returns the
+    /// time of its hold, or `None` if it was not granted by the end of the period.
     fn add(&self, event: &HistoryEvent, count: Option<u32>, tally: &mut Tally) -> Option<Interval> {
         let Tally { summary, waits, users, usage } = tally;
         let ended_ms = event.ended_at_ms.unwrap_or(self.now_ms);
@@ -219,8 +226,9 @@ impl Subject<'_> {
     }
 }
 
-/// Sets the size at each moment, and returns whether any is known. Where no change is recorded, as
-/// for locks with slots and with release 0.4, the size that each hold has recorded counts.
+/// Tells `usage` the lock's size over time, and returns whether any size is known; if not, it is 1.
+/// Recorded changes count first. Locks with slots and release 0.4 record none, so the size in each
+/// hold's record counts too, unless a change is close to that hold.
 fn add_sizes(changes: &[&HistoryChange], mut holds: Vec<SizedHold>, usage: &mut Usage) -> bool {
     let mut resizes = Vec::new();
     for change in changes {
@@ -250,6 +258,7 @@ fn is_near_resize(held: Interval, resizes: &[Resize]) -> bool {
 
 /// Returns how many slots or members a hold had, unless it had the whole lock.
 fn count_of(event: &HistoryEvent) -> Option<u32> {
+    // A hold of slots lists them in place of a `take`.
     if event.take.is_none() && event.slots.is_some() {
         return u32::try_from(event.taken.len().max(event.members.len())).ok();
     }

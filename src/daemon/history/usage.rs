@@ -1,5 +1,9 @@
 //! [`Usage`]: sweeps over a period, and adds up how many slots existed, were used, and were kept
 //! idle by a pause at each moment.
+//!
+//! For example, take a pool of 2 for an hour, with one slot held all the time and the pool paused
+//! for the second half. That is 60 slot-minutes used, 30 paused and 30 free. So `busy` is 60/90,
+//! and `paused` is 30/120.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
@@ -103,6 +107,7 @@ impl Moment {
     /// than its size.
     fn add_to(&self, total: &mut SlotTime, lasted_ms: u64) {
         let size = i64::from(self.size);
+        // A hold of the whole lock uses all slots, and at least one.
         let used = if self.whole > 0 { size.max(1) } else { self.slots };
         let unused = (size - used).max(0);
         let paused = if self.pauses > 0 { unused } else { self.blocked.min(unused) };
@@ -165,6 +170,7 @@ impl Usage {
                 slots = Some(moment.size);
             }
         }
+        // Rounded to six decimals. The `max` avoids a division by 0.
         let share = |part: f64, all: f64| (part / all.max(1.0) * 1e6).round() / 1e6;
         let SlotTime { used, paused, free } = total;
         Shares { busy: share(used, used + free), paused: share(paused, used + paused + free), slots }

@@ -33,7 +33,7 @@ use crate::limits::{HISTORY_BYTES_RANGE, HISTORY_FROM_MS, HISTORY_NOTICED_MAX, H
 use distrilock_engine::SessionId;
 use distrilock_protocol::name::LockName;
 
-/// How a hold ends whose end did not get into the backlog.
+/// The text for a hold or a pause that is over, although no record of its end exists.
 pub(super) const NO_END: &str = "no end recorded";
 
 /// What a writer works with.
@@ -83,7 +83,9 @@ struct ReportedStatus {
 /// Whether a status belongs to a hold, and not to an earlier one of the same session that was too
 /// short to be recorded. A failure is recorded however short its hold is.
 fn is_of_hold(status: u8, reported_ms: u64, since_ms: u64, held_ms: u64) -> bool {
-    // A job reports at its end, which is not the first millisecond of a long hold.
+    // Times have whole milliseconds, so a status from the very millisecond of the grant is
+    // ambiguous. A job reports at its end, so if this hold was long, a success then belongs to the
+    // previous one. A failure would have been recorded with its own hold.
     let ends_earlier_hold = reported_ms == since_ms && status == 0 && held_ms >= HISTORY_FROM_MS;
     reported_ms >= since_ms && !ends_earlier_hold
 }
@@ -92,7 +94,8 @@ impl<'a> Writer<'a> {
     /// With a bound of 0 bytes, it writes only that it keeps no history.
     pub(super) fn new(sources: Sources<'a>, bytes: u64) -> Self {
         let is_off = bytes == 0;
-        // One that keeps none must not delete what the others keep.
+        // A daemon that keeps no history still prunes before it writes its first line. It uses the
+        // largest bound, so that it does not delete what the others keep.
         let bound = Bound(if is_off { *HISTORY_BYTES_RANGE.end() } else { bytes });
         Self {
             sources,
@@ -126,7 +129,8 @@ impl<'a> Writer<'a> {
             while backlog.next_of_settings().is_some() {}
             return Ok(false);
         }
-        // A segment needs its last line, and what goes on needs a segment.
+        // Even without news, the last round has to close an open segment. And without a segment,
+        // the holds and waits that go on need a new one.
         let must_write = if has_segment { is_last } else { !self.ongoing.is_empty() };
 
         // The scan comes before the backlog is taken, so that what ends in between is in both.
@@ -187,7 +191,8 @@ impl<'a> Writer<'a> {
         self.sources.history.backlog.add_settings(events.collect());
     }
 
-    /// Adds the records of what has ended, and returns their ids.
+    /// Adds the records of what has ended to the pending lines. Returns the ids of this process's
+    /// holds and waits among them.
     fn add_endings(&mut self, encoder: &Encoder<'_>, endings: Endings) -> HashSet<u64> {
         let mut ended = HashSet::new();
         if endings.missed > 0 {
@@ -283,7 +288,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// When a gap begins that this round finds: the last round recorded all that began earlier.
+    /// Returns the start for a gap that this round finds. The last round recorded all that had
+    /// lasted [`HISTORY_FROM_MS`] by then, so only what began later can be missing.
     fn gap_start_ms(&self) -> u64 {
         self.last_round_ms.saturating_sub(HISTORY_FROM_MS)
     }

@@ -1,4 +1,4 @@
-//! [`Daemon`]: what the lock directory says of one daemon, and what is left open.
+//! [`Daemon`]: what the files in the lock directory show of one daemon. Each part may be unknown.
 
 use crate::base::host::host_name;
 use crate::daemon::boards::board_file::FoundBoard;

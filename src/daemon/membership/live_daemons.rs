@@ -54,7 +54,8 @@ fn examine_listed(dir: &DaemonDir, mut list: impl FnMut() -> io::Result<Vec<Stri
     for _ in 0..LISTINGS_MAX {
         let dead_before = dead_files.len();
         for keeper_file in list()? {
-            // The others are examined again, because a new file is unlocked for a moment.
+            // Only living files are skipped. One that seemed dead is examined again, because a new
+            // file is unlocked for a moment.
             if living_files.contains(&keeper_file) {
                 continue;
             }
@@ -84,6 +85,7 @@ pub(crate) fn refresh(dir: &DaemonDir, known: Daemon) -> Daemon {
     if current.liveness == Liveness::Dead {
         return refresh_from_other_files(dir, known);
     }
+    // A host shows that the file's record could be read.
     if current.host.is_some() {
         return current;
     }

@@ -25,6 +25,7 @@ const ROUNDS_BETWEEN_SCANS: u32 = 10;
 struct ClashWatch {
     locks: Arc<Locks>,
     telemetry: Arc<Telemetry>,
+    /// This daemon's presence file.
     own: Announced,
     interval: Duration,
 }
@@ -42,7 +43,8 @@ impl ClashWatch {
         loop {
             let has_seen_all = self.report_clashes();
             incomplete_in_a_row = if has_seen_all { 0 } else { incomplete_in_a_row.saturating_add(1) };
-            // A single scan may have met a daemon that was just starting.
+            // Warn once, at the second incomplete scan in a row. A single one may just have met a
+            // daemon that was starting.
             if incomplete_in_a_row == 2 {
                 tracing::warn!(
                     MESSAGE_ID = ids::STORAGE_UNPROVEN,
@@ -50,6 +52,7 @@ impl ClashWatch {
                      run distrilock doctor on this host"
                 );
             }
+            // Sleep for the interval, or until the server has forgotten this host.
             match self.own.forgotten.recv_timeout(self.interval) {
                 Ok(()) | Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,

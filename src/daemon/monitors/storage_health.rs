@@ -4,6 +4,9 @@
 //!
 //! The thread checks at most once a second. If it hangs, `/metrics`, `/readyz` and `/api/v1/node`
 //! answer after 2 s and say so.
+//!
+//! After a successful checkup, the same thread may take a [`Survey`] of the lock directory, and
+//! check that its fences have not fallen.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -26,7 +29,7 @@ use crate::limits::{CHECKUP_EVERY_MS, CHECKUP_WAIT_MS_MAX, SURVEY_EVERY_MS};
 #[derive(Debug)]
 pub(crate) struct HealthCheck {
     locks: Arc<Locks>,
-    /// A second thread can check the storage while the first one surveys it.
+    /// Runs the checkups. It has two threads, so that a checkup need not wait for a slow survey.
     worker: Arc<Worker<(), ()>>,
     /// The latest [`Health::storage`], or `None` before the first checkup.
     checkup: Cached<Option<Result<Duration, Arc<str>>>>,
@@ -157,12 +160,15 @@ impl HealthCheck {
     /// slow survey never counts as silence of the storage.
     fn end(&self, storage: Result<Duration, Arc<str>>) {
         let lock_dir = &self.locks.storage.lock_dir;
+        // On a file server, surveys are spaced out. On a local disk, each checkup makes one.
         let survey_interval = Duration::from_millis(if lock_dir.network().is_some() { SURVEY_EVERY_MS } else { 0 });
-        // Fences must not wait for the next survey: they would cause a checkup each second.
+        // A due check of the fences does not wait for the next survey, since it would cause a
+        // checkup each second until then.
         let are_fences_due = storage.is_ok() && lock_dir.fence_check_due_in_ms() == Some(0);
         let mut is_survey_due = false;
         let mut state = locked(&self.state);
         if storage.is_ok() {
+            // `refresh` calls the closure only if the last survey is too old and none is under way.
             state.survey = Some(self.survey.refresh(Instant::now(), survey_interval, || is_survey_due = true));
         }
         state.started = None;

@@ -48,6 +48,7 @@ impl Survey {
 
     /// Says how many names have records, if one kind of them is near its limit.
     pub(crate) fn too_many_records(&self) -> Option<String> {
+        // The order is that of `RECORD_KINDS`. The first three kinds all describe runs of jobs.
         let [ends, keys, stamps, sequences] = self.records.map(|count| count.files);
         let runs = stamps.max(ends).max(keys);
         if runs.max(sequences) < RECORDS_WARNING_FROM {

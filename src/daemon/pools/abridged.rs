@@ -4,6 +4,10 @@
 //! for byte the known one is replaced by a placeholder before the text is parsed, and pasted in
 //! again before it is written. Only a text that this release would write in the same way is
 //! abridged; any other is parsed in full.
+//!
+//! For example, `{"name":"gpu","members":[...]}` is parsed as
+//! `{"name":"gpu","members":[{"name":""}]}`. A *copy* is the content of one of the two files that
+//! hold the settings.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -48,7 +52,8 @@ impl Abridged {
         }
         let content = Content { revision: content.revision, text };
         let (names, notes) = stored::parse(&content)?;
-        // Unknown fields might look like pools, and would have to be written back.
+        // Give up unless this release would write exactly the same text. If it has unknown fields,
+        // they might have been mistaken for pools, and would have to be written back.
         if stored::text(&names, &notes, &Unknown::default()) != content.text {
             return None;
         }
@@ -61,12 +66,14 @@ impl Abridged {
     pub(super) fn for_pauses(content: &Content, known: &SettingsTable, named: &BTreeSet<String>) -> Option<Self> {
         let mut abridged = Self::parse(content, known)?;
         let departed = abridged.notes.departures.iter().flat_map(|departure| &departure.members);
+        // Pairs of a pool and a member to put back into it.
         let mut needed = BTreeSet::new();
         for member in named.iter().chain(departed) {
             needed.extend(known.pools_of_member(member).iter().map(|pool| (pool.clone(), member.clone())));
         }
         for name in abridged.omitted.keys() {
             let pool = abridged.names.get_mut(name)?;
+            // The first member keeps the list from being empty, so that the pool stays a pool.
             let first = &known.get(name)?.members.first()?.name;
             let paused = pool.pauses.iter().filter_map(|pause| pause.member.as_ref());
             let mentioned = paused.chain(pool.failures.keys()).chain([first]);

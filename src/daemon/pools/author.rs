@@ -18,7 +18,8 @@ pub(crate) struct Author {
     /// Its verified identity.
     pub(crate) identity: Identity,
     pub(crate) reservation_limits: ReservationLimits,
-    /// Its hello names a process, but no command line. The libraries name both.
+    /// Whether the client may be the command `distrilock`, as opposed to a library. The command's
+    /// hello names a process but no command line, and the libraries name both.
     pub(crate) may_be_the_command: bool,
 }
 
@@ -26,7 +27,8 @@ pub(crate) struct Author {
 #[derive(Debug)]
 pub(crate) struct Permitted {
     pub(crate) change: Change,
-    /// The author has the right `reserve` for the name, but not `configure`.
+    /// The author may change only its own reservations: it has the right `reserve` for the name,
+    /// but not `configure`.
     pub(crate) only_own: bool,
 }
 
@@ -129,7 +131,8 @@ pub(super) fn check_own(
         if *allow != [author] {
             return Err((ErrorWord::Denied, format!("{author} needs the right \"configure\" to reserve for others")));
         }
-        // Nobody would pass both reservations.
+        // Refuse a second reservation, unless it renews the author's own: a request has to be
+        // allowed by both, so they would block each other.
         let mut reservations = of_member.iter().chain(of_pool).filter(|pause| !pause.allow.is_empty());
         if let Some(other) = reservations.find(|pause| !(is_own(pause) && ends(pause))) {
             let advice = if is_own(other) { "; to renew that, give the same reason" } else { "" };

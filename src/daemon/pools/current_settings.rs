@@ -20,7 +20,8 @@ const NEVER_CHECKED: u64 = 0;
 #[derive(Debug, Default)]
 pub(crate) struct CurrentSettings {
     table: RwLock<Arc<SettingsTable>>,
-    /// The previous table, until the engine has the pools and the passes of the new one.
+    /// The previous table, from [`Self::replace`] until [`Self::complete`]. Meanwhile the engine is
+    /// told the new pools, and which requests may pass the new reservations.
     previous: RwLock<Option<Arc<SettingsTable>>>,
     /// Whether the table, or the previous one, says anything. Without settings, an admission costs
     /// only this load.
@@ -28,7 +29,7 @@ pub(crate) struct CurrentSettings {
     /// The monotonic moment at which a file server last showed the table to be current, or
     /// [`NEVER_CHECKED`].
     checked_ms: AtomicU64,
-    /// Whether a name has been closed because that was too long ago.
+    /// Whether a name has been closed because the table [was stale](Self::is_stale).
     was_stale: AtomicBool,
     /// This host, as of the last change of the table.
     own_host: RwLock<Host>,

@@ -1,5 +1,6 @@
-//! [`Departure`]: members that have left a pool, and that a job may still have from it. The
-//! settings keep it until a daemon has found them free (decision 52).
+//! [`Departure`]: members that have been removed from a pool while a job may still hold them
+//! through it. The settings keep a departure until a daemon has found its members free (decision
+//! 52). `moves` pauses them in other pools until then.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,7 +33,8 @@ pub(super) struct Departure {
 pub(super) struct Finding {
     pub(super) pool: String,
     pub(super) revision: u64,
-    /// Those of its members that a job may have. Nobody can get the others from that pool.
+    /// The members that a job may still hold. The others are free, and no daemon will grant them
+    /// from that pool again.
     pub(super) in_use: BTreeSet<String>,
 }
 
@@ -48,7 +50,8 @@ impl DepartureCheck {
     /// file server.
     pub(super) fn run(&self, lock_dir: &LockDirectory, departures: &[&Departure]) -> Vec<Finding> {
         let Some(newest) = departures.iter().map(|departure| departure.revision).max() else { return Vec::new() };
-        // First, since a member that is free now could otherwise be granted a moment later.
+        // Check the revision before the members. A daemon with an older revision could grant a
+        // member just after it was found free.
         let honoured = self.honoured_revision(lock_dir, newest);
         let mut findings = Vec::new();
         for departure in departures.iter().filter(|departure| departure.revision <= honoured) {
@@ -63,8 +66,9 @@ impl DepartureCheck {
         findings
     }
 
-    /// Checks only a few, so that a change does not wait for thousands of files. It begins
-    /// anywhere, so that long jobs do not keep it from the others.
+    /// Like [`Self::run`], but checks only a few departures, so that a change does not wait for
+    /// thousands of files. It starts at a random one, so that departures with long jobs cannot keep
+    /// the others from being checked.
     pub(super) fn run_on_some(&self, lock_dir: &LockDirectory, departures: &[Departure]) -> Vec<Finding> {
         let mut some: Vec<&Departure> = departures.iter().collect();
         if some.len() > DEPARTURES_CHECKED_MAX {
@@ -79,7 +83,8 @@ impl DepartureCheck {
         if self.honoured.load(Ordering::SeqCst) == wanted {
             return wanted;
         }
-        // Those without a keeper file come first, since they may create one at any time.
+        // Check the daemons without a keeper file first, once and without waiting. In the other
+        // order, one that creates its file in between would be missed by both checks.
         if !membership::await_unlisted_daemons(lock_dir, wanted, 0, 0) {
             return 0;
         }

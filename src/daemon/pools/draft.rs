@@ -27,7 +27,8 @@ impl Draft {
         Self { base, members, pauses }
     }
 
-    /// Returns the settings, if any are left. A member that is out of service loses its failures.
+    /// Returns the settings, or `None` if nothing is left of them. Counts of failures are kept only
+    /// if the pool has `pause_after`, and only for members that are listed and not paused.
     pub(super) fn finish(mut self) -> Option<NameSettings> {
         let mut settings = take(&mut self.base);
         let counts_failures = settings.pause_after.is_some();
@@ -146,6 +147,7 @@ impl Draft {
         stack.retain(|other| other.reason != pause.reason);
         stack.push(pause);
         sort_pauses(stack);
+        // The limit applies to the pauses beyond the first one.
         if bytes(&&stack[1..]) <= STACKED_PAUSES_BYTES_MAX {
             return Ok(());
         }
@@ -159,7 +161,8 @@ impl Draft {
     }
 }
 
-/// Host names have no case, and a dot at the end is how DNS writes a whole one.
+/// Lowercases a host name and removes trailing dots, neither of which matters in DNS. A group,
+/// `@NAME`, refers to the settings of a name, and stays as it is.
 fn normalized(host: String) -> String {
     if host.starts_with('@') { host } else { host.trim_end_matches('.').to_lowercase() }
 }

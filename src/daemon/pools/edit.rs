@@ -1,4 +1,7 @@
-//! How changes apply to the settings, which results are refused, and what the journal says of them.
+//! Applies a client's changes to the settings, refuses results that are invalid or too large, and
+//! describes the differences for the journal. It does no I/O.
+//!
+//! In a list of hosts, `@NAME` is a *group*: it stands for the hosts of that other name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,8 +44,9 @@ impl Scope {
     }
 }
 
-/// The pauses that a change ends or replaces, for those that it cannot find in the settings: ended
-/// ones, and those of a move.
+/// Records which pauses a client's changes end or replace. Some pauses are not in the settings
+/// while those are edited: the ones whose time is over, and those of moved members. This record
+/// says afterwards whether the changes would have ended them.
 #[derive(Debug, Default)]
 pub(super) struct EndedByAuthor {
     /// By name and member.
@@ -56,6 +60,7 @@ pub(super) struct EndedByAuthor {
 struct Ending {
     /// `None` ends those with any reason.
     reason: Option<String>,
+    /// Whether the change is a `Lift`, the only one that can end the pause of a moved member.
     is_lift: bool,
     /// The author, if it may end only its own reservations.
     only_of: Option<String>,
@@ -113,6 +118,7 @@ pub(super) fn apply(
     owner: Option<&str>,
     now_unix_ms: u64,
 ) -> Result<EndedByAuthor, Refused> {
+    // The limit on reservations applies only to changes made by the right `reserve` alone.
     let is_limited = author.reservation_limits.count.is_some() && changes.iter().any(|change| change.only_own);
     let reserved_before = if is_limited { Some(count_reservations(names, owner)) } else { None };
     let mut touched = BTreeSet::new();
@@ -277,6 +283,7 @@ pub(super) fn describe(old: &NameSettings, new: &NameSettings) -> String {
     let removed = old.members.iter().filter(|member| new.member(&member.name).is_none());
     parts.extend(removed.map(|member| format!("removed {}", member.name)));
     describe_pauses(old, new, &mut parts);
+    // Several pauses of one member that end together each add the same "resumed".
     parts.dedup();
     if parts.len() > SETTINGS_LOGGED_MAX {
         let more = parts.len() - SETTINGS_LOGGED_MAX;

@@ -40,7 +40,8 @@ impl EndedPauses {
         }
     }
 
-    /// Forgets those that ended first, as far as the limit demands. No clock decides that.
+    /// Forgets the pauses with the earliest ends, until the rest fit [`ENDED_PAUSES_BYTES_MAX`].
+    /// The current time plays no part, since the clock may be wrong.
     pub(super) fn trim(&mut self) {
         self.0.sort_by_key(|(_, pause)| Reverse(pause.until_unix_ms));
         let mut total_bytes = 0;
@@ -51,7 +52,9 @@ impl EndedPauses {
     }
 }
 
-/// A host that starts with its clock in the past must not take up every pause of the last years.
+/// Whether a pause applies at this time. It must also have begun, give or take
+/// [`ENDED_PAUSE_EARLY_MS`]: a host that starts with its clock far in the past must not revive
+/// every pause of the last years.
 fn is_in_force(pause: &Pause, now_unix_ms: u64) -> bool {
     let has_begun = pause.since_unix_ms <= now_unix_ms.saturating_add(ENDED_PAUSE_EARLY_MS);
     has_begun && pause.until_unix_ms.is_some_and(|until_ms| now_unix_ms < until_ms)

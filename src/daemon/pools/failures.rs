@@ -18,11 +18,13 @@ pub(super) struct JobOutcome {
     pub(super) pool: String,
     pub(super) members: Vec<String>,
     pub(super) status: u8,
-    /// What it asked for, if it had several members.
+    /// The kinds of member that the job asked for, each a selector of labels. Empty if it had only
+    /// one member.
     kinds: Vec<Selector>,
 }
 
 impl JobOutcome {
+    /// Creates the outcome of a job that held `share`, and exited with `status`.
     pub(super) fn new(pool: &str, share: Share, status: u8) -> Self {
         let kinds =
             if share.take > 1 { Selector::parse(share.take, &share.labels).unwrap_or_default() } else { Vec::new() };
@@ -57,6 +59,7 @@ pub(super) fn count(names: &mut Names, jobs: &[JobOutcome], now_unix_ms: u64) ->
         let Some(pool) = names.get_mut(name) else { continue };
         let Some(limit) = pool.pause_after else { continue };
         let in_service = pool.members.iter().filter(|member| pool.member_pause(&member.name).is_none()).count();
+        // The new pauses, by member. They join the pool's own after the loop.
         let mut paused = BTreeMap::new();
         for (index, member, status) in outcomes {
             // The count is taken out, and put back only if the member fails and stays in service.

@@ -32,7 +32,8 @@ pub(super) struct Piece {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Listing {
     pub(crate) table: Arc<SettingsTable>,
-    /// They include pauses that have ended, so that they move only when the revision changes.
+    /// The pieces of the large names. They still include pauses that have ended, so that their
+    /// boundaries change only with the revision.
     pub(super) pieces: Arc<Pieces>,
     pub(super) moves: Arc<Moves>,
 }
@@ -56,7 +57,8 @@ impl Listing {
     }
 }
 
-/// Cuts the large ones of these names, which have these `lists`. It leaves the names as they were.
+/// Cuts each name that is too large for one message into pieces. `lists` has the sizes of the
+/// members. `names` is mutable only to take the members out for a moment, and ends up unchanged.
 pub(super) fn pieces(names: &mut Names, lists: &MemberLists) -> Arc<Pieces> {
     let mut pieces = Pieces::new();
     for (name, settings) in names {
@@ -89,7 +91,8 @@ fn cut(mut first: NameSettings, member_bytes: &[usize]) -> Vec<Piece> {
     pieces
 }
 
-/// The piece for the next item. `filled` counts the bytes of the last one.
+/// Returns the last piece, after adding a new one if an item of `item_bytes` would not fit.
+/// `filled` counts the bytes of the last piece, and grows by the item and a comma.
 fn with_room<'a>(pieces: &'a mut Vec<Piece>, filled: &mut usize, item_bytes: usize) -> &'a mut Piece {
     if *filled + item_bytes > LIST_BYTES_ENOUGH {
         pieces.push(Piece { members: 0, other_settings: NameSettings::new(&pieces[0].other_settings.name) });

@@ -51,15 +51,16 @@ impl MemberList {
 }
 
 impl MemberLists {
-    /// Returns the lists of the next settings, in which those of the present lists that are in
-    /// `unchanged` still apply.
+    /// Returns the lists for the next settings, `names`. It reuses those in `unchanged`, and builds
+    /// the others.
     pub(super) fn next(&self, names: &BTreeMap<String, NameSettings>, unchanged: &ListsByPool) -> Self {
         let mut by_pool = ListsByPool::new();
         for pool in names.values().filter(|settings| !settings.members.is_empty()) {
             let list = unchanged.get(&pool.name).cloned().unwrap_or_else(|| Arc::new(MemberList::new(&pool.members)));
             by_pool.insert(pool.name.clone(), list);
         }
-        // `Arc` compares addresses first.
+        // If no list has changed, the index by member can be shared too. The comparison is cheap
+        // for reused lists, since `Arc` compares addresses first.
         if by_pool == self.by_pool {
             return self.clone();
         }

@@ -89,7 +89,8 @@ pub(crate) struct SettingsStore {
     locks: Arc<Locks>,
     reader: Mutex<Reader>,
     listing: Arc<Mutex<Listing>>,
-    /// What the reader last found. Its mutex may be held for as long as a file server is silent.
+    /// This flag and the next are copies of the reader's, for callers that must not wait: the
+    /// reader's mutex may be held for as long as a file server is silent.
     has_bad_copy: AtomicBool,
     has_lost_pools: AtomicBool,
     thread: OnceLock<Thread>,
@@ -100,9 +101,10 @@ pub(crate) struct SettingsStore {
     staged: Mutex<BTreeMap<SessionId, Staged>>,
     /// Runs each `configure`.
     worker: Arc<Worker<Outcome>>,
-    /// Counts the outcomes of jobs. An answer has a change if the job has paused a member.
+    /// Counts the outcomes of jobs. An answer's `changed` is 1 if that job has paused a member.
     counter: Arc<Worker<Outcome, JobOutcome>>,
-    /// Waits until the other daemons honour such a revision, while the counting goes on.
+    /// Waits until the other daemons honour a revision in which `counter` has paused a member. It
+    /// is a worker of its own, so that the counting goes on meanwhile.
     confirmer: Arc<Worker<Vec<Unconfirmed>, u64>>,
     departure_check: DepartureCheck,
     /// Ends the pauses of moves. That may wait for other writers, which the poll must not.
@@ -227,8 +229,9 @@ impl SettingsStore {
         Ok(async { outcome.await.expect("a worker answers every job that is awaited") })
     }
 
-    /// Counts the exit status of a job with this share, if its pool has `pause_after`. The
-    /// outcome comes when a resulting pause is in force.
+    /// Counts the exit status of a job that held this share. The future completes when any
+    /// resulting pause is in force. Returns `None` if there is nothing to count: the pool has no
+    /// `pause_after`, or the share no members. Refuses if too many outcomes wait already.
     pub(crate) fn report(
         self: &Arc<Self>,
         pool: &LockName,
@@ -250,7 +253,7 @@ impl SettingsStore {
         }))
     }
 
-    /// Writes all outcomes that wait in one change.
+    /// Counts a batch of outcomes in one change of the settings, and returns an answer for each.
     fn count(&self, jobs: &[JobOutcome]) -> Vec<Outcome> {
         // A member's previous job may have failed at another daemon since the last poll.
         self.read();
@@ -291,8 +294,8 @@ impl SettingsStore {
     fn apply(&self, mut changes: Vec<Permitted>, author: &Author) -> Outcome {
         let owner = author.resolve(&mut changes)?;
         let scope = Scope::of(&changes);
-        // `pool apply` of 0.4 knows no policies, so its file cannot mean to remove them. Later
-        // commands name the revision that they have compared.
+        // `pool apply` of 0.4 knows no `Policies`, so its file cannot mean to remove them, and they
+        // are put back. It is recognized by the missing `IfRevision`, which later commands send.
         let names_revision = changes.iter().any(|it| matches!(it.change, Change::IfRevision { .. }));
         let is_old_apply = scope == Scope::Clear && author.may_be_the_command && !names_revision;
         let mut restored = Vec::new();
@@ -309,8 +312,9 @@ impl SettingsStore {
         })?;
         policies::log_restored(&restored);
         let mut unconfirmed = write::await_daemons(lock_dir, written.revision);
-        // The reply means that the new pool grants a member that was free. If a daemon is silent,
-        // nobody knows that, and the pause says so.
+        // A moved member arrives paused. Try to end that pause before replying, so that the new
+        // pool grants a free member by then. That needs all daemons to have confirmed, except those
+        // of releases without settings. Otherwise the pause stays for now.
         if written.has_moved && unconfirmed.iter().all(|daemon| daemon.cause == Unconfirmed::EARLIER_RELEASE) {
             self.settle_moves();
             unconfirmed = write::await_daemons(lock_dir, self.listing().table.revision);
@@ -336,6 +340,8 @@ impl SettingsStore {
     fn settle_moves(&self) {
         let known = self.listing().moves;
         let findings = self.departure_check.run(&self.locks.storage.lock_dir, &known.awaited());
+        // Try the findings on a copy, and write only if they change anything. The copy is thrown
+        // away, so the time of its new pauses does not matter.
         let mut settled = Moves::clone(&known);
         settled.apply_findings(&findings, 0);
         if settled.has_same_effect(&known) {
@@ -346,7 +352,8 @@ impl SettingsStore {
         }
     }
 
-    /// Makes a [change](write::change), and puts it in force at this daemon.
+    /// Makes a [change](write::change), and puts it in force at this daemon. `edit` gets the
+    /// settings, their revision, and the wall-clock time in milliseconds.
     fn write(
         &self,
         by: &str,
@@ -364,12 +371,13 @@ impl SettingsStore {
             *last_success = clock::now();
         }
         drop(last_success);
-        // After a refusal, too: its cause may be a change that this daemon has not read yet.
+        // Read the files again, even after a refusal: its cause may be a change that this daemon
+        // has not read yet.
         let mut reader = locked(&self.reader);
         reader.unsettle();
         reader.round(&self.locks);
         drop(reader);
-        // A pause may end before the thread's next round.
+        // Wake the polling thread, since a new pause may end before its next planned round.
         self.thread.get().inspect(|thread| thread.unpark());
         written
     }

@@ -1,6 +1,9 @@
-//! The pauses and reservations of a member go with it when it moves to another pool. A broken
-//! device is still broken there. Once its whole pool has been removed they move no more, since a
-//! later pool may use the same names for other things. They apply again if that very pool returns.
+//! Moves the pauses and reservations of a member with it to another pool, since a broken device is
+//! still broken there.
+//!
+//! The exception is a member whose whole pool was removed by an earlier change: a later pool may
+//! use the same names for other things. Its pauses stay under the removed pool's name, and apply
+//! again if that pool returns.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +16,7 @@ use crate::limits::SETTINGS_LOGGED_MAX;
 use crate::pool_rules::moved_member::{is_move, is_one_device};
 use distrilock_protocol::v1::{NameSettings, Pause};
 
-/// The paused members whose whole pool has been removed, each after the name of that pool.
+/// The paused members whose whole pool has been removed, as pairs of pool and member.
 pub(super) type OfRemovedPools = BTreeSet<(String, String)>;
 
 /// One change of the settings, as far as it adds members to pools.
@@ -30,7 +33,7 @@ impl Additions<'_> {
     fn destinations(&self, pool: &str, pause: &Pause) -> Vec<String> {
         let Some(member) = &pause.member else { return Vec::new() };
         let Some(gaining) = self.gains.get(member.as_str()) else { return Vec::new() };
-        // A pool that lists it needs the pause itself.
+        // If the pause's own pool still lists the member, the pause stays there.
         if is_listed(self.new, pool, member) {
             return Vec::new();
         }
@@ -61,8 +64,8 @@ impl Additions<'_> {
     }
 }
 
-/// Moves the pauses of the members that `new` has in other pools than `old`. Returns warnings of
-/// those that stay behind.
+/// Moves the pauses of the members that `new` has in other pools than `old`. Returns warnings about
+/// the pauses that stay behind.
 pub(super) fn carry(
     old: &Names,
     new: &mut Names,
@@ -76,7 +79,7 @@ pub(super) fn carry(
     }
     let warnings = additions.warnings();
 
-    // They may have ended only by a clock that is wrong.
+    // Ended pauses move too, since the clock that ended them may be wrong.
     for (pool, pause) in std::mem::take(&mut ended.0) {
         let destinations = additions.destinations(&pool, &pause);
         if destinations.is_empty() {
@@ -86,6 +89,7 @@ pub(super) fn carry(
         }
     }
 
+    // Now the pauses in force: find those that move, remove them, and add them to their new pools.
     let mut leaving = BTreeSet::new();
     let mut arriving = Vec::new();
     for from in additions.new.values() {
@@ -124,12 +128,14 @@ pub(super) fn of_removed_pools(
         // `pool apply` removes everything, and then defines again what its file has.
         let was_defined = old.get(&pool.name).is_some_and(NameSettings::is_defined);
         let is_removed_now = was_defined && by_author.undefines(&pool.name) && !pool.is_defined();
+        // Nothing below can apply to this pool.
         if !is_removed_now && earlier.is_empty() {
             continue;
         }
         for member in pool.pauses.iter().filter_map(|pause| pause.member.as_ref()) {
             let entry = (pool.name.clone(), member.clone());
-            // A member that has left by name is on its way to another pool, with its pauses.
+            // Only members that the pool still listed count. One that was removed singly before may
+            // be on its way to another pool, and its pauses have to follow it.
             let was_listed = is_listed(old, &pool.name, member);
             let is_still_away = earlier.contains(&entry) && pool.member(member).is_none();
             if (is_removed_now && was_listed) || is_still_away {
@@ -140,6 +146,7 @@ pub(super) fn of_removed_pools(
     found
 }
 
+/// Adds a pause, unless the settings have the very same one.
 fn add(settings: &mut NameSettings, pause: Pause) {
     if !settings.pauses_of(pause.member.as_deref()).contains(&pause) {
         insert_pause(&mut settings.pauses, pause);

@@ -3,6 +3,10 @@
 //! Each pool locks its members in a file of its own, so the new pool cannot see the old job. The
 //! member therefore arrives with a pause, which ends when a daemon has found it free in its former
 //! pool. While the settings are edited, these pauses are kept apart here.
+//!
+//! For example, if `a` moves from the pool `old` to the pool `new`, there is a [`Departure`] of `a`
+//! from `old`, and an [`Arrival`] in `new`, which is stored as a pause. A [`Finding`] that `a` is
+//! free in `old` removes both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +17,7 @@ use crate::base::omit::is_omitted;
 use crate::pool_rules::moved_member::{self, is_move, is_one_device};
 use distrilock_protocol::v1::{NameSettings, Pause};
 
-/// A member of a pool that waits for its job in another one.
+/// A member that is paused in `pool`, because a job may still hold it through `former_pool`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Arrival {
     pub(super) former_pool: String,
@@ -48,7 +52,7 @@ impl Moves {
         moves
     }
 
-    /// The same, and takes the pauses of moves out of the settings.
+    /// Like [`Self::of`], but also takes the pauses of moves out of the settings.
     pub(super) fn take_from(names: &mut Names, departures: Vec<Departure>, revision: u64) -> Self {
         let moves = Self::of(names, departures, revision);
         for settings in names.values_mut() {
@@ -57,7 +61,7 @@ impl Moves {
         moves
     }
 
-    /// Puts those pauses back.
+    /// Puts the pauses of moves into the settings, one for each arrival.
     pub(super) fn put_into(&self, names: &mut Names) {
         let mut paused = BTreeSet::new();
         for (arrival, since_ms) in &self.arrivals {
@@ -82,7 +86,8 @@ impl Moves {
         self.departures.iter().filter(is_awaited).collect()
     }
 
-    /// Whether another pool would grant the same members under both.
+    /// Whether both have the same pauses, and as many members that other pools list and that are
+    /// still to be checked. If so, a change from one to the other is not worth a write.
     pub(super) fn has_same_effect(&self, other: &Self) -> bool {
         let unchecked = |moves: &Self| moves.departures.iter().map(|it| it.also_in.len()).sum::<usize>();
         self.arrivals == other.arrivals && unchecked(self) == unchecked(other)
@@ -96,6 +101,7 @@ impl Moves {
             // With another revision, the member has been back in the pool since the finding.
             let Some(finding) = findings.get(&(departure.pool.as_str(), departure.revision)) else { continue };
             departure.members.retain(|member| finding.in_use.contains(member));
+            // Each becomes an arrival here. `drop_settled` removes those that were found free.
             for (member, pools) in std::mem::take(&mut departure.also_in) {
                 for pool in pools {
                     let arrival = Arrival { former_pool: departure.pool.clone(), member: member.clone(), pool };
@@ -179,7 +185,8 @@ impl Moves {
         self.departures.append(&mut departures);
     }
 
-    /// Daemons of earlier releases keep the pauses when they write, but drop the departures.
+    /// Adds a departure at `revision` for each arrival that has none. Daemons of earlier releases
+    /// keep the pauses when they write, but drop the departures.
     fn recover_departures(&mut self, revision: u64) {
         let departed = departed(&self.departures);
         let mut lost = BTreeMap::<String, BTreeSet<String>>::new();
@@ -204,6 +211,7 @@ impl Moves {
         }
     }
 
+    /// Drops the departures that have no members left, and the arrivals that have no departure.
     fn drop_settled(&mut self) {
         self.departures.retain(|departure| !departure.members.is_empty());
         let departed = departed(&self.departures);

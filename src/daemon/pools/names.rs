@@ -26,8 +26,8 @@ pub(super) fn insert_pause(pauses: &mut Vec<Pause>, pause: Pause) {
     pauses.insert(position, pause);
 }
 
-/// Pauses of the whole name come first, then those of members by name. Within each, the one that
-/// ends last is first.
+/// The sort key of a pause. Pauses of the whole name come first, then those of members by name.
+/// Within each, the one that ends last is first.
 fn order(pause: &Pause) -> (Option<&str>, Reverse<u64>) {
     (pause.member.as_deref(), Reverse(pause.until_unix_ms.unwrap_or(u64::MAX)))
 }

@@ -32,8 +32,8 @@ impl Policies {
         Self { revision, names }
     }
 
-    /// Gives them back to the pools and pauses that are still there. Returns the names that have
-    /// lacked any.
+    /// Restores the policies of the pools and pauses that are still in `names`. Returns the names
+    /// for which anything had to be restored.
     pub(super) fn put_back(&self, names: &mut Names) -> Vec<String> {
         let mut restored = Vec::new();
         for kept in &self.names {

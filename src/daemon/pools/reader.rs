@@ -1,9 +1,9 @@
 //! [`Reader`]: polls the files of the settings, puts changes in force at this daemon, and confirms
 //! their revision to the other daemons.
 //!
-//! If both copies are damaged, any lock may be paused, so all are refused until somebody applies a
-//! file or deletes both. Deleting both removes the pools and hosts, and is logged. With either
-//! remedy, running daemons keep the pauses that they know.
+//! The settings are stored in two copies. If both are damaged, any lock may be paused, so all are
+//! refused until somebody runs `pool apply` or deletes both. Deleting both removes the pools and
+//! hosts, and is logged. With either remedy, running daemons keep the pauses that they know.
 //!
 //! A daemon that finds the settings gone at its start logs that. If another one runs that has read
 //! them, the new one refuses all locks until that one has noticed the loss.
@@ -43,9 +43,10 @@ pub(super) struct Reader {
     version: Option<FileVersion>,
     /// The version of the second copy, where that is cheap to know.
     copy_version: Option<FileVersion>,
-    /// This version was read twice, so a change within the same tick of the clock would have shown.
+    /// Whether an unchanged version proves unchanged content. That takes a second reading, since a
+    /// write within the same tick of the file system's clock may leave the version as it was.
     is_settled: bool,
-    /// When the version was last known to be the one that was read.
+    /// When the last successful poll began. `None` makes the next failure count at once.
     known_ms: Option<u64>,
     /// When the next pause ends by itself.
     next_end_unix_ms: Option<u64>,
@@ -57,8 +58,8 @@ pub(super) struct Reader {
     revision_lock: Option<RevisionLock>,
     /// The large names of those settings, cut up for listings.
     pieces: Arc<Pieces>,
-    /// The table before the present one. The next one takes over its members, since to copy and
-    /// free thousands would cost more than all the rest of a pause.
+    /// The table before the present one. The next table takes over its lists of members, since
+    /// copying and freeing thousands of them would be most of the cost of a pause.
     spare: Option<Arc<SettingsTable>>,
     /// What is in force, for sessions, which cannot wait for the reader.
     pub(super) listing: Arc<Mutex<Listing>>,
@@ -80,8 +81,8 @@ impl Reader {
         let polled = self.register(locks).and_then(|()| self.poll(locks));
         match &polled {
             Ok(()) => self.known_ms = Some(begun_ms),
-            // Calls on lock files fail as well then, and say why. They may work again before the
-            // next round, so the pauses have to be known.
+            // The lock directory itself is inaccessible, so calls on lock files fail too, and say
+            // why. They may work again before the next round, so the known settings stay.
             Err(_) if self.known_ms.is_some() && !lock_dir.is_searchable() => {}
             // A brief failure refuses nobody.
             Err(_) if self.known_ms.is_some_and(|known_ms| begun_ms - known_ms < SETTINGS_FAULT_AFTER_MS) => {}
@@ -111,6 +112,7 @@ impl Reader {
         } else {
             SETTINGS_POLL_MS
         };
+        // The next round comes sooner if a pause ends before it.
         let to_end_ms = self.next_end_unix_ms.map_or(u64::MAX, |end_ms| end_ms.saturating_sub(unix_ms()));
         Duration::from_millis((begun_ms + every_ms).saturating_sub(now_ms()).min(to_end_ms))
     }
@@ -164,7 +166,8 @@ impl Reader {
             match membership::lock_revisions(lock_dir) {
                 Ok(lock) => self.revision_lock = lock,
                 Err(error) => {
-                    // Changes may have returned since the last poll, so a failure counts at once.
+                    // Without a keeper file or this lock, changes may have completed without
+                    // waiting for this daemon. So this failure gets no grace period.
                     self.known_ms = None;
                     return Err(error);
                 }
@@ -184,6 +187,7 @@ impl Reader {
         }
         let copies = match version {
             Some(_) => files.read()?,
+            // Missing files read as empty settings of revision 0.
             None => Copies { content: Some(Content::default()), bad: None },
         };
         self.version = version;
@@ -192,9 +196,10 @@ impl Reader {
         let known = locks.name_settings.current();
         match &copies.content {
             Some(content) if content.revision == 0 => {
-                // Deleting damaged copies is a remedy, and deleting both while no daemon runs is a
-                // reset. Otherwise another daemon knows the pauses, and is about to write them
-                // again.
+                // There are no settings. That is expected after damaged copies were deleted, or
+                // both were deleted while no daemon ran. But if this daemon has never read any and
+                // another one has, that one knows pauses and is about to write them again. Refuse
+                // all locks until then.
                 let is_unexplained_loss = known.revision == 0
                     && known.fault() != Some(&files.damage())
                     && files.have_vanished()
@@ -208,7 +213,9 @@ impl Reader {
                 }
             }
             Some(content) if content.revision == known.revision && known.fault().is_none() => {
-                // A request may have been checked before the change, and granted after the search.
+                // Nothing has changed. Still search again for holders on hosts that are no longer
+                // listed: a request may have been checked before the last change, and granted after
+                // the search that followed it.
                 locks.enforce_hosts();
             }
             Some(content) => self.load(locks, content, &known),
@@ -217,7 +224,8 @@ impl Reader {
         if self.lacks_policies {
             self.write_policies(locks);
         }
-        // At the first reading, a writer may be between the copies.
+        // A bad copy counts only at the second reading of a version. At the first, a writer may
+        // have written one copy and not yet the other.
         self.has_bad_copy = is_same && copies.bad.is_some() && copies.content.is_some();
         if self.has_bad_copy
             && let Some(bad) = copies.bad
@@ -252,14 +260,16 @@ impl Reader {
             self.lacks_policies = !restored.is_empty();
         }
         let lists = known.lists.next(&names, &unchanged);
+        // The present table has the same members, so the next change can take them from it.
         if !unchanged.is_empty() && lists == known.lists {
             self.spare = Some(Arc::clone(known));
         }
         self.accept(locks, content.revision, names, notes, lists);
     }
 
-    /// The directory has no settings. If it had some, the pauses that this daemon knows stay in
-    /// force, and it writes them again for the daemons that start later.
+    /// Handles a directory without settings. If it had some, the pauses that this daemon knows stay
+    /// in force, and it writes them again for the daemons that start later. `was_noted` says that
+    /// the note beside the files showed that there were settings.
     fn without_files(&mut self, locks: &Arc<Locks>, was_noted: bool) {
         let files = SettingsFiles::new(&locks.storage.lock_dir.dir);
         let known = locks.name_settings.current();
@@ -323,7 +333,7 @@ impl Reader {
     }
 }
 
-/// Whether a daemon runs that has read some settings, or that cannot be told.
+/// Whether a running daemon has read some settings. True as well if the daemons cannot be listed.
 fn others_may_know_settings(locks: &Locks) -> bool {
     match membership::live_daemons(&locks.storage.lock_dir) {
         Ok(daemons) => daemons.iter().any(|daemon| daemon.settings_revision > 0),

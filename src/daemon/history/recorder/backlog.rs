@@ -54,8 +54,8 @@ impl Backlog {
         }
     }
 
-    /// A holder has recorded how its job ended. Most of a flood of these are about short holds, so
-    /// they leave room for the rest.
+    /// Adds the exit status that a holder has reported for its job. In a flood, most statuses
+    /// belong to holds that are too short to be recorded, so they may fill only half of the list.
     pub(crate) fn add_status(&self, name: &LockName, session: SessionId, status: u8) {
         let mut endings = locked(&self.endings);
         if endings.list.len() < HISTORY_BACKLOG_MAX / 2 {
@@ -63,8 +63,9 @@ impl Backlog {
         }
     }
 
-    /// A request was refused for its host. Jobs that start every minute on every host must not push
-    /// the holds out of the history, so repetitions are left out.
+    /// Records a *skip*: a request was refused because the settings do not list its host. Jobs that
+    /// start every minute on every host must not push the holds out of the history, so each lock
+    /// and host is recorded at most once in [`HISTORY_SKIP_EVERY_MS`].
     pub(crate) fn add_skip(&self, name: &LockName, session: SessionId, who: Description) {
         let key = (name.clone(), who.introduction.as_ref().and_then(|said| said.host.clone()));
         let now_ms = now_ms();
@@ -90,6 +91,7 @@ impl Backlog {
         self.add_settings(of_edit(old.unwrap_or(&empty), new.unwrap_or(&empty), by, unix_ms()));
     }
 
+    /// Adds changes of settings. Those beyond the limit are dropped, which causes a gap.
     pub(crate) fn add_settings(&self, events: Vec<SettingsEvent>) {
         let mut settings = locked(&self.settings);
         settings.extend(events);

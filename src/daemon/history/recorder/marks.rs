@@ -1,5 +1,9 @@
 //! [`Marks`]: what a session knows of a hold or a wait and the engine does not. The history takes
 //! the mark when the engine reports the end.
+//!
+//! A mark says that a job has failed, that a newer request has replaced this one, or that this one
+//! has *inherited* the place in the queue of a request that it replaced. In the last case the
+//! engine dates the wait from the older request, so the history has to shorten it.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -12,7 +16,7 @@ use distrilock_engine::time::Millis;
 use distrilock_engine::{Claim, SessionId};
 use distrilock_protocol::name::LockName;
 
-/// How many counters share the names.
+/// Into how many buckets the names are hashed, for [`Marks::may_have`].
 const BUCKETS: usize = 32;
 
 /// What a session has noted about its hold of one name, or its wait for it.
@@ -30,8 +34,10 @@ pub(crate) struct Mark {
 
 impl Mark {
     /// Takes the inherited part out of a claim's wait, and returns its length in milliseconds.
-    pub(crate) fn correct(&self, claim: &mut Claim, is_held: bool) -> u64 {
+    pub(crate) fn remove_inherited_wait(&self, claim: &mut Claim, is_held: bool) -> u64 {
+        // Without `asked_ms`, nothing was inherited, and this is 0.
         let inherited_ms = self.asked_ms.unwrap_or(0).saturating_sub(began_ms(claim));
+        // A holder's `since` is its grant, and a waiter's is the beginning of its wait.
         if is_held {
             claim.waited = claim.waited.saturating_sub(Millis(inherited_ms));
         } else {

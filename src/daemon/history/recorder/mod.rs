@@ -63,7 +63,7 @@ struct Deferred {
     is_busy: bool,
 }
 
-/// An event that has passed the rate limit, and how many before it have not.
+/// An event that has passed the rate limit, and how many were dropped since the previous one.
 pub(crate) type Admitted = (Arc<RecordedEvent>, u64);
 
 /// How many events are logged without yielding.
@@ -116,9 +116,10 @@ impl History {
         describe: impl FnOnce(SessionId) -> Description,
     ) -> Option<Admitted> {
         let is_grant = matches!(lock_event, LockEvent::Granted { .. });
+        // After a grant the mark stays, since the end of the hold needs it too.
         let mark = if is_grant { self.marks.of(name, &claim) } else { self.marks.take(name, &claim) };
-        // The engine grants a lock before the request is checked under it. One that is then found
-        // to be outdated has never had the lock, as far as its client knows.
+        // A request can be found to be replaced only after the engine has granted it. Its client
+        // never learns of that grant, so the hold is recorded as a cancelled wait.
         if mark.is_replaced
             && let LockEvent::Ended { held_for, waited, .. } = lock_event
         {
@@ -127,7 +128,8 @@ impl History {
             claim.waited = Millis::ZERO;
             claim.fence = None;
         }
-        let inherited_ms = mark.correct(&mut claim, !matches!(lock_event, LockEvent::GaveUp { .. }));
+        let is_held = !matches!(lock_event, LockEvent::GaveUp { .. });
+        let inherited_ms = mark.remove_inherited_wait(&mut claim, is_held);
         let (LockEvent::Granted { waited } | LockEvent::Ended { waited, .. } | LockEvent::GaveUp { waited, .. }) =
             &mut lock_event;
         *waited = waited.saturating_sub(Millis(inherited_ms));
@@ -165,6 +167,7 @@ impl History {
         if is_end && reaches(&lock_event, HISTORY_FROM_MS) {
             self.backlog.add(|| Arc::clone(&event));
         } else if is_end && (mark.has_failed || mark.is_replaced) {
+            // A short failure or replacement is recorded too, within a rate limit of its own.
             match self.short.pass() {
                 Some(_) => self.backlog.add(|| Arc::clone(&event)),
                 None => self.backlog.miss(),
@@ -208,7 +211,8 @@ impl History {
         false
     }
 
-    /// Logs some deferred events. Returns whether there are more.
+    /// Logs a batch of deferred events. Returns whether to call it again: only a call that finds
+    /// none ends the deferral, so that new events cannot overtake this batch.
     pub(crate) fn log_deferred(&self) -> bool {
         let mut deferred = locked(&self.deferred);
         let count = deferred.events.len().min(BATCH_MAX);
@@ -220,6 +224,7 @@ impl History {
         is_busy
     }
 
+    /// Logs an event, and adds it to [`Recent`] if it is an end.
     fn write(&self, (event, missed): Admitted) {
         log_gap(missed);
         log_event(&event);
@@ -273,8 +278,9 @@ impl History {
     }
 }
 
-/// Whether a hold or a wait took at least `from_ms`. If a grant did, so does its end. A loss counts
-/// however short the hold was.
+/// Whether a hold or a wait took at least `from_ms`. The end of a hold also counts if the wait for
+/// it did, so that every logged grant has its end. A loss counts however short the hold was, unless
+/// `from_ms` is `u64::MAX`, which turns logging off.
 #[inline]
 fn reaches(lock_event: &LockEvent, from_ms: u64) -> bool {
     match *lock_event {

@@ -1,6 +1,6 @@
-//! [`Recent`]: how the last holds of each lock have ended, and the last waits in vain, for people
-//! who look at a lock (docs/reference/protocol.md). It has what the log has, in memory, since this
-//! process started: the daemon may not read the journal.
+//! [`Recent`]: the latest ends of each lock's holds, and of waits that got no grant, for people who
+//! look at a lock (docs/reference/protocol.md). It is a copy in memory of what this process has
+//! logged, since the daemon may not read the journal.
 //!
 //! It keeps 4,096 ends in all, including those of other processes that this one has logged.
 
@@ -37,8 +37,9 @@ fn keys_of(lock: &LockName) -> RangeInclusive<(LockName, u64)> {
 }
 
 impl Recent {
-    /// Adds an end. The oldest one goes: of this lock if it has many, so that a busy lock does not
-    /// take the place of all others, or of all locks.
+    /// Adds an end. If its lock is at the limit for one lock, that lock's oldest end is dropped, so
+    /// that a busy lock cannot push out the others. Otherwise, at the total limit, the oldest of
+    /// all is.
     pub(super) fn add(&self, mut end: RecordedEvent) {
         // A share of a pool can be large, and is not shown.
         end.claim.slots = Taken::default();
@@ -66,7 +67,7 @@ impl Recent {
         drop(forgotten);
     }
 
-    /// There was an end that the log does not have, since there are too many.
+    /// Counts an end that the log's rate limit has dropped.
     pub(super) fn miss(&self) {
         self.missed.fetch_add(1, Ordering::Relaxed);
     }

@@ -100,6 +100,8 @@ impl RecordedEvent {
     }
 }
 
+/// Says how a hold has ended. A revocation replaces the engine's reason, except for a loss. One
+/// that a broken connection has caused shows only if it has delayed the release.
 fn hold_end_text(end: HoldEnd, revocation: Option<&Revocation>) -> String {
     match (end, revocation) {
         (HoldEnd::Lost(reason), _) => format!("lost: {reason}"),

@@ -11,7 +11,8 @@ use distrilock_engine::pool::Pools;
 use distrilock_engine::time::Moment;
 use distrilock_protocol::v1::JOB_WAITS_FOR_ITSELF;
 
-/// The sessions that enclose each waiting session.
+/// For each waiting session, the sessions that enclose it: it runs within their jobs, as when one
+/// `distrilock run` starts another.
 pub(super) type Enclosed = BTreeMap<SessionId, Vec<Enclosing>>;
 
 /// Converts the enclosing sessions for which `counts` is true to the form that the search takes.
@@ -34,6 +35,7 @@ pub(super) fn victims(
     enclosed: &Enclosed,
     moving: &BTreeSet<SessionId>,
 ) -> Vec<Deadlock> {
+    // First search without the claims of strangers. Only if that finds nothing, search with them.
     let trusted = nesting(enclosed, |outer| outer.is_same_identity);
     let found = deadlocks(&queues, pools, &trusted, moving, DEADLOCKS_PER_SWEEP_MAX);
     let is_stranger = |session| enclosed.get(&session).is_some_and(|all| all.iter().any(|it| !it.is_same_identity));

@@ -15,7 +15,7 @@ use distrilock_engine::{Mode, SessionId};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Share;
 
-/// A session, and the board that shows it, unless it is one of this daemon.
+/// A session of any daemon. `board` is where it was found, or `None` for one of this daemon.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Node<'a> {
     pub(super) daemon: u64,
@@ -39,6 +39,7 @@ impl<'a> Graph<'a> {
         for (waits, board) in others.map(|board| (&board.waits, Some(board))).chain([(own, None)]) {
             nodes.extend(waits.sessions.iter().map(|party| Node { daemon: waits.daemon, party, board }));
         }
+        // This gives the sessions the same order at every daemon.
         nodes.sort_by_key(|node| (node.daemon, node.party.session));
         nodes.dedup_by_key(|node| (node.daemon, node.party.session));
         let mut by_key = BTreeMap::new();
@@ -93,8 +94,8 @@ impl<'a> Graph<'a> {
         victims(queues, pools, &enclosed, &moving)
     }
 
-    /// What orders a waiter among those of the same rank, if its board says so: its daemon's page,
-    /// and its order of arrival there.
+    /// Returns what orders a waiter among those of the same rank, if its board says so: the number
+    /// of its daemon's page in the queue of all daemons, and its order of arrival at that daemon.
     fn tie_break(&self, waiter: &Waiting) -> Option<(usize, u32)> {
         let waits = &self.node(waiter.session).party.waits;
         waits.iter().find(|wait| wait.request == waiter.request)?.tie_break
@@ -112,10 +113,12 @@ impl<'a> Graph<'a> {
     fn queues(&self) -> Vec<Queue> {
         let mut queues: BTreeMap<&LockName, Queue> = BTreeMap::new();
         for (session, Node { party, board, .. }) in self.nodes() {
-            // Daemons would not agree on which request is the youngest. Only those with an
-            // entangled session search for cycles, so such a session counts as younger.
+            // The search refuses the youngest request of a cycle, but daemons would not agree on
+            // real times. So `since` is only 1 for an entangled session, and 0 for others. The
+            // victim is then an entangled one, whose daemon is sure to be searching too.
             let since = Moment(u64::from(party.is_entangled()));
             for wait in &party.waits {
+                // Convert the rank to this daemon's clock.
                 let rank = wait.rank.saturating_add(board.map_or(0, |board| board.behind_ms));
                 let waiter = Waiting {
                     session,
@@ -139,8 +142,8 @@ impl<'a> Graph<'a> {
             }
         }
         for queue in queues.values_mut() {
-            // A reader that keeps waiting for a shared lock is behind a writer, whatever the clocks
-            // say.
+            // Ranks from boards may be off by `ORDER_DOUBT_MS`. A reader that still waits while the
+            // lock is shared must be behind a writer, so readers are moved back by that much.
             let is_shared = queue.holders.iter().any(|holder| holder.mode == Mode::Shared);
             let doubt = |waiter: &Waiting| if is_shared && waiter.mode == Mode::Shared { ORDER_DOUBT_MS } else { 0 };
             queue.waiters.sort_by_cached_key(|waiter| {

@@ -123,10 +123,12 @@ impl Deadlocks {
         }
     }
 
-    /// The detector's thread. It searches when a session asks for that, and reviews its suspicions
-    /// periodically while a session may be part of a cycle.
+    /// The detector's thread. It searches when a session asks for that. It also reviews its
+    /// suspicions periodically while any session here is [entangled](Party::is_entangled): often if
+    /// there are suspicions or a search was requested recently, and seldom otherwise.
     fn watch(&self, boards: &dyn Fn() -> Arc<RemoteLocks>, page: &dyn Fn() -> Option<usize>) {
         let mut suspicions = Suspicions::default();
+        // When the next review is due; `None` if none is planned.
         let mut review_at: Option<Instant> = None;
         let mut last_requested_ms = 0;
         let eager_interval = Duration::from_millis(DEADLOCK_ROUND_MS);
@@ -182,13 +184,16 @@ impl Deadlocks {
             return;
         }
         only(&mut before, &suspects);
-        // Between the two readings, so that a wait whose limit ends meanwhile counts as changed.
+        // The sessions whose waits have a time limit. They are looked up between the two readings,
+        // so that a wait whose limit ends meanwhile counts as changed.
         let limited: BTreeSet<_> =
             suspects.iter().copied().filter(|it| self.locks.mailboxes.has_deadline(*it)).collect();
         let after = self.locks.shards.queues(|queues| only(queues, &suspects));
         let moving = changed(&before, &after);
 
-        // A time limit ends a cycle of jobs. A cycle of sessions alone is refused in spite of it.
+        // A cycle that runs through enclosing sessions is left alone if a time limit will end it.
+        // Any other cycle is refused in spite of time limits. So with limits, first search without
+        // the enclosing sessions, and then with them but with the limited waits as moving.
         let mut found = Vec::new();
         if !limited.is_empty() {
             found = victims(before.clone(), &pools, &Enclosed::new(), &moving);
@@ -196,7 +201,8 @@ impl Deadlocks {
         if found.is_empty() {
             found = victims(before, &pools, &enclosed, &(&moving | &limited));
         }
-        // Some cycles are searched for only when there are no others.
+        // The second search above, and the one for strangers in `victims`, run only if nothing was
+        // found before them. So what was found may hide further cycles.
         let has_strangers = enclosed.values().flatten().any(|outer| !outer.is_same_identity);
         let may_hide_others = (has_strangers || !limited.is_empty()) && !found.is_empty();
         let may_be_more = !moving.is_empty() || found.len() == DEADLOCKS_PER_SWEEP_MAX || may_hide_others;
@@ -233,8 +239,8 @@ impl Deadlocks {
         let now_ms = now_ms();
         let needs_boards = own.sessions.iter().any(|party| party.is_entangled() && self.needs_boards(party, now_ms));
         let (boards, read) = if needs_boards {
-            // Only a part is kept: the thread of the boards waits until nobody has the previous
-            // reading.
+            // Keep only the waits, and drop the reading at once: the thread of the boards blocks
+            // until nobody refers to its previous reading.
             let remote = boards();
             (Arc::clone(&remote.waits), remote.read)
         } else {

@@ -3,10 +3,10 @@
 //! that rest on a session which may release its locks before the sessions within it have ended. It
 //! does no I/O and reads no clock.
 //!
-//! A daemon writes its board again and again while one of its sessions may be part of a cycle. Of
-//! two writes after a suspicion began, the second one was also collected after that. So if all
-//! sessions are the same until then, there was a moment at which all of them were stuck. A daemon
-//! that hangs confirms nothing, so its board gets nobody refused.
+//! A daemon keeps rewriting its board while one of its sessions may be part of a cycle. The first
+//! write after a suspicion began may still have older data, but the second was collected after the
+//! first. So if all sessions are unchanged until then, there was a moment at which all of them were
+//! stuck. A daemon that hangs writes nothing, so its board gets nobody refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -30,7 +30,7 @@ const CONFIRMATIONS: usize = 2;
 /// What is to be done with a waiting request of this daemon.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Remedy {
-    /// It goes before all waiters.
+    /// Move it ahead of all waiters, so that it can join the hold of a session that encloses it.
     Promote(Asked),
     /// It is refused with this message.
     Refuse(Asked, String),
@@ -42,7 +42,7 @@ pub(super) struct Evidence<'a> {
     pub(super) boards: &'a [RemoteWaits],
     /// The pools that sessions wait for, as this daemon knows them.
     pub(super) pools: &'a Pools,
-    /// When the boards were read.
+    /// When the boards were read, which tells one reading from another. `None` if they were not.
     pub(super) read: Option<Instant>,
     pub(super) now_ms: u64,
     pub(super) access: &'a Access,
@@ -91,6 +91,7 @@ struct Review<'a> {
     evidence: &'a Evidence<'a>,
     before: BTreeMap<Subject, Suspicion>,
     after: &'a mut BTreeMap<Subject, Suspicion>,
+    /// For each pool, a cache of the members that each request can use.
     selections: BTreeMap<&'a LockName, Selections<'a>>,
     remedies: Vec<Remedy>,
 }
@@ -155,6 +156,7 @@ impl<'a> Review<'a> {
                 self.remedies.push(Remedy::Refuse(asked(session, wait), held_around(&wait.lock)));
             }
         } else if !is_nested_rank(wait.rank, wait.since_ms) && self.may_join(session, wait, &holds) {
+            // A request that has the rank of a nested one already needs no promotion.
             self.remedies.push(Remedy::Promote(asked(session, wait)));
         }
     }
@@ -218,6 +220,8 @@ impl<'a> Review<'a> {
             Some(known) if known.parties == parties => known,
             _ => Suspicion { parties, since_ms: now_ms, readings: BTreeSet::new(), writings: BTreeMap::new() },
         };
+        // Each set has the first sighting and up to `CONFIRMATIONS` later ones, hence the `>`
+        // below.
         if suspicion.readings.len() <= CONFIRMATIONS {
             suspicion.readings.insert(self.evidence.read);
         }

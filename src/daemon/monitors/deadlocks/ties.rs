@@ -1,5 +1,7 @@
-//! Requests with the same rank, which came in the same millisecond. Boards say how the queue orders
-//! them, unless their daemon has no page in it, or is of a release up to 0.5.
+//! Keeps the search for deadlocks from relying on an unknown order within a *tie*: requests with
+//! the same rank, such as those that came in the same millisecond. Boards say how the queue of all
+//! daemons orders them, unless their daemon has no page in that queue, or is of a release up to
+//! 0.5.
 //!
 //! The search for deadlocks needs one order. Where that is unknown, it runs once with each request
 //! in front. A session that continues in any of these orders may continue in reality.
@@ -14,9 +16,9 @@ use distrilock_engine::pool::Pools;
 /// Requests whose order among each other is known, even if they have the same rank.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Lane {
-    /// Those whose boards say it.
+    /// All requests whose boards give their order.
     Ordered,
-    /// One request whose board does not.
+    /// A request whose board gives no order, and which is therefore a lane by itself.
     Alone(SessionId),
 }
 
@@ -29,6 +31,7 @@ pub(super) fn may_continue(
     moving: &BTreeSet<SessionId>,
     lane_of: impl Fn(&Waiting) -> Lane,
 ) -> BTreeSet<SessionId> {
+    // Without a tie between lanes, the order is known.
     if most_lanes(queues, &lane_of) <= 1 {
         return moving.clone();
     }
@@ -38,6 +41,7 @@ pub(super) fn may_continue(
         queue.waiters.retain(|waiter| !moving.contains(&waiter.session));
     }
 
+    // Each search removes the sessions that can continue, and then puts another lane in front.
     let mut suspects = waiting_sessions(&left);
     let mut searches_without_change = 0;
     for _ in 0..TIE_SEARCHES_MAX {
@@ -50,13 +54,15 @@ pub(super) fn may_continue(
             searches_without_change = 0;
         }
         suspects = remaining;
-        // Each lane has been in front since the last session left.
+        // Each lane has been in front since a session was last removed, so the suspects are stuck
+        // in all of these orders.
         if searches_without_change >= most_lanes(&left, &lane_of) {
             return &(&all - &suspects) | moving;
         }
         rotate_lanes(&mut left, &lane_of);
     }
-    // To miss a deadlock is better than to invent one.
+    // The budget of searches is used up, so count nobody as stuck. Missing a deadlock is better
+    // than inventing one.
     &all | moving
 }
 
