@@ -12,11 +12,15 @@ use crate::daemon::storage::LockDirectory;
 
 /// A reading that took longer than this is repeated, in milliseconds: it is wrong by up to half.
 const EXACT_MS: u64 = 100;
+/// How many readings are made at most for one exact estimate.
 const READINGS_MAX: usize = 3;
 
-/// An exact estimate counts for ten minutes; one that took longer than a second, for five seconds.
+/// For how long an exact estimate is kept.
 const KEPT_MS: u64 = 600_000;
+/// A reading that took this long is slow. It is also the margin by which a new reading may differ
+/// from the estimate, beyond its own duration, without contradicting it.
 const SLOW_MS: u64 = 1000;
+/// For how long an estimate from a slow reading is kept.
 const SLOW_KEPT_MS: u64 = 5000;
 
 /// How often an estimate is checked while only a rough one is needed.
@@ -52,7 +56,7 @@ struct Estimate {
     exact_until_ms: u64,
     /// The monotonic moment until which it is good enough to show ages.
     rough_until_ms: u64,
-    /// See [`namespace_offset_ms`].
+    /// The cached [`namespace_offset_ms`], which only a local directory needs.
     namespace_ms: Option<i64>,
 }
 

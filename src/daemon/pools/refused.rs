@@ -2,7 +2,7 @@
 
 use distrilock_protocol::v1::ErrorWord;
 
-/// Why a change is refused: the word, and the sentence.
+/// Why a change is refused: the protocol's error word, and the message for the client.
 pub(crate) type Refused = (ErrorWord, String);
 
 /// The change does not fit the present settings.
@@ -10,7 +10,7 @@ pub(super) fn mismatch(message: String) -> Refused {
     (ErrorWord::Mismatch, message)
 }
 
-/// Something would have more of a unit than its limit allows.
+/// Refuses a change after which `what` would have more than `limit` of a `unit`.
 pub(super) fn over_limit(what: &str, limit: usize, unit: &str) -> Refused {
     (ErrorWord::Limit, format!("{what} would have more than {limit} {unit}, which is the limit"))
 }

@@ -1,11 +1,13 @@
-//! The settings of names, in two copies in `.distrilock/` (decision 40). What they say is not known
-//! here.
+//! Reads and writes the settings of names, which are kept in two identical files (the *copies*) in
+//! `.distrilock/` (decision 40). A copy is a `framed_text` whose content is a line with the
+//! revision, and then the text that `stored` interprets. It is *whole* if its checksum is right.
 //!
 //! A writer locks the first copy, and replaces one after the other in place, so that one is always
 //! whole. Readers take no lock unless they find no whole copy.
 //!
 //! An empty first copy without a second is what a refused first change leaves behind, but also what
-//! is left of lost settings. A note, written after each change, tells the two apart.
+//! is left of lost settings. A third file, the *note*, tells the two apart: it is not empty once a
+//! change has been written. It can also hold a value ([`SettingsWriter::write_note`]).
 
 use std::io::{self, ErrorKind};
 use std::ops::RangeInclusive;
@@ -245,7 +247,8 @@ impl<'a> SettingsFiles<'a> {
             None => self.read_copy(0)?,
         };
         let second = self.read_copy(1)?;
-        // The checksum is most of what a pause costs in large settings, and equal copies need one.
+        // Computing the checksum is most of the cost of pausing a name in large settings. If the
+        // copies are equal, it is computed for only one of them.
         let are_equal = first == second;
         let first = match first.checked() {
             Found::Whole(content) if are_equal => return Ok(Copies { content: Some(content), bad: None }),
@@ -260,7 +263,7 @@ impl<'a> SettingsFiles<'a> {
             }
             (Found::Whole(first), _) => Copies { content: Some(first), bad: Some(1) },
             (_, Found::Whole(second)) => Copies { content: Some(second), bad: Some(0) },
-            // The note shows that there were settings, so these are their remains.
+            // The note shows that there were settings, so the empty copy means that they are lost.
             (Found::Empty, Found::Nothing) if self.is_noted() => Copies { content: None, bad: Some(0) },
             // There are no settings. A refused first change leaves an empty first copy.
             (Found::Nothing | Found::Empty, Found::Nothing) => Copies { content: Some(Content::default()), bad: None },
@@ -308,7 +311,7 @@ impl<'a> SettingsFiles<'a> {
     fn open_or_create(&self, name: &str) -> io::Result<SharedFile> {
         let OpenedFile { file, mode_if_new } = self.dir.open_or_create(name)?;
         if let Some(mode) = mode_if_new {
-            // A daemon that cannot read it grants nothing, so the umask does not count.
+            // A daemon that cannot read the settings grants nothing, so the mode ignores the umask.
             file.set_mode(mode);
             sync_directory(&self.dir.path)?;
         }
@@ -341,6 +344,7 @@ impl SettingsWriter<'_> {
         if !self.files.is_noted()
             && let Ok(note) = self.files.open_or_create(SETTINGS_NOTE)
         {
+            // Any length above 0 says that settings were written (`is_noted`).
             let _ = note.set_len(1);
         }
         Ok(later_error)
@@ -365,7 +369,8 @@ impl SettingsWriter<'_> {
         let second = self.files.open_or_create(SETTINGS[1])?;
         // With a lock on this file too, a file server refuses the write if the locks are lost.
         lock(&second, Mode::Exclusive, clock::now())?;
-        // Reading the first copy shows that they were not lost before that. Only the error matters.
+        // The locks may have been lost before that one was taken. A read of the first copy would
+        // then fail, so only its error matters.
         let _bytes_read = self.first.read_at(&mut [0], 0)?;
         second.replace(framed)
     }

@@ -1,4 +1,8 @@
 //! [`SettingsTable`]: the settings of all names at one moment, and what they say about a lock.
+//!
+//! A *pause* stops new grants of a lock, or of one member of a pool. A *reservation* is a pause
+//! that lets certain identities pass. Settings belong to a name, or to a pattern, whose pauses
+//! apply to every lock that it matches.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +23,7 @@ pub(crate) struct SettingsTable {
     pub revision: u64,
     /// The settings of each name or pattern.
     names: BTreeMap<String, NameSettings>,
-    /// Those of the names that are patterns.
+    /// The keys of `names` that are patterns.
     patterns: Vec<String>,
     /// The indexes of the pools' members.
     pub(super) lists: MemberLists,
@@ -136,7 +140,8 @@ impl SettingsTable {
         Some(&self.lists.by_pool.get(pool)?.unpaused)
     }
 
-    /// Takes the table apart, and returns the pools whose members are those of these lists.
+    /// Consumes the table, and returns the settings of each pool whose member list is the same here
+    /// as in `lists`.
     pub(super) fn into_pools_with(mut self, lists: &ListsByPool) -> BTreeMap<String, NameSettings> {
         self.names.retain(|name, _| lists.contains_key(name) && lists.get(name) == self.lists.by_pool.get(name));
         self.names
@@ -225,6 +230,7 @@ impl SettingsTable {
         // a pause of this name lists it.
         let is_listed = self.allowed.get(lock.as_str()).is_some_and(|allowed| allowed.contains(identity));
         let identity = if is_listed { Some(identity.into()) } else { None };
+        // `overtakes` does not depend on the settings; `locks` sets it afterwards.
         Pass { whole: is_paused && !is_stopped, identity, overtakes: false }
     }
 

@@ -1,11 +1,12 @@
-//! The text of the settings in the lock directory, which daemons of 0.4 read and write as well.
+//! Converts the settings to and from their stored text, a JSON array with one object for each name.
+//! Daemons of 0.4 read and write that text as well.
 //!
-//! Those match a pattern with names and texts, but not with paths. For them, a pattern of paths is
-//! stored a second time, encoded as lock names are. The pauses of that twin name the original in
-//! `pattern`, and this release skips them.
+//! Daemons of 0.4 match a pattern with plain names and texts, but not with paths. For them, a
+//! pattern of paths is stored a second time, encoded as lock names are. The pauses of that *twin*
+//! name the original in `pattern`, and this release skips them.
 //!
-//! They also drop the fields that they do not know. A line break after the JSON, which they do not
-//! write, shows that this has not happened.
+//! Daemons of 0.4 also drop the fields that they do not know. They write no line break after the
+//! JSON, so a final line break shows that nothing was dropped.
 //!
 //! [`Notes`] come first in the list, as an entry with an empty name. Releases up to 0.5 skip it,
 //! as they skip any name without settings, and drop it when they write.
@@ -50,15 +51,16 @@ enum StoredItem<'a> {
     WithUnknown(Value),
 }
 
-/// The settings and the notes in a whole copy.
+/// Returns the settings and the notes in a whole copy, or `None` if its JSON does not parse.
 pub(super) fn parse(content: &Content) -> Option<(Names, Notes)> {
     if content.revision == 0 {
         return Some((Names::new(), Notes::default()));
     }
     let mut names = Names::new();
     for mut settings in serde_json::from_slice::<Vec<NameSettings>>(&content.text).ok()? {
+        // Only the pauses of a twin have a `pattern`.
         settings.pauses.retain(|pause| pause.pattern.is_none());
-        // A daemon of 0.4 replaces one pause of several in place.
+        // A daemon of 0.4 replaces one pause of several in place, which can break their order.
         sort_pauses(&mut settings.pauses);
         if settings.is_defined() || !settings.pauses.is_empty() {
             names.insert(settings.name.clone(), settings);
@@ -66,6 +68,7 @@ pub(super) fn parse(content: &Content) -> Option<(Names, Notes)> {
     }
     let mut notes = Notes::default();
     if content.text.starts_with(NOTES_START) {
+        // Skip the `[`, and parse only the first element.
         notes = Notes::deserialize(&mut serde_json::Deserializer::from_slice(&content.text[1..])).ok()?;
     }
     Some((names, notes))
@@ -74,7 +77,8 @@ pub(super) fn parse(content: &Content) -> Option<(Names, Notes)> {
 /// What a whole copy has beyond the settings and notes that [`parse`] has found in it.
 pub(super) fn unknown_in(content: &Content, names: &Names, notes: &Notes) -> Unknown {
     let mut unknown = Unknown::default();
-    // This is the usual case, and far cheaper than a tree of large settings.
+    // Usually this release would write the same text, so nothing is unknown. Finding that out is
+    // far cheaper than parsing large settings into `Value`s.
     if content.text == text(names, notes, &unknown) {
         return unknown;
     }
@@ -108,7 +112,8 @@ pub(super) fn text(names: &Names, notes: &Notes, unknown: &Unknown) -> Vec<u8> {
     text
 }
 
-/// Whether a daemon wrote this that knows neither policies nor reservations.
+/// Whether the writer was a daemon that knows neither policies nor reservations, and so has dropped
+/// them.
 pub(super) fn is_of_earlier_release(content: &Content) -> bool {
     !content.text.ends_with(b"\n")
 }
@@ -119,6 +124,7 @@ fn twin(settings: &NameSettings) -> Option<NameSettings> {
     if !is_pattern(name) || !name.starts_with(['/', '*']) || !name.contains('/') {
         return None;
     }
+    // The wildcards stay as they are.
     let encode = |byte: u8| if b"*?".contains(&byte) { char::from(byte).to_string() } else { escaped(&[byte]) };
     let mut twin = settings.clone();
     twin.name = name.bytes().map(encode).collect();

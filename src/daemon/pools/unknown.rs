@@ -20,6 +20,8 @@ pub(super) struct Unknown {
     of_names: BTreeMap<String, OfName>,
 }
 
+/// The unknown fields in the entry of one name: its `own` at the top level, and those of its
+/// members and pauses.
 #[derive(Debug, Default)]
 struct OfName {
     own: Fields,
@@ -50,7 +52,7 @@ fn to_value(value: &impl Serialize) -> Value {
     serde_json::to_value(value).expect("text and numbers are valid JSON")
 }
 
-/// Adds fields to an object. Those that it has stay as they are.
+/// Adds fields to a JSON object, without overwriting any that it already has.
 fn add(object: &mut Value, fields: Option<&Fields>) {
     let Some(object) = object.as_object_mut() else { return };
     for (key, value) in fields.into_iter().flatten() {
@@ -89,7 +91,8 @@ impl Unknown {
         }
     }
 
-    /// The entry for some settings, if it needs unknown fields.
+    /// Returns `settings` as a JSON object with their unknown fields added, or `None` if the name
+    /// has none.
     pub(super) fn entry_of(&self, settings: &NameSettings) -> Option<Value> {
         let of_name = self.of_names.get(&settings.name)?;
         let mut entry = to_value(settings);
@@ -103,7 +106,8 @@ impl Unknown {
         Some(entry)
     }
 
-    /// The entries of the names that have nothing but unknown fields.
+    /// Returns the JSON objects of the names that are not in `names`, but still have unknown fields
+    /// of their own.
     pub(super) fn entries_beside(&self, names: &Names) -> Vec<Value> {
         let mut entries = Vec::new();
         for (name, of_name) in &self.of_names {

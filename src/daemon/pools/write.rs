@@ -1,4 +1,10 @@
-//! One change of the settings: it is written, and then the other daemons confirm it.
+//! Writes one change of the settings ([`change`]), and waits until the other daemons confirm that
+//! they have read it ([`await_daemons`]).
+//!
+//! A change locks the files, reads a [`Base`] from them, applies the edit to a copy, and writes the
+//! result unless nothing differs. A *move* is a member that has changed its pool: it is paused in
+//! the new pool until it is found free in the former one (`moves`). *Policies* are settings that
+//! daemons of 0.4 drop when they write, so a copy of them is kept in the note (`policies`).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -66,6 +72,7 @@ impl Base {
     /// knows (`known`). Returns `None` if the files are damaged beyond use.
     fn stored(copies: &Copies, known: &SettingsTable, scope: &Scope) -> Option<Self> {
         let content = copies.content.as_ref()?;
+        // A change of pauses needs only a few members of each pool, so the rest are not parsed.
         if let Scope::Pauses(members) = scope
             && let Some(Abridged { names, notes, omitted }) = Abridged::for_pauses(content, known, members)
         {
@@ -189,6 +196,7 @@ pub(super) fn change(
         (ErrorWord::Storage, format!("cannot change the settings in {}: {error}", path.display()))
     };
     let clears = *scope == Scope::Clear;
+    // This daemon has found that the settings have vanished, and does not know what they were.
     if !clears && locks.name_settings.current().fault() == Some(&files.loss()) {
         return Err((ErrorWord::Storage, files.loss()));
     }
@@ -202,11 +210,12 @@ pub(super) fn change(
         None if clears => Base::from_memory(known.revision, by_name(known.iter().cloned())),
         None => return Err((ErrorWord::Storage, files.damage())),
     };
-    // With the time in it, a revision that daemons have confirmed does not come again after
-    // somebody has deleted the files.
+    // A revision is at least the wall-clock time. So after somebody has deleted the files, a new
+    // revision cannot repeat one that daemons have already confirmed.
     let next_revision = base.revision.max(known.revision).saturating_add(1).max(now_unix_ms);
 
-    // Without a readable note, only this daemon's memory has the policies.
+    // If a daemon of 0.4 wrote the files, put the policies back. They come from the note, or from
+    // this daemon's memory if the note is older or unreadable.
     let noted: Policies = files.note().unwrap_or_default();
     let mut with_restored_policies = Vec::new();
     if base.is_of_earlier_release {
@@ -217,6 +226,7 @@ pub(super) fn change(
     let old = Contents::new(base.names, base.notes, base.revision, now_unix_ms);
     let mut new = old.clone();
     let ended_by_author = edit(&mut new.names, base.revision, now_unix_ms)?;
+    // Pauses follow a member into its new pool.
     let warnings =
         moved_pauses::carry(&old.names, &mut new.names, &mut new.ended, &old.of_removed_pools, &ended_by_author);
     new.of_removed_pools =
@@ -266,7 +276,7 @@ pub(super) fn change(
 pub(super) fn latest_policies(noted: &Policies, known: &SettingsTable) -> Policies {
     let own = Policies::of(known.revision, known.iter());
     let is_newer = own.revision > noted.revision;
-    // If this daemon knows no policies, it may have read what the daemon of 0.4 has left.
+    // If this daemon knows no policies, it may have read the settings after they were dropped.
     if is_newer && !own.names.is_empty() { own } else { noted.clone() }
 }
 
@@ -314,8 +324,8 @@ fn log_changes(changed: &BTreeSet<&String>, old: &Names, new: &Names, by: &str) 
 pub(super) fn await_daemons(lock_dir: &LockDirectory, revision: u64) -> Vec<Unconfirmed> {
     let started = Instant::now();
     let pause_ms = if lock_dir.network().is_some() { CONFIRMATION_PAUSE_NETWORK_MS } else { CONFIRMATION_PAUSE_MS };
-    // Daemons without keeper files come first: one may create its file at any time, and an earlier
-    // list of the daemons would then lack it.
+    // Daemons are listed by their keeper files. Wait first for those that have none: such a daemon
+    // may create its file at any time, and a list that was made before would lack it.
     let wait_ms = stretched_ms(SETTINGS_CONFIRMED_WITHIN_MS);
     let have_unlisted_confirmed = membership::await_unlisted_daemons(lock_dir, revision, wait_ms, pause_ms);
 

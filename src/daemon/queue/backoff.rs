@@ -18,7 +18,8 @@ pub(super) const READ_INTERVAL_MS_MAX: u64 = 5000;
 /// Each daemon that is ahead is expected to take at least this long.
 const TURN_MS_MIN: u64 = 20;
 
-/// Returns the longest read interval of a daemon that has so many others ahead of it.
+/// Returns the longest read interval of a daemon that has so many others ahead of it. The one right
+/// behind the next daemon reads most often, because it watches that daemon's heartbeat.
 pub(super) fn longest_read_interval_ms(ahead: usize) -> u64 {
     match ahead {
         1 => HEARTBEAT_MS,
@@ -28,8 +29,8 @@ pub(super) fn longest_read_interval_ms(ahead: usize) -> u64 {
     }
 }
 
-/// Returns the read interval of such a daemon when the queue has not moved for `still_ms`. Each
-/// daemon ahead is expected to need an eighth of that time.
+/// Returns the read interval of a daemon that has so many others ahead of it, when the queue has
+/// not moved for `still_ms`. Each daemon ahead is expected to need an eighth of that time.
 pub(super) fn read_interval_ms(ahead: usize, still_ms: u64) -> u64 {
     if ahead == 0 {
         return KEEP_UP_MS;

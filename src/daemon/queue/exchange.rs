@@ -1,6 +1,10 @@
 //! [`Exchange`]: a daemon's use of the queue file, until it has been idle for a while. A round
 //! reads the file if that is due, notifies the engine, and writes this daemon's page if that is
 //! due. Its cost depends on what has changed, not on how many names are waited for.
+//!
+//! The parent module defines *page*, *head*, *rank*, *key* and *line*. The [`Standing`] says how
+//! far back this daemon is, and so how often it reads and writes. A daemon that has ended or misses
+//! its heartbeat is *passed over*: its heads are ignored until it writes again.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
@@ -43,7 +47,8 @@ pub(super) trait Host {
     /// The [`News`] that this daemon has to publish.
     fn news(&self) -> io::Result<Vec<News>>;
 
-    /// Whether a request here can be replaced.
+    /// Whether a request here can be replaced by a newer one, so that the [`News`] of other daemons
+    /// matter.
     fn is_replaceable(&self) -> bool;
 
     /// Whether the daemon would grant a free lock: nobody has to wait for one that does not.
@@ -161,7 +166,8 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
     /// Runs one round. Returns when the next one is due, or `None` if the file is no longer needed.
     pub(super) fn round(&mut self, round: &Round) -> io::Result<Option<u64>> {
         let begun_ms = self.host.now_ms();
-        // The waiters that are known already need not wait for a reading.
+        // Wake the remote waiters that are already known before reading, so that they need not wait
+        // for it.
         let mut woken = HashSet::new();
         self.wake_next(&round.freed, &mut woken);
         self.set_heads(&round.heads);
@@ -172,13 +178,15 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         }
         self.write(begun_ms)?;
 
-        // Waiters behind another daemon's are not announced to all (`concerns_all`). A daemon that
-        // has passed over the same one earlier would go on believing that nobody waits.
+        // Waiters that queue behind another daemon's are not announced to all (`concerns_all`). If
+        // that daemon has just been passed over, announce them now: a third daemon that passed it
+        // over earlier would go on believing that nobody waits.
         if self.has_passed_over && self.table.file.is_local() {
             self.host.wake(None, &[WakeUp::Look]);
         }
         self.has_passed_over = false;
 
+        // The file stays open until `IDLE_MS` after the last reading.
         let idle_from_ms = self.read_ms + IDLE_MS;
         let close_ms = if idle_from_ms > begun_ms { Some(idle_from_ms) } else { None };
         Ok([self.next_read_ms(), self.next_heartbeat_ms(), close_ms].into_iter().flatten().min())
@@ -202,7 +210,8 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
 impl<H: Host, F: PageFile> Exchange<H, F> {
     /// Whether the round that began at `begun_ms` has to read the file.
     fn must_read(&self, round: &Round, begun_ms: u64) -> bool {
-        // While nobody waits anywhere, releases cost one reading a second at most.
+        // A release needs a reading to find out whom to wake. On a network file system on which no
+        // page has changed lately, releases cause one reading a second at most.
         let is_quiet = begun_ms >= self.saw_activity_ms + KEEP_UP_MS && begun_ms < self.read_ms + KEEP_UP_MS;
         let may_have_to_wake = !round.freed.is_empty() && (!is_quiet || self.table.file.is_local());
         let is_due = self.next_read_ms().is_some_and(|due_ms| begun_ms >= due_ms);
@@ -360,6 +369,7 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         if is_needed && !self.page.heads.is_empty() { Some(self.written_ms + HEARTBEAT_MS) } else { None }
     }
 
+    /// The head of a key as it is published, on the common clock, or `None` if nobody waits here.
     fn written_head(&self, key: u64) -> Option<WrittenHead> {
         self.heads.ranks(key).map(|ranks| WrittenHead::new(key, ranks, self.ahead_ms))
     }
@@ -371,6 +381,7 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
 
     /// The page as it should be, except for the ends of its logs.
     fn filled_page(&self, news: &[News]) -> QueuePage {
+        // No heads are published if this daemon is far back, or would not grant anyway.
         let is_far_back = !self.standing.is_next && self.depth() >= SHOWN_DEPTH_MAX;
         let heads_max = if self.host.grants() && !is_far_back { usize::MAX } else { 0 };
         let mut page = self.page.clone();
@@ -436,6 +447,7 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
             return Ok(());
         };
         self.write_overflow(own, &mut page)?;
+        // The log is used only if the page has no room for all news, and then has all of them.
         let logged_news: &[News] = if page.news_len() < news.len() { &news } else { &[] };
         page.news = self.news_log.write(&self.table.file, own, logged_news)?;
 
@@ -448,7 +460,8 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         }
         if has_changed || self.next_heartbeat_ms().is_some_and(|due_ms| self.host.now_ms() >= due_ms) {
             self.written_ms = self.host.now_ms();
-            // The main thread makes the tries: if it hangs, others must not wait for this daemon.
+            // The main thread makes the tries. If it hangs, the heartbeat is withheld, so that the
+            // other daemons pass this one over.
             let is_responsive = self.host.is_responsive();
             if is_responsive || has_changed {
                 self.write_page(own, page, begun_ms)?;
@@ -467,6 +480,7 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
             page.overflow = None;
             return Ok(());
         }
+        // If no head has changed, an existing overflow file is up to date.
         if page.overflow.is_some() && self.unwritten.is_empty() {
             return Ok(());
         }
@@ -486,7 +500,8 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
     fn write_page(&mut self, own: usize, mut page: QueuePage, begun_ms: u64) -> io::Result<()> {
         self.promised_interval_ms = self.heartbeat_interval_ms();
         page.beat += 1;
-        // A slow server must not cost the waiters here their turn.
+        // Promise a longer interval if rounds are slow, so that a slow server does not get this
+        // daemon passed over.
         page.rest_ms = self.promised_interval_ms.max(2 * self.took_ms);
         self.table.write(own, &json(&page))?;
         self.took_ms = self.host.now_ms() - begun_ms;
@@ -522,14 +537,17 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
     fn concerns_all(&self, key: u64) -> bool {
         let line = self.line(key);
         match self.heads.ranks(key) {
-            // A daemon at which nobody waits may hold the name, and has to know of the first
-            // waiter.
+            // The holder's daemon may have no waiters, and so be in no line, but it has to know of
+            // the first waiter. So all are concerned unless an earlier waiter that does not share
+            // the lock is in the line.
             Some(own) => !line.iter().any(|(_, other)| other.unshared.is_some_and(|rank| rank < own.first)),
-            // Daemons that were too far back for a page have to take one before the line ends.
+            // The head has left. Daemons that were too far back for a page have to take one before
+            // the line ends, so all are woken at regular steps of its length, including 0.
             None => line.len().is_multiple_of(SHOWN_DEPTH_MAX / 2),
         }
     }
 
+    /// Whether the change that was just written has to be announced to all daemons.
     fn must_wake_all(&self, audience: Audience) -> bool {
         audience == Audience::All || self.unwritten.iter().any(|key| self.concerns_all(*key))
     }
@@ -538,7 +556,8 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
     fn wake_for_changes(&mut self, audience: Audience) -> io::Result<()> {
         if self.table.file.is_local() {
             if !self.must_wake_all(audience) {
-                // The first waiter may have left just before this page was written.
+                // Not waking all relies on the line as it was last read. Its first waiter may have
+                // left just before this page was written, so read again and decide again.
                 self.read(&[], ReadCause::Routine)?;
             }
             if self.must_wake_all(audience) {

@@ -79,6 +79,7 @@ impl Host for &Daemon {
     }
 
     fn wake(&self, page: Option<&QueuePage>, wake_ups: &[WakeUp]) {
+        // Use UDP if both daemons have an address for it, and otherwise the Unix sockets.
         if let (Some(socket), Some(QueuePage { wake: Some(address), id, .. })) = (&self.socket, page) {
             for wake_up in wake_ups {
                 datagrams::send(socket, *address, *id, *wake_up);

@@ -4,9 +4,10 @@
 //! often the further back they are. A daemon that releases a name wakes those that the pages show
 //! to be next, if it can reach them. One thread reads and writes the file, in rounds.
 //!
-//! A name's *head* is its first waiter at one daemon, and a head's *rank* is the time of its
-//! arrival. Between daemons, a name is known by its *key*, a hash. The *line* for a key is the list
-//! of the other daemons' heads, the lowest rank first.
+//! A name's *head* is its first waiter at one daemon. A head's *rank* is the time of its arrival,
+//! less a head start for its priority. Between daemons, a name is known by its *key*, a hash. The
+//! *line* for a key is the list of the other daemons' heads, the lowest rank first. A *reading* is
+//! one read of the file, which shows all pages.
 //!
 //! | file | job |
 //! |---|---|
@@ -106,7 +107,9 @@ pub(crate) fn start(locks: Arc<Locks>, state: Arc<PeerState>, socket: Option<Udp
         (true, None) => QueueConfig::NETWORK,
         (true, Some(_)) => QueueConfig::NETWORK_WOKEN,
     };
-    // On a network file system other daemons cannot be detected.
+    // There are no rounds until the queue is active. In a local directory it becomes so at the
+    // first sign of another process, such as a connection. A network file system gives no such
+    // sign, so there it is active from the start.
     state.queue.state().is_active = is_network;
     let main_thread = tokio::runtime::Handle::current();
     let serve = move || {
@@ -138,6 +141,9 @@ fn run(daemon: &Daemon, blank: &QueuePage) {
                 Ok((due_ms, open))
             };
             match daemon.locks.with_room(round) {
+                // The file is no longer needed. `retry_at_ms` stays as it is: after a failure, only
+                // a round that has not read the file gets here, which does not show that the file
+                // works again.
                 Ok((None, mut idle)) => {
                     // If this fails, closing the file still frees the page, which then only takes
                     // longer to find.
@@ -163,11 +169,15 @@ fn run(daemon: &Daemon, blank: &QueuePage) {
             has_reported_lack_of_page = true;
             report(&format_args!("more than {QUEUE_PAGES_MAX} daemons need a page there, and take turns"));
         }
+        // Without a page or a working file, the other daemons cannot see the waiters here.
         queue.competes.store(lacks_page || retry_at_ms.is_some(), Ordering::Relaxed);
         if exchange.is_none() {
-            // After a failure, this counts as a reading at the time of the retry, so that no grant
-            // waits for one until then.
+            // With the file closed, nothing is known of remote waiters. After a failure, this is
+            // dated at the retry, so that no grant waits for a reading until then. Otherwise it is
+            // dated 0, which is too old for a grant to rely on.
             forget_remote_waiters(daemon, retry_at_ms.unwrap_or_default());
+            // Schedule the retry only if the file is needed: to hear of newer requests that replace
+            // one here, or to publish waiters. Otherwise the next request for a round retries.
             if retry_at_ms.is_some() && (daemon.is_replaceable() || queue.state().has_shown()) {
                 next_ms = retry_at_ms;
             }
@@ -194,7 +204,9 @@ fn reuse_or_open<'a>(
     Ok(Exchange::new(daemon, file, blank.clone(), &heads))
 }
 
-/// Tells the engine that nobody waits elsewhere, as if a reading at `read_ms` had shown that.
+/// Tells the engine that nobody waits elsewhere, as if a reading at the monotonic moment `read_ms`
+/// had shown that. `Queue::await_reading` compares that moment with the present: with 0 it asks for
+/// a real reading, and with a moment in the future it does not.
 fn forget_remote_waiters(daemon: &Daemon, read_ms: u64) {
     let reading = daemon.state.queue.state().nothing_read(read_ms);
     daemon.learn(reading);

@@ -17,8 +17,9 @@ pub(super) struct NewsWriter {
 }
 
 impl NewsWriter {
-    /// Makes the log have these news, and returns its end. Outdated ones stay until they are the
-    /// majority: what they say is still true.
+    /// Appends those of `news` that the log lacks, and returns its end, or `None` if there are no
+    /// news. Entries that are no longer in `news` stay, since what they say is still true. Once
+    /// they are the majority, the log is rewritten.
     pub(super) fn write(&mut self, file: &impl PageFile, page: usize, news: &[News]) -> io::Result<Option<LogEnd>> {
         let mut fresh: Vec<&News> = news.iter().filter(|news| !self.logged.contains(news)).collect();
         let still_current = news.len() - fresh.len();

@@ -194,6 +194,7 @@ impl OtherDaemons {
             is_any_rewritten |= is_rewritten;
 
             let overflow_end = budget.admit(other.page.overflow);
+            // The heads come from the overflow file if there is one, and otherwise from the page.
             let may_have_new_heads = overflow_end != other.overflow_end || (is_rewritten && overflow_end.is_none());
             if may_have_new_heads && !other.is_gone {
                 other.sync_heads(number, &mut self.lines, &table.file, overflow_end);
@@ -268,8 +269,9 @@ impl OtherDaemons {
         }
     }
 
-    /// Checks that the daemons whose pages are `next` live and write in time, as of a reading that
-    /// began at `read_ms`. Returns whether one of them is gone.
+    /// Checks that the daemons whose pages are in `next` are alive and write in time, as of a
+    /// reading that began at `read_ms`. Those that do not are marked as gone. Returns whether there
+    /// was one.
     pub(super) fn check_heartbeats(
         &mut self,
         next: &BTreeSet<usize>,
@@ -284,6 +286,8 @@ impl OtherDaemons {
                 other.has_sign_of_life = false;
                 continue;
             }
+            // A page without an owner was left by a daemon that has ended. Ask only until there is
+            // a sign of life; after that, the deadline decides.
             if !other.has_sign_of_life {
                 other.has_sign_of_life = is_owned(*number);
             }

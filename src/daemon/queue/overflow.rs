@@ -61,7 +61,7 @@ pub(super) fn read_bytes(file: &impl PageFile, log: Log, start: Option<LogEnd>, 
     if fnv1a_after(start.checksum, &bytes) == end.checksum { Some(bytes) } else { None }
 }
 
-/// Whether a log is worth continuing for this many heads: less than half of it is outdated.
+/// Whether a log is worth continuing for this many heads: at most half of it is outdated.
 pub(super) fn is_compact(end: LogEnd, heads: usize) -> bool {
     end.length as usize <= 2 * heads * RECORD_BYTES
 }

@@ -7,9 +7,11 @@ use distrilock_engine::{QueueHead, Ranks};
 /// The first waiter for each key, and its position.
 #[derive(Debug, Default)]
 pub(super) struct OwnHeads {
+    /// The head of each key.
     heads: HashMap<u64, QueueHead>,
     /// The rank and the key of each head.
     by_rank: BTreeSet<(i64, u64)>,
+    /// What [`Self::update_position`] last found for each key.
     progress: HashMap<u64, Progress>,
     /// How many heads have each position, so that [`Self::standing`] need not visit every head.
     counts: BTreeMap<Position, usize>,
@@ -71,9 +73,10 @@ impl Standing {
     /// Returns the pages of the daemons that are first for a name that is also waited for here.
     /// Those have to keep writing, or they are passed over.
     ///
-    /// That includes a daemon that is in nobody's way. While it counts as first, this daemon does
-    /// not write regularly, and others would take it for hung too. Besides, all waiters for a pool
-    /// share its name, even if they compete for a member.
+    /// That includes a daemon with which this one can share the lock. While that daemon counts as
+    /// first, this one sends no heartbeat, so if it hung unnoticed, others would take both for
+    /// hung. Besides, all waiters for a pool count as sharing its name, even if they compete for a
+    /// member.
     pub(super) fn first_pages(&self) -> BTreeSet<usize> {
         let mut pages = self.beside.clone();
         pages.extend(self.behind.iter().map(|(_, page)| *page));

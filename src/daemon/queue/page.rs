@@ -1,6 +1,13 @@
 //! [`QueuePage`]: what a daemon says in the file of the queues. It is a format: daemons of other
 //! releases read it, and skip members that they do not know. Times are on the clock of the file
 //! system, or in a local directory on the host's, outside of any time namespace.
+//!
+//! For example, this daemon has one head. It is for the key 42, has the rank 90000, and does not
+//! share the lock:
+//!
+//! ```text
+//! {"id":7,"beat":3,"rest_ms":300,"heads":[[42,90000,0]]}
+//! ```
 
 use std::net::SocketAddr;
 
@@ -19,7 +26,7 @@ const MORE_LISTS_BYTES: usize = r#","numbered":[],"vacated":[],"news":[429496729
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct QueuePage {
-    /// A random number of its process. Wake-ups have to know it.
+    /// The daemon's nonce, a random number of its process. A wake-up by UDP has to carry it.
     pub(super) id: u64,
     /// The heartbeat. It counts the writes, so while it changes, the daemon does not hang.
     pub(super) beat: u64,
@@ -56,7 +63,8 @@ pub(super) struct WrittenHead {
     pub(super) key: u64,
     /// The rank of the first waiter.
     pub(super) rank: i64,
-    /// How much higher the rank of the first waiter is that does not share the lock, if any.
+    /// The rank of the first waiter that does not share the lock, less `rank`. So it is 0 if the
+    /// very first waiter does not share, and `None` if all waiters share.
     pub(super) unshared_after: Option<u64>,
 }
 
@@ -143,6 +151,7 @@ impl QueuePage {
         for entry in take_fitting(news, &mut room) {
             self.push(entry);
         }
+        // Without news, their members are left out of the JSON, which frees that room too.
         room += if self.has_news() { half } else { half + MORE_LISTS_BYTES };
         self.heads = take_fitting(heads, &mut room);
     }

@@ -3,6 +3,9 @@
 //!
 //! A daemon owns a page while it locks that page's byte. Pages are written in place, and a torn one
 //! can be told from a whole one (`framed_text`).
+//!
+//! A page whose first byte is 0 is *blank*. To *probe* a page is to test its lock, which finds
+//! pages that a daemon has left behind when it ended.
 
 use std::io;
 
@@ -71,6 +74,7 @@ impl<F: PageFile> PageTable<F> {
                 self.text.truncate(count);
                 break;
             }
+            // The buffer was filled, so the file may be longer. Read it again with much more room.
             pages = 4 * pages + 32;
         }
         self.is_own_page_damaged = match self.own {
@@ -110,7 +114,8 @@ impl<F: PageFile> PageTable<F> {
         Ok(self.own)
     }
 
-    /// Whether there seems to be no page for a further daemon.
+    /// Whether there seems to be no page for a further daemon: all others are written, this daemon
+    /// has the last one, and a few probes find none without an owner.
     pub(super) fn is_full(&mut self) -> bool {
         let is_taken = |table: &Self, page| table.own == Some(page) || table.file.is_owned(page).unwrap_or(false);
         self.others().count() + 1 >= QUEUE_PAGES_MAX && self.probes().all(|page| is_taken(self, page))

@@ -63,7 +63,7 @@ impl Peers for PeerState {
         self.closes.want();
         let asks_for_holder = self.queue.contended(&name);
         if asks_for_holder {
-            // `wake::holder` answers.
+            // The daemon that holds the name answers in `wake::holder`.
             self.connections.send(None, &format!("ask {name}\n"));
         }
     }
@@ -71,8 +71,9 @@ impl Peers for PeerState {
     fn freed(&self, name: &LockName, blocks: &[LockName]) {
         for block in blocks {
             // `name` is a member of a large pool, whose waiters queue for blocks of members. A
-            // wake-up for a block has all its members tested, which pays only in a burst. So the
-            // member is named if possible.
+            // wake-up for a block makes the receiver test all its members, which pays only in a
+            // burst of releases. So send the member's own name if possible, and wake the block
+            // otherwise.
             let has_named_member =
                 self.queue.has_remote_waiter(block) && self.connections.send_rarely(&format!("member {name}\n"));
             if !has_named_member {

@@ -55,7 +55,8 @@ pub(crate) trait PageFile {
 pub(crate) struct QueueFile<'a> {
     lock_dir: &'a LockDirectory,
     file: SharedFile,
-    /// The epoch in which it was opened. A lease that breaks later takes this daemon's page away.
+    /// The [`LockDirectory::epoch`] in which it was opened. If that has risen, the lease may have
+    /// expired, and with it the lock on this daemon's page.
     epoch: u64,
 }
 

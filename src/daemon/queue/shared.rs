@@ -39,6 +39,7 @@ impl Queue {
         let mut state = self.state();
         let due_ms = state.due_ms;
         let result = change(&mut state, now_ms());
+        // The engine's side never postpones a round, so any difference means earlier.
         let is_earlier = state.due_ms != due_ms;
         drop(state);
         if is_earlier {
@@ -103,7 +104,9 @@ impl Queue {
         self.change(|state, now_ms| state.remote_waiter(name, key, now_ms))
     }
 
-    /// Waits for a reading unless the last one is recent, or the thread is late already.
+    /// Blocks until the queue's thread has read the file, unless the last reading is recent. It
+    /// gives up at [`State::reading_awaited_until_ms`], which has already passed if that thread is
+    /// late.
     pub(crate) fn await_reading(&self) {
         let mut state = self.state();
         let now_ms = now_ms();
@@ -154,7 +157,8 @@ impl Queue {
             };
         }
         drop(state);
-        // Only now, so that an idle daemon wakes once for each round.
+        // The pause comes after the wait rather than before it, so that an idle daemon wakes only
+        // once for each round.
         if let Some(pause) = earliest.checked_duration_since(Instant::now()) {
             std::thread::sleep(pause);
         }

@@ -3,6 +3,10 @@
 //!
 //! The engine learns of a remote waiter before each completion of a file operation, and so before
 //! each grant. Whatever it learns can only make a request wait longer.
+//!
+//! A head is *shown* once a round has been given it to publish. A remote waiter is *announced* once
+//! the engine has been told of it, and the engine believes that only until a stated moment. All
+//! moments are milliseconds on this host's monotonic clock.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -36,10 +40,10 @@ pub(super) struct QueueConfig {
     pub(super) shown_after_ms: u64,
     /// See [`RemoteWaiter::slack`].
     pub(super) slack_ms: u16,
-    /// Whether this daemon can be woken.
+    /// Whether the daemons can wake each other, rather than only poll.
     pub(super) is_woken: bool,
-    /// Whether a release wakes only the waiters that are known, and so misses one that is just
-    /// being shown. That one is woken once it is known, instead.
+    /// Whether a remote waiter is woken as soon as it becomes known. A release wakes only the known
+    /// waiters, and so misses one that is just being published.
     pub(super) wakes_late: bool,
 }
 
@@ -95,18 +99,20 @@ pub(super) struct State {
     remote_waiters: HashMap<u64, Ranks>,
     /// The names for which the engine knows of a remote waiter.
     announced: BTreeMap<u64, LockName>,
-    /// Until when the engine believes that, unless it is told again.
+    /// Until when the engine believes in the announced waiters, unless it is told again.
     until_ms: u64,
-    /// When to ask next who holds a name that is polled.
+    /// For each name that another process holds: when to ask the other daemons who holds it
+    /// (`wake::holder`).
     pub(super) ask_ms: HashMap<LockName, u64>,
-    /// For the next [`Round`].
+    /// The next [`Round::freed`] and [`Round::is_asked`].
     freed: HashSet<u64>,
     is_asked: bool,
     /// When the next round is due.
     pub(super) due_ms: Option<u64>,
     /// When the round began that is under way.
     round_ms: Option<u64>,
-    /// When the last reading began.
+    /// When the last reading began. While the file is closed, it is 0, or after a failure the
+    /// moment of the retry (`forget_remote_waiters`).
     pub(super) read_ms: u64,
     /// The page that this daemon had then.
     pub(super) own_page: Option<usize>,
@@ -198,6 +204,7 @@ impl State {
         let due_ms = self.ask_ms.entry(name.clone()).or_insert(now_ms + least_ms);
         let is_due = now_ms >= *due_ms;
         if is_due {
+            // The next interval is four times as long as the head has waited so far.
             *due_ms = now_ms + (4 * now_ms.saturating_sub(head.since.0)).clamp(least_ms, most_ms);
         }
         is_due
@@ -208,7 +215,7 @@ impl State {
         self.remote_waiters.contains_key(&key)
     }
 
-    /// For how many keys that is so.
+    /// For how many keys somebody is known to wait at another daemon.
     pub(super) fn awaited(&self) -> usize {
         self.remote_waiters.len()
     }
@@ -216,7 +223,8 @@ impl State {
     /// What the engine has to learn before it grants a name to a waiter.
     pub(super) fn remote_waiter(&mut self, name: &LockName, key: u64, now_ms: u64) -> Option<RemoteWaiter> {
         let ranks = *self.remote_waiters.get(&key)?;
-        // The remote waiter may have been served since it was read.
+        // Without a head here, the file may not be read regularly, and the remote waiter may have
+        // been served since the last reading.
         if !self.heads.contains_key(&key) {
             self.ask(now_ms);
         }
@@ -225,7 +233,8 @@ impl State {
         Some(RemoteWaiter { ranks, slack: Millis(self.config.slack_ms.into()), until: Moment(until_ms) })
     }
 
-    /// This daemon has released a name, wholly or in part.
+    /// Records that this daemon has released a name, wholly or in part, so that the next round
+    /// wakes its remote waiters. Those of names beyond the limit find out by polling.
     pub(super) fn freed(&mut self, key: u64, now_ms: u64) {
         if self.freed.len() < QUEUE_RELEASES_MAX {
             self.freed.insert(key);
@@ -266,6 +275,7 @@ impl State {
         self.shown.iter().map(|key| self.head(*key)).collect()
     }
 
+    /// Whether rounds have been given any head that still waits, as far as they know.
     pub(super) fn has_shown(&self) -> bool {
         !self.shown.is_empty()
     }
@@ -291,7 +301,8 @@ impl State {
                 }
                 self.remote_waiters.insert(key, ranks);
             }
-            // The engine hears of a change in what it knows, and of a new rival of its waiters.
+            // Tell the engine if it knows of an earlier state of this key, or if a remote waiter
+            // now competes with a head here.
             if let Some(name) = self.announced.remove(&key) {
                 to_tell.insert(key, name);
             } else if ranks.is_some()
@@ -310,9 +321,10 @@ impl State {
 
     /// Returns the remote waiter that the engine is to believe in, and notes that it does.
     fn announce(&mut self, key: u64, name: &LockName) -> Option<RemoteWaiter> {
-        // Where nobody is first here, the engine gets no further news. It must therefore forget
-        // what it knows, and ask again before its next grant. A request for members can defer in
-        // such a queue, and would go on doing so after the remote waiter has left.
+        // For a key without a head here, the engine gets no further news. It must therefore forget
+        // what it knows, and ask again before its next grant. Otherwise a request for members,
+        // which can defer in a queue where it has no head, would go on deferring after the remote
+        // waiter has left.
         if !self.heads.contains_key(&key) {
             return None;
         }

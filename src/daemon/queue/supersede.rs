@@ -1,5 +1,6 @@
-//! Carries `replace` between daemons. Each daemon writes on its page of the queue which of its
-//! requests replace older ones, and which queue places its replaced waiters have left.
+//! Lets a request with `replace` end older requests at other daemons. Each daemon writes on its
+//! page of the queue which of its requests replace older ones, and which queue places its replaced
+//! waiters have left. The replacing request inherits such a place.
 //!
 //! Times on a page are on the clock that the daemons have in common, which is `ahead_ms`
 //! milliseconds ahead of this host's monotonic clock.

@@ -19,7 +19,9 @@ impl PatternReadings {
         locked(&self.0).iter().find(|(kept, _)| kept == patterns).map(|(_, reading)| Arc::clone(reading))
     }
 
-    /// Adds a reading. The earlier ones that stay have no more runs than one full directory.
+    /// Adds a reading, in place of any earlier one for the same patterns. The oldest of the others
+    /// are dropped, so that at most [`RUNS_READINGS_MAX`] readings stay, and the earlier ones have
+    /// at most [`STAMPS_MAX`] runs together.
     pub(super) fn keep(&self, patterns: Patterns, reading: Arc<RunsRead>) {
         let mut readings = locked(&self.0);
         let earlier_readings = std::mem::take(&mut *readings);

@@ -6,5 +6,6 @@ use super::records::stamp_text::STAMPS;
 use crate::daemon::sequence::records::SEQUENCES;
 use crate::daemon::storage::daemon_dir::name_file::NameFileKind;
 
-/// In the order of their deletion: the stamp goes last of a run's files.
+/// All kinds, in the order of their deletion. The stamp goes after the end file and the key file,
+/// because it is a valid record by itself.
 pub(crate) const RECORD_KINDS: [&NameFileKind; 4] = [&ENDS, &KEYS, &STAMPS, &SEQUENCES];

@@ -1,7 +1,12 @@
-//! [`Runs`]: reads how jobs last ran, for clients that do not hold their locks. Each run is two
-//! files, so only what somebody asks for is read: one name, or once for a whole list all names
-//! or those that match its patterns. Each of the three has its own thread, so a small question does
-//! not wait for a large one.
+//! [`Runs`]: reads how jobs last ran, for clients that do not hold their locks. Each name has up to
+//! three files, so only what somebody asks for is read. Each kind of question has its own thread,
+//! so a small one does not wait for a large one.
+//!
+//! | [`RunsOf`] | read by | kept for the next pages of a list in |
+//! |---|---|---|
+//! | `Name` | `name_reader` | nothing |
+//! | `Matching` | `pattern_reader` | `by_patterns` |
+//! | `All` | `list_reader` | `all`, which also serves HTTP and the metrics |
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -63,9 +68,10 @@ impl RunsQuestion {
 pub(crate) struct Runs {
     locks: Arc<Locks>,
     peers: Arc<PeerState>,
+    /// The latest reading of all runs; `None` before the first.
     all: Cached<Option<RunsAnswer>>,
-    /// Whether a scrape has asked for the latest reading. Scrapes must not make the next client get
-    /// older runs than it would without them.
+    /// Whether a scrape of the metrics has asked for the latest reading. [`Self::recent`] then
+    /// reads again, so that scrapes do not make a client get older runs than it would without them.
     is_of_scrape: AtomicBool,
     list_reader: OnceLock<thread::Thread>,
     name_reader: Arc<Worker<RunsAnswer>>,
@@ -94,7 +100,8 @@ impl Runs {
         }
     }
 
-    /// Starts the two threads that it cannot do without, since the system may refuse them later.
+    /// Starts the threads for one name and for all names now, since the system may refuse threads
+    /// later. Patterns can do without theirs.
     pub(crate) fn start(self: &Arc<Self>) -> io::Result<()> {
         // A worker starts its thread for its first job, so it gets an empty one.
         if let Err(SubmitError::NoThread(error)) = self.name_reader.run(|| Err(RunsUnknownError::Slow)) {
@@ -133,9 +140,11 @@ impl Runs {
         self.all.fresh(Instant::now(), Duration::from_millis(age_ms)).flatten()
     }
 
-    /// Has all runs read. If that is slow, it returns the previous reading unless that is stale.
+    /// Requests a reading of all runs, and waits for it. If that is slow, it returns the previous
+    /// reading instead, unless that is stale.
     async fn read_again(&self) -> RunsAnswer {
         let read = self.all.wait(self.all.refresh(Instant::now(), Duration::ZERO, || self.wake()));
+        // The previous reading must not be stale yet when the wait is over.
         let answer = match self.within(RUNS_STALE_MS - BOARD_WAIT_MS_MAX) {
             Some(earlier) => timeout(stretched(HUNG_AFTER), read).await.unwrap_or(Some(earlier)),
             None => unless_hung(&self.list_progress, read).await,
@@ -157,12 +166,14 @@ impl Runs {
         self.is_of_scrape.store(true, Ordering::Relaxed);
         match timeout(stretched(HUNG_AFTER), self.read_again()).await {
             Ok(answer) => answer,
+            // The reading goes on, for a later scrape. Meanwhile an older one has to do.
             Err(_) => self.within(2 * (fresh_ms + RUNS_STALE_MS)).unwrap_or(Err(RunsUnknownError::Slow)),
         }
     }
 
-    /// Fills in the answer, unless the storage hangs. The runs are read after the `boards`, so that
-    /// no run is older than its holder.
+    /// Fills in the question's answer, unless the storage hangs. `boards` completes when the other
+    /// daemons' boards have been read. The runs are read after that, so that they are no older than
+    /// what is known of their holders.
     pub(crate) async fn answer(self: &Arc<Self>, question: RunsQuestion, boards: impl Future) {
         let progress = if matches!(question.of, RunsOf::Name(_)) { &self.name_progress } else { &self.list_progress };
         let mut read = pin!(async {
@@ -181,7 +192,8 @@ impl Runs {
             };
             question.answer.set(answer).ok()
         });
-        // The boards may take all of the first period.
+        // Waiting for the boards can take a whole `HUNG_AFTER` without any progress, so progress is
+        // required only after that.
         if timeout(stretched(HUNG_AFTER), &mut read).await.is_err() {
             unless_hung(progress, read).await;
         }

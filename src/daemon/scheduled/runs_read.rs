@@ -49,7 +49,8 @@ impl RunsRead {
     pub(crate) fn shown(&self, known: &KnownRun) -> (Option<LastRun>, Option<Attempt>) {
         let more_ms = self.age_ms();
         let now = |age_ms: u64| age_ms.saturating_add(more_ms);
-        // A job that runs once for a key has no period.
+        // A period of 0 means that none was given, and `FOREVER_MS` is that of a job that runs once
+        // for a key. Neither is shown.
         let shown_period = |period_ms: u64| if (1..FOREVER_MS).contains(&period_ms) { Some(period_ms) } else { None };
         let last =
             known.last.map(|(age_ms, period_ms)| LastRun { age_ms: now(age_ms), period_ms: shown_period(period_ms) });

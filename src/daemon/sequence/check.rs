@@ -1,4 +1,8 @@
 //! [`Checker`]: compares a request with the records in the lock directory. Every call may block.
+//!
+//! A request is ordered by its sequence number, or without one by the time of its arrival
+//! ([`Age`]). It is refused if a newer one has been granted. Two daemons may disagree slightly
+//! about the time, so an arrival is compared with a tolerance while the request is young.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,8 +28,9 @@ pub(crate) enum SequenceOp {
     Reset,
 }
 
-/// A request that is younger than this, in milliseconds, may have come after a run that had already
-/// ended. It must not be refused merely because two hosts disagree about the time.
+/// For this many milliseconds after its arrival, a request is compared with a tolerance for the
+/// clocks' error. It may have come just after a run that had already ended, and must not be refused
+/// merely because two hosts disagree about the time.
 const YOUNG_MS: u64 = 1000;
 
 /// By how much two hosts can disagree about the time of an NFS server, in milliseconds: each is
@@ -43,7 +48,8 @@ pub(crate) struct Candidate {
     pub(crate) age: Age,
     /// Who has sent it.
     pub(crate) by: String,
-    /// If it replaces others: the locks that it wants shared or with slots, which can be refused.
+    /// If it replaces others: the locks that it wants shared or with slots. It is refused on
+    /// arrival if one of them is in use in a mode that disagrees.
     #[serde(skip)]
     pub(crate) modes: Vec<(LockName, Mode)>,
 }
@@ -57,9 +63,10 @@ pub(crate) enum Age {
     Arrival {
         /// The monotonic moment at which it came.
         since_ms: u64,
-        /// The key for each of its own locks.
+        /// The [`Arrival::key`] for each lock in [`Candidate::own`].
         keys: Vec<u64>,
-        /// See [`SequenceVerdict::MayWait`].
+        /// The key and time of each recorded arrival that lay in the future when the request came.
+        /// Those are from another clock, and never count as newer.
         ignored: Vec<(u64, i64)>,
     },
 }
@@ -135,6 +142,7 @@ impl Checker<'_> {
             Age::Arrival { since_ms, keys, ignored } => self.record_arrival(candidate, *since_ms, keys, ignored),
         };
         match checked {
+            // The refusal stands, unless `DISTRILOCK_OMIT` switches this safeguard off.
             Err(refusal) if !is_omitted("newest") => refusal,
             _ => SequenceVerdict::MayHold,
         }

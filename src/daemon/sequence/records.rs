@@ -31,6 +31,7 @@ use distrilock_engine::fault::{Cause, Fault, Operation, RECORDS_FULL_REMEDY};
 use distrilock_engine::time::Millis;
 use distrilock_protocol::name::LockName;
 
+/// What a sequence number's file, and a page of the table of arrivals, begin with (`framed_text`).
 const SEQUENCE_HEAD: &str = "distrilock sequence 1 ";
 const ARRIVALS_HEAD: &str = "distrilock arrivals 1 ";
 
@@ -253,8 +254,8 @@ pub(crate) fn record_arrival(
 fn update_page(lock_dir: &LockDirectory, own: Arrival, is_newer: impl Fn(&Arrival) -> bool) -> io::Result<()> {
     let file = lock_dir.dir.open_or_create(ARRIVALS)?.file;
     let key = own.key;
-    // Many names share a page. A writer that stalls may be busy with another name, so after a
-    // timeout this one goes on without the lock.
+    // Many names share a page, so a writer that stalls with its lock may be busy with another name.
+    // It must not hold up this one, which goes on without the lock after a timeout.
     let _is_locked = lock_to_write(&file, key % ARRIVAL_PAGES)?;
     let mut page = read_page(&file, key)?;
     if page.iter().any(|other| other.key == key && is_newer(other)) {

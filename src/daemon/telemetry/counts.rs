@@ -20,11 +20,11 @@ thread_local! {
 #[derive(Debug)]
 pub(crate) struct Counts(Box<[ThreadCounts]>);
 
-/// What requests are counted as: the ops of version 1, which those of version 0.1 are among, and
-/// what is no valid request.
+/// The number of request counters: one for each op of version 1, which include those of version
+/// 0.1, and one for invalid requests.
 const REQUESTS: usize = Op::WORDS.len() + 1;
 
-/// The words of refusals, and one counter for any other.
+/// The number of refusal counters: one for each error word, and one for any other.
 const REFUSALS: usize = ErrorWord::WORDS.len() + 1;
 
 /// What one thread has counted. Two threads never write to the same cache line.
@@ -38,7 +38,7 @@ struct ThreadCounts {
     calls: Times,
 }
 
-/// How often something has taken how long: the counts between the bounds of its [`Scale`].
+/// The counters of a histogram: one for each bound of its [`Scale`], and one for longer times.
 #[derive(Debug)]
 struct Times {
     counts: [AtomicU64; BOUNDS + 1],
@@ -160,7 +160,7 @@ impl Counts {
         match event {
             LockEvent::Granted { waited: Millis(waited_ms) } => self.own().waits.add(&HOLDS, *waited_ms),
             LockEvent::Ended { held_for: Millis(held_ms), .. } => self.own().holds.add(&HOLDS, *held_ms),
-            // The refusal is counted.
+            // `refused` counts this as a refusal.
             LockEvent::GaveUp { .. } => {}
         }
     }

@@ -21,7 +21,8 @@ pub(crate) struct Description {
     pub(crate) aliases: Option<Arc<Aliases>>,
 }
 
-/// The locks that a session takes only as second names, and the names that people know.
+/// What a session has said with the op `alias`. A client locks a path through a symbolic link under
+/// both its names; this maps the unresolved name to the resolved one.
 pub(crate) type Aliases = BTreeMap<LockName, LockName>;
 
 impl Description {
@@ -35,7 +36,7 @@ impl Description {
         self.identity.as_ref().filter(|identity| identity.is_known()).map(ToString::to_string)
     }
 
-    /// The lock of which the session takes this one only as a second name.
+    /// Returns the resolved name, if the session has said that `lock` is an alias of it.
     pub(crate) fn alias_of(&self, lock: &LockName) -> Option<&LockName> {
         self.aliases.as_ref()?.get(lock)
     }

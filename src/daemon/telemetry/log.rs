@@ -59,8 +59,9 @@ pub(crate) enum Trouble {
     Tls,
 }
 
-/// The troubles in the order of their variants. Each has its lines a minute, and what a summary
-/// calls the messages that were held back. With `None`, only the next line has their number.
+/// Each trouble, with its budget of lines a minute, and what a summary calls the messages that were
+/// held back. With `None` there is no summary, and only the next line has their number. The order
+/// must be that of the variants, which are used as indexes.
 const TROUBLES: [(Trouble, u32, Option<&str>); 15] = [
     (Trouble::Exhausted, 1, Some("attempts to accept a connection without a descriptor")),
     (Trouble::AcceptFailed, 1, Some("failures of listening sockets")),
@@ -261,7 +262,8 @@ impl ThrottledLog {
         }
     }
 
-    /// If a message may be logged: how many were held back before it.
+    /// Counts one occurrence. Returns `None` if its message has to be held back, and otherwise how
+    /// many were held back before it.
     fn pass(&self, trouble: Trouble) -> Option<u64> {
         self.troubles[trouble as usize].pass()
     }

@@ -1,6 +1,6 @@
-//! Sessions may wait for programs that are not daemons. These send no messages, but they close lock
-//! files, or the kernel does when they end. inotify(7) reports that, and the daemon then tries the
-//! lock. A release without a close is found by polling.
+//! Notices when a program that is not a daemon releases a lock. Such programs send no wake-ups, but
+//! they close their lock files, or the kernel does when they end. inotify(7) reports that, and the
+//! daemon then tries the lock. A release without a close is found by polling.
 //!
 //! The kernel reports a close before it drops the lock of an open file description (`__fput`), and
 //! after it has dropped a process's lock. The try therefore comes 1 ms later. Closes are accepted
@@ -70,7 +70,8 @@ impl WakeUpService {
     async fn forward_closes(&self, events: &AsyncFd<OwnedFd>) -> io::Result<()> {
         let mut room = [MaybeUninit::uninit(); EVENTS_BYTES];
         let mut reader = Reader::new(events.get_ref(), &mut room);
-        let mut admitted = 0;
+        // How many more events may be handled before the rate limit is asked again.
+        let mut allowance = 0;
         loop {
             let mut ready = events.readable().await?;
             sleep(AFTER_A_CLOSE).await;
@@ -83,12 +84,12 @@ impl WakeUpService {
                     }
                     Err(error) => return Err(error.into()),
                 };
-                // Other files count too, for example the directory itself: anyone who can read it
-                // can open and close it.
-                if admitted == 0 {
-                    admitted = self.rate.admit().await;
+                // Every event counts against the rate limit, even if it is not about a lock file:
+                // anyone who can read the directory itself can open and close it.
+                if allowance == 0 {
+                    allowance = self.rate.admit().await;
                 }
-                admitted -= 1;
+                allowance -= 1;
                 if let Some(name) = closed {
                     tracing::trace!(LOCK = %name, "the file of {name} was closed");
                     self.locks.submit(&name, Input::Hint(name.clone()), Source::Daemon);

@@ -43,8 +43,8 @@ impl Connections {
         locked(&self.streams).remove(socket);
     }
 
-    /// Sends a line to all, but only one in a millisecond, so that a burst fills no socket. Returns
-    /// whether it has gone to anybody.
+    /// Sends a line to all daemons, unless there was another call in the same millisecond, so that
+    /// a burst fills no socket. Returns false if the line was dropped, or there is no connection.
     pub(crate) fn send_rarely(&self, line: &str) -> bool {
         let now_ms = now_ms();
         let previous_ms = self.sent_ms.swap(now_ms, Ordering::Relaxed);
@@ -60,7 +60,8 @@ impl Connections {
     pub(crate) fn send(&self, nonce: Option<u64>, lines: &str) {
         let connections = locked(&self.streams);
         let wanted = nonce.map(|nonce| nonce & u64::from(u32::MAX));
-        // The sockets of release 0.3 have no nonce in their names, so only a broadcast reaches one.
+        // If no socket has that nonce in its name, send to all. The sockets of release 0.3 have
+        // none, so only a broadcast reaches them.
         let is_known = wanted.is_some() && connections.values().any(|connection| connection.number == wanted);
         for connection in connections.values() {
             if !is_known || connection.number == wanted {

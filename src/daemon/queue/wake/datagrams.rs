@@ -37,6 +37,7 @@ pub(crate) fn listen(locks: Arc<Locks>, state: Arc<PeerState>, socket: Arc<UdpSo
         if let Ok(count) = socket.recv(&mut datagram)
             && let Some(after_nonce) = datagram[..count].strip_prefix(&state.nonce.0.to_be_bytes())
         {
+            // Exactly eight more bytes are a key. Anything else asks for a reading of the queue.
             let wake_up = match after_nonce.try_into() {
                 Ok(key) => WakeUp::Freed(u64::from_be_bytes(key)),
                 Err(_) => WakeUp::Look,

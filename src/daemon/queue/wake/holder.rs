@@ -1,11 +1,12 @@
-//! The lines between the daemons of a local directory that spare a waiter its polling.
+//! Handles three messages between the daemons of a local directory, which spare a waiter its
+//! polling. Each is one line of text.
 //!
 //! A waiter polls often unless it knows that the holder will send a wake-up. So its daemon sends
 //! `ask NAME` to all others, and the one that holds the name answers `held NAME`. That daemon
 //! remembers nothing, since the queue says whom to wake. A wrong answer costs a second at most.
 //!
-//! A daemon that has released a member of a large pool sends `member QUEUE`, so that the others try
-//! just that member.
+//! A daemon that has released a member of a large pool sends `member QUEUE`, where `QUEUE` is the
+//! generated name of that member's queue, so that the others try just that member.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::daemon::queue::peer_state::PeerState;
 use distrilock_engine::Input;
 use distrilock_protocol::name::LockName;
 
-/// Acts on these lines, and ignores any other.
+/// Acts on a line `ask`, `held` or `member`, and ignores any other.
 pub(super) fn hear(locks: &Arc<Locks>, state: &PeerState, line: &[u8]) {
     let name_after = |word: &[u8]| LockName::parse(line.strip_prefix(word)?).ok();
     if let Some(name) = name_after(b"ask ") {

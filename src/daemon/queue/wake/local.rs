@@ -1,5 +1,6 @@
-//! Keeps the connections between the daemons of a local lock directory. A daemon sends on those
-//! that it has opened, as release 0.3 expects.
+//! Keeps the connections between the daemons of a local lock directory. Each pair of daemons has
+//! two, one opened by each. A daemon reads both, but sends only on the one that it has opened, as
+//! release 0.3 expects.
 
 use std::io;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::daemon::storage::daemon_dir::proc_path;
 use crate::limits::PEERS_MAX;
 use distrilock_engine::Input;
 
-/// The pause after an error, or after the end of a connection: an earlier attempt would end the
+/// The pause after an error, or after the end of a connection. An immediate retry would end the
 /// same way.
 const BACK_OFF: Duration = Duration::from_secs(1);
 

@@ -19,9 +19,9 @@ const LINE_BYTES_MAX: usize = "want \n".len() + NAME_BYTES_MAX;
 /// A message from one daemon to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WakeUp {
-    /// I have released the name with this key, and you may be next.
+    /// The sender has released the name with this key, and the receiver may be next.
     Freed(u64),
-    /// My page in the file of the queues has changed.
+    /// The sender's page in the queue file has changed, so the receiver should read the file.
     Look,
 }
 
@@ -44,20 +44,21 @@ impl WakeUp {
     }
 }
 
-/// Acts on wake-ups: each causes a try of its lock if sessions wait for that, and otherwise a
-/// reading of the queue. One try is enough for all members of a pool. `medium` names the sender in
-/// the log.
+/// Acts on the wake-ups of one read or datagram. [`WakeUp::Freed`] causes a try if sessions here
+/// wait for that key, but only one try for each key, however often it is repeated. Any other
+/// wake-up causes a reading of the queue file. `medium` names the sender in the log.
 pub(super) fn hear(locks: &Arc<Locks>, state: &PeerState, wake_ups: &[WakeUp], medium: &str) {
     let mut tried = HashSet::new();
     for wake_up in wake_ups {
         if let WakeUp::Freed(key) = wake_up
-            && let Some(queue) = state.queue.name_of(*key)
+            && let Some(queue_name) = state.queue.name_of(*key)
         {
-            let name = locks.lock_of_queue(queue.clone());
+            // The queue of a pool's member has a generated name, so the log shows the pool's.
+            let name = locks.lock_of_queue(queue_name.clone());
             tracing::trace!(LOCK = %name, "{medium} says that {name} is free");
             let is_first = tried.insert(*key);
             if is_first {
-                locks.submit(&queue, Input::Hint(queue.clone()), Source::Daemon);
+                locks.submit(&queue_name, Input::Hint(queue_name.clone()), Source::Daemon);
             }
         } else {
             tracing::trace!("{medium} says {wake_up:?}");
@@ -66,15 +67,17 @@ pub(super) fn hear(locks: &Arc<Locks>, state: &PeerState, wake_ups: &[WakeUp], m
     }
 }
 
-/// Passes on the messages of a connection until it ends, those of one read together. What comes too
-/// fast stays in the kernel's buffer for a while. Lines that are not wake-ups go to `hear_other`.
+/// Reads the lines of a connection until it ends. The wake-ups of each read go to `hear` together,
+/// and every other line goes to `hear_other`. Lines that exceed the `rate` wait in the kernel's
+/// buffer. A line that is too long is an error.
 pub(super) async fn read(
     stream: &UnixStream,
     rate: &RateLimit,
     mut hear: impl FnMut(&[WakeUp]),
     mut hear_other: impl FnMut(&[u8]),
 ) -> io::Result<()> {
-    let mut admitted = 0;
+    // How many more lines may be handled before the rate limit is asked again.
+    let mut allowance = 0;
     let mut buffer = [0; 8 * LINE_BYTES_MAX];
     let mut filled = 0;
     loop {
@@ -88,10 +91,10 @@ pub(super) async fn read(
         let mut start = 0;
         let mut wake_ups = Vec::new();
         while let Some(length) = buffer[start..filled].iter().position(|byte| *byte == b'\n') {
-            if admitted == 0 {
-                admitted = rate.admit().await;
+            if allowance == 0 {
+                allowance = rate.admit().await;
             }
-            admitted -= 1;
+            allowance -= 1;
             let line = &buffer[start..start + length];
             match WakeUp::parse(line) {
                 Some(wake_up) => wake_ups.push(wake_up),
@@ -103,6 +106,7 @@ pub(super) async fn read(
         // An incomplete line waits at the front of the buffer for its end.
         buffer.copy_within(start..filled, 0);
         filled -= start;
+        // No daemon sends so long a line.
         if filled >= LINE_BYTES_MAX {
             return Err(io::ErrorKind::InvalidData.into());
         }

@@ -39,9 +39,9 @@ const RETRY_AFTER: Duration = Duration::from_secs(3);
 pub(crate) struct WakeUpService {
     locks: Arc<Locks>,
     state: Arc<PeerState>,
-    /// Where the others are; not set if they cannot be reached.
+    /// The directory of the daemons' sockets. It is set once this daemon's own socket listens.
     peer_sockets: OnceLock<PeerSockets>,
-    /// There may be a daemon to which this one is not connected.
+    /// Signals that there may be a daemon to which this one is not connected.
     newcomer: Notify,
     /// How fast wake-ups are handled, whoever sends them.
     rate: RateLimit,

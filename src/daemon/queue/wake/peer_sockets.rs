@@ -37,8 +37,10 @@ pub(crate) struct PeerSockets {
 }
 
 impl PeerSockets {
-    /// Creates a socket of this daemon, and the directory if there is none. Its name has the
-    /// lower half of the nonce, so that the daemon's page leads to it.
+    /// Creates this daemon's socket, and the directory if there is none. The socket is called
+    /// `PID-NUMBER.sock`, where `NUMBER` is the lower 32 bits of `nonce` in hexadecimal. The
+    /// daemon's page in the queue file has the nonce too, so others can tell which socket belongs
+    /// to a page.
     ///
     /// # Errors
     /// If the directory or the socket cannot be created, or proc(5) is not mounted.
@@ -53,8 +55,10 @@ impl PeerSockets {
         Ok((sockets, listener))
     }
 
-    /// Tries up to [`ATTEMPTS_MAX`] times to create this daemon's socket. Only the error of the
-    /// last attempt is reported.
+    /// Tries up to [`ATTEMPTS_MAX`] times to create this daemon's socket, and reports only the last
+    /// error. The attempts use the same name and follow each other at once. So they overcome only a
+    /// momentary failure, as when somebody removes the temporary socket before it is renamed. After
+    /// a full disk or a shortage of resources, `WakeUpService` tries again later.
     fn listen_with_retries(&self, temporary_name: &str) -> io::Result<UnixListener> {
         for _ in 1..ATTEMPTS_MAX {
             if let Ok(listener) = self.listen(temporary_name) {

@@ -25,7 +25,8 @@ struct Period {
 }
 
 impl RateLimit {
-    /// Waits until some more messages may be handled, and returns how many.
+    /// Waits until some more messages may be handled, and returns how many, at least one. The
+    /// caller counts them off, and then asks again.
     pub(super) async fn admit(&self) -> u32 {
         let mut period = self.0.lock().await;
         if period.left == 0

@@ -2,8 +2,12 @@
 //! served, and when the latest run wants its job to count as late. The name's lock protects it like
 //! the stamp. It is separate because earlier releases drop what they do not know of an end file.
 //!
-//! Those releases still write the stamp, so each list of keys has the time of its job's stamp. A
-//! later stamp is a run without a key. An earlier one, or none, says that the runs were forgotten.
+//! Earlier releases still write the stamp, so each list of keys records the time that its job's
+//! stamp had. If the stamp is now later, a run without a key has happened since. If it is earlier
+//! or missing, the runs were forgotten.
+//!
+//! A *key* says what a run was for: a calendar period, or a text that the user states. A run has
+//! *served* its key once it counts, and later runs of the job with that key are skipped.
 
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +52,7 @@ pub(super) struct Latest {
     pub(super) began_ms: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) key: Option<String>,
+    /// After how long without a run the job counts as late, if the run has stated that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) late_after_ms: Option<u64>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -105,7 +110,8 @@ impl KeyFile {
             if text.len() <= KEY_FILE_BYTES_MAX {
                 return text;
             }
-            // Each job keeps its newest key for as long as possible.
+            // Each job keeps its newest key for as long as possible: halve the longest list, and
+            // drop the oldest list only when none has more than one key.
             match self.lists.iter_mut().max_by_key(|list| list.keys.len()) {
                 Some(longest) if longest.keys.len() > 1 => drop(longest.keys.drain(..longest.keys.len() / 2)),
                 Some(_) => drop(self.lists.remove(0)),
@@ -115,6 +121,7 @@ impl KeyFile {
         }
     }
 
+    /// Returns what may depend on this file, which decides how long it is kept.
     fn relevance(&self) -> Relevance {
         if self.latest.began_ms <= 0 {
             return Relevance::Nothing;

@@ -3,6 +3,16 @@
 //!
 //! A run that counts writes the stamp exactly as earlier releases do, then the key file, then the
 //! end file. If only the stamp is written, a calendar run still counts as a run without a key.
+//!
+//! A run *counts* if it makes later runs for the same period or key needless. It counts from its
+//! `begin`, or with `success` or `join` only from an `end` with status 0. A calendar run's stamp is
+//! backdated to the start of its period, while the end file has its true start.
+//!
+//! | step | what it does |
+//! |---|---|
+//! | `look`, `check` | say whether the run is due, without and with the lock |
+//! | `begin`, `end` | record the run in the end file, and in the stamp and the key file if it now counts |
+//! | `undo` | takes back a `begin` that has counted, because the work could not be started |
 
 use std::io;
 use std::sync::OnceLock;
@@ -51,10 +61,13 @@ impl OnceCall {
         Ok(Self { job: job_key(&names), is_alone, serves, request, result: OnceLock::new() })
     }
 
-    /// Answers `look` or `check`. `is_running` says that the job's latest run still has the lock.
+    /// Answers `look` or `check`: whether the run is due, and if not, why. `is_running` says that
+    /// the job's latest run still has the lock.
     pub(crate) fn judge(&self, record: &RunFiles, is_running: bool) -> OnceReply {
         let job = record.of_job(self.job, self.is_alone);
         let mut reply = self.reply();
+        // The run is served if its key is recorded, or if a run of which only the stamp is known
+        // covers its period.
         reply.served = self.has_key(record);
         if !reply.served
             && let Some(keyless) = self.keyless_run(record)
@@ -68,7 +81,8 @@ impl OnceCall {
 
         let is_of_other_key = matches!(&self.serves, Serves::Key(key) if record.latest_key() != Some(key.as_str()));
         let mut others = OtherRuns { have_served: reply.served, ..OtherRuns::default() };
-        // A run that could not start has left the job to this one, even while it has the lock.
+        // The latest run is ignored if it was for another key, or if it could not start: it has
+        // then left the job to this one, even while it has the lock.
         if !is_of_other_key && record.latest_end() != Some(NOT_STARTED) {
             others.is_running = is_running;
             others.ended = job.ended;
@@ -103,10 +117,13 @@ impl OnceCall {
 
     /// The start with which the run is recorded, on the file system's clock.
     fn began_ms(&self, record: &RunFiles) -> i64 {
+        // The time 0 means "no run". A stamp is therefore at least 1, and a start at least 2, which
+        // is later than any stamp that was raised to 1.
         let began_ms = record.now_ms.saturating_sub_unsigned(self.request.age_ms).max(2);
         match (&self.serves, record.last_run(self.job)) {
-            // A run for another key has overtaken this one. A run that is not later than the stamp
-            // is not shown, and nobody would hear of its failure.
+            // A run for another key has been stamped since this one began. A run that is not later
+            // than the stamp is not shown, and nobody would hear of its failure. So this one is
+            // recorded as beginning just after that stamp.
             (Serves::Key(_), Some(last)) if (began_ms..=record.now_ms).contains(&last.stamp_ms) => last.stamp_ms + 1,
             _ => began_ms,
         }
@@ -135,7 +152,8 @@ impl OnceCall {
         self.list(record).is_some_and(|list| list.keys.iter().any(|key| Some(key.as_str()) == self.serves.key()))
     }
 
-    /// The job's last run that is not among [`Self::list`].
+    /// The job's last run that has left no key in [`Self::list`]. If the stamp is still that of the
+    /// list, the list remembers that run; otherwise the stamp itself is that run.
     fn keyless_run(&self, record: &RunFiles) -> Option<KeylessRun> {
         let last = record.last_run(self.job)?;
         match self.list(record) {
@@ -144,6 +162,7 @@ impl OnceCall {
         }
     }
 
+    /// Converts a run without a key for `crate::due`, with the age that it had when this run began.
     fn as_stamp(&self, record: &RunFiles, run: KeylessRun) -> Stamp {
         let age_ms = record.now_ms.abs_diff(run.stamp_ms).saturating_sub(self.request.age_ms);
         Stamp { age_ms, period_ms: run.period_ms, is_of_calendar: run.is_of_calendar }
@@ -173,7 +192,7 @@ enum KeyChange {
 }
 
 impl LockedStep<'_> {
-    /// Reads and writes the name's files. It may be repeated after a failure.
+    /// Carries out the step on the name's files. It may be repeated after a failure.
     pub(crate) fn take(&self) -> Result<OnceReply, Fault> {
         let call = self.call;
         let record = &self.read()?;
@@ -199,6 +218,7 @@ impl LockedStep<'_> {
             }
             OnceStep::End { status, took_ms } => self.report(record, began_ms, None, Some(RunEnd { took_ms, status })),
             OnceStep::Undo { previous_ms } => {
+                // Set the stamp back to the previous run, or to 0 if there was none.
                 let stamp_ms = previous_ms.map_or(0, |age_ms| record.now_ms.saturating_sub_unsigned(age_ms).max(0));
                 self.write_stamp(stamp_ms)?;
                 self.write_keys(record, Some(began_ms), Some((KeyChange::Remove, stamp_ms)))?;
@@ -222,7 +242,7 @@ impl LockedStep<'_> {
         Ok(read_files(now_ms, &stamp, &end, keys))
     }
 
-    /// Makes this run one that counts.
+    /// Records this run as one that counts, in all three files. `end` is how it ended, if it has.
     fn count(&self, record: &RunFiles, mut began_ms: i64, end: Option<RunEnd>) -> Result<(), Fault> {
         let call = self.call;
         let mut stamp_ms = began_ms.saturating_sub_unsigned(call.serves.backdating_ms()).max(1);
@@ -230,7 +250,8 @@ impl LockedStep<'_> {
             && let Some(last) = record.last_run(call.job)
             && (stamp_ms..=record.now_ms).contains(&last.stamp_ms)
         {
-            // A host further east has begun a later date. Earlier releases must not repeat that.
+            // A host in a time zone further east has already stamped a later period. Keep its
+            // stamp, or earlier releases would run that period again.
             stamp_ms = last.stamp_ms;
             began_ms = began_ms.max(stamp_ms + 1);
         }
@@ -241,8 +262,9 @@ impl LockedStep<'_> {
         keys
     }
 
-    /// Stamps the start of this host's period, if a host further east has served it. An earlier
-    /// release would have run the job here, and its other hosts in this zone rely on that stamp.
+    /// Moves the stamp on to the start of this host's period, if a host in a time zone further east
+    /// has served that period. An earlier release would have run the job here, and hosts in this
+    /// zone that have such a release rely on that stamp.
     fn catch_up(&self, record: &RunFiles, began_ms: i64) -> Result<(), Fault> {
         let call = self.call;
         let (Serves::Calendar(_), Some(last)) = (&call.serves, record.last_run(call.job)) else { return Ok(()) };
@@ -294,6 +316,7 @@ impl LockedStep<'_> {
                 keyless: call.keyless_run(record),
             });
         }
+        // Create no key file for a job that has nothing to put into it.
         let has_news = call.serves.key().is_some() || run.late_after_ms.is_some() || run.never_late;
         if !has_news && record.keys == KeyFile::default() {
             return Ok(());

@@ -8,6 +8,16 @@
 //! know. It has the time at which the run began, and describes the stamp's run only if the stamp
 //! has the same time. If an older release has stamped the name since, the file is about an earlier
 //! run and is not shown.
+//!
+//! The file describes the *latest* run, which may have failed. The stamp has the *last run that
+//! counts*, which decides whether the job is due.
+//!
+//! | type | what it is |
+//! |---|---|
+//! | [`Written`] | the file's JSON |
+//! | [`RunFiles`], [`JobRun`] | a name's three files as they were read, and what they say of one job |
+//! | [`KnownRun`], [`LatestRun`] | what is shown of a name's runs |
+//! | [`Run`], [`Report`] | what a holder reports: by the op `stamp` ([`keep_end`]), or by the op `once` ([`keep_report`]) |
 
 use std::collections::BTreeMap;
 use std::io;
@@ -74,7 +84,8 @@ struct Written {
     began_ms: i64,
     #[serde(default)]
     period_ms: u64,
-    /// Whether the run counts as the name's last run, and so was written to the stamp as well.
+    /// Whether the run counts as the name's last run, and the stamp has the same time. It is false
+    /// for a calendar run, whose stamp is backdated.
     counts: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     host: Option<String>,
@@ -172,7 +183,9 @@ impl RunFiles {
             // Another job has written its own period since.
             return Some(KeylessRun { stamp_ms, period_ms: 0, is_of_calendar: false });
         }
-        // Only a calendar run shows a true start that is later than its stamp, within its period.
+        // A calendar run backdates its stamp. It can be recognized because the end file has its
+        // true start, which is later than the stamp but within its period. Since the two times
+        // differ, `counts` is false for it.
         let run = &self.latest;
         let is_in_period = run.began_ms > stamp_ms && run.began_ms.abs_diff(stamp_ms) < self.period_ms;
         let is_of_calendar = !run.counts && run.job == Some(job) && is_in_period;
@@ -346,6 +359,7 @@ impl Written {
         self.period_ms.max(self.longest_ms.unwrap_or(0))
     }
 
+    /// When the run really began, even if [`keep_latest_shown`] has moved `began_ms`.
     fn true_began_ms(&self) -> i64 {
         self.began_ms.saturating_sub_unsigned(self.earlier_ms.unwrap_or(0))
     }
@@ -385,6 +399,7 @@ pub(crate) fn keep_end(lock_dir: &LockDirectory, name: &LockName, run: &Run, run
     let file = NameFile::of(lock_dir, &ENDS, name);
     let has_state = run.state.is_some();
     let counts_for_a_job = run.counts && run.job.is_some();
+    // The holder asks to forget the runs, reports a run, or has only used the stamp.
     let result = if !has_state && run.is_forgotten() {
         let keys = update_keys(lock_dir, name, IfMissing::Skip, KeyFile::default(), 0);
         update(&file, IfMissing::Skip, |_| Written { counts: true, ..Written::default() }).and(keys)
@@ -493,9 +508,10 @@ pub(super) fn keep_report(
     })
 }
 
-/// Records that `job` has moved its stamp on without a run, after `record` was read. Every release
-/// shows a run only if it is later than the stamp, so a failure would be hidden unless the latest
-/// run moves along.
+/// Records that `job` has moved its stamp forward without a run, after `record` was read. Every
+/// release shows the latest run only if it is later than the stamp, so a failed run would now be
+/// hidden. Its `began_ms` therefore moves to just after the stamp, and `earlier_ms` keeps the
+/// difference.
 pub(super) fn keep_latest_shown(
     lock_dir: &LockDirectory,
     name: &LockName,
@@ -532,8 +548,8 @@ pub(super) fn update_keys(
     let text = keys.into_text();
     let needed_bytes = KEYS.bytes_max.min(text.len() + spare_bytes);
     if !recorded.lists.is_empty() && bytes.len() < needed_bytes {
-        // On a full disk, a longer text would be written in part, and all keys be lost. So the file
-        // grows first, behind its present text.
+        // On a full disk, a longer text would be written only in part, and all keys would be lost.
+        // So the file first grows by zeros after its present text, which stays valid.
         bytes.resize(needed_bytes, 0);
         file.write(&opened, &bytes)?;
     }
@@ -665,14 +681,16 @@ fn update(file: &NameFile<'_>, if_missing: IfMissing, change: impl FnOnce(Writte
     };
     let kept_ms = recorded.kept_ms();
     let mut run = change(recorded);
-    // No cleaning may take the record from a job with a longer period, unless it was forgotten.
+    // Remember the longest period so far, so that the record is not deleted for its age while a job
+    // with that period needs it. Forgotten runs need nothing.
     run.longest_ms = if run.began_ms > 0 && kept_ms > run.period_ms { Some(kept_ms) } else { None };
     // Earlier releases take a longer file for somebody else's, so drop jobs until the text fits.
     let mut text = json_text(HEAD, &run);
     while text.len() > ENDS.bytes_max && run.jobs.shorten() {
         text = json_text(HEAD, &run);
     }
-    // Only absurd numbers beside the longest name of a host leave no room for these.
+    // If it is still too long, drop these two fields. That takes absurd numbers together with the
+    // longest name of a host.
     if text.len() > ENDS.bytes_max {
         text = json_text(HEAD, &Written { longest_ms: None, earlier_ms: None, ..run });
     }

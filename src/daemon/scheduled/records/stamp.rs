@@ -31,7 +31,8 @@ pub(crate) fn read_or_write_stamp(lock_dir: &LockDirectory, name: &LockName, run
     let stamp = NameFile::of(lock_dir, &STAMPS, name);
     let result = match run {
         Some(run) if run.counts => write_stamp(lock_dir, name, run),
-        // Only this job's success will count. It has to learn now if that could not be recorded.
+        // This run will count only if it succeeds. It has to learn now, before it starts its work,
+        // if its success could not be recorded.
         Some(Run { state: Some(RunState::Begun), job: Some(job), .. }) => {
             reserve_stamp(&stamp).and_then(|()| read_age_ms(lock_dir, name, &stamp, Some(job)))
         }

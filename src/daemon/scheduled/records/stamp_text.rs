@@ -1,4 +1,9 @@
-//! The format of a stamp, which other releases read, and what may depend on one.
+//! Formats and parses a stamp, which other releases read too. It is one line with the start of a
+//! run and its period, both in milliseconds:
+//!
+//! ```text
+//! distrilock run 00000001700000000000 00000000000086400000
+//! ```
 
 use crate::daemon::storage::daemon_dir;
 use crate::daemon::storage::daemon_dir::name_file::NameFileKind;
@@ -77,7 +82,8 @@ fn parse_whole(bytes: &[u8], numbers: &[u8]) -> Option<Content> {
     if is_whole { Some(Content::Run { began_ms, period_ms }) } else { None }
 }
 
-/// Returns what may depend on a recorded run, if its job is the only one of its name.
+/// Returns what may depend on a recorded run, which decides how long its file is kept. It assumes
+/// that the run's job is the only one of its name.
 pub(super) fn relevance_of_run(began_ms: i64, period_ms: u64) -> Relevance {
     // A forgotten run has the time 0.
     if began_ms <= 0 {

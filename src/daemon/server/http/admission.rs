@@ -1,8 +1,8 @@
 //! Checks the `Host` and `Origin` headers, before any HTTP request is answered.
 //!
 //! A page of another site must not reach locks through a visitor's browser (RFC 6455, section
-//! 10.2). It comes with its own Origin; or, after DNS rebinding, with the name of its site in both
-//! Origin and Host. So the Host must be a name of this daemon, and the Origin the Host's.
+//! 10.2). Its request has that site's Origin. After DNS rebinding, it has that site's name in both
+//! Origin and Host. So the Host must be a name of this daemon, and the Origin must match the Host.
 //!
 //! The host's own names are its hostname and those beside it in `/etc/hosts`. On the HTTPS port,
 //! the Origin must begin with `https://`.
@@ -65,9 +65,11 @@ impl Admission {
         Err((StatusCode::FORBIDDEN, text))
     }
 
-    /// Programs send no Origin. Nor do browsers when a page only loads a resource, but they say
-    /// which site asks (Fetch Metadata). Another site is then refused, unless the visitor follows
-    /// a link.
+    /// Admits an Origin that `--allow-origin` lists, or that matches the Host.
+    ///
+    /// A request without an Origin is usually a program's, and is admitted. Browsers omit it too
+    /// when a page only loads a resource, but they say which site asks (Fetch Metadata). Another
+    /// site is then refused, unless the visitor follows a link.
     fn check_origin(&self, headers: &HeaderMap, host: Option<&Authority>, is_tls: bool) -> Result<(), Refusal> {
         let says = |name: &HeaderName, words: &[&str]| words.iter().any(|word| lists(headers, name, word));
         let origin = match single(headers, &ORIGIN) {
@@ -103,8 +105,8 @@ impl Admission {
     }
 }
 
-/// The one Host of a request (RFC 9112, section 3.2). Those of HTTP/1.0 need none, such as the
-/// health checks of HAProxy. No browser sends them.
+/// Returns the one Host of a request (RFC 9112, section 3.2). A request of HTTP/1.0 may lack it, as
+/// HAProxy's health checks do; no browser sends such requests.
 fn host_of<B>(request: &Request<B>) -> Result<Option<Authority>, Refusal> {
     let bad = |text: String| (StatusCode::BAD_REQUEST, text);
     let host = match single(request.headers(), &HOST).map_err(bad)? {
@@ -112,7 +114,8 @@ fn host_of<B>(request: &Request<B>) -> Result<Option<Authority>, Refusal> {
         None if request.version() < Version::HTTP_11 => return Ok(None),
         None => return Err(bad("the request has no Host".into())),
     };
-    // Without a user: a URI may have one, a Host may not.
+    // The form is NAME or NAME:PORT. An `Authority` may also begin with `USER@`, but a Host may
+    // not.
     let has_form = |authority: &Authority| {
         let port = authority.as_str().strip_prefix(authority.host()).map(|port| port.strip_prefix(':').unwrap_or(port));
         !authority.host().is_empty() && port.is_some_and(|port| port.bytes().all(|digit| digit.is_ascii_digit()))
@@ -121,7 +124,7 @@ fn host_of<B>(request: &Request<B>) -> Result<Option<Authority>, Refusal> {
     authority.map(Some).ok_or_else(|| bad("the Host must be NAME or NAME:PORT, where NAME may be an IP address".into()))
 }
 
-/// A literal address: no name server has a say in what it means.
+/// Whether a host is a literal IP address. DNS rebinding cannot affect those, so all are admitted.
 fn is_address(host: &str) -> bool {
     match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
         Some(six) => six.parse::<Ipv6Addr>().is_ok(),

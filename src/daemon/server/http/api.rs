@@ -1,4 +1,6 @@
-//! What programs ask for in JSON (docs/reference/protocol.md): locks, sessions, and this daemon.
+//! Answers the JSON pages under `/api/v1/` (docs/reference/protocol.md): locks, sessions, jobs,
+//! recent history, and the daemons. They are made on the threads that serve sessions, which `ended`
+//! and `breathe` let run in between.
 //!
 //! - `/api/v1/locks` reads other daemons' locks on demand, which can delay the first answer by a
 //!   second.
@@ -84,7 +86,7 @@ struct HistoryBody {
     ends: Vec<HistoryEntry>,
     /// For how long this process has kept them.
     since_ms: u64,
-    /// How long a hold or a wait has to be; `None`: none is kept.
+    /// How long a hold or a wait has to be for it to be kept; `None` if none is kept.
     #[serde(skip_serializing_if = "Option::is_none")]
     from_ms: Option<u64>,
     /// How many are missing, of any lock.
@@ -150,17 +152,20 @@ struct StorageBody {
 /// A page of locks, as the protocol's `list` has it; or one name, even if nobody uses it.
 pub(super) async fn locks(site: &Site, who: &Identity, query: &Query<'_>) -> Result<Response, Refusal> {
     let after = query.lock_name("after")?;
-    let all = query.get("here").is_none();
-    if all {
+    let of_all_daemons = query.get("here").is_none();
+    if of_all_daemons {
         site.shared.boards.read_soon().await;
     }
-    // Thousands may ask at the same time.
+    // Thousands may ask at the same time, so only a few pages are made at once.
     let _turn = site.pages.acquire().await.expect("it is never closed");
     let mut page = match query.lock_name("lock")? {
-        Some(lock) => PartialListing::even_idle(lock, Scope::of_flag(all)),
-        None => PartialListing::after(after, Scope::of_flag(all)),
+        Some(lock) => PartialListing::even_idle(lock, Scope::of_flag(of_all_daemons)),
+        None => PartialListing::after(after, Scope::of_flag(of_all_daemons)),
     };
     let mut slice = TimeSlice::begin();
+    // The page is filled in time slices. The access rules may be reloaded between two, so each
+    // slice asks again. `picked` has the caller's rules, which are reused if they are still in
+    // force.
     let mut picked = None;
     loop {
         let allowed = site.shared.access.allowed(who, picked.as_ref());
@@ -202,7 +207,7 @@ pub(super) async fn sessions(site: &Site, query: &Query<'_>) -> Result<Response,
     Ok(json(StatusCode::OK, &Sessions { sessions: sessions.collect(), more }))
 }
 
-/// A page of the last runs of jobs, through any daemon of the directory.
+/// A page of the last runs of jobs, whichever daemon of the directory they used.
 pub(super) async fn jobs(site: &Site, who: &Identity, query: &Query<'_>) -> Result<Response, Refusal> {
     let after = query.lock_name("after")?;
     let runs =
@@ -249,6 +254,7 @@ pub(super) fn history(site: &Site, who: &Identity, query: &Query<'_>) -> Result<
     let history = HistoryBody {
         ends: ends.collect(),
         since_ms: now_ms.saturating_sub(site.began_ms),
+        // The threshold is `u64::MAX` if the audit is off.
         from_ms: Some(shared.settings.audit.threshold_ms()).filter(|from_ms| *from_ms != u64::MAX),
         missed: recent.missed(),
     };
@@ -260,7 +266,11 @@ pub(super) async fn daemons(site: &Site) -> Response {
     let shared = &site.shared;
     let (health, others) = tokio::join!(shared.health_check.health(), shared.boards.daemons());
     let Totals { held: locks, waiting: waiters, .. } = count(site).await;
-    let error = Diagnosis::of(shared, &health, false).report(true).failure().map(|it| it.message.clone());
+    // `Site::may` has checked the right to look at all locks.
+    let may_look = true;
+    let lacks_descriptors = false;
+    let error =
+        Diagnosis::of(shared, &health, lacks_descriptors).report(may_look).failure().map(|it| it.message.clone());
     let state = match error {
         Some(_) => DaemonHealth::Failing,
         None if shared.locks.is_draining() => DaemonHealth::Draining,
@@ -287,7 +297,9 @@ pub(super) async fn daemons(site: &Site) -> Response {
 pub(super) async fn node(site: &Site, who: &Identity, pool: DescriptorPool) -> Response {
     let shared = &site.shared;
     let checkup = shared.health_check.health().await;
-    let health = Diagnosis::of(shared, &checkup, pool == DescriptorPool::Reserve).report(true);
+    // `Site::may` has checked the right to look at all locks.
+    let may_look = true;
+    let health = Diagnosis::of(shared, &checkup, pool == DescriptorPool::Reserve).report(may_look);
     let Health { storage, descriptors, .. } = checkup;
     let Totals { held: locks, waiting: waiters, .. } = count(site).await;
     let granted = shared.telemetry.counts.waits();

@@ -21,10 +21,12 @@ pub(super) enum Format {
 }
 
 impl Format {
-    /// What the client prefers (RFC 9110, section 12.5.1). Only a client that names OpenMetrics is
-    /// sure to read it: `*/*` is what programs send that take anything, and hand it to a parser.
+    /// Returns the format that the client prefers (RFC 9110, section 12.5.1). `*/*` does not count:
+    /// programs send it by default, whatever their parser can read. So only a client that names
+    /// OpenMetrics gets it.
     pub(super) fn wanted(headers: &HeaderMap) -> Self {
         let lines = headers.get_all(ACCEPT).iter().filter_map(|line| line.to_str().ok());
+        // The highest weight (`q=`) that the header gives each format.
         let mut open_metrics = 0.0;
         let mut plain = 0.0;
         for range in lines.flat_map(|line| line.split(',')) {
@@ -57,7 +59,8 @@ impl Format {
     }
 }
 
-/// The page with each bucket of a whole bound once more, as OpenMetrics spells it.
+/// Returns the page with each bucket line whose bound is a whole number repeated as OpenMetrics
+/// spells it: `le="60"` is followed by `le="60.0"`.
 pub(super) fn with_both_spellings(page: &str) -> String {
     let mut both = String::with_capacity(page.len());
     for line in page.split_inclusive('\n') {

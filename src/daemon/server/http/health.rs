@@ -1,7 +1,9 @@
-//! The probes of orchestrators and proxies: whether the daemon lives, and whether it can serve.
+//! Answers the probes of orchestrators and proxies: whether the daemon is alive (`/healthz`), and
+//! whether it can serve (`/readyz`).
 //!
-//! A daemon that lacks descriptors lives, and its sessions keep their locks. To restart it would
-//! free them all, so it has to answer then as well, and at once.
+//! A daemon that lacks descriptors is still alive, and its sessions keep their locks. A restart
+//! would free them all, so it has to answer at once even then. A connection from
+//! [`DescriptorPool::Reserve`] is the sign of such a shortage.
 
 use hyper::StatusCode;
 

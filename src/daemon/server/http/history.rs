@@ -1,4 +1,5 @@
-//! The history of the lock directory, as the protocol's `history` has it.
+//! Answers `/api/v1/history/events` and `/api/v1/history/summary`. It turns the query string into
+//! the protocol's `history` request, and returns that reply as JSON.
 
 use hyper::StatusCode;
 

@@ -1,4 +1,7 @@
-//! The states of scheduled jobs, from their records and from who holds their locks.
+//! Works out the states of scheduled jobs, from their records and from who holds their locks.
+//!
+//! A run whose record has no end is still running, has ended since the record was read, or was cut
+//! off. If its lock has no known holder, a [`Recheck`] tells these apart.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -36,8 +39,9 @@ struct Recheck {
     reading: Arc<RunsRead>,
 }
 
-/// The latest [`Recheck`]s. Requests take turns at them and share them, so that all of HTTP has one
-/// question at a time for the thread that also serves waiting runs.
+/// The latest [`Recheck`]s, which all HTTP requests share. A request holds the mutex while it
+/// checks, so HTTP as a whole asks for one record at a time. The thread that reads records also
+/// serves waiting runs, and must not be flooded.
 #[derive(Debug)]
 pub(super) struct Rechecks {
     recent: Mutex<BTreeMap<LockName, Recheck>>,
@@ -111,6 +115,7 @@ impl<'a> JobStates<'a> {
         unended.truncate(RECHECKS_MAX);
         let rechecking = async {
             let mut recent = rechecks.recent.lock().await;
+            // An earlier recheck is reused only if it is newer than `runs`, and still fresh.
             recent.retain(|_, it| it.reading.at > runs.at && it.reading.age_ms() < BOARD_FRESH_MS);
             for (lock, attempt) in unended {
                 if !recent.contains_key(lock) {
@@ -147,6 +152,8 @@ impl<'a> JobStates<'a> {
             breathe(&mut slice).await;
         }
         jobs.sort_by_cached_key(|(_, job)| {
+            // Recency is measured in multiples of the time after which the job is late. A job
+            // without such a time gets 0.
             let overdue_times = job.age_ms / job.late_after_ms.unwrap_or(u64::MAX).max(1);
             (!job.state.needs_attention(), overdue_times)
         });

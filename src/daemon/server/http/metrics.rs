@@ -1,6 +1,7 @@
-//! `/metrics` in the text formats that Prometheus and others read. docs/reference/http.md says what
-//! each metric means. Their number is bounded: only names that have settings and scheduled jobs
-//! are labels, and only so many.
+//! Answers `/metrics`, in the text formats that Prometheus and others read. Each scrape builds a
+//! list of [`Family`] from the daemon's present state. docs/reference/http.md says what each metric
+//! means. The number of series is bounded: the only lock names in labels are those with settings or
+//! scheduled jobs, up to a limit.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -97,7 +98,8 @@ impl Family {
         Self { name, help, samples: Samples::Times(times) }
     }
 
-    /// Whether there is nothing to say: a file server's silence, on a local file system.
+    /// Whether it has no sample, and so is left out. For example, a local file system has no file
+    /// server whose silence could be measured.
     fn is_empty(&self) -> bool {
         match &self.samples {
             Samples::Gauges(gauges) => gauges.is_empty(),
@@ -232,15 +234,17 @@ struct PauseSpan<'a> {
     end_ms: Option<u64>,
 }
 
-/// When pauses began and end. Stacked pauses of one name or member are one series, from the first
-/// start to the last end. The oldest are those that may have been forgotten.
+/// When pauses began and end. Several pauses of one name or member are one series, from the first
+/// start to the last end. If there are too many series, the oldest are kept, since those are the
+/// pauses that somebody may have forgotten to end.
 fn pauses(shared: &Shared) -> Vec<Family> {
     let table = shared.locks.name_settings.current();
     let mut spans = Vec::new();
     for own in table.iter() {
         for stacked in own.pauses.chunk_by(|one, other| one.member == other.member) {
             let start_ms = stacked.iter().map(|pause| pause.since_unix_ms).fold(u64::MAX, u64::min);
-            // The one that ends last comes first.
+            // A name's pauses are sorted by member, and for each member the one that ends last is
+            // first.
             let last = &stacked[0];
             spans.push(PauseSpan {
                 name: &own.name,

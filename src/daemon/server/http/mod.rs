@@ -1,5 +1,5 @@
-//! HTTP on the WebSocket port: one request for each connection, which is the upgrade to WebSocket,
-//! or asks for a page.
+//! Serves HTTP on the WebSocket port. Each connection makes one request, which either upgrades it
+//! to WebSocket or asks for a page. A request passes these steps:
 //!
 //! ```text
 //! head -> host, origin -> path -> rights -> method -> the page -> response -> FIN
@@ -91,8 +91,10 @@ async fn serve_at(
     pool: DescriptorPool,
 ) -> io::Result<Option<Upgraded>> {
     let stream = Arc::new(stream);
-    let upgrading: Mutex<Option<(OnUpgrade, Arc<Identity>)>> = Mutex::default();
-    let upgrades = &upgrading;
+    // hyper's service can return only a response, so it leaves an accepted upgrade here.
+    let accepted: Mutex<Option<(OnUpgrade, Arc<Identity>)>> = Mutex::default();
+    // The `async move` block below must take only a reference.
+    let accepted_ref = &accepted;
     let peer = stream.identity();
     let service = service_fn(|mut request: Request<Incoming>| {
         slot.has_spoken();
@@ -100,7 +102,7 @@ async fn serve_at(
         async move {
             let response = site.answer(&request, Arc::clone(&who), pool).await.unwrap_or_else(refusal);
             if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-                *locked(upgrades) = Some((hyper::upgrade::on(&mut request), who));
+                *locked(accepted_ref) = Some((hyper::upgrade::on(&mut request), who));
             }
             Ok::<_, Infallible>(response)
         }
@@ -111,26 +113,30 @@ async fn serve_at(
         .header_read_timeout(Duration::from_secs(HTTP_HEAD_SECONDS_MAX))
         .serve_connection(Socket(Arc::clone(&stream)), service)
         .with_upgrades();
-    let served = tokio::time::timeout(Duration::from_secs(HTTP_SECONDS_MAX), connection).await;
-    let upgrade = locked(&upgrading).take();
-    let Some((upgrading, who)) = upgrade else {
-        if served.is_ok() {
+    let served_or_timeout = tokio::time::timeout(Duration::from_secs(HTTP_SECONDS_MAX), connection).await;
+    let upgrade = locked(&accepted).take();
+    let Some((on_upgrade, who)) = upgrade else {
+        // Unless the time is up, wait for the client to close, even after an error of hyper's.
+        let has_finished_in_time = served_or_timeout.is_ok();
+        if has_finished_in_time {
             farewell(&stream, &[]).await;
         }
-        return served?.map(|()| None).map_err(io::Error::other);
+        return served_or_timeout?.map(|()| None).map_err(io::Error::other);
     };
     // The response has accepted the upgrade: take the socket back from hyper.
-    let upgraded = upgrading.await.map_err(io::Error::other)?;
-    let parts = upgraded.downcast::<Socket>().map_err(|_| io::Error::other("not the socket that was given"))?;
+    let hyper_connection = on_upgrade.await.map_err(io::Error::other)?;
+    let parts = hyper_connection.downcast::<Socket>().map_err(|_| io::Error::other("not the socket that was given"))?;
+    // That is hyper's reference to the stream, so only ours is left.
     drop(parts.io);
     let stream = Arc::into_inner(stream).ok_or_else(|| io::Error::other("somebody else has the socket"))?;
-    // A copy of what was read, which is little or nothing: hyper's buffer has 8 KiB, and would last
-    // until the session's first message.
+    // Copy what hyper has read beyond the request, which is little or nothing. Keeping its buffer
+    // instead would take 8 KiB until the session's first message.
     Ok(Some(Upgraded { stream, first: parts.read_buf.to_vec(), who }))
 }
 
 impl Site {
-    /// Answers a request of somebody.
+    /// Takes a request through the steps in the module's head. `who` is the identity of the
+    /// connection, which a token in the request may replace.
     async fn answer(
         &self,
         request: &Request<Incoming>,
@@ -150,6 +156,7 @@ impl Site {
         }
         if route == Route::WebSocket {
             let response = upgrade::negotiate(request, &self.shared)?;
+            // A session would keep its descriptor, so it cannot have one from the reserve.
             return if pool == DescriptorPool::Usual { Ok(response) } else { Err(health::no_room()) };
         }
         let query = Query::of(request.uri(), route.parameters())?;

@@ -11,7 +11,8 @@ use distrilock_protocol::name::LockName;
 pub(super) struct Query<'a>(Vec<(&'a str, &'a str)>);
 
 impl<'a> Query<'a> {
-    /// The parameters of an address, which may have these, each once.
+    /// Parses the query string of `address`. It refuses a parameter that is not among the `known`
+    /// ones, or that is repeated.
     pub(super) fn of(address: &'a Uri, known: &[&str]) -> Result<Self, Refusal> {
         let mut found: Vec<(&str, &str)> = Vec::new();
         for parameter in address.query().unwrap_or_default().split('&').filter(|parameter| !parameter.is_empty()) {

@@ -1,4 +1,5 @@
-//! Who asks, and which pages they may have (docs/operating/access.md).
+//! Finds out who sends an HTTP request, and decides which pages they may have
+//! (docs/operating/access.md).
 
 use std::sync::Arc;
 
@@ -24,8 +25,9 @@ fn bearer(headers: &HeaderMap) -> Result<Option<&str>, String> {
     }
 }
 
-/// The peer of a connection or, behind a reverse proxy, the client for which the proxy asks: it
-/// says so in a header (RFC 7239).
+/// Returns the identity of the connection's peer. If the peer is on this host and a header shows
+/// that it is a reverse proxy (RFC 7239), the identity is marked as that of a client behind the
+/// proxy.
 pub(super) fn asker(headers: &HeaderMap, peer: &Arc<Identity>) -> Arc<Identity> {
     let is_proxy = ["forwarded", "x-forwarded-for", "x-real-ip"].iter().any(|name| headers.contains_key(*name));
     if is_proxy { peer.behind_proxy() } else { Arc::clone(peer) }
@@ -38,8 +40,9 @@ impl Site {
         self.shared.access.check(who, None, demand).map_err(|why| (StatusCode::FORBIDDEN, why))
     }
 
-    /// Who asks for a page: whom the connection proves, or the token of the request (RFC 6750,
-    /// section 2.1). Other credentials are for a proxy in front of the daemon.
+    /// Returns the identity that the request's bearer token proves (RFC 6750, section 2.1), or
+    /// without a token that of the connection, `who`. An invalid token is refused. Other kinds of
+    /// credentials are ignored: they are meant for a proxy in front of the daemon.
     pub(super) fn identify<B>(
         &self,
         request: &Request<B>,
@@ -60,8 +63,8 @@ impl Site {
     /// Whether somebody may have a page.
     pub(super) fn may<B>(&self, request: &Request<B>, who: &Identity, route: Route) -> Result<(), Refusal> {
         match route {
-            // These tell nothing of locks; a session has rights of its own; and each lock on a page
-            // is judged alone.
+            // These need no right here. The first three show no locks; a WebSocket session checks
+            // rights for each request; and the others check each lock that they would show.
             Route::StatusPage
             | Route::Alive
             | Route::Ready
@@ -72,6 +75,8 @@ impl Site {
             | Route::Summary
             | Route::History => Ok(()),
             Route::Metrics | Route::Sessions | Route::Daemons | Route::Node => {
+                // A refused client that has sent other credentials than a token is told to send
+                // one.
                 self.may_look(who, None).map_err(|(status, why)| match bearer(request.headers()) {
                     Ok(None) if request.headers().contains_key(AUTHORIZATION) => {
                         (StatusCode::UNAUTHORIZED, format!("{why}; {BEARER}"))

@@ -23,7 +23,7 @@ pub(in crate::daemon::server) struct Site {
     pub(super) slots: Arc<HandshakeSlots>,
     /// Slots for connections that have a descriptor of the reserve.
     pub(in crate::daemon::server) slots_in_reserve: Arc<HandshakeSlots>,
-    /// Each thread makes one page of locks at a time, and serves others before the next one.
+    /// Limits how many JSON pages are made at once, to one for each thread that serves sessions.
     pub(super) pages: Semaphore,
     pub(super) rechecks: Rechecks,
     /// When the daemon started.

@@ -37,6 +37,7 @@ impl Write for Socket {
         loop {
             ready!(self.0.poll_writable(cx))?;
             match self.0.write_some(bytes) {
+                // `write_some` returns 0 if the socket is full, so wait for it again.
                 Ok(0) if !bytes.is_empty() => {}
                 written => return Poll::Ready(written),
             }
@@ -47,6 +48,7 @@ impl Write for Socket {
         Poll::Ready(Ok(()))
     }
 
+    /// Does nothing, because `serve_at` decides how the connection ends.
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }

@@ -3,9 +3,9 @@
 //! Policy). Names and notes are never interpreted as markup, and no other site can show the page in
 //! a frame.
 //!
-//! The script asks the daemon to be shown its locks (the op `watch`, docs/reference/protocol.md),
-//! and never for a lock. Its buttons send `configure` and `kick` in the same session, so HTTP
-//! itself changes nothing. It is one block from the files in `script`, which share their names.
+//! The script watches the daemon's locks (the op `watch`, docs/reference/protocol.md), and never
+//! acquires one. Its buttons send `configure` and `kick` in the same session, so HTTP itself
+//! changes nothing. The files in `script/` are joined into one block, so they share one scope.
 //!
 //! - While somebody looks at the page, it also reads `/api/v1/node` every 2 s. It reads the jobs
 //!   every 10 s while they are shown, and every minute otherwise.
@@ -26,7 +26,7 @@ use sha2::{Digest, Sha256};
 
 use super::response::{Response, of_type};
 
-/// The script, from its files.
+/// Joins the script's files. It is a macro because `concat!` in [`PAGE`] accepts no constant.
 macro_rules! script {
     () => {
         concat!(
@@ -81,7 +81,8 @@ const PAGE: &str = concat!(
 );
 
 /// What the browser may do with the page (Content Security Policy, level 3): run this script, apply
-/// this style, ask this daemon. Text never becomes markup, since the script may not even try.
+/// this style, and connect to this daemon. Trusted Types forbid the script to turn text into
+/// markup.
 static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
     let hash = |text: &str| format!("'sha256-{}'", BASE64.encode(&Sha256::digest(text)));
     let policy = format!(
