@@ -52,11 +52,13 @@ pub(crate) fn descriptors_max() -> Option<u64> {
     getrlimit(Resource::RLIMIT_NOFILE).map(|(soft, _)| soft).ok()
 }
 
+/// `name`, its part before the first dot, and all names on the lines of `hosts` that list it.
 fn names_beside(name: &str, hosts: &str) -> Vec<String> {
     let mut names = vec![name.to_owned()];
     names.extend(name.split_once('.').map(|(first, _)| first.to_owned()));
     for line in hosts.lines() {
         let entry = line.split('#').next().unwrap_or_default();
+        // The first word of a line is the address.
         let listed: Vec<&str> = entry.split_ascii_whitespace().skip(1).collect();
         if listed.iter().any(|listed| listed.eq_ignore_ascii_case(name)) {
             names.extend(listed.into_iter().map(str::to_owned));

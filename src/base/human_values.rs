@@ -59,6 +59,7 @@ pub(crate) fn time(text: &str, max: Duration) -> Result<Duration, HumanValueErro
     any_time(text).filter(|time| *time <= max).ok_or(HumanValueError::Time { max })
 }
 
+/// Parses a bare number as seconds, or adds up parts such as `1h` and `30m`.
 fn any_time(text: &str) -> Option<Duration> {
     if let Some((seconds, "")) = number_and_rest(text.trim()) {
         return Duration::try_from_secs_f64(seconds).ok();
@@ -75,8 +76,8 @@ fn any_time(text: &str) -> Option<Duration> {
     if text.trim().is_empty() { None } else { Duration::try_from_secs_f64(ms / 1000.0).ok() }
 }
 
-/// Takes a unit, with the spaces around it. A letter alone is as it is written, since `M` may mean
-/// months.
+/// Takes a unit, with the spaces around it, and returns its size and the rest of the text. A unit
+/// of one letter is case-sensitive, since `M` may mean months; longer ones are not.
 fn unit_and_rest<'a>(text: &'a str, units: &[(f64, &[&str])]) -> Option<(f64, &'a str)> {
     let text = text.trim_start();
     let (word, rest) = text.split_at(text.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(text.len()));
@@ -94,7 +95,7 @@ pub(crate) fn bytes(text: &str) -> Result<usize, HumanValueError> {
     if let Ok(count) = text.parse() {
         return Ok(count);
     }
-    // No unit of a size is written in two ways that mean different things.
+    // Unlike in times, case never changes the meaning of a unit: `M` and `m` are both MiB.
     let lower = text.to_ascii_lowercase();
     let size = number_and_rest(&lower).and_then(|(number, after)| match unit_and_rest(after, &SIZE_UNITS) {
         Some((unit, "")) => Some(number * unit),
@@ -102,6 +103,7 @@ pub(crate) fn bytes(text: &str) -> Result<usize, HumanValueError> {
     });
     // Less than 2^53, so that every whole number is exact.
     let size = size.filter(|size| size.fract() == 0.0 && *size < 9e15).ok_or(HumanValueError::Size)?;
+    // Going through text converts the float with a check of its range, which `as` lacks.
     format!("{size:.0}").parse().map_err(|_| HumanValueError::Size)
 }
 

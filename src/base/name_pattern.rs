@@ -12,6 +12,7 @@ pub(crate) fn matches(pattern: &str, name: &str) -> bool {
 
 /// Returns a function that tests patterns against a lock name, which is decoded only once.
 pub(crate) fn matcher(name: &str) -> impl Fn(&str) -> bool {
+    // A name that was made from a text or a path begins with an underscore.
     let is_encoded = name.starts_with('_');
     let decoded = if is_encoded { text_of_name(name).or_else(|| path_of_name(name)) } else { None };
     move |pattern| {

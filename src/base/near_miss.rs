@@ -33,6 +33,7 @@ pub(crate) fn correct_tips(error: &mut Error, command: &mut Command, synonyms: &
 /// The option of this command that was probably meant. Both have their dashes.
 pub(crate) fn similar_option(command: &Command, typed: &str, synonyms: &Synonyms) -> Option<String> {
     let word = typed.strip_prefix("--")?.split('=').next()?.to_ascii_lowercase().replace('_', "-");
+    // Pairs of a valid spelling (an option or an alias) and the option that it stands for.
     let mut spellings = Vec::new();
     for argument in command.get_arguments().filter(|argument| !argument.is_hide_set()) {
         let Some(option) = argument.get_long() else { continue };
@@ -52,7 +53,8 @@ pub(crate) fn similar_option(command: &Command, typed: &str, synonyms: &Synonyms
         candidates = spellings.iter().filter(|(spelling, _)| spelling.starts_with(&word)).collect();
     }
     let (_, shortest) = candidates.iter().min_by_key(|(_, option)| option.len())?;
-    // `--mix-hold` is as near to `--min-hold` as to `--max-hold`.
+    // Suggest the shortest candidate only if all others begin with it. Otherwise the guess is
+    // ambiguous: `--mix-hold` is as near to `--min-hold` as to `--max-hold`.
     if candidates.iter().any(|(_, option)| !option.starts_with(*shortest)) {
         return None;
     }
@@ -61,9 +63,12 @@ pub(crate) fn similar_option(command: &Command, typed: &str, synonyms: &Synonyms
 
 /// Whether at most one letter was added, dropped, changed, or swapped with the next.
 pub(crate) fn is_typo(typed: &str, meant: &str) -> bool {
+    // Skip the common beginning. What remains must start with the one difference.
     let same = typed.bytes().zip(meant.bytes()).take_while(|(a, b)| a == b).count();
     match (&typed.as_bytes()[same..], &meant.as_bytes()[same..]) {
+        // Two letters are swapped.
         ([a, b, typed @ ..], [c, d, meant @ ..]) if (a, b, typed) == (d, c, meant) => true,
+        // The first letter was changed, added or dropped, in this order.
         (typed, meant) => {
             typed.get(1..) == meant.get(1..) || typed.get(1..) == Some(meant) || meant.get(1..) == Some(typed)
         }

@@ -36,7 +36,8 @@ pub(crate) fn remedy(error: &io::Error) -> &'static str {
 /// # Errors
 /// If there are fewer.
 pub(crate) fn check_descriptors(count: usize) -> io::Result<()> {
-    // The standard library opens the first three if the caller has closed them.
+    // Stdin can always be copied: the standard library opens the three standard streams at the
+    // start if the caller has closed them.
     let all: io::Result<Vec<OwnedFd>> = (0..count).map(|_| io::stdin().as_fd().try_clone_to_owned()).collect();
     all.map(drop)
 }

@@ -2,8 +2,9 @@
 
 use std::fs;
 
-/// How far this process's boot clock is ahead of the host's (time_namespaces(7)). The file is about
-/// the namespace of its children: where that is another one, or the kernel has none, this is 0.
+/// How far this process's boot clock is ahead of the host's (time_namespaces(7)).
+/// /proc/self/timens_offsets describes the namespace that our children get. If that is not our own,
+/// or the kernel has no time namespaces, this returns 0.
 pub(crate) fn namespace_offset_ms() -> i64 {
     let [own, of_children] = ["time", "time_for_children"].map(|it| fs::read_link(format!("/proc/self/ns/{it}")).ok());
     match fs::read_to_string("/proc/self/timens_offsets") {

@@ -9,7 +9,9 @@ use crate::limits::SLICE_US;
 /// step: a piece of one step, as most are, costs nothing.
 #[derive(Debug)]
 pub(crate) struct TimeSlice {
+    /// `None` until the first step is done.
     ends: Option<Instant>,
+    /// False for [`Self::endless`], whose time is never over.
     is_bounded: bool,
 }
 

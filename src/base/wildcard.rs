@@ -5,6 +5,8 @@ use wildcard::WildcardBuilder;
 /// Whether the whole name matches. No pattern takes longer than its length times that of the name.
 #[must_use]
 pub(crate) fn matches(pattern: &str, name: &str) -> bool {
+    // In an ASCII name each byte is a character. Other names are compared as `char`s, so that `?`
+    // takes a whole one.
     if name.is_ascii() {
         return WildcardBuilder::new(pattern.as_bytes())
             .without_escape()
@@ -20,8 +22,9 @@ pub(crate) fn matches(pattern: &str, name: &str) -> bool {
         .is_match(&name)
 }
 
-/// A text that is compared with many patterns. None takes long, whatever wildcards it has:
-/// `*aaa...ab*` takes 1 µs against 255 bytes, where the crate `wildcard` takes 48 µs for each rule.
+/// A text that is prepared for comparison with many patterns. No pattern takes long, whatever
+/// wildcards it has: `*aaa...ab*` takes 1 µs against 255 bytes, where the crate `wildcard` takes 48
+/// µs for each rule.
 #[derive(Debug)]
 pub(crate) struct Text<'a> {
     text: &'a str,
@@ -29,7 +32,8 @@ pub(crate) struct Text<'a> {
     positions: Box<[Bitset; 256]>,
 }
 
-/// A bit for each position in a text, from the first byte to the end.
+/// A bit for each position in a text, from the first byte to the end. Position N is bit `N % 64` of
+/// word `N / 64`.
 type Bitset = [u64; 4];
 
 /// The longest text with a bit for each of its positions. Names are no longer.
@@ -57,6 +61,8 @@ impl<'a> Text<'a> {
         let mut reached: Bitset = [1, 0, 0, 0];
         for byte in pattern.bytes() {
             match byte {
+                // `*` takes any number of bytes, `?` takes one, and a literal takes one only at the
+                // positions where the text has that byte.
                 b'*' => reached = from_first(reached),
                 b'?' => reached = one_further(reached),
                 byte => {
@@ -72,17 +78,18 @@ impl<'a> Text<'a> {
     }
 }
 
-/// The first of the positions, and all after it.
+/// Sets all bits from the lowest set one upwards.
 fn from_first(positions: Bitset) -> Bitset {
     let mut begun = false;
     positions.map(|word| {
+        // In two's complement, `x | -x` has the lowest set bit of `x` and all bits above it.
         let from = if begun { u64::MAX } else { word | word.wrapping_neg() };
         begun |= word != 0;
         from
     })
 }
 
-/// The position after each.
+/// Shifts all bits up by one, carrying the top bit of each word into the next.
 fn one_further(positions: Bitset) -> Bitset {
     std::array::from_fn(|word| positions[word] << 1 | word.checked_sub(1).map_or(0, |before| positions[before] >> 63))
 }

@@ -30,7 +30,8 @@ pub(super) enum CommandError {
     Connect { error: ConnectError },
     #[error("{}; server: {server}{}", describe_acquire(.error), acquire_remedy(.error))]
     Acquire { server: Server, error: AcquireError },
-    /// The daemon has said busy, although nobody is known to work under the lock.
+    /// The daemon has said busy because of a pause or a lock delay, so nobody is known to work
+    /// under the lock. `refusal` is the error that would have been reported without that knowledge.
     #[error("{} cannot be acquired now: {}; see: {}", shown(.lock.as_str()), .obstacle.why, who(Some(.lock)))]
     Closed { lock: LockName, obstacle: Obstacle, refusal: Box<Self> },
     #[error(transparent)]
@@ -73,7 +74,7 @@ pub(super) struct OwnLockError {
 
 /// An error that only one verb has. Its type stays in that verb's module.
 pub(super) trait VerbError: std::error::Error + Send + Sync {
-    /// The exit status. `None` is that of a lock that cannot be acquired, which is no failure.
+    /// The exit status. `None` stands for the status of a busy lock, which the user can choose.
     fn status(&self) -> Option<u8>;
 }
 
@@ -204,12 +205,14 @@ impl CommandError {
     pub(super) fn is_paused(&self) -> bool {
         match self {
             Self::Acquire { error, .. } => error.is_paused(),
+            // A lock is closed either by a pause or by a lock delay.
             Self::Closed { obstacle, .. } => obstacle.cause != CauseWord::Delay,
             _ => false,
         }
     }
 
-    /// Whether the lock is paused, or the daemon cannot tell.
+    /// Whether the lock is paused, or the daemon cannot tell because it cannot read the settings.
+    /// Only the text of its message distinguishes that from other faults of the storage.
     pub(super) fn may_be_paused(&self) -> bool {
         self.is_paused()
             || matches!(self, Self::Acquire { error: AcquireError::Storage { message, .. }, .. } if message.contains("may be paused"))
@@ -319,8 +322,9 @@ pub(super) fn describe_connect(error: &ConnectError) -> String {
     lines.join("\n")
 }
 
-/// Two kinds of failure name methods of the library's builder, where users of the command need
-/// options. The others may quote a daemon or a user, and stay as they are.
+/// Says why one server could not be used. Two kinds of failure name methods of the library's
+/// builder, which are replaced by the command's options or removed. The other texts may quote a
+/// daemon or a user, and stay as they are.
 fn describe_attempt(attempt: &AttemptError) -> String {
     let line = format!("cannot connect to {attempt}");
     match attempt.failure {
@@ -365,14 +369,15 @@ fn acquire_remedy(error: &AcquireError) -> Cow<'static, str> {
             .into();
         }
         AcquireError::Timeout { lock, .. } => return format!("; see who holds it: {}", who(lock.as_ref())).into(),
-        // What a pool cannot grant has nothing to do with others.
+        // If the request does not fit a pool, other holders are not the cause, so the advice below
+        // would mislead.
         AcquireError::Mismatch { message, .. } if message.contains(" pool") => "",
         AcquireError::Mismatch { .. } => "; use the same number of slots as the others",
         AcquireError::Deadlock { .. } => "; take all names with one distrilock run, or always in the same order",
         AcquireError::Limit { .. } => "; chapter 7 of docs/reference/protocol.md lists the daemon's limits",
         AcquireError::BadRequest { .. } => "; is the daemon older than this command?",
         AcquireError::Storage { .. } => "; see the daemon's log",
-        // The message asks to connect again.
+        // The message asks to connect again, which is what "that" refers to.
         AcquireError::Closing { .. } | AcquireError::Disconnected(_) => "; --retry 10m does that",
         _ => "",
     };
@@ -408,6 +413,7 @@ pub(super) fn describe_loss(lost: &LostError) -> String {
     }
 }
 
+/// Names the longest `--kill-after` that fits into the stop time that the daemon allows.
 fn too_slow_remedy(stop_within_max: Duration) -> String {
     const WHY: &str = "\nstopping takes up to --kill-after plus two seconds";
     match stop_within_max.checked_sub(STOP_MARGIN) {

@@ -32,17 +32,19 @@ const RETRY_PAUSE_BASE: Duration = Duration::from_millis(50);
 /// The longest such pause.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// What is left of a limited wait for the last attempt.
+/// The last attempt starts this long before a limited wait ends.
 const LAST_ATTEMPT: Duration = Duration::from_millis(100);
 
-/// If we have waited in a daemon's queue for this long, its end is a new outage.
+/// If a connection has lasted this long, its failure begins a new outage: the time of `--retry`
+/// starts over.
 const STEADY_FROM: Duration = Duration::from_secs(10);
 
 /// How long a refused request may take to find out who holds the lock: longer than other daemons
 /// need to show it.
 const HOLDERS_WITHIN: Duration = Duration::from_secs(6);
 
-/// How long a release may take before the end of the connection has to do.
+/// How long to wait for the answer to a release. After that, closing the connection releases the
+/// lock.
 const RELEASE_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// What is held, and the connection that it lives by.
@@ -68,7 +70,7 @@ impl AcquiredLock {
     async fn release_after(self, last_request: impl AsyncFnOnce(&Self)) {
         let release = async move {
             last_request(&self).await;
-            // The client stays until then, since its end is the connection's.
+            // Keep the client until the release is answered: dropping it closes the connection.
             let Self { client: _client, held } = self;
             let _ = held.release().await;
         };
@@ -103,7 +105,8 @@ impl LockPlan<'_> {
         loop {
             let attempt = self.attempt(&mut limit, &mut last, &acquire);
             let attempted = match self.suspension {
-                // A grant would record the number of a job that may never run.
+                // Leave the queue while the job is suspended: a grant would record the sequence
+                // number of a job that may never run.
                 Some(job) if self.options.sequence.is_some() && is_repeatable => {
                     let Some(attempted) = job.unless_suspended(attempt).await else {
                         job.becomes(JobState::Running).await;
@@ -127,7 +130,8 @@ impl LockPlan<'_> {
                 }
                 // We were stopped and missed our heartbeats, so this is no outage of the daemon.
                 (Err(error), Some(job)) if error.is_outage() && is_repeatable && job.was_continued() => continue,
-                // `elect` stands by, since the hosts may change.
+                // `elect`, which retries without a limit, also retries on a host that the lock does
+                // not list, since the list may change.
                 (Err(error), _) if error.is_wrong_host() && self.retry == Some(Duration::MAX) => error,
                 (Err(error), _) if error.is_outage() => error,
                 (done, _) => return done,
@@ -161,14 +165,16 @@ impl LockPlan<'_> {
         if pause.is_zero() { None } else { Some(pause) }
     }
 
-    /// Connects and acquires once. `last` is about the attempt before, and then about this one.
-    /// A wait that SIGSTOP has taken out of the queue starts over.
+    /// Connects and acquires once. `last` describes the daemon of the previous attempt, and is
+    /// updated for this one. A wait that SIGSTOP has taken out of the queue starts over.
     pub(crate) async fn attempt(
         &self,
         limit: &mut TimeLimit,
         last: &mut LastDaemon,
         acquire: &impl AsyncFn(Client, TimeLimit) -> Result<AcquiredLock, CommandError>,
     ) -> Result<AcquiredLock, CommandError> {
+        // A process with a `suspension` is a guard, which is not stopped with its job. Any other
+        // needs a `stop_monitor` to leave the queue, provided that it can queue again later.
         let needs_monitor = self.suspension.is_none() && self.waits() && self.options.may_be_repeated();
         loop {
             last.connected = None;
@@ -177,6 +183,7 @@ impl LockPlan<'_> {
             last.compare_directory(&client);
             silence::warn_if_shortened(&client);
             let names = &self.options.names;
+            // Tell the daemon which names are one lock, so that lists show it once.
             for former in names.all_former() {
                 client.alias(former, names.present(former));
             }
@@ -198,8 +205,8 @@ struct Outage {
 }
 
 impl Outage {
-    /// The pause after an attempt that failed; `None` if the time is over. The last attempt comes
-    /// when it is.
+    /// The pause after an attempt that failed; `None` if the time is over. The last pause is cut
+    /// short, so that the last attempt comes when `retry` ends.
     fn next_pause(&mut self, retry: Duration) -> Option<Duration> {
         let began = *self.began.get_or_insert_with(Instant::now);
         self.attempts += 1;
@@ -209,6 +216,7 @@ impl Outage {
 
 /// The pause after so many failed attempts in so much time.
 fn pause_after(attempts: u32, elapsed: Duration, retry: Duration) -> Option<Duration> {
+    // The limit on the exponent only keeps the shift from overflowing.
     let pause = RETRY_PAUSE_BASE.saturating_mul(1 << attempts.min(8)).min(RETRY_PAUSE_MAX);
     let left = retry.saturating_sub(elapsed);
     if left.is_zero() { None } else { Some(pause.min(left)) }
@@ -252,6 +260,8 @@ pub(crate) async fn acquire(
         let ((), acquired) = tokio::join!(misuse::warn(&client, options), all_or_any(&client, plan, limit));
         Ok(acquired)
     };
+    // The request runs beside a watch for an outer run that is in its way, and beside three
+    // reporters, which never end.
     let acquired = limit.bound(async {
         tokio::select! {
             biased;
@@ -267,6 +277,7 @@ pub(crate) async fn acquire(
         after: limit.elapsed(),
         so: "the lock was not acquired",
     };
+    // Three layers can fail: the time limit, a check by this command, and the daemon.
     let held = match acquired.await.ok_or_else(no_answer)?? {
         Ok(held) => held,
         Err(error) => return Err(explain_refusal(&client, plan, error).await),
@@ -323,6 +334,7 @@ async fn all_or_any(client: &Client, plan: &LockPlan<'_>, limit: &TimeLimit) -> 
         };
         return one_of(client, plan, one).await;
     }
+    // A nested run may have to pass the queue. It tries that before it waits.
     let try_with = async |priority| {
         request_for_all(client, plan, Resources::Marked, |it| with_flags(it, plan, None).priority(priority))
             .acquire()
@@ -344,8 +356,10 @@ async fn all_or_any(client: &Client, plan: &LockPlan<'_>, limit: &TimeLimit) -> 
     }
 }
 
-/// The builder for a connection. It sends the request of [`acquire`] along with the hello, unless
-/// another request has to come first, or this one could do harm at a server that we gave up on.
+/// The builder for a connection. It sends the request of [`acquire`] along with the hello, which
+/// saves a round trip, unless another request has to come first. It never does so with `--replace`
+/// or `--sequence`: a server that we have given up on could still end other runs, or record the
+/// number.
 fn pipelining(plan: &LockPlan<'_>, limit: &TimeLimit) -> Builder {
     let builder = plan.builder.clone();
     let options = plan.options;
@@ -385,9 +399,11 @@ fn request_for_all(
     // No release that uses former names has pools.
     let former = options.names.all_former().filter(|name| !options.pool.is(options.names.present(name)));
     let former = former.map(|name| plan.wanted(name));
-    // A path has one number, however it is written.
+    // A path has one sequence number, however it is written. So its former name is marked as a
+    // resource, to which the number does not apply.
     let former = former.map(|wanted| if options.sequence.is_some() { wanted.resource() } else { wanted });
     let mut request = UnderAllNames::new(client, present_locks(plan, resources), former, with);
+    // The markers come last, and CMD is not told of them.
     request.count -= plan.markers.len();
     request
 }
@@ -410,11 +426,13 @@ impl UnderAllNames {
     ) -> Self {
         let present: Vec<Wanted> = present.collect();
         let count = present.len();
+        // Former names are left out as far as they do not fit into one request.
         let room = LOCKS_PER_REQUEST_MAX.saturating_sub(count);
         let all = with(client.locks(present.iter().cloned().chain(former.take(room))));
         Self { all, present: with(client.locks(present)), count }
     }
 
+    /// Acquires all names, or only the present ones if the daemon does not allow all.
     pub(crate) async fn acquire(self) -> Result<Held, AcquireError> {
         let acquired = match self.all.acquire().await {
             // Access rules and limits may allow only the present names. If they allow none, the

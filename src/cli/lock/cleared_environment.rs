@@ -3,14 +3,15 @@
 //! starts again with them. From then on it is a nested run like any other.
 //!
 //! A guard hands the variables out over a socket that is named after its process, since the inner
-//! run may belong to a user who cannot read its /proc/PID/environ. `run -F` has no guard, and only
-//! that file. Only root and the same user can read it, and it is empty if CMD itself is `env -i`.
+//! run may belong to a user who cannot read its /proc/PID/environ. `run -F` has no guard, so that
+//! file is the only source. Only root and the same user can read it, and it is empty if CMD itself
+//! is `env -i`.
 //!
 //! `run`, `elect` and `lock` look for the outer run, but only with `--reenter` or if their wait has
-//! no limit. A wait with a limit ends with a stranger's status, even if a run in between has
-//! restored the variables. The libraries do not look, and `verify` needs the variables. An inner
-//! run still waits forever if the outer one is of release 0.5 or earlier, or if /proc hides it
-//! (`hidepid`).
+//! no limit. A wait with a limit expires as if an unrelated process held the lock, even if a run in
+//! between has restored the variables. The libraries do not look, and `verify` needs the variables.
+//! An inner run still waits forever if the outer one is of release 0.5 or earlier, or if /proc
+//! hides it (`hidepid`).
 
 use std::env;
 use std::ffi::OsString;
@@ -51,7 +52,7 @@ pub(crate) fn restore(arguments: &[OsString]) {
     // The innermost run also describes those around it.
     let Some(mut variables) = this.ancestors().find_map(variables_of) else { return };
     variables.retain(|(name, _)| OF_NESTING.contains(&name.as_str()));
-    // Without this one, the next start would come here again.
+    // Without `HELD`, the restarted program would get here again, and restart for ever.
     if !variables.iter().any(|(name, _)| name == HELD) {
         return;
     }
@@ -67,8 +68,10 @@ fn variables_of(process: ProcessHandle) -> Option<Variables> {
     if process.is_called(GUARD_NAME) { ask_guard(process) } else { read_of_no_fork(process) }
 }
 
+/// Reads the variables from a guard's socket.
 fn ask_guard(guard: ProcessHandle) -> Option<Variables> {
     let (stream, listener) = local_socket::connect(&socket_name(guard), stretched(ANSWER_TIME_MAX)).ok()?;
+    // Anybody can listen under that name, so believe only the guard itself.
     if listener.pid() != guard.pid()?.as_raw() {
         return None;
     }
@@ -77,11 +80,13 @@ fn ask_guard(guard: ProcessHandle) -> Option<Variables> {
     serde_json::from_slice(&answer).ok()
 }
 
-/// Under `run -F`, the first entry of the job's variable names the very process that has it.
+/// Reads the variables of a process that `run -F` has become. Other processes only inherit them:
+/// this one is recognized by its own PID in the first entry of [`job::VARIABLE`].
 fn read_of_no_fork(process: ProcessHandle) -> Option<Variables> {
     let environment = process.environment();
     let variables = environment.iter().filter_map(|variable| variable.split_once('='));
     let (_, entries) = variables.clone().find(|(name, _)| *name == job::VARIABLE)?;
+    // Spaces separate the entries, and colons their fields, of which the PID is the second.
     let pid = entries.split([':', ' ']).nth(1)?;
     if pid != process.pid()?.to_string() {
         return None;

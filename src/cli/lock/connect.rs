@@ -51,8 +51,9 @@ fn with_credentials(mut builder: Builder, options: &ServerOptions) -> Result<Bui
     Ok(builder.defaults()?)
 }
 
-/// A client that holds nothing has no work to stop, and so fits a daemon with any `--dead-after`.
-/// Nor has it a job for which it should wait out the silence that client.toml names.
+/// The builder for a client that holds nothing. It has no work to stop, so its stop time is zero,
+/// which fits a daemon with any `--dead-after`. It has no job to protect either, so it ignores a
+/// longer silence that client.toml allows.
 pub(crate) fn only_asking() -> Builder {
     Client::builder().stop_within(Duration::ZERO).silence_max(DEADLINE_DEFAULT)
 }
@@ -113,6 +114,8 @@ pub(crate) async fn connect(
     second.connect(&old).await.map_err(|error| CommandError::Connect { error })
 }
 
+/// Whether the daemon has refused the hello as a bad request, as it does for fields that it does
+/// not know.
 fn is_old_daemon(failure: &ServerError) -> bool {
     matches!(failure, ServerError::Refused { word, .. } if *word == "bad_request")
 }

@@ -140,6 +140,7 @@ pub(crate) async fn skipped_runs(client: &Client, lock: &LockView) -> Option<Str
     let page = optional("which runs were skipped", client.history(&query)).await?;
     let mut hosts = BTreeSet::new();
     let mut skips = Vec::new();
+    // Name each host once.
     for event in page.events.iter().filter(|event| event.is_skipped()) {
         let host = event.introduction.host.as_ref().unwrap_or(&event.node);
         let is_new_host = hosts.insert(host);
@@ -224,6 +225,7 @@ pub(crate) fn use_of_member(pool: &LockView, member: &str) -> Option<String> {
     if pool.pool.as_ref().is_some_and(|used| used.members_in_use.iter().any(|name| name == member)) {
         return Some("in use".to_owned());
     }
+    // The member is not known to be in use, but the answer may not name all that are.
     let has_unknown_holders = pool.is_locked() && pool.holders.is_empty();
     // The members that a killed daemon's jobs have are not listed, whoever holds the others.
     let has_crashed = pool.delay.as_ref().is_some_and(|delay| delay.cause == DelayWord::Crash);

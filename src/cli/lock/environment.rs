@@ -1,5 +1,10 @@
 //! The environment of CMD: what it learns about the lock that it runs under, and how a distrilock
 //! under it reads that again.
+//!
+//! The innermost run has variables of its own, such as `DISTRILOCK_LOCK` and `DISTRILOCK_SESSION`.
+//! A run inside it overwrites those, and so first moves them to `DISTRILOCK_OUTER`. That is a list
+//! of `NAMES/SESSION/VERIFIER` with spaces between, the innermost first: `a,b/s-7/#10 c/s-3/@GUARD`
+//! describes a `run -F` with descriptor 10, inside a run with a guard.
 
 use std::env;
 use std::process::Command;
@@ -24,8 +29,8 @@ const OUTER: &str = "DISTRILOCK_OUTER";
 /// The variable that describes the runs which were found behind a cleared environment.
 const RESTORED: &str = "DISTRILOCK_RESTORED";
 
-/// How long each of these two may become. A program cannot be started with more than 128 KiB in one
-/// (execve(2)), and nobody verifies a lock that is that far out.
+/// The longest value of [`OUTER`] and of [`RESTORED`]. A program cannot be started with more than
+/// 128 KiB in one variable (execve(2)). The outermost runs are left out if they do not fit.
 const OUTER_BYTES_MAX: usize = 64 * 1024;
 
 /// The variable that has an access token. In release 0.2, which had no such tokens, CMD found the
@@ -166,7 +171,7 @@ impl LockEnvironment {
         let locks = held.locks();
         let names = join(locks.iter().map(|lock| lock.name.to_string()).collect());
         let slots = locks.iter().flat_map(|lock| {
-            // A weight, such as megabytes, is too many to list.
+            // A pool may count a weight, such as megabytes. Such a part has too many slots to list.
             let of_pool = lock.share.iter().filter(|share| share.take <= SLOTS_MAX.into()).flat_map(Share::slots);
             lock.slots.iter().copied().map(u32::from).chain(of_pool)
         });
@@ -175,7 +180,9 @@ impl LockEnvironment {
         let values = [
             (LOCK, names),
             (SLOT, slots),
-            // Libraries of release 0.3 take it for an access token, and prefer it to a token file.
+            // Scripts for release 0.2 expect the fence here. But libraries of release 0.3 take it
+            // for an access token, and prefer it to a token file, so it is set only where that does
+            // no harm.
             (TOKEN, if fences.is_some() && client.is_token_unused() { fences.clone() } else { None }),
             (FENCE, fences),
             (SESSION, Some(client.welcome().session.clone())),
@@ -192,7 +199,8 @@ impl LockEnvironment {
         Self { values: only_set(values), pools: PoolEnvironment::default() }
     }
 
-    /// Describes locks that an outer run holds: how it does, as its daemon shows it.
+    /// Describes the locks of an outer run, for `--reenter`. `held` has each name with that run's
+    /// session as the daemon lists it, which gives the slots and the fence.
     pub(crate) fn of_outer(run: &OuterRun, held: &[(String, SessionInfo)]) -> Self {
         let join = |parts: Vec<String>| Some(parts.join(",")).filter(|text| !text.is_empty());
         let slots = held.iter().flat_map(|(_, holder)| holder.taken.iter().map(ToString::to_string));
@@ -232,7 +240,7 @@ impl LockEnvironment {
     /// could be more than one value are left out.
     pub(crate) fn to_file(&self) -> String {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "._,-".contains(c);
-        // Release 0.2 wrote no such file.
+        // `TOKEN` is set only for users of release 0.2, which wrote no such file.
         let own = self.values.iter().filter(|(name, _)| *name != TOKEN);
         let plain = own.filter(|(_, value)| value.chars().all(is_plain));
         plain.map(|(name, value)| format!("{name}={value}\n")).chain([self.pools.to_file()]).collect()

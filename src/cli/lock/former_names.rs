@@ -16,7 +16,8 @@ pub(crate) fn usual_present(name: &str) -> Option<String> {
     USUAL_LINKS.iter().find_map(|(link, target)| Some(format!("{target}{}", name.strip_prefix(link)?)))
 }
 
-/// Leaves out what a lock's former name only repeats of its present one.
+/// Removes from the row of each former name the sessions that the present name's row shows too.
+/// Drops the row if it then has nothing of its own to say.
 pub(crate) fn leave_out(locks: &mut Vec<LockView>) {
     let pairs = former_and_present(locks);
     let mut repeated = HashSet::new();
@@ -72,6 +73,7 @@ fn move_waiters(former: &mut LockView, present: &mut LockView) {
         }
     }
     former.waiters_total = None;
+    // The total is stated only if the list lacks some waiters.
     present.waiters_total = if total > present.waiters.len() { Some(total) } else { None };
     let elsewhere = mem::take(&mut former.waiters_on_other_hosts);
     present.waiters_on_other_hosts = present.waiters_on_other_hosts.saturating_add(elsewhere);

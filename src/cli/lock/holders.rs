@@ -24,32 +24,35 @@ pub(crate) const ASK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Asks who holds a lock, under each name that it has.
 pub(crate) async fn peek(client: &Client, names: &Names, name: &LockName) -> Result<LockView, RequestError> {
-    let now = client.peek_with_delay(name.as_str(), true).await?.into();
-    let Some(former) = names.former(name) else { return Ok(now) };
-    Ok(as_one(now, client.peek_with_delay(former.as_str(), true).await?.into()))
+    // `true` includes the holders and waiters at other daemons.
+    let present = client.peek_with_delay(name.as_str(), true).await?.into();
+    let Some(former) = names.former(name) else { return Ok(present) };
+    Ok(as_one(present, client.peek_with_delay(former.as_str(), true).await?.into()))
 }
 
 /// Merges what is known under a lock's present and former name. Most sessions hold both.
-fn as_one(mut now: LockView, former: LockView) -> LockView {
-    if now.pause().is_none() {
-        now.settings.pauses.splice(..0, former.pause().cloned());
+fn as_one(mut present: LockView, former: LockView) -> LockView {
+    if present.pause().is_none() {
+        present.settings.pauses.splice(..0, former.pause().cloned());
     }
     LockView {
-        holders_total: now.holders_total.max(former.holders_total),
-        // A session waits for one name after the other.
-        waiters_total: Some(now.waiter_count().saturating_add(former.waiter_count())),
-        waiters_on_other_hosts: now.waiters_on_other_hosts.saturating_add(former.waiters_on_other_hosts),
-        mode: now.mode.or(former.mode),
-        contender: now.contender || former.contender,
-        holders: each_once(now.holders, former.holders),
-        last_known: each_once(now.last_known, former.last_known),
-        delay: now.delay.into_iter().chain(former.delay).max_by_key(|delay| delay.left_ms),
-        ..now
+        // Most holders are counted under both names, so a sum would be too high.
+        holders_total: present.holders_total.max(former.holders_total),
+        // A session waits for one name after the other, so no waiter is counted twice.
+        waiters_total: Some(present.waiter_count().saturating_add(former.waiter_count())),
+        waiters_on_other_hosts: present.waiters_on_other_hosts.saturating_add(former.waiters_on_other_hosts),
+        mode: present.mode.or(former.mode),
+        contender: present.contender || former.contender,
+        holders: each_once(present.holders, former.holders),
+        last_known: each_once(present.last_known, former.last_known),
+        delay: present.delay.into_iter().chain(former.delay).max_by_key(|delay| delay.left_ms),
+        ..present
     }
 }
 
-/// Which session it is, of all daemons of the directory: each numbers its own, from 1. Those of the
-/// daemon that was asked come first.
+/// A key that identifies a session among all daemons of the directory: its daemon's node and PID,
+/// and its own name, since each daemon numbers its sessions from 1. Sessions of the daemon that was
+/// asked have no node, and so sort first.
 pub(crate) fn identity(session: &SessionInfo) -> (Option<String>, Option<u32>, String) {
     (session.node.clone(), session.node_pid, session.session.clone())
 }

@@ -43,6 +43,7 @@ pub(crate) async fn restricted(client: &Client) -> Result<Vec<LockView>, Request
                 lock.settings.pauses.push(pause);
             }
         }
+        // Pauses of the whole lock come first, then those of each member; the latest end first.
         lock.settings
             .pauses
             .sort_by_key(|pause| (pause.member.clone(), Reverse(pause.until_unix_ms.unwrap_or(u64::MAX))));
@@ -53,8 +54,8 @@ pub(crate) async fn restricted(client: &Client) -> Result<Vec<LockView>, Request
     Ok(all.iter().filter(|own| !own.pauses.is_empty() || !own.hosts.is_empty()).map(idle).collect())
 }
 
-/// Why other daemons may know more of this lock than was said. Only a list tells, and daemons up to
-/// 0.3 never do.
+/// Why the daemon's view of this lock at other daemons may be incomplete, if it is. A peek does not
+/// report that, so this asks for a list. Daemons up to 0.3 never report it.
 pub(crate) async fn missing_of(client: &Client, name: &LockName) -> Option<String> {
     match client.look(name.as_str()).await {
         Err(RequestError::IncompleteList { why, .. }) => Some(why),

@@ -55,11 +55,12 @@ async fn subscribe_once(servers: &ServerOptions, here: bool, to: &mpsc::Sender<N
     let client = connect_to_ask(servers).await?;
     let watch = if here { client.watch().await } else { client.watch_everywhere().await };
     let mut watch = watch.map_err(CommandError::request(&client))?;
-    let mut first = lists::restricted(&client).await.ok();
+    // The first update also carries the settings, so that the first screen is complete.
+    let mut first_restricted = lists::restricted(&client).await.ok();
     let send_changes = async {
         loop {
             let changes = watch.next_with_delays().await.map_err(CommandError::request(&client))?;
-            if to.send(Ok(Update { changes: Some(changes), restricted: first.take() })).await.is_err() {
+            if to.send(Ok(Update { changes: Some(changes), restricted: first_restricted.take() })).await.is_err() {
                 return Ok(());
             }
         }
@@ -87,6 +88,7 @@ async fn subscribe_once(servers: &ServerOptions, here: bool, to: &mpsc::Sender<N
 /// All locks as they are now.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot {
+    /// The locks that the daemon reports, by name.
     seen: BTreeMap<String, Seen>,
     /// The names with pauses or hosts, as they are shown while nobody uses them.
     idle: BTreeMap<String, LockView>,
@@ -130,6 +132,7 @@ impl Snapshot {
             let there: HashSet<&str> = changes.locks.iter().map(|lock| lock.lock.as_str()).collect();
             gone.extend(std::mem::take(&mut self.seen).into_keys().filter(|name| !there.contains(name.as_str())));
         }
+        // A lock that is gone is reported once more: as free, or with its pauses and hosts.
         let free = |name: String| {
             let alias_of = self.seen.remove(&name).and_then(|seen| seen.lock.alias_of);
             LockView { alias_of, ..self.idle.get(&name).cloned().unwrap_or_else(|| LockView::free(name)) }
@@ -142,7 +145,7 @@ impl Snapshot {
         locks.into_iter().chain(gone).collect()
     }
 
-    /// Adds the locks of which some of these are aliases.
+    /// For each former name among `locks`, adds the lock under its present name if that is missing.
     pub(crate) fn add_aliased(&self, locks: &mut Vec<LockView>) {
         let there: HashSet<&str> = locks.iter().map(|lock| lock.lock.as_str()).collect();
         let present: HashSet<&str> = locks.iter().filter_map(|lock| lock.alias_of.as_deref()).collect();

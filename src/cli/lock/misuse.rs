@@ -59,7 +59,7 @@ pub(super) async fn check_exceptions(client: &Client, options: &AcquireOptions) 
     Ok(())
 }
 
-/// Asks the daemon about each name, if the lock directory has settings at all.
+/// Prints the warnings for a request, once in the life of the process.
 pub(super) async fn warn(client: &Client, options: &AcquireOptions) {
     if HAS_ASKED.swap(true, Ordering::Relaxed) {
         return;
@@ -80,8 +80,9 @@ pub(super) async fn warn(client: &Client, options: &AcquireOptions) {
     }
 }
 
-/// Warns of a request for `Deploy` while `deploy` is held. Both may be meant, so cron is not told.
-/// A name without capitals costs no request.
+/// Warns of a request for `Deploy` while `deploy` is held. Both may be meant, so the warning
+/// appears only with `--verbose`, at a terminal or in a CI job: cron would mail it every time. A
+/// name without capitals costs no request.
 async fn warn_of_capitals(client: &Client, options: &AcquireOptions, name: &LockName) {
     let lower = name.as_str().to_ascii_lowercase();
     let is_requested = options.names.0.iter().chain(options.resources()).any(|own| own.as_str() == lower);
@@ -105,10 +106,12 @@ fn unless_unrelated(options: &AcquireOptions) -> &'static str {
     if options.could_be_exclusive() { " (add -x if they are unrelated)" } else { "" }
 }
 
+/// Warns of names in `--member` and `--except` that the pool does not have.
 async fn warn_of_unknown_members(client: &Client, options: &AcquireOptions, pool: &LockName) {
     let mut names = Vec::new();
     for kind in options.pool.kinds(pool) {
-        // If all of the list are needed, the daemon refuses.
+        // An unknown member goes unnoticed only if the list offers a choice. If all of it is
+        // needed, the daemon refuses the request.
         if kind.members.len() > kind.take as usize {
             names.extend(kind.members);
         }
@@ -146,6 +149,7 @@ fn warning(name: &LockName, settings: &LockSettings, options: &AcquireOptions) -
         return None;
     }
     let pool = settings.member_of.first()?;
+    // The request also takes from that pool. That is right if it asks for exactly this member.
     if let Some(taken) = options.pool.names().find(|taken| taken.as_str() == pool) {
         if options.pool.kinds(taken).iter().any(|kind| kind.members == [name.as_str()]) {
             return None;

@@ -38,9 +38,12 @@ use crate::cli::text::output::message;
 use distrilock_client::{AcquireError, Client, LockName, ModeWord, RequestError, SessionInfo, job};
 use distrilock_protocol::v1::is_held_around;
 
-/// A refusal for an outer run's lock counts as an expired `-w` if that is no longer than a daemon
-/// without jobs lets such a request wait: scripts use a short wait like `-n`. Behind a cleared
-/// environment, it does so for any `-w`.
+/// Turns the refusal "an outer run holds this lock" into a timeout in two cases:
+///
+/// - `-w` is at most [`ASK_INTERVAL`]. Scripts use such a wait like `-n`, and at a daemon that
+///   knows no outer runs it expires before `nesting_fallback` finds the cause.
+/// - There is any `-w`, and the outer run was found behind a cleared environment (see
+///   `cleared_environment`).
 pub(crate) fn expired_if_limited(error: AcquireError, plan: &LockPlan<'_>) -> AcquireError {
     let Some(time) = plan.wait else { return error };
     match error {
@@ -71,8 +74,8 @@ pub(crate) fn own_lock(error: &AcquireError, options: &AcquireOptions) -> Option
     if is_held_around(message) { Some(present.unwrap_or(lock).clone()) } else { None }
 }
 
-/// Whether an outer run holds one of the names. `--replace` would then end it, if it is at another
-/// daemon.
+/// Whether a run that waits for this process holds one of the names. `--replace` would then end
+/// that run, if it is at another daemon.
 pub(crate) fn is_held_by_own_job(options: &AcquireOptions) -> bool {
     job::is_enclosed() && OuterRun::all().iter().any(|run| options.names.0.iter().any(|name| run.holds(name.as_str())))
 }
@@ -82,7 +85,8 @@ pub(crate) fn includes_outer_run(holders: &[SessionInfo], name: &str) -> bool {
     OuterRun::all().iter().any(|run| holders.iter().any(|holder| is_of(run, holder, name)))
 }
 
-/// Whether a holder is this outer run.
+/// Whether `holder` of the lock `name` is the outer `run`: the session is the same, and its process
+/// is this one or an ancestor.
 pub(super) fn is_of(run: &OuterRun, holder: &SessionInfo, name: &str) -> bool {
     let pid = holder.introduction.pid.and_then(|pid| i32::try_from(pid).ok()).map(Pid::from_raw);
     // Under run -F, the outer run may have become this very process.
@@ -153,6 +157,7 @@ fn is_enough(holder: &SessionInfo, options: &AcquireOptions) -> bool {
     match (options.slots, &holder.mode) {
         (None, ModeWord::Exclusive) => true,
         (None, ModeWord::Shared) => options.shared,
+        // A slot stands only for a slot of the same total number.
         (slots, _) => slots.is_some() && slots == holder.slots,
     }
 }

@@ -1,4 +1,5 @@
-//! The log of a daemon that does not log to the journal: somebody has started it by hand.
+//! Tells users where the log of a daemon is if it does not go to the journal, as when somebody has
+//! started the daemon by hand.
 
 use std::time::Duration;
 
@@ -18,8 +19,8 @@ pub(crate) struct OtherLog {
 }
 
 impl OtherLog {
-    /// That of the daemon that answers, if it is on this host. A daemon tells it only through a
-    /// Unix socket.
+    /// Connects and asks where the log is. A daemon reveals that only through a Unix socket, so
+    /// this is `None` for one on another host, and after any error.
     pub(crate) fn of_daemon(servers: &ServerOptions) -> Option<Self> {
         let time = servers.connect_timeout.map_or(stretched(ANSWER_WITHIN), |time| time.min(stretched(ANSWER_WITHIN)));
         let servers = ServerOptions { connect_timeout: Some(time), ..servers.clone() };

@@ -13,7 +13,8 @@ use distrilock_client::{Client, Server};
 /// A server that is named beside the one that answered first.
 pub(crate) struct Other {
     pub(crate) server: Server,
-    /// Whether it uses the same lock directory, or why it does not say.
+    /// `Ok(true)` if it uses the same lock directory as the first server, `Ok(false)` if it uses
+    /// another one, and otherwise why that is unknown.
     pub(crate) use_of_directory: Result<bool, String>,
     /// Its problems, if it answers.
     pub(crate) health: Option<DaemonHealth>,
@@ -34,6 +35,7 @@ impl Other {
             });
         }
         let mut answers = asked.join_all().await;
+        // The tasks end in any order. Restore that of the servers.
         answers.sort_by_key(|(index, ..)| *index);
         let directory = client.welcome().directory_id.as_ref();
         let mut others = Vec::new();

@@ -37,7 +37,8 @@ pub(crate) struct LockPlan<'a> {
     pub(crate) nonblock: bool,
     pub(crate) wait: Option<Duration>,
     pub(crate) retry: Option<Duration>,
-    /// Further locks to take, of which CMD is not told.
+    /// Further locks to take, of which CMD is not told. `--skip-if-busy` holds such a marker to
+    /// show later runs that this one is waiting (see `verbs::run::skip`).
     pub(crate) markers: &'a [LockName],
     /// The locks that are only tried, even if the request waits.
     pub(crate) tried: &'a [LockName],
@@ -94,8 +95,8 @@ impl<'a> LockPlan<'a> {
     pub(super) fn wait_left(&self, limit: &TimeLimit) -> Duration {
         match self.wait {
             _ if !self.waits() => Duration::ZERO,
-            // A wait stays one even if connecting has used up its time: a try replaces nobody, and
-            // is refused with the advice to wait.
+            // Wait at least 1 ms even if connecting has used up the time. Zero would make the
+            // request a try, which replaces nobody, and is refused with the advice to wait.
             Some(time) => time.saturating_sub(limit.elapsed()).max(Duration::from_millis(1)),
             None => Duration::MAX,
         }

@@ -1,5 +1,22 @@
-//! What CMD learns about its parts of pools. The variables of a run around this one stay unless
-//! this run has the like: a job with a rig may take a licence as well.
+//! The variables that tell CMD which slots or members of pools it has got.
+//!
+//! All names begin with `DISTRILOCK_`. For the members `rig1` and `rig2` of the pool `rig`, each
+//! with a label `board`, they are:
+//!
+//! | variable | value | describes |
+//! |---|---|---|
+//! | `POOL`, `TAKE` | `rig`, `2` | the first pool |
+//! | `MEMBER` | `rig1,rig2` | the first pool that has members |
+//! | `MEMBER_BOARD` | `rpi4,rpi5` | a label of those members |
+//! | `MEMBER_0`, `MEMBER_0_BOARD` | `rig1`, `rpi4` | one of those members |
+//! | `POOL_RIG_TAKE`, `POOL_RIG_MEMBER` and so on | as above | each pool, by its name |
+//! | `POOL_RIG_SLOT` | such as `0,3` | each pool that has slots instead of members |
+//!
+//! A *stem* is the name of a list of members, to which numbers and labels are appended:
+//! `DISTRILOCK_MEMBER` or `DISTRILOCK_POOL_RIG_MEMBER`.
+//!
+//! CMD keeps the variables of an outer run unless this run sets ones of the same kind. So a job
+//! that has a rig, and takes a slot of a licence in an inner run, still finds its rig in `MEMBER`.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -24,7 +41,8 @@ const NUMBERED_MAX: usize = 64;
 #[derive(Default)]
 pub(super) struct PoolEnvironment {
     values: Vec<(String, String)>,
-    /// Prefixes of the outer run's variables that have to be removed, since these replace them.
+    /// Inherited variables that begin with one of these are removed. Overwriting is not enough: an
+    /// outer run may have had more members, or other labels.
     replaced: Vec<String>,
 }
 
@@ -52,7 +70,8 @@ impl PoolEnvironment {
         Self::of_shares(&pools)
     }
 
-    /// The short names are for the first pool, so that a further `--pool` does not change them.
+    /// Builds the variables. Those without a pool in their name describe the first pool, so that a
+    /// further `--pool` does not change them.
     fn of_shares(pools: &[(&str, &Share)]) -> Self {
         let mut all = Self::default();
         if let Some(&(name, share)) = pools.first() {
@@ -68,11 +87,14 @@ impl PoolEnvironment {
             if !share.members.is_empty() {
                 all.add_members(&format!("{prefix}_MEMBER"), &share.members);
             } else if share.take <= SLOTS_MAX.into() {
+                // Above `SLOTS_MAX`, the take is a weight, such as megabytes, and is too long to
+                // list.
                 let slots: Vec<_> = share.slots().map(|slot| slot.to_string()).collect();
                 all.values.push((format!("{prefix}_SLOT"), slots.join(",")));
             }
         }
-        // No daemon sends them, and a program cannot be started with a NUL.
+        // Drop values with control characters. No daemon sends any, but a NUL would keep CMD from
+        // starting.
         all.values.retain(|(_, value)| !value.contains(char::is_control));
         all
     }
@@ -117,7 +139,9 @@ impl PoolEnvironment {
     }
 }
 
-/// Whether a run around this process has this member of a pool.
+/// Whether a run around this process has this member of a pool. `DISTRILOCK_MEMBER` does not say
+/// which pool it is about, so a member of the same name in another pool counts too. At worst that
+/// suppresses a warning.
 pub(super) fn is_given(pool: &str, member: &str) -> bool {
     let has = |variable: &str| env::var(variable).is_ok_and(|given| given.split(',').any(|it| it == member));
     has(MEMBER) || has(&format!("{}_MEMBER", prefix(pool)))

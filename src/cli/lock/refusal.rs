@@ -1,5 +1,6 @@
-//! Tells a lock that is busy because somebody works under it from one that is closed although
-//! nobody does. Only the former may skip a job in silence.
+//! Finds out why a lock was refused as busy: because somebody works under it, or because it is
+//! *closed*, by a pause or by the lock delay after a loss. Only in the first case may a job be
+//! skipped silently.
 
 use std::time::Duration;
 
@@ -18,11 +19,13 @@ use distrilock_protocol::want::Mode;
 /// How long the daemon may take to explain a refusal.
 const EXPLAINED_WITHIN: Duration = Duration::from_secs(3);
 
-/// The delays whose holder has lost its lock. In the others, it is connected and still works.
+/// The causes of a lock delay after which the holder has lost its lock. With any other cause, the
+/// holder is connected and still works, so the lock is merely busy.
 const AFTER_LOSS: [DelayWord; 2] = [DelayWord::Crash, DelayWord::Connection];
 
 /// The command's error for a refusal of the daemon.
 pub(crate) async fn explained(client: &Client, plan: &LockPlan<'_>, mut error: AcquireError) -> CommandError {
+    // The lock that is closed, and why.
     let mut closed = None;
     if !error.is_paused()
         && let AcquireError::Busy { message, lock } | AcquireError::Timeout { message, lock } = &mut error
@@ -33,7 +36,8 @@ pub(crate) async fn explained(client: &Client, plan: &LockPlan<'_>, mut error: A
         for (name, obstacle) in timeout(stretched(EXPLAINED_WITHIN), search).await.unwrap_or_default() {
             match obstacle.cause {
                 CauseWord::Paused | CauseWord::MemberPaused | CauseWord::Delay => closed = Some((name, obstacle)),
-                // The daemon names a holder, which says little about a pool.
+                // The daemon's message names one holder, which says little about a pool. So these
+                // reasons are appended to it.
                 CauseWord::Full | CauseWord::Queue | CauseWord::Mismatch if Some(&name) == lock.as_ref() => {
                     reasons.push(obstacle.why);
                 }
@@ -76,7 +80,8 @@ fn names_to_examine(plan: &LockPlan<'_>, refused: Option<&LockName>) -> Vec<Lock
         Some(lock) => vec![lock.clone()],
         None => plan.options.names.0.clone(),
     };
-    // A busy NAME must not hide a paused member, except from a run that it skips anyway.
+    // Examine the pools too, so that a busy NAME does not hide a paused member. `--skip-if-busy`,
+    // which alone has `tried` locks, needs no such report: the busy NAME skips it anyway.
     if plan.tried.is_empty() {
         let pools: Vec<_> = plan.options.pool.names().filter(|pool| !names.contains(pool)).cloned().collect();
         names.extend(pools);
@@ -95,9 +100,11 @@ async fn obstacles(client: &Client, options: &AcquireOptions, names: &[LockName]
     found
 }
 
+/// What is in the way of one name. `None` if nothing is, or if the daemon cannot be asked.
 async fn obstacle(client: &Client, options: &AcquireOptions, name: &LockName) -> Option<Obstacle> {
     let mut lock = LockView::from(client.peek_with_delay(name.as_str(), false).await.ok()?);
-    // Only then is it worth a reading of the other daemons' boards.
+    // The first peek asked only our daemon. Reading the other daemons' boards is worth it only if
+    // another process holds the lock.
     if lock.contender {
         lock = client.peek_with_delay(name.as_str(), true).await.ok()?.into();
     }
@@ -108,6 +115,7 @@ async fn obstacle(client: &Client, options: &AcquireOptions, name: &LockName) ->
         lock.obstacle_for(&LockRequest::new(Mode::Exclusive), None)?
     };
     if obstacle.cause == CauseWord::Delay {
+        // A delay whose holder still works is no obstacle to report.
         let delay = delay?;
         let proxy = delay::proxy(&delay).map(|proxy| format!("; {proxy}")).unwrap_or_default();
         obstacle.why = format!("in a {}{proxy}", delay::describe(&delay));

@@ -1,5 +1,7 @@
 //! Tells users why a reservation that may be their own keeps them out: on this connection, the
 //! daemon does not know them by the identity that it allows.
+//!
+//! A reservation is a pause that lets some identities pass (`pause --allow`).
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -45,8 +47,10 @@ pub(crate) async fn explain(client: &Client, options: &AcquireOptions) {
     }
 }
 
+/// The first [`reason`] among the pauses of the request's locks.
 async fn find_reason(client: &Client, options: &AcquireOptions) -> Option<String> {
     let identity = client.welcome().identity.as_deref();
+    // The daemon already knows us as our Unix user, so the connection is not the cause.
     if identity.is_some_and(|identity| identity.starts_with("unix:")) {
         return None;
     }
@@ -59,7 +63,8 @@ async fn find_reason(client: &Client, options: &AcquireOptions) -> Option<String
     None
 }
 
-/// `identity` is what the daemon knows of this session.
+/// Advice if `pause` is a reservation that stops this session, but might let it pass on another
+/// connection. `identity` is what the daemon knows of this session.
 fn reason(pause: &Pause, identity: Option<&str>) -> Option<String> {
     if pause.allow.is_empty() || !pause.stops(identity) {
         return None;
@@ -72,6 +77,8 @@ fn reason(pause: &Pause, identity: Option<&str>) -> Option<String> {
             identity.unwrap_or("anonymous")
         ));
     }
+    // The reservation is not for our Unix user. Only an anonymous session may have forgotten its
+    // token or certificate.
     if identity.is_some() {
         return None;
     }

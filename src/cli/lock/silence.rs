@@ -1,5 +1,6 @@
-//! `--silence-max`: the warning if others could get the lock before such a silence is over. The
-//! client then gives the lock up earlier, so the job is safe, but does not last as it was asked to.
+//! Warns if a job cannot outlast as long a silence of the network as `--silence-max` asks for,
+//! because the daemon or the file server would give its lock to others sooner. The client then
+//! gives the lock up earlier, so the job is safe, but is ended sooner than the user wanted.
 
 use std::sync::Once;
 use std::time::Duration;
@@ -29,7 +30,8 @@ pub(super) fn warn_if_shortened(client: &Client) {
 
 /// What to change if the daemon does not keep a silent client's locks beyond this deadline.
 fn of_daemon(client: &Client, deadline: Duration) -> Option<String> {
-    // Each of the two clocks may be off by 0.1 % (docs/internals/mechanisms.md, "Timing").
+    // The daemon has to keep the lock until the deadline, and then until the work has stopped. Our
+    // clock and the daemon's may each be off by 0.1 % (docs/internals/mechanisms.md, "Timing").
     let needed = (deadline + client.stop_within() + Duration::from_millis(1)) * 1001 / 999;
     let minutes = whole_minutes(needed);
     let dead_after = Duration::from_millis(client.welcome().dead_after_ms);
@@ -38,7 +40,8 @@ fn of_daemon(client: &Client, deadline: Duration) -> Option<String> {
     if dead_after < needed {
         options.push(format!("--dead-after {minutes}m"));
     }
-    // By default, the lock delay follows --dead-after.
+    // A lock delay that equals --dead-after is taken to be the default, which rises with that
+    // option and needs no advice of its own.
     if lock_delay < needed && lock_delay != dead_after && deadline > DEADLINE_DEFAULT {
         options.push(format!("--lock-delay {minutes}m"));
     }
@@ -49,10 +52,13 @@ fn of_daemon(client: &Client, deadline: Duration) -> Option<String> {
     Some(format!("the daemon would free its lock earlier; lower --silence-max, or start distrilockd with {options}"))
 }
 
-/// What to change if an answer does not make locks on a file server certain until this deadline.
+/// What to change if the file server's lease is too short: each answer of the daemon vouches for
+/// the lock for a limited time, which has to reach this deadline. `None` also if no file server can
+/// give the lock away.
 fn of_lease(client: &Client, deadline: Duration) -> Option<String> {
     let welcome = client.welcome();
     let certain = Duration::from_millis(welcome.valid_ms_min?);
+    // The daemon has allowed for a stop time of `stop_ms`. Only what we need beyond it counts.
     let extra_stop_time = client.stop_within().saturating_sub(Duration::from_millis(welcome.stop_ms?));
     let needed = deadline + extra_stop_time;
     if certain >= needed {

@@ -1,5 +1,6 @@
-//! SIGSTOP for a wait that is a single process (`lock`, `hold`, `run -F`). The process cannot
-//! react, so a child with a copy of the connection ends the session when something arrives that
+//! Takes a waiting process (`lock`, `hold`, `run -F`) out of the queue if SIGSTOP stops it, so that
+//! it does not keep a lock that it cannot use. The process cannot react to that signal, so a child,
+//! the *monitor*, gets a copy of the connection. It ends the session when something arrives that
 //! the stopped parent does not read. The parent queues again when it is continued.
 
 use std::convert::Infallible;
@@ -30,13 +31,14 @@ const START_AFTER: Duration = Duration::from_millis(50);
 /// How long a running parent is given to read what has arrived.
 const READ_TIME: Duration = Duration::from_millis(100);
 
-/// Does a wait on this connection. `None`: the monitor has ended the session, so a grant that the
-/// wait has read is worth nothing.
+/// Awaits `wait` while a monitor watches its `connection`. Returns `None` if the monitor has ended
+/// the session, so a grant that the wait has read is worth nothing.
 pub(super) async fn unless_stopped<T>(connection: OwnedFd, wait: impl Future<Output = T>) -> Option<T> {
     let mut monitor = Monitor(None);
     let start = async {
         tokio::time::sleep(START_AFTER).await;
-        // Without one, a stopped process keeps its grant, like a frozen holder.
+        // If the monitor cannot be started, a stopped process keeps its grant, like a frozen
+        // holder.
         monitor.0 = spawn(connection).ok();
         pending::<Infallible>().await
     };
@@ -49,7 +51,8 @@ pub(super) async fn unless_stopped<T>(connection: OwnedFd, wait: impl Future<Out
     if has_ended_session { None } else { Some(ended) }
 }
 
-/// The child has a process group of its own, since `kill -STOP %1` stops the whole job.
+/// Starts the monitor. It has a process group of its own, since `kill -STOP %1` stops the whole
+/// job.
 fn spawn(connection: OwnedFd) -> io::Result<Child> {
     let mut command = own_command(SUBCOMMAND);
     command.arg(Pid::this().to_string()).process_group(0);

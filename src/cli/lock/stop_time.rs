@@ -79,7 +79,8 @@ impl MoreTime {
         }))
     }
 
-    /// Call this first: the release of a lost lock may go out only when the last client is gone.
+    /// Stops asking. Call this before the release: the task has a clone of the client, and the
+    /// release of a lost lock may go out only when the last client is gone.
     pub(crate) async fn end(self) {
         self.0.abort();
         let _ = self.0.await;
@@ -131,6 +132,7 @@ pub(crate) struct StopTime {
 impl StopTime {
     /// How long the work may go on before it has to be killed.
     pub(crate) fn left(self, held: &Held) -> Duration {
+        // Only for tests: shows that the campaign notices a job that goes on after it was frozen.
         if is_omitted("thaw") {
             return Duration::MAX;
         }

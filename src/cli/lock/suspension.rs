@@ -40,7 +40,8 @@ const STOP_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) enum JobState {
     Running,
     Suspended,
-    /// Unknown until the launcher has answered, since signals may still be on their way.
+    /// The guard has to ask the launcher, the process of `run` that is in the user's job. The state
+    /// is unknown until that has answered, since signals may still be on their way.
     Asked,
 }
 
@@ -83,7 +84,8 @@ impl Suspension {
         let _ = self.state.subscribe().wait_for(|now| *now == state).await;
     }
 
-    /// Finds out whether the job is suspended right now.
+    /// Finds out whether the job is suspended right now. Setting [`JobState::Asked`] makes the
+    /// guard ask the launcher, and this waits for the result.
     pub(crate) async fn is_suspended(&self) -> bool {
         self.set(JobState::Asked);
         let mut state = self.state.subscribe();
@@ -162,14 +164,17 @@ impl StopSignals {
                 ended = wait() => Ok(Some(ended)),
             };
             match ended.map_err(CommandError::system("read signals"))? {
+                // SIGTSTP came, and the wait is dropped. Stop now; the call returns after SIGCONT.
                 None => raise_unblocked(Signal::SIGTSTP).map_err(CommandError::system("stop"))?,
-                // After SIGSTOP, the connection has missed its heartbeats.
+                // We were stopped by SIGSTOP and have missed our heartbeats, so queue again.
                 Some(Err(error)) if continued && error.is_outage() => {}
                 Some(ended) => return ended,
             }
         }
     }
 
+    /// Waits for SIGTSTP. Sets `continued` if SIGCONT, the only other signal that is read, comes
+    /// first.
     async fn until_stopped(&self, continued: &mut bool) -> io::Result<()> {
         while receive(&self.signals).await?.signal != Signal::SIGTSTP {
             *continued = true;

@@ -76,6 +76,7 @@ pub(super) async fn log_mismatches(client: &Client, options: &AcquireOptions, au
         return pending().await;
     }
     let began = Instant::now();
+    // Each pool, and whether its current mismatch has been logged.
     let mut pools: Vec<_> = options.pool.names().map(|pool| (pool, false)).collect();
     loop {
         sleep(STATUS_INTERVAL).await;
@@ -127,6 +128,8 @@ pub(crate) async fn show(
         if let Ok(name) = LockName::parse(peeked.lock.as_bytes()) {
             peeked.lock = named.present(&name).to_string();
         }
+        // A log's next line comes a minute later, so hold the first one back until it can name the
+        // cause.
         let is_early = is_logged && waited < SHOWN_WITHIN && !is_explained(&peeked);
         if is_early { None } else { Some(describe(peeked, waited, now_ms - asked_ms)) }
     })
@@ -166,13 +169,15 @@ pub(crate) async fn show_with(
     }
 }
 
-/// About one interval: the time until the clock shows a multiple of it.
+/// The time until the clock shows a multiple of `interval`, so that all waits of a host ask
+/// together. A multiple that is less than half an interval away is skipped.
 fn until_tick(now_ms: u64, interval: Duration) -> Duration {
     let interval_ms = millis(interval);
     Duration::from_millis((now_ms + interval_ms / 2).next_multiple_of(interval_ms) - now_ms)
 }
 
-/// Whether it is time to ask again.
+/// Whether it is time to ask again: the clock has passed a multiple of the current interval since
+/// the last query.
 fn is_due(asked_ms: u64, now_ms: u64, waited_ms: u64) -> bool {
     let step = ASK_INTERVALS_MS.into_iter().find(|(until_ms, _)| waited_ms < *until_ms);
     let interval_ms = step.map_or(millis(LOG_INTERVAL), |(_, interval_ms)| interval_ms);
@@ -191,10 +196,12 @@ fn is_explained(peeked: &WithDelay<Peeked>) -> bool {
 
 /// Whether the lock delay of an answer has ended since the answer came.
 fn has_delay_ended(known: Option<&WithDelay<Peeked>>, age_ms: u64) -> bool {
+    // With a `left_ms` of 0 it was already due to end, which must not cause a query every second.
     known.and_then(|known| known.delay.as_ref()).is_some_and(|delay| (1..=age_ms).contains(&delay.left_ms))
 }
 
-/// Whether a lock that only sessions of our daemon use has changed, which takes no boards to see.
+/// Whether the lock has changed since the `known` answer. This is checked only if its holders and
+/// waiters are sessions of our own daemon, which can answer cheaply, without reading boards.
 async fn has_changed_here(client: &Client, known: Option<&WithDelay<Peeked>>) -> bool {
     let Some(known) = known else { return false };
     let is_held_here = known.holders.first().is_some_and(|holder| holder.node.is_none());

@@ -118,9 +118,10 @@ pub(crate) enum Reentry {
 }
 
 impl AcquireOptions {
-    /// Whether the request can be made again later. Without a number, it would then count as newer
-    /// than the runs that came meanwhile, and replace them. With one, `--replace=all` would
-    /// still end a running job of the same number.
+    /// Whether the request can be dropped and made again later. That is always so without
+    /// `--replace`. With it and without `--sequence`, the repeated request would count as newer
+    /// than the runs that came meanwhile, and replace them. With a sequence number, `--replace=all`
+    /// would still end a running job of the same number.
     pub(crate) fn may_be_repeated(&self) -> bool {
         self.replace.is_none_or(|whom| whom == Replace::Waiting && self.sequence.is_some())
     }
@@ -159,7 +160,8 @@ impl AcquireOptions {
         self.pool.names().filter(|pool| !self.names.0.contains(pool))
     }
 
-    /// The locks that the job only uses.
+    /// The job's resources, as opposed to its NAMEs: each `--lease`, and the pools that are no
+    /// NAME.
     pub(crate) fn resources(&self) -> impl Iterator<Item = &LockName> {
         self.leases.iter().map(|lease| &lease.name).chain(self.pools_as_resources())
     }

@@ -64,8 +64,10 @@ pub(crate) fn never_matching<'a>(entries: impl IntoIterator<Item = &'a str>) -> 
     entries.into_iter().filter_map(warning).collect()
 }
 
-/// `aliases` are all names that /etc/hosts has for the host `here`.
+/// Why an entry can match no host, if it is one of the usual mistakes. `aliases` are all names that
+/// /etc/hosts has for the host `here`.
 fn why_no_match(entry: &str, here: &Host, aliases: &[String]) -> Option<String> {
+    // `@GROUP` stands for the hosts of another name, which are not known here.
     if entry.starts_with('@') || here.judge([entry]) == HostMatch::Listed {
         return None;
     }

@@ -13,6 +13,7 @@ use distrilock_protocol::name::LockName;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SlotLease {
     pub(crate) name: LockName,
+    /// How many of the `slots` to take.
     pub(crate) take: u16,
     /// `None`: the lock is taken exclusively.
     pub(crate) slots: Option<u16>,
@@ -41,7 +42,8 @@ impl FromStr for SlotLease {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        // A text may contain `=` itself.
+        // Split `RES=COUNT:TOTAL`. A `name:TEXT` may contain `=` itself, so it is split only if two
+        // numbers follow.
         let counted = text.rsplit_once('=').filter(|(_, tail)| !text.starts_with(TEXT_PREFIX) || is_two_numbers(tail));
         let (name, numbers) = counted.unwrap_or((text, "1:1"));
         let (take, slots) = numbers.split_once(':').ok_or(ValueError::Lease)?;
@@ -52,7 +54,8 @@ impl FromStr for SlotLease {
             return Err(ValueError::Lease);
         }
         let names = Names::one(name).map_err(|error| match error {
-            // Its advice, name:TEXT, would take another lock than the one that was meant.
+            // The usual error recommends name:TEXT. For `a,b` or `a:4`, that would take another
+            // lock than the one that was meant.
             ValueError::Name(_) if name.contains(',') => ValueError::SeveralLeases,
             ValueError::Name(_) if name.contains(':') && !name.starts_with(TEXT_PREFIX) => ValueError::Lease,
             error => error,

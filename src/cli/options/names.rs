@@ -217,7 +217,8 @@ pub(crate) enum Whom {
 }
 
 impl Whom {
-    /// What looks like a session is one: a holder of a lock with such a name has a session, too.
+    /// Parses `s-HEX[@HOST]` as a session, and anything else as the name of a lock. A lock that is
+    /// called like a session is no problem: its holder can be named by its own session.
     pub(crate) fn parse(text: &str) -> Result<Self, ValueError> {
         let (session, node) = text.split_once('@').map_or((text, None), |(session, node)| (session, Some(node)));
         match session.strip_prefix("s-").map(|number| u64::from_str_radix(number, 16)) {
@@ -242,7 +243,8 @@ impl NamePattern {
             return Ok(Self(if text.contains(['*', '?']) { vec![text.to_owned(), name] } else { vec![name] }));
         }
         if !text.contains('/') {
-            // Commas separate names, as for `run`, but a text can contain them too.
+            // Commas separate names, as for `run`. But a text can contain them too, so the whole is
+            // kept as a pattern beside its parts.
             let parts = text.split(',').filter(|part| *part != text && !part.is_empty());
             return Ok(Self(parts.chain([text]).map(str::to_owned).collect()));
         }

@@ -60,6 +60,7 @@ pub(crate) fn resolve(path: &Path) -> Result<PathBuf, ResolveError> {
         if target.is_absolute() {
             resolved = PathBuf::from("/");
         }
+        // The link's target takes its place, ahead of the parts that are still to be resolved.
         for part in parts(&target).into_iter().rev() {
             rest.push_front(part);
         }
@@ -101,6 +102,7 @@ pub(crate) fn patterns_of(pattern: &str) -> Vec<String> {
         path.extend(parts(Path::new(rest)));
         patterns.push(path.to_string_lossy().into_owned());
     }
+    // Keep the pattern as written too, unless it is the same, or begins with dots and was resolved.
     if patterns.first().is_none_or(|first| first != pattern && !is_dotted) {
         patterns.push(pattern.to_owned());
     }

@@ -191,13 +191,15 @@ pub(crate) struct NameOrPattern {
 #[error("{0}; for a member, write its pool first")]
 struct TargetError(#[from] ValueError);
 
-/// The daemon matches a pattern with the texts and paths that names stand for, too.
+/// Parses the first argument of `pause` and `resume`. A pattern is not encoded as a name is: the
+/// daemon also matches it against the texts and paths that names stand for.
 fn name_or_pattern(text: &str) -> Result<NameOrPattern, TargetError> {
     let keys = match text.strip_prefix(TEXT_PREFIX) {
         _ if !is_pattern(text) => vec![one_name(text)?],
         Some(pattern) => vec![pattern.to_owned()],
         None if text.contains('/') => patterns_of(text),
-        // A list such as a*,b* would match nothing.
+        // Apart from its wildcards, the pattern must be a valid name. This refuses a list such as
+        // a*,b*, which would match nothing.
         None => one_name(&text.replace(['*', '?'], "_")).map(|_| vec![text.to_owned()])?,
     };
     Ok(NameOrPattern { typed: text.to_owned(), keys })

@@ -3,6 +3,9 @@
 //!
 //! `lock`, `try` and `hold` have no CMD, so their NAME may follow `--pool`. A NAME stays reserved
 //! while its run waits for a paused member.
+//!
+//! clap collects the values of each option without saying which `--pool` they follow. So
+//! [`PoolChoice`] groups them by their positions on the command line.
 
 use std::ffi::{OsStr, OsString};
 use std::ops::Range;
@@ -120,7 +123,8 @@ impl PoolChoice {
         names.into_iter()
     }
 
-    /// The kinds of member to take of a pool. Parts without conditions only add up.
+    /// The kinds of member to take of a pool: one for each `--pool` that names it. If none of them
+    /// has a condition, they are merged into one, with the sum of their `--take`.
     pub(crate) fn kinds(&self, pool: &LockName) -> Vec<Selector> {
         let of_pool = self.parts.iter().filter(|(name, _)| name == pool);
         let kinds: Vec<_> = of_pool.map(|(_, selection)| selection.selector()).collect();
@@ -186,8 +190,8 @@ fn name(text: &str) -> Result<LockName, ValueError> {
     }
 }
 
-/// The command line with the pool as its NAME, if it has `--pool` before any. clap would take the
-/// first word of CMD for the NAME. A verb without CMD may have its NAME anywhere.
+/// Inserts the first pool as the NAME if the command line has none: `run --pool rig ./job` becomes
+/// `run rig --pool rig ./job`. Otherwise clap would take the first word of CMD for the NAME.
 pub(crate) fn with_pool_as_name(mut arguments: Vec<OsString>, command: impl FnOnce() -> Command) -> Vec<OsString> {
     let is_option = |word: &OsString| word == "--pool" || word.as_bytes().starts_with(b"--pool=");
     let Some(index) = arguments.iter().take_while(|word| *word != "--").position(is_option) else { return arguments };
@@ -202,6 +206,7 @@ pub(crate) fn with_pool_as_name(mut arguments: Vec<OsString>, command: impl FnOn
         let Some((verb, options)) = matches.subcommand() else { return false };
         verbs.contains(&verb) && options.value_source("names") != Some(ValueSource::CommandLine)
     };
+    // With a CMD, only a word before `--pool` can be the NAME. Without one, it may be anywhere.
     if lacks_name(&arguments[..index], &["run", "elect"]) || lacks_name(&arguments, &["lock", "try", "hold"]) {
         arguments.insert(index, pool);
     }

@@ -200,6 +200,7 @@ impl RunOptions {
                 Err(UsageError::NotForPool("--skip-if-busy", own_name))
             }
             _ if self.reenter && !self.acquire.pool.is_empty() => Err(UsageError::ReentersPool),
+            // `--replace` has to wait for the lock, which a scheduled job does only with `--join`.
             Some(_) if !self.join && self.acquire.replace.is_some() => Err(UsageError::ReplaceWaits),
             None if self.join => Err(UsageError::JoinsNothing),
             None if self.late_after.is_some() => Err(UsageError::LateWithoutSchedule),
@@ -236,7 +237,8 @@ impl RunOptions {
     /// The exit status if a lock is busy, or the job is skipped.
     pub(crate) fn busy_status(&self) -> u8 {
         match self.acquire.conflict_exit_code {
-            // The run whose result this one waited for has succeeded.
+            // With `--join`, a run is skipped only because the run that it waited for has
+            // succeeded.
             _ if self.join => status::DONE,
             None if self.once().is_some() || self.skip_if_busy => status::DONE,
             _ => self.blocked_status(),
@@ -278,11 +280,15 @@ impl RunOptions {
         let first = words.first().map(|first| first.to_string_lossy());
         match (&self.command, first.as_deref(), words) {
             (Some(string), None, _) => Ok(with_shell(string)),
+            // `-c STRING` among the words of CMD, where clap does not parse it.
             (None, Some("-c" | "--command"), [_, string]) => Ok(with_shell(string)),
             (Some(_), Some(_), _) | (None, Some("-c" | "--command"), _) => Err(UsageError::OneString),
+            // CMD begins with a dash, and no `--` was removed above: this word is taken for an
+            // option.
             (None, Some(late), _) if late.starts_with('-') && words.len() == self.words.len() => {
                 Err(self.option_in_place_of_command(late.to_owned(), words))
             }
+            // `run --pool POOL NAME -- CMD`: the NAME comes too late, and was taken for CMD.
             (None, Some(name), [_, dashes, ..])
                 if dashes == "--" && self.acquire.name_is_pool() && !has_dashes_before(words) =>
             {

@@ -30,6 +30,7 @@ impl CommandLine {
         Ok(line)
     }
 
+    /// `None` unless this is a valid command line of `run`.
     fn of_run(arguments: &[OsString]) -> Option<Self> {
         if !arguments.iter().any(|word| word == "run") {
             return None;
@@ -43,6 +44,7 @@ impl CommandLine {
     fn of_token_revoke(arguments: &[OsString]) -> Option<Self> {
         let verb_index = arguments.windows(2).position(|pair| pair[0] == "token" && pair[1] == "revoke")?;
         let mut reordered = arguments.to_vec();
+        // Move the word behind `--`, where clap takes it as the name instead of a verb.
         let name = reordered.remove(verb_index + 1);
         reordered.extend([OsString::from("--"), name]);
         let line = Self::try_parse_from(reordered).ok()?;

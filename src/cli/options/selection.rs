@@ -51,9 +51,11 @@ impl Selection {
         if self.takes.len() > 1 {
             return Err(UsageError::TakeTwice);
         }
+        // `labels` keeps one value for each key, so another value means that two were given.
         if let Some((key, _)) = self.labels.iter().find(|(key, value)| labels[key] != *value) {
             return Err(UsageError::LabelTwice(key.clone()));
         }
+        // `--member a --member b` could mean both or either, unless `--take` says which.
         if self.members.len() > 1 && members.len() > 1 && self.takes.is_empty() {
             return Err(UsageError::AllOrOneMember(members.len()));
         }
@@ -75,6 +77,7 @@ fn each_once(lists: &[MemberList]) -> Vec<String> {
 /// Parses `KEY[=VALUE]`. Operators, and the keys that selectors reserve, are not labels.
 pub(super) fn label(text: &str) -> Result<(String, String), UsageError> {
     let (key, value) = text.split_once('=').unwrap_or((text, PRESENT));
+    // A `Selector` uses keys such as `@member` and `1/board` on the wire.
     let is_reserved = key.starts_with('@') || key.starts_with(|c: char| c.is_ascii_digit()) && key.contains('/');
     let is_expression = key.contains(['!', '<', '>', '&', '|', ',', ' ']);
     if key.is_empty() || is_reserved || is_expression || text.contains(char::is_control) {

@@ -15,6 +15,8 @@ impl CommandLine {
     }
 }
 
+/// Gives `command` the screen under `path`, such as `distrilock pool`, and does the same for its
+/// verbs. A command without a screen keeps the help of clap.
 fn with_screens(command: Command, path: &str) -> Command {
     let screen = SCREENS.split("== ").find_map(|screen| screen.strip_prefix(path)?.strip_prefix('\n'));
     let Some(screen) = screen else { return command };

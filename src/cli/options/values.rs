@@ -103,7 +103,7 @@ impl FromStr for ServerList {
 
     fn from_str(text: &str) -> Result<Self, ParseServerError> {
         let servers = Server::parse_list(text)?;
-        // A text without any server is a bad address.
+        // The list is empty, as in `--server ,`. Parsing the text as one address yields the error.
         if servers.is_empty() { text.parse().map(|server| Self(vec![server])) } else { Ok(Self(servers)) }
     }
 }

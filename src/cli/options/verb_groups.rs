@@ -18,8 +18,9 @@ const GROUPS: [(&str, &[&str]); 7] = [
 ];
 
 impl CommandLine {
-    /// The command line for printing help only: it hides the verbs from clap, which would leave
-    /// them out of suggestions, completions and man pages.
+    /// The command line with the groups written into its help template, and clap's own list of
+    /// verbs hidden. Use it only to print help: hidden verbs would be missing from suggestions,
+    /// completions and man pages.
     pub(in crate::cli) fn with_grouped_verbs() -> Command {
         let root = Self::command();
         let header = root.get_styles().get_header();
@@ -27,6 +28,7 @@ impl CommandLine {
         for (heading, names) in GROUPS {
             let verbs = names.iter().filter_map(|name| root.find_subcommand(name));
             let verbs = verbs.zip(0..).map(|(verb, position)| verb.clone().display_order(position));
+            // A throwaway command with only these verbs lets clap lay out their lines.
             let mut group =
                 Command::new(heading).disable_help_subcommand(true).help_template("{subcommands}").subcommands(verbs);
             // Writing to memory cannot fail.

@@ -63,7 +63,8 @@ pub(crate) fn take_inherited(descriptor: RawFd, options: &OpenOptions) -> io::Re
 pub(crate) fn open_descriptors() -> io::Result<Vec<RawFd>> {
     let names = fs::read_dir("/proc/self/fd")?.map(|name| Ok(name?.file_name()));
     let names: Vec<OsString> = names.collect::<io::Result<_>>()?;
-    // One of them was the directory's, which is closed only now.
+    // The listing includes the descriptor that read the directory. That one is closed by now, so
+    // check each again.
     let is_open = |number: &RawFd| fs::symlink_metadata(format!("/proc/self/fd/{number}")).is_ok();
     let numbers = names.iter().filter_map(|name| name.to_str()?.parse::<RawFd>().ok());
     Ok(numbers.filter(|number| *number > STREAMS_MAX).filter(is_open).collect())
@@ -88,8 +89,8 @@ pub(crate) fn check_descriptors(count: usize) -> Result<(), CommandError> {
     shortage::check_descriptors(count).map_err(|error| CommandError::Descriptors { count, error })
 }
 
-/// Becomes another program, which finds the signals like this. Returns only if that fails. Of the
-/// command, only the program, the arguments and the environment count.
+/// Becomes another program, with the signals blocked and ignored as in `given`. Returns only if
+/// that fails. Of the command, only the program, the arguments and the environment count.
 pub(crate) fn become_program(command: &mut Command, given: GivenSignals) -> io::Error {
     // The thread that writes our messages ends here.
     stderr::finish();
@@ -99,7 +100,8 @@ pub(crate) fn become_program(command: &mut Command, given: GivenSignals) -> io::
     if !given.is_ignored(Signal::SIGPIPE) {
         return command.exec();
     }
-    // The standard library has SIGPIPE ignored and would give the program its default.
+    // Our caller had SIGPIPE ignored, so the program must find it ignored. The standard library's
+    // `exec` would reset it to the default.
     let Err(error) = execute(command);
     error
 }

@@ -21,6 +21,7 @@ static IGNORED: OnceLock<u64> = OnceLock::new();
 /// The signals that were blocked when [`begin`] was called.
 static BLOCKED: OnceLock<SigSet> = OnceLock::new();
 
+/// Exists only so that `inventory` calls its `registry` before `main`.
 struct BeforeMain;
 
 impl inventory::Collect for BeforeMain {
@@ -69,7 +70,7 @@ impl GivenSignals {
         self.ignored & bit(signal) != 0
     }
 
-    /// Blocks and unblocks what was blocked and was not, for the program that this process becomes.
+    /// Restores the signal mask that was given, for the program that this process becomes.
     pub(crate) fn restore_blocked(self) -> Result<(), Errno> {
         discard_pending(Signal::SIGXFSZ)?;
         let mut mask = SigSet::thread_get_mask()?;
@@ -100,6 +101,7 @@ fn discard_pending(signal: Signal) -> Result<(), Errno> {
     Ok(())
 }
 
+/// A signal's bit in a mask, as /proc writes it: signal 1 is the lowest.
 fn bit(signal: Signal) -> u64 {
     1 << (signal as u32 - 1)
 }

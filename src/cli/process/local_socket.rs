@@ -12,7 +12,7 @@ use std::time::Duration;
 use nix::sys::socket::{UnixCredentials, getsockopt, sockopt::PeerCredentials};
 use socket2::{Domain, SockAddr, Socket, Type};
 
-/// Call this inside a runtime.
+/// Listens under this name. Call this inside a runtime.
 pub(crate) fn listen(name: &str) -> io::Result<tokio::net::UnixListener> {
     let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?)?;
     listener.set_nonblocking(true)?;

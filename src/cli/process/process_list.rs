@@ -1,6 +1,10 @@
 //! The processes that /proc lists. The /proc that this process sees may belong to a PID namespace
 //! above its own, as in a sandbox that binds the host's: then processes have other numbers there
 //! than here (pid_namespaces(7)). And it may hide other users' processes (`hidepid` of proc(5)).
+//!
+//! In this module, `listed` is a process's number in /proc, and its number *here* is the one in our
+//! own PID namespace, which kill(2) takes. A [`ProcessHandle`] inspects any process, and a
+//! [`Descendant`] is one below this process, found in order to be signalled.
 
 use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt;
@@ -49,7 +53,8 @@ struct ListedProcess {
     sleeping: bool,
     /// Whether it still runs the program of the process that it was forked from.
     forked: bool,
-    /// When it started. With its number, that is one process for good.
+    /// When it started, in clock ticks since the boot. A number can be reused, but together with
+    /// this time it identifies one process.
     started: u64,
 }
 
@@ -73,7 +78,8 @@ impl Numbering {
         let us = fs::read_link("/proc/self").ok()?.to_str()?.parse().ok()?;
         let depth = match namespace_numbers("self") {
             Some(numbers) => numbers.len().checked_sub(1)?,
-            // Without that line, all that can be said is whether the two are the same.
+            // /proc has no `NSpid` line. If it calls us by our own PID, take it to be of our
+            // namespace.
             None if us == Pid::this().as_raw() => 0,
             None => return None,
         };
@@ -139,6 +145,7 @@ fn descends(mut from: i32, to: i32) -> Option<bool> {
         from = entry(from)?.parent;
         match from {
             parent if parent == to => return Some(true),
+            // The first process of a namespace has the parent 0.
             0 => return Some(false),
             _ => {}
         }
@@ -157,6 +164,7 @@ fn listed_numbers() -> io::Result<Vec<i32>> {
     Ok(numbers)
 }
 
+/// Like [`try_entry`], but an error counts as a process that is not shown.
 fn entry(listed: i32) -> Option<ListedProcess> {
     try_entry(listed).ok().flatten()
 }
@@ -178,6 +186,8 @@ fn try_entry(listed: i32) -> io::Result<Option<ListedProcess>> {
 fn parse(stat: &str) -> Option<ListedProcess> {
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let [state, parent, group, session, ..] = fields[..] else { return None };
+    // The manual counts fields from 1, and `state` is its third. So our indexes 6, 17 and 19 are
+    // its `flags` (9), `num_threads` (20) and `starttime` (22).
     let threads: u32 = fields.get(17)?.parse().ok()?;
     Some(ListedProcess {
         parent: parent.parse().ok()?,
@@ -246,6 +256,7 @@ impl ProcessHandle {
         let ListedProcess { group, session, .. } = self.found;
         // /proc may hide a leader that belongs to another user.
         let is_gone = || kill(Pid::from_raw(session), None) == Err(Errno::ESRCH);
+        // The session is 0 if its leader is outside of the namespace of /proc.
         session > 0 && group == session && entry(session).map_or_else(is_gone, |leader| !leader.alive)
     }
 
@@ -313,7 +324,8 @@ impl ProcessHandle {
         format!("{}-{}", self.listed, self.found.started)
     }
 
-    /// Start times count in hundredths of a second. Within one, numbers rise.
+    /// A key that sorts processes from older to younger. Start times count in hundredths of a
+    /// second, so the number, which rises with each new process, breaks a tie.
     pub(crate) fn birth(self) -> (u64, i32) {
         (self.found.started, self.listed)
     }
@@ -327,6 +339,7 @@ impl ProcessHandle {
     }
 
     pub(crate) fn is_child_of(self, other: Self) -> bool {
+        // If `other` is the younger one, it has only reused the number of the parent.
         self.found.parent == other.listed && !self.is_older_than(other)
     }
 
@@ -458,6 +471,7 @@ impl Descendant {
             // Old kernels and some sandboxes have no such descriptors, or there are too many.
             Err(_) => return kill(self.pid, signal),
         };
+        // The number may have been reused before we opened the descriptor, so check it afterwards.
         if entry(self.listed).is_none_or(|now| now.started != self.started) {
             return Err(Errno::ESRCH);
         }

@@ -98,7 +98,9 @@ pub(crate) async fn receive(signals: &AsyncFd<SignalReader>) -> io::Result<Recei
     }
 }
 
-/// Has this process killed when its parent dies. Returns false if that parent is already gone.
+/// Asks the kernel to kill this process when its parent dies. `parent` is the PID that the parent
+/// has passed as an argument. Returns false if the request fails, or if that parent is already
+/// gone.
 pub(crate) fn die_with(parent: &OsString) -> bool {
     set_pdeathsig(Signal::SIGKILL).is_ok() && *parent == *getppid().to_string()
 }

@@ -18,6 +18,7 @@ const UNITS_MAX: usize = 1000;
 pub(crate) fn stopped_with(unit: &str) -> io::Result<Vec<String>> {
     let mut found: Vec<String> = Vec::new();
     let mut asked = vec![unit.to_owned()];
+    // A breadth-first search: each round asks about the units that the previous one has found.
     while !asked.is_empty() && found.len() < UNITS_MAX {
         let text = output(Command::new("systemctl").args(["show", "--property", STOPPED_WITH, "--"]).args(&asked))?;
         let names =
@@ -43,8 +44,8 @@ fn unquoted(word: &str) -> String {
     }
 }
 
-/// Stops units, and waits until they have stopped. Those that have are left alone: a job may be
-/// about to start them again, and stopping them would cancel it.
+/// Stops units, and waits until they have stopped. Units that are already stopped are left alone: a
+/// job of systemd may be about to start them again, and stopping them would cancel it.
 ///
 /// # Errors
 /// If the manager cannot be asked, or could not stop them.

@@ -34,6 +34,8 @@ pub(crate) fn remedy(lock: &LockView, node: &str) -> Option<String> {
         return None;
     }
     let how = match &lock.holders[..] {
+        // The command can be spelled out only if the one holder is a session of the daemon that was
+        // asked.
         [holder] if holder.node.is_none() && !lock.contender => {
             let session = format!("{}@{node}", holder.session);
             format!("with: {DISTRILOCK} kick --after 0 --reason stopped {}", shell::word(&session))

@@ -37,7 +37,7 @@ const RELEASE_WORDS: [&str; 9] = ["unlock", "ulock", "nlock", "unhold", "release
 /// Returns what to write instead of these arguments, if there is a guess, and removes clap's tips
 /// where they would mislead.
 pub(crate) fn hint(error: &mut Error, arguments: &[OsString]) -> Option<String> {
-    // Its tip for an unknown option, `-- -u`, would take a lock named `-u`.
+    // clap's tip for an unknown option, `-- -u`, would take a lock named `-u`.
     error.remove(ContextKind::Suggested);
     if !error.use_stderr() {
         return None;
@@ -93,6 +93,8 @@ fn for_unknown_verb(words: &[&str], at: usize) -> Option<String> {
     let before = &words[..at];
     let word = words[at];
     let after = &words[at + 1..];
+    // A reservation is a pause that lets its author pass. A pause needs a reason, so add one if the
+    // line has none.
     if word == "reserve" {
         let pause = [before.strip_suffix(&["pool"]).unwrap_or(before), &["pause", "--allow", "me"], after].concat();
         let line = if_valid(&[&pause]).or_else(|| if_valid(&[&pause, &["--reason", "reserved"]]));
@@ -103,7 +105,8 @@ fn for_unknown_verb(words: &[&str], at: usize) -> Option<String> {
     }
     let root = CommandLine::command();
     let parent = verb_of(before);
-    // These come first, since they look like the verbs that do the opposite.
+    // Check these words before looking for typos: `ulock` is one letter away from `lock`, which
+    // does the opposite.
     if parent.is_none() && RELEASE_WORDS.contains(&word) {
         return Some(how_to_release(before, after));
     }
@@ -136,6 +139,7 @@ fn for_unknown_verb(words: &[&str], at: usize) -> Option<String> {
     if word == "version" {
         return Some("you may mean: distrilock --version".to_owned());
     }
+    // The word may be the name of a lock, with the verb `run` left out, as in flock(1).
     let mut as_run = if_valid(&[before, &["run", word], after]);
     if as_run.is_none() {
         if let Some(verb) = similar {
@@ -163,6 +167,7 @@ fn for_unknown_argument(words: &[&str], at: usize) -> Option<String> {
         let verb_at = words.iter().position(|word| *word == "lock")?;
         return Some(how_to_release(&words[..verb_at], &words[verb_at + 1..]));
     }
+    // No option forces a scheduled job to run. Say what does.
     if words[at] == "--force"
         && let Ok(line) = parse(&[&words[..at], &words[at + 1..]].concat())
         && let Verb::Run(run) = line.verb
@@ -180,6 +185,7 @@ fn for_unknown_argument(words: &[&str], at: usize) -> Option<String> {
         }
         return suggest_run(&[&["run"], words]);
     };
+    // `help` takes one word, so `help pool set` has to be `pool set --help`.
     if let ["help", verbs @ ..] = words {
         let is_known = parse(&[verbs, &["--help"]].concat()).is_err_and(|error| error.kind() == ErrorKind::DisplayHelp);
         return if is_known { Some(format!("you may mean: {} --help", quoted(verbs))) } else { None };
@@ -194,6 +200,7 @@ fn for_verb_without_command(words: &[&str], at: usize, verb: &str) -> Option<Str
         "try" => &["run", "-n"],
         _ => return None,
     };
+    // In `lock -n 3 NAME`, the number was taken for the name, which leaves a word over.
     if !words[at].starts_with('-')
         && !is_program(words[at])
         && let Some(hint) = number_after_nonblock(&words[..at])
@@ -227,6 +234,8 @@ fn for_text_as_name(words: &[&str], value: &str) -> Option<String> {
     Some(format!("if {value} is a name: {line}"))
 }
 
+/// The hint for somebody who tries to release a lock with a command. `words` are those after the
+/// wrong verb or option, and may name the lock.
 fn how_to_release(global_options: &[&str], words: &[&str]) -> String {
     let mut names = words.to_vec();
     names.retain(|word| !["--force", "-f", "--unlock", "-u"].contains(word));
@@ -266,6 +275,7 @@ fn if_valid(parts: &[&[&str]]) -> Option<String> {
     if let Verb::Run(options) = parse(&words).ok()?.verb {
         let command = options.check().and_then(|()| options.words()).ok()?;
         let program = command.first()?.to_str()?;
+        // Almost any words parse as a `run`, so also require that CMD looks like a program.
         if !program.contains('/') && !is_program(program) {
             return None;
         }

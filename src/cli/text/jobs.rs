@@ -1,5 +1,5 @@
 //! Describes a scheduled job: when its latest run began, how it went, and when the next one is due.
-//! `ls` and `last-run` use the same words, and so does the page.
+//! `ls` and `last-run` use the same words, and so does the daemon's status page.
 
 use nix::sys::signal::Signal;
 
@@ -13,7 +13,7 @@ const FAILED: &str = " and failed";
 
 /// What is known of a job.
 pub(crate) struct Job<'a> {
-    /// The last run that counts.
+    /// The last run that counts for the schedule. With `--once-per-success`, a failed run does not.
     run: Option<LastRun>,
     /// The latest run, whether it counts or not, if it has recorded its start.
     attempt: Option<&'a Attempt>,
@@ -39,6 +39,7 @@ impl<'a> Job<'a> {
             return None;
         }
         let mut job = Self { run: lock.run, attempt: lock.attempt.as_ref(), key: None, is_held };
+        // Only a job without a period has a key that the user has chosen (`--once-for`).
         if job.due_in_ms().is_none() {
             job.key = lock.schedule.as_ref().and_then(|schedule| schedule.key.as_deref());
         }
@@ -76,7 +77,7 @@ impl<'a> Job<'a> {
         });
         text += &self.next();
         if self.due_in_ms().is_some_and(|left_ms| left_ms > 0) {
-            // distrilock schedules nothing.
+            // "Next in" is no promise: distrilock itself starts no job.
             text += " if something starts it";
         }
         text

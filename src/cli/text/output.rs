@@ -82,7 +82,7 @@ pub(crate) fn json_line(value: &Value) -> String {
         if is_plain(c) {
             line.push(c);
         } else {
-            // Such a character can only be inside a text.
+            // In JSON, such a character can only be inside a string, where the escape is valid.
             c.encode_utf16(&mut [0; 2]).iter().for_each(|unit| line.push_str(&format!("\\u{unit:04x}")));
         }
     }
