@@ -1,4 +1,4 @@
-//! Pools and the reasons of waits, for people. Nothing here is escaped.
+//! Describes for people how a pool is used, and why a session waits. Nothing here is escaped.
 
 use crate::explain::{Claimant, PoolShare};
 use distrilock_client::{Detail, PoolUse};
@@ -33,10 +33,11 @@ pub(crate) fn in_use(pool: &PoolUse) -> String {
     }
 }
 
-/// Why a session waits, unless that only says again who holds the lock, or that it is paused or in
-/// a lock delay.
+/// Why a session waits. Returns `None` if the reason only repeats what is shown of the lock anyway:
+/// who holds or has reserved it, or that it is paused or in a lock delay. These reasons are
+/// recognised by their first words.
 pub(crate) fn further_reason(detail: &Detail) -> Option<&str> {
-    let is_said =
+    let only_repeats =
         |why: &&str| ["held ", "reserved by ", "paused by ", "in a lock delay"].iter().any(|it| why.starts_with(it));
-    detail.why.as_deref().filter(|why| !is_said(why))
+    detail.why.as_deref().filter(|why| !only_repeats(why))
 }

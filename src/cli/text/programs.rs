@@ -22,11 +22,12 @@ pub(super) fn is_program(word: &str) -> bool {
     env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|directory| is_executable(&directory.join(word)))
 }
 
-/// Whether the two words read as the start of one command, as in `sh deploy.sh`. It makes no file
-/// calls, since every run asks.
+/// Whether the two words read as the start of one command, as in `sh deploy.sh` or `python3.12
+/// job.py`. It does not touch the file system, since it is called for every `run`.
 pub(super) fn launches(first: &str, second: &str) -> bool {
     let unversioned = file_name(first).trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
     let interprets = |(name, extension): &(&str, &str)| *name == unversioned && second.ends_with(extension);
+    // The same word twice, as in `run sh sh deploy.sh`, is a lock that is named after its program.
     (LAUNCHERS.contains(&file_name(first)) && file_name(first) != file_name(second))
         || INTERPRETERS.iter().any(interprets)
 }

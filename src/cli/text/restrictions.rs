@@ -1,4 +1,5 @@
-//! The pauses and hosts of a lock, as people read them. Nothing here is escaped.
+//! Describes for people what restricts a lock: its pauses, the hosts that it is limited to, and the
+//! daemon's refusal to grant it. Nothing here is escaped.
 
 use super::pause;
 use crate::cli::options::invocation::DISTRILOCK;
@@ -42,7 +43,7 @@ pub(crate) fn briefly(lock: &LockView) -> String {
     let hosts = hosts(lock).map(|hosts| format!("; only for the hosts {hosts}")).unwrap_or_default();
     let refusal = lock.refusal.as_ref().map(|refusal| format!("; {}", refusal.why)).unwrap_or_default();
     let pauses = lock.settings.pauses.iter().filter(|pause| pause.member.is_some() && lock.is_stopped_by(pause));
-    // A list that is cut short does not say how many there are.
+    // With `more`, the daemon may have left pauses out, so a count of the rest could be too low.
     let paused = if lock.settings.more && pauses.clone().count() > NAMED_MAX {
         paused_members(pauses.take(NAMED_MAX), NAMED_MAX) + " (and more pauses)"
     } else {

@@ -1,4 +1,7 @@
-//! The sessions that the daemon reports, holders and waiters, as text and as JSON.
+//! Formats locks and their holders and waiters, as text and as JSON.
+//!
+//! A session has a `node` only if it is connected to another daemon than the one that was asked.
+//! Its `since_ms` is a duration: how long it has held or waited.
 
 use std::fmt;
 
@@ -89,8 +92,10 @@ pub(crate) fn waits_for(reservation: &Reserved) -> String {
     format!("waits for {}", reservation.waits_for.as_deref().map_or_else(|| "another lock".to_owned(), shown))
 }
 
+/// The first holder and how many others there are, or `None` if nobody is known to hold the lock.
 fn holders(lock: &LockView) -> Option<String> {
     let Some(first) = lock.first_holder().map(held_by) else {
+        // The lock's file is locked, but no holder is listed. A lock delay is described separately.
         if lock.contender && lock.delay.is_none() {
             return Some("held by another daemon, or a program that locks its file".to_owned());
         }
@@ -106,6 +111,7 @@ fn holders(lock: &LockView) -> Option<String> {
 /// The waiters of a lock in the order of its queue. A list has them grouped by daemon instead.
 pub(crate) fn in_order(waiters: &[Claimant]) -> Vec<&Claimant> {
     let mut waiters: Vec<&Claimant> = waiters.iter().collect();
+    // With the present as time 0, a waiter arrived at minus `since_ms`. The lowest rank is first.
     waiters.sort_by_key(|waiter| rank(0, waiter.priority).saturating_sub_unsigned(waiter.since_ms));
     waiters
 }

@@ -21,7 +21,7 @@ const WAIT_MAX: Duration = Duration::from_millis(200);
 /// How long the end of the process may wait for what has not been written.
 const END_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// How many texts wait for the reader. Further ones are dropped.
+/// How many texts may wait for the reader. Further ones are dropped.
 const TEXTS_MAX: usize = 64;
 
 static UNWRITTEN: Mutex<Unwritten> = Mutex::new(Unwritten { texts: VecDeque::new(), dropped: 0 });
@@ -33,6 +33,7 @@ static CHANGED: Condvar = Condvar::new();
 struct Unwritten {
     /// The first one is being written.
     texts: VecDeque<String>,
+    /// How many texts were dropped since the reader was last told so.
     dropped: usize,
 }
 
@@ -45,7 +46,8 @@ impl Unwritten {
         }
     }
 
-    /// The first text has been written.
+    /// Removes the text that has just been written. Once the reader has caught up, this queues a
+    /// line that says how many texts it has missed.
     fn remove_first(&mut self) {
         self.texts.pop_front();
         if self.texts.is_empty() && self.dropped > 0 {
@@ -55,7 +57,8 @@ impl Unwritten {
     }
 }
 
-/// Writes a text, in one write. It makes no difference whether anybody reads it.
+/// Writes a text in one piece, and waits at most [`WAIT_MAX`] for that. Errors are ignored. If no
+/// thread can be started, the text is written directly, which may block.
 pub(crate) fn write(text: String) {
     static HAS_THREAD: OnceLock<bool> = OnceLock::new();
     if !HAS_THREAD.get_or_init(start_thread) {
@@ -89,8 +92,8 @@ fn wait(time: Duration) {
     drop(CHANGED.wait_timeout_while(locked(&UNWRITTEN), time, |unwritten| !unwritten.texts.is_empty()));
 }
 
-/// Returns false if the system gives us no thread. Signals are left to the thread that knows what
-/// to do about them.
+/// Starts the writing thread, and returns false if that fails. The thread inherits a mask that
+/// blocks all signals, so that they go to the thread that handles them.
 fn start_thread() -> bool {
     let before = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK);
     let started = spawn::thread("stderr", write_all);

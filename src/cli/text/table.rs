@@ -1,5 +1,5 @@
-//! Tables: text in columns, as wide as it is on a terminal, where a letter may take two cells or
-//! none.
+//! Lays out text in columns. Widths are counted in the cells of a terminal, where a character may
+//! take two cells or none.
 
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
@@ -9,15 +9,15 @@ const GAP: usize = 2;
 /// What stands for the rest of a text that is cut.
 const ELLIPSIS: char = '\u{2026}';
 
-/// No column is cut to fewer cells than this; the end of the line is, if need be.
+/// No column is narrowed to fewer cells than this. If a row is still too long, its end is cut off.
 const WIDTH_MIN: usize = 8;
 
 /// What to do about rows that are too long for a terminal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Limit {
-    /// The cells of a line.
+    /// The width of a line, in cells of the terminal.
     pub(crate) columns_max: usize,
-    /// How many of the last columns are cut first.
+    /// This many columns at the right are narrowed first, before any other column is.
     pub(crate) cut_first: usize,
 }
 
@@ -34,10 +34,13 @@ pub(crate) fn aligned_rows<const N: usize>(rows: &[[String; N]], limit: Option<L
     if let Some(Limit { columns_max, cut_first }) = limit {
         let room = columns_max.saturating_sub(GAP * N.saturating_sub(1));
         let (leading, trailing) = widths.split_at_mut(N - cut_first);
+        // First narrow the last columns, so that the others may keep their full widths.
         fit(trailing, room.saturating_sub(leading.iter().sum()));
         // The first column may take a third of the line, or what the others leave if that is more.
         let share = (columns_max / 3).max(room.saturating_sub(widths[1..].iter().sum()));
+        // A first cell that is wider than this share goes above its row, and does not count here.
         widths[0] = rows.iter().map(|row| row[0].width()).filter(|width| *width <= share).max().unwrap_or(0);
+        // If the rows are still too wide, narrow all columns but the first.
         let rest = room.saturating_sub(widths[0]);
         fit(&mut widths[1..], rest);
     }

@@ -1,5 +1,5 @@
-//! The terminal that a person looks at: how large it is, whether it is ours to draw on, and a line
-//! that erases itself.
+//! Queries the terminal: its size, and whether this process may draw on it. [`StatusLine`] is a
+//! self-erasing line on it.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -18,12 +18,12 @@ pub(crate) struct Size {
     pub(crate) rows: usize,
 }
 
-/// The size of the terminal that this stream is, now: it may change at any time. One that does not
-/// know its size counts as 80 by 24.
+/// The current size of the terminal behind `stream`; it may change at any time. If the size is
+/// unknown or zero, it counts as 80 by 24.
 pub(crate) fn size(stream: impl AsFd) -> Size {
     let known = tcgetwinsize(stream).ok();
-    let or = |cells: Option<u16>, default| cells.filter(|cells| *cells > 0).map_or(default, usize::from);
-    Size { columns: or(known.map(|size| size.ws_col), 80), rows: or(known.map(|size| size.ws_row), 24) }
+    let or_default = |cells: Option<u16>, default| cells.filter(|cells| *cells > 0).map_or(default, usize::from);
+    Size { columns: or_default(known.map(|size| size.ws_col), 80), rows: or_default(known.map(|size| size.ws_row), 24) }
 }
 
 /// Whether stderr is the terminal from which this process is controlled. Another one belongs to
@@ -44,6 +44,7 @@ pub(crate) fn is_dumb() -> bool {
 pub(crate) struct StatusLine {
     /// The process group that the shell moves to the foreground and the background.
     job: Pid,
+    /// Whether one of our texts is on the line, and so has to be erased at the end.
     shown: bool,
 }
 
@@ -52,8 +53,8 @@ impl StatusLine {
         Self { job, shown: false }
     }
 
-    /// Whether the job is in the foreground. A text that was shown before it went to the background
-    /// is the shell's to overwrite.
+    /// Whether the job is in the foreground. If it is not, the text that was last shown is
+    /// forgotten and never erased: the line belongs to the shell by then.
     pub(crate) fn is_seen(&mut self) -> bool {
         let is_seen = tcgetpgrp(io::stderr()) == Ok(self.job);
         self.shown &= is_seen;
@@ -66,6 +67,7 @@ impl StatusLine {
         if self.is_seen() && !stderr::is_behind() {
             // In the last column, some terminals begin the next line.
             let text = cut(&escaped(text), size(io::stderr()).columns - 1);
+            // Go to the start of the line, and erase to its end.
             stderr::write(format!("\r\x1b[K{text}"));
             self.shown = true;
         }

@@ -1,7 +1,7 @@
 //! Warnings about command lines that are valid, but probably not what their user meant.
 //!
 //! A *mistake* is always reported. A *doubt* concerns a line that may well be right, and is
-//! reported only where somebody reads along: cron would mail it every time.
+//! reported only where a person is likely to read it: cron would mail it every time.
 //!
 //! A doubt is thus printed at a terminal, in a CI job (`CI_VARIABLES`) and with `--verbose`, and
 //! never with `-q`. The doubts are:
@@ -36,7 +36,7 @@ use distrilock_client::{Server, shell};
 /// Variables that CI systems set for their jobs: most of them, Jenkins, Azure Pipelines, TeamCity.
 const CI_VARIABLES: [&str; 4] = ["CI", "JENKINS_URL", "TF_BUILD", "TEAMCITY_VERSION"];
 
-/// What people guess that `DISTRILOCK_SERVER` is called, after `DISTRILOCK_`.
+/// Wrong guesses at the name of `DISTRILOCK_SERVER`, each without its `DISTRILOCK_`.
 const SERVER_GUESSES: [&str; 7] = ["HOST", "ADDR", "ADDRESS", "URL", "ENDPOINT", "SERVERS", "SOCKET"];
 
 /// Options of `run` that other programs are unlikely to have.
@@ -173,7 +173,7 @@ fn ignored_server_variable(options: &ServerOptions) -> Option<String> {
     let mut variables = SERVER_GUESSES.iter().map(|guess| format!("DISTRILOCK_{guess}"));
     let variable = variables.find(|name| env::var_os(name).is_some_and(|value| !value.is_empty()))?;
     let wanted = env::var(&variable).ok()?;
-    // Install scripts have such a variable for the file that they download.
+    // A URL with a path is no server: install scripts have such a variable for their download.
     if wanted.starts_with("http") && wanted.trim_end_matches('/').matches('/').count() > 2 {
         return None;
     }
@@ -182,6 +182,7 @@ fn ignored_server_variable(options: &ServerOptions) -> Option<String> {
         return None;
     }
     let used = options.list().ok()?.first()?.to_string();
+    // The variable is ignored, but it names the daemon that is used anyway.
     if used.ends_with(&wanted) || names_this_host(&wanted) {
         return None;
     }
@@ -226,7 +227,9 @@ fn unused_tls_files(options: &ServerOptions) -> Option<String> {
 /// The command line of `run` or `elect`, split where CMD starts.
 struct RunLine<'a> {
     options: &'a RunOptions,
+    /// The words before CMD: our program, the verb, its options and the name.
     own: &'a [String],
+    /// CMD and its arguments.
     command: &'a [String],
 }
 
@@ -249,9 +252,12 @@ impl<'a> RunLine<'a> {
         }
         let next = self.command.first().map_or("", String::as_str);
         let is_name = |word: &str| Names::one(word).is_ok_and(|names| names == self.options.acquire.names);
+        // A lock may well be named after its job, as in `run -- rsync rsync SOURCE TARGET`.
         let names_job = |name: &str| JOB_NAMES.contains(&name) || file_name(next).starts_with(file_name(name));
         let name = match self.own {
+            // `run -- PROGRAM ...`: the name of the lock is that of a program.
             [.., dashes, name] if dashes == "--" && !names_job(name) && is_program(name) => name,
+            // `run sh deploy.sh`: the name and the next word read as one command.
             own => own.iter().find(|word| launches(word, next) && is_name(word))?,
         };
         Some(format!(
@@ -303,6 +309,7 @@ impl<'a> RunLine<'a> {
         if self.is_delimited() {
             return None;
         }
+        // Options after an inner `run` or `elect` are meant for that one.
         let outer = self.command.iter().take_while(|word| !word.ends_with("run") && *word != "elect");
         let mut options = outer.skip(1).filter_map(|word| word.split('=').next());
         let option = options.find(|word| DISTINCTIVE_OPTIONS.contains(word))?;

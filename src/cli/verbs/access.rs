@@ -34,6 +34,7 @@ pub(super) fn main(options: &AccessOptions) -> Result<u8, CommandError> {
     let path = access.clone().unwrap_or_else(|| PathBuf::from(DEFAULT_FILE));
     let rules = access::read(&path)?;
     rules.warnings(&path).iter().for_each(|warning| message(&escaped(warning)));
+    // `what` defaults to `lock`, so in `access test WHO admin` the right is taken for the name.
     if what == "lock" && RIGHTS.iter().any(|(word, _)| word == name) {
         message(&format!("{name} is taken as the name of a lock; to test that right, put a lock's name before it"));
     }
@@ -46,6 +47,7 @@ pub(super) fn main(options: &AccessOptions) -> Result<u8, CommandError> {
     let Some(&(_, right)) = RIGHTS.iter().find(|(word, _)| word == what) else {
         return Err(QueryError(format!("{what:?} is none of look, lock, kick, admin, configure, reserve")).into());
     };
+    // A mode applies only to the right `lock`. `how` is that mode in the words of the answer.
     let (extent, how) = match slots {
         _ if right != Right::Lock => (None, ""),
         Some(take) => (Some(Extent::Slots { of: *take, take: *take }), " with that many slots"),

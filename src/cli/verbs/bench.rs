@@ -42,7 +42,7 @@ impl BenchConnection {
                 let stream = connect(host)?;
                 Ok(Self::lines(Box::new(stream.try_clone()?), Box::new(stream)))
             }
-            // What TLS costs is the kernel's, or rustls's.
+            // With TLS, the bench would measure the kernel or rustls rather than the daemon.
             Server::Tls(_) | Server::SecureWebSocket(_) => {
                 Err(io::Error::new(io::ErrorKind::Unsupported, "bench measures without TLS: use tcp:// or ws://"))
             }
@@ -104,7 +104,7 @@ fn connect(host: &str) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Loads the first server, and prints the results.
+/// Puts the first server under load, with one thread for each connection, and prints the results.
 pub(super) fn main(options: &BenchOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     if options.seconds.is_zero() {
         return Err(UsageError::NoBenchTime.into());
@@ -143,6 +143,7 @@ pub(super) fn main(options: &BenchOptions, servers: &ServerOptions) -> Result<u8
     Ok(status::DONE)
 }
 
+/// The line of results: the rate of pairs of acquire and release, and percentiles of their times.
 fn summary(options: &BenchOptions, took: &mut [Duration]) -> String {
     took.sort_unstable();
     let percentile_us = |per_mille: usize| {

@@ -35,6 +35,7 @@ pub(super) async fn main(
 ) -> Result<u8, CommandError> {
     let known = DaemonStatus::ask(client, servers).await?;
     print(&if options.json { known.to_json(client) } else { known.to_text(client) })?;
+    // A fault of the daemon outranks a named server that uses another lock directory.
     if known.storage.is_err() || known.health.is_failing() {
         Ok(status::SYSTEM)
     } else if known.others.iter().any(|other| other.use_of_directory == Ok(false)) {
@@ -46,12 +47,14 @@ pub(super) async fn main(
 
 /// The answers of the daemon.
 struct DaemonStatus {
+    /// How long a ping took, in microseconds.
     answered_us: u64,
-    /// How long the file system took to answer, or why it did not.
+    /// How long the file system took to answer, in microseconds, or why it did not.
     storage: Result<u64, String>,
     locks: Vec<LockView>,
-    /// Why these may not be all.
+    /// Why `locks` may be incomplete.
     missing: Option<String>,
+    /// The other servers that the user has named.
     others: Vec<Other>,
     health: DaemonHealth,
     /// What keeps other users from this host's `client.toml`; only root is told.
@@ -75,7 +78,8 @@ impl DaemonStatus {
         let health = DaemonHealth::ask(client).await;
         let storage = match (health.problems().iter().find(|it| it.problem == "storage"), probe) {
             (Some(fault), _) => Err(fault.message.clone()),
-            // The access rules hide that name, but the daemon has just checked its storage.
+            // The access rules deny the probe. But the daemon has just checked its storage for the
+            // health report, so the time of that request stands in.
             (None, Err((word, _))) if word == "denied" && health.0.is_ok() => Ok(micros_since(began)),
             (None, probe) => probe.map_err(|(_, message)| message),
         };
@@ -85,7 +89,7 @@ impl DaemonStatus {
         Ok(Self { answered_us, storage, locks, missing, others, health, closed_paths })
     }
 
-    /// The sessions that hold something through this daemon, and those that wait there.
+    /// The sessions that hold or wait at this daemon. Only those of other daemons have a `node`.
     fn sessions(&self) -> BTreeSet<&str> {
         let sessions = self.locks.iter().flat_map(|lock| lock.holders.iter().chain(&lock.waiters));
         sessions.filter(|session| session.node.is_none()).map(|session| session.session.as_str()).collect()
@@ -96,7 +100,8 @@ impl DaemonStatus {
         self.locks.iter().flat_map(|lock| &lock.holders).filter_map(|holder| holder.node.as_deref()).collect()
     }
 
-    /// Counts the locks that have a working holder for which `counts` is true.
+    /// Counts the locks that have a holder for which `counts` is true. A mere reservation is
+    /// ignored.
     fn held(&self, counts: impl Fn(&SessionInfo) -> bool) -> usize {
         self.locks.iter().filter(|lock| lock.working().any(|holder| counts(holder))).count()
     }

@@ -20,8 +20,8 @@ use crate::cli::text::sessions;
 use distrilock_client::{Client, Listed};
 use distrilock_protocol::v1::Impact;
 
-/// How often the daemon is asked what is left. The poll is a list: to repeat `drain` each time
-/// would undo somebody else's `--end`.
+/// How often the daemon is asked what is left. It is asked for a list, because repeating the
+/// `drain` request each time would undo somebody else's `--end`.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How many locks are listed at the beginning.
@@ -39,6 +39,7 @@ pub(super) async fn main(client: &Client, options: &DrainOptions, servers: &Serv
     }
     if options.end {
         let health = DaemonHealth::ask(client).await;
+        // Any problem worse than `Degraded` means that the daemon still grants nothing.
         match health.problems().iter().find(|problem| problem.impact != Impact::Degraded) {
             Some(problem) => message(&format!("the drain of {node} has ended, but {}", escaped(&problem.to_string()))),
             None => print(&format!("the daemon at {node} grants locks again\n"))?,
@@ -50,6 +51,7 @@ pub(super) async fn main(client: &Client, options: &DrainOptions, servers: &Serv
     ))?;
     let left = held(client).await?;
     print(&left.iter().take(LOCKS_SHOWN_MAX).map(line).collect::<String>())?;
+    // While we wait, a status line shows what is left. That branch never completes.
     let drained = async {
         tokio::select! {
             drained = until_nothing_is_held(client, held_count) => drained,
@@ -71,15 +73,18 @@ pub(super) async fn main(client: &Client, options: &DrainOptions, servers: &Serv
     Ok(status::DONE)
 }
 
-/// Waits until nothing is held, and returns whether the daemon is still drained. A list lacks the
-/// locks that this client may not look at, so the daemon's own count has the last word.
+/// Waits until nothing is held, and returns whether the daemon is still drained. `held_count` is
+/// the daemon's own count of held locks, from its last reply to `drain`. That count decides, since
+/// a list lacks the locks that this client may not look at.
 async fn until_nothing_is_held(client: &Client, mut held_count: usize) -> Result<bool, CommandError> {
     loop {
         if held(client).await?.is_empty() {
+            // The drain was ended meanwhile. Check this first, or the request below would renew it.
             if client.health().await.is_ok_and(|health| health.problems.iter().all(|it| it.problem != "draining")) {
                 return Ok(false);
             }
             if held_count > 0 {
+                // Repeat the drain (`end` is false), only to get a fresh count.
                 held_count = client.drain(false).await.map_err(CommandError::request(client))?.locks;
             }
             if held_count == 0 {

@@ -30,7 +30,8 @@ use crate::cli::text::output;
 /// A line has 20 digits, a space, 8 hexadecimal digits and LF.
 const LINE_BYTES: usize = 30;
 
-/// Checks the number, records it, and becomes the command if there is one.
+/// Refuses a fence that is lower than one seen before. Otherwise it records the fence, and replaces
+/// this process with the command if there is one.
 pub(super) fn main(options: &FenceOptions) -> Result<u8, CommandError> {
     let no_file = |error: ResolveError| CommandError::File {
         what: "find",
@@ -65,7 +66,8 @@ pub(super) fn main(options: &FenceOptions) -> Result<u8, CommandError> {
     Ok(report_not_run(program, &become_program(&mut command, GivenSignals::of_this_process())))
 }
 
-/// The highest fence that an earlier version recorded beside a link to the file.
+/// The highest fence in the record that an earlier version kept beside a symbolic link, instead of
+/// beside its target. `file` is as the user wrote it, and `path` is the present record.
 fn highest_beside_link(file: &Path, path: &Path) -> io::Result<Option<u64>> {
     let beside_link = record_path(file);
     if !beside_link.is_file() || beside_link.canonicalize()? == path.canonicalize()? {
@@ -104,6 +106,7 @@ impl FenceRecord {
         Ok(Self(locked))
     }
 
+    /// The higher of the lines whose checksum is right, or `None` if the record is new.
     fn highest(&self) -> io::Result<Option<RecordedFence>> {
         let mut bytes = [0; 2 * LINE_BYTES];
         let mut count = 0;
@@ -118,7 +121,8 @@ impl FenceRecord {
             .zip(0..)
             .filter_map(|(text, line)| Some(RecordedFence { number: number_of(text)?, line }));
         let highest = lines.max_by_key(|seen| seen.number);
-        // Somebody else's file must neither be overwritten nor mistaken for an empty record.
+        // A whole line's worth of bytes without a valid number is somebody else's file, which must
+        // neither be overwritten nor mistaken for an empty record.
         if highest.is_none() && count >= LINE_BYTES {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
@@ -128,6 +132,7 @@ impl FenceRecord {
         Ok(highest)
     }
 
+    /// Writes `number` into the line that does not hold `seen`, the highest number so far.
     fn put(&self, number: u64, seen: Option<RecordedFence>) -> io::Result<()> {
         let line = seen.map_or(0, |seen| 1 - seen.line);
         self.0.write_all_at(

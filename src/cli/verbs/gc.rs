@@ -3,6 +3,8 @@
 //! It first waits for the holders of a daemon that was killed with its keeper. It leaves records of
 //! runs and sequence numbers alone without `--records`, and refuses (status 65) a directory that
 //! has files but no `.distrilock`.
+//!
+//! With `--fences-above`, it makes all later fences of the directory higher than that number.
 
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::options::GcOptions;

@@ -31,7 +31,7 @@ const TOPICS: [(&str, &str); 16] = [
     ("examples", "Examples"),
 ];
 
-/// Lines are not longer.
+/// The width at which text is wrapped.
 const COLUMNS_MAX: usize = 80;
 
 /// What stands before the text of a table's row, and of an item in a list.

@@ -3,6 +3,9 @@
 //! The user names a session, a lock or a pool's member. Only the daemon of a session can end it.
 //! For a holder at another daemon, this tries the other servers that the user has named, and
 //! otherwise fails with the command to run on that host.
+//!
+//! To "tell" a session is to kick it: it is notified, and loses its locks when its time is over. A
+//! session has a `node` only if it is connected to another daemon than the one that was asked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,7 +35,7 @@ use distrilock_protocol::name::LockName;
 /// How long all locks may take to be listed.
 const LISTED_WITHIN: Duration = Duration::from_secs(3);
 
-/// How long a delay may take to end, and how often that is checked.
+/// How long a lock delay may take to end after a kick, and how often that is checked.
 const ENDED_WITHIN: Duration = Duration::from_secs(10);
 const ENDED_POLL: Duration = Duration::from_millis(50);
 
@@ -53,7 +56,8 @@ pub(super) async fn main(client: &Client, options: &KickOptions, servers: &Serve
     }
 }
 
-/// Tells the holders of a lock, under each name that it has. Most holders have it under both.
+/// Tells the holders of a lock. A path with a link in it has a former name besides its present one
+/// (see `options::names`). Most holders have both, but an old command takes only the former.
 async fn kick_under_both_names(
     client: &Client,
     names: &Names,
@@ -66,6 +70,8 @@ async fn kick_under_both_names(
     let under_former = peek_everywhere(client, former).await.map_err(CommandError::request(client))?;
     let all_holders = holders::each_once(under_present.holders.clone(), under_former.holders.clone());
     let some_have_only_former = all_holders.len() > under_present.holders.len();
+    // Skip the present name only if the lock is held under the former name alone. If it is held
+    // under neither, the present name produces the error.
     if under_present.is_locked() || !under_former.is_locked() {
         let status = kick_holders(client, name, options, servers).await?;
         if !some_have_only_former {
@@ -117,9 +123,11 @@ fn member_not_kicked(
     let name = shown(pool.as_str());
     let typed = as_argument(pool.as_str());
     let what = format!("the member {member} of {name}");
+    // Whether the pool's settings list the member, and whether it is reported as taken.
     let is_listed = own.iter().flat_map(|own| &own.members).any(|it| it.name == member);
     let is_in_use = lock.pool.iter().flat_map(|used| &used.members_in_use).any(|it| it == member);
     match (lock.holder_of(member), &lock.delay) {
+        // Its holder is at a daemon that we could not ask.
         (Some(holder), _) if holder.node.is_some() && holder.mode == ModeWord::POOL => {
             KickError::elsewhere(format!("{what} is held"), &[&typed, member], reason, [&holder.info])
         }
@@ -129,6 +137,8 @@ fn member_not_kicked(
         )),
         (Some(holder), _) if holder.mode != ModeWord::POOL => KickError::WholePool(pool.clone()),
         (_, Some(left)) if has_crash_delay(lock) => KickError::Delayed(pool.clone(), delay::describe(left)),
+        // No holder of it is shown, but it is in use, or may be: the reply names only some of the
+        // members in use, or the pool is locked by somebody unknown.
         _ if is_in_use || lock.unnamed_in_use() > 0 || (lock.is_locked() && lock.holders.is_empty()) => {
             KickError::Unshown(what)
         }
@@ -176,8 +186,9 @@ async fn kick_session(
     Err(KickError::elsewhere(format!("session {session} is connected"), &[&whom], &options.reason, [seen]).into())
 }
 
-/// The session that the user means, if it is another daemon's. Each daemon numbers its sessions
-/// from 1, so several may have the same number.
+/// Returns the session that the user means if it is another daemon's, and `None` if the daemon that
+/// was asked should be tried. Each daemon numbers its sessions from 1, so this fails if the number
+/// is ambiguous, or if the named other daemon has no such session.
 fn session_elsewhere<'a>(
     client: &Client,
     listed: &'a [LockView],
@@ -187,13 +198,14 @@ fn session_elsewhere<'a>(
     let own = client.welcome().node.as_str();
     let node_of = |it: &'a SessionInfo| it.node.as_deref().unwrap_or(own);
     let is_meant = |it: &&'a SessionInfo| it.session == session && node.is_none_or(|node| node == node_of(it));
-    // This lists each session once, and that of the daemon that was asked first.
+    // The map lists each session once, and sorts a session of the daemon that was asked first.
     let found: BTreeMap<_, _> = sessions_of(listed).filter(is_meant).map(|it| (holders::identity(it), it)).collect();
     let found: Vec<&SessionInfo> = found.into_values().collect();
     match (node, &found[..]) {
         (Some(node), []) if node != own => {
             Err(KickError::Nobody(format!("the daemon at {node} shows no session {session} that holds or waits")))
         }
+        // The user has named this host. If it has several daemons, the one that was asked is meant.
         (Some(_), [first, ..]) if first.node.is_none() => Ok(None),
         (_, [_, _, ..]) => {
             let each: BTreeSet<String> = found.iter().map(|it| format!("{session}@{}", node_of(it))).collect();
@@ -232,16 +244,19 @@ async fn kick_holders(
     let peeked = peek_everywhere(client, name).await.map_err(CommandError::request(client))?;
     let (mut elsewhere, here): (Vec<_>, Vec<_>) =
         peeked.holders.iter().map(|it| &it.info).partition(|holder| holder.node.is_some());
+    // A kick with `--after 0` also ends the lock delay that follows a daemon's crash.
     let ends_delay = options.after == Some(Duration::ZERO) && has_crash_delay(&peeked);
     if !here.is_empty() || ends_delay {
         match client.kick_holders_with(name.as_str(), &options.reason, options.after).await {
+            // The daemon has accepted the kick but told nobody, so it is ending the delay.
             Ok(kicked) if kicked.told.sessions.is_empty() => return confirm_end_of_delay(client, name, peeked).await,
             // A daemon of release 0.4 cannot end a delay.
             Err(RequestError::Refused { word: ErrorWord::NotHeld, .. }) if here.is_empty() => {}
             kicked => print(&describe_kicked(&peeked, &kicked.map_err(CommandError::request(client))?))?,
         }
     }
-    // After the kick: a lock directory that hangs must not delay it.
+    // Warn if other daemons may have holders that were not listed; an exclusive holder here rules
+    // that out. This comes after the kick, which a hanging lock directory must not delay.
     let is_alone = here.iter().any(|holder| holder.mode == ModeWord::Exclusive);
     let missing = if peeked.is_locked() && !is_alone { lists::missing_of(client, name).await } else { None };
     lists::warn(missing.as_deref());
@@ -269,7 +284,9 @@ fn has_crash_delay(lock: &LockView) -> bool {
     lock.delay.as_ref().is_some_and(|delay| delay.cause == DelayWord::Crash)
 }
 
-/// The daemon is ending a delay after a crash: waits for that. A keeper of release 0.4 ignores it.
+/// Waits until the lock delay after a crash has ended, as the daemon was asked to arrange. It may
+/// not end, since a keeper of release 0.4 ignores the request. `before` is the lock before the
+/// kick.
 async fn confirm_end_of_delay(client: &Client, name: &LockName, before: LockView) -> Result<u8, CommandError> {
     let deadline = Instant::now() + stretched(ENDED_WITHIN);
     loop {
@@ -304,7 +321,8 @@ async fn peek_here(client: &Client, name: &LockName) -> Result<LockView, Request
     client.peek_with_delay(name.as_str(), false).await.map(LockView::from)
 }
 
-/// What keeps a lock without a known holder closed, or whom the user may have meant.
+/// The error for a lock without a known holder. It says what keeps the lock closed. If the name is
+/// that of a pool's member, it says how to kick the holder of that member.
 async fn nobody_to_kick(client: &Client, name: &LockName, lock: LockView, reason: &str) -> KickError {
     match &lock.delay {
         Some(left) => return KickError::Delayed(name.clone(), delay::describe(left)),
@@ -426,8 +444,8 @@ fn from_here(servers: &str) -> String {
 }
 
 impl KickError {
-    /// These sessions are connected to other daemons. `whom` is what those call them, and `reason`
-    /// why they shall end.
+    /// The error for sessions that are connected to other daemons. `what` begins the message.
+    /// `whom` and `reason` are the arguments of the `kick` that it recommends.
     fn elsewhere<'a>(
         what: String,
         whom: &[&str],

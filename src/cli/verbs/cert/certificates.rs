@@ -1,5 +1,13 @@
 //! A small certificate authority: it makes, renews and revokes certificates. The files have the
 //! names and the modes that daemons expect (docs/operating/tls.md).
+//!
+//! | file | contents |
+//! |---|---|
+//! | `ca.pem`, `ca.key` | the authority |
+//! | `cert.pem`, `key.pem` | the daemon's certificate and key |
+//! | `NAME.pem`, `NAME.key` | a client's certificate and key |
+//! | `NAME.replaced` | that client's earlier certificates |
+//! | `crl.pem` | the revocation lists |
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -28,7 +36,8 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// How long an authority is valid: ten years.
 const AUTHORITY_DAYS: u32 = 3652;
 
-/// How long what it signs is valid: about two years, as long as any client accepts.
+/// How long the certificates that it signs are valid: about two years, the most that every client
+/// accepts.
 const SIGNED_DAYS: u32 = 825;
 
 /// Clocks of hosts differ: certificates are valid from this long ago.
@@ -47,7 +56,9 @@ impl<'a> PublicKey<'a> {
     /// Returns `None` for other kinds of keys than those that rcgen generates.
     fn of(certificate: &'a CertificateDer<'_>) -> Option<Self> {
         let info = tls::public_key_of(certificate)?;
-        // It ends with the uncompressed point, whose length depends on the curve (SEC 1, 2.3.3).
+        // The encoded key ends with the uncompressed point, whose length depends on the curve (SEC
+        // 1, 2.3.3). The right curve is the one for which encoding that point gives the same bytes
+        // again.
         for (algorithm, point_bytes) in [(&PKCS_ECDSA_P256_SHA256, 65), (&PKCS_ECDSA_P384_SHA384, 97)] {
             let key = Self { point: &info[info.len().saturating_sub(point_bytes)..], algorithm };
             if key.subject_public_key_info() == info {
@@ -77,7 +88,8 @@ pub(super) fn make_authority(directory: &Path) -> Result<(), CertError> {
     }
     create_public_directory(directory)?;
     let key = KeyPair::generate()?;
-    // Each authority has a name of its own: clients look for the one that has signed by its name.
+    // Clients look up the signing authority by its name, so the last four bytes of the public key
+    // make that name unique.
     let number: String = key.public_key_raw().iter().rev().take(4).map(|byte| format!("{byte:02x}")).collect();
     let signed = params_of_authority(&format!("{AUTHORITY_PREFIX}{} {number}", host_name())).self_signed(&key)?;
     write(&key_file, &key.serialize_pem(), Readers::Nobody)?;
@@ -117,6 +129,7 @@ pub(super) fn sign_host(directory: &Path, names: &[String]) -> Result<Validity, 
     let certificate = directory.join("cert.pem");
     let key_file = directory.join("key.pem");
     let hosts = || read_certificate(&certificate).map(|found| tls::hosts_of(&found)).unwrap_or_default();
+    // `hosts` reads the file, so it returns the old names here and the new ones below.
     let mut dropped = hosts();
     let key = KeyPair::generate()?;
     let (signed, until) = sign(directory, params, &key)?;
@@ -152,7 +165,7 @@ fn params_of_host(names: &[String]) -> Result<CertificateParams, CertError> {
     params.subject_alt_names = CertificateParams::new(names)
         .map_err(|_| CertError::Name(format!("{} are no names of a host", escaped(&names.join(", ")))))?
         .subject_alt_names;
-    // Programs on that host may show it as well.
+    // Programs on the daemon's host may also present it as a client certificate.
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     Ok(params)
 }
@@ -180,8 +193,8 @@ pub(super) fn check_host(directory: &Path, host: &str) -> Result<(), CertError> 
     )))
 }
 
-/// Warns of names by which no client can connect. A certificate that has no other must not replace
-/// a good one.
+/// Warns of names by which no client can connect. Fails if all names are such, since that
+/// certificate would replace a good one.
 fn check_host_names(names: &[String]) -> Result<(), CertError> {
     let is_useless = |name: &&String| ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_err();
     let useless: Vec<_> = names.iter().filter(is_useless).collect();
@@ -241,7 +254,8 @@ pub(super) fn renew_client(
 ) -> Result<Option<Validity>, CertError> {
     let Ok((certificate, _)) = files_of_client(directory, name) else { return Ok(None) };
     let Some(key) = PublicKey::of(old) else { return Ok(None) };
-    // The new one would be somebody else's in the access rules.
+    // The new certificate is issued to `name`, the name of its file. If the old one was issued to
+    // another name, the client would get another identity in the access rules.
     if !tls::name_of(old).is_some_and(|owner| owner.text.eq_ignore_ascii_case(name)) {
         return Ok(None);
     }
@@ -303,7 +317,7 @@ pub(super) fn revoke(directory: &Path, name: &str) -> Result<(), CertError> {
     let params = CertificateRevocationListParams {
         this_update: now.into(),
         next_update: (now + AUTHORITY_DAYS * DAY).into(),
-        // It only grows.
+        // A list's number must never fall. The count of entries serves, since none is removed.
         crl_number: (revoked.len() as u64).into(),
         issuing_distribution_point: None,
         revoked_certs: revoked.into_iter().map(revoked_since).collect(),
@@ -389,6 +403,7 @@ fn authority(directory: &Path) -> Result<(CertificateDer<'static>, Issuer<'stati
     let own = read_certificate(&certificate)?;
     let key = pem::key(&read(&key_file)?).map_err(|error| CertError::Pem { path: key_file, error })?;
     let name = tls::name_of(&own).ok_or(CertError::Authority(certificate))?.text;
+    // rcgen signs with parameters instead of a certificate, so they are rebuilt from its name.
     Ok((own, Issuer::new(valid_for(AUTHORITY_DAYS, &name), KeyPair::try_from(&key)?)))
 }
 

@@ -8,12 +8,13 @@ use crate::cli::error::VerbError;
 use crate::cli::status;
 use crate::tls::pem::PemError;
 
-/// The way out where `--daemon` does not fit.
+/// The advice for setups that `--daemon` cannot handle.
 const BY_HAND: &str = "leave out --daemon, and write the client's files yourself (docs/reference/client-toml.md)";
 
 /// Why nothing is made.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CertError {
+    /// An argument is invalid, usually a name. The text is the whole message.
     #[error("{0}")]
     Name(String),
     #[error(
@@ -27,6 +28,7 @@ pub(super) enum CertError {
         "{} and its key have not signed anything that counts: distrilock cert uses only authorities that it has made; \
          make one in a new folder, as in: distrilock cert ca authority", .0.display()
     )]
+    /// The certificate at this path is not as `distrilock cert` makes them.
     Authority(PathBuf),
     #[error("{}", error.of(path))]
     Pem { path: PathBuf, error: PemError },

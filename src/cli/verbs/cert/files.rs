@@ -1,4 +1,9 @@
 //! Writes credentials, so that nobody else can read a secret at any moment.
+//!
+//! A file is always replaced whole, by a rename. The `write` functions give it a fresh owner and
+//! mode, `rewrite` keeps those of the old file, and the `update` functions rewrite where they can.
+//! [`keep_private`] must have been called first: its umask protects a new file until it has its
+//! mode.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
@@ -59,7 +64,8 @@ pub(super) fn lock_private_directory(path: &Path) -> Result<File, CertError> {
     Ok(directory)
 }
 
-/// Keeps runs of `--daemon` out until the result is dropped, if the directory has had any.
+/// Takes the lock that `--daemon` takes, until the result is dropped. Returns `None` if `--daemon`
+/// has never been used with this directory.
 pub(super) fn lock_clients(directory: &Path) -> Result<Option<File>, CertError> {
     let clients = directory.join(CLIENTS);
     if clients.exists() { lock_private_directory(&clients).map(Some) } else { Ok(None) }
@@ -137,6 +143,7 @@ pub(super) fn rewrite(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), Cer
     rewrite_within(path, contents.as_ref(), 0o7777)
 }
 
+/// Like [`rewrite`], but keeps only those bits of the old mode that are in `mode_mask`.
 fn rewrite_within(path: &Path, contents: &[u8], mode_mask: u32) -> Result<(), CertError> {
     let path = path.canonicalize().map_err(CertError::file("find", path))?;
     // An ACL sets the mode as well. The file is filled afterwards, when that mode is final.
@@ -158,7 +165,8 @@ fn copy_attributes(old: &Path, new: &Path) -> io::Result<()> {
     for name in present.keys().filter(|name| name.starts_with(b"system.") && !wanted.contains_key(*name)) {
         removexattr(new, name.as_slice())?;
     }
-    // In reverse order, user.* is set before an ACL can take the right to do that away.
+    // Reverse order sets `user.*` before the ACL in `system.*`, which may take away the write
+    // permission that setting `user.*` needs.
     for (name, value) in wanted.iter().rev() {
         if present.get(name) != Some(value) {
             setxattr(new, name.as_slice(), value, XattrFlags::empty())?;

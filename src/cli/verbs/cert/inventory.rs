@@ -34,7 +34,7 @@ pub(super) struct Issued {
     pub(super) name: String,
     pub(super) certificate: CertificateDer<'static>,
     pub(super) standing: Standing,
-    /// Its own, or its authority's if that ends earlier.
+    /// The certificate's validity, or its authority's if that ends earlier.
     pub(super) validity: Validity,
 }
 
@@ -64,6 +64,7 @@ impl Inventory {
             lists.extend(contents(&directory.join("crl.pem"), "revocation list")?.revocation_lists);
             damaged_list::warn_if_any(directory);
         }
+        // The revoked serial numbers of each authority, in the order of `authorities`.
         let mut revoked = Vec::new();
         for authority in &inventory.authorities {
             let entries = lists.iter().filter_map(|list| tls::revoked_by(authority, list)).flatten();

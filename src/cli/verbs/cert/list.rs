@@ -1,5 +1,5 @@
-//! `cert list`: who is admitted, according to the files. A daemon follows them from its next
-//! reload on.
+//! `cert list`: prints who is admitted according to the files. A running daemon applies changes to
+//! those files only at its next reload.
 
 use std::fs;
 use std::path::Path;
@@ -45,6 +45,7 @@ pub(super) fn table(directory: &Path) -> Result<String, CertError> {
     }
     for (name, hashes) in rules.tokens()? {
         let who = format!("token:{name}");
+        // Revoking a token empties its list of hashes, and keeps its name.
         if hashes == 0 {
             rows.push(row(&who, "revoked", "-", "nothing"));
         } else {

@@ -1,7 +1,7 @@
 //! `distrilock cert` and `distrilock token`: credentials for daemons and clients.
 //!
 //! - `new_client` is `--daemon` of both verbs: all that another host needs.
-//! - `list`, `renewal` and `retirement` are the verbs for later years, and `inventory` is what they
+//! - `list`, `renewal` and `retirement` maintain existing credentials, and `inventory` is what they
 //!   find in the authority's directory.
 //! - `next_steps` is what it tells the user to do, and `service` what it knows of the daemon.
 //! - `rules_file` adds clients to the access rules.
@@ -40,6 +40,7 @@ use new_client::Credential;
 /// A token has this many random bytes: nobody guesses 256 bits.
 const TOKEN_BYTES: usize = 32;
 
+/// Runs a verb of `distrilock cert`.
 pub(super) fn main(options: &CertOptions) -> Result<u8, CommandError> {
     files::keep_private();
     match &options.verb {
@@ -93,6 +94,7 @@ pub(super) fn main(options: &CertOptions) -> Result<u8, CommandError> {
     Ok(status::DONE)
 }
 
+/// Runs `distrilock token`: makes a token, or revokes one.
 pub(super) fn main_of_token(options: &TokenOptions) -> Result<u8, CommandError> {
     if let Some(TokenVerb::Revoke { name, tls_dir, access }) = &options.verb {
         files::keep_private();
@@ -102,6 +104,7 @@ pub(super) fn main_of_token(options: &TokenOptions) -> Result<u8, CommandError> 
     }
     let name = options.name.as_deref().expect("clap requires a name without a verb");
     let name = LockName::parse(name.as_bytes()).map_err(|error| CertError::Name(error.to_string()))?;
+    // Without a second word, `token revoke` makes a token that is called `revoke`.
     if name.as_str() == "revoke" {
         message("warning: this makes a new token, and revokes none; for that, use: distrilock token revoke NAME");
     }

@@ -85,6 +85,8 @@ pub(super) fn set_up(
     if has_certificate {
         certificates::check_host(directory, &address.host)?;
     }
+    // Whether the daemon demands a certificate so far. Without a service to inspect, an earlier
+    // client with a token shows that it does not.
     let mut client_certificates = match &service {
         Some(service) => service.client_certificates(),
         None if has_token_client(directory) => ClientCertificates::Optional,
@@ -95,9 +97,12 @@ pub(super) fn set_up(
         Credential::Certificate if certificate.exists() => rules.check_may_lock(&format!("cert:{name}"))?,
         Credential::Certificate => rules.add_certificate(name)?,
         Credential::Token(token) => {
+            // The first rules would shut out the clients that `--open` has admitted so far.
             if !rules.exists() && service.as_ref().is_some_and(|service| service.has_option("--open")) {
                 return Err(CertError::Open);
             }
+            // A client with a token has no certificate, so certificates become optional. Check
+            // first that this gives strangers no rights.
             if client_certificates == ClientCertificates::Required {
                 rules.check_closed_to_strangers()?;
             }
@@ -123,7 +128,8 @@ pub(super) fn set_up(
         None => next_steps::for_daemon_by_hand(&needs),
     };
     if own_names().iter().chain([&address.host]).any(|own| own.eq_ignore_ascii_case(name)) {
-        // With that client.toml, root could no longer administer, nor other users connect.
+        // If the daemon's own host used this client.toml, root could no longer administer the
+        // daemon, and other users could not connect.
         report += &format!("{name} is the daemon's own host. Copy nothing: its programs need no credentials.\n");
     } else {
         report += &next_steps::for_client(&client_directory, name, credential.file());
@@ -154,6 +160,7 @@ fn write_client_files(
     server: &Server,
     credential: Credential<'_>,
 ) -> Result<String, CertError> {
+    // The host may have been set up with the other kind of credential before. Remove that.
     let of_other_kind: &[&str] = match credential {
         Credential::Certificate => &[TOKEN_FILE],
         Credential::Token(_) => &["client.pem", "client.key"],
@@ -164,7 +171,8 @@ fn write_client_files(
     // Every user has to see client.toml, or their jobs would ask a local daemon instead.
     files::create_public_directory(client_directory)?;
     files::update_public(&client_directory.join("ca.pem"), files::read(&directory.join("ca.pem"))?)?;
-    // Root's copy gets the group root, so chgrp alone shares it. A user's group may be everybody's.
+    // Root's file has the group root, so it may be readable for its group, and a later chgrp is
+    // enough to share it. Another user's group may include everybody.
     let secret_mode = if Uid::effective().is_root() { 0o640 } else { 0o600 };
     let secret = client_directory.join(credential.file());
     let mut settings = format!("server = \"{server}\"\nca = \"ca.pem\"\n");

@@ -1,4 +1,5 @@
-//! What the user has to do for a new client: sentences, each with its commands indented below it.
+//! Tells the user what to do after credentials have changed: in sentences, each with its commands
+//! indented below it.
 
 use std::path::{Path, PathBuf};
 
@@ -23,6 +24,7 @@ pub(super) struct DaemonNeeds<'a> {
 
 /// What the packaged service needs for the new client: another option, its TLS ports, or a reload.
 pub(super) fn for_service(service: &Service, needs: &DaemonNeeds<'_>) -> String {
+    // The two differ only when a token needs certificates to become optional.
     if needs.client_certificates != service.client_certificates() {
         if service.has_option("--tls-client-auth") {
             return step("Change the daemon's --tls-client-auth to optional, and restart it", &[RESTART]);
@@ -38,7 +40,8 @@ pub(super) fn for_service(service: &Service, needs: &DaemonNeeds<'_>) -> String 
 }
 
 fn reload_of_service() -> String {
-    // A restart could end sessions over TLS. A plain reload fails if no client has started it yet.
+    // A restart could end sessions over TLS. A plain reload fails if the service is not running, as
+    // it is not until the first client has connected to its socket.
     step("Let the daemon read its files again", &["systemctl try-reload-or-restart distrilock"])
 }
 
@@ -112,7 +115,8 @@ fn lock_directory(tls_directory: &Path) -> PathBuf {
     }
 }
 
-/// Root sets up the whole host, and another user their own account there.
+/// The steps that install a client's `directory` on `host`: for the whole host if we are root, and
+/// otherwise for the user's own account there. `secret` is the name of the key or token file.
 pub(super) fn for_client(directory: &Path, host: &str, secret: &str) -> String {
     let directory = typed(directory);
     let copy = format!("Copy the files to {host}");

@@ -49,6 +49,7 @@ pub(super) fn renew(directory: &Path) -> Result<String, CertError> {
     for client in inventory.clients.iter().filter(|client| client.standing != Standing::Revoked) {
         renewal.renew_client(client)?;
     }
+    // A host with a token has no certificate of its own, but needs the authority's new one.
     for host in inventory::hosts_with_token(directory)? {
         let authority = renewal.update("ca.pem", &host, "ca.pem")?;
         renewal.add_copy(&host, &[authority]);
@@ -86,7 +87,8 @@ impl Renewal<'_> {
             return Ok(());
         }
         let client_directory = files::directory_of_client(self.directory, name);
-        // A certificate that was made later without --daemon has another key than the one there.
+        // `client_directory` is of use only if it belongs to this key. It is missing if `--daemon`
+        // was never used for the client, and outdated if a later `cert client` made a new key.
         let has_same_key = read_certificate(&client_directory.join("client.pem"))
             .is_ok_and(|found| tls::public_key_of(&found) == tls::public_key_of(&old.certificate));
         if !has_same_key {
@@ -106,13 +108,15 @@ impl Renewal<'_> {
         Ok(())
     }
 
-    /// Copies a file of the authority's directory into that of a host. Returns the copy's path.
+    /// Copies `file` from the authority's directory into the directory for `host`, under the name
+    /// `copy`. Returns the copy's path.
     fn update(&self, file: &str, host: &str, copy: &str) -> Result<PathBuf, CertError> {
         let copy = files::directory_of_client(self.directory, host).join(copy);
         files::update_public(&copy, files::read(&self.directory.join(file))?)?;
         Ok(copy)
     }
 
+    /// Notes the command that copies these files to `host`, unless that is the daemon's own host.
     fn add_copy(&mut self, host: &str, files: &[PathBuf]) {
         if !self.own_names.iter().any(|own| own.eq_ignore_ascii_case(host)) {
             self.copies.push(next_steps::copy_of_renewed(host, files));

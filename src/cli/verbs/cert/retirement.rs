@@ -16,6 +16,7 @@ pub(super) fn retire(directory: &Path, name: &str) -> Result<String, CertError> 
     let mut rules = RulesFile::read(directory)?;
     let inventory = Inventory::read(directory)?;
     let own: Vec<&Issued> = inventory.clients.iter().filter(|client| belongs_to_host(client, name)).collect();
+    // This changes only the text in memory. Nothing is written until all checks have passed.
     let has_token = rules.revoke_token(name)?;
     if own.is_empty() && !has_token {
         return Err(CertError::NoHost {
@@ -48,7 +49,8 @@ pub(super) fn retire(directory: &Path, name: &str) -> Result<String, CertError> 
     Ok(report)
 }
 
-/// Revokes a token in the rules of `directory`, or in those of `access`.
+/// Revokes a token in the rules of `directory`, and removes the files that were made for its host.
+/// If `access` names a file of rules, only that file is changed.
 pub(super) fn revoke_token(directory: &Path, access: Option<&Path>, name: &str) -> Result<String, CertError> {
     let Some(path) = access else {
         let _lock = files::lock_clients(directory)?;
@@ -61,6 +63,7 @@ pub(super) fn revoke_token(directory: &Path, access: Option<&Path>, name: &str) 
         }
         return Ok(report + &next_steps::for_reload(directory));
     };
+    // The path of a file is never the service's directory, so this gives the general advice.
     Ok(revoke_in(RulesFile::at(path.to_owned())?, name)? + &next_steps::for_reload(path))
 }
 
@@ -76,7 +79,8 @@ pub(super) fn has_token(directory: &Path, name: &str) -> bool {
     RulesFile::read(directory).and_then(|rules| rules.tokens()).is_ok_and(|tokens| tokens.contains_key(name))
 }
 
-/// Letter case means nothing in the name of a host, which daemons show in lower case.
+/// Whether a certificate is that of `name`. Host names are compared without regard to case, since
+/// daemons show them in lower case. A name with `@` is a mail address, and must match exactly.
 fn belongs_to_host(client: &Issued, name: &str) -> bool {
     client.name == name || (!name.contains('@') && client.name.eq_ignore_ascii_case(name))
 }

@@ -20,8 +20,10 @@ use distrilock_protocol::want::Want;
 /// The daemon's rules, with the changes that are not written yet.
 pub(super) struct RulesFile {
     pub(super) path: PathBuf,
-    /// The rules before the changes, if there were any.
+    /// The rules before the changes, or `None` if the file does not exist. A daemon without rules
+    /// lets every client with a certificate look and lock.
     old: Option<Rules>,
+    /// The file's text, with the changes.
     text: String,
     /// A line about each change.
     changes: String,
@@ -65,6 +67,7 @@ impl RulesFile {
     /// everybody who can reach the port.
     pub(super) fn check_closed_to_strangers(&self) -> Result<(), CertError> {
         let Some(rules) = &self.old else { return Ok(()) };
+        // The default identity has proved nothing, so only rules for `anyone` apply to it.
         match rules.lines_for(&Identity::default()).first() {
             Some(&line) => Err(CertError::Anyone { path: self.path.clone(), line }),
             None => Ok(()),
@@ -78,7 +81,9 @@ impl RulesFile {
         let who = format!("cert:{name}");
         let own = identity(&who)?;
         let lines = rules.lines_for(&own);
-        // Only cert:* matches a name that no certificate can have.
+        // Compare the rules that apply to this client with those for two others: a certificate with
+        // an empty name, which only `cert:*` and `anyone` match, and a stranger, whom only `anyone`
+        // matches.
         let any_certificate = Identity { certificate: Some("".into()), ..Identity::default() };
         let is_singled_out = lines != rules.lines_for(&any_certificate);
         let has_rule = lines != rules.lines_for(&Identity::default());
@@ -89,7 +94,8 @@ impl RulesFile {
         self.check_may_lock(&who)
     }
 
-    /// Warns if a client may take no lock, and remarks on it if it may take only some.
+    /// Warns if a client may take no lock, and remarks on it if it may take only some. A demand
+    /// without a name is allowed only by a rule for all names.
     pub(super) fn check_may_lock(&mut self, who: &str) -> Result<(), CertError> {
         if self.old.is_none() {
             return Ok(());
@@ -136,7 +142,8 @@ impl RulesFile {
         Ok(true)
     }
 
-    /// A known name keeps its rules, and its earlier tokens, which its host still uses.
+    /// Adds a token's hash, and a rule for it if the name has none. A known name keeps its rules,
+    /// and also its earlier tokens, which its host may still be using.
     pub(super) fn add_token(&mut self, name: &str, token: &str) -> Result<(), CertError> {
         let file = shown(&self.path);
         if self.old.is_none() {
@@ -157,7 +164,8 @@ impl RulesFile {
                 Some(at) => self.text.insert_str(at, &line),
                 None => self.text += &format!("\n[tokens]\n{line}"),
             }
-            // Rules may be left from a token of this name that was deleted.
+            // Add a rule only if the token would have no other rules than a stranger has. Some may
+            // be left from a deleted token of this name.
             if self.parse_changed()?.lines_for(&identity(&who)?)
                 == self.parse_changed()?.lines_for(&Identity::default())
             {

@@ -1,4 +1,5 @@
-//! [`Service`]: the package's daemon, as far as a new client depends on it.
+//! [`Service`]: finds out how the packaged `distrilock.service` is configured, as far as that
+//! matters for setting up a new client.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -23,7 +24,9 @@ pub(super) struct Service {
 }
 
 impl Service {
-    /// The service, if systemd has it and `directory` is where it looks for its certificate.
+    /// Returns the service, if systemd has it and `directory` is where it looks for its
+    /// certificate. Fails if the service is configured to read other files than those that we
+    /// write.
     pub(super) fn using(directory: &Path) -> Result<Option<Self>, CertError> {
         // The test of sd_booted(3).
         if directory != Path::new(DEFAULT_FOLDER) || !Path::new("/run/systemd/system").exists() {
@@ -35,6 +38,7 @@ impl Service {
             read => read.map_err(CertError::file("read", Path::new(DEFAULTS_FILE)))?,
         };
         let defaults = String::from_utf8_lossy(&defaults);
+        // The files are not parsed, only split into words: an option's value is the word after it.
         let lines = units.lines().chain(defaults.lines()).filter(|line| !line.trim_start().starts_with(['#', ';']));
         let words = lines.flat_map(|line| line.split([' ', '\t', '=', '"', '\''])).filter(|word| !word.is_empty());
         let service = Self {
@@ -54,6 +58,8 @@ impl Service {
         self.words.iter().any(|word| word == option)
     }
 
+    /// Whether the daemon demands a certificate. The option overrides the variable, and of several
+    /// settings the last one counts.
     pub(super) fn client_certificates(&self) -> ClientCertificates {
         let value_of = |name: &str| self.words.windows(2).rfind(|pair| pair[0] == name).map(|pair| pair[1].as_str());
         match value_of("--tls-client-auth").or_else(|| value_of(CLIENT_AUTH_VARIABLE)) {

@@ -1,4 +1,4 @@
-//! Where in a command line the cursor is: what the word there can be.
+//! Parses a command line up to the cursor, to find out what kind of word belongs there.
 
 use clap::{Arg, Command};
 
@@ -70,8 +70,9 @@ impl<'a> PartialParse<'a> {
 
     /// Whether the command line of another program begins here.
     fn is_other_command(&self, word: &str) -> bool {
-        let is_option = !self.options_ended && word == "--";
-        self.pending_option.is_none() && !is_option && self.positional().is_some_and(Arg::is_trailing_var_arg_set)
+        // The first `--` is still ours: it ends our options.
+        let ends_options = !self.options_ended && word == "--";
+        self.pending_option.is_none() && !ends_options && self.positional().is_some_and(Arg::is_trailing_var_arg_set)
     }
 
     /// Takes in the next word. Returns whether the command line makes sense so far.
@@ -107,8 +108,8 @@ impl<'a> PartialParse<'a> {
         true
     }
 
-    /// Options of one letter; the first one that takes a value has the rest of the word, or the
-    /// next word.
+    /// Takes in a group of one-letter options, such as `nw5` of `-nw5`. The first option that takes
+    /// a value gets the rest of the word, or the next word if nothing is left.
     fn consume_short_options(&mut self, letters: &str) {
         for (at, letter) in letters.char_indices() {
             let has_this_name =
@@ -129,6 +130,7 @@ impl<'a> PartialParse<'a> {
         self.command.get_arguments().find(has_this_name)
     }
 
+    /// Keeps the values of `--server`, which say whom to ask for names. No other value matters.
     fn record_value(&mut self, option: &Arg, value: &str) {
         if option.get_long() == Some("server") {
             self.servers.push(value.to_owned());

@@ -33,6 +33,7 @@ pub(super) fn main(options: &CompleteOptions) -> Result<u8, CommandError> {
     let mut root = CommandLine::command();
     root.build();
     let current = words.current();
+    // bash replaces only what follows the last `:` or `=` of the word, so answers omit these bytes.
     let unreplaced = options.breaks.as_ref().map_or(0, |breaks| unreplaced_bytes(current, breaks));
     let (context, servers) = cursor::find(&root, &words.words);
     let candidates = match context {
@@ -42,6 +43,7 @@ pub(super) fn main(options: &CompleteOptions) -> Result<u8, CommandError> {
             Values::Files => vec![Candidate::without_help(":files".to_owned())],
             Values::Directories => vec![Candidate::without_help(":folders".to_owned())],
             Values::Candidates(mut candidates) => {
+                // A candidate is only the value. Put a leading `--option=` back before it.
                 for candidate in &mut candidates {
                     let whole_word = format!("{}{}", &current[..start], candidate.word);
                     candidate.word = whole_word[unreplaced..].to_owned();

@@ -49,8 +49,9 @@ pub(super) fn of(arg: &Arg, prefix: &str, servers: &[String]) -> Values {
             words.into_iter().filter(|word| word.starts_with(prefix)).map(Candidate::without_help).collect(),
         )
     };
+    // An id is the name of a field in the structs of `options`.
     match arg.get_id().as_str() {
-        // Names can be written as paths.
+        // A name with a slash is a path, unless it is written as `name:TEXT`.
         "names" | "whom" | "patterns" if prefix.contains('/') && !prefix.contains(TEXT_PREFIX) => Values::Files,
         "names" | "whom" | "patterns" => Values::Candidates(names(prefix, servers)),
         "configured" => Values::Candidates(configured(prefix, servers)),
@@ -103,7 +104,8 @@ fn locks(prefix: &str, servers: &[String]) -> BTreeMap<String, Listed> {
     let _ = block_on(async {
         let Ok(client) = timeout_at(until, connect_to_ask(&servers)).await else { return Ok(()) };
         let client = client?;
-        // What the daemon itself knows is there at once. To ask the others can take longer.
+        // Ask for this daemon's locks first, which it knows at once. The list of all daemons may
+        // not arrive in time.
         for everywhere in [false, true] {
             let listed = timeout_at(until, list(&client, prefix, everywhere)).await.unwrap_or_default();
             locks.extend(listed.into_iter().map(|lock| (lock.lock.clone(), lock)));

@@ -1,6 +1,9 @@
 //! The words of a command line, as bash splits them and as we do. bash also splits at the
 //! characters of COMP_WORDBREAKS, `:` and `=` among them, and replaces only what comes after the
 //! last one.
+//!
+//! For example, bash passes `--server=db1` as `--server`, `=` and `db1`, which are joined again
+//! here.
 
 /// The words up to the cursor, and for each the number that bash has for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,7 +19,8 @@ impl Words {
         Self { numbers: (0..words.len()).collect(), words }
     }
 
-    /// Joins the words between which the line has no blank.
+    /// The words of bash, up to the one at the cursor. Words that have no blank between them in
+    /// `line` are joined.
     pub(super) fn joined(words: &[String], cursor: usize, line: &str) -> Self {
         let mut joined = Self { words: Vec::new(), numbers: Vec::new() };
         let mut rest = line;

@@ -1,8 +1,8 @@
 //! `distrilock doctor`: examines a lock directory and its daemon, or a service that is bound to a
 //! lock.
 //!
-//! It never creates a directory. With DIR, it reports the problems of a daemon only through a Unix
-//! socket. Under systemd, asking starts the daemon.
+//! It never creates a directory. With DIR, it reports a daemon's own problems only if it reaches
+//! that daemon through a Unix socket. Under systemd, connecting to the socket starts the daemon.
 
 mod unit;
 
@@ -92,6 +92,7 @@ fn ask_daemon_of(directory: &Path, servers: &ServerOptions) -> Vec<Finding> {
     let asked = block_on(async {
         let mut mismatch = None;
         for server in servers.list()? {
+            // Of the default addresses, only Unix sockets are tried.
             if !servers.is_named() && !matches!(server, Server::Unix(_)) {
                 continue;
             }
@@ -111,6 +112,7 @@ fn ask_daemon_of(directory: &Path, servers: &ServerOptions) -> Vec<Finding> {
         }
         Ok(mismatch.into_iter().collect())
     });
+    // The directory is examined even if no daemon can be asked.
     asked.unwrap_or_default()
 }
 
@@ -140,8 +142,9 @@ fn compare(Other { server, use_of_directory, .. }: &Other) -> Finding {
     }
 }
 
-/// Where the daemon that answers has its locks, and what the named servers say. A directory
-/// that no daemon uses would only look healthy.
+/// Returns the lock directory of the daemon that answers, and the findings about all named servers.
+/// It fails rather than guess: a directory that no daemon uses would look healthy, and prove
+/// nothing.
 fn directory_of_daemon(servers: &ServerOptions) -> Result<(PathBuf, Vec<Finding>), CommandError> {
     let (client, health, others) = block_on(async {
         let client = connect_to_ask(servers).await.map_err(|error| match error {

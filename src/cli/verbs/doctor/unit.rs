@@ -34,6 +34,7 @@ type Properties = BTreeMap<String, String>;
 
 /// What systemd and /proc say of a lock's unit.
 struct LockUnit {
+    /// The properties of `distrilock-hold@NAME.service`.
     hold: Properties,
     timer: Properties,
     /// See [`kill_after`].
@@ -70,9 +71,10 @@ pub(super) fn examine(service: &str) -> io::Result<Vec<Finding>> {
 /// unit has no process yet whose command line could be read, so this waits for one.
 fn query_lock_unit(lock: &str, timer: &str) -> io::Result<LockUnit> {
     let begun = Instant::now();
+    // Whether the timer was ever seen counting down. It stays set after the timer has fired.
     let mut is_due = false;
     loop {
-        // In this order: a timer that has expired just now has started the unit.
+        // Ask for the timer first: if it has just fired, the second answer shows the started unit.
         let timer_state = properties(timer, &["UnitFileState", "SubState"])?;
         let hold = properties(lock, &["ActiveState", "StatusText", "MainPID"])?;
         is_due |= value(&timer_state, "SubState") == "waiting";

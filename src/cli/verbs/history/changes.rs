@@ -1,4 +1,6 @@
-//! Pauses and changes of settings: as rows among the holds, and alone with `history --changes`.
+//! Formats pauses and changes of settings, both as rows among the holds and for `history
+//! --changes`, which lists them alone. The daemon sends the latest first, and they are printed in
+//! reverse.
 
 use jiff::tz::TimeZone;
 use serde_json::json;

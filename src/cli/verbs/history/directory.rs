@@ -24,7 +24,8 @@ use distrilock_client::{Client, ErrorWord, HistoryEvent, HistoryPage, HistoryQue
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::is_pattern;
 
-/// Clocks that differ by less than this are the same, in milliseconds.
+/// A difference between this host's clock and the directory's is ignored up to this many
+/// milliseconds.
 const SAME_CLOCK_MS: i64 = 1000;
 
 /// How long the command waits for a page. A daemon that cannot read it refuses sooner.
@@ -70,7 +71,7 @@ impl Period {
 /// All pages as one.
 #[derive(Debug)]
 pub(super) struct Fetched {
-    /// Its `next` is there if there were more than [`ROWS_MAX`] events.
+    /// The pages, merged. Its `next` is set if fetching stopped early, at [`ROWS_MAX`] rows.
     pub(super) all: HistoryPage,
     /// The events, which `all` leaves out.
     pub(super) rows: Vec<SpooledRow>,
@@ -150,7 +151,8 @@ async fn fetch_pages(
         all.summaries.extend(page.summaries.into_iter().filter(|summary| is_chosen(&options.names, &summary.lock)));
         all.changes.extend(page.changes.into_iter().filter(|change| is_change_chosen(&change.lock, options, &names)));
         for why in page.incomplete {
-            // Each page repeats the sentences, with a later time in them.
+            // Each page repeats the reasons, with a later time in them. So compare them only up to
+            // their first digit.
             let start = why.split(|c: char| c.is_ascii_digit()).next().unwrap_or_default();
             if !all.incomplete.iter().any(|known| known.starts_with(start)) {
                 all.incomplete.push(why);
@@ -177,6 +179,7 @@ async fn first_page(
     let mut page = ask(client, query).await?;
     let received_ms = Timestamp::now().as_millisecond();
     let there_ms = i64::try_from(page.now_ms).unwrap_or(0);
+    // The daemon read its clock at some time between our two readings.
     let is_same_clock = (sent_ms - SAME_CLOCK_MS..=received_ms + SAME_CLOCK_MS).contains(&there_ms);
     let ahead_ms = if is_same_clock { 0 } else { received_ms - there_ms };
 
@@ -188,8 +191,9 @@ async fn first_page(
     Ok((page, ahead_ms))
 }
 
-/// Whether the changes of a name or a pattern were asked for. `exact_names` is empty if the user
-/// gave none, or gave a pattern: a paused pattern may then match any of the names that are meant.
+/// Whether the user has asked for the changes of `changed`, which is a name or a pattern. A pattern
+/// counts if it matches one of the `exact_names`. Those are empty if the user gave no name or a
+/// pattern, and then every pattern counts, since it may cover a name that is meant.
 fn is_change_chosen(changed: &str, options: &HistoryOptions, exact_names: &BTreeSet<LockName>) -> bool {
     if is_chosen(&options.names, changed) {
         return true;
@@ -216,6 +220,7 @@ async fn ask(client: &Client, query: &HistoryQuery) -> Result<HistoryPage, Comma
     }
 }
 
+/// Converts an event to a row. A hold or wait that has not ended is measured up to the present.
 fn row_of(recorded: HistoryEvent, fetched: &Fetched) -> Row {
     let HistoryEvent { asked_at_ms, granted_at_ms, ended_at_ms, .. } = recorded;
     let until_ms = ended_at_ms.unwrap_or(fetched.all.now_ms);

@@ -45,6 +45,7 @@ impl JournalEntry {
         let at_us: i64 = logged_us.saturating_sub(ago_ms.unwrap_or(0).saturating_mul(1000)).try_into().ok()?;
         let unit = text(&entry, "_SYSTEMD_UNIT").unwrap_or_default();
         let held_ms = number(&entry, "HELD_MS");
+        // The end of a hold says how long it lasted, which gives its beginning.
         let began_us = held_ms.and_then(|held_ms| at_us.checked_sub(held_ms.checked_mul(1000)?.try_into().ok()?));
         let (is_hold, from_us, to_us) = match text(&entry, "MESSAGE_ID")?.as_str() {
             ids::LOCK_GRANTED => (true, Some(at_us), None),
@@ -82,6 +83,7 @@ fn number(entry: &Map<String, Value>, field: &str) -> Option<u64> {
 fn text(entry: &Map<String, Value>, field: &str) -> Option<String> {
     match entry.get(field)? {
         Value::String(text) => Some(text.clone()),
+        // A list of texts, a list of lists of bytes, or else one list of bytes.
         Value::Array(values) => match values.first()? {
             Value::String(text) => Some(text.clone()),
             Value::Array(bytes) => of_bytes(bytes),

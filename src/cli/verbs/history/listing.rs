@@ -126,7 +126,8 @@ fn under_present_name(row: &Row) -> Option<Hold> {
     Some(Hold { lock: usual_present(&row.lock)?, session: row.session.clone(), host: row.host.clone() })
 }
 
-/// Returns the holds that have a second row: a path through a link is held under two names.
+/// Returns the holds that have a second row, each under its present name. A path through a link is
+/// held under a present and a former name, and the table omits the row of the former one.
 fn repeated_holds(rows: &VecDeque<SpooledRow>) -> Result<HashSet<Hold>, CommandError> {
     let mut sought = HashSet::new();
     for spooled in rows.iter().filter(|spooled| spooled.may_repeat) {
@@ -162,6 +163,7 @@ fn cells(row: &Row, zone: &TimeZone) -> Cells {
             _ => escaped(ended),
         },
         (Some(ended), false) => format!("not granted: {}", escaped(ended)),
+        // Only the lock directory knows that a hold goes on. In the journal, its end may be lost.
         (None, true) if row.recorded.is_some() => "still held".to_owned(),
         (None, false) => "still waiting".to_owned(),
         (None, true) => "no end recorded".to_owned(),
@@ -170,6 +172,7 @@ fn cells(row: &Row, zone: &TimeZone) -> Cells {
     let to = local(row.to_us, zone);
     let lock = match row.recorded.as_ref().filter(|recorded| !recorded.members.is_empty()) {
         Some(recorded) if recorded.members.len() > MEMBERS_MAX => {
+            // `take` is the number of members held, in case the event does not list them all.
             let more = recorded.members.len().max(recorded.take.unwrap_or(0) as usize) - MEMBERS_MAX;
             format!("{} ({} and {more} more)", shown(lock), recorded.members[..MEMBERS_MAX].join(", "))
         }

@@ -1,5 +1,9 @@
 //! Joins the rows of this host's journal with the events in the lock directory. What is in both has
 //! one row: the journal's, unless only the directory knows the end.
+//!
+//! The two sources share no id for an event. Rows count as the same if they have the same lock,
+//! session and host, began within [`SAME_US_MAX`] of each other, and pass one of the tests in
+//! [`add_details`].
 
 use super::directory::Fetched;
 use super::row::Row;
@@ -12,7 +16,7 @@ use crate::limits::HISTORY_FROM_MS;
 /// time at which it got the event.
 const SAME_US_MAX: i64 = 10_000_000;
 
-/// With how many rows of a session a row is compared at most.
+/// At most this many rows of the directory are tried as the counterpart of one row of the journal.
 const COMPARED_MAX: usize = 64;
 
 /// The rows of the directory, by session and by when they began.
@@ -29,7 +33,8 @@ impl Recorded {
         Self { is_taken: vec![false; rows.len()], rows }
     }
 
-    /// Takes the row of the session `who` that `fits`, and that began closest to `at_us`.
+    /// Finds the row that `fits` and began closest to `at_us`, among the untaken ones whose
+    /// [`SpooledRow::who`] is `who`. Marks it as taken, and returns it.
     fn take(&mut self, who: u64, at_us: i64, fits: impl Fn(&Row) -> bool) -> Result<Option<Row>, CommandError> {
         let start = self.rows.partition_point(|row| (row.who, row.began_us) < (who, at_us.saturating_sub(SAME_US_MAX)));
         let end = self.rows.partition_point(|row| (row.who, row.began_us) <= (who, at_us.saturating_add(SAME_US_MAX)));
@@ -57,6 +62,7 @@ impl Recorded {
             for row in &*equal {
                 names.push(row.load()?.who().map(str::to_owned));
             }
+            // Each row's number becomes its index in `names`.
             number(&mut *equal);
             equal.sort_by_key(|row| &names[row.number as usize]);
         }
@@ -73,6 +79,7 @@ fn number<'a>(rows: impl IntoIterator<Item = &'a mut SpooledRow>) {
 
 /// Adds the rows that were `fetched` from the directory to those `found` in the journal.
 pub(super) fn merge(found: &mut FoundRows, fetched: Fetched) -> Result<(), CommandError> {
+    // The directory had more rows than were fetched. Only whether the count is 0 matters.
     found.too_many += u64::from(fetched.all.next.is_some());
     if fetched.rows.is_empty() {
         return Ok(());
@@ -80,6 +87,7 @@ pub(super) fn merge(found: &mut FoundRows, fetched: Fetched) -> Result<(), Comma
     let mut recorded = Recorded::new(fetched.rows);
     add_details(found, &mut recorded)?;
     let mut rows = recorded.into_rest()?;
+    // Among rows with equal times, those of the journal come first.
     number(found.rows.iter_mut().chain(&mut rows));
     rows.extend(std::mem::take(&mut found.rows));
     rows.sort_unstable_by_key(|row| (row.order(), row.number));
@@ -90,7 +98,8 @@ pub(super) fn merge(found: &mut FoundRows, fetched: Fetched) -> Result<(), Comma
     Ok(())
 }
 
-/// Takes the counterparts of the journal's rows, and adds to these what only the directory knows.
+/// Marks the counterparts of the journal's rows as taken, and copies into the journal's rows what
+/// only the directory knows.
 fn add_details(found: &mut FoundRows, recorded: &mut Recorded) -> Result<(), CommandError> {
     let mut spool = Spool::default();
     let mut unmatched = Vec::new();
@@ -108,9 +117,12 @@ fn add_details(found: &mut FoundRows, recorded: &mut Recorded) -> Result<(), Com
     for spooled in unmatched {
         let row = spooled.load()?;
         match recorded.take(spooled.who, spooled.began_us, |other| row.is_hold && other.is_hold)? {
+            // The journal knows the end, so its row stays.
             Some(same) if row.to_us.is_some() => *spooled = spool.keep(&Row { recorded: same.recorded, ..row }),
+            // The journal has only the grant, so the directory's row replaces it.
             Some(same) => *spooled = spool.keep(&Row { unit: row.unit, ..same }),
-            // The directory was read first, and the wait has ended since.
+            // The directory was read before the journal, and may show this request as still
+            // waiting. Take that outdated row, so that it is not printed.
             None if row.waited_ms >= Some(HISTORY_FROM_MS) => {
                 let waits_on = |other: &Row| !other.is_hold && other.to_us.is_none() && other.at_us <= row.at_us;
                 recorded.take(spooled.who, spooled.asked_us, waits_on)?;
@@ -121,7 +133,8 @@ fn add_details(found: &mut FoundRows, recorded: &mut Recorded) -> Result<(), Com
     Ok(())
 }
 
-/// Whether the directory may have a row of the journal. Unlike the journal, it lacks short holds.
+/// Whether this row of the journal may have a counterpart in the directory, which lacks holds and
+/// waits that are shorter than [`HISTORY_FROM_MS`].
 fn may_be_recorded(row: &Row) -> bool {
     row.to_us.is_none() || row.is_late || row.held_ms.max(row.waited_ms) >= Some(HISTORY_FROM_MS)
 }

@@ -38,8 +38,8 @@ use event::{FIELDS, IDS, JournalEntry};
 use moment::{FORMS, for_journal};
 use rows::{FoundRows, ROWS_MAX, Rows};
 
-/// Bytes of a line of journalctl. It replaces a field beyond 4096 bytes by `null`, so that a line
-/// with all our fields is shorter.
+/// The longest line that is read from journalctl. It replaces a field of more than 4096 bytes by
+/// `null`, so a line with all our fields is shorter than this.
 const LINE_BYTES_MAX: u64 = 1 << 20;
 
 /// Why there is no history, or not all of it.
@@ -77,6 +77,7 @@ pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<
     if options.summary || options.by_member {
         return summary::main(options, servers);
     }
+    // These options select a journal, so no daemon is asked.
     if machine.is_some() || directory.is_some() || !file.is_empty() || !unit.is_empty() {
         return of_journal(options, None);
     }
@@ -91,7 +92,7 @@ pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<
         let client = connect_to_ask(servers).await?;
         other_log = OtherLog::of_client(&client);
         let mut fetched = fetch(&client, options, period).await?;
-        // Programs take each line of JSON for a hold or a wait.
+        // JSON leaves out pauses and changes, since programs take each line for a hold or a wait.
         if !options.json {
             match fetch_changes(&client, options, period).await {
                 Ok(fetched) => changes = changes::rows(&fetched),
@@ -131,6 +132,7 @@ fn of_both(
 ) -> Result<u8, CommandError> {
     let (mut found, ended) = match journalctl(options).arg("--quiet").stderr(Stdio::null()).spawn() {
         Ok(child) => read(options, child)?,
+        // Without journalctl there are no rows, and the default status is success.
         Err(_) => (FoundRows::default(), ExitStatus::default()),
     };
     let incomplete = std::mem::take(&mut fetched.all.incomplete);
@@ -151,6 +153,7 @@ fn of_both(
     Ok(status::DONE)
 }
 
+/// Whether a name reads as a time. A bare number does not: it needs a unit, as in `2h`.
 fn is_time(name: &str) -> bool {
     ["today", "yesterday"].contains(&name) || (name.ends_with(char::is_alphabetic) && values::time(name).is_ok())
 }
@@ -175,11 +178,12 @@ fn of_journal(options: &HistoryOptions, other_log: Option<&OtherLog>) -> Result<
     }
     let child = match journalctl(options).spawn() {
         Ok(child) => child,
+        // The message above has already said where the log is.
         Err(_) if other_log.is_some() => return Ok(status::NOT_RUN),
         Err(error) => return Err(JournalError::NotRun(error).into()),
     };
     let (found, ended) = read(options, child)?;
-    // If it is known why there is nothing, headings alone would say no more.
+    // If the daemon logs elsewhere and the journal has no rows, omit the empty table.
     if !found.rows.is_empty() || other_log.is_none() {
         show(options, &found, &[])?;
     } else {

@@ -1,24 +1,28 @@
-//! Times as `--since` and `--until` take them, as journalctl(1) does, and as they are printed.
+//! Parses the times of `--since` and `--until`, which have the forms of journalctl(1), and formats
+//! times for output.
 
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 
 use crate::base::date_time::{self, Direction};
 
-/// What is said when journalctl cannot read a time.
+/// The hint that is printed when a time cannot be parsed, by us or by journalctl.
 pub(super) const FORMS: &str = "a time is a date and a time of day, as in \"2026-11-28 03:00\" or \
     2026-11-28T03:00:00Z; a time of today, as in 03:00 or \"03:00 UTC\"; yesterday, today or now; or how long ago, as in 2h or \"30 min ago\"";
 
-/// A time as journalctl takes it. journalctl has to judge the forms that only it knows.
+/// Converts a time to `@SECONDS.MICROSECONDS` since 1970, so that journalctl understands it as we
+/// do. A text that we cannot parse is passed on unchanged, for journalctl to accept or refuse.
 pub(super) fn for_journal(text: &str, zone: &TimeZone) -> String {
     for_journal_at(text.trim(), &Timestamp::now().to_zoned_datetime(zone.clone()))
 }
 
 fn for_journal_at(text: &str, now: &ZonedDateTime) -> String {
+    // This word needs no conversion: journalctl knows it, and reads the clock itself.
     if text == "now" {
         return text.to_owned();
     }
     let Some(at) = instant(text, now) else { return text.to_owned() };
+    // A time before 1970 becomes 0, since the format below cannot write a negative one.
     let us = at.as_microsecond().max(0);
     format!("@{}.{:06}", us / 1_000_000, us % 1_000_000)
 }
@@ -28,12 +32,12 @@ pub(super) fn instant(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     date_time::parse(text, now, Direction::Past)
 }
 
-/// A time in UTC, for programs.
+/// Formats microseconds since 1970 in UTC, for programs. `None` if that is out of range.
 pub(super) fn exact(us: i64) -> Option<String> {
     Some(Timestamp::from_microsecond(us).ok()?.strftime("%Y-%m-%dT%H:%M:%S.%3fZ").to_string())
 }
 
-/// A time for a table.
+/// Formats microseconds since 1970 as local time for a table, or as `-` if there is no time.
 pub(super) fn local(us: Option<i64>, zone: &TimeZone) -> String {
     let stamp = us.and_then(|us| Timestamp::from_microsecond(us).ok());
     stamp.map_or("-".to_owned(), |at| at.to_zoned_datetime(zone.clone()).strftime("%Y-%m-%d %H:%M:%S").to_string())

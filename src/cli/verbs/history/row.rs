@@ -10,18 +10,22 @@ pub(super) struct Row {
     pub(super) holder: String,
     pub(super) peer: Option<String>,
     pub(super) mode: Option<String>,
-    /// The unit that logged it, according to journald.
+    /// The unit that logged it, according to journald. Empty for a row from the lock directory.
     pub(super) unit: String,
     pub(super) host: Option<String>,
+    /// False for a wait without a grant.
     pub(super) is_hold: bool,
+    /// When the lock was granted. A wait has none.
     pub(super) from_us: Option<i64>,
+    /// When the hold or wait ended, if that is known.
     pub(super) to_us: Option<i64>,
     /// When it ended, or was last known to continue.
     pub(super) at_us: i64,
     pub(super) held_ms: Option<u64>,
     pub(super) waited_ms: Option<u64>,
+    /// How it ended.
     pub(super) ended: Option<String>,
-    /// Whether a later process logged it, since its own could not.
+    /// Whether a later daemon process logged its end, because the one that held it had died.
     pub(super) is_late: bool,
     /// What its event in the lock directory adds.
     pub(super) recorded: Option<Details>,

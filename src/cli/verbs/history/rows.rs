@@ -9,24 +9,26 @@ use super::spool::{Spool, SpooledRow};
 use crate::cli::options::names::{NamePattern, is_chosen};
 use crate::limits::HISTORY_PER_MINUTE_MAX;
 
-/// As many rows as are kept; then the oldest goes.
+/// How many rows are kept. Beyond that, the oldest are dropped.
 pub(super) const ROWS_MAX: usize = 100_000;
 
-/// How far the time of a grant may be from the beginning of its hold, in microseconds: the queue to
-/// journald, and wall clocks that are set. Sessions of a daemon that was killed and started again
-/// have the same numbers.
+/// How far a grant's time may be from the beginning of the hold that an end reports, in
+/// microseconds. It allows for the queue to journald, and for wall clocks that are set. Times have
+/// to be compared because a restarted daemon uses the same session numbers again.
 const SAME_US_MAX: u64 = 10_000_000;
 
 /// How many rows are searched for the end of a hold that a later process logs again: as many as a
 /// daemon logs in two minutes.
 const RECENT_ROWS: usize = 2 * HISTORY_PER_MINUTE_MAX as usize;
 
-/// How far the beginning of a hold on a board may be from that in the journal, in microseconds. A
-/// board shows only holds that are longer.
+/// How far the beginnings may differ, in microseconds, if a late end and an earlier row are the
+/// same hold. A late end is taken from the dead daemon's board, which shows only holds that are
+/// longer than this.
 const SAME_HOLD_US_MAX: u64 = 500_000;
 
 /// The units whose events are believed: a user can log anything, but not as one of them.
 const UNIT: &str = "distrilock.service";
+/// How the names of further daemons on one host begin.
 const NODES: &str = "distrilock@";
 
 /// Which lock was granted, and to whom.
@@ -57,12 +59,13 @@ pub(super) struct Rows<'a> {
 #[derive(Debug, Default)]
 pub(super) struct FoundRows {
     pub(super) rows: VecDeque<SpooledRow>,
-    /// How many rows more there were before them.
+    /// How many older rows were dropped because of [`ROWS_MAX`].
     pub(super) too_many: u64,
     /// How many events the daemons have not logged.
     pub(super) missed: u64,
-    /// How many events somebody else has logged, and one who did.
+    /// How many events were left out because no trusted unit has logged them.
     pub(super) strangers: u64,
+    /// The unit of the first of those, which is empty for a process without a unit.
     pub(super) stranger: Option<String>,
 }
 
@@ -119,7 +122,7 @@ impl<'a> Rows<'a> {
         match self.take_grant(&end) {
             // That grant belongs to an earlier hold, which has no end.
             Some(grant) if grant.at_us.abs_diff(began_us) > SAME_US_MAX => self.push(grant),
-            // A later process does not know all of it.
+            // An end that a later process has logged may lack these fields.
             Some(grant) => {
                 end.waited_ms = end.waited_ms.or(grant.waited_ms);
                 end.peer = end.peer.or(grant.peer);
@@ -129,7 +132,9 @@ impl<'a> Rows<'a> {
         self.push(end);
     }
 
-    /// Whether a hold has a row already: a daemon's board lags, and may have shown it at the death.
+    /// Whether the hold of a late `end` has a row already. A later process logs an end for each
+    /// hold on a dead daemon's board. A board lags, so it may show a hold whose end was logged
+    /// properly.
     fn has_ended(&self, end: &Row) -> bool {
         let Some(began_us) = end.from_us else { return false };
         let is_same = |row: &Row| {
@@ -165,6 +170,7 @@ impl<'a> Rows<'a> {
         }
     }
 
+    /// Whether events of this unit are believed: those that `-u` names, or else our own units.
     fn is_trusted(&self, unit: &str) -> bool {
         if self.units.is_empty() {
             return unit == UNIT || unit.starts_with(NODES);

@@ -19,7 +19,8 @@ use crate::cli::lock::former_names::usual_present;
 /// Rows up to this size in all need no file: about a thousand.
 const MEMORY_BYTES: usize = 384 * 1024;
 
-/// After this much, another file is begun, so that the rows that are dropped free their room.
+/// After this much, a new file is started. A file is closed and its space freed once all its rows
+/// have been dropped.
 const FILE_BYTES: u32 = 32 << 20;
 
 /// A row as JSON.
@@ -77,9 +78,11 @@ pub(super) struct Spool {
 }
 
 impl Spool {
+    /// Stores a row, and returns the handle by which it is sorted and loaded again.
     pub(super) fn keep(&mut self, row: &Row) -> SpooledRow {
         let json = serde_json::to_vec(row).expect("it is plain text and numbers");
         let waited_us = i64::try_from(row.waited_ms.unwrap_or(0)).unwrap_or(i64::MAX).saturating_mul(1000);
+        // The wait ended with the grant, or at `at_us` if there was none.
         let asked_us = row.from_us.unwrap_or(row.at_us).saturating_sub(waited_us);
         SpooledRow {
             who: BuildHasherDefault::<DefaultHasher>::default().hash_one(row.who()),

@@ -29,6 +29,7 @@ const COLUMNS: usize = 80;
 pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     let period = period(options)?;
     let mut fetched = block_on(async { fetch(&connect_to_ask(servers).await?, options, period).await })?;
+    // Sort the members of each pool as people count them: `gpu2` before `gpu10`.
     for pool in fetched.all.summaries.chunk_by_mut(|one, other| one.lock == other.lock) {
         pool.sort_by(|one, other| {
             natural_order(one.member.as_deref().unwrap_or(""), other.member.as_deref().unwrap_or(""))
@@ -79,7 +80,7 @@ fn table(fetched: &Fetched, zone: &TimeZone, limit: Option<Limit>) -> String {
     format!("From {from} to {to} ({})\n{table}", duration(all.until_ms.saturating_sub(all.since_ms)))
 }
 
-/// Formats a share. One that is not nothing (`is_any`) is never rounded to 0%.
+/// Formats a share from 0 to 1. If it is known to be above zero (`is_any`), it never shows as 0%.
 fn percent(share: f64, is_any: bool) -> String {
     if share < 0.005 && is_any { "<1%".to_owned() } else { format!("{:.0}%", share * 100.0) }
 }

@@ -49,6 +49,8 @@ pub(super) async fn stop_bound(
     options: &HoldOptions,
 ) -> Result<(), NotStoppedError> {
     let kill_after = stop_time::kill_after(options.kill_after, Some(lock.client.stop_within()));
+    // The deadline starts only with a loss. It comes after `kill_after`, or sooner if the time that
+    // the loss leaves us is over.
     let deadline = async {
         let lost = lock.held.lost().await;
         let _ = timeout(kill_after, clock.after(&lost).over(&lock.held)).await;
@@ -56,7 +58,8 @@ pub(super) async fn stop_bound(
     end_bound(&options.unit, deadline).await
 }
 
-/// Stops the bound services if this unit's process was killed. Otherwise it has done so itself.
+/// Runs as `ExecStopPost=`, and stops the bound services if this unit's process was killed. If that
+/// process exited by itself, which systemd says in `$EXIT_CODE`, it has stopped them already.
 pub(super) async fn after_kill(options: &HoldOptions) -> Result<(), NotStoppedError> {
     if std::env::var_os("EXIT_CODE").is_some_and(|code| code == "exited") {
         return Ok(());
@@ -93,8 +96,8 @@ async fn stop(unit: &str, bound: &OnceCell<Vec<String>>) -> bool {
     with_retries(&format!("stop {}", found.join(", ")), move || units::stop(&found)).await.is_some()
 }
 
-/// Kills the units when the time is over, as soon as it is known which they are. Since that may
-/// fail as well, it is repeated until they have stopped.
+/// Kills the units at the deadline, or as soon after it as they are known. Killing may fail, so
+/// this repeats it and never returns: the caller drops it once the units have stopped.
 async fn kill_at_deadline(bound: &OnceCell<Vec<String>>, deadline: impl Future<Output = ()>) -> Infallible {
     deadline.await;
     let bound = loop {

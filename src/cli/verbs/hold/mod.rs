@@ -64,6 +64,8 @@ pub(super) fn main(options: &HoldOptions, servers: &ServerOptions) -> Result<u8,
             UsageError::NoService { names: options.acquire.names.typed(), locks: options.acquire.typed() }.into()
         );
     }
+    // If the previous process left its connection with systemd, close both copies: the one that we
+    // have inherited, and the one in the store. Either would keep the old lock held.
     let has_leftover = stored_connection::close_leftover();
     let notifier = Arc::new(Notifier::from_env().map_err(CommandError::system("notify systemd"))?);
     if has_leftover {
@@ -112,7 +114,7 @@ impl Hold<'_> {
         stored_connection::remove(&self.notifier);
         let server = lock.client.server().clone();
         if let Err(error) = stopped {
-            // The mark stays, so that the next holder waits.
+            // The services may still run. Skip `succession::end`, so that the next holder waits.
             lock.release().await;
             let Some(lost) = lost else { return Err(error.into()) };
             message(&escaped(&error.to_string()));
@@ -126,7 +128,7 @@ impl Hold<'_> {
         }
     }
 
-    /// Says on one line what `systemctl status` shows.
+    /// Sets the line that `systemctl status` shows.
     fn status(&self, text: &str) {
         self.notifier.status(&escaped(text));
     }
@@ -144,7 +146,7 @@ impl Hold<'_> {
         loop {
             let error = match plan.attempt(&mut plan.start_limit(), &mut last, &acquire).await {
                 Err(error) if [status::UNREACHABLE, status::SYSTEM].contains(&error.status(status::BUSY)) => error,
-                // The hosts may change.
+                // The lock's list of hosts may be changed to include this one.
                 Err(error) if error.is_wrong_host() => error,
                 ended => return ended,
             };

@@ -7,6 +7,7 @@ use crate::cli::text::output::message;
 use crate::systemd::notify::Notifier;
 use distrilock_client::Client;
 
+/// The copy's name in the store (`FDNAME=`).
 const NAME: &str = "connection";
 
 /// Gives systemd the copy.

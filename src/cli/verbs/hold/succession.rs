@@ -1,8 +1,9 @@
-//! From one holder to the next. A holder that ends as it should releases the lock after its
-//! services have stopped. One that vanishes (its daemon was killed, its host lost power, it lost
-//! the lock) may leave services that are still being stopped. So a holder leaves a mark that it
-//! takes back only at a proper end, and the next one that finds the mark first waits as long as
-//! stopping may take.
+//! Keeps the services of a new holder from starting while those of the previous one may still run.
+//!
+//! A holder that ends properly releases the lock after its services have stopped. One that vanishes
+//! (its daemon was killed, its host lost power, it lost the lock) may leave services that are still
+//! being stopped. So a holder leaves a mark that it removes only at a proper end. If the next
+//! holder finds the mark, it first waits as long as stopping may take.
 //!
 //! The [`Mark`] is stored in the name's stamp, the record of its last run, because only a holder
 //! can write that and it outlives daemons (docs/internals/decisions/0023).

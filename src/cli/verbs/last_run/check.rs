@@ -24,7 +24,7 @@ use distrilock_client::Client;
 /// A check that hangs would never mail, so it gives up after this long.
 const CHECKED_WITHIN: Duration = Duration::from_secs(50);
 
-/// How bad a finding is, the least first.
+/// How bad a finding is, the least first. This is not the order of the exit statuses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Severity {
     Warning,
@@ -100,6 +100,8 @@ async fn examine(client: &Client, options: &LastRunOptions) -> Result<Vec<Findin
         Err(error) => findings.push(unchecked(&error.to_string())),
     }
     for problem in DaemonHealth::ask(client).await.problems() {
+        // Only problems with the records of runs concern jobs. `records` means that room for them
+        // is getting short; the other two mean that they cannot be written.
         let severity = match problem.problem.as_str() {
             "records_unwritable" | "storage_full" => Severity::Critical,
             "records" => Severity::Warning,

@@ -40,7 +40,7 @@ pub(super) async fn main(client: &Client, options: &LastRunOptions) -> Result<u8
     }
 }
 
-/// This also fails if the client may not look at a name, which a list would only leave out.
+/// Whether any of the names is held. Unlike a list, this fails if the client may not look at one.
 async fn is_any_held(client: &Client, names: &Names) -> Result<bool, CommandError> {
     let mut is_held = false;
     for name in &names.0 {

@@ -1,6 +1,6 @@
-//! `distrilock last-run NAME`: when a job's last run began, how it went, and a way to make the next
-//! one due at once. Only the latter takes the lock, for a moment: a run that began just then would
-//! find it held, and be skipped.
+//! `distrilock last-run NAME`: reports when a job's last run began and how it went. With
+//! `--forget`, it makes the next run due at once. Only that takes the lock, for a moment, because a
+//! run that starts while the lock is held is skipped.
 
 use std::time::Duration;
 
@@ -60,6 +60,7 @@ async fn describe(client: &Client, names: &Names, name: &LockName) -> Result<Out
     let LockDetails { lock, .. } = LockDetails::of(client, peeked).await;
     let listed = retry_while_storage_is_slow(async || client.look_at_job(name.as_str()).await).await;
     let listed = listed.map_err(CommandError::record(client))?.map(LockView::from).unwrap_or_default();
+    // The peek gives the holders and settings, and the list gives the recorded runs.
     let lock = LockView { run: listed.run, attempt: listed.attempt, schedule: listed.schedule, ..lock };
     let text = Job::of(&lock, lock.is_worked_under()).map(|job| escaped(&job.sentence()));
     if text.is_none() {
@@ -74,6 +75,7 @@ async fn describe(client: &Client, names: &Names, name: &LockName) -> Result<Out
 
 /// Makes the next run due at once, unless others hold the name.
 async fn forget(client: &Client, names: &Names, name: &LockName) -> Result<Outcome, CommandError> {
+    // The first of these is the present name, and the second, if any, the former one.
     let mut both = names.both(name).map(|name| Wanted::new(name.as_str()));
     let held = match UnderAllNames::new(client, both.next().into_iter(), both, |acquire| acquire).acquire().await {
         Ok(held) => held,
@@ -85,7 +87,8 @@ async fn forget(client: &Client, names: &Names, name: &LockName) -> Result<Outco
             let text = format!("the lock is held, perhaps by a run; to see by whom: {DISTRILOCK} who {name}");
             return Ok(Outcome::busy(text));
         }
-        // As a refused acquire, these two would recommend `--retry`, which this verb lacks.
+        // Report these two as failed requests. As failed acquires, their messages would recommend
+        // `--retry`, which this verb lacks.
         Err(AcquireError::Closing { message, .. }) => {
             return Err(CommandError::request(client)(RequestError::Refused { word: ErrorWord::Closing, message }));
         }

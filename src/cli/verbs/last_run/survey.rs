@@ -30,6 +30,7 @@ pub(super) struct Survey {
 pub(super) struct SurveyedJob {
     pub(super) lock: LockView,
     pub(super) state: JobHealth,
+    /// Whether the lock is held. This is meaningful only if the latest run has no recorded end.
     lock_use: LockUse,
 }
 
@@ -46,7 +47,8 @@ impl Survey {
                 queried.insert(lock.lock.clone(), (query(client, &lock.lock).await, attempt.clone()));
             }
         }
-        // A run whose lock is free may have ended since, and must not be reported as cut off.
+        // A free lock may mean that its run ended properly after the first reading. Read again, so
+        // that such a run is not reported as cut off.
         if queried.values().any(|(lock_use, _)| *lock_use == LockUse::Free) {
             (locks, incomplete) = read(client, names).await?;
         }
@@ -54,7 +56,8 @@ impl Survey {
         for lock in locks {
             let lock_use = match queried.get(&lock.lock) {
                 Some((lock_use, before)) => lock_use.between(before, lock.attempt.as_ref()),
-                // If its run has no end, that run has only just begun.
+                // The lock was not queried, since no run was open at the first reading. If one is
+                // open now, it has only just begun, and so has the lock.
                 None => LockUse::Held,
             };
             jobs.push(SurveyedJob::judge(lock, lock_use));
@@ -69,7 +72,8 @@ impl SurveyedJob {
         if has_run(&lock) {
             state = JobStatus::of(lock.run, lock.attempt.as_ref(), lock.schedule.as_deref(), || lock_use).state;
         }
-        // Its holder may be at a daemon that does not show it yet.
+        // The job runs, but the list has no holder: its daemon may not show it yet. Mark the lock
+        // as held by somebody unknown, so that the output agrees with the state.
         if state == JobHealth::Running && !lock.is_locked() {
             lock.contender = true;
         }
@@ -110,6 +114,7 @@ async fn read(client: &Client, names: Option<&Names>) -> Result<(Vec<LockView>, 
     if names.is_none() {
         locks.retain(has_run);
     }
+    // A named job that the daemon does not list still gets an entry. The list is sorted by name.
     for name in wanted {
         if let Err(index) = locks.binary_search_by(|lock| lock.lock.as_str().cmp(name)) {
             locks.insert(index, LockView::free(name.to_owned()));

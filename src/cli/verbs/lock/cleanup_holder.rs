@@ -37,12 +37,15 @@ pub(super) const SUBCOMMAND: &str = "lock:heir";
 /// What `lock` passes to the holder, as JSON in one argument.
 #[derive(Serialize, Deserialize)]
 struct HolderArgs {
+    /// The process of `--pid`, whose end ends the hold.
     pid: Option<i32>,
     until_closed: bool,
-    /// The signal for that process after a loss.
+    /// The signal that the process `pid` gets after a loss (`--on-lost`).
     signal: Option<i32>,
+    /// How long the work may take to stop after a loss.
     stop_within: Duration,
-    /// Whether the daemon waits for a bye, and the holder can say it.
+    /// Whether to send `bye` at the end, which spares the lock its lock delay. The holder can write
+    /// it only to a plain TCP or Unix connection.
     says_bye: bool,
 }
 
@@ -63,7 +66,8 @@ pub(super) fn start(client: &Client, options: &LockOptions) -> io::Result<()> {
 pub(super) fn main(arguments: &[OsString]) -> Option<u8> {
     let args: HolderArgs = serde_json::from_str(arguments.first()?.to_str()?).ok()?;
     let _ = set_name(c"lock-holder");
-    // It fails if the process has ended meanwhile, and then nobody needs the lock or a message.
+    // `keep` fails if the process of `--pid` has already ended. Nobody needs the lock or a message
+    // then.
     let status = block_on(keep(&args)).unwrap_or(status::SYSTEM);
     if args.says_bye && status != status::LOST {
         let _ = send(io::stdin().as_raw_fd(), b"{\"op\":\"bye\"}\n", MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL);

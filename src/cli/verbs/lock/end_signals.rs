@@ -22,6 +22,7 @@ use distrilock_client::readiness::watched;
 /// it.
 pub(super) struct EndSignals {
     signals: AsyncFd<SignalReader>,
+    /// Whether signals for the whole job are ignored; see [`Self::outlast_job`].
     outlasts_job: bool,
     /// The session in which this process was started.
     job_session: Pid,
@@ -40,15 +41,16 @@ impl EndSignals {
     /// From now on, only signals that are meant for this process count. It leaves the job's process
     /// group, since nothing else tells a signal to the group from one to the process.
     pub(super) fn outlast_job(&mut self) {
-        // It leaves the session too, because its witness stays in the job's group. When the last
-        // member with a parent elsewhere in the session ends, the kernel sends HUP to the whole
-        // group if one of its processes is stopped (setpgid(2), "orphaned").
+        // Leave the session too, because our child, the witness of `stuck_wait`, stays in the job's
+        // group. With us in the same session, it could be the group's last member with a parent
+        // elsewhere in the session. Its end would then orphan the group, and the kernel sends HUP
+        // to an orphaned group that has a stopped process (setpgid(2)).
         if setsid().is_ok() {
             self.outlasts_job = true;
             return;
         }
-        // We lead a group already. With `stty tostop`, SIGTTOU would stop us when we print from
-        // the background (termios(3)).
+        // setsid(2) fails for the leader of a group, so we stay in the terminal's session. With
+        // `stty tostop`, SIGTTOU would then stop us when we print from the background (termios(3)).
         let _ = SigSet::from(Signal::SIGTTOU).thread_block();
         // This fails for the leader of a session, which is a service or a job by itself.
         self.outlasts_job = setpgid(Pid::this(), Pid::this()).is_ok();

@@ -1,5 +1,6 @@
-//! When a hold of `distrilock lock` is over: when a process has ended, or when nobody has our
-//! output open any more, as a descriptor under flock(1) that has been closed everywhere.
+//! Detects that a hold of `distrilock lock` is over: the process of `--pid` has ended, or with
+//! `--until-closed`, nobody reads our output any more. It also recognises inputs and outputs that
+//! cannot keep a lock held.
 
 use std::fs;
 use std::io;
@@ -35,6 +36,7 @@ impl GivenProcess {
         let number = process::Pid::from_raw(pid.as_raw()).ok_or(UsageError::NoProcess(pid))?;
         match process::pidfd_open(number, PidfdFlags::empty()) {
             Ok(descriptor) => Ok(Self { pid, descriptor: Some(descriptor) }),
+            // pidfd_open is missing or forbidden. Signal 0 shows whether the process exists.
             Err(Raw::NOSYS | Raw::PERM) if kill(pid, None) != Err(Errno::ESRCH) => Ok(Self { pid, descriptor: None }),
             Err(Raw::SRCH | Raw::NOSYS | Raw::PERM) => Err(UsageError::NoProcess(pid).into()),
             Err(error) => Err(CommandError::System { what: "watch the process of --pid", error: error.into() }),
@@ -78,8 +80,8 @@ impl OutputWatch {
 pub(super) struct HoldEnd(Option<oneshot::Receiver<()>>);
 
 impl HoldEnd {
-    /// Watches for the end of a process, and for the end of all readers of our output. A thread
-    /// does, since the runtime takes no descriptor of every kind.
+    /// Watches for the end of a process, or of all readers of our output, whichever comes first. A
+    /// thread does this, since tokio cannot watch every kind of descriptor.
     pub(super) fn of(process: Option<Arc<GivenProcess>>, output_watch: OutputWatch) -> io::Result<Self> {
         let output = match output_watch {
             OutputWatch::UntilClosed => Some(io::stdout().as_fd().try_clone_to_owned()?),
@@ -142,7 +144,8 @@ pub(super) fn why_input_ends_at_once() -> Option<&'static str> {
     if own.is_file() {
         return Some("the input is a file");
     }
-    // A pipe that was made for this command is closed on purpose; an inherited one is not.
+    // If a pipe was made for this command, its end is intended. It is a surprise only if the input
+    // is inherited from the parent, and has already ended without any data left.
     let parents = fs::metadata(format!("/proc/{}/fd/0", getppid())).ok()?;
     let mut polled = [PollFd::new(input.as_fd(), PollFlags::POLLIN)];
     poll(&mut polled, PollTimeout::ZERO).ok()?;

@@ -41,6 +41,7 @@ fn one_held(lock: &HeldLock, options: &AcquireOptions) -> Value {
 /// The locks are not held, since they could not be acquired.
 pub(super) fn not_held(error: &CommandError, names: &Names) -> Value {
     let (word, lock) = match error {
+        // This error only wraps a refusal, so report that one.
         CommandError::Closed { refusal, .. } => return not_held(refusal, names),
         CommandError::Acquire { error: AcquireError::Busy { lock, .. }, .. } => (ErrorWord::Busy, lock.as_ref()),
         CommandError::Acquire { error: AcquireError::Timeout { lock, .. }, .. } => (ErrorWord::Timeout, lock.as_ref()),

@@ -6,9 +6,10 @@
 //! - `stuck_wait` notices a script that waits for our end while we wait for its end. A
 //!   `cleanup_holder` then keeps the lock.
 //!
-//! If its deadline has passed, or the daemon has stopped or died, `lock` keeps the connection open
-//! while the work may be stopping: 10 s at most, and less if its input or the process of `--pid`
-//! ends. After a kick, it keeps the lock until its input ends or its time is over.
+//! After a loss (its deadline has passed, or the daemon has stopped or died), `lock` keeps the
+//! connection open while the work may be stopping: 10 s at most, and less if its input or the
+//! process of `--pid` ends. After a kick, it keeps the lock until its input ends or its time is
+//! over.
 
 mod cleanup_holder;
 mod detached;
@@ -50,7 +51,8 @@ use stuck_wait::StuckWait;
 /// How much of an input line is kept: more than the longest command has.
 const LINE_BYTES_MAX: u64 = 64;
 
-/// Does the work of one of the inner processes if this is one, and returns its exit status.
+/// If the arguments are those of a process that `lock` starts internally (a holder or the witness),
+/// runs that and returns its exit status. Returns `None` for any other command line.
 pub(super) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
     let status = match arguments.get(1)?.to_str()? {
         cleanup_holder::SUBCOMMAND => cleanup_holder::main(&arguments[2..]),
@@ -117,6 +119,7 @@ fn typed(options: &LockOptions) -> String {
 /// The forms of `lock` that stay in the foreground: acquires, reports, and holds until an end.
 async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     let mut signals = EndSignals::new().map_err(CommandError::system("wait for signals"))?;
+    // If the request may be repeated, it is withdrawn while the job is stopped (Ctrl-Z).
     let stop_signals = if options.acquire.may_be_repeated() {
         Some(StopSignals::block().map_err(CommandError::system("wait for signals"))?)
     } else {
@@ -144,17 +147,17 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
         () = hold_end.wait() => return Ok(status::DONE),
         acquired = acquired => acquired?,
     };
-    // Its end may have made the lock free for this very request.
+    // The process of `--pid` may have ended just now, and its end may even be what freed the lock.
     if process.as_deref().is_some_and(GivenProcess::has_ended) {
         return release(lock).await;
     }
-    // Whoever reads the line may close the input in response, so check it first.
+    // Check the input before printing the grant, whose reader may close the input in response.
     let early_end = if reads_input { why_input_ends_at_once() } else { None };
     let is_typed = is_typed();
     let outlasts_job = is_for_own_job(options);
     let mut stuck_wait = StuckWait::default();
     if outlasts_job {
-        // Its witness has to stay in the process group that we leave next.
+        // The order matters: the witness has to start in the process group that we then leave.
         stuck_wait = StuckWait::watch();
         signals.outlast_job();
     }
@@ -184,7 +187,7 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
                 if let (Some(process), Some(OnLost::Signal(signal))) = (&process, options.on_lost) {
                     process.signal(signal);
                 }
-                // Its reader may be gone, too; the exit status still reports it.
+                // The reader of our output may be gone. The exit status still reports the loss.
                 let _ = json::lost(&lock, &options.acquire.names, &lost).iter().try_for_each(print);
                 // The connection stays open meanwhile, so that nobody else gets the lock before the
                 // work has stopped.
@@ -201,11 +204,11 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
             () = hold_end.wait() => break,
             () = stuck_wait.happens(&lock.client) => {
                 if cleanup_holder::start(&lock.client, options).is_ok() {
-                    // To drop it would end the session, which the clean-up holder has now.
+                    // Dropping the lock would end the session, which the clean-up holder has now.
                     std::mem::forget(lock);
                     return Ok(status::DONE);
                 }
-                // The script gets on only if we end.
+                // No holder could be started. Release anyway, or the script would wait for ever.
                 break;
             }
             line = lines.recv(), if reads_input => match line.as_deref() {
@@ -229,7 +232,8 @@ async fn release(AcquiredLock { client, held }: AcquiredLock) -> Result<u8, Comm
     Ok(status::DONE)
 }
 
-/// Whether the lock is held for work that gets the same signals as this process.
+/// Whether the lock is held for work of our own job, which gets the same signals as this process:
+/// the reader of our output pipe, or a process of `--pid` in our process group.
 fn is_for_own_job(options: &LockOptions) -> bool {
     let has_reader = options.until_closed && !io::stdout().is_terminal() && !is_file_or_null(io::stdout());
     let shares_group = options.pid.is_some_and(|pid| getpgid(Some(pid)) == Ok(getpgrp()));

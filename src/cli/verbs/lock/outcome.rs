@@ -14,7 +14,7 @@ use distrilock_client::{DisconnectedError, LostError};
 /// Says why the lock was not acquired or not kept, and returns the exit status.
 pub(super) fn report(options: &LockOptions, ended: Result<u8, CommandError>) -> Result<u8, CommandError> {
     let busy = options.acquire.busy_status();
-    // A loss has had its own lines.
+    // A loss has already been printed, by `json::lost`.
     if options.json
         && let Err(error) = &ended
         && !matches!(error, CommandError::Lost { .. })
@@ -22,22 +22,24 @@ pub(super) fn report(options: &LockOptions, ended: Result<u8, CommandError>) -> 
         print(&json::not_held(error, &options.acquire.names))?;
     }
     match ended {
+        // A lock that is merely busy gets no message, only its status.
         Err(error) if error.is_busy() && !error.is_closed() && !options.acquire.verbose => Ok(busy),
         Err(error) => Ok(output::report(&error, busy)),
         done => done,
     }
 }
 
-/// How long the daemon may still keep the lock after a loss, if the connection lasts. `has_former`:
-/// it is also held under a former name, which `locks` does not show.
+/// How long the daemon may still keep the lock after a loss, if we keep the connection open. That
+/// is the time that the work has to stop. `has_former` says that the lock is also held under a
+/// former name (see `options::names`), which `locks()` does not list.
 pub(super) fn time_to_stop(lock: &AcquiredLock, has_former: bool, lost: &LostError) -> Duration {
     match lost {
         LostError::Revoked { after, .. } | LostError::Replaced { after, .. } => *after,
-        // Only our own clock says so.
+        // Only our own clock reports this loss, so the daemon may still be holding the lock for us.
         LostError::Unproven | LostError::Disconnected(DisconnectedError::Silent { .. }) => lock.client.stop_within(),
         // The daemon, or its keeper, takes the end of the connection for the end of the work.
         LostError::Disconnected(_) if lock.client.lock_delay().is_some() => lock.client.stop_within(),
-        // The others are still held.
+        // One lock is lost, but the session's other locks are still held.
         LostError::Told { .. } if has_former || lock.held.locks().len() > 1 => lock.client.stop_within(),
         _ => Duration::ZERO,
     }

@@ -1,9 +1,11 @@
-//! A script that ends its background jobs with `kill 0; wait`. We outlast that signal, so that the
-//! script cleans up under the lock. But then it waits for our end, and we wait for its end.
+//! Detects a deadlock with a script that ends its background jobs with `kill 0; wait`. We outlast
+//! that signal, so that the script cleans up under the lock. But then it waits for our end, and we
+//! wait for its end.
 //!
-//! A `wait` alone may be meant: it returns when the lock is lost. So the script counts as stuck
-//! only after a signal to its process group. We have left that group, and a witness stays in it.
-//! The kernel says whether the script waits for a child, or sleeps for another reason.
+//! A `wait` alone may be intended: it returns when the lock is lost. So the script counts as stuck
+//! only after a signal to its process group. We have left that group, so we keep a child in it, the
+//! witness, which exits at such a signal. The kernel then says whether the script waits for a
+//! child, or sleeps for another reason.
 
 use std::ffi::OsString;
 use std::future::pending;
@@ -51,6 +53,7 @@ impl StuckWait {
     /// Nothing is missed when the future is dropped.
     pub(super) async fn happens(&mut self, client: &Client) {
         let Some(watch) = &self.0 else { return pending().await };
+        // The witness prints nothing, so its output becomes readable only when it has exited.
         let _ = watch.witness_output.readable().await;
         until_stuck(watch.shell).await;
         while !client.is_settled() {
@@ -79,11 +82,14 @@ impl Drop for Watch {
 
 /// Waits until the shell waits for its children, which are all commands like this one.
 async fn until_stuck(shell: ProcessHandle) {
+    // A sleep number identifies one sleep of the shell, and is `None` while it runs. Equal numbers
+    // mean that the shell has not woken in between.
     let mut last_checked = None;
     loop {
         let before = shell.sleep_number();
         sleep(POLL_INTERVAL).await;
-        // Scan its children only once in each sleep, since their end would wake it.
+        // Check only a sleep that has lasted the whole interval, and each sleep only once: the end
+        // of a child would wake the shell.
         if before.is_none() || before == last_checked || before != shell.sleep_number() {
             continue;
         }

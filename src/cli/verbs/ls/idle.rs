@@ -8,7 +8,8 @@ use distrilock_client::{Client, ErrorWord, RequestError};
 
 /// Adds such locks, in the order of the names. Returns why some may be missing.
 pub(super) async fn add(client: &Client, patterns: &[NamePattern], locks: &mut Vec<LockView>) -> Option<String> {
-    // Only the daemon knows which patterns, pools and delays concern a name.
+    // Peek at each exact name that is not listed yet, since only the daemon knows which paused
+    // patterns, pools and lock delays apply to it.
     for name in exact_names(patterns).unwrap_or_default() {
         if locks.iter().any(|lock| lock.lock == name.as_str()) {
             continue;
@@ -25,7 +26,7 @@ pub(super) async fn add(client: &Client, patterns: &[NamePattern], locks: &mut V
         // Earlier releases have no settings.
         Err(_) => {}
     }
-    // The sort is stable, so what the daemon has listed stays.
+    // The sort is stable, so of two entries for one name, the one from the original list stays.
     locks.sort_by(|one, other| one.lock.cmp(&other.lock));
     locks.dedup_by(|later, first| later.lock == first.lock);
     None

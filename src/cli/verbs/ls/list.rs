@@ -1,4 +1,4 @@
-//! The list: which locks, in which order, and how they are written.
+//! Fetches the locks that `ls` shows, selects and sorts them, and formats them.
 
 use std::cmp::Reverse;
 use std::io::{self, IsTerminal};
@@ -25,6 +25,8 @@ pub(super) async fn list(
     client: &Client,
     options: &LsOptions,
 ) -> Result<(Vec<LockView>, Option<String>), CommandError> {
+    // Choose the narrowest request: a few exact names, everything, or everything with only the
+    // recorded runs that match the patterns. `select` filters the result in any case.
     let listed = match exact_names(&options.patterns) {
         Some(names) if !options.here && names.len() <= NAMED_MAX => {
             client.list_named(&Vec::from_iter(names.iter().map(LockName::as_str))).await
@@ -34,6 +36,7 @@ pub(super) async fn list(
     };
     let (mut locks, missing) = lists::known(listed).map_err(CommandError::request(client))?;
     locks.iter_mut().for_each(LockView::keep_only_job_runs);
+    // Drop the locks that were listed only for a record that is not a job's.
     locks.retain(|lock| {
         let has_run = lock.run.is_some() || lock.attempt.is_some();
         has_run || !is_idle(lock)
@@ -62,7 +65,7 @@ pub(super) fn select(options: &LsOptions, locks: &mut Vec<LockView>) {
     former_names::leave_out(locks);
     locks.retain(|lock| is_chosen(&options.patterns, &lock.lock));
     let age = |lock: &LockView| lock.holders.iter().map(|holder| holder.since_ms).max();
-    // Programs rely on the order of the names.
+    // Idle jobs move to the end only for a person, since programs rely on the order of the names.
     let is_for_a_person = !options.json && io::stdout().is_terminal();
     match options.sort {
         None if is_for_a_person && locks.iter().filter(|lock| is_idle(lock)).count() > IDLE_JOBS_MANY => {

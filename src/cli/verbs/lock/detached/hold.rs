@@ -46,6 +46,7 @@ impl<'a> Hold<'a> {
 
     /// Holds the lock until the work has ended, the script releases it, or it is lost.
     pub(super) async fn until_over(mut self, listener: Option<UnixListener>) {
+        // The loop ends with the caller, if any, that has to be answered after the release.
         let last_caller = loop {
             let caller = tokio::select! {
                 biased;
@@ -80,7 +81,8 @@ impl<'a> Hold<'a> {
         caller.answer(&Answer::Held(EarlierHold { request: acquire.typed(), line: json::held(&self.lock, acquire) }));
     }
 
-    /// Tells the script. The connection stays open meanwhile, so that nobody else gets the lock
+    /// Tells the script of the loss, and by default ends it: SIGTERM first, then SIGKILL until
+    /// nothing is left. The connection stays open meanwhile, so that nobody else gets the lock
     /// before the work has stopped.
     async fn after_loss(mut self, lost: &LostError) {
         let on_lost = self.options.on_lost.unwrap_or(OnLost::Kill);
@@ -91,6 +93,7 @@ impl<'a> Hold<'a> {
         };
         let time = self.clock.after(lost);
         output::message(&escaped(&format!("{}; {then}; server: {}", describe_loss(lost), self.lock.client.server())));
+        // The script stops by itself or not at all. Wait only while the daemon may keep the lock.
         if on_lost != OnLost::Kill {
             if let OnLost::Signal(signal) = on_lost {
                 self.work.notify(signal);
@@ -99,9 +102,11 @@ impl<'a> Hold<'a> {
             let _ = timeout(time_to_stop(&self.lock, has_former, lost), until_stopped(&mut self.work)).await;
             return;
         }
-        // Without time left, a first signal would start the clean-up beside the next holder.
+        // If no time is left, skip SIGTERM: the clean-up that it starts would run beside the next
+        // holder.
         if !time.left(&self.lock.held).is_zero() {
             self.work.signal(Signal::SIGTERM);
+            // A stopped process handles SIGTERM only once it continues.
             self.work.signal(Signal::SIGCONT);
             let kill_after = stop_time::kill_after(self.options.kill_after, Some(self.lock.client.stop_within()));
             tokio::select! {

@@ -1,7 +1,9 @@
-//! The process that acquires a script's lock. Its input is a socket to the command that the script
-//! waits for, which ends with the status that it reads there.
+//! The detached holder: the process that acquires a script's lock, and keeps it after the command
+//! that started it has returned. Its stdin is `link`, a socket to that command. The holder writes
+//! one byte there, and the command exits with that status.
 //!
-//! No signal but SIGKILL ends it: whatever signals a whole job, the job's traps run under the lock.
+//! No signal but SIGKILL ends the holder. So if a whole job is signalled, the job's traps still run
+//! under the lock.
 //!
 //! Its process is called `lock-holder`. Once it has the lock, it leaves the script's session. It
 //! keeps none of the script's descriptors but stderr, and that only while the script has it too.
@@ -55,7 +57,7 @@ pub(in crate::cli::verbs::lock) fn main(arguments: &[OsString]) -> Option<u8> {
     let ended = block_on(acquire_and_hold(&mut options, &line.servers, &link));
     let status = report(&options, ended).unwrap_or_else(|error| output::report(&error, status::BUSY));
     stderr::finish();
-    // After a grant, nobody reads this.
+    // Send the command its status. After a grant it has had one already, and nobody reads this.
     let _ = (&link).write_all(&[status]);
     Some(status)
 }
@@ -70,18 +72,22 @@ async fn acquire_and_hold(
     blocked.remove(Signal::SIGTSTP);
     blocked.remove(Signal::SIGCONT);
     blocked.thread_block().map_err(CommandError::system("block signals"))?;
+    // If the request may be repeated, it is withdrawn while the job is stopped (Ctrl-Z).
     let stop_signals = if options.acquire.may_be_repeated() {
         Some(StopSignals::block().map_err(CommandError::system("wait for signals"))?)
     } else {
         None
     };
 
+    // `None` means that the script has this lock already.
     let Some(mut work) = Work::find(options, servers, link)? else { return Ok(status::DONE) };
     let address = work.address(options, servers);
     let builder = stop_time::declare(Client::builder(), options.kill_after);
     let mut plan = LockPlan::new(&options.acquire, servers, builder, None);
-    // Whoever wants to end the work has to find the script.
+    // Show the script's process ID instead of ours: that is the process to end for a release.
     plan.introduction.pid = Some(work.pid().as_raw().cast_unsigned());
+    // A request that does not wait must not fail only because the holder of a script that has just
+    // ended has not released yet.
     if !plan.waits() {
         address.let_others_release();
     }
@@ -95,7 +101,7 @@ async fn acquire_and_hold(
     let command_end = watched(link.as_fd()).map_err(CommandError::system("watch the command"))?;
     let lock = tokio::select! {
         biased;
-        // Nobody waits for the lock any more.
+        // The link becomes readable when the command has ended, so nobody waits for the lock.
         _ = command_end.readable() => return Ok(status::BUSY),
         status = work.until_needless(options, servers) => return status,
         acquired = acquired => acquired?,

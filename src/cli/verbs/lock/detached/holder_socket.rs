@@ -28,7 +28,7 @@ const PREFIX: &str = "distrilock-script/";
 /// How long the script's own holder may take: longer than a release does.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// How long a try waits for the holders of other scripts.
+/// How long a request that does not wait (`-n`) gives another script's holder to answer.
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// How long a process that has connected may take to ask, and the pause after a failed accept.
@@ -66,8 +66,9 @@ impl EarlierHold {
         self.request == request.typed()
     }
 
-    /// Lets it stand for the lock that the options ask for, unless it is held in another way. The
-    /// refusal recommends `--unlock` with `unlock_arguments`.
+    /// Accepts this hold in place of a new one, and prints its line for `--json`. Fails if the
+    /// options ask for the lock in another way; the error recommends `--unlock` with
+    /// `unlock_arguments`.
     pub(super) fn accept(self, options: &LockOptions, unlock_arguments: String) -> Result<(), CommandError> {
         if !self.is_for(&options.acquire) {
             return Err(HolderError::HeldOtherwise { held: self.request, unlock_arguments }.into());
@@ -79,7 +80,8 @@ impl EarlierHold {
     }
 }
 
-/// Where the holder of some names for some work listens.
+/// Where the holder of some names for some work listens: `distrilock-script/HASH/WORK`, where HASH
+/// stands for the names and the server.
 pub(super) struct HolderAddress {
     /// The beginning of the name, which is the same for all work.
     of_lock: String,
@@ -124,7 +126,7 @@ impl HolderAddress {
         }
         let mut answer = Vec::new();
         match stream.write_all(&[query as u8]).and_then(|()| stream.read_to_end(&mut answer)) {
-            // It has just lost the lock.
+            // The holder has just closed its socket, as it does when the lock is lost.
             Err(error) if matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe) => {
                 Ok(None)
             }
@@ -136,6 +138,7 @@ impl HolderAddress {
     /// Waits until the holders on this host whose work has ended have released the lock. That
     /// takes them a moment, in which the script's next start must not find the lock busy.
     pub(super) fn let_others_release(&self) {
+        // Such a holder releases before it answers a status query. The answer itself is not needed.
         for name in local_socket::names_with(&self.of_lock) {
             if let Ok((mut stream, _)) = local_socket::connect(&name, stretched(SETTLE_TIME_MAX)) {
                 let _ = stream.write_all(&[Query::Status as u8]).and_then(|()| stream.read(&mut [0]));
@@ -168,6 +171,7 @@ impl Caller {
             let mut byte = [0];
             let read = stream.async_io(Interest::READABLE, || stream.try_read(&mut byte));
             let _ = timeout(stretched(QUERY_TIME_MAX), read).await;
+            // After a timeout or an error the byte is still 0, which is no query. Drop that caller.
             for query in [Query::Status, Query::Unlock] {
                 if byte[0] == query as u8 {
                     return Self { stream, query };
@@ -181,10 +185,10 @@ impl Caller {
         self.stream.peer_cred().is_ok_and(|peer| is_trusted(peer.uid()))
     }
 
-    /// An answer fits into the buffer of a new socket.
+    /// Sends the answer. One write is enough, since it fits into the buffer of a new socket.
     pub(super) fn answer(self, answer: &Answer) {
         let text = serde_json::to_vec(answer).expect("texts and JSON are JSON");
-        // A stream counts as writable for tokio only once that was asked for.
+        // Write directly: tokio's `try_write` fails until the stream has been polled as writable.
         let _ = nix::unistd::write(&self.stream, &text);
     }
 }

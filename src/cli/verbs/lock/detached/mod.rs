@@ -43,7 +43,7 @@ use error::HolderError;
 /// Starts the holder with these arguments of the command, and returns the status that it sends. A
 /// signal ends this process as it would end flock(1), and the holder then gives up its wait.
 pub(super) fn lock(options: &LockOptions, arguments: &[OsString]) -> Result<u8, CommandError> {
-    // This comes first, since a descriptor that we open could get that number.
+    // Check this first: if the number is not open, one of our own sockets could get it.
     if let Some(number) = options.fd
         && let Err(error) = descriptor::check_open(number)
     {
@@ -64,7 +64,7 @@ pub(super) fn lock(options: &LockOptions, arguments: &[OsString]) -> Result<u8, 
         return Err(HolderError::Killed.into());
     }
     if reported[0] != status::DONE {
-        // None of our processes is left when the script continues.
+        // The holder is exiting. Wait for it, so that it is gone when the script continues.
         let _ = holder.wait();
     }
     Ok(reported[0])

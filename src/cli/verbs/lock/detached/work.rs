@@ -23,8 +23,9 @@ pub(super) enum Work {
 }
 
 impl Work {
-    /// Finds the work that the options mean, and completes their names. Returns `None` if that work
-    /// has the lock already. `link` leads to the command.
+    /// Finds the work that the options mean. With `--fd` and no name, it also names the lock in
+    /// `options` after the file. Returns `None` if that work has the lock already. `link` is the
+    /// socket over which the command sends the descriptor.
     pub(super) fn find(
         options: &mut LockOptions,
         servers: &ServerOptions,

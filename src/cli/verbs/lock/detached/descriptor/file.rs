@@ -1,4 +1,5 @@
-//! The file behind a script's descriptor: whether it can carry a marker, and what it is called.
+//! Examines the file behind a script's descriptor: whether it can carry a
+//! [`Marker`](super::marker::Marker), and what its path is.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata};
@@ -31,7 +32,8 @@ const LOCAL_FILE_SYSTEMS: [u32; 13] = [
 /// What /proc appends to the path of a file that has been deleted (proc_pid_fd(5)).
 const DELETED: &[u8] = b" (deleted)";
 
-/// Opens the file a second time, as another open file description.
+/// Opens the file a second time, as another open file description. Refuses anything but a regular
+/// file, a directory or /dev/null, and any file system that is not known to be local.
 pub(super) fn open_again(file: &File) -> Result<File, Unfit> {
     let metadata = file.metadata()?;
     // To keep a pipe or a device open would change what its other users see.
@@ -43,6 +45,7 @@ pub(super) fn open_again(file: &File) -> Result<File, Unfit> {
         return Err(Unfit::Remote);
     }
     match File::open(link_of(file)) {
+        // The file may be writable for us without being readable.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             Ok(File::options().write(true).open(link_of(file))?)
         }
@@ -54,7 +57,7 @@ pub(super) fn open_again(file: &File) -> Result<File, Unfit> {
 pub(super) fn path_of(file: &File) -> Result<PathBuf, Unfit> {
     let path = fs::read_link(link_of(file))?;
     let ours = file.metadata()?;
-    // All scripts that forget their NAME would share one lock.
+    // Refuse /dev/null as a name: all scripts that forget their NAME would share one lock.
     if is_null(&ours) {
         return Err(Unfit::NoPath);
     }

@@ -1,4 +1,5 @@
-//! [`Marker`]: how the kernel tells us who has a descriptor.
+//! [`Marker`]: tags a script's descriptor, so that the kernel can tell us which processes have it
+//! open, and when the last one has closed it.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,7 +20,7 @@ const OFFSETS: Range<i64> = (1 << 62)..(3 << 61);
 /// removes it when the last copy of the descriptor is closed (fcntl_locking(2)). Until then,
 /// /proc/PID/fdinfo shows it for exactly the processes that have such a copy (proc_pid_fdinfo(5)).
 ///
-/// A marker excludes nobody: each line has its own byte.
+/// A marker excludes nobody: each `lock --fd` picks a byte of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Marker {
     offset: i64,
@@ -56,8 +57,9 @@ impl Marker {
         Ok(())
     }
 
-    /// Whether the kernel says that it is gone. `other` is another open file description of the
-    /// same file. An error is no proof of that.
+    /// Whether the marker is gone, because all copies of the descriptor are closed. `other` is
+    /// another open file description of the same file, through which we test for a conflicting
+    /// lock. If that test fails, the marker counts as still there.
     pub(super) fn is_gone(self, other: &File) -> bool {
         let mut found = self.request(F_WRLCK);
         fcntl(other, FcntlArg::F_OFD_GETLK(&mut found)).is_ok() && c_int::from(found.l_type) == F_UNLCK

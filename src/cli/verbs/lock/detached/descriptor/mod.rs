@@ -3,6 +3,9 @@
 //! The holder puts a [`Marker`] on the script's open `file`, opens that file a second time, and
 //! closes its own copy of the descriptor. The kernel then says when the work has ended, and which
 //! processes belong to it (`sharers`). Nothing is inferred from parents, groups or arguments.
+//!
+//! A "line" is one call of `lock --fd` in a script. Several lines may use the same descriptor, and
+//! each has its own holder and marker. The "command" is the line's own process, our parent.
 
 mod error;
 mod file;
@@ -54,16 +57,18 @@ const REPORT_TIME_MAX: Duration = Duration::from_secs(1);
 pub(super) struct DescriptorWork {
     number: RawFd,
     marker: Marker,
-    /// Our copy of the descriptor, until the grant. It would keep the marker for ever.
+    /// Our copy of the descriptor. It is closed at the grant, or the marker would never go away.
     copy: Option<File>,
-    /// The same file, opened again.
+    /// The same file, opened again, through which we check whether the marker is still there.
     other: File,
     /// The outermost process above the command that has the descriptor.
     pid: Pid,
     sharers: Sharers,
     /// The processes that were told to stop after a loss, in the order of their signals.
     stopping: Vec<ProcessHandle>,
+    /// Whether our stderr is still open.
     has_stderr: bool,
+    /// When the daemon is next told who has the descriptor.
     report_at: Instant,
 }
 
@@ -122,6 +127,7 @@ impl DescriptorWork {
                 None => return Some("a process outside this container has the descriptor"),
             }
         }
+        // It only matters that we may inspect the parent, not whether it has the descriptor.
         if command.parent().is_some_and(|parent| self.marker.is_open_in(parent).is_ok()) {
             return None;
         }
@@ -163,6 +169,8 @@ impl DescriptorWork {
         self.report_at = Instant::now() + FIRST_REPORT_AFTER;
     }
 
+    /// Waits until the work has ended, and meanwhile keeps the daemon's list of its processes
+    /// fresh.
     pub(super) async fn until_ended(&mut self, client: &Client) {
         while !self.has_ended() {
             self.check_stderr();
@@ -173,6 +181,7 @@ impl DescriptorWork {
         }
     }
 
+    /// Whether nobody has the descriptor any more, and all that were told to stop have ended.
     pub(super) fn has_ended(&self) -> bool {
         self.marker.is_gone(&self.other) && !self.stopping.iter().any(|process| process.is_alive())
     }
@@ -188,6 +197,7 @@ impl DescriptorWork {
         self.stopping.extend(more);
     }
 
+    /// Signals the processes that have the descriptor, without adding them to `stopping`.
     pub(super) fn notify(&mut self, signal: Signal) {
         self.sharers.signal(signal, &[]);
     }
@@ -215,7 +225,8 @@ impl DescriptorWork {
         let began = Instant::now();
         self.sharers.search();
         self.report_at = Instant::now() + REPORT_DUTY_CYCLE.after(began.elapsed());
-        // A daemon of release 0.5 or earlier refuses this, and the hold notices a session's end.
+        // Errors are ignored: a daemon of release 0.5 or earlier refuses this request, and if the
+        // session has ended, the hold notices that by itself.
         let _ = timeout(REPORT_TIME_MAX, client.show_background(self.sharers.shown())).await;
     }
 }
@@ -259,7 +270,8 @@ pub(super) fn unlock(number: RawFd, acquire: &AcquireOptions, servers: &ServerOp
             return Ok(());
         }
     }
-    // The descriptor may hold the lock under another spelling, or at another server.
+    // No holder has these names. If the descriptor has other holders, one may hold this lock under
+    // another spelling or at another server, so do not report success.
     if markers.iter().any(|marker| !HolderAddress::all_for(&marker.name()).is_empty()) {
         return Err(DescriptorError::NotHeld { number, names: acquire.names.typed() }.into());
     }

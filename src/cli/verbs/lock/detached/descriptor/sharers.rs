@@ -33,17 +33,17 @@ impl Sharers {
     /// Reads the descriptors of all processes.
     pub(super) fn search(&mut self) {
         let mut found = ProcessHandle::all();
-        // The holder of another lock may have it as its stderr. To kill that one would free its
-        // lock while its own work goes on.
+        // Leave out the holders of other locks, which may have the descriptor as their stderr.
+        // Killing one would free its lock while its own work goes on.
         found.retain(|process| has_open(*process, self.marker) && !is_holder(*process));
         found.sort_by_key(|process| process.birth());
         self.known = found;
     }
 
-    /// Sends a signal to each that is not `spared`, and returns those. A shell gets it before its
-    /// commands, so that it does not go on to the next one.
+    /// Sends a signal to each sharer that is not `spared`, and returns the ones that it signalled.
+    /// A shell gets it before its commands, so that it does not go on to the next one.
     pub(super) fn signal(&mut self, signal: Signal, spared: &[ProcessHandle]) -> Vec<ProcessHandle> {
-        // These come first, since a search can take seconds on a busy host.
+        // Signal the known processes first, since a search can take seconds on a busy host.
         let mut signalled = Vec::new();
         for process in &self.known {
             if !spared.contains(process) && process.is_alive() && has_open(*process, self.marker) {
@@ -61,8 +61,8 @@ impl Sharers {
         signalled
     }
 
-    /// Whether one of the known ones can write to our stderr. A shell moves that to another number
-    /// while a command is redirected.
+    /// Whether a known sharer can write to our stderr. All its descriptors count, since a shell
+    /// moves stderr to another number while a command is redirected.
     pub(super) fn one_has_our_stderr(&self) -> bool {
         let Ok(ours) = fs::read_link("/proc/self/fd/2") else { return false };
         self.known.iter().any(|process| process.files(Access::Write).contains(&ours))

@@ -50,7 +50,8 @@ impl ScriptWork {
     /// when a function is called twice: it would wait for itself.
     pub(super) fn find(options: &LockOptions, servers: &ServerOptions) -> Result<Option<Self>, CommandError> {
         let command = ProcessHandle::this().and_then(ProcessHandle::parent).ok_or(NoScriptError::Hidden)?;
-        // A shell may become its last command, and then the lock is that very process's.
+        // A shell may `exec` its last command. The command's process is then the former shell,
+        // which may have taken the lock earlier.
         if holds_already(command, options, servers)? {
             return Ok(None);
         }
@@ -88,7 +89,8 @@ impl ScriptWork {
         }
     }
 
-    /// The lock is granted. Tells a person how to release it, and closes a stderr that is awaited.
+    /// Called at the grant. Tells a person at a terminal how to release the lock. Closes our stderr
+    /// unless it is the shell's own, since its reader would wait for our end.
     pub(super) fn begin(&self, options: &LockOptions) {
         let Script { shell, line } = self.script;
         // A shell gives a command its own process group only if a person types the commands.
@@ -103,9 +105,10 @@ impl ScriptWork {
         }
     }
 
+    /// Waits until the shell has ended, and then until all that it has left behind has too.
     pub(super) async fn until_ended(&mut self) {
         self.until_shell_ends().await;
-        // cron, ssh and CI runners read it to its end.
+        // cron, ssh and CI runners read stderr to its end, and must not wait for us.
         stderr::close();
         loop {
             let began = Instant::now();
@@ -131,14 +134,16 @@ impl ScriptWork {
 
 /// Releases the lock of the script that runs this command.
 pub(super) fn unlock(options: &LockOptions, servers: &ServerOptions) -> Result<(), CommandError> {
+    // Another user's socket is not our holder's, so it counts as no answer.
     let ask = |shell| match address_of(shell, options, servers).ask(Query::Unlock) {
         Ok(Some(Answer::Untrusted)) => Ok(None),
         answer => answer.map_err(HolderError::NoAnswer),
     };
     let this = ProcessHandle::this().ok_or(NoScriptError::Hidden)?;
-    // A shell may become its last command, and then the lock is this very process's.
+    // A shell may `exec` its last command. This process is then the former shell, so try it first.
     let mut answer = ask(this)?;
-    // What looks like a wrapper is the script if it has the lock: the words are its own arguments.
+    // An ancestor with `lock --unlock` among its arguments looks like a wrapper, but may be the
+    // script itself, called with those words. If it has the lock, it is the script.
     for ancestor in this.ancestors() {
         if answer.is_some() || options.pid.is_some() || !is_wrapper(ancestor, UNLOCKING) {
             break;

@@ -1,4 +1,5 @@
-//! The processes that work under a script's lock: the shell, and what it has started since.
+//! Finds the processes that work under a script's lock: the shell, and what it has started since it
+//! asked for the lock.
 //!
 //! Unlike the guard of `run`, we are not above the script, so the kernel does not hand us its
 //! orphans: the command that was running when the shell was killed, or a job that it has left in
@@ -60,7 +61,7 @@ impl Processes {
     /// The shell's children since the lock, those that were known before, and their descendants.
     fn known_among(&self, all: &[ProcessHandle]) -> Vec<ProcessHandle> {
         let Script { shell, line } = self.script;
-        // Its number may be another process's once it has ended.
+        // Look for new children only while the shell lives, since its process ID may be reused.
         let is_shell_alive = all.contains(&shell);
         let is_new_child =
             |process: &ProcessHandle| is_shell_alive && process.is_child_of(shell) && !process.is_older_than(line);
@@ -81,7 +82,8 @@ impl Processes {
             if process.is_older_than(line) || group.iter().any(|parent| process.is_child_of(*parent)) {
                 continue;
             }
-            // It may be waiting for this very lock, and we would wait for each other.
+            // Ignore an orphan that runs a waiting `distrilock`. It may be waiting for this very
+            // lock, and we would wait for each other.
             if !with_descendants(vec![*process], all).into_iter().any(asks_for_lock) {
                 orphans.push(*process);
             }

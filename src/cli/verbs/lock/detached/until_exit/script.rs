@@ -1,11 +1,11 @@
-//! Which shell a lock is for. `$$` would not do, since a subshell has its parent's. It is the
-//! parent of the command, unless that is about to end and only stands between the two:
+//! Finds the shell that a lock is for. `$$` would not do, since a subshell has its parent's. The
+//! shell is the command's parent, but two kinds of short-lived process are skipped on the way up:
 //!
 //! - a wrapper that has the command in its arguments, as in `timeout 10 distrilock lock ...` or
 //!   behind sudo(8);
 //! - the subshell of a command substitution, as in `error=$(distrilock lock ... 2>&1)`.
 //!
-//! A lock for such a process would be free again while the script takes it for held.
+//! A lock for such a process would be released while the script believes that it holds it.
 //!
 //! The line is refused (status 64) if the parent is in another session or is `lock-guard`. No
 //! script follows then, as in `ssh HOST distrilock lock --until-exit NAME`.
@@ -27,12 +27,13 @@ use crate::cli::options::usage_error::UsageError;
 use crate::cli::process::process_list::{Access, GUARD_NAME, ProcessHandle};
 use crate::cli::status;
 
-/// How long a shell gets to finish starting a pipeline: so many pauses of that length.
+/// How long a shell gets to finish starting a pipeline: at most 500 pauses of 2 ms.
 const SETTLE_PAUSES_MAX: u32 = 500;
 const SETTLE_PAUSE: Duration = Duration::from_millis(2);
 
-/// The options that a wrapper of our command has among its arguments, if we take the lock and if we
-/// release it. A script's own `lock -u alice` makes it no wrapper of a line that takes the lock.
+/// The options by which a wrapper of our command is recognised, when we take the lock and when we
+/// release it. They are separate, so that a script that was itself called with `lock -u alice` is
+/// not mistaken for a wrapper of a line that takes the lock.
 pub(super) const TAKING: &[&str] = &["--until-exit"];
 pub(super) const UNLOCKING: &[&str] = &["--unlock", "-u"];
 
@@ -79,7 +80,7 @@ impl Script {
             line = shell;
             shell = line.parent().ok_or(NoScriptError::Hidden)?;
         }
-        // The shell has died, or has become this command since it was its last one. Our parent is
+        // The shell has died, or has replaced itself with this command, its last one. Our parent is
         // then cron, sshd, init or a guard, and a lock for one of those might never end.
         if shell.is_called(GUARD_NAME) || !shell.shares_session_with(line) {
             return Err(NoScriptError::Alone.into());
@@ -106,7 +107,8 @@ fn is_substitution(process: ProcessHandle, parent: ProcessHandle) -> bool {
     if !process.is_forked() || pipes_between(process, parent).is_empty() {
         return false;
     }
-    // A shell that starts a pipeline has the reading end too, but only until it begins to wait.
+    // A shell that is starting a pipeline also has the reading end, but closes it before it waits.
+    // So let the parent fall asleep, and then check its pipes again.
     for _ in 0..SETTLE_PAUSES_MAX {
         if parent.sleep_number().is_some() {
             break;
