@@ -117,7 +117,7 @@ def _retire_at_shutdown() -> None:
     # This import fails once Python shuts down, when a program may still import the package.
     from concurrent.futures import ThreadPoolExecutor
 
-    executor = ThreadPoolExecutor(1, "distrilock shutdown", initializer=take_no_signals)
+    executor = ThreadPoolExecutor(1, "distrilock_shutdown", initializer=take_no_signals)
     worker = executor.submit(threading.current_thread).result()
 
     def retire_after_worker() -> None:
@@ -126,7 +126,7 @@ def _retire_at_shutdown() -> None:
         for retire in _retirers:
             retire()
 
-    LibraryThread(target=retire_after_worker, name="distrilock shutdown").start()
+    LibraryThread(target=retire_after_worker, name="distrilock_shutdown").start()
     _executors.append(executor)
 
 
