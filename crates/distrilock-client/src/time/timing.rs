@@ -2,6 +2,15 @@
 //!
 //! The client has to notice a silence and stop its work before the daemon or a file server gives
 //! its locks away. [`Timing::fit`] shortens the program's times until that holds.
+//!
+//! Two limits apply, each counted from when the last answered request was sent:
+//!
+//! - The daemon gives a silent client up after `dead_after`. The client's `silence_max` and its
+//!   time to stop have to fit into that.
+//! - A file server with leases (NFS) gives locks away if the daemon's host is silent. There, each
+//!   answer says for how long the locks are still *certain*: at least `valid_min`, after the daemon
+//!   has subtracted the time that it assumes a program needs to stop. A program that needs longer
+//!   subtracts the difference itself ([`Timing::slower`]).
 
 use std::time::Duration;
 
@@ -18,7 +27,7 @@ pub(crate) const SILENCE_MIN: Duration = Duration::from_millis(100);
 /// More frequent heartbeats cost more than they are worth.
 pub(crate) const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
 
-/// The shortest time between heartbeats that a short lease leads to.
+/// However short a file server's lease is, it shortens the time between heartbeats only to this.
 const HEARTBEAT_SHORT_MIN: Duration = Duration::from_millis(100);
 
 /// An answer makes locks on a file server certain for some time, of which a program that stops
@@ -35,7 +44,7 @@ const HEARTBEATS: u32 = 4;
 pub(crate) enum StopTime {
     /// This long.
     Exactly(Duration),
-    /// The longest time in this range that fits the daemon.
+    /// As long as the daemon's times allow, but at least the first and at most the second.
     Between(Duration, Duration),
 }
 
@@ -46,9 +55,9 @@ pub(crate) struct DaemonTimes {
     pub(crate) dead_after: Duration,
     /// For how long at most it keeps locks closed after a connection has broken.
     pub(crate) lock_delay: Duration,
-    /// How long it assumes that a program takes to stop, where a file server may give locks away.
+    /// How long it assumes that a program takes to stop. Only set on a file server with leases.
     pub(crate) stop: Option<Duration>,
-    /// For how long an answered request makes locks certain there, at least.
+    /// On such a file server: the least time for which an answer makes locks certain.
     pub(crate) valid_min: Option<Duration>,
 }
 
@@ -78,7 +87,7 @@ pub(crate) struct Timing {
     pub(crate) silence_max: Duration,
     /// The silence of the network that the user has named, if `silence_max` is derived from one.
     pub(crate) outlasts: Option<Duration>,
-    /// How long the program needs to stop its work after that.
+    /// How long the program needs to stop its work once the client has given its locks up.
     pub(crate) stop: StopTime,
     /// How often a heartbeat is sent, at least.
     pub(crate) heartbeat: Duration,
@@ -117,9 +126,13 @@ impl Timing {
         }
     }
 
-    /// Fits the times to those of a daemon. With rho for the difference in clock rates,
-    /// (silence_max + stop_within)(1 + rho) < dead_after (1 - rho). At least three heartbeats fit
-    /// into the silence. None if there is no time left to notice anything.
+    /// Shortens these times so that they fit those of a daemon. With rho for the difference in
+    /// clock rates (1 / [`CLOCK_RATE`]), the result has
+    ///
+    /// (silence_max + stop_within)(1 + rho) < dead_after (1 - rho).
+    ///
+    /// Returns `None` if that leaves a `silence_max` below [`SILENCE_MIN`]. If only the file
+    /// server's lease is too short, it returns times that have `too_slow` set.
     pub(crate) fn fit(self, daemon: DaemonTimes) -> Option<Self> {
         let mut stop_within = self.stop_within();
         let mut too_slow = None;
@@ -128,7 +141,8 @@ impl Timing {
             && let Some(valid_min) = daemon.valid_min
         {
             if let StopTime::Between(least, most) = self.stop {
-                // A time that nobody has asked for leaves half of what is certain.
+                // We may choose the time. Unless `least` demands more, choose it so that half of
+                // `valid_min` is left.
                 stop_within = most.min(assumed_stop + valid_min / 2).max(least);
             }
             let stop_within_max = assumed_stop + valid_min - CERTAIN_MIN.min(valid_min / 2);
@@ -138,10 +152,13 @@ impl Timing {
         }
         // The part of one of the daemon's times that is certain even if the clocks drift apart.
         let usable = |time: Duration| time.saturating_mul(CLOCK_RATE - 1) / (CLOCK_RATE + 1);
+        // The extra millisecond makes the inequality above strict.
         let reserved = stop_within.saturating_add(Duration::from_millis(1));
         let mut silence_max = usable(daemon.dead_after).checked_sub(reserved)?.min(self.silence_max);
         if self.outlasts.is_some() {
-            // After a reset that this client does not see, only the lock delay keeps others out.
+            // The connection may be reset during the silence, unseen by this client. Then only the
+            // daemon's lock delay keeps others out, so a deadline may exceed the default only as
+            // far as that delay covers it.
             let covered = usable(daemon.lock_delay).saturating_sub(reserved);
             silence_max = silence_max.min(covered.max(DEADLINE_DEFAULT));
         }
@@ -167,8 +184,8 @@ impl Timing {
         Duration::from_millis(valid_ms).saturating_sub(self.slower)
     }
 
-    /// How long after an answer the next heartbeat is sent if it made locks certain for `valid`:
-    /// they are confirmed again before that is over.
+    /// The time until the next heartbeat, after an answer that made locks certain for `valid`. It
+    /// is short enough to confirm them again before `valid` is over.
     pub(crate) fn heartbeat_within(&self, valid: Duration) -> Duration {
         self.heartbeat.min((valid / HEARTBEATS).max(HEARTBEAT_SHORT_MIN))
     }

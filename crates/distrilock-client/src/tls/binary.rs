@@ -1,5 +1,8 @@
 //! Recognises binary files of certificates and keys by their structure. DER can be used as it is;
 //! for other formats, the error message says how to convert them.
+//!
+//! DER has no labels, so the tags of the first three parts of the outer sequence decide what a file
+//! is. The `match` in [`form_of`] lists them.
 
 use super::der::{Element, Elements, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, VERSION};
 
@@ -17,7 +20,7 @@ pub(crate) enum Form {
     Other(&'static str),
 }
 
-/// What a file begins with; `None` if it is text.
+/// The format of the first structure in a file; `None` if the file is text.
 pub(crate) fn form_of(file: &[u8]) -> Option<Form> {
     const JAVA: &str = "a key store of Java; keytool -importkeystore -srckeystore FILE -destkeystore NEW -deststoretype \
                         pkcs12 makes a PKCS #12 file of it, and openssl pkcs12 -in NEW -nodes -out PEM a text";
@@ -26,11 +29,14 @@ pub(crate) fn form_of(file: &[u8]) -> Option<Form> {
     const PKCS_7: &str = "certificates in PKCS #7 form (.p7b); openssl pkcs7 -inform DER -print_certs -in FILE -out NEW \
                           writes them in PEM form";
     match file {
+        // The magic numbers of Java's formats JKS and JCEKS.
         [0xfe, 0xed, 0xfe, 0xed, ..] | [0xce, 0xce, 0xce, 0xce, ..] => return Some(Form::Other(JAVA)),
-        // In BER, a length may be left open (X.690, section 8.1.3.6).
+        // 0x80 is a length that is left open, which BER allows (X.690, section 8.1.3.6) and DER
+        // does not. PKCS #12 goes on with a version number; anything else is taken for PKCS #7.
         [SEQUENCE, 0x80, INTEGER, ..] => return Some(Form::Other(PKCS_12)),
         [SEQUENCE, 0x80, ..] => return Some(Form::Other(PKCS_7)),
-        // The tag of a sequence is also the digit 0 in ASCII, but no text goes on like this.
+        // DER, which is examined below. The tag of a sequence is also the digit 0 in ASCII, so the
+        // next bytes must be ones that text does not have: a long length, or the tag of an integer.
         [SEQUENCE, 0x81..=0xff, ..] | [SEQUENCE, _, INTEGER, ..] => {}
         _ => return None,
     }
@@ -43,8 +49,9 @@ pub(crate) fn form_of(file: &[u8]) -> Option<Form> {
     let tag = |part: Option<Element<'_>>| part.map(|part| part.tag);
     Some(match (tag(first), tag(second), tag(third)) {
         (Some(SEQUENCE), Some(SEQUENCE), Some(BIT_STRING)) => {
-            // Something signed. After its numbers, the third field is the validity of a
-            // certificate, or the date of a revocation list (RFC 5280, sections 4.1 and 5.1).
+            // Signed data, the algorithm, and the signature. Not counting the version and the
+            // serial number, the data's third field is the validity of a certificate, or the date
+            // of a revocation list (RFC 5280, sections 4.1 and 5.1).
             let fields = first?.elements().filter(|field| ![VERSION, INTEGER].contains(&field.tag));
             match fields.map(|field| field.tag).nth(2) {
                 Some(SEQUENCE) => Form::Der("CERTIFICATE"),

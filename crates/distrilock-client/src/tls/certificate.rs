@@ -1,4 +1,4 @@
-//! What is wrong with a certificate or a key that TLS does not take, in words that say what to do.
+//! Turns the errors of rustls about a certificate or a key into messages that say what to do.
 
 use rustls::{CertificateError, Error, InconsistentKeys};
 
@@ -8,8 +8,9 @@ const OF_AUTHORITY: &str = "CaUsedAsEndEntity";
 
 const NEW_KEY: &str = "openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out KEY makes another one";
 
-/// The kind of a key, as it is called, if no key of that kind can be used: ring has only those that
-/// most people use. `der` is a key or a certificate.
+/// Names the kind of key in `der`, if it is one that the crypto library ring does not support.
+/// `der` is a key or a certificate. It is only searched for the identifiers of those kinds, not
+/// parsed.
 #[must_use]
 pub fn unsupported_key(der: &[u8]) -> Option<&'static str> {
     // The object identifiers in DER, each with its tag and length.
@@ -24,15 +25,15 @@ pub fn unsupported_key(der: &[u8]) -> Option<&'static str> {
     KINDS.into_iter().find(|(id, _)| has(id)).map(|(_, name)| name)
 }
 
-/// Whether a certificate was refused only because it is that of an authority. webpki looks at the
-/// time before that.
+/// Whether webpki refused a certificate because it is that of an authority (CA:TRUE). webpki checks
+/// the dates first, so such a certificate has not expired.
 #[must_use]
 pub fn is_of_authority(error: &Error) -> bool {
     let Error::InvalidCertificate(CertificateError::Other(why)) = error else { return false };
     format!("{why:?}").contains(OF_AUTHORITY)
 }
 
-/// Why a key cannot be used. The text goes on after its name.
+/// Why a key cannot be used, as the end of "cannot use the key PATH: ...".
 #[must_use]
 pub fn about_key(key: &[u8], error: &Error) -> String {
     match (unsupported_key(key), error) {
@@ -51,6 +52,7 @@ pub fn about_key(key: &[u8], error: &Error) -> String {
 pub fn about(error: &CertificateError) -> Option<String> {
     const NEW: &str = "distrilock cert host DIR HOST or distrilock cert client DIR NAME makes one that is right \
                        (docs/operating/tls.md)";
+    // rustls wraps some errors of webpki in `Other`, where only their debug text identifies them.
     let other = if let CertificateError::Other(why) = error { format!("{why:?}") } else { String::new() };
     let what = match error {
         _ if other.contains(OF_AUTHORITY) => {

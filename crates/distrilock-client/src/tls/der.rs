@@ -11,13 +11,13 @@ pub const SEQUENCE: u8 = 0x30;
 pub const OBJECT_IDENTIFIER: u8 = 0x06;
 /// Bytes that may be a structure of their own.
 pub const OCTET_STRING: u8 = 0x04;
-/// The version of a certificate (RFC 5280, section 4.1).
+/// The tag around the version of a certificate (RFC 5280, section 4.1).
 pub const VERSION: u8 = 0xa0;
 
 /// One element.
 #[derive(Clone, Copy, Debug)]
 pub struct Element<'a> {
-    /// Its class, form and number, which are one byte in all that certificates have.
+    /// Its tag. DER allows tags of several bytes, but certificates have none.
     pub tag: u8,
     /// Its content, without its tag and length.
     pub content: &'a [u8],
@@ -33,6 +33,7 @@ impl<'a> Iterator for Elements<'a> {
     type Item = Element<'a>;
 
     fn next(&mut self) -> Option<Element<'a>> {
+        // An element is a tag, a length and the content. A length below 0x80 is one byte.
         let [tag, first, after @ ..] = self.0 else { return None };
         let (length, after) = if *first < 0x80 {
             (usize::from(*first), after)

@@ -1,4 +1,5 @@
-//! Shows the command the certificates of a TLS connection. Not part of the library's interface.
+//! A hook through which the `distrilock` command sees the certificates of a TLS connection. It is
+//! not part of the library's interface.
 
 use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
@@ -17,7 +18,8 @@ pub struct Certificates<'a> {
     pub trusted: &'a [CertificateDer<'static>],
 }
 
-/// A function that is called after each handshake. Its bounds keep the auto traits of the builder.
+/// A function that is called after each handshake. The client's builder stores it, and stays
+/// `Send`, `Sync` and unwind safe only because of these bounds.
 #[derive(Clone)]
 pub struct Observer(pub Arc<dyn Fn(&Certificates<'_>) + Send + Sync + UnwindSafe + RefUnwindSafe>);
 

@@ -1,4 +1,5 @@
-//! TLS of a client: whom it trusts, who it is, and what goes wrong between it and a server.
+//! The client's side of TLS: loads the authorities that it trusts and its own certificate, does the
+//! handshake, and explains failures.
 
 mod binary;
 #[doc(hidden)]
@@ -40,6 +41,7 @@ pub(crate) struct TlsFiles {
     pub(crate) authorities: Option<PathBuf>,
     /// This client's certificate, and its key.
     pub(crate) own: Option<(PathBuf, PathBuf)>,
+    /// Called with the certificates after each handshake.
     pub(crate) observer: Option<Observer>,
 }
 
@@ -83,6 +85,8 @@ impl TlsFiles {
         let verifier = Verifier { inner: inner.map_err(|error| unusable(error.to_string()))?, trusted };
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let config = config.map_err(|error| failed(error.to_string()))?;
+        // rustls calls every custom verifier dangerous. Ours is its own, with the one exception
+        // that `own_authority` describes.
         let config = config.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
         let mut config = match &self.own {
             None => config.with_no_client_auth(),
@@ -99,11 +103,12 @@ impl TlsFiles {
         Ok(config)
     }
 
-    /// The authorities of servers, and those of them that the client was given.
+    /// Returns all authorities to trust, and separately those from a file that the user named
+    /// (`ca`, or else `SSL_CERT_FILE`). `ca` replaces the system's authorities.
     fn roots(&self) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), ServerError> {
         let mut roots = RootCertStore::empty();
-        // A file that is named counts whole, whereas rustls-native-certs leaves out what it cannot
-        // read.
+        // rustls-native-certs also reads `SSL_CERT_FILE`, but skips what it cannot parse. We read
+        // the file too, so that a damaged block is an error.
         let by_variable = || env::var_os("SSL_CERT_FILE").map(PathBuf::from).filter(|path| path.is_file());
         let named = self.authorities.clone().or_else(by_variable);
         let trusted = named.as_ref().map_or(Ok(Vec::new()), |path| certificates(path))?;
@@ -115,7 +120,7 @@ impl TlsFiles {
                 }
             }
             None => {
-                // Some of those that a system has are of no use to anybody.
+                // A system's store may have certificates that cannot be used. Skip those.
                 roots.add_parsable_certificates(trusted.iter().cloned());
                 roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
             }
@@ -154,7 +159,8 @@ pub(crate) fn disconnected(error: io::Error) -> DisconnectedError {
     }
 }
 
-/// What is wrong between client and server, and what to do, if it is about TLS.
+/// Explains a TLS error and what to do about it; `None` for any other I/O error. In the texts, "it"
+/// is the server.
 fn explain(error: &io::Error) -> Option<String> {
     let error = error.get_ref()?.downcast_ref::<Error>()?;
     Some(match error {

@@ -1,6 +1,7 @@
-//! Checks the certificate of a server. One that a client trusts by itself is taken although it is
-//! that of an authority: `openssl req -x509` makes such a certificate, and other TLS libraries take
-//! it, too.
+//! Verifies a server's certificate as rustls does, with one exception. rustls refuses an
+//! authority's certificate (CA:TRUE) as a server's. We accept it if the client was given that very
+//! certificate to trust: `openssl req -x509` makes such self-signed certificates, and other TLS
+//! libraries accept them.
 
 use std::sync::Arc;
 
@@ -31,6 +32,7 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, Error> {
         match self.inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
             Err(error) if is_of_authority(&error) && self.trusted.contains(end_entity) => {
+                // The dates have been checked (see `is_of_authority`), but the name has not.
                 verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
                 Ok(ServerCertVerified::assertion())
             }

@@ -1,11 +1,13 @@
-//! Files in PEM form (RFC 7468) or in DER, as people save them: certificates, keys and revocation
-//! lists.
+//! Reads certificates, keys and revocation lists from files in PEM form (RFC 7468) or in DER.
 //!
-//! A block that is commented out or indented is skipped, as by OpenSSL (`pem_comments`). Every
-//! other one counts, or the file is refused: a revocation list that is left out without a word lets
-//! somebody in, and an authority shuts somebody out. Markers therefore count after `cat` of a file
-//! without a newline at its end, and whatever an editor adds is skipped: byte order marks, the
-//! zeros of UTF-16, spaces, line ends of any kind, text around the blocks.
+//! A PEM file is a series of *blocks*: base64 between the markers `-----BEGIN LABEL-----` and
+//! `-----END LABEL-----`. A block that is commented out or indented is skipped, as by OpenSSL (see
+//! `pem_comments`). Any other block is either used, or the whole file is refused. Skipping it
+//! silently would do harm: a lost revocation list lets a revoked client in, and a lost authority
+//! shuts its clients out. Only blocks of unrelated kinds, such as parameters, are ignored.
+//!
+//! The reader tolerates what `cat` and editors do to a file: an END and a BEGIN on one line, byte
+//! order marks, UTF-16, spaces, line ends of any kind, and text around the blocks.
 
 use std::path::Path;
 
@@ -43,7 +45,7 @@ pub enum PemError {
         /// What is there instead, after a comma or a colon.
         why: String,
     },
-    /// A part of it would not count.
+    /// A part of it cannot be used, and must not be skipped.
     #[error("cannot be used: line {line}: {why}")]
     Part {
         /// The line, from 1.
@@ -54,7 +56,8 @@ pub enum PemError {
 }
 
 impl PemError {
-    /// What is wrong with the file at this path. A command that helps names the file.
+    /// The whole message for the file at `path`. Where it suggests a command, the path replaces the
+    /// placeholder `FILE`.
     #[must_use]
     pub fn of(&self, path: &Path) -> String {
         let path = path.to_string_lossy();
@@ -72,7 +75,7 @@ pub struct Contents {
     pub revocation_lists: Vec<CertificateRevocationListDer<'static>>,
     /// The keys that need no passphrase.
     pub keys: Vec<PrivateKeyDer<'static>>,
-    /// What else there is, for messages.
+    /// Descriptions of blocks that are recognised but of no use, for error messages.
     others: Vec<&'static str>,
 }
 
@@ -129,6 +132,8 @@ impl Contents {
         let text = without_disabled_blocks(&text);
         let mut contents = Self::default();
         let mut at = 0;
+        // Before anything was read, the message says that the file lacks what is wanted. Later, it
+        // says that only a part is bad.
         let failed = |contents: &Self, Flaw { at, why }: Flaw| {
             let line = line_of(&text, at);
             if contents.is_empty() {
@@ -164,7 +169,7 @@ impl Contents {
         Ok(contents)
     }
 
-    /// Adds what a block with this label has.
+    /// Adds the DER of a block to the list for its label.
     fn add(&mut self, label: &str, der: Vec<u8>) {
         match label {
             "CERTIFICATE" => self.certificates.push(der.into()),
@@ -173,6 +178,7 @@ impl Contents {
             "RSA PRIVATE KEY" => self.keys.extend(PrivateKeyDer::from_pem(SectionKind::RsaPrivateKey, der)),
             "EC PRIVATE KEY" => self.keys.extend(PrivateKeyDer::from_pem(SectionKind::EcPrivateKey, der)),
             "ENCRYPTED PRIVATE KEY" => self.others.push(PASSPHRASE),
+            // The only label left is "CERTIFICATE REQUEST", from `form_of`.
             _ => self.others.push(REQUEST),
         }
     }
@@ -182,7 +188,8 @@ impl Contents {
         certificates.is_empty() && revocation_lists.is_empty() && keys.is_empty() && others.is_empty()
     }
 
-    /// The error if it has nothing of the wanted kind: it says what there is.
+    /// The error for a file that has nothing of the `wanted` kind. It says what the file has
+    /// instead.
     #[must_use]
     pub fn without(&self, wanted: &'static str, file: &[u8]) -> PemError {
         let why = if file.is_empty() {
@@ -208,7 +215,8 @@ impl Contents {
         match block.label.as_str() {
             "CERTIFICATE" | "X509 CERTIFICATE" => self.add("CERTIFICATE", whole(block, SectionKind::Certificate)?),
             "X509 CRL" => self.add("X509 CRL", whole(block, SectionKind::Crl)?),
-            // RFC 1421, section 4.6.1.1: how OpenSSL wrote keys with a passphrase for long.
+            // OpenSSL's older form of a key with a passphrase has the usual label, and the header
+            // "Proc-Type: 4,ENCRYPTED" in its body (RFC 1421, section 4.6.1.1).
             "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" if find(block.body, b"ENCRYPTED").is_some() => {
                 self.others.push(PASSPHRASE);
             }
@@ -261,7 +269,8 @@ fn next_block<'a>(text: &'a [u8], at: &mut usize) -> Result<Option<Block<'a>>, F
     Ok(Some(Block { label, body, at: body_at }))
 }
 
-/// What a marker says, and where it ends.
+/// Reads the label of a marker from `at` on. Returns it in upper case, with the offset after the
+/// closing dashes; `None` if these are not on the same line.
 fn label(text: &[u8], at: usize) -> Option<(String, usize)> {
     let bytes = find(&text[at..], DASHES)?;
     let label = str::from_utf8(&text[at..at + bytes]).ok().filter(|label| !label.contains(['\r', '\n']))?;
@@ -284,7 +293,8 @@ fn no_stray_line(text: &[u8], from: usize, to: usize) -> Result<(), Flaw> {
     Ok(())
 }
 
-/// What a block has, if that is one whole structure.
+/// Decodes a block, and checks that its DER is exactly one element. Lost lines of base64 can still
+/// decode, but then the length is wrong.
 fn whole(block: &Block<'_>, kind: SectionKind) -> Result<Vec<u8>, Flaw> {
     let der = decoded(block, kind)?;
     if Elements(&der).next().is_none_or(|whole| whole.whole.len() != der.len()) {
@@ -303,7 +313,7 @@ fn decoded(block: &Block<'_>, kind: SectionKind) -> Result<Vec<u8>, Flaw> {
     while let [byte, after @ ..] = rest {
         rest = after;
         match byte {
-            // Variables and YAML have line ends written out.
+            // Text from a variable or from YAML may have a backslash and `n` or `r` for a line end.
             b'\\' if matches!(after, [b'n' | b'r', ..]) => rest = &after[1..],
             _ if is_base64(*byte) => body.push(*byte),
             _ if byte.is_ascii_whitespace() => {}
@@ -314,7 +324,8 @@ fn decoded(block: &Block<'_>, kind: SectionKind) -> Result<Vec<u8>, Flaw> {
             }
         }
     }
-    // rustls decodes keys in constant time, which needs its own form.
+    // rustls decodes keys in constant time, but only from PEM. So wrap the cleaned base64 in
+    // markers again.
     let label: &[u8] = match kind {
         SectionKind::Certificate => b"CERTIFICATE",
         SectionKind::Crl => b"X509 CRL",

@@ -1,14 +1,22 @@
-//! Blocks of a PEM file that somebody has switched off. For OpenSSL a block begins only where a
-//! line begins with its marker (`get_name` in crypto/pem/pem_lib.c), so administrators take an
-//! authority out by a `#` or a space before it. What nobody does on purpose switches nothing off: a
-//! byte order mark, a missing newline between blocks, or the indentation of a whole text.
+//! Removes the blocks of a PEM file that somebody has switched off. For OpenSSL a block begins only
+//! where a line begins with its marker (`get_name` in crypto/pem/pem_lib.c), so administrators
+//! disable an authority by putting `#` or a space before it. But text can also get there by
+//! accident, and must then not disable the block:
+//!
+//! | before `-----BEGIN` | the block |
+//! |---|---|
+//! | nothing, or a byte order mark | is kept |
+//! | the END marker of the previous block, after `cat` | is kept |
+//! | indentation, `NAME="` or `\n`, as in pasted text | is kept, unless another block of its kind begins a line; a revocation list is always kept |
+//! | `>`, also on the next line, as in a mail | is kept, and `pem` then refuses the file |
+//! | anything else, such as `#` | is removed |
 
 use std::collections::HashSet;
 
 const BEGIN: &[u8] = b"-----BEGIN ";
 const END: &[u8] = b"-----END ";
 
-/// Those of UTF-8 and UTF-16.
+/// The byte order marks of UTF-8 and UTF-16.
 const BYTE_ORDER_MARKS: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
 
 /// The text with empty lines in place of the blocks that are switched off, and with LF at the end
@@ -16,6 +24,7 @@ const BYTE_ORDER_MARKS: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"]
 pub(crate) fn without_disabled_blocks(text: &[u8]) -> Vec<u8> {
     let text = plain(text);
     let mut lines: Vec<&[u8]> = text.split(|byte| *byte == b'\n').collect();
+    // The kinds of block that begin at the very start of a line somewhere in the file.
     let unindented: HashSet<Vec<u8>> = lines.iter().filter_map(|line| line.strip_prefix(BEGIN)).map(kind).collect();
     // Whether the current line is inside a block that is switched off.
     let mut is_off = false;
@@ -33,16 +42,19 @@ pub(crate) fn without_disabled_blocks(text: &[u8]) -> Vec<u8> {
         let kind = kind(&line[begin + BEGIN.len()..]);
         // The previous block ends on this line, because its file had no final newline.
         let is_joined = line.starts_with(END) || !is_off && offsets_of(lead, END).next().is_some();
-        // Indentation switches a block off only beside an unindented one of its kind. A revocation
-        // list that is left out lets somebody in, so only a comment does that.
+        // If all blocks of a kind are indented, the text was pasted that way. If another is not,
+        // this one was indented on purpose. A lost revocation list would let revoked clients in, so
+        // indentation never switches one off.
         let is_pasted = is_pasted(lead) && (kind == b"CRL" || !unindented.contains(&kind));
-        // A block that is quoted from a mail is refused for its body.
+        // Keep a block that is quoted from a mail. The `>` in its body then causes an error, which
+        // is better than skipping it silently.
         let is_quoted = lead.starts_with(b">") && lines.get(number + 1).is_some_and(|next| next.starts_with(b">"));
         if lead.is_empty() || is_joined || is_pasted || is_quoted {
             is_off = false;
         } else {
             lines[number] = b"";
-            // The block goes on unless it also ends on this line.
+            // The block goes on unless an END follows the last BEGIN of this line. `None`, for no
+            // END, is less than any offset.
             is_off = offsets_of(line, END).last() < offsets_of(line, BEGIN).last();
         }
     }
@@ -74,7 +86,7 @@ fn is_pasted(lead: &[u8]) -> bool {
         || matches!(lead, [.., b'\\', b'n' | b'r']) && !lead.contains(&b'#')
 }
 
-/// The last word of the label with which this begins: CERTIFICATE, KEY, CRL.
+/// The last word of a label, in upper case: `RSA PRIVATE KEY-----` gives `KEY`.
 fn kind(label: &[u8]) -> Vec<u8> {
     let label = label.split(|byte| *byte == b'-').next().unwrap_or_default().trim_ascii();
     label.rsplit(|byte| *byte == b' ').next().unwrap_or_default().to_ascii_uppercase()
