@@ -1,6 +1,9 @@
 //! Bytes to messages and back, without a socket. A [`Codec`] is the state of one connection: its
 //! framing (lines, a gob stream, WebSocket frames), and the version of the protocol that its peer
 //! speaks.
+//!
+//! Version 0.1 is the protocol of *the original*, the distrilock that was written in Go. It comes
+//! as [`gob`] or as JSON. Version 1 is always JSON.
 
 use std::io::BufRead;
 
@@ -76,8 +79,8 @@ pub struct Codec {
 pub(crate) enum Framing {
     /// A byte stream whose first bytes have not come yet.
     Unknown,
-    /// JSON, one object per line. The first `searched` bytes of the current line have no LF.
-    /// `begun` says that an object has come.
+    /// JSON, one object per line. The first `searched` bytes of the current line are known to have
+    /// no LF. `begun` says that a line has started with `{`.
     Lines { searched: usize, begun: bool },
     /// The original's stream, and whether the definitions of the replies have been sent.
     Gob { decoder: Box<gob::Decoder>, defined: bool },
@@ -131,6 +134,8 @@ impl Codec {
                 *searched = 0;
                 within_limit(end)?;
                 let line = input[..end].trim_ascii();
+                // The first line that is not empty must be an object, or the peer is not a client
+                // at all (see `Violation::NotJson`). Later bad lines are only refused.
                 if line.starts_with(b"{") {
                     *begun = true;
                 }
@@ -165,6 +170,8 @@ impl Codec {
         }
     }
 
+    /// Reads a binary WebSocket message. As in the original, one that is not a request gets no
+    /// reply.
     fn binary(&mut self, bytes: &[u8]) -> Incoming {
         self.dialect = Dialect::GobWebSocket;
         match gob::decode_message(bytes, FRAME_BYTES_MAX) {
@@ -173,9 +180,16 @@ impl Codec {
         }
     }
 
-    /// Determines the version of a JSON object from its members: `op` makes it version 1. The
-    /// original's WebSocket clients get no answer to anything that is not JSON, and their empty
-    /// object is a request.
+    /// Reads a line or a text message, and decides which version it is. A WebSocket peer that has
+    /// not used version 1 may be a client of the original, and is treated as the original would
+    /// treat it:
+    ///
+    /// | the text | from such a peer | from any other |
+    /// |---|---|---|
+    /// | has the member `op` | version 1 | version 1 |
+    /// | sets a member of version 0.1 | version 0.1 | version 0.1 |
+    /// | sets none, like `{}` | version 0.1, all zero | rejected as version 1 |
+    /// | cannot be decoded | no reply | rejected as version 1 |
     fn text(&mut self, text: &[u8]) -> Incoming {
         if text.trim_ascii().is_empty() {
             return Incoming::Nothing;
@@ -212,6 +226,8 @@ impl Codec {
                 }
                 gob::encode_reply(reply, out);
             }
+            // `true` makes a text message, `false` a binary one. Each binary message is a gob
+            // stream of its own, so it repeats the definitions.
             (Framing::WebSocket(socket), Form::Json) => socket.send(true, out, |out| v0::encode_json(reply, out)),
             (Framing::WebSocket(socket), _) => socket.send(false, out, |out| {
                 out.extend_from_slice(&gob::REPLY_DEFINITIONS);
@@ -221,7 +237,8 @@ impl Codec {
         }
     }
 
-    /// Appends a reply or an event of version 1. A gob stream has no room for one.
+    /// Appends a reply or an event of version 1. On a gob stream, which cannot carry one, it
+    /// appends nothing.
     pub fn send_v1(&mut self, message: &impl Serialize, out: &mut Vec<u8>) {
         self.send_text(out, |out| write_v1(message, out));
     }
@@ -247,7 +264,7 @@ impl Codec {
         }
     }
 
-    /// Appends what the framing sends at the end of a session, with the reason.
+    /// Ends a session on WebSocket with a close frame. Other framings send nothing.
     pub fn end(&mut self, end: CloseCode, reason: &str, out: &mut Vec<u8>) {
         if let Framing::WebSocket(socket) = &mut self.framing {
             socket.close(end, reason, out);
@@ -273,10 +290,12 @@ fn write_v1(message: &impl Serialize, out: &mut Vec<u8>) {
 }
 
 impl Framing {
-    /// No gob stream begins like text: its first message is a type definition, and the first byte
-    /// of that is 0xF8 or more, or it is ASCII and the second byte is not. Other first bytes, such
-    /// as those of a byte order mark, are those of wrong text. `None` means that there are too few
-    /// bytes to tell.
+    /// Chooses the framing from a connection's first bytes; `None` if there are too few to tell.
+    ///
+    /// A gob stream begins with the length of a type definition, and then the type's id. A long
+    /// length starts with a byte of 0xF8 or more. A short one looks like ASCII, but the id after it
+    /// starts with a byte beyond ASCII. Any other first byte beyond ASCII, such as that of a byte
+    /// order mark, is taken for text, and refused there.
     fn of(input: &[u8]) -> Option<Self> {
         let gob = match input {
             [] => return None,
@@ -293,11 +312,12 @@ impl Framing {
     }
 }
 
-/// Where the first line ends.
+/// The offset of the first LF, if there is one.
 fn line_end(mut bytes: &[u8]) -> Option<usize> {
     // The standard library searches many bytes at a time.
     let whole = bytes;
     let line = bytes.skip_until(b'\n').expect("reading from memory does not fail");
+    // `skip_until` counts the LF, and also stops at the end of the bytes without one.
     line.checked_sub(1).filter(|end| whole[*end] == b'\n')
 }
 

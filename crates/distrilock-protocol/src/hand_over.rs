@@ -15,6 +15,8 @@ pub struct HandedCodec {
     dialect: Dialect,
 }
 
+/// [`Framing`] in a form that can be serialized. `searched` only saves work, and starts again at 0.
+/// Of a WebSocket, only a message that has partly come is kept.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum HandedFraming {
     Unknown,

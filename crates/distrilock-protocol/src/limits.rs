@@ -24,7 +24,7 @@ pub const HELLO_HOST_BYTES_MAX: usize = 64;
 /// The most names in `host_names`: a host has one for each domain that it is in.
 pub const HOST_NAMES_MAX: usize = 16;
 
-/// The longest of them: a domain name has 255 bytes at most (RFC 1035, 2.3.4).
+/// The longest name in `host_names`: a domain name has 255 bytes at most (RFC 1035, 2.3.4).
 pub const HOST_NAME_BYTES_MAX: usize = 255;
 
 /// The longest `command` of a hello: enough to tell one job from another. The client shortens a
@@ -53,7 +53,7 @@ pub const LIST_LOCKS_MAX: usize = 256;
 /// Patterns in `runs_of`. The daemon compares each with the names of all records.
 pub const LIST_PATTERNS_MAX: usize = 16;
 
-/// The length of one of them.
+/// The length of one pattern in `runs_of`.
 pub const LIST_PATTERN_BYTES_MAX: usize = 255;
 
 /// Holders, or waiters, of a lock in one reply to `list` or `peek`.
@@ -67,8 +67,8 @@ pub const SLOTS_MAX: u16 = 1024;
 /// into a message.
 pub const LOCKS_PER_REQUEST_MAX: usize = 64;
 
-/// The highest priority of a request, and with a minus the lowest. The highest goes before ordinary
-/// requests that have waited for up to 16 hours.
+/// Priorities range from minus this to this. By [`PRIORITY_STEP_MS`], the highest goes before
+/// requests of priority 0 that have waited for up to 16 hours.
 pub const PRIORITY_MAX: i8 = 100;
 
 /// A waiting request rises by one priority in this time, in milliseconds, so that nobody waits for
@@ -112,13 +112,14 @@ pub const HOST_BYTES_MAX: usize = 255;
 /// The longest reason of a pause: a sentence.
 pub const PAUSE_REASON_BYTES_MAX: usize = 256;
 
-/// The identities that may pass one pause, together: a team. Each refusal and list repeats them.
+/// The total length of the identities that one pause allows to pass: enough for a team, and short,
+/// since each refusal and list repeats them.
 pub const ALLOW_BYTES_MAX: usize = 512;
 
 /// One member with its labels, or the hosts of one name, as JSON: each has to fit into a message.
 pub const NAME_SETTINGS_BYTES_MAX: usize = 48 * 1024;
 
-/// How many slots or members of a pool one request may take: all of the largest.
+/// How many slots or members of a pool one request may take: the whole of the largest pool.
 pub const POOL_TAKE_MAX: u32 = POOL_SIZE_MAX;
 
 /// The most bytes in the keys and values of a request's `where`: every waiter keeps them, and lists

@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 /// limits.h).
 pub const NAME_BYTES_MAX: usize = 251;
 
-/// Whether names can have each byte.
+/// For each byte, whether a name may contain it.
 const IN_NAMES: [bool; 256] = {
     let mut table = [false; 256];
     let mut byte = 0;
@@ -33,13 +33,16 @@ impl Ord for LockName {
     fn cmp(&self, other: &Self) -> Ordering {
         let one = self.0.as_bytes();
         let other = other.0.as_bytes();
-        // Eight bytes are compared at a time. The last word may overlap the one before it.
+        // Compare the common length in words of eight bytes. `last` is where its last word begins,
+        // which may overlap the word before. Shorter names are compared byte by byte.
         let Some(last) = one.len().min(other.len()).checked_sub(8) else { return one.iter().cmp(other) };
         let word = |bytes: &[u8], at: usize| bytes[at..].first_chunk().copied().map(u64::from_be_bytes);
         let mut at = 0;
         while at < last && word(one, at) == word(other, at) {
             at = last.min(at + 8);
         }
+        // The first words that differ decide: big-endian numbers sort like their bytes. If none
+        // differ, the shorter name comes first.
         (word(one, at), one.len()).cmp(&(word(other, at), other.len()))
     }
 }
@@ -117,8 +120,10 @@ impl LockName {
         &self.0
     }
 
-    /// The last of all names that come before this one, in the order of their bytes: a list of what
-    /// comes after it begins with this one. `None` for the first name.
+    /// The greatest valid name below this one, in the order of their bytes. Listing the names
+    /// `after` it therefore starts with this one. Returns `None` for `-`, the least of all names.
+    ///
+    /// The predecessor of `a-` is `a`. That of `b` is `azzz...`, padded to the longest length.
     #[must_use]
     pub fn predecessor(&self) -> Option<Self> {
         const FIRST: u8 = b'-';
@@ -133,7 +138,8 @@ impl LockName {
             b'a' => [rest, b"_"].concat(),
             other => [rest, &[other - 1]].concat(),
         };
-        // A name with a lower last byte stays lower, however it continues.
+        // If the last byte was lowered, the name stays lower however it continues, so pad it with
+        // the highest byte. If that byte was dropped, any padding would make it too high.
         let padding = if *last == FIRST { 0 } else { NAME_BYTES_MAX - before.len() };
         Self::parse(&[&before[..], LAST.repeat(padding).as_bytes()].concat()).ok()
     }

@@ -39,13 +39,16 @@ impl Member {
 /// Compares names as people do, with `rig2` before `rig10`.
 #[must_use]
 pub fn natural_order(one: &str, other: &str) -> Ordering {
-    /// Each byte alone, except that a number is its length and then its digits.
+    /// Splits a name into sort keys: one for each run of digits, and one for each other byte. A
+    /// number sorts among bytes like `0`, and among numbers by how many digits it has without
+    /// leading zeros, and then by those digits.
     fn parts(name: &str) -> impl Iterator<Item = (u8, usize, &[u8])> {
         name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() && b.is_ascii_digit()).map(|part| {
             let digits = &part[part.iter().take_while(|byte| **byte == b'0').count()..];
             (if part[0].is_ascii_digit() { b'0' } else { part[0] }, digits.len(), digits)
         })
     }
+    // Names that differ only in leading zeros are ordered by their bytes.
     parts(one).cmp(parts(other)).then_with(|| one.cmp(other))
 }
 
@@ -56,8 +59,8 @@ pub fn labels_text(labels: &Labels) -> String {
     crate::selector::describe(labels).unwrap_or_else(plain)
 }
 
-/// How much of a pool a request takes. It is packed so that a claim on any other lock is no larger
-/// for it.
+/// How much of a pool a request takes. It is aligned to two bytes, like the other variants of
+/// [`Extent`](crate::want::Extent), so that pools do not make that enum larger for every lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(Rust, packed(2))]
 pub struct Take(u32);
@@ -123,7 +126,8 @@ pub struct PoolUse {
 }
 
 impl PoolUse {
-    /// How many of its members in use one daemon names: it copies them while others wait.
+    /// The most members in use that one daemon names. It is limited because other requests wait
+    /// while the daemon copies the names.
     pub const NAMED_MAX: usize = 1024;
 
     /// Counts a holder.
@@ -189,8 +193,8 @@ impl<S: Into<Box<[u16]>>> From<S> for Taken {
     }
 }
 
-/// A list, or an object for a pool. A release without pools thus refuses to take over the holder of
-/// one, whose locks it would not understand.
+/// Writes slots as a list, and a part of a pool as an object. A release without pools expects a
+/// list, so it refuses a hand-over with the holder of a pool, whose locks it would not understand.
 impl Serialize for Taken {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {

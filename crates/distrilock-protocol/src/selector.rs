@@ -11,6 +11,9 @@
 //! | `@except` | the names of members to leave out, with commas |
 //! | `1/KEY` to `8/KEY` | one of the above, for one kind of member in a request for several kinds |
 //! | `1/@take` to `8/@take` | how many of that kind; `take` is their sum |
+//!
+//! For example, `"take":3` with `{"1/board":"rpi4","1/@take":"2","2/@member":"a,b","2/@take":"1"}`
+//! asks for two members with `board=rpi4`, and for one of `a` and `b`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -65,11 +68,14 @@ impl Selector {
     /// # Errors
     /// The first thing that is wrong with `where`.
     pub fn parse(take: u32, conditions: &Labels) -> Result<Vec<Self>, SelectorError> {
+        // Either all keys have the number of a kind, or none has, and there is only one kind.
         let is_numbered = conditions.keys().any(|key| numbered(key).is_some());
         let mut kinds = if is_numbered { Vec::new() } else { vec![Self::new(take)] };
         for (key, value) in conditions {
             let split = if is_numbered { numbered(key) } else { Some((1, key.as_str())) };
             let (number, key) = split.filter(|it| (1..=KINDS_MAX).contains(&it.0)).ok_or(SelectorError::Kinds)?;
+            // A new kind takes 0 until its `@take` is read. If that is missing, it is refused
+            // below.
             kinds.resize(kinds.len().max(number), Self::new(0));
             let kind = &mut kinds[number - 1];
             match key {
@@ -142,8 +148,10 @@ impl fmt::Display for Selector {
     }
 }
 
-/// A `where` for people, unless it is not valid.
+/// Describes a `where` for people. Returns `None` if it is not valid, or has no conditions.
 pub(crate) fn describe(conditions: &Labels) -> Option<String> {
+    // `parse` needs the request's `take`, which is not known here. Use one that fits: the sum of
+    // the kinds, or 1 if there is only one kind.
     let takes = conditions.iter().filter(|(key, _)| key.ends_with(TAKE)).filter_map(|(_, take)| take.parse().ok());
     match &Selector::parse(takes.fold(0, u32::saturating_add).max(1), conditions).ok()?[..] {
         [kind] if kind.is_any() => None,

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::limits::{PRIORITY_MAX, PRIORITY_STEP_MS};
 use crate::pool::Take;
 
-/// What each priority above [`PRIORITY_MAX`] counts for, in milliseconds: half a year, which nobody
-/// waits.
+/// The head start in [`rank`] for each priority above [`PRIORITY_MAX`], in milliseconds. Only
+/// [`nested_priority`] is that high. It is about half a year, so no time of waiting makes up for
+/// it.
 const NESTED_STEP_MS: i64 = 1 << 34;
 
 /// How a lock is held.
@@ -23,12 +24,13 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// As a pool. To the lock file that is a number of slots, one that no request can name: daemons
-    /// of every release thus see that it disagrees with theirs.
+    /// The mode of a pool. In the lock file it appears as a lock with 0 slots, which no request can
+    /// ask for. Daemons of every release, even those without pools, thus see that it disagrees with
+    /// their own mode.
     pub const POOL: Self = Self::Slots(0);
 
-    /// Whether a name can never be in both modes. A name is either shared or has a fixed number of
-    /// slots.
+    /// Whether requests in these two modes contradict each other about what the name is: shared, or
+    /// a lock with a certain number of slots. An exclusive request fits any name.
     #[must_use]
     pub fn disagrees_with(self, other: Self) -> bool {
         self != other && self != Self::Exclusive && other != Self::Exclusive
@@ -94,14 +96,15 @@ impl From<Mode> for Extent {
     }
 }
 
-/// A run of a job that is to be remembered under a name.
+/// A run of a job that is to be remembered under a name. Two special values record no run: see
+/// [`Self::asking_for`] and [`Self::is_forgotten`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Run {
     /// How long ago it began, in milliseconds.
     pub age_ms: u32,
     /// The time between runs, in milliseconds; 0 if unknown.
     pub period_ms: u64,
-    /// How it goes, if others are to be shown that.
+    /// Whether it has begun or ended, if the client reports that for others to see.
     pub state: Option<RunState>,
     /// Whether the next run is due only a period after this one. Otherwise it is only shown.
     pub counts: bool,
@@ -126,7 +129,7 @@ impl Run {
         Self { counts: false, job: Some(job), ..Self::new(0, 0) }
     }
 
-    /// Whether it means that no run is to be remembered any more.
+    /// Whether this is the special value that erases the record of the last run: the largest age.
     #[must_use]
     pub fn is_forgotten(&self) -> bool {
         self.age_ms == u32::MAX
@@ -165,29 +168,37 @@ pub struct Want {
     pub fence: bool,
     /// How far it goes before other requests that wait: see [`rank`].
     pub priority: i8,
-    /// Whether the grant only reserves the lock: its request waits for other locks, too. Only the
-    /// daemon says so.
+    /// Whether the grant only reserves the lock, because its request goes on to wait for other
+    /// locks. The daemon sets this; a client cannot.
     pub reserves: bool,
     /// Whether a request for several locks tries this one first, and never waits for it.
     pub no_wait: bool,
 }
 
-/// The order of waiting requests, the lowest first: a request with a priority counts as one that
-/// came earlier. All of them rise at the same rate, so their order never changes while they wait.
+/// The position in the queue of a request that came at `since_ms`; the lowest goes first. Each
+/// level of priority counts as having come [`PRIORITY_STEP_MS`] earlier, so priority 3 goes before
+/// requests of priority 0 that have waited for less than 30 minutes. A rank does not change while
+/// its request waits.
 #[must_use]
 pub fn rank(since_ms: u64, priority: i8) -> i64 {
+    // The levels above those that a client can ask for; 0 for any ordinary request.
     let nested = i64::from(priority.saturating_sub(PRIORITY_MAX).max(0));
     (-i64::from(priority) * PRIORITY_STEP_MS - nested * NESTED_STEP_MS).saturating_add_unsigned(since_ms)
 }
 
-/// The priority of a request that joins the hold of an enclosing session: above all that clients
-/// can ask for. Fewer slots go first, since a request for more may wait for that session's.
+/// The priority of a request that can hold a lock together with an *enclosing* session, one within
+/// whose job it runs. Other waiters may be waiting for that session, which waits for this request,
+/// so it has to go before all priorities that clients can ask for.
+///
+/// Among such requests, those for fewer slots go first, since a larger one may need the slots of
+/// the enclosing session.
 #[must_use]
 pub fn nested_priority(extent: Extent) -> i8 {
     (i8::MAX - i8::try_from(extent.slots()).unwrap_or(i8::MAX)).max(PRIORITY_MAX + 1)
 }
 
-/// Whether a request that came at this time has the rank of a [`nested_priority`].
+/// Whether `of_request`, the [`rank`] of a request that came at `since_ms`, results from a
+/// [`nested_priority`].
 #[must_use]
 pub fn is_nested_rank(of_request: i64, since_ms: u64) -> bool {
     of_request <= rank(since_ms, PRIORITY_MAX + 1)
@@ -211,7 +222,8 @@ impl From<Mode> for Want {
     }
 }
 
-/// A [`Want`] in the form in which one process of the daemon hands it to the next.
+/// A [`Want`] in the form in which one process of the daemon hands it to the next. `reserves` is
+/// not handed over, and reads back as false.
 #[derive(Serialize, Deserialize)]
 struct Written {
     mode: Mode,

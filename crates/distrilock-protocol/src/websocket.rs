@@ -17,8 +17,8 @@ use crate::violation::Violation;
 #[derive(Debug)]
 pub struct WebSocket {
     context: WebSocketContext,
-    /// The message whose first fragments have come, for the next process of the daemon. tungstenite
-    /// has it too, but does not show it.
+    /// A copy of the message whose first fragments have come, for a hand-over to the next process
+    /// of the daemon. tungstenite has that message too, but gives no access to it.
     partial: Option<Partial>,
 }
 
@@ -82,6 +82,8 @@ impl WebSocket {
     pub fn taken_over(partial: Option<Partial>) -> Self {
         let mut socket = Self::new();
         if let Some(Partial { text, payload }) = partial {
+            // tungstenite's state cannot be set, so feed it what has come as one first fragment. A
+            // client's frame must have a mask, and one of zeros leaves the payload as it is.
             let mut frame = Vec::new();
             let opcode = OpCode::Data(if text { Data::Text } else { Data::Binary });
             let header = FrameHeader { is_final: false, opcode, mask: Some([0; 4]), ..FrameHeader::default() };
@@ -118,8 +120,8 @@ impl WebSocket {
             self.close(CloseCode::Size, &violation.to_string(), out);
             return Err(violation);
         };
-        // tungstenite checks a control frame's length, the reserved bits and the mask along with
-        // the payload, which is short.
+        // Wait for the whole frame. tungstenite then makes the other checks: the length of a
+        // control frame, the reserved bits and the mask.
         let Some(frame) = input.get(..whole) else { return Ok(None) };
         self.record_fragment(&head, &frame[head_bytes..]);
         match self.context.read(&mut Exchange { frame, out: &mut *out }) {
@@ -129,10 +131,12 @@ impl WebSocket {
                 self.flush(out);
                 Ok(Some((whole, Frame::Closed)))
             }
+            // A ping or a pong. The flush sends the answer to a ping.
             Ok(_) => {
                 self.flush(out);
                 Ok(Some((whole, Frame::Nothing)))
             }
+            // The frame was a fragment, and tungstenite has tried to read the next one.
             Err(tungstenite::Error::Io(error)) if error.kind() == io::ErrorKind::WouldBlock => {
                 Ok(Some((whole, Frame::Nothing)))
             }
@@ -156,7 +160,8 @@ impl WebSocket {
         }
     }
 
-    /// Appends a message that `fill` writes.
+    /// Appends a message that `fill` writes: a text message if `text`, otherwise a binary one. Once
+    /// the connection is closing, it appends nothing.
     pub fn send(&mut self, text: bool, out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>)) {
         if !self.context.can_write() {
             return;
@@ -180,7 +185,8 @@ impl WebSocket {
 
     /// Appends a close frame.
     pub fn close(&mut self, code: CloseCode, reason: &str, out: &mut Vec<u8>) {
-        // A close frame has at most 125 bytes, two of them the code (RFC 6455, section 5.5).
+        // A close frame has at most 125 bytes, two of them the code (RFC 6455, section 5.5). So cut
+        // the reason to the whole characters that fit into 123.
         let fits = (0..=123).rev().find(|end| reason.is_char_boundary(*end)).unwrap_or_default();
         let reason = Utf8Bytes::from(&reason[..fits]);
         let frame = Some(CloseFrame { code, reason });

@@ -1,4 +1,6 @@
-//! The limits of a stream, and [`GobError`].
+//! The limits of a gob stream, and [`GobError`] for one that cannot be read further.
+//!
+//! "The original" is the distrilock that was written in Go, whose clients send gob.
 
 /// Type definitions of one stream. The original's clients send one.
 pub const DEFINITIONS_MAX: usize = 64;

@@ -5,6 +5,31 @@
 //! are read generically; they show how to skip the values of unknown fields. Replies have one fixed
 //! form.
 //!
+//! A value is a type id and a struct. Each field of a struct is preceded by a *delta*: its number
+//! minus that of the previous field, which starts at -1. Fields whose value is zero are left out,
+//! and a delta of 0 ends the struct. Version 0.1 has these two structs:
+//!
+//! | field | `LockRequest` | `LockResponse` |
+//! |---|---|---|
+//! | 0 | `VersionMajor` | the `LockRequest` that it answers |
+//! | 1 | `VersionMinor` | `Result` |
+//! | 2 | `Command` | `Reason` |
+//! | 3 | `LockName` | `IsLocked` |
+//!
+//! This is the reply to a successful acquire of `lock1`:
+//!
+//! ```text
+//! 12                 18 bytes follow
+//! ff 82              type 65: one byte follows, which is twice the id
+//! 01                 field 0, the request:
+//!   02 01              field 1, VersionMinor, is 1 (field 0 is zero, and left out)
+//!   01 02              field 2, Command, is 2
+//!   01 05 "lock1"      field 3, LockName, has 5 bytes
+//!   00                 end of the request
+//! 01 02              field 1, Result, is 2
+//! 00                 end of the reply
+//! ```
+//!
 //! The bytes are not trusted. An announced length is only ever compared with the number of bytes
 //! received, every step of a loop consumes a byte, and nesting has a fixed limit. So time and
 //! memory depend on the number of bytes received, not on their content.
@@ -54,6 +79,7 @@ pub fn split(input: &[u8], body_bytes_max: usize) -> Result<Option<Frame>, GobEr
     };
     let width = integer_width(first).ok_or(GobError::Length(first))?;
     let mut reader = Reader::new(input);
+    // The first byte is valid, so this fails only if the rest of the length has not come yet.
     let Ok(length) = reader.uint() else {
         return Ok(None);
     };
@@ -74,6 +100,7 @@ pub fn decode_message(bytes: &[u8], body_bytes_max: usize) -> Option<Request> {
     let mut decoder = Decoder::default();
     let mut rest = bytes;
     loop {
+        // A bad length and an incomplete message both mean no reply: no more bytes will come.
         let Frame { header, body } = split(rest, body_bytes_max).ok()??;
         let (message, after) = rest[header..].split_at(body);
         match decoder.message(message).ok()? {
@@ -87,8 +114,8 @@ pub fn decode_message(bytes: &[u8], body_bytes_max: usize) -> Option<Request> {
 /// Appends `reply` as one message of type 65 of [`REPLY_DEFINITIONS`].
 pub fn encode_reply(reply: &Reply<'_>, out: &mut Vec<u8>) {
     append_message(out, |out| {
-        // The version is 0.1 and the struct is always sent, so the first two deltas are always 1
-        // and 2.
+        // Every reply starts alike: type 65 (ff 82), field 0 (01), and in it `VersionMinor` (02),
+        // which is 1 (01).
         out.extend_from_slice(b"\xff\x82\x01\x02\x01");
         let mut delta = 1;
         append_uint_field(reply.command.into(), &mut delta, out);
@@ -105,6 +132,7 @@ pub fn encode_reply(reply: &Reply<'_>, out: &mut Vec<u8>) {
 /// Appends `request` as one message of type 65 of [`REQUEST_DEFINITION`].
 pub fn encode_request(request: &Request, out: &mut Vec<u8>) {
     append_message(out, |out| {
+        // Type 65.
         out.extend_from_slice(b"\xff\x82");
         let mut delta = 1;
         append_uint_field(request.major.into(), &mut delta, out);
@@ -130,6 +158,8 @@ pub fn decode_reply(body: &[u8]) -> Option<OwnedReply> {
         return None;
     }
     let mut next = 0;
+    // The numbers of the fields are in the table at the top. A reply without a valid `Result` is
+    // refused, so the `Failed` above is only a placeholder.
     let mut outcome = None;
     while let Some(index) = reader.field(&mut next).ok()? {
         match index {
@@ -144,7 +174,7 @@ pub fn decode_reply(body: &[u8]) -> Option<OwnedReply> {
     Some(reply)
 }
 
-/// The part of a reply that repeats the request.
+/// Reads the `LockRequest` inside a reply. Its version (fields 0 and 1) is not needed.
 fn decode_echo(reader: &mut Reader<'_>, reply: &mut OwnedReply) -> Option<()> {
     let mut next = 0;
     while let Some(index) = reader.field(&mut next).ok()? {
@@ -160,6 +190,7 @@ fn decode_echo(reader: &mut Reader<'_>, reply: &mut OwnedReply) -> Option<()> {
 
 /// Appends what `body` appends, prefixed by its length.
 fn append_message(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
+    // Most lengths take one byte, so reserve one, and make more room afterwards if need be.
     let start = out.len();
     out.push(0);
     body(out);
@@ -174,7 +205,8 @@ fn append_message(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
     }
 }
 
-/// Appends a field. A zero is not sent: the delta of the next field grows instead.
+/// Appends a field after its `delta`, and sets `delta` for the next field. A zero is not sent:
+/// `delta` grows by one instead.
 fn append_uint_field(number: u64, delta: &mut u8, out: &mut Vec<u8>) {
     if number == 0 {
         *delta += 1;
@@ -184,6 +216,7 @@ fn append_uint_field(number: u64, delta: &mut u8, out: &mut Vec<u8>) {
     append_uint(number, out);
 }
 
+/// Appends a string field, which is its length and then its bytes. An empty one is not sent.
 fn append_bytes_field(bytes: &[u8], delta: &mut u8, out: &mut Vec<u8>) {
     append_uint_field(bytes.len() as u64, delta, out);
     out.extend_from_slice(bytes);

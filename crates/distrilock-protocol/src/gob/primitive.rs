@@ -1,4 +1,13 @@
-//! The elements of gob: integers, bytes with a length, type ids, and field numbers.
+//! Reads and writes the elements of gob: integers, bytes with a length, type ids, and field
+//! numbers.
+//!
+//! | element | encoding | example |
+//! |---|---|---|
+//! | unsigned, below 128 | one byte | 7 is `07` |
+//! | other unsigned | minus the number of bytes, then the bytes, highest first | 256 is `fe 01 00` |
+//! | signed | as unsigned: shifted left by one, and inverted if negative | 65 is `ff 82`, -65 is `ff 81` |
+//! | bytes | their number as unsigned, then the bytes | "a" is `01 61` |
+//! | field number | as unsigned, the *delta* from the previous field; 0 ends the struct | |
 
 /// The bytes do not match the type, or end too early.
 pub(super) struct CutError;
@@ -59,7 +68,8 @@ impl<'a> Reader<'a> {
     }
 
     /// The index of a struct's next field, or `None` at the end of the struct. As in Go, the end of
-    /// the message also ends it. `next` is the index that a delta of 1 means.
+    /// the message also ends it. `next` is the index after the previous field: start it at 0, and
+    /// this function advances it.
     pub(super) fn field(&mut self, next: &mut usize) -> Result<Option<usize>, CutError> {
         if self.is_empty() {
             return Ok(None);
@@ -83,6 +93,7 @@ pub(super) fn append_uint(number: u64, out: &mut Vec<u8>) {
         return;
     }
     let zeros = bytes.iter().take_while(|byte| **byte == 0).map(|_| 1).sum::<u8>();
+    // 0xf8 is -8 as a byte, so this is minus the number of bytes that follow.
     out.push(0xf8 + zeros);
     out.extend_from_slice(&bytes[usize::from(zeros)..]);
 }

@@ -1,5 +1,9 @@
-//! The messages of a stream: definitions are kept, and values become requests. Everything else in a
-//! value is skipped.
+//! [`Decoder`] reads the messages of a client's gob stream. It keeps type definitions, and turns
+//! values into requests.
+//!
+//! Most of this file skips fields that a request does not have, as Go's decoder does. They can be
+//! of any type, and gob does not say how long a value is, so each has to be walked by its
+//! definition.
 
 use std::mem;
 
@@ -50,6 +54,7 @@ impl Decoder {
             return self.value_message(&joined, replayed);
         }
         let mut reader = Reader::new(body);
+        // A value starts with the id of its type, and a definition with the negated id.
         let id = reader.int().map_err(|CutError| GobError::TypeId)?;
         if id >= 0 {
             return self.value_message(body, 0);
@@ -61,6 +66,8 @@ impl Decoder {
         Ok(if self.define(id, definition)? { Decoded::Definition } else { Decoded::Unanswered })
     }
 
+    /// Reads a value. One that was suspended is read again from its start: the first `replayed`
+    /// bytes of `body` are then from earlier messages.
     fn value_message(&mut self, body: &[u8], replayed: usize) -> Result<Decoded, GobError> {
         let mut value = Value { decoder: self, reader: Reader::new(body), replayed };
         match value.request() {
@@ -138,7 +145,8 @@ impl From<GobError> for Stop {
 struct Value<'a> {
     decoder: &'a mut Decoder,
     reader: Reader<'a>,
-    /// How many bytes at the start were read before, so that their definitions are known.
+    /// How many bytes at the start come from earlier messages. The definitions in them have been
+    /// added already, and must not be added twice.
     replayed: usize,
 }
 
@@ -206,8 +214,9 @@ impl Value<'_> {
         }
     }
 
-    /// Skips a value of each of the types `ids`, `count` times. An empty struct would consume
-    /// nothing at the end of the message, so the end is checked for before each one.
+    /// Skips `count` elements, each of which has one value for each type in `ids`. At the end of
+    /// the message a struct is skipped without consuming a byte, so a huge `count` would loop for
+    /// long unless the end is refused.
     fn skip_elements(&mut self, count: u64, ids: &[i32], depth: usize) -> Result<(), Stop> {
         for _ in 0..count {
             for &id in ids {
@@ -247,12 +256,15 @@ impl Value<'_> {
                 return Err(Stop::Refused);
             }
             if self.reader.is_empty() {
+                // The value goes on in the next message. Keep only the bytes before this
+                // definition, which has been added.
                 return Err(Stop::Suspended { at });
             }
-            // The length of what follows the definition, which matters only to streams.
+            // Skip the length of what follows the definition.
             self.reader.uint()?;
         };
         self.reader.uint()?;
+        // That was the length of the value. Gob puts a 0 before any value that is not a struct.
         let is_struct = matches!(self.decoder.type_of(id), Some(Type::Struct { .. }));
         if !is_struct && self.reader.uint()? != 0 {
             return Err(Stop::Refused);

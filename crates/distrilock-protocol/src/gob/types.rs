@@ -1,4 +1,15 @@
-//! Type definitions: what a stream says about its values, reduced to the part that is needed.
+//! Reads gob's type definitions, and keeps what is needed to read a request or to skip a value.
+//!
+//! A definition is itself a gob struct, Go's `wireType`. Exactly one of its fields is set. That
+//! field's number is the kind of type, and its value is a struct that describes the type:
+//!
+//! | kind | field 0 | field 1 | field 2 |
+//! |---|---|---|---|
+//! | array | name and id | type of the elements | length |
+//! | slice | name and id | type of the elements | |
+//! | struct | name and id | the name and type of each field | |
+//! | map | name and id | type of the keys | type of the elements |
+//! | encodes itself | name and id | | |
 
 use serde::{Deserialize, Serialize};
 
@@ -108,6 +119,7 @@ impl Type {
     /// which are not needed.
     fn read_composite(kind: usize, reader: &mut Reader<'_>) -> Result<Self, GobError> {
         let mut next = 0;
+        // The type ids in fields 1 and 2; see the table at the top.
         let mut first = 0;
         let mut second = 0;
         let mut length = 0;

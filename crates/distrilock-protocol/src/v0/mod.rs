@@ -1,6 +1,9 @@
 //! Version 0.1 of the protocol (docs/reference/protocol.md, chapter 8): its messages, and their
 //! JSON form.
 //!
+//! It is the protocol of *the original*, the distrilock that was written in Go. Its clients must
+//! see no difference, so this module copies Go's handling of JSON, including its quirks.
+//!
 //! The binary form of the same messages is [`gob`](super::gob)'s. This module decides which JSON
 //! text is a request, and spells replies byte for byte as Go's encoding/json does. It does not
 //! judge names, commands or versions: the session does.
@@ -128,6 +131,7 @@ fn has_raw_control(text: &[u8]) -> bool {
             b'"' => in_string = !in_string,
             0..0x20 if in_string => return true,
             b'{' | b'[' if !in_string => depth += 1,
+            // The first value ends here, and what follows is never read.
             b'}' | b']' if !in_string && depth <= 1 => return false,
             b'}' | b']' if !in_string => depth -= 1,
             _ => (),
@@ -190,6 +194,8 @@ fn push_string(text: &[u8], out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
+/// Appends valid UTF-8 with those escapes. Characters that need none are copied in runs; `written`
+/// is where the current run begins.
 fn push_valid(text: &str, out: &mut Vec<u8>) {
     let bytes = text.as_bytes();
     let mut written = 0;
@@ -212,6 +218,7 @@ fn push_valid(text: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(&bytes[written..]);
 }
 
+/// The escape `\u00XX` for a byte.
 fn escaped(byte: u8) -> [u8; 6] {
     let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
     [b'\\', b'u', b'0', b'0', digit(byte >> 4), digit(byte & 0xf)]
@@ -238,6 +245,7 @@ impl<'de> Visitor<'de> for Object {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Request, A::Error> {
         let mut request = Request::default();
         while let Some(member) = map.next_key::<Member>()? {
+            // Values are read as options, so that `null` leaves a member as it is.
             let number = match member {
                 Member::Major => &mut request.major,
                 Member::Minor => &mut request.minor,

@@ -1,4 +1,4 @@
-//! Fields that a message may leave out.
+//! Functions for serde attributes, for fields that a message may leave out.
 
 use serde::{Deserialize, Deserializer};
 

@@ -1,5 +1,5 @@
-//! The kinds of values that a request's members share: its id, text borrowed from it, and whole
-//! numbers.
+//! Reads the kinds of value that many members of a request have: an [`Id`], [`Text`] that is
+//! borrowed from the message, and whole numbers.
 
 use std::borrow::Cow;
 use std::fmt;

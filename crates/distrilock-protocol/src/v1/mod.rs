@@ -67,6 +67,7 @@ struct PartialRequest<'a> {
     id: Option<Id>,
 }
 
+/// The value of `op`. One that is not a text is accepted too, so that the id can still be read.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum OpWord<'a> {
@@ -125,16 +126,17 @@ fn reject(text: &[u8], error: &serde_json::Error) -> Rejected {
     Rejected { id: partial.id, error, message }
 }
 
-/// The member whose value is of the wrong type: serde's message does not name it. Each one is read
-/// again, alone.
+/// Finds the member whose value has the wrong type, since serde's message does not name it. Each
+/// member is parsed again in an object of its own, until one fails.
 fn wrong_member(text: &[u8], error: &serde_json::Error) -> Option<String> {
-    // The message names a member that is unknown, missing or there twice.
+    // Nothing to find if the JSON is malformed, or if serde's message already names the member.
     let named = ["unknown field", "missing field", "duplicate field"];
     if !error.is_data() || named.iter().any(|beginning| error.to_string().starts_with(beginning)) {
         return None;
     }
     let serde_json::Value::Object(members) = serde_json::from_slice(text).ok()? else { return None };
     for (member, value) in members {
+        // Any op will do: parsing checks only the types, not which members belong to the op.
         let alone = serde_json::json!({"op": "ping", member.as_str(): value}).to_string();
         if serde_json::from_str::<RequestObject<'_>>(&alone).is_err() {
             return Some(member);

@@ -15,11 +15,12 @@ use super::id::Id;
 use super::op::look::ChangesWithDelays;
 use super::word::ErrorWord;
 
-/// The `by` of an [`Event::Revoke`] without `replaced` whose cause is that the daemon stops. It is
-/// a word of the protocol: clients of all releases compare it.
+/// The `by` of an [`Event::Revoke`] that is sent because the daemon stops; `replaced` is then
+/// false. Clients of all releases compare this text, so it must not change.
 pub const BY_DAEMON: &str = "the daemon";
 
-/// The `message` of a `lost` that confirms a release while the daemon stops. It is fixed too.
+/// The `message` of a `lost` that confirms a release while the daemon stops. Like [`BY_DAEMON`], it
+/// must not change.
 pub const DAEMON_STOPS: &str = "the daemon stops";
 
 /// A reply: the request's id, whether the answer is yes, and the body.
@@ -147,7 +148,7 @@ pub struct Head {
     pub valid_ms: Option<u64>,
 }
 
-/// A request that is refused before it means anything.
+/// A request that is refused because it is malformed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejected {
     /// The request's id, as far as it could be read.

@@ -10,6 +10,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::want::Mode;
 
+// Defines an open enum with its conversions. Words inside the braces become variants. Words after
+// them were added once the enum was published, and become string constants.
 macro_rules! words {
     ($(#[$about:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $word:literal,)* }
      $($(#[$later_doc:meta])* $later:ident = $later_word:literal)*) => {
@@ -225,6 +227,7 @@ impl From<Mode> for ModeWord {
 
 impl Default for ModeWord {
     fn default() -> Self {
+        // An empty `Other`, for a message that names no mode.
         Self::from("")
     }
 }

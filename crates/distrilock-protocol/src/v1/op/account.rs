@@ -1,4 +1,5 @@
-//! The fields `obstacle` and `settings` of a lock that is shown.
+//! Two members of a lock in the replies to `peek` and `list`: `obstacle` says why the lock would
+//! not be granted now, and `settings` which settings apply to it.
 
 use serde::{Deserialize, Serialize};
 
@@ -34,13 +35,15 @@ pub struct LockSettings {
     /// The pauses of the whole lock, the one that ends last first; then those of its members.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pauses: Vec<Pause>,
-    /// The identity of the session that asks about this one lock, if one of its pauses allows that.
+    /// The identity of the asking session, if it asks about this lock alone and one of the pauses
+    /// allows that identity to pass.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub allowed_as: Option<String>,
     /// The hosts that may hold it; none means all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<String>,
-    /// The pools that have a member of this name. The lock does not exclude that member's holder.
+    /// The pools that have a member with the same name as this lock. The two are unrelated: holding
+    /// the lock does not keep anybody from that member.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub member_of: Vec<String>,
     /// Whether one of the lists is cut short. The op `settings` has all of it.

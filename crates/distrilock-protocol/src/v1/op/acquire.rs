@@ -1,5 +1,17 @@
 //! `acquire`, and what `release` and `verify` share with it: how each lock is to be held, and what
 //! was granted.
+//!
+//! A request says how it wants a lock with `mode`, `slots` and `take`:
+//!
+//! | `mode` | `slots` | `take` | the lock is held |
+//! |---|---|---|---|
+//! | absent or `exclusive` | absent | absent | alone |
+//! | `shared` | absent | absent | with other shared holders |
+//! | absent | how many the lock has | how many of them; 1 by default | by slots |
+//! | `pool` | absent | how many; 1 by default | as a part of a pool, chosen by `where` |
+//!
+//! The methods on [`RequestObject`] that take `&mut self` read a request, and remove the members
+//! that they have read. Those that return `Self` write one.
 
 use std::borrow::Cow;
 
@@ -158,7 +170,8 @@ impl<'a> RequestObject<'a> {
         Ok(Want { priority, ..want(mode, slots, take, fence)? })
     }
 
-    /// The entries of `locks` that say `where`. Bad ones are refused when all are read.
+    /// The entries of `locks` that have a `where`. Bad names are skipped here: `wants` refuses
+    /// them.
     pub(super) fn labels_of_entries(&self) -> Vec<(LockName, Labels)> {
         let labels = |entry: &Entry<'_>| match entry {
             Entry::Object(object) => Some((name(&object.lock.0).ok()?, object.labels.clone()?)),
@@ -181,7 +194,8 @@ impl<'a> RequestObject<'a> {
                 }
                 Entry::Object(LockObject { lock: Text(lock), mode: text, slots, take, labels, wait, .. }) => {
                     let mut mode = mode(text.as_ref())?;
-                    // The mode for all says nothing about a lock with slots.
+                    // The request's `mode` is the default of an entry, unless that has slots, which
+                    // exclude a mode.
                     if mode.is_none() && slots.is_none() {
                         mode = for_all;
                     }
@@ -228,7 +242,7 @@ impl<'a> RequestObject<'a> {
         Self { locks: Some(locks), ..Self::new_acquire(fence, wait) }
     }
 
-    /// An acquire of nothing yet.
+    /// An acquire without a lock. The caller adds `lock` or `locks`.
     #[must_use]
     pub fn new_acquire(fence: bool, wait: Wait) -> Self {
         let wait_ms = if wait == Wait::No { None } else { Some(wait) };
@@ -301,7 +315,8 @@ fn mode(text: Option<&Text<'_>>) -> Result<Option<Mode>, ParseError> {
 fn check_labels(labels: Option<&Labels>, mode: Option<Mode>, take: Option<u64>) -> Result<(), ParseError> {
     let Some(labels) = labels else { return Ok(()) };
     let texts = || labels.iter().flat_map(|(key, value)| [key, value]);
-    // A wrong `take` has a message of its own.
+    // `Selector::parse` needs a `take` of at least 1. A wrong one is replaced here, since `want`
+    // refuses it with a better message.
     let take = take.and_then(|take| u32::try_from(take).ok()).unwrap_or(1).max(1);
     let message = if mode != Some(Mode::POOL) {
         "\"where\" picks members of a pool; add \"mode\":\"pool\"".into()

@@ -1,4 +1,5 @@
-//! `kick` and `drain`: the administrator's ops.
+//! The administrator's ops: `kick` ends the sessions of others, and `drain` makes the daemon grant
+//! nothing new.
 
 use serde::{Deserialize, Serialize};
 
@@ -37,14 +38,15 @@ pub enum Whom {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct KickReply {
-    /// What every release says.
+    /// The fields that daemons of every release send.
     #[serde(flatten)]
     pub kicked: Kicked,
     /// After how many milliseconds the locks are free at the latest, if that may be later than
     /// `after_ms`: a holder that cannot be reached has until its own deadline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after_ms_max: Option<u64>,
-    /// The named time may be over before a holder that cannot be reached has stopped.
+    /// Whether the kick's `after_ms` may be over before a holder that cannot be reached has
+    /// stopped. The next holder could then overlap with it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_overlap: bool,
 }
@@ -90,6 +92,7 @@ impl<'a> RequestObject<'a> {
                 Some(member) => Whom::Member(name(&lock)?, member),
                 None => Whom::Holders(name(&lock)?),
             },
+            // `missing` adds the outer quotes: the member "session" or "lock" is missing.
             (None, None) => return Err(missing("session\" or \"lock")),
             (Some(_), Some(_)) => return Err(bad("a kick has either \"session\" or \"lock\"".into())),
         };

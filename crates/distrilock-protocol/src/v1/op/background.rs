@@ -14,7 +14,7 @@ pub struct BackgroundProcess {
     /// What the process table calls it. It is empty if the holder hides its command.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
-    /// Whether it has cut its ties with the job, as an agent does that stays for ever.
+    /// Whether it has detached itself from the job, as a long-running agent does.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub detached: bool,
 }

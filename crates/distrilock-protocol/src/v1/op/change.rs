@@ -12,7 +12,8 @@ use crate::limits::{
 };
 use crate::name::{LockName, NAME_BYTES_MAX, NameError};
 
-/// What the name of a label can have besides letters and digits. The rest is left to conditions.
+/// What the name of a label can have besides letters and digits. Other punctuation, such as `=`, is
+/// reserved for writing conditions on labels.
 const LABEL_PUNCTUATION: &str = "_:.-/+#@()";
 
 /// One change of the settings. Build it with the functions below.
@@ -198,8 +199,9 @@ impl Change {
         Self::IfRevision { revision }
     }
 
-    /// Makes a pool grant its first free member, with 2 before 10, or else its members in turn.
-    /// Daemons up to 0.4 refuse it as `bad_request`.
+    /// With `is_fixed`, makes a pool grant its first free member in [natural
+    /// order](crate::pool::natural_order), where `rig2` comes before `rig10`. Otherwise its members
+    /// take turns. Daemons up to 0.4 refuse it as `bad_request`.
     #[must_use]
     pub fn fixed_order(name: &str, is_fixed: bool) -> Self {
         Self::Policy { name: name.into(), fixed_order: Some(is_fixed), pause_after: None }
@@ -287,7 +289,8 @@ fn require(holds: bool, error: impl FnOnce() -> ChangeError) -> Result<(), Chang
     if holds { Ok(()) } else { Err(error()) }
 }
 
-/// Checks a lock name or a pattern. A pattern may also match the text that a name stands for.
+/// Checks a lock name or a pattern. A pattern may have characters that names cannot, since it is
+/// also matched against the text from which a client encoded a name, such as `envs/prod`.
 pub(super) fn check_key(name: &str) -> Result<(), ChangeError> {
     if is_pattern(name) {
         return require(name.len() <= NAME_BYTES_MAX && !name.contains(char::is_control), || ChangeError::Pattern);
@@ -334,7 +337,8 @@ fn check_members(members: &[PoolMember]) -> Result<(), ChangeError> {
         check_member(name)?;
         require(seen.insert(name), || ChangeError::MemberTwice(name.clone()))?;
         for (key, value) in labels {
-            // In a `where`, a digit begins the number of a kind, and @ another condition.
+            // In a `where`, a key that starts with a digit or @ has a special meaning, such as
+            // `2/board` or `@member` (see `selector`).
             let is_key = (1..=LABEL_KEY_BYTES_MAX).contains(&key.len())
                 && !key.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '@' | '-'))
                 && key.chars().all(|c| c.is_alphanumeric() || LABEL_PUNCTUATION.contains(c));

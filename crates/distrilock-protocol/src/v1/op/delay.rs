@@ -1,8 +1,10 @@
 //! The member `delay` of a lock that is shown: why the lock stays closed although its holder can no
 //! longer keep it, and for how long.
 //!
-//! Programs build and destructure `Peeked`, `Listed` and `Changes`, so these cannot get another
-//! field. [`WithDelay`] puts all later fields next to theirs.
+//! [`WithDelay`] carries more than its name says. Users of the library build and destructure
+//! `Peeked`, `Listed` and `Changes`, so a new field in these would break their code. Every field
+//! that was added later, starting with `delay`, is therefore in this wrapper. On the wire, it is
+//! all one flat object.
 
 use std::ops::{Deref, DerefMut};
 
@@ -51,11 +53,12 @@ impl LockDelay {
     }
 }
 
-/// What is shown of a lock, and its lock delay. It dereferences to the former.
+/// A lock as `peek` or `list` shows it, with its lock delay and all other later fields. It
+/// dereferences to `inner`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct WithDelay<T> {
-    /// Everything else.
+    /// The older fields: a `Peeked` or a `Listed`.
     #[serde(flatten)]
     pub inner: T,
     /// The delay, if there is one. Of several holders' delays, it is the one that ends last.
@@ -89,7 +92,7 @@ pub struct WithDelay<T> {
 }
 
 impl<T> WithDelay<T> {
-    /// Puts the two together.
+    /// Wraps `inner` with a delay, and leaves the other fields empty.
     pub fn new(inner: T, delay: Option<LockDelay>) -> Self {
         Self {
             inner,

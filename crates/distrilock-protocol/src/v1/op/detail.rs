@@ -43,9 +43,11 @@ pub struct Detail {
 }
 
 impl Detail {
-    /// About how long it is when written.
+    /// An estimate of its length as JSON.
     #[must_use]
     pub fn bytes(&self) -> usize {
+        // Rough lengths of the fixed part of a detail, of a range, and of a process without its
+        // name. Each text adds 3 bytes, for its quotes and a separator.
         const ROW: usize = 70;
         const RANGE: usize = 16;
         const PROCESS: usize = 60;

@@ -70,11 +70,11 @@ impl fmt::Debug for Token {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct HelloReply {
-    /// What every release says.
+    /// The fields that daemons of every release send.
     #[serde(flatten)]
     pub welcome: Welcome,
-    /// The longest lock delay, in milliseconds. Only a daemon that says it knows `timing` and
-    /// `stopping`.
+    /// The longest lock delay, in milliseconds. If it is absent, the daemon does not know the ops
+    /// `timing` and `stopping`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lock_delay_ms: Option<u64>,
     /// Whether the access rules list any token.
@@ -123,7 +123,7 @@ impl HelloReply {
 pub struct Welcome {
     /// The version of the protocol that the session uses.
     pub version: u64,
-    /// The session's identity.
+    /// The session's id, such as `s-7f3a`.
     pub session: String,
     /// The daemon's host.
     pub node: String,
@@ -171,6 +171,7 @@ impl<'a> RequestObject<'a> {
     }
 
     pub(super) fn introduction(&mut self) -> Result<Introduction, ParseError> {
+        // A later version is accepted: the reply says which version the session uses.
         if self.version.take() == Some(0) {
             let message = format!("\"version\" is 0; this daemon speaks version {VERSION}");
             return Err(ParseError::bad_request(message));
@@ -191,6 +192,7 @@ impl<'a> RequestObject<'a> {
             let message = format!("\"names\" must have 1 to {HOST_NAMES_MAX} names, none of them empty");
             return Err(ParseError::bad_request(message));
         }
+        // `limited` returns `Some` for each name that it accepts, so none is filtered out.
         names.into_iter().filter_map(|name| limited("names", Some(name), HOST_NAME_BYTES_MAX).transpose()).collect()
     }
 

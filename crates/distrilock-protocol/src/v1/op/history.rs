@@ -36,6 +36,14 @@ pub struct HistoryQuery {
 impl HistoryQuery {
     /// Checks that the members go together.
     ///
+    /// `after` must have the form of the `next` for this kind of query:
+    ///
+    /// | query | `after` |
+    /// |---|---|
+    /// | events, or settings | `MILLISECONDS-ID` of the last event |
+    /// | summary | the name of the last lock |
+    /// | summary by member | `POOL.MEMBER`, with the member's name in hexadecimal digits |
+    ///
     /// # Errors
     /// A sentence that says what is wrong.
     pub fn check(&self) -> Result<(), &'static str> {
@@ -64,7 +72,8 @@ impl HistoryQuery {
         self.after.as_ref()?.rsplit_once('.')
     }
 
-    /// The two numbers by which the daemon has ordered the last event of the previous page.
+    /// The time and the id of the previous page's last event. The daemon orders events by this
+    /// pair.
     #[doc(hidden)]
     #[must_use]
     pub fn last_event(&self) -> Option<(u64, u64)> {

@@ -50,11 +50,12 @@ impl fmt::Debug for JobKey {
     }
 }
 
-/// For which of the sessions within it a session keeps its locks.
+/// Whether an enclosing session is certain to keep its locks until the sessions within it have
+/// ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Encloses {
-    /// For all of them.
+    /// It keeps them until all have ended.
     All,
     /// It may release them while some still run.
     Some,
@@ -65,7 +66,7 @@ pub enum Encloses {
 pub struct Job {
     /// The keys of the enclosing sessions.
     pub within: Option<Vec<JobKey>>,
-    /// Whether the session wants a key.
+    /// Set if the session wants a key, in order to enclose others.
     pub encloses: Option<Encloses>,
 }
 
@@ -80,7 +81,7 @@ pub struct JobReply {
     pub local: bool,
 }
 
-/// The message for a request that only enclosing sessions keep from this lock.
+/// The message of the refusal when only enclosing sessions hold the lock that a request needs.
 #[must_use]
 pub fn held_around(lock: &LockName) -> String {
     format!("{HELD_AROUND}{lock}, and waits for this program to end; acquire it only once, here or there")
@@ -98,7 +99,8 @@ pub fn is_about_job(message: &str) -> bool {
     is_held_around(message) || message.starts_with(JOB_WAITS_FOR_ITSELF)
 }
 
-/// The body of a refusal that such a cycle causes: asking again does not help.
+/// The body of a refusal whose cause is that a job would wait for itself. It adds `"job":true`,
+/// which tells the client that asking again does not help.
 #[derive(Debug, Serialize)]
 pub struct OfJob<B> {
     #[serde(flatten)]

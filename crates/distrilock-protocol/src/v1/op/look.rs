@@ -1,4 +1,8 @@
 //! The replies to `peek` and `list`: locks, and the sessions that hold them or wait for them.
+//!
+//! Several daemons can share a lock directory. "This daemon" and "here" mean the one that was
+//! asked. It knows the sessions of other daemons only as far as these *show* them, in their status
+//! files in that directory.
 
 use std::ops::Deref;
 
@@ -29,8 +33,8 @@ pub struct Peeked {
     /// How many wait for it at this daemon.
     #[serde(default)]
     pub waiters: usize,
-    /// The place of the session that asks among them, counted from 1, if it waits and is one of the
-    /// first [`LIST_SESSIONS_MAX`](crate::limits::LIST_SESSIONS_MAX).
+    /// The position of the asking session in this daemon's queue, counted from 1, if it waits and
+    /// is one of the first [`LIST_SESSIONS_MAX`](crate::limits::LIST_SESSIONS_MAX).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<usize>,
     /// How many wait for it at other daemons, as far as these show it.
@@ -62,7 +66,7 @@ pub enum RunsListed {
     No,
     /// Names under which a run is remembered are listed as well.
     Also,
-    /// Only the names of jobs are: those whose runs have a time between them.
+    /// Only scheduled jobs are listed: names whose runs have a period.
     Only,
 }
 
@@ -74,7 +78,8 @@ pub struct Listing {
     /// Whether there are more locks after these.
     #[serde(default)]
     pub more: bool,
-    /// How many locks other daemons hold that are in no list, since these show only so many.
+    /// How many locks of other daemons are missing from all pages, because a daemon shows only a
+    /// limited number.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub unlisted: usize,
     /// Why further locks, sessions or runs may be missing, for people.
@@ -135,7 +140,7 @@ pub struct Listed {
     /// The last run that is remembered under this name, if that was asked for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<LastRun>,
-    /// How the latest run went, in the same case, if it has told that.
+    /// How the latest run went, if runs were asked for and that run has reported it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempt: Option<Attempt>,
 }
@@ -150,8 +155,8 @@ pub struct LastRun {
     pub period_ms: Option<u64>,
 }
 
-/// The latest run of a job under a name. It is the one in [`LastRun`], or a later one that does not
-/// count: one that has not succeeded, if only those that succeed do.
+/// The latest run of a job under a name. Usually it is the one in [`LastRun`]. If only successful
+/// runs count for the job, it may be a later one that has not succeeded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attempt {
     /// How long ago it began, in milliseconds.
@@ -165,8 +170,8 @@ pub struct Attempt {
     /// How long it took, in milliseconds, if it is known to have ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub took_ms: Option<u64>,
-    /// Its exit status, in the same case, as a shell has it: 128 and the number of the signal that
-    /// ended it. If it is absent and the lock is free, the run was cut off.
+    /// Its exit status, if it is known to have ended; after a signal, 128 plus the signal's number.
+    /// If it is absent and the lock is free, the run was cut off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<u8>,
 }
@@ -182,7 +187,7 @@ impl Listed {
 /// A session that holds a lock or waits for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionInfo {
-    /// Its identity.
+    /// Its id at its daemon, such as `s-7f3a`.
     pub session: String,
     /// What it says of itself.
     #[serde(flatten)]
@@ -234,7 +239,8 @@ pub struct SessionInfo {
 }
 
 impl SessionInfo {
-    /// The reservation of this holder among those of its lock; `None` if it does hold the lock.
+    /// Finds this holder in the `reserved` of its lock. `None` means that it really holds the lock,
+    /// and has not merely reserved it.
     #[must_use]
     pub fn reservation<'a>(&self, reserved: &'a [Reservation]) -> Option<&'a Reservation> {
         reserved.iter().find(|it| (&it.session, &it.node, it.node_pid) == (&self.session, &self.node, self.node_pid))
@@ -242,7 +248,7 @@ impl SessionInfo {
 }
 
 impl Detail {
-    /// Nothing yet about a session.
+    /// An empty detail for this session.
     #[must_use]
     pub fn about(session: &SessionInfo) -> Self {
         let SessionInfo { session, node, node_pid, .. } = session;
@@ -264,7 +270,7 @@ impl SessionInfo {
     }
 }
 
-/// What it says of itself, as members of its own: `info.name`.
+/// Lets callers write `info.name` for `info.introduction.name`.
 impl Deref for SessionInfo {
     type Target = Introduction;
 
@@ -274,9 +280,10 @@ impl Deref for SessionInfo {
 }
 
 impl Listed {
-    /// About how long it is when written.
+    /// An estimate of its length as JSON.
     #[must_use]
     pub fn bytes(&self) -> usize {
+        // Rough lengths of the fixed part of a lock or a session, and of one slot's number.
         const ROW: usize = 100;
         const SLOT: usize = 5;
         let sessions = self.holders.iter().chain(&self.waiters).chain(&self.last_known);
@@ -286,9 +293,11 @@ impl Listed {
 }
 
 impl WithDelay<Listed> {
-    /// About how long it is when written, with what it says of a pool.
+    /// An estimate of its length as JSON, with its pool, details, settings and schedule.
     #[must_use]
     pub fn bytes(&self) -> usize {
+        // The 3 and the 40 are rough allowances for the JSON around a text. Settings and schedules
+        // are measured by serializing them.
         let members = self.pool.iter().flat_map(|pool| &pool.members_in_use).map(|name| name.len() + 3);
         let settings = self.settings.iter().flat_map(serde_json::to_vec).map(|text| text.len());
         let texts = self.obstacle.iter().map(|it| &it.why).chain(self.pause.iter().map(|it| &it.reason));

@@ -115,12 +115,13 @@ pub enum Op {
         replacing: Option<Replacing>,
         /// How new its work is, if it says so.
         sequence: Option<u64>,
-        /// The locks that it only uses: `replacing` and `sequence` do not apply to them.
+        /// The locks that are marked `resource`: `replacing` and `sequence` do not apply to them.
         resources: Vec<LockName>,
-        /// The labels that members have to have, for those pools that the request says them of.
+        /// The `where` of each pool that has one.
         labels: Vec<(LockName, Labels)>,
     },
-    /// An acquire that counts only if the daemon has agreed to the session's `timing`.
+    /// An acquire that a client sends without waiting for the replies to `hello` and `timing`. It
+    /// is refused unless the daemon has [agreed](timing::KeyedTimingReply::agreed) to those times.
     IfAgreed(Box<Self>),
     /// Release a lock.
     Release(LockName),
@@ -128,14 +129,16 @@ pub enum Op {
     ReleaseAll(Vec<LockName>),
     /// Ask whether the session holds a lock and the lock is still real.
     Verify(LockName),
-    /// Ask how old the stamp of a lock that the session holds is, or write it.
+    /// Read or write the *stamp* of a lock that the session holds: the record of when a job last
+    /// ran under that name.
     Stamp {
         /// Which lock.
         lock: LockName,
         /// What it is to say; `None`: only ask.
         run: Option<Run>,
     },
-    /// The same for one of the jobs that may have this name in common.
+    /// Like [`Stamp`](Self::Stamp), for a job that is identified by all of its names, since several
+    /// jobs may have one name in common.
     StampOfJob {
         /// Which lock.
         lock: LockName,
@@ -241,7 +244,7 @@ pub enum Op {
     Bye,
 }
 
-/// What an op costs others.
+/// Whether an op counts against the limit `requests_per_second` of the access rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpKind {
     /// It takes locks or queries them: an identity may do so only so often.
@@ -250,6 +253,8 @@ pub enum OpKind {
     Unlimited,
 }
 
+// Each row has an op's word, its `OpKind`, and the variants of `Op` that are written with that
+// word.
 macro_rules! ops {
     ($($word:literal $kind:ident $($variant:ident)|+,)*) => {
         impl Op {
@@ -264,7 +269,7 @@ macro_rules! ops {
                 }
             }
 
-            /// What it costs others.
+            /// Whether it counts against the limit on requests.
             #[must_use]
             pub fn kind(&self) -> OpKind {
                 match self {
@@ -359,7 +364,7 @@ pub struct RequestObject<'a> {
     pub labels: Option<Labels>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<bool>,
-    /// There even when it is `null`: no limit.
+    /// `null` differs from an absent member: it means a wait without a limit.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub wait_ms: Option<Wait>,
     #[serde(default, deserialize_with = "queue::priority", skip_serializing_if = "Option::is_none")]
@@ -376,7 +381,7 @@ pub struct RequestObject<'a> {
     pub age_ms: Option<u64>,
     #[serde(default, deserialize_with = "whole", skip_serializing_if = "Option::is_none")]
     pub period_ms: Option<u64>,
-    /// There even when it is `null`: the run has not ended.
+    /// `Some(None)` is `null`, which differs from an absent member: the run has not ended.
     #[serde(default, deserialize_with = "whole_or_null", skip_serializing_if = "Option::is_none")]
     pub status: Option<Option<u64>>,
     #[serde(default, deserialize_with = "whole", skip_serializing_if = "Option::is_none")]
@@ -536,6 +541,8 @@ impl<'a> RequestObject<'a> {
             "sequence" => Op::Sequence { lock: self.lock()?, reset: self.reset.take().unwrap_or_default() },
             "peek" => Op::Peek { lock: self.lock()?, all: self.all() },
             "cancel" => Op::Cancel(self.request.take().ok_or_else(|| missing("request"))?),
+            // `lock` needs `all` and `runs`, and `runs_of` needs `all`. Without them, the plain
+            // `list` leaves the member over, and the request is refused.
             "list" if self.lock.is_some() && self.all == Some(true) && self.runs == Some(true) => {
                 self.all = None;
                 self.runs = None;
@@ -616,6 +623,7 @@ impl<'a> RequestObject<'a> {
         self.all.take().unwrap_or_default()
     }
 
+    /// A `list` with `runs_of`. The caller has checked that `all` is true, so it is only removed.
     fn list_runs_of(&mut self) -> Result<Op, ParseError> {
         self.all = None;
         let after = self.after.take().map(|Text(after)| name(&after)).transpose()?;
@@ -628,8 +636,9 @@ impl<'a> RequestObject<'a> {
         Ok(Op::ListRunsOf { after, patterns })
     }
 
-    /// The run that a `stamp` records. Without `age_ms` there is none, and its other members are
-    /// left over.
+    /// The run that a `stamp` records. Without `age_ms` there is none. Members that make no sense
+    /// then are not taken, so the request is refused for them: likewise `counts` without `status`,
+    /// and `took_ms` for a run that has not ended.
     fn run(&mut self) -> Result<Option<Run>, ParseError> {
         let Some(age_ms) = self.age_ms.take() else { return Ok(None) };
         let age_ms = within("age_ms", age_ms, u32::MAX)?;
@@ -668,7 +677,8 @@ impl<'a> RequestObject<'a> {
             return None;
         }
         let left = serde_json::to_string(self).expect("text and numbers are valid JSON");
-        // The word of the op was taken out, and is written in front of the others.
+        // Only members that are set are serialized, so the first one after the emptied `op` is left
+        // over. This way needs no second list of all members.
         let members = left.strip_prefix(r#"{"op":"",""#);
         let member = members.and_then(|members| members.split_once('"')).map_or(&*left, |(member, _)| member);
         Some(member.to_owned())

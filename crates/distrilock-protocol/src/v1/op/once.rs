@@ -1,4 +1,8 @@
 //! The op `once`: the daemon decides whether a run of a scheduled job is due, and records it.
+//!
+//! A run asks `check` once it holds its locks. If it is due, it sends `begin`, does its work, and
+//! sends `end`. While its locks are busy, it repeats `look`, to learn whether it can stop waiting.
+//! A run *serves* a period or a key: if it counts, no other run is due for that period or key.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +28,7 @@ pub struct OnceRequest {
 /// The steps of a run. All but the first need the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnceStep {
-    /// Ask whether waiting for the lock is needless.
+    /// Ask, without holding the lock, whether the run can stop waiting because it is not due.
     Look {
         /// For how long the run has waited, in milliseconds.
         waited_ms: u64,
@@ -86,7 +90,8 @@ pub struct OnceRun {
     /// With `per`: how many seconds the local time is ahead of UTC at that moment.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offset_s: Option<i32>,
-    /// With `per`: the name of the time zone. Beside `offset_s`, it counts only if the two agree.
+    /// With `per`: the name of the time zone. If `offset_s` is given too, the zone is used only if
+    /// the two agree.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
     /// With `offset_s`: when the period starts, on the clock of `at_ms`.
@@ -198,6 +203,7 @@ impl OnceRun {
         if self.start_ms.is_some() != self.end_ms.is_some() || (self.start_ms.is_some() && self.offset_s.is_none()) {
             return wrong("has \"start_ms\" and \"end_ms\" only together, and with \"offset_s\"");
         }
+        // `None` is less than any `Some`, so this checks whichever of the two are given.
         if self.every_ms.max(self.late_after_ms) > Some(ONCE_TIME_MS_MAX) {
             return wrong(&format!("has an \"every_ms\" or \"late_after_ms\" of at most {ONCE_TIME_MS_MAX}"));
         }

@@ -70,6 +70,7 @@ pub(super) fn priority<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Opt
         let expected = format!("a whole number from -{PRIORITY_MAX} to {PRIORITY_MAX}");
         Error::invalid_value(Unexpected::Other(&number.to_string()), &expected.as_str())
     };
+    // Searching the valid priorities checks both that the number is whole and that it is in range.
     let given = number.as_f64();
     (-PRIORITY_MAX..=PRIORITY_MAX).find(|priority| given == Some(f64::from(*priority))).map(Some).ok_or_else(wrong)
 }
@@ -105,7 +106,8 @@ impl RequestObject<'_> {
         }
     }
 
-    /// The entries of `locks` that say `resource`. Bad names are refused when all are read.
+    /// The entries of `locks` that are marked `resource`. Bad names are skipped here: `wants`
+    /// refuses them.
     pub(super) fn resources(&self) -> Vec<LockName> {
         let resource = |entry: &Entry<'_>| match entry {
             Entry::Object(LockObject { lock, resource: Some(true), .. }) => LockName::parse(lock.0.as_bytes()).ok(),
@@ -114,8 +116,8 @@ impl RequestObject<'_> {
         self.locks.iter().flatten().filter_map(resource).collect()
     }
 
-    /// The same acquire with what it asks of the queue. Defaults are left out, since older daemons
-    /// refuse these members.
+    /// Adds `priority`, `replace` and `stop_ms` to an acquire. Defaults are left out, since older
+    /// daemons refuse these members.
     #[must_use]
     pub fn queued(self, priority: i8, replacing: Option<Replacing>) -> Self {
         Self {

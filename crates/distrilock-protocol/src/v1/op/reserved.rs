@@ -1,6 +1,8 @@
-//! The member `reserved` of a lock that is shown: which of its holders belong to a request for
-//! several locks that still waits. They stay among the holders, since they keep others out, and
-//! since older clients know nothing else.
+//! The member `reserved` of a lock in the replies to `peek` and `list`.
+//!
+//! A request for several locks takes them one by one. While it waits for the next, it has
+//! *reserved* those that it has. Its session is listed among their holders, since it keeps others
+//! out and older clients do not know `reserved`. This member says which holders are of that kind.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +25,7 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    /// That of a session of the daemon that shows it.
+    /// A reservation by a session of the daemon that was asked.
     #[must_use]
     pub fn new(session: String, waits_for: Option<String>) -> Self {
         Self { session, node: None, node_pid: None, waits_for }

@@ -28,7 +28,8 @@ pub struct NameSettings {
     /// The hosts that may hold it; none means all. `@NAME` stands for the hosts of that name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<String>,
-    /// Whether the first free member is granted, with 2 before 10. Otherwise members take turns.
+    /// Whether the first free member is granted, in [natural order](crate::pool::natural_order),
+    /// where `rig2` comes before `rig10`. Otherwise members take turns.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fixed_order: bool,
     /// After how many failed jobs in a row a member is paused.
@@ -73,6 +74,7 @@ impl NameSettings {
     /// first.
     #[must_use]
     pub fn pauses_of(&self, member: Option<&str>) -> &[Pause] {
+        // `pauses` is sorted by member, with `None` first, so two binary searches find the range.
         let rest = &self.pauses[self.pauses.partition_point(|pause| pause.member.as_deref() < member)..];
         &rest[..rest.partition_point(|pause| pause.member.as_deref() == member)]
     }
@@ -94,7 +96,7 @@ impl NameSettings {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Pause {
-    /// The pattern that is paused, where a lock is shown that it matches.
+    /// If this pause is shown for a lock because a paused pattern matches it: that pattern.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pattern: Option<String>,
     /// The member that is paused, if the whole name is not.
@@ -128,7 +130,8 @@ impl Pause {
         Self { by, reason, since_unix_ms, ..Self::default() }
     }
 
-    /// Whether it applies to an identity; `None` is somebody without one.
+    /// Whether the pause keeps this identity out, which it does unless `allow` has it. It always
+    /// keeps out `None`, an anonymous client.
     #[must_use]
     pub fn stops(&self, identity: Option<&str>) -> bool {
         self.allow.iter().all(|allowed| Some(allowed.as_str()) != identity)

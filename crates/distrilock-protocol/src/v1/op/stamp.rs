@@ -1,4 +1,6 @@
-//! `stamp` with `locks`: the runs of one job, among those that have a name in common.
+//! The op `stamp` with the member `locks`. A *stamp* records when a job last ran under a name.
+//! Several jobs may have a name in common, so `locks` identifies the job by all of its names. With
+//! `all`, the request only reads, and does not need the lock.
 
 use serde::{Deserialize, Serialize};
 

@@ -30,11 +30,14 @@ impl Timing {
     }
 
     /// Whether a client would use these times unchanged at a daemon whose reply to `hello` has this
-    /// `dead_after_ms`, and perhaps this `stop_ms` and `valid_ms_min`.
+    /// `dead_after_ms`. `lease` is that reply's `stop_ms` and `valid_ms_min`, if it has them. A
+    /// daemon agrees to a `timing` only if this holds.
     #[must_use]
     pub fn fits(&self, dead_after_ms: u64, lease: Option<(u64, u64)>) -> bool {
         let stop_ms = u64::from(self.stop_ms);
-        // The rates of two clocks may differ by one part in a thousand.
+        // The client must have stopped before the daemon gives it up, even if the rates of their
+        // clocks differ by one part in a thousand. With a lease, the time that it needs beyond what
+        // the daemon assumes may use up at most half of `valid_ms_min`.
         u64::from(self.silence_ms) + stop_ms < dead_after_ms.saturating_mul(999) / 1001
             && lease.is_none_or(|(assumed_ms, valid_ms_min)| stop_ms <= assumed_ms.saturating_add(valid_ms_min / 2))
     }
@@ -65,7 +68,8 @@ pub struct KeyedTimingReply {
     pub reply: TimingReply,
     /// The secret with which `stopped` ends this session from another connection.
     pub stop_key: Token,
-    /// Whether an acquire with `if_agreed` counts from now on.
+    /// Whether the daemon accepts an acquire with `if_agreed` from now on. That needs times that
+    /// [fit](Timing::fits), and a session that has said `hello` and was refused nothing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub agreed: bool,
 }
