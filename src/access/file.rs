@@ -1,5 +1,22 @@
 //! Parses the TOML file of access rules into [`Rules`], and describes its mistakes by line.
 //!
+//! ```toml
+//! [tokens]
+//! ci = ["sha256:..."]
+//!
+//! [groups]
+//! ops = ["unix:root", "cert:*.ops.example.com"]
+//!
+//! [[rule]]
+//! who = ["group:ops", "token:ci"]
+//! names = ["ci-*"]
+//! may = ["lock"]
+//!
+//! [[limit]]
+//! who = ["token:ci"]
+//! sessions = 100
+//! ```
+//!
 //! Each identity or group that the file mentions is a *subject* and gets a number, as does each
 //! pattern of names. The parser notes which rules mention each, so that a request is checked
 //! without a walk through all rules.
@@ -25,8 +42,8 @@ use crate::base::human_values;
 use crate::limits::ACCESS_RULES_MAX;
 use distrilock_protocol::limits::PRIORITY_MAX;
 
-/// Why a file of rules cannot be used. It never quotes a value that may be a token, which somebody
-/// has written in place of its hash.
+/// Why a file of rules cannot be used. It avoids quoting values, since somebody may have written a
+/// secret token in place of its hash or name.
 #[derive(Debug, thiserror::Error)]
 #[error("line {line}: {what}")]
 pub struct RulesError {
@@ -39,14 +56,15 @@ pub struct RulesError {
 /// What to do about too many rules.
 pub(super) const FEWER_RULES: &str = "a rule can be for several identities and names, and a name can have wildcards";
 
-/// A group of this name also has everybody whom a private Unix socket admits, as a daemon without
-/// rules trusts them. It is a group so that daemons up to 0.6 can read the file.
+/// A group of this name has, besides its listed members, everybody who connects through a private
+/// Unix socket. A daemon without rules trusts those users too. It is a group, and not a new kind of
+/// `who`, so that daemons up to 0.6 can still read the file.
 pub(crate) const PRIVATE_SOCKET_GROUP: &str = "@private-socket";
 
 /// How many of a rule's identities a refusal names.
 const NAMED_IN_REFUSAL_MAX: usize = 3;
 
-/// A generated file may name thousands of missing tokens.
+/// How many missing tokens are reported: a generated file may name thousands.
 const MISSING_TOKENS_MAX: usize = 10;
 
 #[derive(Debug, Deserialize)]
@@ -81,7 +99,9 @@ impl LineStarts {
     }
 }
 
-/// What is wrong with a member, without its value.
+/// Rewrites an error of deserialization as "KEY: expected ...". serde's own message quotes the
+/// wrong value before ", expected", and that value may be a secret. A message about an unknown
+/// field quotes only keys, and is kept whole.
 fn without_value(mut error: toml::de::Error) -> String {
     let what = match error.message().rsplit_once(", expected ") {
         Some((start, expected)) if !start.starts_with("unknown field") => format!("expected {}", plain(expected)),
@@ -137,14 +157,16 @@ impl<'a> Reader<'a> {
     /// The number of a subject other than a group of the file. Names of users and groups are looked
     /// up once, however often the file has them.
     fn single_subject(&mut self, text: &'a Spanned<String>) -> Result<u32, RulesError> {
-        // Such an entry matches nobody. Refusing the file would leave a deleted token in force.
+        // An unknown token is only a warning, and matches nobody. If the file were refused, the old
+        // rules would stay in force, and with them a token that was just deleted.
         if let Some(name) = text.get_ref().strip_prefix("token:")
             && !self.tokens.contains_key(name)
             && self.missing_tokens.len() < MISSING_TOKENS_MAX
         {
             self.missing_tokens.push(self.lines.line_of(text.span().start));
         }
-        // Groups of the file have no groups as members.
+        // A `group:` gets here only as a member of another group, which is not allowed. Do not look
+        // it up, so that `Who::parse` refuses it.
         if !text.get_ref().starts_with("group:")
             && let Some(known) = self.subjects.known(text.get_ref())
         {
@@ -168,6 +190,7 @@ impl<'a> Reader<'a> {
         Ok(self.subjects.add(text.get_ref(), who, members))
     }
 
+    /// Converts a `[[rule]]`, except for its `who` and `names`, which the caller indexes.
     fn rule(&self, rule: &Spanned<FileRule>) -> Result<Rule, RulesError> {
         let FileRule { who, may, modes, slots_max, priority_max, .. } = rule.get_ref();
         let priority_max = match priority_max {
@@ -233,7 +256,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Names that rules mention, each with these rules.
+/// The distinct patterns in the `names` of all rules. `numbers` gives the index of a pattern in the
+/// other two lists: `globs` has it parsed, and `rules` has the rules that mention it.
 #[derive(Default)]
 struct MentionedNames<'a> {
     numbers: HashMap<&'a str, usize>,
@@ -284,6 +308,7 @@ impl Rules {
         let tokens = reader.tokens()?;
         let mut rules = Vec::new();
         let mut names = MentionedNames::default();
+        // The rules that apply to all names.
         let mut everywhere = Vec::new();
         for (number, rule) in (0..).zip(of_file) {
             let of_names = &rule.get_ref().names;
@@ -306,6 +331,7 @@ impl Rules {
             limits.push(reader.limit(number, limit.get_ref())?);
         }
         let count = rules.len();
+        // The lists are in ascending order, and have a rule twice if it repeats a name.
         let numbers = |mut of_name: Vec<u32>| {
             of_name.dedup();
             RuleSet::new(&of_name, count)

@@ -1,9 +1,9 @@
-//! [`Globs`]: patterns of names, found by a name that they match, whatever their number.
+//! [`Globs`]: an index that finds the patterns which match a name, without trying each one.
 //!
-//! The *ends* of a pattern are its literal prefix and its literal suffix. Few of those fit a given
-//! name. They are found in sorted lists, and only patterns that fit at both ends are compared in
-//! full. If a literal between two wildcards is longer than both ends, as in `*-web-*`, the pattern
-//! is indexed by that literal instead.
+//! The *ends* of a pattern are its literal prefix and its literal suffix: `ci-` and `.lock` in
+//! `ci-*.lock`. Few of those fit a given name. They are found in sorted lists, and only patterns
+//! that fit at both ends are compared in full. If a literal between two wildcards is longer than
+//! both ends, as in `*-web-*`, the pattern is indexed by that *inner* part instead.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -16,11 +16,12 @@ use crate::base::wildcard::Text;
 #[derive(Debug, Default)]
 pub(super) struct Globs {
     globs: Vec<Glob>,
-    /// The numbers by both ends. The right one is written backwards.
+    /// The numbers of the patterns by their prefix, and then by their suffix. Suffixes are
+    /// reversed, so that they can be searched as prefixes of the reversed name.
     by_ends: PrefixIndex<PrefixIndex<Vec<u32>>>,
     /// The numbers by the longest inner part, for those that have a longer one than their ends.
     by_inner: HashMap<Box<[u8]>, Vec<u32>>,
-    /// The lengths of these parts.
+    /// The lengths of the keys of `by_inner`. Only substrings of these lengths are looked up.
     inner_lengths: BTreeSet<usize>,
 }
 
@@ -46,10 +47,11 @@ impl FromIterator<Glob> for Globs {
 }
 
 impl Globs {
-    /// The numbers of the patterns that a name matches, in no order. Those for which `counts` says
-    /// no are not compared.
+    /// The numbers of the patterns that a name matches, in no order. Patterns for which `counts`
+    /// returns false are skipped before the costly comparison.
     pub(super) fn matching(&self, name: &str, counts: impl Fn(u32) -> bool) -> impl Iterator<Item = u32> {
         let backwards: Vec<u8> = name.bytes().rev().collect();
+        // The name is prepared for a full comparison only if some pattern needs one.
         let text = OnceCell::new();
         let is_match = |number: &u32| {
             let glob = &self.globs[*number as usize];
@@ -58,7 +60,8 @@ impl Globs {
         };
         let of_ends = self.by_ends.of(name.as_bytes()).flat_map(|rights| rights.of(&backwards).flatten());
         let mut found: Vec<u32> = of_ends.copied().filter(is_match).collect();
-        // A name may have the same part twice.
+        // Look up every substring that could be an inner part. The set keeps a pattern from being
+        // found twice if the name repeats that part.
         let parts = self.inner_lengths.iter().flat_map(|length| name.as_bytes().windows(*length));
         let parts: BTreeSet<&[u8]> = parts.filter(|part| self.by_inner.contains_key(*part)).collect();
         found.extend(parts.iter().flat_map(|part| &self.by_inner[*part]).copied().filter(is_match));
@@ -90,6 +93,8 @@ impl<T> FromIterator<(Box<[u8]>, T)> for PrefixIndex<T> {
     fn from_iter<I: IntoIterator<Item = (Box<[u8]>, T)>>(texts: I) -> Self {
         let mut prefixes: Vec<Prefix<T>> = Vec::new();
         for (text, value) in texts {
+            // In sorted order, any key that is a prefix of this one is the previous key, or on that
+            // key's chain of `shorter`.
             let mut shorter = prefixes.len().checked_sub(1);
             while let Some(at) = shorter
                 && !text.starts_with(&prefixes[at].text)

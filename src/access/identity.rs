@@ -1,4 +1,16 @@
 //! [`Identity`]: who a session verifiably is.
+//!
+//! An identity goes by its token (`token:ci`), or else by its certificate (`cert:db1`). Without
+//! either, its name depends on the purpose:
+//!
+//! | method | purpose | user of a Unix socket | anonymous client |
+//! |---|---|---|---|
+//! | `Display` | messages | name, or uid until that is known | `anyone` |
+//! | `quota_key` | limits of the access rules | uid | its address or IPv6 network |
+//! | `name_on_all_hosts` | whose requests replace each other | uid | `anyone` |
+//! | `name` | whom a reservation allows | name, once that is known | none |
+//!
+//! Looking up a user's name can block, so it is a step of its own, and the result is cached.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -66,7 +78,7 @@ pub(crate) struct UnixPeer {
     pub through_private_socket: bool,
 }
 
-/// Most sessions are one of these: they share it.
+/// Most sessions have one of these two identities, so each is allocated only once.
 static LOOPBACK: LazyLock<Arc<Identity>> = LazyLock::new(|| Arc::new(Identity::of(Origin::Loopback)));
 static NETWORK: LazyLock<Arc<Identity>> = LazyLock::new(|| Arc::new(Identity::of(Origin::Network)));
 
@@ -135,7 +147,8 @@ impl Identity {
         self.token.is_some() || self.certificate.is_some() || matches!(self.origin, Origin::Unix(_))
     }
 
-    /// What a refusal calls it. "anyone may not" would read as if nobody may.
+    /// The name for it in a refusal. An anonymous client is not called "anyone" there, since
+    /// "anyone may not" would read as if nobody may.
     #[must_use]
     pub(crate) fn in_refusal(&self) -> String {
         if self.is_known() { self.to_string() } else { "an anonymous client".to_owned() }
@@ -146,7 +159,7 @@ impl Identity {
     pub(super) fn quota_key(&self, peer: &str) -> String {
         match &self.origin {
             _ if self.token.is_some() || self.certificate.is_some() => self.to_string(),
-            // A user's name is known only after a while.
+            // By uid: the name is known only after a lookup, and the key must not change.
             Origin::Unix(peer) => format!("unix:{}", peer.uid),
             Origin::Loopback | Origin::Proxy | Origin::Network => network_of(peer),
         }

@@ -1,4 +1,5 @@
-//! Parts of the access rules that are valid, but cannot do what they seem to say.
+//! Warns of parts of the access rules that are valid, but cannot do what they seem to say. The text
+//! of each warning explains its condition.
 
 use std::collections::HashSet;
 
@@ -8,7 +9,7 @@ use super::rules::Right;
 use super::tables::{FileLimit, FileRule, is_every_name};
 use distrilock_client::TEXT_PREFIX;
 
-/// A generated file may repeat one mistake thousands of times.
+/// How many warnings are reported: a generated file may repeat one mistake thousands of times.
 const WARNINGS_MAX: usize = 10;
 
 /// Returns each warning with the offset in the file that it is about.

@@ -73,14 +73,15 @@ pub enum AccessError {
     Rules { path: PathBuf, error: RulesError },
 }
 
-/// What the rules that are in force allow somebody.
+/// The rules in force, together with those of them that apply to one identity. It answers many
+/// questions about that identity without finding its rules again.
 #[derive(Debug)]
 pub(crate) struct Allowed {
     rules: Arc<Rules>,
     picked: Arc<Picked>,
 }
 
-/// What is allowed to whom, now.
+/// The daemon's access control: the rules in force, if any, and the quotas in use.
 #[derive(Debug)]
 pub(crate) struct Access {
     path: PathBuf,
@@ -91,6 +92,7 @@ pub(crate) struct Access {
     generation: AtomicU32,
     /// What the sessions of an identity have together.
     quotas: Mutex<HashMap<String, Arc<Quota>>>,
+    /// Whether a token may cross a network without TLS (`--tokens-in-clear`).
     tokens_in_clear: bool,
     /// The daemon's Unix socket, to which a denial points administrators.
     pub(crate) socket: Option<PathBuf>,
@@ -124,13 +126,15 @@ impl Access {
     pub(crate) fn reload(&self) -> Result<bool, AccessError> {
         // If the check fails, assume that the file exists: reading it reports the error.
         let is_there = || std::fs::exists(&self.path).unwrap_or(true);
+        // Only the default file may be absent, and only if no rules were ever read. Deleting it
+        // later is an error, so the old rules stay in force.
         if !self.is_named && !self.has_rules() && !is_there() {
             return Ok(false);
         }
         let new = read(&self.path)?;
         if let Some(old) = self.set_rules(new) {
-            // Dropping thousands of rules is slow. Wait for the last user, so that this thread does
-            // it.
+            // Dropping thousands of rules is slow. Wait until no other thread refers to the old
+            // ones, so that they are dropped here, and not by a thread that serves sessions.
             while Arc::strong_count(&old) > 1 {
                 thread::sleep(Duration::from_millis(1));
             }
@@ -172,8 +176,8 @@ impl Access {
         locked(&self.rules).clone()
     }
 
-    /// What the rules allow somebody; `None`: there are none. What was `picked` for it before is
-    /// used if it is from the rules that are in force.
+    /// What the rules allow somebody; `None` if there are no rules. `picked` is the caller's cached
+    /// [`Allowed::picked`] for this identity, and is reused unless the rules have been reloaded.
     #[must_use]
     pub(crate) fn allowed(&self, who: &Identity, picked: Option<&Arc<Picked>>) -> Option<Allowed> {
         let rules = self.rules()?;
@@ -190,7 +194,7 @@ impl Access {
         self.rules().map_or_else(|| who.name_on_all_hosts(), |rules| rules.known(who).name_on_all_hosts())
     }
 
-    /// An identity without a token that the rules no longer list.
+    /// A copy of the identity. Its token is removed unless the rules in force still list it.
     #[must_use]
     pub(crate) fn verified(&self, who: &Identity) -> Identity {
         match self.rules() {
@@ -217,7 +221,7 @@ impl Access {
         self.allowed(who, None)?.picked().limits()?.hold_max
     }
 
-    /// The shortest time for which anybody may hold a lock.
+    /// The smallest `hold_max` in any limit of the rules.
     #[must_use]
     pub(crate) fn hold_max_least(&self) -> Option<Duration> {
         self.rules()?.limits.iter().filter_map(|limits| limits.hold_max).min()
@@ -260,7 +264,8 @@ impl Access {
         Err(format!("{who} may not {what}: no access rule allows it; {remedy}"))
     }
 
-    /// The part of a refusal that says who may do what was refused, if anybody may.
+    /// The part of a refusal that says who may do what was refused: root on the Unix socket if the
+    /// rules allow that, or else a few identities from a rule. It may be empty.
     fn who_may(&self, refused: &Allowed, demand: Demand<'_>) -> String {
         let rules = &refused.rules;
         if let Some(socket) = &self.socket
@@ -330,6 +335,7 @@ impl Access {
         let key = who.quota_key(peer);
         let mut quotas = locked(&self.quotas);
         let quota = match quotas.get(&key) {
+            // If a reload has changed the limits, a new quota replaces the old one.
             Some(quota) if quota.has(limits) => Arc::clone(quota),
             _ => {
                 if quotas.len() == quotas.capacity() {
@@ -354,7 +360,7 @@ impl Access {
 }
 
 impl Allowed {
-    /// What was picked of the rules, for the next time.
+    /// The identity's own rules, which a caller can keep and pass to [`Access::allowed`].
     #[must_use]
     pub(crate) fn picked(&self) -> &Arc<Picked> {
         &self.picked
@@ -366,9 +372,11 @@ impl Allowed {
         self.rules.allows(&self.picked, demand).is_some()
     }
 
-    /// The highest priority below the one that is demanded with which it may acquire the lock.
+    /// The highest priority, from 0 up to below the demanded one, with which the acquire would be
+    /// allowed. A refusal suggests it.
     fn lower_priority(&self, demand: Demand<'_>) -> Option<i8> {
         let want = demand.want?;
+        // A rule that allows a priority allows all lower ones, so a binary search works.
         let lower: Vec<i8> = (0..want.priority).collect();
         let allowed =
             lower.partition_point(|&priority| self.allows(Demand { want: Some(Want { priority, ..want }), ..demand }));
@@ -428,14 +436,14 @@ fn check_without_rules(who: &Identity, right: Right, socket: Option<&Path>) -> R
 /// # Errors
 /// If it cannot be used.
 pub(crate) fn read(path: &Path) -> Result<Rules, AccessError> {
-    const OTHERS_WRITE: u32 = 0o022;
+    const GROUP_OR_OTHERS_WRITE: u32 = 0o022;
     let failed = |error| AccessError::Read { path: path.into(), error };
     let file = std::fs::metadata(path).map_err(failed)?;
     let is_ours = file.uid() == 0 || file.uid() == Uid::effective().as_raw();
     if !is_ours {
         return Err(AccessError::Owner { path: path.into(), uid: file.uid() });
     }
-    if file.permissions().mode() & OTHERS_WRITE != 0 {
+    if file.permissions().mode() & GROUP_OR_OTHERS_WRITE != 0 {
         return Err(AccessError::Writable { path: path.into() });
     }
     if file.len() > ACCESS_BYTES_MAX {

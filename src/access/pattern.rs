@@ -1,4 +1,5 @@
-//! Patterns of rules: for identities ([`Who`]), and for names ([`Glob`]).
+//! Parses the entries of an access rule: those of `who` into [`Who`], and those of `names` into
+//! [`Glob`].
 
 use std::io;
 
@@ -84,15 +85,20 @@ impl Glob {
         Self(text.into())
     }
 
-    /// A pattern of lock names, and of the texts that names are made from. Returns `None` for a
-    /// path: only the client's host knows where it leads.
+    /// Parses an entry of `names`. Clients encode a text that is not a lock name, such as
+    /// `envs/prod`, as one ([`name_of_text`]). A rule may be written for either form;
+    /// [`TEXT_PREFIX`] marks a text explicitly.
+    ///
+    /// Returns `None` for an empty text, for control characters, and for a path: only the client's
+    /// host knows where a path leads.
     pub(super) fn of_lock_names(pattern: &str) -> Option<Self> {
         let text = pattern.strip_prefix(TEXT_PREFIX).unwrap_or(pattern);
         if pattern.starts_with('/') || text.contains(char::is_control) {
             return None;
         }
         let is_as_written = text.contains(['*', '?']) || LockName::parse(pattern.as_bytes()).is_ok();
-        // The name of a long text does not contain all of it.
+        // A text without wildcards is stored as its encoded name. The name of a long text cannot be
+        // decoded in full, so the text itself would never match.
         Some(if is_as_written { Self::new(text) } else { Self::new(name_of_text(text).ok()?.as_str()) })
     }
 
@@ -123,6 +129,7 @@ impl Glob {
     pub(super) fn fits_between(&self, text: &str) -> Option<bool> {
         let (left, right) = self.ends();
         let ends = left.len() + right.len();
+        // What the pattern has between its ends: nothing, one `*`, or more.
         match &self.0[left.len()..self.0.len() - right.len()] {
             "" => Some(text.len() == ends),
             "*" => Some(text.len() >= ends),

@@ -74,8 +74,9 @@ impl Quota {
         self.limits == limits
     }
 
-    /// Whether it may admit fewer requests than a new one. After a second without requests, it does
-    /// not.
+    /// Whether its limit on requests was used within the last second. Such a quota is kept even
+    /// without sessions, or a client would get a full bucket by reconnecting. After a second, the
+    /// bucket is full anyway.
     pub(super) fn counts_requests(&self) -> bool {
         self.limits.requests_per_second.is_some()
             && locked(&self.requests).updated_at.elapsed() < Duration::from_secs(1)
@@ -101,6 +102,7 @@ impl Share {
     /// before stays, whatever the limit is now: it may hold locks.
     pub(super) fn new(quota: std::sync::Arc<Quota>, was_counted: bool) -> Result<Self, String> {
         let before = quota.sessions.fetch_add(1, Ordering::Relaxed);
+        // Built before the check: on a refusal, dropping it takes the count back.
         let share = Self { quota, locks: 0, waits: 0 };
         match share.quota.limits.sessions {
             Some(sessions_max) if before >= sessions_max && !was_counted => {
@@ -116,7 +118,7 @@ impl Share {
         self.quota.limits.sessions.is_some()
     }
 
-    /// Brings the session's part up to date.
+    /// Sets how many locks and waiting requests this session has now, and updates the totals.
     pub(crate) fn charge(&mut self, locks: usize, waits: usize) {
         adjust(&self.quota.locks, self.locks, locks);
         self.locks = locks;
@@ -124,7 +126,8 @@ impl Share {
         self.waits = waits;
     }
 
-    /// Why the session may not acquire so many more locks, or wait, if it may not.
+    /// The limit that forbids an acquire of `new_locks` more locks, as the end of a message; `None`
+    /// if it is allowed. `waits` says whether the request would wait.
     #[must_use]
     pub(crate) fn refusal(&self, new_locks: usize, waits: bool) -> Option<String> {
         let Limits { locks: locks_max, waits: waits_max, .. } = self.quota.limits;

@@ -32,7 +32,8 @@ fn add(bits: &mut [u64], number: u32) {
 }
 
 impl RuleSet {
-    /// These numbers, which are in order, of `count` rules. A list is never longer than the bits.
+    /// The set of these `numbers`, which are in ascending order, in a file of `count` rules. It
+    /// takes the smaller form: two numbers need as much memory as one word of the bitset.
     pub(super) fn new(numbers: &[u32], count: usize) -> Self {
         let mut bits = none_of(count);
         if numbers.len() <= 2 * bits.len() {
@@ -42,6 +43,7 @@ impl RuleSet {
         Self::Many(bits)
     }
 
+    /// Sets the bits of these rules in `bits`.
     pub(super) fn add_to(&self, bits: &mut [u64]) {
         match self {
             Self::Few(numbers) => numbers.iter().for_each(|number| add(bits, *number)),
@@ -51,6 +53,7 @@ impl RuleSet {
 
     /// The intersection with `bits`, in ascending order.
     pub(super) fn among<'a>(&'a self, bits: &'a [u64]) -> impl Iterator<Item = u32> + 'a {
+        // One of the two is empty. Chaining both gives one type of iterator for either form.
         let (few, many): (&[u32], &[u64]) = match self {
             Self::Few(numbers) => (numbers, &[]),
             Self::Many(many) => (&[], many),

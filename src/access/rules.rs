@@ -1,8 +1,9 @@
 //! [`Rules`]: the file of access rules. What no rule allows is not allowed; there are no rules that
 //! forbid, so that no two of them contradict each other, and their order does not matter.
 //!
-//! A question costs the same with ten rules and with thousands: the rules of an identity are
-//! [picked](Rules::picked) once, and those of a name are found by the name.
+//! A check costs the same with ten rules and with thousands. The rules whose `who` matches an
+//! identity are collected once into a bitset, [`Picked`]. The rules whose `names` match a lock are
+//! found in an index, [`Globs`]. Only rules that are in both sets are examined.
 //!
 //! The rules treat a pool as the mode `slots`, and `slots_max` limits how much of it a request may
 //! take.
@@ -109,6 +110,7 @@ pub(crate) struct Rules {
     pub(super) warnings: Vec<String>,
     /// The lines that name a token which the file does not have.
     pub(super) missing_tokens: Vec<usize>,
+    /// The name and the hash of each token, sorted by name. A name can have several hashes.
     pub(super) tokens: Vec<(Box<str>, TokenHash)>,
     pub(super) rules: Vec<Rule>,
     pub(super) limits: Vec<Limits>,
@@ -166,6 +168,7 @@ impl Rules {
         // They are in the order of their names.
         let first = self.tokens.partition_point(|(known, _)| known < name);
         let mut of_name = self.tokens[first..].iter().take_while(|(known, _)| known == name);
+        // A session that an older daemon has handed over has no hash, so its name has to do.
         if of_name.any(|(_, hash)| who.token_hash.as_ref().is_none_or(|shown| shown.is(hash))) {
             return Cow::Borrowed(who);
         }
@@ -204,11 +207,12 @@ impl Rules {
     #[must_use]
     pub(crate) fn lines_for(&self, who: &Identity) -> Vec<usize> {
         let picked = self.picked(who);
+        // Intersecting the bitset with itself lists its numbers.
         let own = RuleSet::Many(picked.rules.clone());
         own.among(&picked.rules).map(|number| self.rules[number as usize].line).collect()
     }
 
-    /// Whether rules were picked from these ones.
+    /// Whether `picked` was made from these rules, and not from those before or after a reload.
     #[must_use]
     pub(crate) fn has(&self, picked: &Picked) -> bool {
         self.id == picked.of
@@ -229,13 +233,15 @@ impl Rules {
 
     /// Names a few identities that have an administrative right, from the first rule that gives it.
     pub(super) fn administrators_for(&self, right: Right, lock: Option<&LockName>) -> Option<String> {
+        // Search as an imaginary identity to which every rule applies.
         let all: Vec<u32> = (0..).zip(&self.rules).map(|(number, _)| number).collect();
         let mut rules = rule_set::none_of(all.len());
         RuleSet::new(&all, all.len()).add_to(&mut rules);
         let everybody = Picked { of: self.id, rules, limits: None };
-        let is_it = |rule: &Rule| rule.gives(right) && !rule.administrators.is_empty();
-        let line = self.first(&everybody, lock, is_it)?;
-        let rule = self.rules.iter().find(|rule| rule.line == line && is_it(rule))?;
+        let is_wanted = |rule: &Rule| rule.gives(right) && !rule.administrators.is_empty();
+        let line = self.first(&everybody, lock, is_wanted)?;
+        // `first` returns only a line, on which several rules can begin, so test them again.
+        let rule = self.rules.iter().find(|rule| rule.line == line && is_wanted(rule))?;
         Some(rule.administrators.join(", "))
     }
 
@@ -247,12 +253,14 @@ impl Rules {
         self.first(picked, lock, |rule| rule.gives(Right::Lock) && in_every_way(rule)).is_some()
     }
 
-    /// The line of the identity's first rule that applies to the lock and passes `is_it`. Without a
-    /// lock, only the rules for all names apply.
-    fn first(&self, picked: &Picked, lock: Option<&LockName>, is_it: impl Fn(&Rule) -> bool) -> Option<usize> {
+    /// The line of the identity's first rule that applies to the lock and passes `is_wanted`.
+    /// Without a lock, only the rules for all names apply.
+    fn first(&self, picked: &Picked, lock: Option<&LockName>, is_wanted: impl Fn(&Rule) -> bool) -> Option<usize> {
         assert!(self.has(picked), "the numbers of other rules mean nothing here");
+        // Three searches, each for the number of the first such rule: in a set of rules, among the
+        // rules of one pattern, and among those of all patterns that match a text.
         let first =
-            |numbers: &RuleSet| numbers.among(&picked.rules).find(|number| is_it(&self.rules[*number as usize]));
+            |numbers: &RuleSet| numbers.among(&picked.rules).find(|number| is_wanted(&self.rules[*number as usize]));
         let of_name = |name: u32| first(&self.of_names[name as usize]);
         let first_for =
             |text: &str| self.names.matching(text, |name| of_name(name).is_some()).filter_map(of_name).min();
@@ -300,6 +308,8 @@ impl Rule {
         }
     }
 
+    /// Whether an acquire stays within the rule's `modes`, `slots_max` and `priority_max`. Any
+    /// other request (`None`) does.
     fn fits(&self, want: Option<Want>) -> bool {
         let Some(want) = want else { return true };
         let (mode, take) = match want.extent {

@@ -10,18 +10,20 @@ use super::identity::{Identity, Origin};
 use super::pattern::{Glob, Who};
 use super::rule_set::{Bits, RuleSet, none_of};
 
-/// All subjects, with their numbers indexed by what they match.
+/// All subjects by their number, and indexes to find them. Each `Vec<u32>` lists the numbers of the
+/// subjects that match every session, a local one, a uid, and so on.
 #[derive(Debug, Default)]
 pub(super) struct Subjects {
     subjects: Vec<Subject>,
     anyone: Vec<u32>,
     local: Vec<u32>,
     private_socket: Vec<u32>,
+    /// By uid. A Unix group is listed here for each of its members.
     users: HashMap<u32, Vec<u32>>,
-    /// By the group of a process.
+    /// Unix groups, by the gid of the connecting process.
     groups: HashMap<u32, Vec<u32>>,
     tokens: HashMap<Box<str>, Vec<u32>>,
-    /// The subjects of each pattern.
+    /// For each certificate pattern, by its number in `patterns`, the number of its subject.
     certificates: Vec<u32>,
     patterns: Globs,
     /// `patterns` in lower case, for host names, which are case-insensitive (RFC 4343).
@@ -32,7 +34,7 @@ pub(super) struct Subjects {
 #[derive(Debug, Default)]
 struct Subject {
     rules: RuleSet,
-    /// The first of its limits.
+    /// The index of the first `[[limit]]` that names it.
     limit: Option<u32>,
     /// The groups of the file that have it as a member.
     member_of: Vec<u32>,
@@ -113,7 +115,8 @@ impl Subjects {
         all.into()
     }
 
-    /// The rules of subjects, and the first of their limits.
+    /// All rules that mention any of these subjects, in a file of `rules` rules, and the index of
+    /// the first limit that does.
     pub(super) fn mentions(&self, subjects: &[u32], rules: usize) -> (Bits, Option<u32>) {
         let mut all = none_of(rules);
         let mut first_limit = None;
@@ -130,7 +133,7 @@ impl Subjects {
     }
 }
 
-/// Numbers for subjects by what the file calls them.
+/// Numbers the subjects while the file is read. The same text always gets the same number.
 #[derive(Debug, Default)]
 pub(super) struct Mentioned<'a> {
     numbers: BTreeMap<&'a str, u32>,
@@ -143,7 +146,7 @@ impl<'a> Mentioned<'a> {
         self.numbers.get(text).copied()
     }
 
-    /// A subject is mentioned for the first time.
+    /// Adds a subject that is mentioned for the first time, and returns its number.
     pub(super) fn add(&mut self, text: &'a str, who: Option<Who>, members: Vec<u32>) -> u32 {
         let number = u32::try_from(self.mentions.len()).expect("the file has fewer bytes");
         self.numbers.insert(text, number);

@@ -5,6 +5,8 @@ use toml::Spanned;
 
 use super::rules::{ModeName, Right};
 
+/// A `[[rule]]`; docs/operating/access.md describes the keys. `Spanned` keeps the position of a
+/// value, so that an error can name its line.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct FileRule {
@@ -16,6 +18,7 @@ pub(super) struct FileRule {
     pub(super) priority_max: Option<Spanned<i64>>,
 }
 
+/// A `[[limit]]`. An absent key means no limit.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct FileLimit {
@@ -29,8 +32,8 @@ pub(super) struct FileLimit {
     pub(super) reserve_max: Option<Spanned<String>>,
 }
 
-/// `names = ["*"]` says the same as no names: a rule is then also for what is no lock, such as
-/// `drain`.
+/// Whether a pattern has nothing but `*`. A rule with such a pattern is like one without `names`:
+/// it also applies to requests that are about no lock, such as `drain`.
 pub(super) fn is_every_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte == b'*')
 }

@@ -17,7 +17,7 @@ impl Budget {
         Self { most, taken: AtomicUsize::new(0) }
     }
 
-    /// Whether somebody who has taken `own` of it may take `more`.
+    /// Whether a user who has `own` may take `more`: its total must not exceed what is free now.
     #[must_use]
     pub(crate) fn admits(&self, own: usize, more: usize) -> bool {
         own.saturating_add(more) <= self.most.saturating_sub(self.taken.load(Ordering::Relaxed))
@@ -29,7 +29,7 @@ impl Budget {
         self.most.saturating_sub(self.taken.load(Ordering::Relaxed)).saturating_sub(own)
     }
 
-    /// Somebody who had taken `before` of it has `now`.
+    /// Records that one user's part has changed from `before` to `now`.
     pub(crate) fn change(&self, before: usize, now: usize) {
         if now > before {
             self.taken.fetch_add(now - before, Ordering::Relaxed);

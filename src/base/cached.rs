@@ -1,5 +1,10 @@
-//! [`Cached`]: a value that a thread reads from the disk on demand. All who ask at the same time
-//! share one reading (decision 47). Callers pass the time, and a function that wakes the reader.
+//! [`Cached`]: a value that a separate thread reads from the disk on demand. Tasks that ask at the
+//! same time share one reading (docs/internals/decisions/0047).
+//!
+//! A task calls [`Cached::get`], and passes the present time and a function that wakes the reading
+//! thread. That thread checks [`Cached::is_wanted`], calls [`Cached::start`], reads, and calls
+//! [`Cached::finish`]. Readings are numbered from 1, and a task waits until the one with its
+//! number, its [`Generation`], has finished.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -55,11 +60,13 @@ impl<T: Clone> Cached<T> {
 
     /// Requests a reading unless the value is fresh. One that is under way will do.
     pub(crate) fn refresh(&self, now: Instant, age_max: Duration, wake: impl FnOnce()) -> Generation {
+        // A fresh value needs no further reading. Otherwise wait for the next one to finish.
         self.request(|state| if state.is_fresh(now, age_max) { 0 } else { 1 }, wake)
     }
 
     /// Requests a reading that starts after this call, and so sees all that was written before.
     pub(crate) fn reread(&self, wake: impl FnOnce()) -> Generation {
+        // A reading that is under way started too early, so wait for the one after it.
         self.request(|state| if state.is_reading { 2 } else { 1 }, wake)
     }
 

@@ -1,4 +1,5 @@
-//! A checksum that is good enough to tell a torn text from a whole one.
+//! Checksums (FNV-1a) that detect a text which was only partly written, and a line that stores a
+//! number with such a checksum. They do not protect against deliberate changes.
 
 /// FNV-1a with 32 bits (RFC 9923).
 #[must_use]
@@ -25,13 +26,15 @@ pub(crate) fn checked_line(number: u64) -> String {
     format!("{digits} {:08x}\n", fnv1a(digits.as_bytes()))
 }
 
-/// The number of such a line, if it is whole.
+/// Reads a [`checked_line`]. Returns `None` if its form or its checksum is wrong.
 #[must_use]
 pub(crate) fn number_of(line: &[u8]) -> Option<u64> {
-    // Without formatting: each fence from a block reads such a line.
+    // The daemon reads such a line for each fence that it takes from a block, so the checksum is
+    // compared digit by digit, without allocating a string.
     let (digits, [b' ', sum @ .., b'\n']) = line.split_at_checked(20)? else { return None };
     let expected = fnv1a(digits);
     let nibbles = (0..8).rev().map(|place| b"0123456789abcdef"[(expected >> (4 * place)) as usize % 16]);
+    // `parse` would also accept a leading `+`.
     if !digits[0].is_ascii_digit() || !nibbles.eq(sum.iter().copied()) {
         return None;
     }

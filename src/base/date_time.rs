@@ -1,6 +1,15 @@
-//! Points in time as people write them: ISO 8601 and the usual forms of systemd.time(7). A time
-//! zone is honoured or refused. jiff's parsers of civil times would ignore one, so they get only
-//! digits and separators.
+//! Parses points in time as people write them: ISO 8601 and the usual forms of systemd.time(7).
+//!
+//! | form | examples |
+//! |---|---|
+//! | with an offset | `2027-01-05T08:00Z`, `2027-01-05T08:00+01:00[Europe/Paris]` |
+//! | relative | `now`, `2h`, `+2h`, `in 2h`, `2h ago` |
+//! | seconds since 1970 | `@1798772400` |
+//! | civil: by calendar and wall clock | `8:00`, `tomorrow 08:00`, `2027-01-05`, `Tue 2027-01-05 08:00` |
+//! | civil, with a zone | `08:00 UTC`, `08:00-05:00`, `today 8:00 Europe/Paris` |
+//!
+//! A time zone is either honoured or refused. jiff's parsers of civil times would silently ignore
+//! one, so they are given only digits and separators.
 
 use std::time::Duration;
 
@@ -72,6 +81,8 @@ fn split_zone(text: &str) -> Option<(&str, TimeZone)> {
     if let Some(found) = word.and_then(|(rest, word)| Some((rest, zone(word)?))) {
         return Some(found);
     }
+    // No separate word is a zone. It may be attached to the time of day, as in `08:00Z`: then it
+    // starts at the first character after the colon that cannot be part of a time.
     let colon = text.find(':')?;
     let (rest, word) = text.split_at(colon + text[colon..].find(|c| !is_of_time(c))?);
     Some((rest, zone(word)?))
@@ -84,6 +95,7 @@ pub(crate) fn zone(word: &str) -> Option<TimeZone> {
         let is_utc = ["Z", "UTC", "GMT"].iter().any(|name| name.eq_ignore_ascii_case(word));
         return if is_utc { Some(TimeZone::UTC) } else { TimeZone::get(word).ok() };
     };
+    // `05`, `0500` and `05:00` are parsed as a time of day. Anything longer could have seconds.
     if offset.len() > 5 || !offset.chars().all(is_of_time) {
         return None;
     }
@@ -92,6 +104,7 @@ pub(crate) fn zone(word: &str) -> Option<TimeZone> {
     Offset::from_seconds(if word.starts_with('-') { -seconds } else { seconds }).ok().map(TimeZone::fixed)
 }
 
+/// Whether a character can be part of a time of day, such as `08:00:00.5`.
 fn is_of_time(c: char) -> bool {
     c.is_ascii_digit() || matches!(c, ':' | '.' | ',')
 }
@@ -108,6 +121,7 @@ fn civil(text: &str, now: &ZonedDateTime, direction: Direction) -> Option<Timest
     };
     let today = now.date();
     if let Some(time) = time_of_day(text) {
+        // A time of day alone means today. If it has to be in the future and is over, tomorrow.
         let mut days = [today, today.tomorrow().ok()?].into_iter().filter_map(|day| resolve(day.to_datetime(time)));
         return days.find(|at| direction == Direction::Past || *at > now.timestamp());
     }
@@ -118,15 +132,19 @@ fn civil(text: &str, now: &ZonedDateTime, direction: Direction) -> Option<Timest
         "today" => on(today),
         "tomorrow" => on(today.tomorrow().ok()?),
         _ if first.starts_with(|c: char| c.is_ascii_digit()) => date_and_time(text),
+        // A weekday, which may be abbreviated, must be that of the date after it.
         weekday => date_and_time(rest).filter(|at| at.strftime("%A").to_string().to_lowercase().starts_with(weekday)),
     }?)
 }
 
+/// Parses `8:00` or `08:00:30`. jiff needs two digits for the hour, so it is padded.
 fn time_of_day(text: &str) -> Option<Time> {
     let (hour, rest) = text.split_once(':').filter(|(hour, _)| !hour.is_empty() && text.chars().all(is_of_time))?;
     format!("{hour:0>2}:{rest}").parse().ok()
 }
 
+/// Parses a date with an optional time of day, after a space or a `t`. Anything else is refused,
+/// since it may be a zone.
 fn date_and_time(text: &str) -> Option<DateTime> {
     let (date, time) = text.split_once([' ', 't']).unwrap_or((text, ""));
     let is_plain = date.chars().all(|c| c.is_ascii_digit() || c == '-') && time.trim().chars().all(is_of_time);
