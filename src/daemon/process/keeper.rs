@@ -390,3 +390,18 @@ fn was_closed_by_peer(socket: &OwnedFd) -> bool {
     let is_unix = getsockname::<UnixAddr>(socket.as_raw_fd()).is_ok();
     is_unix || getsockopt(socket, sockopt::SocketError) == Ok(0)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The time of one holder is over. Any of the locks may be the other's, so all stay held.
+    #[test]
+    fn the_keeper_waits_for_its_last_holder() {
+        let holder =
+            |until| OrphanedHolder { socket: File::open("/dev/null").unwrap().into(), until, is_direct: false };
+        let last_until = clock::now() + Millis(300);
+        await_stop(vec![holder(clock::now()), holder(last_until)], || {});
+        assert!(clock::now() >= last_until);
+    }
+}

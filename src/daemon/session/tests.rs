@@ -895,6 +895,19 @@ fn a_repeated_stopping_gives_more_time_after_a_hand_over() {
     assert!(left_ms >= 30_000, "{left_ms}");
 }
 
+/// The time for which a silent holder may go on working counts from when it was last heard.
+#[test]
+fn a_hand_over_keeps_when_a_client_was_last_heard() {
+    let table = Table::new();
+    let mut client = table.session();
+    client.ask(r#"{"op":"timing","silence_ms":20000,"stop_ms":10000}"#);
+    let heard_at = client.0.mailbox.facts.timing().unwrap().heard_at;
+
+    let next_table = Table::new();
+    let client = next_table.take_over(client);
+    assert!(client.0.mailbox.facts.timing().unwrap().heard_at >= heard_at);
+}
+
 /// After a release, a cancel or a loss, nothing is left that could be replaced. A repeated acquire
 /// does not make a holder replaceable.
 #[test]

@@ -193,6 +193,13 @@ mod tests {
         }
     }
 
+    /// Either clock may be off by a thousandth, so one thousandth is not enough of a margin.
+    #[test]
+    fn the_margin_covers_both_clocks() {
+        assert!(is_certainly_shorter(Duration::from_millis(99_750), s(100)));
+        assert!(!is_certainly_shorter(Duration::from_millis(99_850), s(100)));
+    }
+
     /// The defaults are safe for every lease that servers have, down to the shortest one in a lab.
     #[test]
     fn defaults_are_safe() {

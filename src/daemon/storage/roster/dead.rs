@@ -229,3 +229,32 @@ fn vacate(dir: &DaemonDir, table: &Table, gone: GoneDaemon) -> io::Result<()> {
     // The ID goes last, so that a later check can finish the job if this one is interrupted.
     table.write_record(gone.index, Record::default())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::daemon::storage::daemon_dir::SharedFile;
+
+    /// Only a record that is still active at the second reading shows a death.
+    #[test]
+    fn a_daemon_that_has_left_meanwhile_is_not_dead() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock_dir = LockDirectory::new(directory.path().into());
+        let table = Table(SharedFile(tempfile::tempfile().unwrap()));
+        table.allocate().unwrap();
+        table.write_record(0, Record { id: 7, delay: Millis(5000), ..Record::default() }).unwrap();
+        thread::scope(|scope| {
+            // The mutex stops the thread between its two readings. If it is late, both find that
+            // the daemon has left, and the outcome is the same.
+            let dead = locked(&lock_dir.roster.dead);
+            scope.spawn(|| note_death(&lock_dir, &table, 0).unwrap());
+            thread::sleep(Duration::from_millis(200));
+            table.write_record(0, Record::left(7)).unwrap();
+            drop(dead);
+        });
+        assert!(locked(&lock_dir.roster.dead).is_empty());
+    }
+}
