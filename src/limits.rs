@@ -1,6 +1,9 @@
 //! Every limit of the daemon, with its reason. Those that an administrator may want to change are
 //! the defaults of flags (`settings`); docs/reference/protocol.md, section 7, lists them for
 //! clients.
+//!
+//! The `_ALWAYS` limits are each session's guaranteed share of a limit for all sessions. A value
+//! under `cfg!(test)` is small, so that unit tests can reach it.
 
 use std::time::Duration;
 
@@ -87,7 +90,8 @@ pub(crate) const RECORDS_WARNING_FROM: usize = STAMPS_MAX / 4 * 3;
 /// nights, or of as many releases.
 pub(crate) const KEYS_KEPT: usize = 100;
 
-/// The size of the file that has them for a name: room for [`KEYS_KEPT`] of the longest keys.
+/// The size of the file with the served keys of one name: room for [`KEYS_KEPT`] of the longest
+/// keys.
 pub(crate) const KEY_FILE_BYTES_MAX: usize = 32 * 1024;
 
 /// From this many stamps on, their number is kept in a file. Fewer are as quickly counted.
@@ -146,7 +150,8 @@ pub(crate) const BOARD_FRESH_MS: u64 = 1500;
 /// For how long a release at another daemon may go unseen here, in milliseconds.
 pub(crate) const BOARD_LAG_MS: u64 = 2 * BOARD_EVERY_MS + BOARD_FRESH_MS;
 
-/// How long such a request waits at most, in milliseconds: then it is answered with what is known.
+/// How long a request waits for the next reading of the boards, in milliseconds. It is then
+/// answered with what is known.
 pub(crate) const BOARD_WAIT_MS_MAX: u64 = 1500;
 
 /// For how long the runs of jobs that were read are shown on pages, in milliseconds. Each is a file
@@ -157,7 +162,8 @@ pub(crate) const RUNS_FRESH_MS: u64 = 10_000;
 /// then make a daemon read a hundred names a second at most.
 pub(crate) const RUNS_FRESH_MS_PER_NAME: u64 = 10;
 
-/// For how long they are still shown there while the next reading takes long, in milliseconds.
+/// For how long an old reading of the runs is still shown while the next one takes long, in
+/// milliseconds.
 pub(crate) const RUNS_STALE_MS: u64 = 60_000;
 
 /// After reading all runs, the next such reading waits for as long as that took, but at most this
@@ -217,7 +223,8 @@ pub(crate) const BOARD_NAMES_MAX: usize = 4096;
 /// How often a daemon looks for changed settings of names on a local file system, in milliseconds.
 pub(crate) const SETTINGS_POLL_MS: u64 = 1000;
 
-/// How often a file server is polled for settings: as seldom as a change still arrives in 3 s.
+/// How often a file server is polled for settings, in milliseconds: the longest interval with which
+/// a change still arrives within 3 s.
 pub(crate) const SETTINGS_NETWORK_POLL_MS: u64 = 2000;
 
 /// How soon a local poll of the settings that has failed is repeated, in milliseconds.
@@ -236,7 +243,7 @@ pub(crate) const SETTINGS_STALE_MS: u64 = 5000;
 /// may take to arrive.
 pub(crate) const SETTINGS_CONFIRMED_WITHIN_MS: u64 = 6000;
 
-/// How long it waits for the changes of other daemons, in milliseconds; each takes some ten.
+/// How long a change waits for those of other daemons, in milliseconds; each takes some 10 ms.
 pub(crate) const SETTINGS_LOCK_WAIT_MS: u64 = 20_000;
 
 /// Names with settings. Each change writes all of them, and each daemon then reads them.
@@ -305,11 +312,12 @@ pub(crate) const WATCH_NAMES_AT_ONCE: usize = 1024;
 /// How many names are compared between two readings of the clock: the access rules may take long.
 pub(crate) const WATCH_NAMES_PER_STEP: usize = 64;
 
-/// For how long a page that was made for one session is shown to others who watch, in milliseconds:
-/// ages on it are as much too young.
+/// For how long a page that was made for one session is shown to others who watch, in milliseconds.
+/// The ages on it are too low by up to this much.
 pub(crate) const WATCH_PAGE_FRESH_MS: u64 = 200;
 
-/// Pages that are kept for that: some 2 MB, as much as the largest snapshot has.
+/// Pages of a snapshot that are cached for other watchers: some 2 MB, as much as the largest
+/// snapshot has.
 pub(crate) const WATCH_PAGES_MAX: usize = 64;
 
 /// How many holders of a lock a board shows, the earliest first. A board has as many waiters as a
@@ -584,7 +592,7 @@ pub(crate) const RESERVE_SHARE_OF_DESCRIPTORS: u64 = 8;
 /// [`WATCHERS_RESERVE_MAX`].
 pub(crate) const WATCHERS_SHARE_OF_DESCRIPTORS: u64 = 64;
 
-/// Enough for two addresses.
+/// The most descriptors that are kept for health checks: enough for two listening addresses.
 pub(crate) const WATCHERS_RESERVE_MAX: u64 = 2 * HTTP_CONNECTIONS_IN_RESERVE_MAX as u64;
 
 /// The reserve begins no lower than this, if that leaves it [`RESERVE_MIN`] descriptors. An idle
@@ -627,7 +635,8 @@ pub(crate) const HISTORY_PER_MINUTE_MAX: u32 = 900;
 /// Default of `--history-bytes`: the history of all daemons in the lock directory. A hold takes two
 /// lines of some 300 bytes, so this is a week with ten holds a minute.
 pub(crate) const HISTORY_BYTES: u64 = 64 * 1024 * 1024;
-/// What it can be set to. A daemon that is asked for all of it keeps an index in memory.
+/// The values of `--history-bytes` other than 0. A daemon that is asked for the whole history keeps
+/// an index in memory.
 pub(crate) const HISTORY_BYTES_RANGE: std::ops::RangeInclusive<u64> = 256 * 1024..=1024 * 1024 * 1024;
 
 /// Files of the history. Each process that records anything leaves one, and a reader opens all.

@@ -26,7 +26,8 @@ const TIME_MAX: Duration = Duration::from_secs(86_400);
 /// command.
 const USAGE: u8 = 64;
 
-/// What other daemons call these options. None of them leads to an option that lowers a guard.
+/// For the tip after an unknown option: each of our options, with the names that other programs
+/// have for it. No tip leads to an option that lowers a guard, such as `--open`.
 const SYNONYMS: &Synonyms = &[
     ("access", &["token", "tokens", "toke", "token-file", "secret", "password", "auth", "acl", "rules", "allow"]),
     ("tcp", &["listen", "bind", "address", "addr", "host", "port", "socket", "unix"]),
@@ -330,7 +331,7 @@ impl FromStr for Address {
                 Ok(Self::Unix(path.into()))
             };
         }
-        // Like the original: ":40800" means every address of this host.
+        // As in Go's addresses, ":40800" means every address of this host.
         let address = if text.starts_with(':') { format!("[::]{text}") } else { text.to_owned() };
         let address = address.replace("localhost:", "127.0.0.1:");
         let remedy = "it must be IP:PORT, as in 127.0.0.1:40800 or [::1]:40800, or :PORT, or unix:PATH";
@@ -367,6 +368,7 @@ impl Settings {
     pub(crate) fn inherited_delay_ms_max(&self) -> u64 {
         match self.lock_delay {
             Some(limit) => millis(limit),
+            // Only in test builds that leave this safeguard out, to show that the tests notice.
             None if is_omitted("dead-after") => millis(self.dead_after),
             None => u64::MAX,
         }
@@ -379,8 +381,8 @@ impl Settings {
         self.stop_time.map_or(KICK_AFTER_MS.into(), millis).min(self.lock_delay_ms())
     }
 
-    /// The bound of the history in the lock directory. A daemon that is told to keep its holders to
-    /// itself records none, unless it is told that as well.
+    /// How many bytes the history in the lock directory may take. With `--no-board` or `--audit
+    /// off` the daemon records none, unless `--history-bytes` is given as well.
     #[must_use]
     pub fn history_bytes(&self) -> u64 {
         let is_private = self.no_board || self.audit == Audit::Off;
@@ -412,7 +414,9 @@ impl Settings {
         }
     }
 
-    /// The short help, if the command line asks for it. clap does not say which flag it saw.
+    /// Returns the short help if the command line has `-h`. clap does not say whether it saw `-h`
+    /// or `--help`, so this parses again with a command that knows only `-h`. clap returns help as
+    /// an error.
     fn short_help() -> Option<clap::Error> {
         let flag = Arg::new("help").short('h').action(ArgAction::Help);
         let command = Self::command().disable_help_flag(true).arg(flag).override_help(SHORT_HELP);

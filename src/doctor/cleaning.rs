@@ -18,9 +18,11 @@ const AGEING_TYPES: &str = "dDevqQCxX";
 /// The types of rules that empty or remove a directory at boot.
 const REMOVING_TYPES: &str = "DR";
 
-/// One line of tmpfiles.d(5).
+/// One line of tmpfiles.d(5), such as `q /tmp 1777 root root 10d`. Its fields are the type, path,
+/// mode, user, group and age; `-` leaves one out.
 #[derive(Debug)]
 struct Rule {
+    /// The letter of its type, without modifiers such as `!`.
     kind: char,
     /// It may have wildcards.
     path: PathBuf,
@@ -84,7 +86,8 @@ impl Rule {
     }
 }
 
-/// Says what cleans the first of these directories, each of which is inside the next.
+/// Says what cleans the lock directory, if anything does. `ancestors` begins with that directory,
+/// and goes upwards.
 fn cleaner_of(ancestors: &[&Path], rules: &[Rule]) -> Option<String> {
     let mut is_exempt = false;
     for ancestor in ancestors {

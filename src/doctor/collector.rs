@@ -82,6 +82,7 @@ pub(crate) fn raise_fences(directory: PathBuf, floor: u64) -> Result<String, Col
     let Some(lock_dir) = open(directory.clone())? else { return Err(CollectError::NoLockDirectory { directory }) };
     // This comes first, so that a lock file that is created during the sweep begins above `floor`.
     lock_dir.skip_fences_up_to(floor).map_err(|fault| CollectError::Storage { fault })?;
+    // A lock file continues from its own last fence, so all of them have to go.
     let mut kept = None;
     let swept = lock_dir.sweep(Duration::ZERO, |name, collected| {
         if collected != Collected::Deleted {

@@ -11,8 +11,8 @@ use serde::Serialize;
 pub(crate) enum Level {
     /// As it should be.
     Ok,
-    /// It is certain, but only the user knows whether it is meant. The exit status stays 0, and
-    /// programs that read JSON get a level that they know.
+    /// The fact is certain, but only the user knows whether it is intended. It leaves the exit
+    /// status alone. JSON calls it `unknown`, so that programs that read it meet no new level.
     #[serde(rename = "unknown")]
     Note,
     /// It cannot be seen from here, and is right unless somebody has changed a default. The exit

@@ -1,5 +1,9 @@
 //! What the doctor tries with locks of its own: whether two processes exclude each other, whether a
 //! waiter is woken, and whether another host's daemon is excluded as well.
+//!
+//! The second process is a *helper*: this same program, started as `PROGRAM --lock-and-tell
+//! try|wait FILE`. It prints one line, which is `locked`, `refused` or `failed: ERROR`. After
+//! `locked`, it keeps the lock until its stdin is closed.
 
 use std::ffi::OsStr;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -53,12 +57,14 @@ pub(super) fn run_as_helper() -> Option<ExitCode> {
     Some(ExitCode::SUCCESS)
 }
 
+/// Adds the findings on exclusion and waking, which it tries on a temporary file, and the one on
+/// the daemon at `peer`, if that is given.
 pub(super) fn examine(directory: &Directory, peer: Option<&str>, findings: &mut Vec<Finding>) {
     const WHY: &str = "without it, locks mean nothing here";
     let name = daemon_dir::unique_name("distrilock-doctor-");
     let path = directory.path.join(&name).with_extension("tmp");
     let both = exclusion(&path).and_then(|excluded| Ok((excluded, wake(&path)?)));
-    // Nobody else knows the name.
+    // Deleting this lock file is safe, since nobody else knows its name.
     daemon_dir::remove(&path);
     match both {
         Ok((excluded, woken_after)) => {
@@ -80,6 +86,7 @@ pub(super) fn examine(directory: &Directory, peer: Option<&str>, findings: &mut 
     }
 }
 
+/// Judges the result of [`wake`].
 fn waking(woken_after: Option<Duration>, mount: &Mount) -> Finding {
     const WHY: &str = "the file system wakes other programs that wait for a lock";
     let remedy = match mount {
@@ -145,11 +152,12 @@ fn exclusion(path: &Path) -> io::Result<bool> {
 fn wake(path: &Path) -> io::Result<Option<Duration>> {
     let held = trial_lock::try_lock(path)?.ok_or_else(|| io::Error::other("another process has locked the file"))?;
     let mut helper = Helper::start("wait", path)?;
-    // By then the helper waits, or it takes the lock at once. It answers only when it has the
-    // lock.
+    // Give the helper time to block on the lock. One that is slower finds the lock free, and takes
+    // it at once. Either way, it answers only when it has the lock.
     std::thread::sleep(Duration::from_millis(200));
     let since = Instant::now();
     drop(held);
+    // A read from a pipe has no timeout, so a thread reads the answer while this one waits for it.
     let (send, received) = std::sync::mpsc::channel();
     std::thread::scope(|scope| {
         let process = nix::unistd::Pid::from_raw(i32::try_from(helper.child.id()).unwrap_or(i32::MAX));
@@ -164,7 +172,8 @@ fn wake(path: &Path) -> io::Result<Option<Duration>> {
                 }
             }
             Err(_) => {
-                // The end of its output ends the thread that reads it.
+                // The scope waits for the reading thread. Killing the helper closes the pipe, which
+                // ends that thread.
                 let _ = nix::sys::signal::kill(process, nix::sys::signal::Signal::SIGKILL);
                 Ok(None)
             }

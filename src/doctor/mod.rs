@@ -94,6 +94,8 @@ fn access(settings: &Settings) -> Finding {
     const CHECK: &str = "access";
     const WHY: &str = "whoever may lock can keep others waiting";
     let is_reached = |address: &Address| matches!(address, Address::Tcp(ip) if reaches_network(ip));
+    // Whether strangers can connect: a plain listener faces the network, or one with TLS does and
+    // admits clients without a certificate.
     let is_open = settings.tcp.iter().chain(&settings.ws).any(is_reached)
         || settings.tls.iter().chain(&settings.wss).any(is_reached)
             && !Tls::load(settings).is_ok_and(|tls| tls.knows_every_client());
@@ -112,6 +114,7 @@ fn access(settings: &Settings) -> Finding {
             let remedy = format!("write access rules ({DEFAULT_FILE}), or say --open");
             Finding::wrong(CHECK, WHY, "a daemon does not serve a network without access rules", remedy)
         }
+        // These settings listen on this host only, but systemd may pass the service other sockets.
         Ok(_) => match sockets_of_service() {
             Some(sockets) if shows_network(&sockets) => {
                 let remedy = format!("write access rules ({DEFAULT_FILE}); without them, the service needs --open");

@@ -21,6 +21,7 @@ use distrilock_protocol::name::LockName;
 
 /// Which records to remove.
 pub(crate) struct OldRecords<'a> {
+    /// Whether the user has selected a name.
     pub(crate) is_chosen: &'a dyn Fn(&LockName) -> bool,
     /// For how long none of a name's files may have been written.
     pub(crate) idle: Duration,

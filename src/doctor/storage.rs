@@ -22,6 +22,8 @@ const FILES_MAX: usize = 1000;
 
 const UNREAD: &str = "not all files of other daemons can be read";
 
+/// Adds the findings on the file system. A local directory is not shared with other hosts, so it
+/// gets no checks of timing, clients and owners.
 pub(super) fn examine(directory: &Directory, findings: &mut Vec<Finding>) {
     let Directory { path, mount, timing, doubt, assumed, .. } = directory;
     const WHY: &str = "a lost lock can be noticed in time only if the server's leases are known";
@@ -183,7 +185,8 @@ fn clients(directory: &Path, mount: &Mount) -> Finding {
 fn nfs_servers(directory: &Path, mount: &Mount) -> Option<Finding> {
     const CHECK: &str = "NFS servers";
     const WHY: &str = "several servers can export one CephFS, and only one of them may keep the locks";
-    // Each metadata server numbers its files from a multiple of 2^40 on (src/mds/InoTable.cc).
+    // NFS does not say what it exports, so guess from the inode number: each metadata server of
+    // Ceph numbers its files from a small multiple of 2^40 on (src/mds/InoTable.cc).
     let is_ceph = fs::metadata(directory).is_ok_and(|metadata| (1..=16).contains(&(metadata.ino() >> 40)));
     if !is_ceph {
         return None;
@@ -216,6 +219,7 @@ fn owners(directory: &Path, mount: &Mount) -> Finding {
     };
     let is_lock = |entry: &fs::DirEntry| entry.path().extension().is_some_and(|extension| extension == "lck");
     let locks = fs::read_dir(directory).and_then(|entries| {
+        // Errors pass the filter, so that they are reported.
         entries.filter(|entry| entry.as_ref().map_or(true, is_lock)).take(FILES_MAX).collect::<io::Result<Vec<_>>>()
     });
     let locks = match locks {
@@ -235,6 +239,7 @@ fn owners(directory: &Path, mount: &Mount) -> Finding {
     }
     let mode = metadata.mode();
     let found = format!("{}:{}, mode {:o}", metadata.uid(), metadata.gid(), mode & 0o7777);
+    // Only the owner may write in the directory, so all daemons have to run as one user.
     if mode & 0o022 == 0 {
         let others = match others(&DaemonDir::new(directory, mount), None) {
             Ok(others) => others,
@@ -247,6 +252,8 @@ fn owners(directory: &Path, mount: &Mount) -> Finding {
             return unknown("owners", WHY, &io::Error::other(UNREAD));
         }
     }
+    // The group may write (0o020), but others may not (0o002), and new files do not inherit the
+    // directory's group (0o2000).
     if mode & 0o020 != 0 && mode & 0o2002 == 0 {
         let directory = directory.to_string_lossy();
         let remedy = format!("run chmod g+s {}, so that lock files get the directory's group", shell::word(&directory));

@@ -28,7 +28,8 @@ impl From<jiff::Error> for CalendarError {
 #[derive(Clone, Debug)]
 pub(crate) struct CalendarPeriod {
     pub(crate) unit: CalendarUnit,
-    /// Its name, on which hosts in all zones agree. Keys are stored, so they must never change.
+    /// Its name, on which hosts in all zones agree: `2027-03-01T14Z`, `2027-03-01`, `2027-W09` or
+    /// `2027-03`. Keys are stored, so they must never change.
     pub(crate) key: String,
     /// A day has 23 or 25 hours when the clocks change.
     pub(crate) length_ms: u64,
@@ -66,7 +67,9 @@ impl CalendarPeriod {
     }
 }
 
-/// Returns a run's zone. Its own offset decides the date, even if this host's zone data differ.
+/// Returns a run's zone. If the named zone is unknown here, or disagrees with the offset that the
+/// run has sent, a zone with that fixed offset takes its place. The date is then the one that the
+/// run's own host sees.
 fn zone_of(run: &OnceRun, at: Timestamp) -> Result<TimeZone, CalendarError> {
     // The name comes from a client, and must not lead out of the zone database.
     let is_name = |name: &&str| {

@@ -26,8 +26,9 @@ pub(crate) const CLOCK_SKEW_MS_MAX: u64 = 5 * MINUTE_MS;
 /// Ages rest on an estimate of the file system's clock.
 pub(crate) const CLOCK_ERROR_MS: u64 = 1000;
 
-/// UTC+13:30. A stamp does not record its zone. One that would lie further east is taken for that
-/// of a western zone a day earlier, which is right from Hawaii to New Zealand.
+/// UTC+13:30. A stamp does not record its zone, so [`begins_earlier_in_the_east`] infers it. A
+/// start at midnight in UTC+14 is the same moment as the previous day's in UTC-10. Beyond this
+/// offset the western zone is assumed, which is right from Hawaii to New Zealand.
 const EASTMOST_OFFSET_MS: i64 = 27 * 30 * 60_000;
 
 /// What a run covers, so that no other run of its job is due for it.
@@ -48,7 +49,7 @@ pub(crate) struct Stamp {
     pub(crate) age_ms: u64,
     /// Its job's period, or 0 if that is unknown.
     pub(crate) period_ms: u64,
-    /// Whether it is known to have the start of a calendar period.
+    /// Whether its time is known to be the start of a calendar period, and not that of the run.
     pub(crate) is_of_calendar: bool,
 }
 
@@ -68,7 +69,8 @@ pub(crate) struct Waiter {
     /// Whether it waits for the result of a run that is under way.
     pub(crate) joins: bool,
     pub(crate) waited_ms: u64,
-    /// Whether it has once found no run that had ended, so that any end comes from later on.
+    /// Whether an earlier query of this run found no ended run in the record. An end that is there
+    /// now has then happened during the wait, whatever the clocks say.
     pub(crate) saw_no_end: bool,
 }
 
@@ -100,8 +102,9 @@ impl Serves {
         }
     }
 
-    /// How much earlier than its start the run is stamped. Daemons show the true start only if it
-    /// is later than the stamp, even at midnight.
+    /// How much earlier than its start the run is stamped. A calendar run is stamped just before
+    /// the start of its period. Daemons show the true start only if it is later than the stamp, and
+    /// the extra second makes that so even for a run that begins at midnight.
     pub(crate) fn backdating_ms(&self) -> u64 {
         match self {
             Self::Calendar(period) => period.elapsed_ms + CLOCK_ERROR_MS,
@@ -122,10 +125,12 @@ impl Serves {
             // job starts after 23 hours. So a tenth less than the period is enough.
             Self::Time(length_ms) => stamp.age_ms < length_ms - length_ms / 10,
             Self::Calendar(period) => {
+                // How long before the start of this period the stamp lies; 0 if it is within it.
                 let earlier_ms = stamp.age_ms.saturating_sub(period.elapsed_ms);
                 let is_comparable = stamp.is_of_calendar && !self.differs_from(stamp.period_ms);
                 earlier_ms < CLOCK_SKEW_MS_MAX || (is_comparable && begins_earlier_in_the_east(period, earlier_ms))
             }
+            // A stamp has no key, so it cannot show that the user's key was served.
             Self::Key(_) => false,
         }
     }
@@ -152,7 +157,9 @@ impl Serves {
     }
 }
 
-/// Whether there is a zone in which this same period has begun so much earlier.
+/// Whether a stamp that lies `earlier_ms` before the start of `period` is the start of the same
+/// date in a zone further east. For example, a day begins 8 hours earlier in UTC+9 than in UTC+1,
+/// so for a host in UTC+1 a stamp 8 hours before midnight has served the new day.
 fn begins_earlier_in_the_east(period: &CalendarPeriod, earlier_ms: u64) -> bool {
     // The previous day of the host's own zone may have had only 23 hours.
     let may_be_previous_day = earlier_ms >= 23 * HOUR_MS - CLOCK_SKEW_MS_MAX;
@@ -178,11 +185,13 @@ fn period_text(period_ms: u64) -> String {
 impl Waiter {
     /// Why the run need not wait any longer, if it need not.
     pub(crate) fn reason_to_skip(self, others: OtherRuns) -> Option<SkipWord> {
-        // A run that joins waits for one that has begun, even if that counts already.
+        // The period can count as served while the run that serves it is still under way. A run
+        // that joins wants the result of that one, so it keeps waiting until there is an end.
         if others.have_served && (!self.joins || others.ended.is_some()) {
             return Some(SkipWord::Served);
         }
-        // However long it took, a run does not repeat the one that it has waited for.
+        // A run that ended during our wait has done the work, even if it took longer than the
+        // period. Only a run that joins repeats it, and only if it has failed.
         if let Some((ended_ms, status)) = others.ended
             && (self.saw_no_end || ended_ms.saturating_add(CLOCK_ERROR_MS) < self.waited_ms)
             && (!self.joins || status == 0)

@@ -31,9 +31,9 @@ pub(crate) enum LockUse {
 }
 
 impl LockUse {
-    /// Returns what a query of the lock says about the run that was read `after` it. A free lock
-    /// proves that a run was cut off only if that run had begun `before` the query. If another one
-    /// has begun since, it has the lock.
+    /// Corrects the result of a query of the lock, given the job's latest attempt as it was read
+    /// `before` and `after` that query. If the second is younger, a new run has begun in between
+    /// and has the lock. A free lock then does not show that this run was cut off.
     pub(crate) fn between(self, before: &Attempt, after: Option<&Attempt>) -> Self {
         match after {
             Some(after) if after.age_ms.saturating_add(CLOCK_ERROR_MS) < before.age_ms => Self::Held,

@@ -1,5 +1,9 @@
 //! [`Members`]: the members of a pool as sets of bits. One pass over the settings serves all
 //! requests that are explained together, however many members there are.
+//!
+//! A request asks for one or more *kinds* of member. Each kind is a [`Selector`] with a count, such
+//! as two members with `gpu=a100` and one with `disk=ssd`. One member may fit several kinds, but
+//! serves only one of them.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +12,8 @@ use crate::pool_rules::label_index::LabelIndex;
 use distrilock_protocol::selector::Selector;
 use distrilock_protocol::v1::{NameSettings, Pause, PoolMember};
 
-/// Some members of one pool, by their indexes in its settings.
+/// Some members of one pool. Bit `i % 64` of word `i / 64` stands for the member at index `i` in
+/// the pool's settings.
 #[derive(Clone, Debug)]
 pub(super) struct MemberSet(Vec<u64>);
 
@@ -56,7 +61,8 @@ pub(super) struct Members<'a> {
     pub(super) all: MemberSet,
     /// Those without a pause.
     open: MemberSet,
-    /// Those whose pauses all allow an identity.
+    /// For each indexed identity: the paused members that it may use, since all their pauses allow
+    /// it.
     reserved_for: BTreeMap<&'a str, MemberSet>,
     /// Those that have a label, for each key and value that a selector asks for.
     by_label: BTreeMap<(&'a str, &'a str), MemberSet>,
@@ -108,7 +114,8 @@ impl<'a> Members<'a> {
 
         let mut reserved_for: BTreeMap<&str, Vec<usize>> = identities.map(|who| (who, Vec::new())).collect();
         let mut open = Vec::new();
-        // Members and pauses are in the same order, so one pass over both pairs them.
+        // Members and pauses are both sorted by the member's name, so one pass pairs them. Pauses
+        // of the whole lock have no member, sort first, and are skipped.
         let mut pauses = own.map_or(&[][..], |own| &own.pauses[..]);
         for (position, member) in list.iter().enumerate() {
             let name = Some(&member.name);
@@ -191,8 +198,11 @@ impl<'a> Members<'a> {
 }
 
 impl Demand<'_> {
-    /// What is lacking among the `available` members, if `lost` of them may turn out not to be.
-    /// By Hall's theorem, all kinds can be served unless some of them together have too few.
+    /// Returns a group of kinds that has too few `available` members, or `None` if the request can
+    /// be served. Up to `lost` of these members may in fact be in use, and nobody knows which.
+    ///
+    /// By Hall's theorem, all kinds can be served unless some of them together match fewer members
+    /// than they need together. So this tries the subsets of the kinds.
     pub(super) fn shortage(&self, available: &MemberSet, lost: usize) -> Option<Shortage> {
         let total: usize = self.kinds.iter().map(|(selector, _)| selector.take as usize).sum();
         // Each kind is added to each group of earlier kinds, beginning with the empty group.
@@ -218,7 +228,7 @@ impl Demand<'_> {
 }
 
 impl Shortage {
-    /// Its conditions after the word "member".
+    /// Returns the text that follows the word "member": " with" and the conditions, or nothing.
     pub(super) fn with(&self) -> String {
         self.which.as_ref().map(|which| format!(" with {which}")).unwrap_or_default()
     }

@@ -4,6 +4,10 @@
 //! pauses, the pool's settings, the holders and the waiters ahead of it, and the first cause that
 //! applies is its [`Obstacle`]. No sentence here contains a time, so that an unchanged lock has an
 //! unchanged explanation.
+//!
+//! A *try* is a request that does not wait. It is the imagined newcomer, called `attempt` in the
+//! code, as opposed to the waiters that are listed. A pool has either a `size`, which is a number
+//! of anonymous slots, or named [`Members`].
 
 use super::members::{Demand, MemberSet, Members, Shortage};
 use super::view::{Claimant, LockView};
@@ -45,7 +49,8 @@ impl LockRequest {
 /// A try or a waiter, and who has sent it.
 struct Requester<'a> {
     request: LockRequest,
-    /// What it wants of a pool; none if a list was cut short before that.
+    /// The kinds of member that it wants of a pool. It is empty for other locks, and if they are
+    /// not known, as when the reply had no room for the details of this waiter.
     kinds: Vec<Selector>,
     identity: Option<&'a str>,
     /// Whether it is a waiter rather than a try.
@@ -166,7 +171,8 @@ struct Queue<'a> {
     in_use: MemberSet,
     /// What each request that is ahead needs.
     ahead: Vec<Need>,
-    /// For each request: the members that it keeps, together with those before it.
+    /// Parallel to `ahead`: the members that this request and all before it could use, and that
+    /// later requests therefore must not take. The sets only grow, so the last one covers all.
     awaited: Vec<MemberSet>,
     /// Whether further requests are ahead, and nobody says which members they want.
     is_partial: bool,
@@ -229,6 +235,7 @@ impl<'a> Queue<'a> {
                 self.push(waiter, &self.members.demand(&waiter.kinds));
             }
         }
+        // The list was cut short, so more waiters are ahead than were queued above.
         if waiters.len() >= LIST_SESSIONS_MAX && lock.waiter_count() > waiters.len() {
             self.is_partial = true;
         }
@@ -240,7 +247,8 @@ impl<'a> Queue<'a> {
 
     /// Why the next `waiter`, which the lock has as `listed`, still waits. There is always a cause.
     fn obstacle_of_waiter(&self, listed: &Claimant, waiter: &Requester<'_>, demand: &Demand<'_>) -> Obstacle {
-        // A waiter has passed the other refusals, which are about one client or one daemon.
+        // Only a fault of the storage holds up a waiter. The other refusals are about one client or
+        // one daemon, and a request that waits has passed them already.
         if let Some(refusal) = self.lock.refusal.as_deref()
             && refusal.cause == CauseWord::Storage
         {
@@ -252,6 +260,7 @@ impl<'a> Queue<'a> {
         if let Some(delay) = self.delay() {
             return delay;
         }
+        // Its place is a range, so a waiter that was replayed after it may really be ahead.
         if listed.place_max.is_some() {
             return Obstacle::new(CauseWord::Queue, TIED);
         }
@@ -274,13 +283,14 @@ impl<'a> Queue<'a> {
             let why = self.lack_among(&self.members.in_service(requester.identity), requester, demand)?;
             return Some(Obstacle::new(CauseWord::MemberPaused, why));
         }
-        // Nobody knows which slots a dead daemon had.
+        // Nobody knows which slots a crashed daemon had, so its delay blocks all of them.
         let has_crashed = self.lock.delay.as_ref().is_some_and(|delay| delay.cause == DelayWord::Crash);
         if has_crashed && matches!(request.mode, Mode::Slots(_)) {
             return self.delay();
         }
         let in_use = self.holder_in_the_way(request).or_else(|| self.lack_of_room(requester, demand))?;
-        // A delay explains all only if there is one holder: of several, the others may still work.
+        // The delay is the whole cause only if there is at most one holder. Of several, the others
+        // may still be working.
         if self.lock.holders.len() < 2
             && let Some(delay) = self.delay()
         {
@@ -294,7 +304,7 @@ impl<'a> Queue<'a> {
         Some(Obstacle::new(CauseWord::Delay, format!("in a lock delay: {}", delay.reason())))
     }
 
-    /// Whether the request could not be granted even if all holders released their members.
+    /// Whether the members that are not paused are too few for the request, even if all were free.
     fn needs_paused(&self, requester: &Requester<'_>, demand: &Demand<'_>) -> bool {
         self.members.count() > 0 && demand.shortage(&self.members.in_service(requester.identity), 0).is_some()
     }
@@ -323,6 +333,7 @@ impl<'a> Queue<'a> {
     /// Why a request does not fit the pool, or the mode in which the lock is held.
     fn mismatch(&self, Requester { request, waits, .. }: &Requester<'_>, demand: &Demand<'_>) -> Option<String> {
         let misfit = self.misfit(request, demand);
+        // A pool can change under a waiter, which is then not refused at once.
         if *waits && request.mode == Mode::POOL {
             return misfit.map(|why| why + "; it is refused unless that changes soon");
         }
@@ -345,6 +356,8 @@ impl<'a> Queue<'a> {
 
     /// Who holds the lock in a mode that the request cannot join, if anybody does.
     fn holder_in_the_way(&self, request: &LockRequest) -> Option<Obstacle> {
+        // No holder is listed. If the lock is held nevertheless, an unknown holder is in the way,
+        // unless it is known to be held as a pool, which a request for the pool can join.
         let Some(first) = self.lock.first_holder() else {
             let shares_pool = request.mode == Mode::POOL && self.pool_in_use() > 0;
             return if self.lock.is_locked() && !shares_pool { Some(unshown()) } else { None };
@@ -441,6 +454,7 @@ impl<'a> Queue<'a> {
         if count(found) >= take {
             return None;
         }
+        // "N members are free" is said only if the request could use each of them.
         let can_use_all = demand.matching.and(free).count() == unheld;
         Some(match found {
             0 => "no member is free".to_owned(),
@@ -468,6 +482,7 @@ impl<'a> Queue<'a> {
         {
             return self.earlier_request(free, &short);
         }
+        // Whether enough are left depends on which members the unnamed ones are.
         if demand.shortage(&left, unnamed).is_some() {
             return Some(Obstacle::new(CauseWord::Elsewhere, "too many members are in use to tell which are free"));
         }
@@ -481,6 +496,7 @@ impl<'a> Queue<'a> {
     fn earlier_request(&self, free: &MemberSet, short: &Shortage) -> Option<Obstacle> {
         let free = free.and(&short.matching);
         let are_free = format!("{}{}", self.at_most(), short.are_free(free.count()));
+        // The sets only grow, so a binary search finds the first that has one of these members.
         let first = self.awaited.partition_point(|awaited| awaited.and(&free).count() == 0);
         let why = match self.ahead.get(first)? {
             Need::Slots(1) => format!("{are_free}, but an earlier request goes first"),

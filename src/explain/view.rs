@@ -110,7 +110,7 @@ impl LockView {
         self.holders.iter().filter(|holder| holder.reserved.is_none())
     }
 
-    /// Whether it is held, and not only reserved.
+    /// Whether it is held, and not only reserved. A holder that is not listed is assumed to work.
     pub(crate) fn is_worked_under(&self) -> bool {
         self.working().next().is_some() || (self.is_locked() && self.holders.is_empty())
     }
@@ -131,7 +131,8 @@ impl LockView {
         self.pause_for(self.settings.allowed_as.as_deref())
     }
 
-    /// The pause of the whole lock that ends last, of those that stop an identity.
+    /// The pause of the whole lock that ends last, of those that stop an identity. It relies on the
+    /// order of `settings.pauses`: those of the whole lock come before those of members.
     pub(super) fn pause_for(&self, who: Option<&str>) -> Option<&Pause> {
         self.settings.pauses.iter().take_while(|pause| pause.member.is_none()).find(|pause| pause.stops(who))
     }
@@ -187,7 +188,8 @@ impl LockView {
         }
     }
 
-    /// Changes each time of its sessions: ages go on, and moments and ages turn into each other.
+    /// Applies `map` to the times of its sessions, to advance ages or to convert between ages and
+    /// moments. It leaves the delay alone, and `since_ms` of the last known holders.
     pub(crate) fn map_times(&mut self, map: impl Fn(u64) -> u64) {
         for session in self.holders.iter_mut().chain(&mut self.waiters) {
             session.since_ms = map(session.since_ms);

@@ -1,5 +1,8 @@
 //! Converts a [`LockView`] to and from its form on the wire and on boards. That form keeps part of
 //! what is known of a session in side lists, since released structs cannot gain fields.
+//!
+//! The side lists are `reserved` and `details`. An entry names its session by a [`SessionKey`], and
+//! reading joins it to that holder or waiter again.
 
 use std::collections::HashMap;
 
@@ -67,6 +70,7 @@ impl From<WithDelay<Listed>> for LockView {
             settings.pauses.extend(wire.pause.map(|pause| *pause));
             settings.pool = wire.pool.as_ref().is_some_and(|pool| pool.size.is_some());
         }
+        // The wire has no field for `refusal`. These causes show that the obstacle is one.
         let is_refusal =
             |cause: &CauseWord| matches!(cause, CauseWord::Closing | CauseWord::Storage | CauseWord::WrongHost);
         let mut lock = Self {
@@ -90,7 +94,8 @@ impl From<WithDelay<Listed>> for LockView {
             refusal: wire.obstacle.clone().filter(|obstacle| is_refusal(&obstacle.cause)),
             obstacle: wire.obstacle,
         };
-        // A reply leaves it out if it is evident, and earlier releases always do.
+        // A reply leaves the obstacle out if it is evident, and earlier releases always do. That of
+        // a pool cannot be worked out here, without the pool's members.
         if lock.obstacle.is_none() && !lock.settings.pool {
             lock.obstacle = lock.obstacle_for(&lock.usual_request(), None).map(Box::new);
         }
@@ -165,7 +170,8 @@ impl LockView {
         if wire.settings.is_none() {
             wire.obstacle.take_if(|obstacle| matches!(obstacle.cause, CauseWord::Held | CauseWord::Elsewhere));
         }
-        // Holders with long lists of members leave room for the reasons of the first waiters.
+        // The details of holders come first, and have no `why`. They are cut first, so that long
+        // lists of members leave up to half of the room for the reasons of the waiters.
         let holders = wire.details.iter().take_while(|detail| detail.why.is_none()).count();
         let reasons = wire.details.split_off(holders);
         let room = reasons.iter().map(Detail::bytes).sum::<usize>().min(LIST_DETAILS_BYTES_MAX / 2);
@@ -173,6 +179,7 @@ impl LockView {
         wire.details.extend(reasons);
         keep_within(&mut wire.details, LIST_DETAILS_BYTES_MAX, Detail::bytes);
         if let Some(pool) = &mut wire.pool {
+            // In JSON, a name also takes two quotes and a comma.
             keep_within(&mut pool.members_in_use, LIST_MEMBERS_BYTES_MAX, |name| name.len() + 3);
         }
         wire

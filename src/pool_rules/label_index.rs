@@ -4,8 +4,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use distrilock_protocol::v1::PoolMember;
 
-/// The 64-bit hash of each label with the index of its member, in order. It only serves
-/// explanations, so a collision grants nothing.
+/// One pair for each label of each member: the hash of the label, and the member's index. The pairs
+/// are sorted. The index only serves explanations, so a collision of hashes grants nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LabelIndex(Vec<(u64, usize)>);
 

@@ -6,14 +6,16 @@
 
 use distrilock_protocol::v1::Pause;
 
-/// The author of the pauses and changes that a daemon makes by itself. A session's has its host.
+/// The author of the pauses and changes that a daemon makes by itself. The author that is recorded
+/// for a session includes its host.
 pub(crate) const DAEMON: &str = "distrilockd";
 
 /// How the reason of a move's pause begins; the name of the former pool follows. It is stored, and
 /// daemons know the pause by it, so it can never change.
 const REASON: &str = "moved while a job may still have it from ";
 
-/// How devices are called that each host numbers for itself, before the number and in lower case.
+/// The names of devices that each host numbers for itself, in lower case and without the number.
+/// The empty one matches a bare number.
 const LOCAL_DEVICES: [&str; 9] = ["", "gpu", "cuda", "nvidia", "card", "cpu", "slot", "ttyusb", "ttyacm"];
 
 /// The pause that a member has in its new pool until it is known to be free in the former one.
@@ -31,7 +33,8 @@ pub(crate) fn former_pool(pause: &Pause) -> Option<&str> {
     pause.reason.strip_prefix(REASON)
 }
 
-/// Whether each host may have its own device of this name, such as `0` or `gpu1`.
+/// Whether each host may have its own device of this name, such as `0` or `gpu1`. A path with
+/// `/by-id/` names one particular device, and so is not local.
 pub(crate) fn is_local(member: &str) -> bool {
     let kind = member.trim_end_matches(|c: char| c.is_ascii_digit()).trim_end_matches(['-', '_', ':']);
     let is_of_host = ["/dev/", "localhost:", "127.0.0.1:"].iter().any(|start| member.starts_with(start));
@@ -40,6 +43,7 @@ pub(crate) fn is_local(member: &str) -> bool {
 
 /// Whether a member's name probably means one device while two pools with these hosts list it.
 pub(crate) fn is_one_device(member: &str, hosts: &[String], other_hosts: &[String]) -> bool {
+    // A pool without a list admits every host, so only the name can tell.
     if hosts.is_empty() || other_hosts.is_empty() {
         return !is_local(member);
     }

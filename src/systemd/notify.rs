@@ -23,8 +23,8 @@ use sd_notify::NotifyState;
 use crate::base::shortage::is_shortage;
 use crate::base::sync::locked;
 
-/// How long [`Notifier::ready`] waits for room in the manager's queue. Only this message waits: the
-/// manager kills a service whose `READY=1` was lost, and no session is served yet.
+/// How long a message that must arrive waits for room in the manager's queue: `READY=1`, without
+/// which the manager kills the service, and those about the store and barriers. Others never wait.
 const READY_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// How long [`Notifier::barrier`] waits for the manager.
@@ -49,9 +49,10 @@ pub(crate) struct Notifier {
 /// none is lost for lack of descriptors. The sockets are not connected, so the manager may restart.
 #[derive(Debug)]
 struct Manager {
-    /// Never waits.
+    /// For messages that may be lost, such as pings and the status. It never waits.
     socket: UnixDatagram,
-    /// Waits for room, so that a ping from another thread does not have to wait as well.
+    /// For messages that must arrive. It waits for room, and is a second socket so that a ping from
+    /// another thread does not have to wait as well.
     waiting: UnixDatagram,
     address: SocketAddr,
     /// For the barrier at the end of the daemon.
@@ -70,7 +71,8 @@ impl Receipt {
     }
 
     fn wait(&self, timeout: PollTimeout) -> io::Result<()> {
-        // The manager closes the pipe's other end when it reaches the barrier.
+        // The manager closes the pipe's other end when it reaches the barrier. poll(2) reports that
+        // hang-up without being asked for any event.
         let mut pipe = [PollFd::new(self.0.as_fd(), PollFlags::empty())];
         match poll(&mut pipe, timeout)? {
             0 => Err(io::ErrorKind::TimedOut.into()),
@@ -122,11 +124,12 @@ impl Notifier {
         self.ask_every(EXTEND_EVERY, work)
     }
 
-    /// Asks the manager for more time to stop, likewise.
+    /// Asks the manager once for more time to stop: `EXTEND_TIMEOUT_USEC=`.
     pub(crate) fn still_stopping(&self) {
         self.send(&NotifyState::ExtendTimeoutUsec(EXTEND_BY_USEC));
     }
 
+    /// Runs `work` while another thread asks for more time once a `period`.
     fn ask_every<T>(&self, period: Duration, work: impl FnOnce() -> T) -> T {
         if self.manager.is_none() {
             return work();

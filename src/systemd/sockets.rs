@@ -7,6 +7,9 @@
 //!
 //! A name (`FileDescriptorName=`) is `tcp`, `ws`, `tls` or `wss` for any number of stream sockets,
 //! or `wake` for one UDP socket in place of `--wake-ups`. A single socket without a name is TCP.
+//!
+//! The file descriptor store (`store.rs`) passes its descriptors the same way. Any that the daemon
+//! does not know are closed, and do not stop it.
 
 use std::fmt;
 use std::io;
@@ -123,7 +126,7 @@ pub enum Found {
 pub enum Family {
     /// IPv4 or IPv6; for a stream socket, TCP.
     Inet,
-    /// ip(7)'s sibling on one host, unix(7).
+    /// A Unix domain socket, unix(7).
     Unix,
     /// A socket between a virtual machine and its host, vsock(7).
     Vsock,
@@ -291,10 +294,12 @@ fn plan(names: &[String], found: &[Found]) -> Result<Vec<Use>, SocketError> {
             stored if is_stored(stored) && is_pair(found) => Use::Stored,
             stored if is_stored(stored) => Use::Unknown,
             nameless if single && is_nameless(nameless) && !only_stored(found) => Use::Tcp,
-            // Accept=yes: the store gives its descriptors other names (sd_listen_fds(3)).
+            // A connection with one of these names comes from a unit with `Accept=yes`, which is a
+            // mistake to report. The store would give it another name (sd_listen_fds(3)).
             "" | "unknown" | "connection" if is_connection(found) => {
                 return Err(SocketError::Unfit { position, name, found });
             }
+            // Whatever its name is, no .socket unit can have passed it.
             _ if only_stored(found) => Use::Unknown,
             _ => return Err(SocketError::Name { position, name }),
         };

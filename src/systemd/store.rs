@@ -231,8 +231,9 @@ impl Store {
         Ok(contents)
     }
 
-    /// Records that a process begins to start, in the mode of the memory file that was left.
-    /// Returns whether another process has begun before, or there is no such file.
+    /// Records that a process begins to start, by giving the memory file that was left the mode
+    /// [`STARTED_MODE`]. Returns true if an earlier process has already tried to start from these
+    /// contents, or if there is no such file.
     #[must_use]
     pub(crate) fn record_start(&self) -> bool {
         let Some(memory) = self.left_memory_file() else {

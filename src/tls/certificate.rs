@@ -31,7 +31,7 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// Reads it from a certificate. Returns `None` if that is none.
+    /// Reads it from a certificate. Returns `None` if the bytes are not a certificate.
     #[must_use]
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let fields = signed_part(certificate)?;

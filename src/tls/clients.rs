@@ -1,4 +1,9 @@
 //! Verifies the certificates of clients against the authorities and their revocation lists.
+//!
+//! webpki consults only the first revocation list of each authority, but an authority may have
+//! several. So there is one verifier for each way to choose one list per authority ([`sets`]), and
+//! [`Verifier`] asks them all. With lists A1 and A2 of one authority and B of another, the sets are
+//! (A1, B) and (A2, B).
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -21,8 +26,8 @@ use super::pem::{is_of_authority, unsupported_key};
 use super::revocation::{CrlInfo, authority_of};
 use crate::settings::ClientCertificates;
 
-/// How often each client is checked, with other lists each time: once is usual, and twice while an
-/// authority has a new list beside the old one.
+/// The most sets of revocation lists, and so the most times that one client is checked. One is
+/// usual, and two while an authority has a new list beside the old one.
 const SETS_MAX: usize = 16;
 
 /// When the state of the certificates is logged.
@@ -49,7 +54,8 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    /// Reads the files. Everything in them counts, or they are refused.
+    /// Reads the authorities and their revocation lists. Nothing in the files is silently ignored:
+    /// an authority that is only in the file of the lists is an error.
     pub(super) fn read(paths: &TlsPaths, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
         let Some((path, demand)) = &paths.clients else {
             let verifier = WebPkiClientVerifier::no_client_auth();
@@ -98,6 +104,7 @@ impl Clients {
         };
         let first = verifier(sets.first().cloned().unwrap_or_default())?;
         let more: Vec<_> = sets.into_iter().skip(1).map(verifier).collect::<Result<_, _>>()?;
+        // If no authority has a list, revocation is not in use, and none is reported as missing.
         let has_list =
             |subject: &Vec<u8>| newest_lists.is_empty() || newest_lists.iter().any(|list| list.issuer == *subject);
         let without_list = certificates.iter().filter_map(authority_of).filter(|(subject, _)| !has_list(subject));
@@ -203,8 +210,11 @@ fn group_by_authority(lists: Lists) -> Result<Vec<Vec<ParsedList>>, String> {
 /// `openssl req -x509` are.
 #[derive(Debug)]
 struct Verifier {
+    /// Checks with the first set of lists, and answers all questions that do not depend on lists.
     first: Arc<dyn ClientCertVerifier>,
+    /// One for each further set of lists.
     more: Vec<Arc<dyn ClientCertVerifier>>,
+    /// The certificates of the authorities.
     trusted: Vec<CertificateDer<'static>>,
 }
 
@@ -224,7 +234,10 @@ impl ClientCertVerifier for Verifier {
             return Ok(ClientCertVerified::assertion());
         }
         for result in self.more.iter().map(verify) {
-            // An authority that has got a new key, and not a new name, signs its lists with either.
+            // An authority that has a new key under its old name has lists signed with either key.
+            // A set with a list of the other key fails with a bad signature, which says nothing
+            // about this client, so it is ignored unless all sets fail so. All other sets have to
+            // accept.
             let of_other_key = |result: &Result<_, Error>| {
                 matches!(
                     result,

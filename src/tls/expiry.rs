@@ -14,7 +14,7 @@ use crate::base::host::host_name;
 use crate::limits::CERTIFICATES_MAX;
 use distrilock_client::shell;
 
-/// How long before its end a certificate is announced.
+/// How long before its end a certificate is *announced*: listed in the [`RenewalNotice`].
 pub(crate) const WARN_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// How long it stays announced afterwards. If nobody has missed it by then, it is no longer used.

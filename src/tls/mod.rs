@@ -60,9 +60,11 @@ pub(crate) struct Tls {
     recorder: OnceLock<Thread>,
 }
 
+/// Everything that was read from the files. A reload replaces it as a whole.
 #[derive(Clone, Debug)]
 struct Loaded {
     paths: TlsPaths,
+    /// For connections that speak lines. `websockets` differs only in its ALPN protocol.
     streams: Arc<ServerConfig>,
     websockets: Arc<ServerConfig>,
     /// The daemon's certificate.
@@ -120,7 +122,8 @@ impl Tls {
                 thread::park_timeout(SYNC_EVERY);
                 let began = Instant::now();
                 has_failed = tls.sync_clients(&dir, has_failed);
-                // Clients that keep changing certificates get a tenth of this thread's time.
+                // Each new certificate wakes this thread. Resting nine times as long as it has
+                // worked bounds what clients can cause to a tenth of its time.
                 thread::sleep(began.elapsed() * 9);
             }
         };
@@ -130,7 +133,8 @@ impl Tls {
         }
     }
 
-    /// Returns whether it has failed. It logs that, unless the previous attempt has failed too.
+    /// Merges `seen` with its file in the lock directory. Returns true if that fails, and logs the
+    /// failure unless the previous attempt `has_failed` too.
     fn sync_clients(&self, dir: &DaemonDir, has_failed: bool) -> bool {
         let verifier = Arc::clone(&locked(&self.loaded).clients.verifier);
         let Err(error) = self.seen.sync(dir, &*verifier) else { return false };
@@ -285,14 +289,13 @@ pub(crate) fn explained(error: &rustls::Error) -> String {
     about.map_or_else(|| error.to_string(), |what| format!("the client's certificate {what}"))
 }
 
-/// Whether a daemon takes a certificate for that of a client, if it knows the authority with this
-/// certificate.
+/// Whether a daemon that trusts `authority` would now accept `certificate` from a client.
 #[must_use]
 pub(crate) fn is_signed_by(certificate: &CertificateDer<'_>, authority: CertificateDer<'_>) -> bool {
     is_signed_at(certificate, authority, UnixTime::now())
 }
 
-/// The same for a certificate that may have expired.
+/// Like [`is_signed_by`], but as of the certificate's last valid moment, so it may have expired.
 #[must_use]
 pub(crate) fn was_signed_by(certificate: &CertificateDer<'_>, authority: CertificateDer<'_>) -> bool {
     let Some(validity) = Validity::of(certificate) else { return false };
@@ -352,6 +355,7 @@ impl Loaded {
             .with_client_cert_verifier(Arc::clone(&clients.verifier))
             .with_single_cert(chain, key);
         let mut streams = config.map_err(unfit)?;
+        // Our order of cipher suites decides, for the reason that `provider` gives.
         streams.ignore_client_order = true;
         // No resumption: a returning client is verified again, against the present authorities.
         // Without tickets, each record after the handshake is the session's, so kernel TLS can take
@@ -377,8 +381,9 @@ impl Loaded {
     }
 }
 
-/// Keys of ChaCha20-Poly1305 last as long as a connection, whereas those of AES-GCM have to be
-/// replaced from time to time (RFC 8446, section 5.5), and few kernels can do that.
+/// Returns ring's algorithms, with the cipher suites of ChaCha20-Poly1305 first. Their keys last as
+/// long as a connection, whereas those of AES-GCM have to be replaced from time to time (RFC 8446,
+/// section 5.5), and few kernels can do that.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange; the provider that has it needs CMake to build")]
 pub(crate) fn provider() -> CryptoProvider {
     use CipherSuite::{

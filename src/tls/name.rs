@@ -1,4 +1,8 @@
 //! The name in a certificate by which access rules know a client.
+//!
+//! The signed part of a certificate has these fields (RFC 5280, section 4.1): an optional version,
+//! then the serial number, signature algorithm, issuer, validity, subject and public key, and at
+//! the end optional extensions, which include the alternative names.
 
 use std::net::IpAddr;
 
@@ -95,10 +99,12 @@ fn alternative_names(fields: Element<'_>) -> Option<Vec<Element<'_>>> {
     Some(value.elements().next()?.elements().collect())
 }
 
-/// The most specific common name of a subject. A subject goes from the root of a directory to its
-/// leaf, so that is the last one: people are in a container such as `CN=Users`. Some tools write a
-/// subject the other way round, as texts have it (RFC 4514); then its countries and domains, which
-/// are never below a person, come after the names. Two names of the same level are nobody's.
+/// Returns the most specific common name (CN) of a subject.
+///
+/// A subject normally goes from the root of a directory to its leaf, as in `DC=org, CN=Users,
+/// CN=alice`, so that is the last one. Some tools write it the other way round, as texts have it
+/// (RFC 4514). A country or a domain after a common name shows this, and then the first one counts.
+/// Returns `None` if that level has two common names, since neither is more specific.
 pub(super) fn common_name(subject: Element<'_>) -> Option<String> {
     let levels: Vec<Vec<(&[u8], Element<'_>)>> = subject.elements().map(|level| attributes(level).collect()).collect();
     let has = |level: &Vec<(&[u8], Element<'_>)>, id: &[u8]| level.iter().any(|(of, _)| *of == id);
@@ -123,8 +129,8 @@ fn attributes(level: Element<'_>) -> impl Iterator<Item = (&[u8], Element<'_>)> 
     })
 }
 
-/// The text of a DirectoryString (RFC 5280, section 4.1.2.4) or of another string type. No two
-/// texts become one: what does not fit the type is no text.
+/// The text of a DirectoryString (RFC 5280, section 4.1.2.4) or of another string type. Bytes that
+/// are invalid for the type yield `None`: replacing them could give two clients one name.
 fn text_of(value: Element<'_>) -> Option<String> {
     let bytes = value.content;
     match value.tag {

@@ -23,7 +23,8 @@ pub(crate) struct TlsPaths {
     pub clients: Option<(PathBuf, ClientCertificates)>,
     /// The certificates that these authorities have revoked.
     pub revoked: Option<PathBuf>,
-    /// Where authorities are looked for that nobody has named.
+    /// The file beside the certificate that has the authorities if `--tls-client-ca` names none. It
+    /// need not exist yet. `None` if the certificate was named on the command line.
     beside: Option<PathBuf>,
 }
 

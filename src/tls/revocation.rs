@@ -27,7 +27,8 @@ pub(super) struct CrlInfo {
 impl CrlInfo {
     pub(super) fn of(list: &CertificateRevocationListDer<'_>) -> Option<Self> {
         let fields = signed_part(list)?;
-        // The version may be absent.
+        // Skip the version, an integer that may be absent, and the signature algorithm. The issuer,
+        // `thisUpdate` and the optional `nextUpdate` follow.
         let mut fields = fields.elements().filter(|field| field.tag != INTEGER).skip(1);
         let issuer = fields.next()?;
         let made = time_in(fields.next()?)?;
@@ -36,7 +37,8 @@ impl CrlInfo {
     }
 }
 
-/// An authority as its lists name it, and for people.
+/// Returns an authority's subject in DER, which its revocation lists have as their issuer, and its
+/// name for people.
 pub(super) fn authority_of(certificate: &CertificateDer<'_>) -> Option<(Vec<u8>, String)> {
     let subject = subject_of(certificate)?;
     Some((subject.whole.to_vec(), shown(subject)))

@@ -62,7 +62,8 @@ impl Sighting {
         }
         let mut validity = Validity::of(chain.first()?)?;
         for intermediate in chain[1..].iter().filter_map(Validity::of) {
-            // One that had expired when the client got in is not needed for that.
+            // The client got in without an intermediate that had already expired, so the end of
+            // such a one does not matter.
             let was_valid = intermediate.end_since_1970().as_secs() >= since_unix_ms / 1000;
             if was_valid && intermediate.end() < validity.end() {
                 validity = intermediate;
@@ -186,8 +187,9 @@ impl SeenClients {
     }
 }
 
-/// Keeps the table within its limit. The certificate that expired first goes first, and otherwise
-/// the one that lasts longest: its client has the most time to come back and be noted.
+/// Drops the certificates that expired long ago, and keeps the table within its limit. Expired ones
+/// are evicted first, the oldest first. After them goes the one that lasts longest: its client has
+/// the most time to come back and be noted again.
 fn trim(table: &mut BTreeMap<Box<str>, Sighting>) {
     table.retain(|_, sighting| !is_forgotten(sighting.validity));
     while table.len() > CERTIFICATES_MAX {

@@ -142,7 +142,7 @@ impl Problem {
 pub(crate) struct RecordedProblems(Mutex<BTreeMap<Problem, String>>);
 
 impl RecordedProblems {
-    /// Records a problem with these details, or its end.
+    /// Records a problem with these details. `None` records that the problem is over.
     pub(crate) fn set(&self, problem: Problem, details: Option<String>) {
         let mut all = locked(&self.0);
         match details {
@@ -151,6 +151,7 @@ impl RecordedProblems {
         };
     }
 
+    /// Returns the details of a problem, or `None` if it does not apply now.
     pub(crate) fn details(&self, problem: Problem) -> Option<String> {
         locked(&self.0).get(&problem).cloned()
     }

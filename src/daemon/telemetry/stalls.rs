@@ -18,11 +18,15 @@ thread_local! {
 #[derive(Debug)]
 pub(crate) struct Stalls(Box<[ThreadStalls]>);
 
-/// The longest turns of one session thread. Only this thread makes them longer.
+/// The longest turns of one session thread. Only this thread makes them longer. The alignment gives
+/// each thread a cache line of its own.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(crate) struct ThreadStalls {
+    /// The longest turn since the daemon started.
     longest_us: AtomicU64,
+    /// The longest turn since [`Self::take_lately`] last reset this. A turn that does not exceed it
+    /// cannot exceed `longest_us` either.
     lately_us: AtomicU64,
 }
 

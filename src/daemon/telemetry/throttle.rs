@@ -18,9 +18,12 @@ pub(crate) struct Throttle {
 struct ThrottleState {
     /// When the period began.
     began_ms: u64,
+    /// How many messages have passed in this period. It is 0 before the very first message, which
+    /// begins the first period.
     passed: u32,
+    /// How many messages were held back and have not been reported yet.
     held_back: u64,
-    /// All that there ever were.
+    /// How many messages were ever offered, whether they passed or not.
     total: u64,
 }
 
@@ -30,7 +33,8 @@ impl Throttle {
         Self { budget, state: Mutex::new(ThrottleState { began_ms: 0, passed: 0, held_back: 0, total: 0 }) }
     }
 
-    /// If a message may pass now: how many were held back since they were last counted.
+    /// Counts a message. Returns `None` if it must not be logged, and otherwise how many messages
+    /// were held back since that number was last returned.
     pub(crate) fn pass(&self) -> Option<u64> {
         self.pass_at(now_ms())
     }

@@ -45,7 +45,8 @@ impl UnwrittenRecords {
     pub(crate) fn latest(&self) -> Option<String> {
         let failures = locked(&self.0);
         let latest = failures.last()?;
-        // The job may never come to this daemon again, and show that it was repaired.
+        // Only the job's next run through this daemon clears a failure. That run may never come, so
+        // an old failure expires.
         if now_ms().saturating_sub(latest.at_ms) > UNWRITTEN_RECORD_SHOWN_MS {
             return None;
         }
@@ -53,8 +54,8 @@ impl UnwrittenRecords {
     }
 }
 
-/// Whether a fault concerns the records. One of the whole directory or of the daemon is another
-/// problem, which ends as soon as its cause does.
+/// Whether a fault concerns the records. A fault of the whole directory (full, stale or silent) or
+/// a shortage in the daemon is reported as another problem, which ends with its cause.
 fn is_of_record(fault: &Fault) -> bool {
     match fault.cause {
         Cause::ForeignStamp | Cause::StampsFull => true,

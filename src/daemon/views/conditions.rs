@@ -28,7 +28,8 @@ pub(crate) struct Conditions {
 }
 
 impl Conditions {
-    /// Returns the conditions that apply now, to a client that no pause allows.
+    /// Returns the conditions that apply now to a client whom every pause stops. Use
+    /// [`Self::asked_by`] for a client that may be on the `allow` list of a pause.
     pub(crate) fn now(locks: &Locks) -> Self {
         let settings = &locks.name_settings;
         let table = settings.current();
@@ -71,6 +72,7 @@ impl Conditions {
         // The pauses of the whole lock, including those of patterns that match it.
         let mut whole_pauses = self.table.pauses_of(name);
 
+        // `allowed_as` is the asker, if a pause allows them. `is_stopped_by` reads it below.
         lock.settings.allowed_as = None;
         if let Some(asker) = &self.asker
             && whole_pauses.iter().chain(own_pauses).any(|pause| pause.allow.contains(asker))
@@ -100,7 +102,8 @@ impl Conditions {
             lock.explain(self.own(name), self.table.labels_of(name));
             return;
         }
-        // A pause for which the reply has no room may be the one that stops a waiter.
+        // A list was cut short, and a pause that was left out may be the one that stops a waiter.
+        // So explain with all pauses of the whole lock, and then put the short list back.
         let shown = std::mem::replace(&mut lock.settings.pauses, self.table.pauses_of(name));
         lock.explain(self.own(name), self.table.labels_of(name));
         lock.settings.pauses = shown;

@@ -1,5 +1,9 @@
 //! Builds a [`LockView`] from what the engine knows of a lock, and joins it with what other daemons
 //! show. `list`, `peek`, boards and snapshots all use these functions.
+//!
+//! Times come in two forms. An *age* says how long ago something began, and is what clients get. A
+//! *moment* is a reading of this host's clock, which boards and snapshots use because it stays the
+//! same while the lock does.
 
 use std::sync::Arc;
 
@@ -39,6 +43,7 @@ pub(crate) fn seen(locks: &Locks, claim: &Claim, since_ms: u64) -> SessionInfo {
         take,
         fence: claim.fence,
         since_ms,
+        // Nested requests have an internal priority above all that clients can ask for.
         priority: claim.priority.min(PRIORITY_MAX),
         place: None,
         place_max: None,
@@ -66,7 +71,8 @@ fn waiter(locks: &Locks, claim: &Claim, since_ms: u64) -> Claimant {
     Claimant { share: claim.slots.share().map(share), ..seen(locks, claim, since_ms).into() }
 }
 
-/// A lock of this daemon with the given holders, and without its delay. `time` converts moments.
+/// Returns a lock of this daemon that lists the `shown` holders, without its delay. `time` turns
+/// the moment at which a claim began into the form that the caller needs.
 pub(super) fn own_lock<'a>(
     locks: &Locks,
     name: &LockName,
@@ -111,6 +117,8 @@ pub(crate) fn known_of(
         },
         None => LockView::free(name.to_string()),
     };
+    // Clients of a crashed daemon may still work under the lock, so it is shown as held by another
+    // process. An exclusive holder here rules that out.
     if let Some(delay) = withheld(locks, name)
         && lock.mode != Some(ModeWord::Exclusive)
     {
@@ -148,7 +156,8 @@ pub(crate) fn total_use<'a>(uses: impl IntoIterator<Item = &'a PoolUse>) -> Opti
     Some(total)
 }
 
-/// The lock of which all sessions take this one only as a second name.
+/// Returns the lock for which `name` is a second name, if all of its holders and waiters here say
+/// so.
 fn alias_of(locks: &Locks, name: &LockName, view: &View) -> Option<String> {
     let said = |claim: &Claim| locks.mailboxes.description(claim.session).alias_of(name).map(LockName::to_string);
     agreed(view.holders.iter().chain(&view.waiters).map(said))
@@ -170,7 +179,8 @@ pub(crate) fn hide_unseen(lock: &mut LockView, sees: impl Fn(&LockName) -> bool)
     lock.settings.member_of.retain(|pool| is_seen(pool));
 }
 
-/// Of the delays of a lock's holders, the one that ends last, with the moment at which it does.
+/// Returns the delay that ends last. Its `left_ms` holds the moment at which it ends, which
+/// [`shortened`] turns into the time that is left.
 pub(super) fn last_delay(delays: impl Iterator<Item = Delay>) -> Option<LockDelay> {
     let Delay { cause, until, proxy } = delays.max_by_key(|delay| delay.until)?;
     let cause = match cause {
@@ -204,6 +214,7 @@ pub(crate) fn later(one: Option<LockDelay>, other: Option<LockDelay>) -> Option<
 /// and the `new` one otherwise. Times are never mixed, since they give the order of the waiters.
 pub(super) fn old_if_unchanged(old: Option<&Arc<LockView>>, new: LockView) -> Arc<LockView> {
     let Some(old) = old else { return Arc::new(new) };
+    // `same` is `new` with the old times wherever they are close. It serves only to compare.
     let mut same = new.clone();
     adopt_close_times(&mut same.holders, &old.holders);
     adopt_close_times(&mut same.waiters, &old.waiters);
@@ -237,6 +248,7 @@ pub(crate) fn joined(here: LockView, mut other: LockView) -> LockView {
     let alias_of = agreed(with_sessions.map(|lock| lock.alias_of.clone()));
     let waiting = here.waiter_count().saturating_add(other.waiter_count());
     let waiters_total = total_if_cut(waiting, here.waiters.len() + other.waiters.len());
+    // Only the holders of a pool are added up. In other modes, the total is this daemon's.
     let shares_pool = other.mode == Some(ModeWord::POOL.into()) && (here.mode.is_none() || here.mode == other.mode);
     let is_any_cut = here.holders_total.is_some() || other.holders_total.is_some();
     let holders_total = if shares_pool && is_any_cut {

@@ -17,7 +17,8 @@ use distrilock_protocol::want::rank;
 /// The part of a queue that waits at one daemon.
 #[derive(Debug)]
 pub(crate) struct Part {
-    /// The ranks of its first waiters on this host's clock, in order. There are none if the daemon
+    /// The ranks of its first waiters on this host's clock, in order. A [`rank`] is the moment of
+    /// arrival, shifted by the priority, and the lowest goes first. There are none if the daemon
     /// competes with the others instead of queueing with them.
     pub(crate) ranks: Vec<i64>,
     /// How many wait there.
@@ -37,7 +38,9 @@ impl Part {
         Self { ranks, total: lock.waiter_count() }
     }
 
-    /// How many of its waiters are ahead of one at another daemon that has this `rank`, if any.
+    /// Returns how many of its waiters are ahead of a waiter at another daemon that has this
+    /// `rank`. Those within [`PLACE_DOUBT_MS`] of it may be ahead or behind, and so may all if the
+    /// rank is not known.
     fn ahead_of(&self, rank: Option<i64>) -> Ahead {
         let Some(rank) = rank else { return Ahead { least: 0, most: self.total } };
         let least = self.ranks.partition_point(|other| *other < rank.saturating_sub(PLACE_DOUBT_MS));

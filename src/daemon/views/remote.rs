@@ -57,6 +57,7 @@ impl RemoteLocks {
         }
         match self.queues.get(name) {
             Some(queue) => Some(queue),
+            // A missing name means that nobody waits, but only if the boards leave no lock out.
             None if self.unlisted == 0 => Some(&EMPTY),
             None => None,
         }

@@ -16,7 +16,8 @@ use distrilock_protocol::v1::LockDelay;
 
 /// A form in which a lock is kept until its shard changes.
 pub(crate) trait CachedLock: PartialEq + Sized {
-    /// `before` has the locks that its shard had, in the order of their names.
+    /// Converts a lock that was just scanned. `before` has the locks from the previous scan of its
+    /// shard, sorted by name, so that an unchanged one can be reused.
     fn cached(lock: LockView, before: &[Self]) -> Self;
 }
 
@@ -33,7 +34,7 @@ impl CachedLock for Arc<LockView> {
 /// What is shown of all shards.
 pub(crate) struct ShownShards<L = Arc<LockView>> {
     shards: Vec<ShownShard<L>>,
-    /// For how many milliseconds a lock has to be held or waited for.
+    /// For how many milliseconds a lock has to be held or waited for before it is shown.
     after_ms: u64,
 }
 
@@ -47,8 +48,8 @@ struct ShownShard<L> {
     locks: Vec<L>,
     /// For how many more locks there was no room.
     unlisted: usize,
-    /// The holders, and their lock delays: these begin without a change in the shard. Boxed: most
-    /// holders have none.
+    /// The lock delay that each holder had at the scan. A delay begins without a change in the
+    /// shard, so these are compared as well. They are boxed because most holders have none.
     delays: BTreeMap<SessionId, Option<Box<Delay>>>,
 }
 
@@ -102,7 +103,8 @@ impl<L: CachedLock> ShownShards<L> {
     }
 }
 
-/// Scans a shard, which is locked for only a few names at a time.
+/// Scans a shard, which is locked for only a few names at a time. The scan stops after about
+/// [`BOARD_NAMES_MAX`] names, and the rest are not even counted in `unlisted`.
 fn shown_of<L: CachedLock>(
     locks: &Locks,
     index: ShardIndex,
@@ -163,6 +165,6 @@ fn shown_name<L>(
     }
     // All waiters are shown, since places depend on new ones as well.
     let holders = view.holders.iter().filter(old_enough).take(BOARD_SESSIONS_MAX);
-    // Moments do not change from one writing to the next.
+    // Times stay moments: unlike ages, they do not make an unchanged lock look changed.
     Some(LockView { contender: false, delay, ..own_lock(locks, name, view, holders, |moment_ms| moment_ms) })
 }

@@ -3,8 +3,9 @@
 //! knows, and sends what is different in the next; a client that reads slowly misses those in
 //! between.
 //!
-//! Sessions that begin to watch together, or learn of a new snapshot, are shown the same pages of
-//! it if they have the same rights: each is made once, and kept for a moment.
+//! The differences are sent in *pages*: each covers a range of names, and is at most one event.
+//! Sessions that are at the same [`PageCursor`] get the same page, so each page is made once and
+//! cached for a moment.
 
 use std::collections::BTreeMap;
 use std::iter::Peekable;
@@ -57,7 +58,7 @@ enum Scope {
 /// Some of the differences between two snapshots.
 #[derive(Debug)]
 struct Differences {
-    /// The differences.
+    /// The locks that are new or have changed, and the names of those that are gone.
     changes: ChangesWithDelays,
     /// The last name that was compared; `None` if no names are left.
     last: Option<LockName>,
@@ -85,6 +86,7 @@ impl Snapshot {
             .iter()
             .filter(|(name, lock)| !lock.waiters.is_empty() && !elsewhere.locks.contains_key(*name))
             .map(|(name, lock)| (name.clone(), LockView::clone(lock)));
+        // `all` begins as a copy of `here`, which is made only when the first lock differs.
         let mut all = None;
         for (name, mut lock) in shown_elsewhere.chain(awaited_only_here) {
             if let Some(queue) = elsewhere.queue(&name) {
@@ -150,9 +152,10 @@ impl Snapshot {
         new.iter().zip(old).any(|((name, lock), (old_name, old_lock))| name != old_name || !Arc::ptr_eq(lock, old_lock))
     }
 
-    /// The next differences from an earlier snapshot, among the names after `after`: a few, so that
-    /// it takes less than a turn, and fewer once the time is over. `may_see` says which names the
-    /// session is shown.
+    /// Returns the next differences from the snapshot `before`, among the names after `after`. It
+    /// stops when a page is full, after [`WATCH_NAMES_AT_ONCE`] names, or when the `slice` is over,
+    /// so that the thread's other sessions need not wait. `may_see` says which names the session is
+    /// shown.
     fn changes_since(
         &self,
         before: &Self,
@@ -276,8 +279,8 @@ pub(crate) struct PageCursor<'a> {
 #[derive(Debug, Default)]
 struct Pages(Mutex<Vec<CachedPage>>);
 
-/// A page, and what it depends on. As long as there is a weak reference, nothing new has the same
-/// address.
+/// A page, and the [`PageCursor`] that it was made for. `shown` and `picked` are compared by their
+/// addresses, which the weak references keep from being reused.
 #[derive(Debug)]
 struct CachedPage {
     made: Instant,
@@ -290,7 +293,7 @@ struct CachedPage {
 }
 
 impl CachedPage {
-    /// Ages on a page that is older would be wrong.
+    /// Whether it can still be sent. A page contains ages, which become wrong as time passes.
     fn is_fresh(&self) -> bool {
         self.made.elapsed() < Duration::from_millis(WATCH_PAGE_FRESH_MS)
     }
@@ -341,8 +344,8 @@ impl Snapshot {
         let before = shown.map_or(&nothing, |shown| &**shown);
         let Differences { mut changes, last } = self.changes_since(before, scope, after, may_see, slice);
         let is_last = last.is_none();
-        // Even without changes, the client needs the last of several events, its first snapshot,
-        // and a change in what is missing.
+        // The last page is sent even if it is empty in three cases: earlier pages have promised
+        // more, the client has no snapshot yet, or the report of missing locks has changed.
         let is_awaited = is_last && (has_sent || shown.is_none() || self.missing(scope) != before.missing(scope));
         if !is_awaited && changes.locks.is_empty() && changes.gone.is_empty() {
             return SnapshotPage { event: None, last };
@@ -374,7 +377,7 @@ impl Pages {
             page: Arc::clone(page),
         };
         let mut pages = locked(&self.0);
-        // It is dropped only after the mutex is unlocked.
+        // The evicted page is freed only after the mutex is unlocked.
         let old = if pages.len() >= WATCH_PAGES_MAX { Some(pages.remove(0)) } else { None };
         pages.push(new);
         drop(pages);

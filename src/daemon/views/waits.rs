@@ -3,6 +3,9 @@
 //!
 //! Leaving a session or a hold out can only hide a deadlock. Leaving a wait out could make one up,
 //! since a session is stuck only if all of its waits are: a session is shown with all or none.
+//!
+//! A session can also wait without being in a queue: one `distrilock run` *encloses* another that
+//! its command starts, and keeps its locks until that inner one has ended. [`Member`] records this.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,12 +30,13 @@ pub(crate) struct Waits {
     pub(crate) sessions: Vec<Party>,
 }
 
-/// One of these sessions. Times are on its daemon's clock.
+/// A session in the graph, with what it holds and waits for. Times are on its daemon's clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Party {
     pub(crate) session: SessionId,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<String>,
+    /// Which sessions enclose it, and the key by which sessions inside it refer to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) job: Option<Member>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -61,7 +65,9 @@ pub(crate) struct Hold {
 pub(crate) struct Wait {
     pub(crate) lock: LockName,
     pub(crate) mode: Mode,
+    /// How many slots or members it wants.
     pub(crate) take: u32,
+    /// In a pool: how much others can hold while it is granted, if it does not matter which part.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) room: Option<u32>,
     /// Which members of a pool it can use. Release 0.4 does not say.
@@ -69,6 +75,7 @@ pub(crate) struct Wait {
     labels: Option<Labels>,
     pub(crate) since_ms: u64,
     pub(crate) request: RequestId,
+    /// Its moment of arrival, shifted by its priority. The lowest rank goes first.
     pub(crate) rank: i64,
     /// What orders requests with the same rank: its daemon's page in the queue, and then its place
     /// among those of that daemon. Releases up to 0.5 do not say.
@@ -95,7 +102,8 @@ impl Hold {
 }
 
 impl Wait {
-    /// Its `where`, if it wants a pool and that is known. Only a request without one has a `room`.
+    /// Returns the labels that it asks of a pool's members, if it wants a pool and they are known.
+    /// Release 0.4 sends none, but a `room` shows that any member will do.
     pub(crate) fn labels(&self) -> Option<&Labels> {
         static ANY: Labels = Labels::new();
         match &self.labels {
@@ -111,14 +119,16 @@ impl Wait {
 }
 
 impl Party {
-    /// Whether it waits while others may wait for it to end. Every cycle has such a session.
+    /// Whether it waits while others may wait for it: because it holds a lock, or because a session
+    /// encloses it. Every cycle has such a session.
     pub(crate) fn is_entangled(&self) -> bool {
         let is_inner = self.job.as_ref().is_some_and(|job| !job.within.is_empty());
         !self.waits.is_empty() && (is_inner || !self.holds.is_empty())
     }
 
     /// Returns it with the holds that began by `until_ms`. Returns `None` if nothing is left, or if
-    /// any of its waits began later.
+    /// any of its waits began later: a session that is shown without one of its waits could seem
+    /// stuck although it is not.
     fn older_part(&self, until_ms: u64) -> Option<Self> {
         if self.waits.iter().any(|wait| wait.since_ms > until_ms) {
             return None;
@@ -131,7 +141,8 @@ impl Party {
         Some(party)
     }
 
-    /// How much of [`BOARD_WAITS_MAX`] it takes.
+    /// How much of [`BOARD_WAITS_MAX`] it takes: one for each hold or wait, and one more for every
+    /// `ENTRY_BYTES` that their labels and places are estimated to need.
     fn size(&self) -> usize {
         const ENTRY_BYTES: usize = 128;
         const PLACE_BYTES: usize = 10;
@@ -155,6 +166,7 @@ fn sort_by_relevance(sessions: &mut [Party]) {
     let waiting_jobs = sessions.iter().filter(|party| party.is_entangled()).flat_map(|party| &party.job);
     let keys: BTreeSet<_> = waiting_jobs.flat_map(|job| &job.within).copied().collect();
     let encloses_waiter = |party: &Party| party.job.iter().flat_map(|job| job.key).any(|key| keys.contains(&key.0));
+    // `false` sorts before `true`.
     sessions.sort_by_cached_key(|party| (!party.is_entangled(), !encloses_waiter(party), party.holds.is_empty()));
 }
 
@@ -163,6 +175,7 @@ impl Waits {
     pub(crate) fn read(locks: &Locks, page: Option<usize>) -> Self {
         let mut parties: BTreeMap<SessionId, Claims> = BTreeMap::new();
         for queue in locks.shards.queues(|_| {}) {
+            // `turn` numbers the waiters that have the same rank, for their `tie_break`.
             for tied in queue.waiters.chunk_by(|one, other| one.rank == other.rank) {
                 for (turn, waiter) in (0..).zip(tied) {
                     let wait = Wait {
@@ -180,6 +193,8 @@ impl Waits {
                 }
             }
         }
+        // A holder can be part of a cycle only if it waits too: in a queue, or for an inner
+        // session.
         let wanted: BTreeSet<SessionId> = parties.keys().copied().chain(locks.jobs.enclosing_any()).collect();
         for (lock, holder) in locks.shards.holds_of(&wanted) {
             let hold = Hold {
@@ -246,7 +261,8 @@ impl Waits {
 #[derive(Debug, Default)]
 pub(crate) struct ShownWaits {
     pub(crate) waits: Waits,
-    /// How often locks and jobs had changed before they were read; `None`: some were too young.
+    /// How often locks and jobs had changed before they were read. `None` forces another reading:
+    /// some holds or waits were too young to be shown, and they come of age without any change.
     changes: Option<u64>,
     /// The daemon's page in the queue at that time.
     page: Option<usize>,
@@ -255,13 +271,16 @@ pub(crate) struct ShownWaits {
 }
 
 impl ShownWaits {
-    /// Reads them again if they may have changed. Returns whether the board has to be written:
-    /// other daemons believe that a session is stuck only while that is confirmed again and again.
+    /// Reads them again if they may have changed; `may_differ` says that the board's locks have.
+    /// Returns whether the board has to be written. While a session is entangled, that is so every
+    /// [`DEADLOCK_BEAT_MS`], since other daemons believe that it is stuck only while the board
+    /// keeps confirming it.
     pub(crate) fn collect(&mut self, locks: &Locks, page: Option<usize>, may_differ: bool) -> bool {
         let begun_ms = now_ms();
         let changes = Shards::all().map(|shard| locks.shards.changes(shard)).sum::<u64>() + locks.jobs.changes();
         let mut differs = false;
-        // What is confirmed must be current, and a session is revoked without a change in a shard.
+        // Waits that are about to be confirmed are always read again: a revoked session has to
+        // leave the graph, and revoking changes no shard.
         let confirms = self.waits.has_entangled();
         if may_differ || confirms || self.changes != Some(changes) || self.page != page {
             self.page = page;

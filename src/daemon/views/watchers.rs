@@ -59,7 +59,8 @@ impl Watchers {
         watchers.sessions.retain(|watcher| *watcher != session);
         if watchers.sessions.is_empty() {
             watchers.is_new = false;
-            // Before anybody else can watch: that session's first snapshot must not be taken away.
+            // The snapshot is emptied while `watchers` is still locked. Otherwise a new watcher
+            // could get its first snapshot in between, and this would replace it.
             self.replace_snapshot(Snapshot::default());
             drop(watchers);
             self.wake();
@@ -80,6 +81,7 @@ impl Watchers {
     pub(crate) fn drop_old_snapshots(&self) -> bool {
         self.snapshot().forget_old_pages();
         let mut snapshots = locked(&self.old_snapshots);
+        // With a count of 1, only this list has the snapshot. It is freed after the unlock.
         let unused: Vec<_> = snapshots.extract_if(.., |snapshot| Arc::strong_count(snapshot) == 1).collect();
         let are_left = !snapshots.is_empty();
         drop(snapshots);

@@ -54,6 +54,7 @@ enum JournaldError {
 pub struct Log {
     /// Where it goes, if not to the journal.
     place: Option<String>,
+    /// Only kept to be dropped. There is none if the log goes to stderr, which has no queue.
     _flush: Option<queue::Flush>,
 }
 
@@ -93,6 +94,7 @@ pub fn start(level: Level) -> Result<Log, LogError> {
         Err(error) => {
             set(tracing_subscriber::registry().with(filter).with(Lines { prefix: true }))?;
             tracing::warn!(%error, "journald cannot be used directly, logging to stderr");
+            // stderr leads to journald, so the log still ends up in the journal.
             Ok(Log { place: None, _flush: None })
         }
     }

@@ -163,7 +163,7 @@ where
     L: Layer<tracing_subscriber::Registry> + Send + Sync,
 {
     let connected = || Some(Dispatch::new(tracing_subscriber::registry().with(connect().ok()?).with(filter.clone())));
-    // Now, since there may be no descriptor for it later.
+    // Connect before the first event, since descriptors may have run out by then.
     let mut journal = connected();
     loop {
         let entry = shared.next();
@@ -220,6 +220,7 @@ impl Copied {
     fn send(&self, journal: &Dispatch) {
         // An event without values says nothing.
         let Some((first, _)) = self.values.first() else { return };
+        // `value_set` takes an array of a fixed length, so the rest is padded.
         let values: [_; FIELDS_MAX] = std::array::from_fn(|index| match self.values.get(index) {
             Some((field, text)) => (field, Some(text as &dyn Value)),
             // A field without a value is not visited.

@@ -1,4 +1,8 @@
 //! The log on stderr, for people: one line per event.
+//!
+//! ```text
+//! 2027-03-01T14:00:00.000Z  WARN the message LOCK=backup REASON="two words"
+//! ```
 
 use std::fmt::{self, Write as _};
 use std::io::{self, IsTerminal};
@@ -42,6 +46,7 @@ impl<S: Subscriber> Layer<S> for Lines {
 /// Puts an event's line together, at most [`LINE_BYTES_MAX`] long with its end. Without a time, it
 /// begins with the priority.
 fn line(level: Level, words: &EventText, time: Option<Timestamp>, bold: bool) -> String {
+    // The number is the priority of syslog(3).
     let (number, name) = match level {
         Level::ERROR => (3, "ERROR"),
         Level::WARN => (4, " WARN"),
@@ -113,7 +118,8 @@ impl EventText {
     }
 }
 
-/// Appends `value` so that it is one line of printable text, and cannot end its quotes.
+/// Appends `value` as one line of printable text. If it is `quoted`, which means that it stands
+/// between double quotes, those in it are escaped too.
 fn escape(to: &mut String, value: &str, quoted: bool) {
     for c in value.chars() {
         match c {
