@@ -56,6 +56,9 @@ fn a_fault_during_a_hand_over_frees_no_lock_early() {
     for (arguments, counted) in [
         ("2 --stride 1", "KillWithKeeper: 1"),
         ("1 --stride 10", "KillWithKeeper: 1"),
+        // Only at step 80 would the lock be free if the store were emptied before the roster has
+        // the delay.
+        ("1 --stride 79", "KillWithKeeper: 1"),
         ("25 --count 4 --stride 60", "CrashLoop: 4"),
         ("0 --stride 40", "LeaseExpires: 1"),
     ] {
