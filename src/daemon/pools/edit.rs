@@ -316,3 +316,18 @@ fn describe_pauses(old: &NameSettings, new: &NameSettings, parts: &mut Vec<Strin
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_order_of_members_is_described_only_if_it_changes() {
+        let in_turn = NameSettings::default();
+        let mut fixed = in_turn.clone();
+        fixed.fixed_order = true;
+        assert_eq!(describe(&in_turn, &fixed), "fixed order");
+        assert_eq!(describe(&fixed, &in_turn), "members in turn");
+        assert_eq!(describe(&fixed, &fixed), "");
+    }
+}

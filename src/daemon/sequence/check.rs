@@ -309,3 +309,25 @@ impl Checker<'_> {
         SequenceVerdict::Refused(lock.clone(), ErrorWord::Storage, error.to_string())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An arrival of the previous boot must not replace a request that waits until its time.
+    #[test]
+    fn only_arrivals_in_the_future_are_ignored() {
+        let directory = tempfile::tempdir().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let locks = Locks::of_directory(directory.path(), runtime.handle());
+        let clock = ServerClock::default();
+        let checker = Checker { locks: &locks, clock: &clock };
+        let now = checker.ahead_ms().unwrap().saturating_add_unsigned(now_ms());
+        let tomorrow = now + 86_400_000;
+        for (key, time_ms) in [(7, now), (8, tomorrow)] {
+            let arrival = Arrival { key, time_ms, by: "ci".to_owned() };
+            records::record_arrival(&locks.storage.lock_dir, arrival, |_| false).unwrap();
+        }
+        assert_eq!(checker.future_arrivals(&[7, 8, 9]), [(8, tomorrow)]);
+    }
+}

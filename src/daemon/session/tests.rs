@@ -626,6 +626,21 @@ fn a_token_has_limits_of_its_own() {
     }
 }
 
+/// With one request a second, the first of a burst is served, and a later one is refused.
+#[test]
+fn requests_beyond_the_rate_are_refused() {
+    let table = Table::new();
+    table.follow(
+        "[[rule]]\nwho = [\"anyone\"]\nmay = [\"lock\"]\n\
+         [[limit]]\nwho = [\"anyone\"]\nrequests_per_second = 1\n",
+    );
+    let mut client = table.session();
+    client.0.mailbox.set_identity(Identity::of_address(true));
+    let mut acquire = |number: u32| client.ask(&format!(r#"{{"op":"acquire","lock":"a{number}"}}"#)).concat();
+    assert_eq!(acquire(0), r#"{"ok":true,"lock":"a0"}"#);
+    assert!((1..20).any(|number| acquire(number).contains("requests_per_second")));
+}
+
 /// A pipelined acquire is granted only after a hello and times that fit, with no refusal before.
 #[test]
 fn a_conditional_acquire_needs_agreed_times() {

@@ -84,6 +84,25 @@ async fn work_that_a_stop_has_waited_for_is_complete() -> Outcome {
     Ok(())
 }
 
+/// The program knows nothing of the daemon's stop, but its lock is lost before the release.
+#[tokio::test]
+async fn work_whose_lock_is_lost_during_a_stop_is_not_complete() -> Outcome {
+    let daemon = Daemon::setup().flag("--stop-time", "60").start();
+    let client = Client::builder().stop_within(Duration::from_secs(20)).connect(&[server(&daemon.tcp())]).await?;
+    let deleted = client.lock("deleted").acquire().await?;
+    // This keeps the session open after the loss.
+    let other = client.lock("other").acquire().await?;
+    daemon.signal(Signal::SIGTERM);
+    // This waits for the stop without looking at a lock.
+    while client.lock("probe").acquire().await.is_ok() {}
+    client.ping().await?;
+    std::fs::remove_file(daemon.file("deleted"))?;
+    assert!(client.verify("deleted").await.is_err());
+    assert!(matches!(deleted.release().await, Err(RequestError::Lost(_))));
+    drop(other);
+    Ok(())
+}
+
 /// The program learns of the daemon's stop from one lock. The work of another may have been cut
 /// short too. The conformance suite has locks on several connections.
 #[tokio::test]

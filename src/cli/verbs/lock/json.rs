@@ -96,3 +96,14 @@ pub(super) fn lost(AcquiredLock { held, .. }: &AcquiredLock, names: &Names, lost
     };
     names.map(line).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_verify_has_the_word_of_the_daemon() {
+        let refused = RequestError::Refused { word: ErrorWord::Storage, message: "the disk fails".to_owned() };
+        assert_eq!(not_verified(&refused, true)["error"], "storage");
+    }
+}

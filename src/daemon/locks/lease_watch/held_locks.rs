@@ -100,3 +100,28 @@ fn sleep_within_round(locks: &Locks, duration: Duration, round_interval: Duratio
     }
     Slept::Fully
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use distrilock_engine::{Asked, RequestId};
+    use distrilock_protocol::want::Want;
+
+    #[test]
+    fn every_held_lock_gets_its_turn_to_be_probed() {
+        let directory = tempfile::tempdir().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let locks = Locks::of_directory(directory.path(), runtime.handle());
+        let session = locks.mailboxes.open().unwrap().id;
+        let name = |text: &str| LockName::parse(text.as_bytes()).unwrap();
+        for lock in ["a", "b", "c"].map(name) {
+            let asked = Asked { name: lock.clone(), session, request: RequestId(0) };
+            locks.submit(&lock, Input::Acquire { asked, want: Want::PLAIN, wait: false }, Source::Daemon);
+            runtime.block_on(locks.effects_done());
+        }
+        let mut rounds = ProbeRounds::default();
+        for expected in [["a", "b"], ["c", "a"], ["b", "c"]] {
+            assert_eq!(rounds.next_names(&locks, 2), expected.map(name));
+        }
+    }
+}

@@ -317,6 +317,21 @@ mod tests {
         assert_eq!(confirmed(), 7);
     }
 
+    /// After a loss of power, the next daemon waits for no client if the file says `unused`.
+    #[test]
+    fn the_file_says_unused_only_until_the_first_grant() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock_dir = LockDirectory::new(directory.path().into());
+        let own = KeeperFile::new(&lock_dir, Millis::ZERO);
+        own.create(&lock_dir).unwrap();
+        let name = lock_dir.dir.names(&[KEEPER_PREFIX]).unwrap().remove(0);
+        let says_unused = || OtherKeeperFile::read(&lock_dir.dir, &name).unwrap().content.unwrap().unused;
+        assert!(says_unused());
+        lock_dir.roster.has_granted.store(true, Ordering::SeqCst);
+        own.sync_with_roster(&lock_dir);
+        assert!(!says_unused());
+    }
+
     /// The file is replaced, as after a broken lease. The old one is gone at once, so the new one
     /// has its promise and its revision before any further write.
     #[test]
