@@ -31,6 +31,12 @@ fn step(daemon: &Daemon, script: &str) -> Command {
     shell.args(["sh", "-c", script]).stdin(Stdio::null()).env_clear();
     shell.envs(command(&daemon.tcp(), &[]).get_envs().filter_map(|(name, value)| Some((name, value?))));
     shell.env("PATH", std::env::var_os("PATH").unwrap_or_default()).env("D", DISTRILOCK).env("JOB", JOB);
+    // An orphan has no ancestor from which it could learn what labs/mutations plays.
+    for name in ["MUTATION", "MUTATIONS_REACHED"] {
+        if let Some(value) = std::env::var_os(name) {
+            shell.env(name, value);
+        }
+    }
     shell
 }
 
