@@ -653,4 +653,19 @@ mod tests {
         println!("{count} messages, {} descriptors", count * DESCRIPTORS_PER_MESSAGE);
         assert!(count * DESCRIPTORS_PER_MESSAGE >= 2 * crate::limits::SESSIONS_MAX, "{count} messages");
     }
+
+    /// The manager reads its messages only after the hand-over has begun.
+    #[tokio::test]
+    async fn a_late_receipt_is_awaited() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("notify");
+        let manager = std::os::unix::net::UnixDatagram::bind(&path).unwrap();
+        let mut store = store();
+        let _kept_by_manager = store.ends[1].try_clone().unwrap();
+        store.receipt = Some(Notifier::to(&path).unwrap().ask_for_receipt().unwrap());
+        // Reading the message closes the descriptor that came with it, which is the receipt.
+        let read = async { manager.recv(&mut [0; 64]).unwrap() };
+        let (writer, _) = tokio::join!(store.into_writer(), read);
+        assert!(writer.is_ok());
+    }
 }

@@ -56,6 +56,19 @@ fn the_keeper_keeps_locks_until_the_holder_has_stopped() {
     }
 }
 
+/// Linux before 5.9 lacks close_range(2). The keeper still frees the port, and keeps the lock.
+#[test]
+fn a_keeper_without_close_range_frees_the_port() {
+    let scratch = TempDir::new().unwrap();
+    let old_kernel = crate::kernels::preload(&scratch, &["CALL=SYS_close_range ERROR=ENOSYS"]);
+    let mut daemon = patient().script(&old_kernel).start();
+    let address = daemon.tcp();
+    let _holder = Holder::new(&address, "job", Route::Direct, LONG);
+    daemon.kill();
+    let successor = Daemon::setup().directory(daemon.directory()).tcp(&address).start();
+    assert!(!V1::connect(&successor.tcp()).gets("job"));
+}
+
 /// A successor starts while the keeper has the lock files, and deletes them when it has ended.
 #[test]
 fn kept_files_are_deleted_in_the_end() {

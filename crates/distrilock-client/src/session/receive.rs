@@ -339,3 +339,19 @@ fn refused_release(names: &[LockName], refused: Refused) -> RequestError {
         _ => refused.into(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_deadlock_with_the_flag_is_about_the_job() {
+        let names_job = |word, text: &str| {
+            let refused = Refused { word, message: "a cycle".to_owned(), lock: None };
+            is_about_job(&with_job_cause(refused, text.as_bytes()).message)
+        };
+        assert!(names_job(ErrorWord::Deadlock, r#"{"job":true}"#));
+        assert!(!names_job(ErrorWord::Deadlock, "{}"));
+        assert!(!names_job(ErrorWord::Lost, r#"{"job":true}"#));
+    }
+}

@@ -245,3 +245,23 @@ impl Hash for MemberStates {
         self.grant_order().hash(state);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use distrilock_protocol::pool::{Labels, Member};
+
+    use super::*;
+
+    /// Otherwise the pool would still be polled for a member that nobody else holds.
+    #[test]
+    fn a_member_counts_only_for_its_latest_status() {
+        let member = (Member::new("a".to_owned(), Labels::new()), Service::Open);
+        let members = Arc::new(Members::new(vec![member], GrantOrder::Fixed));
+        let mut states = MemberStates::new(&members, &Spans::default(), None);
+        let all = [Status::HeldElsewhere, Status::HeldHere, Status::MaybeFree];
+        for latest in all {
+            states.set(0, latest);
+            assert_eq!(all.map(|status| states.has(status)), all.map(|status| status == latest));
+        }
+    }
+}

@@ -208,6 +208,9 @@ fn date_death(record: &mut KeeperRecord, file: &File, own_boot: &str) -> Moment 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::daemon::storage::daemon_dir::DaemonDir;
+    use crate::daemon::storage::mount::Mount;
+    use crate::daemon::storage::network::Network;
     use crate::limits::FOLDER_ENTRIES_MAX;
 
     /// `.distrilock/` has one entry more than a daemon examines. That may be the file of a killed
@@ -228,5 +231,23 @@ mod tests {
         std::fs::hard_link(&original, lock_dir.dir.path.join("one-more")).unwrap();
         let crashed = Crashed::find(&lock_dir).unwrap();
         assert_eq!(crashed.unlisted_delay, Millis(CRASH_DELAY_UNKNOWN_MS));
+    }
+
+    /// On a file server, only a daemon of the dead one's host may be its replacement, which holds
+    /// back every name.
+    #[test]
+    fn a_crash_on_a_file_server_is_of_the_host_that_its_record_names() {
+        let directory = tempfile::tempdir().unwrap();
+        let network = Network::new(&Mount::Local, 0o700, None, None);
+        let lock_dir = LockDirectory::on(DaemonDir::new(directory.path(), &Mount::Local), Some(network));
+        lock_dir.dir.create().unwrap();
+        let record_of = |host: &str| KeeperRecord { host: host.to_owned(), ..KeeperRecord::default() };
+        for (host, is_of_this_host) in [("here", true), ("there", false)] {
+            let name = format!("{KEEPER_PREFIX}{host}");
+            std::fs::write(lock_dir.dir.path.join(&name), record_of(host).to_line().unwrap()).unwrap();
+            let found = OtherKeeperFile::read(&lock_dir.dir, &name).unwrap();
+            let crash = Crash::of(&lock_dir, found, &record_of("here"), RosterState::Complete);
+            assert_eq!(crash.is_of_this_host, is_of_this_host, "{host}");
+        }
     }
 }

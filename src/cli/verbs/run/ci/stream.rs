@@ -143,3 +143,21 @@ fn open_terminal_like(model: &File) -> io::Result<(File, File)> {
     tcsetattr(&slave, SetArg::TCSANOW, &settings)?;
     Ok((File::from(OwnedFd::from(master)), slave))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixStream;
+
+    use super::*;
+
+    /// The runner may close either after a cancel, so the run must not write to it directly.
+    #[test]
+    fn pipes_and_sockets_are_relayed_as_pipes() {
+        let (_reader, pipe) = io::pipe().unwrap();
+        let (_peer, socket) = UnixStream::pair().unwrap();
+        for target in [pipe.as_fd(), socket.as_fd()] {
+            let (stream, _writer) = Stream::open(target, TerminalUse::Relayed).unwrap().expect("it is relayed");
+            assert!(!stream.is_terminal());
+        }
+    }
+}
