@@ -536,6 +536,8 @@ fn a_run_in_the_background_outlives_its_step() {
             "$D run --ci x -c 'touch started; sleep 0.3; echo done' & until [ -e started ]; do sleep 0.02; done";
         let job = marked_step(&daemon, &directory, *runner, script);
         job.says("done");
+        // A run that is killed before its release would hold up the next one for the lock delay.
+        eventually("the lock is released", || peek(&daemon)["locked"] == false);
         assert_eq!(job.err(), "", "{runner:?}");
     }
 }

@@ -39,8 +39,6 @@ const SIZE_INTERVAL_MS: u16 = 500;
 pub(crate) fn detach(arguments: &[OsString]) -> Option<u8> {
     StepArguments::parse(arguments)?;
     Some(exit_status(block_on(async {
-        // A shell script cannot catch a signal that the runner left ignored. execve(2) resets a
-        // signal that has a handler to its default.
         let given = GivenSignals::of_this_process();
         // The runner may have left signals ignored, and a shell script cannot catch those. So give
         // each a handler: execve(2) resets a signal that has one to its default.
