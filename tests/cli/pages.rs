@@ -4,11 +4,17 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use distrilock_testing::{DISTRILOCK, Daemon, Running, V1, command, ended, write_program};
+use distrilock_testing::{DISTRILOCK, Daemon, Running, V1, command, ended, unix_ms, write_program};
 
 fn page(name: &str) -> String {
     let path = format!("{}/docs/{name}", env!("CARGO_MANIFEST_DIR"));
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"))
+}
+
+/// A value of `TZ` in which it is now between 12:00 and 13:00.
+pub(super) fn zone_at_noon() -> String {
+    let utc_hour = unix_ms() / 3_600_000 % 24;
+    format!("NOON{}", utc_hour.cast_signed() - 12)
 }
 
 /// The verbs that --help lists.
@@ -220,11 +226,14 @@ fn each_command_of_which_option_works() {
     std::os::unix::fs::symlink(DISTRILOCK, folder.path().join("distrilock")).unwrap();
     program(folder.path(), "job.sh", "echo ran $DISTRILOCK_LOCK $1");
     let path = format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap());
+    // A run per `day` counts from midnight, so late in the evening one per `1d` would be due again.
+    let zone = zone_at_noon();
     let shell = |script: &str| {
         let mut shell = Command::new("bash");
         shell.args(["-e", "-c", script]).current_dir(folder.path()).stdin(Stdio::null());
         // Under a real CI runner, --ci would delay its job.
         shell.env_clear().env("PATH", &path).env("DISTRILOCK_SERVER", &socket).env("BUILD_NUMBER", "7");
+        shell.env("TZ", &zone);
         ended(shell)
     };
     let page = page("guides/which-option.md");

@@ -7,6 +7,7 @@ use rustix::fs::{XattrFlags, getxattr, removexattr, setxattr};
 use rustix::io::Errno;
 
 use super::harness::{Row, check, typed};
+use crate::pages::zone_at_noon;
 
 /// `ago DAYS COMMAND` runs a command so many days ago. `status` asks the daemon of `serve`, and
 /// `lacks` waits until a text is gone from its answer.
@@ -70,7 +71,9 @@ fn a_client_is_announced_until_it_is_renewed_or_retired() {
 
 #[test]
 fn only_daily_and_rarer_runs_warn_and_only_near_the_end() {
-    let run = |host: &str, options: &str| row(&format!("on {host} distrilock run {options} ./job"));
+    // A run per `day` counts from midnight, so late in the evening one per `1d` would be due again.
+    let zone = zone_at_noon();
+    let run = |host: &str, options: &str| row(&format!("on {host} env TZ={zone} distrilock run {options} ./job"));
     let own = "this host's certificate expires at";
     check([run("a", "--once-per day x")
         .given(&script("ago 820 by_cert a; ago 817 by_cert b; distrilock -q cert host tls 127.0.0.1; start"))
