@@ -114,7 +114,13 @@ fn a_list_with_much_that_is_hidden() {
     user.acquire("public");
     for all in [false, true] {
         let list = place.tcp().request(json!({"op": "list", "all": all}));
-        assert!(list["locks"].as_array().unwrap().len() == 1 && list["more"] == false, "{list}");
+        assert!(list["locks"].as_array().unwrap().len() == 1 && list["locks"][0]["lock"] == "public", "{list}");
+        // The daemon searches in time slices. If the last one began exactly a page of names before
+        // the end, it cannot know that none follows, and the next page has to say so.
+        if list["more"] != false {
+            let next = place.tcp().request(json!({"op": "list", "all": all, "after": "public"}));
+            assert!(next["locks"] == json!([]) && next["more"] == false, "{next}");
+        }
     }
 }
 
