@@ -73,7 +73,12 @@ impl Marks {
     }
 
     pub(super) fn failed(&self, name: &LockName, session: SessionId) {
-        self.set(name, session, |mark| mark.has_failed = true);
+        self.set(name, session, |mark| {
+            mark.has_failed = true;
+            // A request whose job has run was not replaced. That mark is left over from an earlier
+            // request, and would pass for this one's now that its time is renewed.
+            mark.is_replaced = false;
+        });
     }
 
     fn set(&self, name: &LockName, session: SessionId, change: impl FnOnce(&mut Mark)) {
@@ -120,5 +125,22 @@ impl Marks {
         self.count(name).fetch_sub(mark.is_some().into(), Ordering::Relaxed);
         // An older mark is left over from an earlier claim of the same session.
         mark.filter(|mark| mark.at_ms >= began_ms(claim)).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A request was marked as replaced just after its wait had ended, so nothing took the mark.
+    #[test]
+    fn a_failure_does_not_revive_an_earlier_replacement() {
+        let marks = Marks::default();
+        let name = LockName::parse(b"a").unwrap();
+        let session = SessionId(8);
+        marks.replaced(&name, session);
+        marks.failed(&name, session);
+        let mark = locked(&marks.marks)[&(session, name)];
+        assert!(mark.has_failed && !mark.is_replaced);
     }
 }
