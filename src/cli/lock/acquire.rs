@@ -1,10 +1,11 @@
-//! Acquiring: from a plan to the request, and what a terminal shows meanwhile.
+//! Turns a verb's [`LockPlan`] into an [`AcquiredLock`]. Each of these functions calls the next:
 //!
-//! After a broken connection, `run`, `elect`, `hold`, `lock --fd` and `lock --until-exit` end the
-//! lock delay themselves once nothing of their work is left. They try for up to 2 s to reach the
-//! same daemon again. The delay stays if that fails, if the daemon has restarted since they
-//! connected, or if `--min-hold` is not over. Other forms of `lock` cannot tell when their script
-//! has stopped, so they never end a delay.
+//! | function | what it does |
+//! |---|---|
+//! | [`LockPlan::obtain`] | repeats attempts: after an outage (`--retry`), and after the user's job was suspended |
+//! | [`LockPlan::attempt`] | connects to a daemon |
+//! | [`acquire`] | waits on that connection, shows the wait, and explains a refusal |
+//! | [`all_or_any`] | sends the requests, which the module `request` builds |
 
 use std::time::{Duration, Instant};
 
@@ -13,18 +14,18 @@ use tokio::time::timeout;
 use super::any::{RequestKind, one_of};
 use super::connect::connect;
 use super::plan::LockPlan;
+pub(crate) use super::request::UnderAllNames;
+use super::request::{self, Resources};
 use super::suspension::JobState;
 use super::time_limit::TimeLimit;
 use super::{holders, misuse, nesting, nesting_fallback, refusal, reservation, silence, stop_monitor, waiting};
 use crate::base::timeout_scale::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::options::AcquireOptions;
-use crate::cli::options::lease::SlotLease;
 use crate::cli::options::names::shown;
 use crate::cli::text::output::{self, escaped};
 use crate::cli::text::sessions;
-use distrilock_client::{Acquire, AcquireError, Builder, Client, FirstAcquire, Held, LockName, Wanted};
-use distrilock_protocol::limits::LOCKS_PER_REQUEST_MAX;
+use distrilock_client::{AcquireError, Client, Held, LockName};
 
 /// The pause before a daemon is tried again is this, doubled for each failed attempt.
 const RETRY_PAUSE_BASE: Duration = Duration::from_millis(50);
@@ -47,7 +48,7 @@ const HOLDERS_WITHIN: Duration = Duration::from_secs(6);
 /// lock.
 const RELEASE_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// What is held, and the connection that it lives by.
+/// The held locks, and their connection. They last only as long as it does.
 pub(crate) struct AcquiredLock {
     pub(crate) client: Client,
     pub(crate) held: Held,
@@ -77,8 +78,15 @@ impl AcquiredLock {
         let _ = timeout(stretched(RELEASE_TIME_MAX), release).await;
     }
 
-    /// Releases the lock once all work under this session has stopped. If the
-    /// connection has broken, this also ends the lock delay.
+    /// Releases the lock once all work under this session has stopped.
+    ///
+    /// If the connection has broken, the daemon keeps the lock closed for a time (the lock delay),
+    /// in case the work goes on. This then tries for up to 2 s to reach the same daemon again, and
+    /// ends the delay. The delay stays if that fails, if the daemon has restarted since we
+    /// connected, or if `--min-hold` is not over.
+    ///
+    /// `run`, `elect`, `hold`, `lock --fd` and `lock --until-exit` release in this way. Other forms
+    /// of `lock` cannot tell when their script has stopped, so they never end a delay.
     pub(crate) async fn release_stopped(self, last_request: impl AsyncFnOnce(&Self)) {
         let client = self.client.clone();
         self.release_after(last_request).await;
@@ -101,13 +109,12 @@ impl LockPlan<'_> {
         let mut limit = self.start_limit();
         let mut outage = Outage::default();
         let mut last = LastDaemon::default();
-        let is_repeatable = self.options.may_be_repeated();
         loop {
             let attempt = self.attempt(&mut limit, &mut last, &acquire);
             let attempted = match self.suspension {
                 // Leave the queue while the job is suspended: a grant would record the sequence
                 // number of a job that may never run.
-                Some(job) if self.options.sequence.is_some() && is_repeatable => {
+                Some(job) if self.options.sequence.is_some() && self.options.may_be_repeated() => {
                     let Some(attempted) = job.unless_suspended(attempt).await else {
                         job.becomes(JobState::Running).await;
                         limit = self.start_limit();
@@ -117,39 +124,71 @@ impl LockPlan<'_> {
                 }
                 _ => attempt.await,
             };
-            let error = match (attempted, self.suspension) {
-                // A suspended job cannot use the lock, so it must not keep others from it.
-                (Ok(lock), Some(job)) if job.is_suspended().await => {
-                    if !is_repeatable {
-                        return job.keep_while_unwanted(&lock.client, &lock.held).await.map(|()| lock);
+            let error = match attempted {
+                Ok(lock) => {
+                    if let Some(lock) = self.keep_if_job_runs(lock).await? {
+                        return Ok(lock);
                     }
-                    lock.release().await;
-                    job.becomes(JobState::Running).await;
+                    // The lock was handed back. Queue again, with the whole time of `-w`.
                     limit = self.start_limit();
                     continue;
                 }
-                // We were stopped and missed our heartbeats, so this is no outage of the daemon.
-                (Err(error), Some(job)) if error.is_outage() && is_repeatable && job.was_continued() => continue,
-                // `elect`, which retries without a limit, also retries on a host that the lock does
-                // not list, since the list may change.
-                (Err(error), _) if error.is_wrong_host() && self.retry == Some(Duration::MAX) => error,
-                (Err(error), _) if error.is_outage() => error,
-                (done, _) => return done,
+                Err(error) => error,
             };
+            if self.reconnects_at_once(&error) {
+                continue;
+            }
+            if !self.is_temporary(&error) {
+                return Err(error);
+            }
             if last.connected.is_some_and(|connected| connected.elapsed() >= STEADY_FROM) {
                 outage = Outage::default();
             }
             let Some(pause) = self.pause_before_retry(&mut outage, &limit) else { return Err(error) };
             if outage.attempts == 1 {
-                let what = if matches!(error, CommandError::Connect { .. }) { "cannot connect to " } else { "" };
-                output::message(&escaped(&format!("{what}{}; trying again", error.outage())));
+                announce_retries(&error);
             }
             tokio::time::sleep(pause).await;
             if !self.waits() {
-                // Without a wait, the limit is for one answer.
+                // A try has a time limit for each attempt, whereas `-w` covers all of them.
                 limit = self.start_limit();
             }
         }
+    }
+
+    /// Returns a newly granted lock once the user's job can use it. A job that is suspended
+    /// (Ctrl-Z) must not keep others from the lock, so this releases it, waits until the job runs
+    /// again, and returns `None`.
+    async fn keep_if_job_runs(&self, lock: AcquiredLock) -> Result<Option<AcquiredLock>, CommandError> {
+        let Some(job) = self.suspension else { return Ok(Some(lock)) };
+        if !job.is_suspended().await {
+            return Ok(Some(lock));
+        }
+        // With `--replace`, queueing again could end newer runs. Such a job keeps the lock, and
+        // fails if somebody else wants it first.
+        if !self.options.may_be_repeated() {
+            job.keep_while_unwanted(&lock.client, &lock.held).await?;
+            return Ok(Some(lock));
+        }
+        lock.release().await;
+        job.becomes(JobState::Running).await;
+        Ok(None)
+    }
+
+    /// Whether to queue again without a pause, and even without `--retry`. If the job has had a
+    /// SIGCONT, we may have been stopped and have missed our heartbeats, so a broken connection is
+    /// not the daemon's fault.
+    fn reconnects_at_once(&self, error: &CommandError) -> bool {
+        let Some(job) = self.suspension else { return false };
+        error.is_outage() && self.options.may_be_repeated() && job.was_continued()
+    }
+
+    /// Whether `--retry` applies to this error.
+    fn is_temporary(&self, error: &CommandError) -> bool {
+        // `elect` retries for ever. It also does so on a host that the lock's settings do not list,
+        // since the list may change.
+        let retries_for_ever = self.retry == Some(Duration::MAX);
+        error.is_outage() || (error.is_wrong_host() && retries_for_ever)
     }
 
     /// Counts a failed attempt, and returns the pause before the next one. Returns `None` without
@@ -165,20 +204,22 @@ impl LockPlan<'_> {
         if pause.is_zero() { None } else { Some(pause) }
     }
 
-    /// Connects and acquires once. `last` describes the daemon of the previous attempt, and is
-    /// updated for this one. A wait that SIGSTOP has taken out of the queue starts over.
+    /// Connects and acquires, without `--retry`. `last` describes the daemon of the previous
+    /// attempt, and is updated for this one. It loops only if SIGSTOP has taken the wait out of the
+    /// queue.
     pub(crate) async fn attempt(
         &self,
         limit: &mut TimeLimit,
         last: &mut LastDaemon,
         acquire: &impl AsyncFn(Client, TimeLimit) -> Result<AcquiredLock, CommandError>,
     ) -> Result<AcquiredLock, CommandError> {
-        // A process with a `suspension` is a guard, which is not stopped with its job. Any other
-        // needs a `stop_monitor` to leave the queue, provided that it can queue again later.
+        // A stopped process must not be granted the lock, so a `stop_monitor` ends its session.
+        // That is needless for the guard of `run`, which has a `suspension` and is not stopped with
+        // its job, and wrong for a request that cannot be made again.
         let needs_monitor = self.suspension.is_none() && self.waits() && self.options.may_be_repeated();
         loop {
             last.connected = None;
-            let client = connect(pipelining(self, limit), &self.introduction, self.servers, limit).await?;
+            let client = connect(request::pipelining(self, limit), &self.introduction, self.servers, limit).await?;
             last.connected = Some(Instant::now());
             last.compare_directory(&client);
             silence::warn_if_shortened(&client);
@@ -187,14 +228,21 @@ impl LockPlan<'_> {
             for former in names.all_former() {
                 client.alias(former, names.present(former));
             }
-            let copy = if needs_monitor { client.connection().try_clone_to_owned().ok() } else { None };
-            let Some(copy) = copy else { return acquire(client, *limit).await };
-            match stop_monitor::unless_stopped(copy, Box::pin(acquire(client, *limit))).await {
+            // The monitor needs a copy of the connection. If there is none, wait without it.
+            let for_monitor = if needs_monitor { client.connection().try_clone_to_owned().ok() } else { None };
+            let Some(connection) = for_monitor else { return acquire(client, *limit).await };
+            match stop_monitor::unless_stopped(connection, Box::pin(acquire(client, *limit))).await {
                 Some(acquired) => return acquired,
                 None => *limit = self.start_limit(),
             }
         }
     }
+}
+
+/// Tells the user about the first failure of an outage.
+fn announce_retries(error: &CommandError) {
+    let what = if matches!(error, CommandError::Connect { .. }) { "cannot connect to " } else { "" };
+    output::message(&escaped(&format!("{what}{}; trying again", error.outage())));
 }
 
 /// A time in which no daemon could be reached, for `--retry`.
@@ -225,8 +273,9 @@ fn pause_after(attempts: u32, elapsed: Duration, retry: Duration) -> Option<Dura
 /// The daemon that was asked last.
 #[derive(Default)]
 pub(crate) struct LastDaemon {
-    /// When it was connected to, if the last attempt came so far.
+    /// When the connection was made. `None` if the last attempt could not connect.
     connected: Option<Instant>,
+    /// The ID of its lock directory.
     directory: Option<String>,
 }
 
@@ -255,30 +304,29 @@ pub(crate) async fn acquire(
     let began = Instant::now();
     let names: Vec<LockName> =
         options.names.0.iter().chain(options.resources()).chain(options.names.all_former()).cloned().collect();
-    let request = async {
+    // The outer `Result` is this command's own check, and the inner one is the daemon's answer.
+    let ask_daemon = async {
         misuse::check_exceptions(&client, options).await?;
-        let ((), acquired) = tokio::join!(misuse::warn(&client, options), all_or_any(&client, plan, limit));
-        Ok(acquired)
+        let ((), answer) = tokio::join!(misuse::warn(&client, options), all_or_any(&client, plan, limit));
+        Ok(answer)
     };
-    // The request runs beside a watch for an outer run that is in its way, and beside three
-    // reporters, which never end.
-    let acquired = limit.bound(async {
+    let wait = async {
         tokio::select! {
             biased;
-            acquired = request => acquired,
+            checked = ask_daemon => checked,
+            // A run around this process holds the lock, so the wait would last for ever.
             name = nesting_fallback::own_lock_in_the_way(&client, plan) => Err(CommandError::own_lock(name, options)),
+            // These three only print, and never end.
             never = waiting::show(&client, &names, &options.names, plan.audience, options.verbose) => match never {},
             never = reservation::explain_wait(&client, options) => match never {},
             never = waiting::log_mismatches(&client, options, plan.audience) => match never {},
         }
-    });
-    let no_answer = || CommandError::NoAnswer {
-        server: client.server().clone(),
-        after: limit.elapsed(),
-        so: "the lock was not acquired",
     };
-    // Three layers can fail: the time limit, a check by this command, and the daemon.
-    let held = match acquired.await.ok_or_else(no_answer)?? {
+    let Some(checked) = limit.bound(wait).await else {
+        let server = client.server().clone();
+        return Err(CommandError::NoAnswer { server, after: limit.elapsed(), so: "the lock was not acquired" });
+    };
+    let held = match checked? {
         Ok(held) => held,
         Err(error) => return Err(explain_refusal(&client, plan, error).await),
     };
@@ -311,159 +359,33 @@ async fn explain_refusal(client: &Client, plan: &LockPlan<'_>, error: AcquireErr
     error
 }
 
-/// Whether a request tells the daemon which of its locks are only resources of the job.
-#[derive(Clone, Copy)]
-enum Resources {
-    Marked,
-    /// For an old daemon, which refuses the mark.
-    Unmarked,
-}
-
 /// Acquires all the plan's locks, or with `--any` one of them.
 async fn all_or_any(client: &Client, plan: &LockPlan<'_>, limit: &TimeLimit) -> Result<Held, AcquireError> {
     if plan.options.any {
-        let one = |name: &LockName, kind: RequestKind| {
-            let limit = match kind {
+        let acquire_one = |name: &LockName, kind: RequestKind| {
+            let wait_within = match kind {
                 RequestKind::Wait => Some(limit),
                 RequestKind::Try => None,
             };
-            // The present name comes first, and a former one may follow.
-            let mut names = plan.options.names.both(name).map(|name| plan.wanted(name));
-            let present = names.next();
-            UnderAllNames::new(client, present.into_iter(), names, |it| with_flags(it, plan, limit)).acquire()
+            request::for_one(client, plan, name, wait_within).acquire()
         };
-        return one_of(client, plan, one).await;
+        return one_of(client, plan, acquire_one).await;
     }
-    // A nested run may have to pass the queue. It tries that before it waits.
-    let try_with = async |priority| {
-        request_for_all(client, plan, Resources::Marked, |it| with_flags(it, plan, None).priority(priority))
-            .acquire()
-            .await
-    };
+    // A nested run may have to get ahead of the queue, so it makes tries before it waits.
+    let try_with = async |priority| request::try_for_all(client, plan, priority).acquire().await;
     if let Some(held) = nesting_fallback::pass_waiters(client, plan, try_with).await {
         return Ok(held);
     }
-    let wait = |resources| request_for_all(client, plan, resources, |it| with_flags(it, plan, Some(limit))).acquire();
-    match wait(Resources::Marked).await {
+    match request::wait_for_all(client, plan, Resources::Marked, limit).acquire().await {
         Err(AcquireError::TooOld { option: "resource" }) => {
             output::message(
                 "the daemon is too old to tell a --lease from NAME, so --replace also ends the runs of other names that \
                  have the same --lease; upgrade distrilockd",
             );
-            wait(Resources::Unmarked).await
+            request::wait_for_all(client, plan, Resources::Unmarked, limit).acquire().await
         }
         acquired => acquired,
     }
-}
-
-/// The builder for a connection. It sends the request of [`acquire`] along with the hello, which
-/// saves a round trip, unless another request has to come first. It never does so with `--replace`
-/// or `--sequence`: a server that we have given up on could still end other runs, or record the
-/// number.
-fn pipelining(plan: &LockPlan<'_>, limit: &TimeLimit) -> Builder {
-    let builder = plan.builder.clone();
-    let options = plan.options;
-    let is_first = !options.any && options.names.all_former().next().is_none() && !nesting::may_reenter(options);
-    if !plan.pipelines || !is_first || options.replace.is_some() || options.sequence.is_some() {
-        return builder;
-    }
-    let first =
-        FirstAcquire::new(present_locks(plan, Resources::Marked)).priority(options.priority.unwrap_or_default());
-    let first = first.wait_at_most(plan.wait_left(limit));
-    builder.pipelining(&if options.fence { first.fence() } else { first })
-}
-
-/// All locks of the request, under their present names.
-fn present_locks(plan: &LockPlan<'_>, resources: Resources) -> impl Iterator<Item = Wanted> {
-    let options = plan.options;
-    let resource = move |wanted: Wanted| match resources {
-        Resources::Marked => wanted.resource(),
-        Resources::Unmarked => wanted,
-    };
-    let pools = options.pools_as_resources().map(|name| options.pool.wanted(name));
-    let leased = options.leases.iter().map(SlotLease::wanted).chain(pools).map(resource);
-    let named = options.names.0.iter().map(|name| plan.wanted(name));
-    let markers = plan.markers.iter().map(move |name| resource(plan.wanted(name)));
-    // Unlike a former name, a marker is never left out: the job would run more than once.
-    named.chain(leased).chain(markers)
-}
-
-/// The request for all the plan's locks. `with` applies the flags to it.
-fn request_for_all(
-    client: &Client,
-    plan: &LockPlan<'_>,
-    resources: Resources,
-    with: impl Fn(Acquire) -> Acquire,
-) -> UnderAllNames {
-    let options = plan.options;
-    // No release that uses former names has pools.
-    let former = options.names.all_former().filter(|name| !options.pool.is(options.names.present(name)));
-    let former = former.map(|name| plan.wanted(name));
-    // A path has one sequence number, however it is written. So its former name is marked as a
-    // resource, to which the number does not apply.
-    let former = former.map(|wanted| if options.sequence.is_some() { wanted.resource() } else { wanted });
-    let mut request = UnderAllNames::new(client, present_locks(plan, resources), former, with);
-    // The markers come last, and CMD is not told of them.
-    request.count -= plan.markers.len();
-    request
-}
-
-/// A request for locks under all their names, present and former ones (see `names`).
-pub(crate) struct UnderAllNames {
-    all: Acquire,
-    /// The fallback, without former names.
-    present: Acquire,
-    /// How many of the present ones CMD is told of.
-    count: usize,
-}
-
-impl UnderAllNames {
-    pub(crate) fn new(
-        client: &Client,
-        present: impl Iterator<Item = Wanted>,
-        former: impl Iterator<Item = Wanted>,
-        with: impl Fn(Acquire) -> Acquire,
-    ) -> Self {
-        let present: Vec<Wanted> = present.collect();
-        let count = present.len();
-        // Former names are left out as far as they do not fit into one request.
-        let room = LOCKS_PER_REQUEST_MAX.saturating_sub(count);
-        let all = with(client.locks(present.iter().cloned().chain(former.take(room))));
-        Self { all, present: with(client.locks(present)), count }
-    }
-
-    /// Acquires all names, or only the present ones if the daemon does not allow all.
-    pub(crate) async fn acquire(self) -> Result<Held, AcquireError> {
-        let acquired = match self.all.acquire().await {
-            // Access rules and limits may allow only the present names. If they allow none, the
-            // second request is refused in the same way.
-            Err(AcquireError::Denied { .. } | AcquireError::Limit { .. }) => self.present.acquire().await,
-            acquired => acquired,
-        };
-        acquired.map(|mut held| {
-            held.show_first(self.count);
-            held
-        })
-    }
-}
-
-/// Applies the flags to a request, which is a try unless it has a `limit` to wait within.
-fn with_flags(acquire: Acquire, plan @ LockPlan { options, .. }: &LockPlan<'_>, limit: Option<&TimeLimit>) -> Acquire {
-    let mut acquire = acquire.priority(options.priority.unwrap_or_default());
-    if let Some(sequence) = options.sequence {
-        acquire = acquire.sequence(sequence);
-    }
-    if options.fence {
-        acquire = acquire.fence();
-    }
-    let Some(limit) = limit else { return acquire };
-    // An inner run must not replace the run that it belongs to.
-    if let Some(replace) = options.replace
-        && !nesting::is_held_by_own_job(options)
-    {
-        acquire = acquire.replace(replace);
-    }
-    acquire.wait_at_most(plan.wait_left(limit))
 }
 
 /// Says who holds the locks that were refused, as far as daemons know it. This has a time limit of

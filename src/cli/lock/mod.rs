@@ -2,8 +2,8 @@
 //! or with the guard of an outer `distrilock run`.
 //!
 //! - `connect` finds the daemon, and `acquire` turns a `plan` into a held lock, within a
-//!   `time_limit`; `any` takes one of several names, and `waiting` shows the wait.
-//!   `suspension` deals with Ctrl-Z during it, and `stop_monitor` with SIGSTOP.
+//!   `time_limit`. `request` builds its requests, `any` takes one of several names, and `waiting`
+//!   shows the wait. `suspension` deals with Ctrl-Z during it, and `stop_monitor` with SIGSTOP.
 //! - `details` gathers what is known of a name. `refusal` explains a busy lock with it, and
 //!   `misuse` warns of a pool or a member that is taken as a plain lock.
 //!   `reservation` says why somebody does not pass their own reservation.
@@ -39,6 +39,7 @@ pub(super) mod other_servers;
 pub(super) mod plan;
 pub(super) mod pool_environment;
 pub(super) mod refusal;
+mod request;
 pub(super) mod reservation;
 mod silence;
 pub(super) mod stop_monitor;
