@@ -1,6 +1,13 @@
-//! Finds out why a lock was refused as busy: because somebody works under it, or because it is
-//! *closed*, by a pause or by the lock delay after a loss. Only in the first case may a job be
-//! skipped silently.
+//! Turns a daemon's refusal of an acquire into the command's error.
+//!
+//! The daemon says "busy" or "timeout" whether or not somebody works under the lock. But a job may
+//! be skipped silently only if somebody does. So [`explained`] peeks at the locks for the cause:
+//!
+//! | cause | error |
+//! |---|---|
+//! | a pause, or the lock delay after a holder has lost the lock | [`CommandError::Closed`], which is always reported |
+//! | no room, waiters ahead, or a request that does not fit | [`CommandError::Acquire`], with the cause appended to the daemon's message |
+//! | anything else, or the cause is not found in time | [`CommandError::Acquire`], with the daemon's message |
 
 use std::time::Duration;
 
@@ -23,39 +30,56 @@ const EXPLAINED_WITHIN: Duration = Duration::from_secs(3);
 /// holder is connected and still works, so the lock is merely busy.
 const AFTER_LOSS: [DelayWord; 2] = [DelayWord::Crash, DelayWord::Connection];
 
+/// A lock that cannot be granted now, and why.
+struct BlockedLock {
+    name: LockName,
+    obstacle: Obstacle,
+}
+
+impl BlockedLock {
+    /// Whether a pause or a lock delay is in the way, rather than a holder or a waiter.
+    fn is_closed(&self) -> bool {
+        matches!(self.obstacle.cause, CauseWord::Paused | CauseWord::MemberPaused | CauseWord::Delay)
+    }
+}
+
 /// The command's error for a refusal of the daemon.
 pub(crate) async fn explained(client: &Client, plan: &LockPlan<'_>, mut error: AcquireError) -> CommandError {
-    // The lock that is closed, and why.
     let mut closed = None;
+    // If the daemon itself has named a pause, there is nothing to find out.
     if !error.is_paused()
-        && let AcquireError::Busy { message, lock } | AcquireError::Timeout { message, lock } = &mut error
+        && let AcquireError::Busy { message, lock: refused } | AcquireError::Timeout { message, lock: refused } =
+            &mut error
     {
-        let names = names_to_examine(plan, lock.as_ref());
-        let search = obstacles(client, plan.options, &names);
-        let mut reasons = Vec::new();
-        for (name, obstacle) in timeout(stretched(EXPLAINED_WITHIN), search).await.unwrap_or_default() {
-            match obstacle.cause {
-                CauseWord::Paused | CauseWord::MemberPaused | CauseWord::Delay => closed = Some((name, obstacle)),
-                // The daemon's message names one holder, which says little about a pool. So these
-                // reasons are appended to it.
-                CauseWord::Full | CauseWord::Queue | CauseWord::Mismatch if Some(&name) == lock.as_ref() => {
-                    reasons.push(obstacle.why);
-                }
-                _ => {}
-            }
-        }
-        if closed.is_none()
-            && let Some(name) = names.first()
-            && let Some(delay) = delay_in(message)
-        {
-            closed = Some((name.clone(), delay));
-        }
-        for why in reasons {
-            *message = format!("{message} ({why})");
+        let names = names_to_examine(plan, refused.as_ref());
+        let search = blocked_locks(client, plan.options, &names);
+        let blocked = timeout(stretched(EXPLAINED_WITHIN), search).await.unwrap_or_default();
+        let (mut closed_locks, busy_locks): (Vec<_>, Vec<_>) = blocked.into_iter().partition(BlockedLock::is_closed);
+        closed = closed_locks.pop().or_else(|| delay_named_in(message, &names));
+        append_causes(message, refused.as_ref(), &busy_locks);
+    }
+    name_the_option(&mut error);
+    let refusal = CommandError::Acquire { server: client.server().clone(), error };
+    match closed {
+        Some(BlockedLock { name, obstacle }) => CommandError::Closed { lock: name, obstacle, refusal: refusal.into() },
+        None => refusal,
+    }
+}
+
+/// Appends to the daemon's message why the `refused` lock is busy. The message names only one
+/// holder, which says little about a pool.
+fn append_causes(message: &mut String, refused: Option<&LockName>, busy_locks: &[BlockedLock]) {
+    for BlockedLock { name, obstacle } in busy_locks {
+        let adds_to_message = matches!(obstacle.cause, CauseWord::Full | CauseWord::Queue | CauseWord::Mismatch);
+        if adds_to_message && Some(name) == refused {
+            *message = format!("{message} ({})", obstacle.why);
         }
     }
-    // The daemon names a field of the request, but the user knows the option.
-    if let AcquireError::TooOld { option } = &mut error {
+}
+
+/// If the daemon is too old for a field of the request, names the option that has set the field.
+fn name_the_option(error: &mut AcquireError) {
+    if let AcquireError::TooOld { option } = error {
         *option = match *option {
             "pool" => "--pool",
             "priority" => "--priority",
@@ -67,11 +91,6 @@ pub(crate) async fn explained(client: &Client, plan: &LockPlan<'_>, mut error: A
             other => other,
         };
     }
-    let refusal = CommandError::Acquire { server: client.server().clone(), error };
-    match closed {
-        Some((lock, obstacle)) => CommandError::Closed { lock, obstacle, refusal: refusal.into() },
-        None => refusal,
-    }
 }
 
 /// The lock that was `refused`, or all NAMEs if the daemon has named none, and the request's pools.
@@ -80,52 +99,60 @@ fn names_to_examine(plan: &LockPlan<'_>, refused: Option<&LockName>) -> Vec<Lock
         Some(lock) => vec![lock.clone()],
         None => plan.options.names.0.clone(),
     };
-    // Examine the pools too, so that a busy NAME does not hide a paused member. `--skip-if-busy`,
-    // which alone has `tried` locks, needs no such report: the busy NAME skips it anyway.
-    if plan.tried.is_empty() {
+    // Examine the pools too, so that a busy NAME does not hide a paused member. That is needless
+    // with `--skip-if-busy`: if its NAME is busy, the job is skipped whatever the pools do.
+    let skips_if_busy = !plan.tried.is_empty();
+    if !skips_if_busy {
         let pools: Vec<_> = plan.options.pool.names().filter(|pool| !names.contains(pool)).cloned().collect();
         names.extend(pools);
     }
     names
 }
 
-/// What is in the way of each name, except for delays whose holder still works.
-async fn obstacles(client: &Client, options: &AcquireOptions, names: &[LockName]) -> Vec<(LockName, Obstacle)> {
-    let mut found = Vec::new();
+/// Those of the names that have an [`obstacle`].
+async fn blocked_locks(client: &Client, options: &AcquireOptions, names: &[LockName]) -> Vec<BlockedLock> {
+    let mut blocked = Vec::new();
     for name in names {
         if let Some(obstacle) = obstacle(client, options, name).await {
-            found.push((name.clone(), obstacle));
+            blocked.push(BlockedLock { name: name.clone(), obstacle });
         }
     }
-    found
+    blocked
 }
 
-/// What is in the way of one name. `None` if nothing is, or if the daemon cannot be asked.
+/// What is in the way of one name. `None` if nothing is, if the daemon cannot be asked, or if it is
+/// a lock delay whose holder still works.
 async fn obstacle(client: &Client, options: &AcquireOptions, name: &LockName) -> Option<Obstacle> {
+    // With `false`, a peek asks only about our daemon. With `true`, the daemon also reads what the
+    // others hold, which is worth it only if another process has locked the file.
     let mut lock = LockView::from(client.peek_with_delay(name.as_str(), false).await.ok()?);
-    // The first peek asked only our daemon. Reading the other daemons' boards is worth it only if
-    // another process holds the lock.
     if lock.contender {
         lock = client.peek_with_delay(name.as_str(), true).await.ok()?.into();
     }
-    let delay = lock.delay.clone().filter(|delay| AFTER_LOSS.contains(&delay.cause));
+    let delay_after_loss = lock.delay.clone().filter(|delay| AFTER_LOSS.contains(&delay.cause));
     let mut obstacle = if options.pool.is(name) {
+        // A pool's answer depends on its members, which a peek does not list.
         LockDetails::of(client, lock).await.obstacle(&options.pool.request(name))?
     } else {
         lock.obstacle_for(&LockRequest::new(Mode::Exclusive), None)?
     };
     if obstacle.cause == CauseWord::Delay {
-        // A delay whose holder still works is no obstacle to report.
-        let delay = delay?;
-        let proxy = delay::proxy(&delay).map(|proxy| format!("; {proxy}")).unwrap_or_default();
-        obstacle.why = format!("in a {}{proxy}", delay::describe(&delay));
+        obstacle.why = describe_delay(&delay_after_loss?);
     }
     Some(obstacle)
 }
 
-/// The delay that a refusal names. It may have ended before the daemon could be asked about it.
-fn delay_in(message: &str) -> Option<Obstacle> {
+fn describe_delay(lock_delay: &LockDelay) -> String {
+    let proxy = delay::proxy(lock_delay).map(|proxy| format!("; {proxy}")).unwrap_or_default();
+    format!("in a {}{proxy}", delay::describe(lock_delay))
+}
+
+/// Recognizes a lock delay by the end of the daemon's `message`, and attributes it to the first of
+/// the `names`. A peek misses a delay that has ended since the refusal.
+fn delay_named_in(message: &str, names: &[LockName]) -> Option<BlockedLock> {
+    let name = names.first()?;
     let mut reasons = AFTER_LOSS.into_iter().map(|cause| LockDelay::new(cause, 0).reason());
     let reason = reasons.find(|reason| message.ends_with(reason))?;
-    Some(Obstacle::new(CauseWord::Delay, format!("in a lock delay: {reason}")))
+    let obstacle = Obstacle::new(CauseWord::Delay, format!("in a lock delay: {reason}"));
+    Some(BlockedLock { name: name.clone(), obstacle })
 }
