@@ -1,6 +1,18 @@
-//! Warns if a job cannot outlast as long a silence of the network as `--silence-max` asks for,
-//! because the daemon or the file server would give its lock to others sooner. The client then
-//! gives the lock up earlier, so the job is safe, but is ended sooner than the user wanted.
+//! Warns, after connecting, if `--silence-max` asks for more than the servers allow.
+//!
+//! That option says how long the network may be silent without ending the job. The client turns it
+//! into a *deadline*: how long after the daemon's last answer it still relies on its lock. That is
+//! about twice the silence, since TCP's pauses between retransmissions double (decision 55).
+//!
+//! Three settings can give the lock to others before that. The client then shortens its deadline,
+//! so the job is safe, but is ended sooner than the user wanted. For example, `--silence-max 1m`
+//! makes a deadline of 134.5 s, and `run` needs 7 s to stop its job:
+//!
+//! | setting | frees the lock | advice in the example |
+//! |---|---|---|
+//! | the daemon's `--dead-after` | when the client has been silent for that long | `3m`, to cover 141.5 s |
+//! | the daemon's `--lock-delay` | that long after the connection broke | `3m`, likewise |
+//! | the file server's lease time | when the daemon has been silent for that long | 360 s |
 
 use std::sync::Once;
 use std::time::Duration;
@@ -16,7 +28,9 @@ pub(super) fn warn_if_shortened(client: &Client) {
     static WARNED: Once = Once::new();
     let Some(silence) = client.silence_to_outlast() else { return };
     let deadline = deadline_to_outlast(silence);
-    let causes: Vec<String> = [of_daemon(client, deadline), of_lease(client, deadline)].into_iter().flatten().collect();
+    let mut causes: Vec<String> = Vec::new();
+    causes.extend(daemon_advice(client, deadline));
+    causes.extend(file_server_advice(client, deadline));
     if causes.is_empty() {
         return;
     }
@@ -28,21 +42,22 @@ pub(super) fn warn_if_shortened(client: &Client) {
     });
 }
 
-/// What to change if the daemon does not keep a silent client's locks beyond this deadline.
-fn of_daemon(client: &Client, deadline: Duration) -> Option<String> {
-    // The daemon has to keep the lock until the deadline, and then until the work has stopped. Our
-    // clock and the daemon's may each be off by 0.1 % (docs/internals/mechanisms.md, "Timing").
-    let needed = (deadline + client.stop_within() + Duration::from_millis(1)) * 1001 / 999;
-    let minutes = whole_minutes(needed);
+/// What to change if the daemon would free the lock before the job has stopped.
+fn daemon_advice(client: &Client, deadline: Duration) -> Option<String> {
+    // The daemon has to keep the lock until the deadline, and then until the work has stopped.
+    let needed = with_clock_error(deadline + client.stop_within());
+    let minutes = minutes_above(needed);
     let dead_after = Duration::from_millis(client.welcome().dead_after_ms);
     let lock_delay = client.lock_delay().unwrap_or_default();
     let mut options = Vec::new();
     if dead_after < needed {
         options.push(format!("--dead-after {minutes}m"));
     }
-    // A lock delay that equals --dead-after is taken to be the default, which rises with that
-    // option and needs no advice of its own.
-    if lock_delay < needed && lock_delay != dead_after && deadline > DEADLINE_DEFAULT {
+    // By default the lock delay equals --dead-after, and rises with it.
+    let is_set_separately = lock_delay != dead_after;
+    // The client uses a deadline up to its default whatever the lock delay is.
+    let limits_deadline = deadline > DEADLINE_DEFAULT;
+    if lock_delay < needed && is_set_separately && limits_deadline {
         options.push(format!("--lock-delay {minutes}m"));
     }
     if options.is_empty() {
@@ -52,20 +67,21 @@ fn of_daemon(client: &Client, deadline: Duration) -> Option<String> {
     Some(format!("the daemon would free its lock earlier; lower --silence-max, or start distrilockd with {options}"))
 }
 
-/// What to change if the file server's lease is too short: each answer of the daemon vouches for
-/// the lock for a limited time, which has to reach this deadline. `None` also if no file server can
-/// give the lock away.
-fn of_lease(client: &Client, deadline: Duration) -> Option<String> {
+/// What to change if the file server's lease is too short for this deadline.
+fn file_server_advice(client: &Client, deadline: Duration) -> Option<String> {
     let welcome = client.welcome();
-    let certain = Duration::from_millis(welcome.valid_ms_min?);
-    // The daemon has allowed for a stop time of `stop_ms`. Only what we need beyond it counts.
-    let extra_stop_time = client.stop_within().saturating_sub(Duration::from_millis(welcome.stop_ms?));
-    let needed = deadline + extra_stop_time;
-    if certain >= needed {
+    // Each answer of the daemon guarantees the lock for at least `guaranteed`, and leaves
+    // `allowed_stop_time` after that to stop the job. Without a file server, it names neither.
+    let guaranteed = Duration::from_millis(welcome.valid_ms_min?);
+    let allowed_stop_time = Duration::from_millis(welcome.stop_ms?);
+    // A job that needs longer to stop has to begin earlier, by the difference.
+    let needed = deadline + client.stop_within().saturating_sub(allowed_stop_time);
+    if guaranteed >= needed {
         return None;
     }
-    // With the daemon's defaults, four ninths of the lease are certain.
-    let lease_s = whole_minutes(needed * 9 / 4) * 60;
+    // By default, `--storage-silence` is 2/3 of the lease, and the daemon guarantees 2/3 of that
+    // (docs/internals/mechanisms.md, "Timing"). So the lease has to be 9/4 of what we need.
+    let lease_s = minutes_above(needed * 9 / 4) * 60;
     Some(format!(
         "the file server would free its lock earlier; lower --silence-max, or raise the server's lease time to \
          {lease_s} s (nfsd: rpc.nfsd -L {lease_s}; CephFS: its timeouts and --storage-lease) and restart distrilockd \
@@ -73,7 +89,13 @@ fn of_lease(client: &Client, deadline: Duration) -> Option<String> {
     ))
 }
 
-/// Rounds up, so that the advice is never just too little.
-fn whole_minutes(time: Duration) -> u64 {
+/// A time on the daemon's clock that is certainly longer than this time on ours. Ours may be slow
+/// by 0.1 %, and the daemon's fast by as much (docs/internals/mechanisms.md, "Timing").
+fn with_clock_error(time: Duration) -> Duration {
+    (time + Duration::from_millis(1)) * 1001 / 999
+}
+
+/// The next whole number of minutes above this time, so that the advice is never just too little.
+fn minutes_above(time: Duration) -> u64 {
     time.as_secs() / 60 + 1
 }
