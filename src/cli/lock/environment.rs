@@ -1,17 +1,30 @@
-//! The environment of CMD: what it learns about the lock that it runs under, and how a distrilock
-//! under it reads that again.
+//! The variables that tell CMD, the command of `distrilock run`, about its locks.
+//! [`LockEnvironment`] sets them. [`OuterRun`] reads them back, in a `distrilock` that CMD starts.
 //!
-//! The innermost run has variables of its own, such as `DISTRILOCK_LOCK` and `DISTRILOCK_SESSION`.
-//! A run inside it overwrites those, and so first moves them to `DISTRILOCK_OUTER`. That is a list
-//! of `NAMES/SESSION/VERIFIER` with spaces between, the innermost first: `a,b/s-7/#10 c/s-3/@GUARD`
-//! describes a `run -F` with descriptor 10, inside a run with a guard.
+//! All names begin with `DISTRILOCK_`. In `distrilock run c -- distrilock run -F --fence a,b CMD`,
+//! CMD finds values like these:
+//!
+//! | variable | value | meaning |
+//! |---|---|---|
+//! | `HELD` | `1` | CMD runs under a lock |
+//! | `LOCK` | `a,b` | the locks of the innermost run |
+//! | `FENCE` | `41,17` | their fences |
+//! | `SLOT` | unset | their slots |
+//! | `SESSION` | `s-7` | that run's session |
+//! | `FD` | `10` | its connection, under `-F`. Other runs set `GUARD`; see [`Verifier`] |
+//! | `OUTER` | `c/s-3/@distrilock-run/0/7-1f` | the runs around that one |
+//! | `JOB` | see [`job`] | keys that prove to a daemon that the runs are one job |
+//!
+//! An inner run overwrites the variables of the outer one, so it first saves them in `OUTER`. That
+//! is a list of `NAMES/SESSION/VERIFIER` with spaces between, the innermost run first. VERIFIER is
+//! a guard's address, or `#` and a descriptor. `pool_environment` adds the variables of pools.
 
 use std::env;
 use std::process::Command;
 
 use super::guard_socket;
 use super::pool_environment::PoolEnvironment;
-use distrilock_client::{Client, Held, SessionInfo, Share, job};
+use distrilock_client::{Client, Held, SessionInfo, job};
 use distrilock_protocol::limits::SLOTS_MAX;
 
 /// The variable that lists the names of the held locks.
@@ -26,15 +39,16 @@ pub(crate) const DESCRIPTOR: &str = "DISTRILOCK_FD";
 /// The variable that describes the runs around the innermost one.
 const OUTER: &str = "DISTRILOCK_OUTER";
 
-/// The variable that describes the runs which were found behind a cleared environment.
+/// The variable that lists the runs whose variables a program such as sudo(8) had removed, and
+/// that `cleared_environment` has found again. Its format is that of [`OUTER`].
 const RESTORED: &str = "DISTRILOCK_RESTORED";
 
 /// The longest value of [`OUTER`] and of [`RESTORED`]. A program cannot be started with more than
 /// 128 KiB in one variable (execve(2)). The outermost runs are left out if they do not fit.
 const OUTER_BYTES_MAX: usize = 64 * 1024;
 
-/// The variable that has an access token. In release 0.2, which had no such tokens, CMD found the
-/// fence in it.
+/// This variable has two meanings. In release 0.2, CMD found the fence in it. Since 0.3, clients
+/// read their access token from it.
 const TOKEN: &str = "DISTRILOCK_TOKEN";
 
 /// The variable that has the period or key that a scheduled run serves.
@@ -44,9 +58,9 @@ const SLOT: &str = "DISTRILOCK_SLOT";
 const FENCE: &str = "DISTRILOCK_FENCE";
 const SESSION: &str = "DISTRILOCK_SESSION";
 
-/// All variables that describe a lock. Those of an outer `distrilock run` do not reach CMD.
-/// [`job::VARIABLE`] does, unless this run adds to it.
-const ALL: [&str; 9] = [LOCK, SLOT, FENCE, PERIOD, SESSION, HELD, guard_socket::VARIABLE, DESCRIPTOR, OUTER];
+/// The variables that CMD must not inherit from an outer run. [`job::VARIABLE`] is not among them:
+/// it lists all runs, so the inherited value stays right if this run adds nothing to it.
+const NOT_INHERITED: [&str; 9] = [LOCK, SLOT, FENCE, PERIOD, SESSION, HELD, guard_socket::VARIABLE, DESCRIPTOR, OUTER];
 
 /// The variables by which an inner run knows the runs around it.
 pub(super) const OF_NESTING: [&str; 7] =
@@ -65,26 +79,31 @@ pub(crate) struct OuterRun {
 /// Whom to ask whether an outer run still holds its locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verifier {
-    /// Its guard, at this address.
+    /// Its guard, the process that supervises CMD, at this address (see [`guard_socket`]).
     Guard(String),
     /// The daemon, over this descriptor (`run -F`).
     Descriptor(String),
+    /// The variables name neither.
     Nobody,
 }
 
 impl OuterRun {
-    /// All of them, the innermost first.
+    /// All runs around this process, the innermost first.
     pub(crate) fn all() -> Vec<Self> {
         Self::of(|name| env::var(name).ok())
     }
 
-    /// Reads the runs from an environment, which `variable` looks up by name.
-    fn of(variable: impl Fn(&str) -> Option<String>) -> Vec<Self> {
-        let variable = |name| variable(name).unwrap_or_default();
-        let verifier = match (variable(guard_socket::VARIABLE), variable(DESCRIPTOR)) {
-            (guard, _) if !guard.is_empty() => Verifier::Guard(guard),
-            (_, number) if !number.is_empty() => Verifier::Descriptor(number),
-            _ => Verifier::Nobody,
+    /// Reads the runs from an environment, in which `look_up` finds a variable by its name.
+    fn of(look_up: impl Fn(&str) -> Option<String>) -> Vec<Self> {
+        let variable = |name| look_up(name).unwrap_or_default();
+        let guard = variable(guard_socket::VARIABLE);
+        let descriptor = variable(DESCRIPTOR);
+        let verifier = if !guard.is_empty() {
+            Verifier::Guard(guard)
+        } else if !descriptor.is_empty() {
+            Verifier::Descriptor(descriptor)
+        } else {
+            Verifier::Nobody
         };
         let names = variable(LOCK).split(',').map(str::to_owned).collect();
         let mut runs = Vec::new();
@@ -96,7 +115,7 @@ impl OuterRun {
         runs
     }
 
-    /// The runs that the inherited environment describes, without those that were restored.
+    /// Like [`Self::all`], but without the runs in [`RESTORED`].
     pub(super) fn inherited() -> Vec<Self> {
         let restored = env::var(RESTORED).unwrap_or_default();
         let mut runs = Self::all();
@@ -104,10 +123,10 @@ impl OuterRun {
         runs
     }
 
-    /// The variable that marks the runs in `variables` as restored, for [`Self::inherited`].
+    /// The name and the value of [`RESTORED`] for the runs that `variables` describe.
     pub(super) fn mark_as_restored(variables: &[(String, String)]) -> (&'static str, String) {
         let value_of = |wanted: &str| variables.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
-        (RESTORED, texts(&Self::of(value_of)).unwrap_or_default())
+        (RESTORED, encode_runs(&Self::of(value_of)).unwrap_or_default())
     }
 
     pub(crate) fn holds(&self, name: &str) -> bool {
@@ -138,9 +157,8 @@ impl OuterRun {
     }
 }
 
-/// The value of the variable for these runs, the innermost first; without the outermost ones if
-/// there are too many.
-fn texts(runs: &[OuterRun]) -> Option<String> {
+/// Encodes runs for [`OUTER`] or [`RESTORED`], up to [`OUTER_BYTES_MAX`]. `None` if there are none.
+fn encode_runs(runs: &[OuterRun]) -> Option<String> {
     let mut all = String::new();
     for text in runs.iter().map(OuterRun::to_text) {
         if all.len() + text.len() > OUTER_BYTES_MAX {
@@ -156,7 +174,29 @@ fn only_set(values: impl IntoIterator<Item = (&'static str, Option<String>)>) ->
     values.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
 }
 
-/// Values for some of the variables; the others are unset.
+/// Joins values with commas. `None` if there are none, which leaves their variable unset.
+fn comma_list(values: impl Iterator<Item = impl ToString>) -> Option<String> {
+    let texts: Vec<String> = values.map(|value| value.to_string()).collect();
+    if texts.is_empty() { None } else { Some(texts.join(",")) }
+}
+
+/// The numbers of all held slots, lock by lock.
+fn held_slots(held: &Held) -> Vec<u32> {
+    let mut slots = Vec::new();
+    for lock in held.locks() {
+        slots.extend(lock.slots.iter().copied().map(u32::from));
+        // `share` is the part of a pool. A pool may count a weight, such as megabytes, and such a
+        // part has too many slots to list.
+        if let Some(share) = &lock.share
+            && share.take <= SLOTS_MAX.into()
+        {
+            slots.extend(share.slots());
+        }
+    }
+    slots
+}
+
+/// The variables to set for CMD.
 pub(crate) struct LockEnvironment {
     values: Vec<(&'static str, String)>,
     pools: PoolEnvironment,
@@ -167,59 +207,49 @@ impl LockEnvironment {
     /// separated by commas, and so are the slots of one; a lock without a slot, or without a fence,
     /// is left out of that list.
     pub(crate) fn held(client: &Client, held: &Held) -> Self {
-        let join = |parts: Vec<String>| if parts.is_empty() { None } else { Some(parts.join(",")) };
-        let locks = held.locks();
-        let names = join(locks.iter().map(|lock| lock.name.to_string()).collect());
-        let slots = locks.iter().flat_map(|lock| {
-            // A pool may count a weight, such as megabytes. Such a part has too many slots to list.
-            let of_pool = lock.share.iter().filter(|share| share.take <= SLOTS_MAX.into()).flat_map(Share::slots);
-            lock.slots.iter().copied().map(u32::from).chain(of_pool)
-        });
-        let slots = join(slots.map(|slot| slot.to_string()).collect());
-        let fences = join(locks.iter().filter_map(|lock| Some(lock.fence?.to_string())).collect());
+        let fences = comma_list(held.locks().iter().filter_map(|lock| lock.fence));
+        // Scripts for release 0.2 expect the fence in `TOKEN`. But a client of release 0.3 under
+        // CMD would present it as its access token, in place of its token file. So it is set only
+        // if the daemon takes no tokens.
+        let fences_as_token = if fences.is_some() && client.is_token_unused() { fences.clone() } else { None };
         let values = [
-            (LOCK, names),
-            (SLOT, slots),
-            // Scripts for release 0.2 expect the fence here. But libraries of release 0.3 take it
-            // for an access token, and prefer it to a token file, so it is set only where that does
-            // no harm.
-            (TOKEN, if fences.is_some() && client.is_token_unused() { fences.clone() } else { None }),
+            (LOCK, comma_list(held.locks().iter().map(|lock| &lock.name))),
+            (SLOT, comma_list(held_slots(held).into_iter())),
+            (TOKEN, fences_as_token),
             (FENCE, fences),
             (SESSION, Some(client.welcome().session.clone())),
             (HELD, Some("1".to_owned())),
-            (OUTER, texts(&OuterRun::all())),
+            (OUTER, encode_runs(&OuterRun::all())),
             (job::VARIABLE, client.job_variable()),
         ];
         Self { values: only_set(values), pools: PoolEnvironment::of(held) }
     }
 
-    /// Says that there is no lock.
+    /// Tells CMD that this run has no lock for it (`--run-anyway`). Outer runs are still listed.
     pub(crate) fn without_lock() -> Self {
-        let values = [(HELD, Some("0".to_owned())), (OUTER, texts(&OuterRun::all()))];
+        let values = [(HELD, Some("0".to_owned())), (OUTER, encode_runs(&OuterRun::all()))];
         Self { values: only_set(values), pools: PoolEnvironment::default() }
     }
 
     /// Describes the locks of an outer run, for `--reenter`. `held` has each name with that run's
     /// session as the daemon lists it, which gives the slots and the fence.
     pub(crate) fn of_outer(run: &OuterRun, held: &[(String, SessionInfo)]) -> Self {
-        let join = |parts: Vec<String>| Some(parts.join(",")).filter(|text| !text.is_empty());
-        let slots = held.iter().flat_map(|(_, holder)| holder.taken.iter().map(ToString::to_string));
-        let fences = held.iter().filter_map(|(_, holder)| Some(holder.fence?.to_string()));
         let (guard, descriptor) = match &run.verifier {
             Verifier::Guard(address) => (Some(address.clone()), None),
             Verifier::Descriptor(number) => (None, Some(number.clone())),
             Verifier::Nobody => (None, None),
         };
+        // CMD sees `run` as the innermost one, so `OUTER` lists only the others.
         let others: Vec<OuterRun> = OuterRun::all().into_iter().filter(|other| other != run).collect();
         let values = [
-            (LOCK, join(held.iter().map(|(name, _)| name.clone()).collect())),
-            (SLOT, join(slots.collect())),
-            (FENCE, join(fences.collect())),
+            (LOCK, comma_list(held.iter().map(|(name, _)| name))),
+            (SLOT, comma_list(held.iter().flat_map(|(_, holder)| holder.taken.iter()))),
+            (FENCE, comma_list(held.iter().filter_map(|(_, holder)| holder.fence))),
             (SESSION, Some(run.session.clone())),
             (HELD, Some("1".to_owned())),
             (guard_socket::VARIABLE, guard),
             (DESCRIPTOR, descriptor),
-            (OUTER, texts(&others)),
+            (OUTER, encode_runs(&others)),
         ];
         Self { values: only_set(values), pools: PoolEnvironment::default() }
     }
@@ -236,19 +266,25 @@ impl LockEnvironment {
         needed.map(|(name, value)| ((*name).to_owned(), value.clone())).collect()
     }
 
-    /// The variables as systemd reads them from a file (`EnvironmentFile=`). Texts of a server that
-    /// could be more than one value are left out.
+    /// The variables as systemd reads them from a file (`EnvironmentFile=`), for `hold`.
     pub(crate) fn to_file(&self) -> String {
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || "._,-".contains(c);
-        // `TOKEN` is set only for users of release 0.2, which wrote no such file.
-        let own = self.values.iter().filter(|(name, _)| *name != TOKEN);
-        let plain = own.filter(|(_, value)| value.chars().all(is_plain));
-        plain.map(|(name, value)| format!("{name}={value}\n")).chain([self.pools.to_file()]).collect()
+        let mut file = String::new();
+        for (name, value) in &self.values {
+            // Values are written without quotes, and some come from the daemon. One with a newline
+            // could set another variable, so only plain ones are written.
+            let is_plain = value.chars().all(|c| c.is_ascii_alphanumeric() || "._,-".contains(c));
+            // `TOKEN` is set only for scripts of release 0.2, which wrote no such file.
+            if is_plain && *name != TOKEN {
+                file.push_str(&format!("{name}={value}\n"));
+            }
+        }
+        file.push_str(&self.pools.to_file());
+        file
     }
 
     /// Sets the variables for this command, and unsets the rest of them.
     pub(crate) fn apply(&self, command: &mut Command) {
-        for name in ALL {
+        for name in NOT_INHERITED {
             command.env_remove(name);
         }
         // A token that equals the fence was set by an outer run, and is no access token.
@@ -290,7 +326,7 @@ mod tests {
             values: innermost.map(|(name, value)| (name, value.to_owned())).to_vec(),
             pools: PoolEnvironment::default(),
         };
-        environment.values.push((OUTER, texts(&runs[1..]).unwrap()));
+        environment.values.push((OUTER, encode_runs(&runs[1..]).unwrap()));
         assert_eq!(read(&environment), runs);
         environment.values.retain(|(name, _)| *name != HELD);
         assert_eq!(read(&environment), runs[1..]);
@@ -303,9 +339,9 @@ mod tests {
     #[test]
     fn the_variable_of_outer_runs_stays_short_and_parsable() {
         let long = run(&vec!["x".repeat(251); 64].join(","), "s-1", Verifier::Nobody);
-        let text = texts(&vec![long.clone(); 20]).unwrap();
+        let text = encode_runs(&vec![long.clone(); 20]).unwrap();
         assert!(text.len() <= OUTER_BYTES_MAX && OuterRun::from_text(text.split(' ').next().unwrap()) == Some(long));
-        let strange = texts(&[run("a", "s /1", Verifier::Nobody), run("b", "s-2", Verifier::Nobody)]).unwrap();
+        let strange = encode_runs(&[run("a", "s /1", Verifier::Nobody), run("b", "s-2", Verifier::Nobody)]).unwrap();
         assert_eq!(strange, "a// b/s-2/");
     }
 }
