@@ -1,5 +1,20 @@
-//! What people may have meant by a command line that clap refuses. A corrected line is recommended
-//! only if it parses.
+//! Guesses what the user meant by a command line that clap refuses. `cli::main` prints the [`hint`]
+//! below clap's error.
+//!
+//! Most guesses edit the words, and recommend the result only if it parses ([`if_valid`]):
+//!
+//! | typed after `distrilock` | recommended | function |
+//! |---|---|---|
+//! | `list` | `ls` | [`for_unknown_verb`] |
+//! | `reserve rig` | `pause --allow me rig --reason reserved` | [`for_reserve`] |
+//! | `unlock db` | `who db`, and `kick db --reason stuck` | [`how_to_release`] |
+//! | `db ./job` | `run db ./job` | [`for_name_in_place_of_verb`] |
+//! | `-n run db ./job` | `run -n db ./job` | [`for_option_before_verb`] |
+//! | `lock db ./job` | `run db ./job` | [`for_verb_without_command`] |
+//! | `who shop/main` | `who name:shop/main` | [`for_text_as_name`] |
+//!
+//! Throughout, `words` are the arguments without the program's name, and `words[at]` is the one
+//! that clap has refused. `before` and `after` are the words on either side of it.
 
 use std::ffi::OsString;
 
@@ -45,20 +60,29 @@ pub(crate) fn hint(error: &mut Error, arguments: &[OsString]) -> Option<String> 
     correct_tips(error, &mut innermost_verb(arguments), OPTION_SYNONYMS);
     keep_only_completions(error);
     let words: Vec<&str> = arguments.iter().skip(1).map(|word| word.to_str()).collect::<Option<_>>()?;
-    let fails_alike = |at: &usize| parse(&words[..=*at]).is_err_and(|other| other.kind() == error.kind());
-    // The wrong word is the first one with which the line fails in the same way.
-    let culprit = || (0..words.len()).find(fails_alike);
-    let hint = match error.kind() {
-        ErrorKind::InvalidSubcommand => for_unknown_verb(&words, culprit()?),
-        ErrorKind::UnknownArgument => for_unknown_argument(&words, culprit()?),
-        ErrorKind::ValueValidation => for_text_as_name(&words, &error.get(ContextKind::InvalidValue)?.to_string()),
-        ErrorKind::MissingRequiredArgument if verb_of(&words)? == "fence" => {
+    let hint = guess(error, &words)?;
+    // Our guess replaces the verbs that clap suggests.
+    error.remove(ContextKind::SuggestedSubcommand);
+    Some(escaped(&hint))
+}
+
+/// The hint for this kind of error. Not escaped.
+fn guess(error: &Error, words: &[&str]) -> Option<String> {
+    match error.kind() {
+        ErrorKind::InvalidSubcommand => for_unknown_verb(words, wrong_word_index(words, error.kind())?),
+        ErrorKind::UnknownArgument => for_unknown_argument(words, wrong_word_index(words, error.kind())?),
+        ErrorKind::ValueValidation => for_text_as_name(words, &error.get(ContextKind::InvalidValue)?.to_string()),
+        ErrorKind::MissingRequiredArgument if verb_of(words)? == "fence" => {
             Some("if NUMBER is $DISTRILOCK_FENCE, it is empty here: distrilock run sets it with --fence".to_owned())
         }
         _ => None,
-    }?;
-    error.remove(ContextKind::SuggestedSubcommand);
-    Some(escaped(&hint))
+    }
+}
+
+/// Finds the word that clap has refused: it ends the shortest beginning of the line that fails with
+/// the same kind of error.
+fn wrong_word_index(words: &[&str], kind: ErrorKind) -> Option<usize> {
+    (0..words.len()).find(|at| parse(&words[..=*at]).is_err_and(|error| error.kind() == kind))
 }
 
 /// The verb whose options these arguments use, or the program if they have no verb.
@@ -88,22 +112,16 @@ fn keep_only_completions(error: &mut Error) {
     }
 }
 
-/// The hint if `words[at]` should be a verb, and is none.
+/// The hint if `words[at]` should be a verb, and is none. The first guess that fits wins.
 fn for_unknown_verb(words: &[&str], at: usize) -> Option<String> {
     let before = &words[..at];
     let word = words[at];
     let after = &words[at + 1..];
-    // A reservation is a pause that lets its author pass. A pause needs a reason, so add one if the
-    // line has none.
     if word == "reserve" {
-        let pause = [before.strip_suffix(&["pool"]).unwrap_or(before), &["pause", "--allow", "me"], after].concat();
-        let line = if_valid(&[&pause]).or_else(|| if_valid(&[&pause, &["--reason", "reserved"]]));
-        return Some(match line {
-            Some(line) => format!("you may mean: {line}"),
-            None => "you may mean pause --allow me; see: distrilock help pause".to_owned(),
-        });
+        return Some(for_reserve(before, after));
     }
     let root = CommandLine::command();
+    // Some verbs have verbs of their own. In `pool sett`, the parent is `pool`.
     let parent = verb_of(before);
     // Check these words before looking for typos: `ulock` is one letter away from `lock`, which
     // does the opposite.
@@ -111,27 +129,27 @@ fn for_unknown_verb(words: &[&str], at: usize) -> Option<String> {
         return Some(how_to_release(before, after));
     }
     if ["undrain", "uncordon"].contains(&word) {
-        return if_valid(&[before, &["drain", "--end"], after]).map(|line| format!("you may mean: {line}"));
+        return suggest(&[before, &["drain", "--end"], after]);
     }
-    let parent_command = match &parent {
-        Some(parent) => root.find_subcommand(parent)?,
-        None => &root,
+    let similar = match &parent {
+        Some(parent) => similar_verb(root.find_subcommand(parent)?, word),
+        None => similar_verb(&root, word),
     };
-    let similar = similar_verb(parent_command, word);
-    // In `check ./job`, the word is a name, and what is missing is the verb `run`.
-    let has_script = parent.is_none() && after.first().is_some_and(|next| next.contains('/') && is_program(next));
+    // `check` is a synonym of `who`, but in `check ./job` it is the name of a lock. Before a
+    // program, the only similar verb that makes sense is `run`.
+    let precedes_program = parent.is_none() && after.first().is_some_and(|next| next.contains('/') && is_program(next));
     if let Some(verb) = similar
-        && (verb == "run" || !has_script)
-        && let Some(line) = if_valid(&[before, &[verb], after])
+        && (verb == "run" || !precedes_program)
+        && let Some(hint) = suggest(&[before, &[verb], after])
     {
-        return Some(format!("you may mean: {line}"));
+        return Some(hint);
     }
-    // `pool pause` has one verb too many.
+    // `pause` and `resume` are not verbs of `pool`, so `pool pause` has one word too many.
     if ["pause", "resume"].contains(&word)
         && let Some(before_pool) = before.strip_suffix(&["pool"])
-        && let Some(line) = if_valid(&[before_pool, &words[at..]])
+        && let Some(hint) = suggest(&[before_pool, &words[at..]])
     {
-        return Some(format!("you may mean: {line}"));
+        return Some(hint);
     }
     if let Some(parent) = parent {
         return Some(format!("to see what {parent} can do: distrilock help {parent}"));
@@ -139,18 +157,33 @@ fn for_unknown_verb(words: &[&str], at: usize) -> Option<String> {
     if word == "version" {
         return Some("you may mean: distrilock --version".to_owned());
     }
-    // The word may be the name of a lock, with the verb `run` left out, as in flock(1).
-    let mut as_run = if_valid(&[before, &["run", word], after]);
-    if as_run.is_none() {
-        if let Some(verb) = similar {
-            return Some(format!("you may mean {verb}; see: distrilock help {verb}"));
-        }
-        // A bare word may be a name, unless it is the beginning of a verb.
-        if after.is_empty() && !root.get_subcommands().any(|verb| verb.get_name().starts_with(word)) {
-            as_run = if_valid(&[before, &["run", word, "./backup.sh"]]);
-        }
+    if let Some(hint) = for_name_in_place_of_verb(before, word, after) {
+        return Some(hint);
     }
-    let line = as_run?;
+    // The line does not parse with the similar verb, so only name that verb.
+    if let Some(verb) = similar {
+        return Some(format!("you may mean {verb}; see: distrilock help {verb}"));
+    }
+    // A last word may be a name without a command, so show one. If it begins a verb, it is more
+    // likely an abbreviation.
+    if after.is_empty() && !root.get_subcommands().any(|verb| verb.get_name().starts_with(word)) {
+        return for_name_in_place_of_verb(before, word, &["./backup.sh"]);
+    }
+    None
+}
+
+/// The hint for `reserve` and `pool reserve`. A reservation is a pause that lets its author pass.
+fn for_reserve(before: &[&str], after: &[&str]) -> String {
+    let global_options = before.strip_suffix(&["pool"]).unwrap_or(before);
+    let pause = [global_options, &["pause", "--allow", "me"], after].concat();
+    // A pause needs a reason, so add one if the line has none.
+    let hint = suggest(&[&pause]).or_else(|| suggest(&[&pause, &["--reason", "reserved"]]));
+    hint.unwrap_or_else(|| "you may mean pause --allow me; see: distrilock help pause".to_owned())
+}
+
+/// The hint if the line begins with the name of a lock, as for flock(1), and lacks the verb `run`.
+fn for_name_in_place_of_verb(before: &[&str], name: &str, command: &[&str]) -> Option<String> {
+    let line = if_valid(&[before, &["run", name], command])?;
     Some(format!("to run a command under a lock with this name: {line}"))
 }
 
@@ -160,31 +193,24 @@ fn for_unknown_argument(words: &[&str], at: usize) -> Option<String> {
         return Some("you may mean: distrilock --version".to_owned());
     }
     let verb = verb_of(&words[..at]);
+    // flock(1) releases a lock with -u.
     if ["-u", "--unlock"].contains(&words[at]) && matches!(verb.as_deref(), None | Some("run" | "lock")) {
         return Some(how_to_release(&[], &words[at + 1..]));
     }
+    // `lock --force` is meant to take the lock from its holder.
     if verb.as_deref() == Some("lock") && words[at] == "--force" {
         let verb_at = words.iter().position(|word| *word == "lock")?;
         return Some(how_to_release(&words[..verb_at], &words[verb_at + 1..]));
     }
-    // No option forces a scheduled job to run. Say what does.
+    // `run --once-per TIME --force` is meant to run a job that is not due. Say how to do that.
     if words[at] == "--force"
-        && let Ok(line) = parse(&[&words[..at], &words[at + 1..]].concat())
-        && let Verb::Run(run) = line.verb
+        && let Ok(without_force) = parse(&[&words[..at], &words[at + 1..]].concat())
+        && let Verb::Run(run) = without_force.verb
         && run.once().is_some()
     {
         return Some(UsageError::Forced(run.acquire.names.typed()).to_string());
     }
-    let Some(verb) = verb else {
-        // The verb comes after its options, or there is none, as with flock(1).
-        let root = CommandLine::command();
-        if let Some(verb_at) = (at..words.len()).find(|index| root.find_subcommand(words[*index]).is_some())
-            && let Some(line) = if_valid(&[&[words[verb_at]], &words[..verb_at], &words[verb_at + 1..]])
-        {
-            return Some(format!("the verb comes first: {line}"));
-        }
-        return suggest_run(&[&["run"], words]);
-    };
+    let Some(verb) = verb else { return for_option_before_verb(words, at) };
     // `help` takes one word, so `help pool set` has to be `pool set --help`.
     if let ["help", verbs @ ..] = words {
         let is_known = parse(&[verbs, &["--help"]].concat()).is_err_and(|error| error.kind() == ErrorKind::DisplayHelp);
@@ -193,9 +219,21 @@ fn for_unknown_argument(words: &[&str], at: usize) -> Option<String> {
     for_verb_without_command(words, at, &verb)
 }
 
+/// The hint if no verb precedes the option `words[at]`. If a verb follows, it is moved to the
+/// front. Otherwise the line may be meant for flock(1), and `run` is put before it.
+fn for_option_before_verb(words: &[&str], at: usize) -> Option<String> {
+    let root = CommandLine::command();
+    if let Some(verb_at) = (at..words.len()).find(|index| root.find_subcommand(words[*index]).is_some())
+        && let Some(line) = if_valid(&[&[words[verb_at]], &words[..verb_at], &words[verb_at + 1..]])
+    {
+        return Some(format!("the verb comes first: {line}"));
+    }
+    suggest_run(&[&["run"], words])
+}
+
 /// The hint if a verb that takes no command, such as `lock`, seems to be given one at `words[at]`.
 fn for_verb_without_command(words: &[&str], at: usize, verb: &str) -> Option<String> {
-    let run: &[&str] = match verb {
+    let equivalent_run: &[&str] = match verb {
         "lock" | "hold" | "wait" => &["run"],
         "try" => &["run", "-n"],
         _ => return None,
@@ -208,13 +246,20 @@ fn for_verb_without_command(words: &[&str], at: usize, verb: &str) -> Option<Str
         return Some(hint);
     }
     let verb_at = words.iter().position(|word| *word == verb)?;
-    if let Some(hint) = suggest_run(&[&words[..verb_at], run, &words[verb_at + 1..]]) {
+    if let Some(hint) = suggest_run(&[&words[..verb_at], equivalent_run, &words[verb_at + 1..]]) {
         return Some(hint);
     }
+    // The last guess, that the words are several names, is made only for a line without options.
     if words.iter().any(|word| word.starts_with('-')) {
         return None;
     }
     Some(format!("{verb} takes no command, unlike run; separate several names with commas"))
+}
+
+/// Recommends the command line that these parts make, if it is valid.
+fn suggest(parts: &[&[&str]]) -> Option<String> {
+    let line = if_valid(parts)?;
+    Some(format!("you may mean: {line}"))
 }
 
 /// Recommends the `run` that these parts make, if it is valid.
@@ -223,8 +268,10 @@ fn suggest_run(parts: &[&[&str]]) -> Option<String> {
     Some(format!("to run a command under a lock: {line}"))
 }
 
-/// Messages show the lock `name:shop/main` as `shop/main`, and people type what they see.
+/// The hint if `value` was refused as a path, but may be a text that lacks its `name:`. Messages
+/// show the lock `name:shop/main` as `shop/main`, and people type what they see.
 fn for_text_as_name(words: &[&str], value: &str) -> Option<String> {
+    // Exclude what clearly is a path, a list of names, or a `--lease` with its count.
     let is_text = value.contains('/') && !value.starts_with(['/', '.', '~', '$']) && !value.contains([',', '=']);
     if !is_text {
         return None;
@@ -269,7 +316,7 @@ fn parse(words: &[&str]) -> Result<CommandLine, Error> {
     CommandLine::try_parse_from(with_pool_as_name(arguments, CommandLine::command))
 }
 
-/// The command line made of these parts, quoted for a shell, unless it would be refused.
+/// Concatenates the parts to a command line, quoted for a shell. `None` if it would be refused.
 fn if_valid(parts: &[&[&str]]) -> Option<String> {
     let words = parts.concat();
     if let Verb::Run(options) = parse(&words).ok()?.verb {
