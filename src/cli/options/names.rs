@@ -1,5 +1,10 @@
-//! The names of locks, as people write them and read them. A name with a slash in it is a path, as
-//! flock(1) takes it, and has a lock name of its own. So has any text after `name:`.
+//! Converts between lock names and what people type and read. The command line has three forms:
+//!
+//! | form | example | lock name |
+//! |---|---|---|
+//! | a name | `backup` | itself |
+//! | a path, as flock(1) takes it: any word with a slash | `/run/job` | `__run__job` |
+//! | a *text*: anything after `name:` | `name:shop/main` | an encoding of the text; see [`name_of_text`] |
 //!
 //! Commands of release 0.2 did not follow links: they made the name from the path as it was
 //! written. So a path with a link in it has two names, a present one and a *former* one. Whoever
@@ -38,7 +43,8 @@ struct Origins {
 }
 
 /// Splits `NAME[,NAME...]` into the names and paths at its beginning, if there are any, and the
-/// texts. A text may contain commas, so it ends only where the next one begins.
+/// texts. A text may contain commas, so it ends only where the next one begins:
+/// `a,/b,name:c,d,name:e` has `a,/b` and the texts `c,d` and `e`.
 fn split_texts(list: &[u8]) -> Result<(Option<&[u8]>, Vec<&str>), ValueError> {
     let begins_text =
         |at: &usize| (*at == 0 || list[at - 1] == b',') && list[*at..].starts_with(TEXT_PREFIX.as_bytes());
@@ -55,10 +61,17 @@ fn unescaped(text: &[u8]) -> Vec<u8> {
     let mut parts = text.split(|byte| *byte == b'\\');
     let mut plain = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let code = part.strip_prefix(b"x").and_then(|part| std::str::from_utf8(part.get(..2)?).ok());
-        match code.and_then(|code| u8::from_str_radix(code, 16).ok()) {
-            Some(byte) => plain.extend([&[byte], &part[3..]].concat()),
-            None => plain.extend([b"\\", part].concat()),
+        // Each part follows a backslash, and is an escape if it begins with `x` and two hex digits.
+        let digits = part.strip_prefix(b"x").and_then(|rest| std::str::from_utf8(rest.get(..2)?).ok());
+        match digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
+            Some(byte) => {
+                plain.push(byte);
+                plain.extend_from_slice(&part[3..]);
+            }
+            None => {
+                plain.push(b'\\');
+                plain.extend_from_slice(part);
+            }
         }
     }
     plain
@@ -118,8 +131,9 @@ impl Names {
         self.1.spelling.as_deref()
     }
 
-    /// The names of members that one of these may stand for, apart from the lock's name itself: as
-    /// it was typed, or a path with or without its links resolved.
+    /// The members of pools that the user may have meant by the lock `name`. A member's name is not
+    /// encoded, so these are the word as it was typed, and a path with and without its links
+    /// resolved. The lock's name itself is left out.
     pub(crate) fn as_members(&self, name: &LockName) -> BTreeSet<String> {
         let mut members: BTreeSet<String> = self.both(name).map(|name| member_named(name.as_str())).collect();
         if let Some(spelling) = self.spelling() {
@@ -230,8 +244,8 @@ impl Whom {
     }
 }
 
-/// A pattern of lock names. A path stands for its lock names here, too. A text matches as it was
-/// written, and by its name.
+/// One PATTERN of the command line, as the wildcard patterns that it stands for. A lock matches if
+/// any of them matches its name, or the path or text that the name encodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NamePattern(Vec<String>);
 
@@ -265,10 +279,11 @@ impl NamePattern {
     }
 }
 
-/// All names that match these patterns, unless there are none or one has a wildcard.
+/// Lists all names that can match these patterns. `None` if that is impossible, because there is no
+/// pattern or one has a wildcard.
 pub(crate) fn exact_names(patterns: &[NamePattern]) -> Option<Vec<LockName>> {
     let texts: Vec<&String> = patterns.iter().flat_map(|pattern| &pattern.0).collect();
-    // An ellipsis is in what is shown of a long text, whose name cannot be made from that.
+    // A long text is shown cut, with an ellipsis (U+2026). Its name cannot be made from that.
     if texts.is_empty() || texts.iter().any(|text| text.contains(['*', '?', '\u{2026}'])) {
         return None;
     }
@@ -314,7 +329,9 @@ pub(crate) fn as_argument(name: &str) -> String {
         return format!("{TEXT_PREFIX}{name}");
     }
     let Some(text) = text_of_name(name) else { return shown(name) };
+    // The name of a long text holds only a part of it, and typing that would give another name.
     let is_whole = name_of_text(&text).is_ok_and(|again| again.as_str() == name);
+    // `escape_debug` puts a backslash before quotes, backslashes and unprintable characters.
     let is_typable = text.escape_debug().all(|c| c != '\\') && !text.contains(&format!(",{TEXT_PREFIX}"));
     if is_whole && is_typable { format!("{TEXT_PREFIX}{text}") } else { name.to_owned() }
 }
@@ -322,6 +339,7 @@ pub(crate) fn as_argument(name: &str) -> String {
 /// A sentence for people in which a daemon names locks, with each as it is [`shown`].
 pub(crate) fn with_paths(text: &str) -> String {
     let ends_name = |c: char| !(c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'));
+    // Each part is a word and the character that ends it. `shown` leaves ordinary words unchanged.
     text.split_inclusive(ends_name)
         .map(|part| match part.strip_suffix(ends_name) {
             Some(name) => shown(name) + &part[name.len()..],

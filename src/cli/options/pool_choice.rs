@@ -5,7 +5,9 @@
 //! while its run waits for a paused member.
 //!
 //! clap collects the values of each option without saying which `--pool` they follow. So
-//! [`PoolChoice`] groups them by their positions on the command line.
+//! [`PoolChoice`] groups them by their positions on the command line. For example,
+//! `--pool rig --take 2 --pool rig --where board=rpi5` has two parts. They ask for two *kinds* of
+//! member of one pool: any two members, and one more with that label.
 
 use std::ffi::{OsStr, OsString};
 use std::ops::Range;
@@ -74,6 +76,7 @@ impl Args for PoolChoice {
 
 impl FromArgMatches for PoolChoice {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        // Where each `--pool` stands on the command line.
         let starts: Vec<usize> = matches.indices_of("pool").into_iter().flatten().collect();
         let Some(&first) = starts.first() else { return Ok(Self { parts: Vec::new(), has_early_option: false }) };
         let PoolArguments { pool, take, labels, member, except } = PoolArguments::from_arg_matches(matches)?;
@@ -84,8 +87,13 @@ impl FromArgMatches for PoolChoice {
             except: values_within(matches, "except", &except, &indices),
         };
         // The options up to the next `--pool` belong to a pool. The first also gets earlier ones.
-        let bounds = [&[0], &starts[1..], &[usize::MAX]].concat();
-        let parts = pool.into_iter().zip(bounds.windows(2).map(|pair| within(pair[0]..pair[1]))).collect();
+        let mut parts = Vec::new();
+        let mut start = 0;
+        for (number, name) in pool.into_iter().enumerate() {
+            let end = starts.get(number + 1).copied().unwrap_or(usize::MAX);
+            parts.push((name, within(start..end)));
+            start = end;
+        }
         Ok(Self { parts, has_early_option: !within(0..first).is_empty() })
     }
 
@@ -195,11 +203,13 @@ fn name(text: &str) -> Result<LockName, ValueError> {
 pub(crate) fn with_pool_as_name(mut arguments: Vec<OsString>, command: impl FnOnce() -> Command) -> Vec<OsString> {
     let is_option = |word: &OsString| word == "--pool" || word.as_bytes().starts_with(b"--pool=");
     let Some(index) = arguments.iter().take_while(|word| *word != "--").position(is_option) else { return arguments };
+    // The pool follows `=`, or is the next word. If it is missing, clap reports that later.
     let attached = arguments[index].as_bytes().strip_prefix(b"--pool=").map(OsStr::from_bytes);
     let pool = attached.or(arguments.get(index + 1).map(OsString::as_os_str));
     let Some(pool) = pool.filter(|pool| !pool.as_bytes().starts_with(b"-")).map(OsStr::to_owned) else {
         return arguments;
     };
+    // Let clap parse as much as it can, to see whether the verb is one of `verbs` and has no NAME.
     let mut command = command().ignore_errors(true);
     let mut lacks_name = |words: &[OsString], verbs: &[&str]| {
         let matches = command.try_get_matches_from_mut(words).unwrap_or_default();

@@ -236,13 +236,16 @@ impl RunOptions {
 
     /// The exit status if a lock is busy, or the job is skipped.
     pub(crate) fn busy_status(&self) -> u8 {
-        match self.acquire.conflict_exit_code {
-            // With `--join`, a run is skipped only because the run that it waited for has
-            // succeeded.
-            _ if self.join => status::DONE,
-            None if self.once().is_some() || self.skip_if_busy => status::DONE,
-            _ => self.blocked_status(),
+        // With `--join`, a run is skipped only because the run that it waited for has succeeded.
+        if self.join {
+            return status::DONE;
         }
+        // For these jobs, being skipped is normal, unless `-E` asks for a status.
+        let may_be_skipped = self.once().is_some() || self.skip_if_busy;
+        if may_be_skipped && self.acquire.conflict_exit_code.is_none() {
+            return status::DONE;
+        }
+        self.blocked_status()
     }
 
     /// The exit status if CMD should have run, and a lock could not be acquired in time.
@@ -271,32 +274,28 @@ impl RunOptions {
 
     /// CMD and its arguments, as given or run by a shell.
     pub(crate) fn words(&self) -> Result<Vec<OsString>, UsageError> {
-        let words =
-            if self.words.first().is_some_and(|first| first == "--") { &self.words[1..] } else { &self.words[..] };
-        let with_shell = |string: &OsStr| {
-            let shell = std::env::var_os("SHELL").filter(|shell| !shell.is_empty()).unwrap_or("/bin/sh".into());
-            vec![shell, "-c".into(), string.to_owned()]
-        };
-        let first = words.first().map(|first| first.to_string_lossy());
-        match (&self.command, first.as_deref(), words) {
-            (Some(string), None, _) => Ok(with_shell(string)),
-            // `-c STRING` among the words of CMD, where clap does not parse it.
-            (None, Some("-c" | "--command"), [_, string]) => Ok(with_shell(string)),
-            (Some(_), Some(_), _) | (None, Some("-c" | "--command"), _) => Err(UsageError::OneString),
-            // CMD begins with a dash, and no `--` was removed above: this word is taken for an
-            // option.
-            (None, Some(late), _) if late.starts_with('-') && words.len() == self.words.len() => {
-                Err(self.option_in_place_of_command(late.to_owned(), words))
-            }
-            // `run --pool POOL NAME -- CMD`: the NAME comes too late, and was taken for CMD.
-            (None, Some(name), [_, dashes, ..])
-                if dashes == "--" && self.acquire.name_is_pool() && !has_dashes_before(words) =>
-            {
-                Err(UsageError::NameAfterPool(name.to_owned()))
-            }
-            (None, Some(_), _) => Ok(words.to_vec()),
-            (None, None, _) => Err(self.missing_command()),
+        let begins_with_dashes = self.words.first().is_some_and(|first| first == "--");
+        let words = if begins_with_dashes { &self.words[1..] } else { &self.words[..] };
+        if let Some(string) = &self.command {
+            return if words.is_empty() { Ok(with_shell(string)) } else { Err(UsageError::OneString) };
         }
+        let Some(first) = words.first() else { return Err(self.missing_command()) };
+        let program = first.to_string_lossy().into_owned();
+        // `-c STRING` may be among the words of CMD, where clap does not parse it.
+        if program == "-c" || program == "--command" {
+            let [_, string] = words else { return Err(UsageError::OneString) };
+            return Ok(with_shell(string));
+        }
+        // clap takes an option that it does not know for the beginning of CMD.
+        if program.starts_with('-') && !begins_with_dashes {
+            return Err(self.option_in_place_of_command(program, words));
+        }
+        // `run --pool POOL NAME -- CMD`: the NAME comes too late, and was taken for CMD.
+        let is_followed_by_dashes = words.get(1).is_some_and(|second| second == "--");
+        if is_followed_by_dashes && self.acquire.name_is_pool() && !has_dashes_before(words) {
+            return Err(UsageError::NameAfterPool(program));
+        }
+        Ok(words.to_vec())
     }
 
     /// The error if CMD, which is `words`, begins with the option `late`.
@@ -322,6 +321,12 @@ impl RunOptions {
         }
         UsageError::NoCommand { names: self.acquire.names.typed(), locks: self.acquire.typed() }
     }
+}
+
+/// The words that make the user's shell run this string.
+fn with_shell(string: &OsStr) -> Vec<OsString> {
+    let shell = std::env::var_os("SHELL").filter(|shell| !shell.is_empty()).unwrap_or("/bin/sh".into());
+    vec![shell, "-c".into(), string.to_owned()]
 }
 
 /// The option of `run` that was probably meant by this unknown one.
