@@ -13,6 +13,13 @@ pub(crate) type Synonyms = [(&'static str, &'static [&'static str])];
 /// A shorter word resembles too many others, as `all` does `allow`.
 const LETTERS_MIN: usize = 4;
 
+/// A valid way to write an option, without the dashes.
+struct Spelling<'a> {
+    /// The option itself, or one of its aliases.
+    text: &'a str,
+    option: &'a str,
+}
+
 /// Replaces clap's guesses of options and values in an error of this command.
 pub(crate) fn correct_tips(error: &mut Error, command: &mut Command, synonyms: &Synonyms) {
     // The message lists all possible values anyway.
@@ -33,13 +40,12 @@ pub(crate) fn correct_tips(error: &mut Error, command: &mut Command, synonyms: &
 /// The option of this command that was probably meant. Both have their dashes.
 pub(crate) fn similar_option(command: &Command, typed: &str, synonyms: &Synonyms) -> Option<String> {
     let word = typed.strip_prefix("--")?.split('=').next()?.to_ascii_lowercase().replace('_', "-");
-    // Pairs of a valid spelling (an option or an alias) and the option that it stands for.
     let mut spellings = Vec::new();
     for argument in command.get_arguments().filter(|argument| !argument.is_hide_set()) {
         let Some(option) = argument.get_long() else { continue };
-        spellings.push((option, option));
+        spellings.push(Spelling { text: option, option });
         for alias in argument.get_all_aliases().unwrap_or_default() {
-            spellings.push((alias, option));
+            spellings.push(Spelling { text: alias, option });
         }
         if synonyms.iter().any(|(meant, others)| *meant == option && others.contains(&word.as_str())) {
             return Some(format!("--{option}"));
@@ -48,14 +54,14 @@ pub(crate) fn similar_option(command: &Command, typed: &str, synonyms: &Synonyms
     if word.len() < LETTERS_MIN {
         return None;
     }
-    let mut candidates: Vec<_> = spellings.iter().filter(|(spelling, _)| is_typo(&word, spelling)).collect();
+    let mut candidates: Vec<&Spelling<'_>> = spellings.iter().filter(|known| is_typo(&word, known.text)).collect();
     if candidates.is_empty() {
-        candidates = spellings.iter().filter(|(spelling, _)| spelling.starts_with(&word)).collect();
+        candidates = spellings.iter().filter(|known| known.text.starts_with(&word)).collect();
     }
-    let (_, shortest) = candidates.iter().min_by_key(|(_, option)| option.len())?;
+    let shortest = candidates.iter().map(|candidate| candidate.option).min_by_key(|option| option.len())?;
     // Suggest the shortest candidate only if all others begin with it. Otherwise the guess is
     // ambiguous: `--mix-hold` is as near to `--min-hold` as to `--max-hold`.
-    if candidates.iter().any(|(_, option)| !option.starts_with(*shortest)) {
+    if candidates.iter().any(|candidate| !candidate.option.starts_with(shortest)) {
         return None;
     }
     Some(format!("--{shortest}"))
@@ -68,9 +74,11 @@ pub(crate) fn is_typo(typed: &str, meant: &str) -> bool {
     match (&typed.as_bytes()[same..], &meant.as_bytes()[same..]) {
         // Two letters are swapped.
         ([a, b, typed @ ..], [c, d, meant @ ..]) if (a, b, typed) == (d, c, meant) => true,
-        // The first letter was changed, added or dropped, in this order.
         (typed, meant) => {
-            typed.get(1..) == meant.get(1..) || typed.get(1..) == Some(meant) || meant.get(1..) == Some(typed)
+            let is_changed = typed.get(1..) == meant.get(1..);
+            let is_added = typed.get(1..) == Some(meant);
+            let is_dropped = meant.get(1..) == Some(typed);
+            is_changed || is_added || is_dropped
         }
     }
 }

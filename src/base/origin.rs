@@ -6,7 +6,7 @@ use std::str::FromStr;
 /// The ports that schemes imply; a browser leaves them out of an `Origin` (RFC 6454, section 6.1).
 const PORTS: [(&str, &str); 4] = [("http", "80"), ("https", "443"), ("ws", "80"), ("wss", "443")];
 
-/// What separates several in one text.
+/// What separates the origins in a list.
 const BETWEEN: [char; 4] = [',', ';', ' ', '\t'];
 
 /// An origin, as in `https://locks.example.com`.
@@ -33,20 +33,30 @@ impl FromStr for Origin {
             Some((host, port)) if !port.contains(']') => (host, port),
             _ => (&*authority, ""),
         };
-        let is_scheme = !scheme.is_empty() && scheme.bytes().all(|c| c.is_ascii_alphanumeric() || b"+-.".contains(&c));
-        let plain = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-        let is_host = match plain {
-            Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
-            // Chromium names `file://` as the origin of a file. Only the web's schemes need a host.
-            None if host.is_empty() => port.is_empty() && PORTS.iter().all(|(known, _)| *known != scheme),
-            // RFC 3986, section 3.2.2, without the wildcard and what separates origins.
-            None => host.bytes().all(|c| c.is_ascii_alphanumeric() || b"-._~%!$&'()+=".contains(&c)),
-        };
-        if !is_scheme || !is_host || !port.bytes().all(|c| c.is_ascii_digit()) {
+        if !is_scheme(&scheme) || !port.bytes().all(|c| c.is_ascii_digit()) {
+            return Err(OriginError);
+        }
+        // Chromium names `file://` as the origin of a file. Only the web's schemes need a host.
+        let is_web_scheme = PORTS.iter().any(|(known, _)| *known == scheme);
+        let has_valid_host = if host.is_empty() { port.is_empty() && !is_web_scheme } else { is_host(host) };
+        if !has_valid_host {
             return Err(OriginError);
         }
         let is_implied = port.is_empty() || PORTS.contains(&(&*scheme, port));
         Ok(Self(if is_implied { format!("{scheme}://{host}") } else { format!("{scheme}://{host}:{port}") }))
+    }
+}
+
+fn is_scheme(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|c| c.is_ascii_alphanumeric() || b"+-.".contains(&c))
+}
+
+/// Whether this is an IPv6 address in brackets, or a name as in RFC 3986, section 3.2.2. Unlike
+/// there, a name must not contain `*`, `,` or `;`, which have a meaning in [`Origins`].
+fn is_host(text: &str) -> bool {
+    match text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
+        None => text.bytes().all(|c| c.is_ascii_alphanumeric() || b"-._~%!$&'()+=".contains(&c)),
     }
 }
 
@@ -81,7 +91,7 @@ impl FromStr for Origins {
 }
 
 impl Origins {
-    /// Whether pages of this origin may connect; `None`: of none.
+    /// Whether pages of this origin may connect. `None` stands for a page without an origin.
     #[must_use]
     pub fn admit(&self, origin: Option<&Origin>) -> bool {
         match self {

@@ -6,7 +6,8 @@ use std::fs;
 /// /proc/self/timens_offsets describes the namespace that our children get. If that is not our own,
 /// or the kernel has no time namespaces, this returns 0.
 pub(crate) fn namespace_offset_ms() -> i64 {
-    let [own, of_children] = ["time", "time_for_children"].map(|it| fs::read_link(format!("/proc/self/ns/{it}")).ok());
+    let own = fs::read_link("/proc/self/ns/time").ok();
+    let of_children = fs::read_link("/proc/self/ns/time_for_children").ok();
     match fs::read_to_string("/proc/self/timens_offsets") {
         Ok(text) if own == of_children => boot_offset_ms(&text).unwrap_or_default(),
         _ => 0,

@@ -56,7 +56,9 @@ impl<A: Send + 'static, Q: Send + 'static> Worker<A, Q> {
         serve: impl FnOnce(Jobs<A, Q>) + Send + 'static,
     ) -> Result<oneshot::Receiver<A>, SubmitError> {
         let mut queue = locked(&self.queue);
+        // The reason to give if the job finds no room below.
         let mut error = SubmitError::Full;
+        // Start a thread if each idle one already has a job waiting for it.
         if queue.jobs.len() >= queue.idle && queue.threads < self.threads_max {
             let jobs = Jobs { worker: Arc::clone(self), is_busy: false };
             match spawn::thread(self.name, move || serve(jobs)) {
@@ -67,6 +69,7 @@ impl<A: Send + 'static, Q: Send + 'static> Worker<A, Q> {
                 Err(cause) => error = SubmitError::NoThread(cause),
             }
         }
+        // Each idle thread is about to take a job, so those jobs do not count as waiting.
         let capacity = queue.idle + self.waiting_max;
         if queue.jobs.len() >= capacity {
             queue.jobs.retain(|(_, reply)| !reply.is_closed());
