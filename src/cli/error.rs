@@ -228,7 +228,8 @@ impl CommandError {
         matches!(self, Self::Acquire { error: AcquireError::WrongHost { .. }, .. })
     }
 
-    /// Whether others hold the lock, or nothing is due, which is no failure.
+    /// Whether the lock is merely busy or closed, or a scheduled job is not due. None of these is a
+    /// failure.
     pub(super) fn is_busy(&self) -> bool {
         match self {
             Self::Acquire { error, .. } => matches!(error, AcquireError::Busy { .. } | AcquireError::Timeout { .. }),
@@ -250,8 +251,8 @@ fn is_fault_of_system(error: &io::Error) -> bool {
 pub(super) fn status_of_connect(error: &ConnectError) -> u8 {
     match error {
         ConnectError::Unreachable(attempts) => {
-            // The most specific failure says more than "unreachable". The last server is the last
-            // resort, so it wins a tie.
+            // Any other status says more than "unreachable". Of several such, the one of the last
+            // server counts: `max_by_key` returns the last of equal elements.
             let statuses = attempts.iter().map(|attempt| status_of_failure(&attempt.failure));
             statuses.max_by_key(|status| *status != status::UNREACHABLE).unwrap_or(status::UNREACHABLE)
         }

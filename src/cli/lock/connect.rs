@@ -94,24 +94,24 @@ pub(crate) async fn connect(
         if let Some(time) = options.connect_timeout {
             builder = builder.connect_within(time);
         }
-        let left = options.connect_timeout.map(|time| time.saturating_sub(began.elapsed()));
-        match left.into_iter().chain(limit.left()).min() {
+        let left_to_connect = options.connect_timeout.map(|time| time.saturating_sub(began.elapsed()));
+        match left_to_connect.into_iter().chain(limit.left()).min() {
             Some(left) => builder.connect_within_in_all(left),
             None => builder,
         }
     };
     let first = within_limit(builder.clone()).introduction(introduction.clone());
-    let refused = match first.connect(&servers).await {
+    let failures = match first.connect(&servers).await {
         Err(ConnectError::Unreachable(attempts)) if attempts.iter().any(|one| is_old_daemon(&one.failure)) => attempts,
         connected => return connected.map_err(|error| CommandError::Connect { error }),
     };
     // Only the daemons that have refused the introduction are tried again.
     let shorter =
         Introduction { name: introduction.name.clone(), note: introduction.note.clone(), ..Introduction::default() };
-    let old = refused.into_iter().filter(|one| is_old_daemon(&one.failure)).map(|one| one.server);
-    let old: Vec<Server> = old.collect();
+    let old_daemons: Vec<Server> =
+        failures.into_iter().filter(|one| is_old_daemon(&one.failure)).map(|one| one.server).collect();
     let second = within_limit(builder).introduction(shorter);
-    second.connect(&old).await.map_err(|error| CommandError::Connect { error })
+    second.connect(&old_daemons).await.map_err(|error| CommandError::Connect { error })
 }
 
 /// Whether the daemon has refused the hello as a bad request, as it does for fields that it does

@@ -1,5 +1,9 @@
-//! Merges the two rows that a list may have for one lock. A path with a link in it is held under a
-//! present and a former name, which `options::names` explains. Lists show it under the present one.
+//! Merges the two rows that a list of locks, as in `ls`, may have for one lock.
+//!
+//! The lock of a path with a link in it has two names. For `/var/run/job`, the *present* name is
+//! made from `/run/job`. The *former* name, which release 0.2 used, is made from the path as it is
+//! written. A run holds both (see `options::names`), so a daemon lists it twice. People should see
+//! it once, under the present name.
 
 use std::collections::{HashMap, HashSet};
 use std::mem;
@@ -7,8 +11,9 @@ use std::mem;
 use super::holders::identity;
 use crate::explain::{Claimant, LockView};
 
-/// The links that every host has (file-hierarchy(7)), as they begin lock names that were made from
-/// paths, and where they lead. Commands and daemons up to 0.3 do not say what is an alias.
+/// The links that every host has (file-hierarchy(7)), each with its target. They are written as the
+/// beginnings of lock names, in which `__` stands for a slash. A row normally names its present
+/// name in `alias_of`, but commands and daemons up to 0.3 do not set that.
 const USUAL_LINKS: [(&str, &str); 2] = [("__var__run__", "__run__"), ("__var__lock__", "__run__lock__")];
 
 /// The present name of a lock, if this is a former one on every host.
@@ -23,21 +28,27 @@ pub(crate) fn leave_out(locks: &mut Vec<LockView>) {
     let mut repeated = HashSet::new();
     for (former, present) in pairs {
         let Ok([former, present]) = locks.get_disjoint_mut([former, present]) else { continue };
-        keep_others(&mut former.holders, &present.holders);
-        keep_others(&mut former.last_known, &present.last_known);
+        remove_shown(&mut former.holders, &present.holders);
+        remove_shown(&mut former.last_known, &present.last_known);
         if former.alias_of.is_some() {
-            // A session that has the alias and still waits for the lock is only a waiter.
-            keep_others(&mut former.holders, &present.waiters);
+            // A session takes one name after the other. If it holds the former name and still waits
+            // for the present one, show it only as a waiter.
+            remove_shown(&mut former.holders, &present.waiters);
             move_waiters(former, present);
         }
-        let says_more = (former.contender && !present.contender)
-            || (former.delay.is_some() && present.delay.is_none())
-            || (former.run.is_some() && present.run.is_none());
-        if !former.has_sessions() && !says_more {
+        if !adds_information(former, present) {
             repeated.insert(former.lock.clone());
         }
     }
     locks.retain(|lock| !repeated.contains(&lock.lock));
+}
+
+/// Whether the row of a former name shows something that the row of the present name does not.
+fn adds_information(former: &LockView, present: &LockView) -> bool {
+    former.has_sessions()
+        || (former.contender && !present.contender)
+        || (former.delay.is_some() && present.delay.is_none())
+        || (former.run.is_some() && present.run.is_none())
 }
 
 /// The indexes of each former name and its present one, if both are in the list.
@@ -54,16 +65,15 @@ fn former_and_present(locks: &[LockView]) -> Vec<(usize, usize)> {
 }
 
 /// Removes the sessions that are `shown` elsewhere.
-fn keep_others(sessions: &mut Vec<Claimant>, shown: &[Claimant]) {
+fn remove_shown(sessions: &mut Vec<Claimant>, shown: &[Claimant]) {
     let shown: HashSet<_> = shown.iter().map(|session| identity(session)).collect();
     sessions.retain(|session| !shown.contains(&identity(session)));
 }
 
 /// Shows the waiters for a former name as waiters for the present one.
 fn move_waiters(former: &mut LockView, present: &mut LockView) {
-    let count = LockView::waiter_count;
-    let total = count(former).saturating_add(count(present));
-    let are_two_queues = count(former) > 0 && count(present) > 0;
+    let total = former.waiter_count().saturating_add(present.waiter_count());
+    let are_two_queues = former.waiter_count() > 0 && present.waiter_count() > 0;
     present.waiters.append(&mut former.waiters);
     if are_two_queues {
         // Places in one of two queues say nothing of the order among both.

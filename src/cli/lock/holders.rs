@@ -32,8 +32,11 @@ pub(crate) async fn peek(client: &Client, names: &Names, name: &LockName) -> Res
 
 /// Merges what is known under a lock's present and former name. Most sessions hold both.
 fn as_one(mut present: LockView, former: LockView) -> LockView {
-    if present.pause().is_none() {
-        present.settings.pauses.splice(..0, former.pause().cloned());
+    // A pause of either name keeps a run out, since it needs both.
+    if present.pause().is_none()
+        && let Some(pause) = former.pause()
+    {
+        present.settings.pauses.insert(0, pause.clone());
     }
     LockView {
         // Most holders are counted under both names, so a sum would be too high.

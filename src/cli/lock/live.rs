@@ -27,10 +27,12 @@ pub(crate) type News = Result<Update, CommandError>;
 const SETTINGS_DUTY_CYCLE: DutyCycle =
     DutyCycle { factor: 20, shortest: Duration::from_secs(2), longest: Duration::from_secs(30) };
 
-/// One or both kinds of news.
+/// News from the daemon. At least one of the two fields is set.
 pub(crate) struct Update {
+    /// The changes of locks that are in use, which the daemon pushes.
     changes: Option<ChangesWithDelays>,
-    /// All names that have pauses or hosts.
+    /// All names that have pauses or a list of hosts, which we poll. `None` if they have not been
+    /// read again.
     restricted: Option<Vec<LockView>>,
 }
 
@@ -50,7 +52,7 @@ pub(crate) fn subscribe(servers: &ServerOptions, here: bool) -> mpsc::Receiver<N
     news
 }
 
-/// Returns without an error if nobody reads any more.
+/// Sends the updates of one connection. Returns `Ok` only when the receiver is gone.
 async fn subscribe_once(servers: &ServerOptions, here: bool, to: &mpsc::Sender<News>) -> Result<(), CommandError> {
     let client = connect_to_ask(servers).await?;
     let watch = if here { client.watch().await } else { client.watch_everywhere().await };
@@ -108,14 +110,20 @@ impl Snapshot {
     /// holds or waits for any more, which have neither holders nor waiters.
     pub(crate) fn update(&mut self, Update { changes, restricted }: Update) -> Vec<LockView> {
         let mut changed = changes.map(|changes| self.change(changes)).unwrap_or_default();
-        let Some(restricted) = restricted else { return changed };
+        if let Some(restricted) = restricted {
+            changed.extend(self.replace_idle(restricted));
+        }
+        changed
+    }
+
+    /// Stores a new reading of the names with pauses or hosts. Returns those whose rows change.
+    fn replace_idle(&mut self, restricted: Vec<LockView>) -> Vec<LockView> {
         let new = restricted.into_iter().map(|lock| (lock.lock.clone(), lock)).collect();
         let old = std::mem::replace(&mut self.idle, new);
         let different = self.idle.values().filter(|lock| old.get(&lock.lock) != Some(lock)).cloned();
-        let lifted = old.keys().filter(|name| !self.idle.contains_key(*name)).cloned().map(LockView::free);
+        let unrestricted = old.keys().filter(|name| !self.idle.contains_key(*name)).cloned().map(LockView::free);
         // A lock that is in use is shown as the daemon reports it.
-        changed.extend(different.chain(lifted).filter(|lock| !self.seen.contains_key(&lock.lock)));
-        changed
+        different.chain(unrestricted).filter(|lock| !self.seen.contains_key(&lock.lock)).collect()
     }
 
     /// Applies the daemon's changes, and returns the locks that they concern.
@@ -132,12 +140,7 @@ impl Snapshot {
             let there: HashSet<&str> = changes.locks.iter().map(|lock| lock.lock.as_str()).collect();
             gone.extend(std::mem::take(&mut self.seen).into_keys().filter(|name| !there.contains(name.as_str())));
         }
-        // A lock that is gone is reported once more: as free, or with its pauses and hosts.
-        let free = |name: String| {
-            let alias_of = self.seen.remove(&name).and_then(|seen| seen.lock.alias_of);
-            LockView { alias_of, ..self.idle.get(&name).cloned().unwrap_or_else(|| LockView::free(name)) }
-        };
-        let gone: Vec<_> = gone.into_iter().map(free).collect();
+        let gone: Vec<_> = gone.into_iter().map(|name| self.forget(name)).collect();
         let locks: Vec<LockView> = changes.locks.into_iter().map(LockView::from).collect();
         for lock in &locks {
             self.seen.insert(lock.lock.clone(), Seen { lock: lock.clone(), at });
@@ -145,12 +148,21 @@ impl Snapshot {
         locks.into_iter().chain(gone).collect()
     }
 
-    /// For each former name among `locks`, adds the lock under its present name if that is missing.
+    /// Removes a lock that nobody uses any more. Returns the row that reports this: a free lock,
+    /// with its pauses and hosts if it has any.
+    fn forget(&mut self, name: String) -> LockView {
+        let alias_of = self.seen.remove(&name).and_then(|seen| seen.lock.alias_of);
+        let unused = self.idle.get(&name).cloned().unwrap_or_else(|| LockView::free(name));
+        LockView { alias_of, ..unused }
+    }
+
+    /// For each former name among `locks`, adds the lock under its present name if that is missing,
+    /// so that `former_names` can merge the two.
     pub(crate) fn add_aliased(&self, locks: &mut Vec<LockView>) {
         let there: HashSet<&str> = locks.iter().map(|lock| lock.lock.as_str()).collect();
         let present: HashSet<&str> = locks.iter().filter_map(|lock| lock.alias_of.as_deref()).collect();
-        let present = present.into_iter().filter(|name| !there.contains(name));
-        let others: Vec<_> = present.filter_map(|name| self.seen.get(name)).map(Seen::now).collect();
+        let missing = present.into_iter().filter(|name| !there.contains(name));
+        let others: Vec<_> = missing.filter_map(|name| self.seen.get(name)).map(Seen::now).collect();
         locks.extend(others);
     }
 

@@ -1,6 +1,15 @@
-//! Warns of a request that takes a pool, or a pool's member, as if it were a plain lock, or that
-//! misspells a member or a held lock. Such a request is granted, but does not do what its user most
-//! likely meant. Only an `--except` that narrowly misses a member is refused.
+//! Catches requests that are valid, but probably do not do what the user meant. `acquire` calls
+//! [`check_exceptions`] before its request, and [`warn`] beside it.
+//!
+//! With a pool `rig` whose members are `rig1` and `rig2`:
+//!
+//! | request | mistake | result |
+//! |---|---|---|
+//! | `run rig` | it takes the whole pool, not one member | warning |
+//! | `run rig1` | the lock `rig1` has nothing to do with the member | warning |
+//! | `run Deploy`, while `deploy` is held | they are two locks | warning |
+//! | `--pool rig --except rig9` | there is no such member | warning |
+//! | `--pool rig --except RIG1` | the job could get `rig1` | refused |
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -74,7 +83,9 @@ pub(super) async fn warn(client: &Client, options: &AcquireOptions) {
     for name in options.names.0.iter().chain(options.resources()).filter(|name| !options.pool.is(name)) {
         warn_of_capitals(client, options, name).await;
         let settings = client.lock_settings(name).await;
-        if let Some(warning) = warning(name, &settings, options) {
+        let warning =
+            if settings.pool { Some(pool_warning(name, options)) } else { member_warning(name, &settings, options) };
+        if let Some(warning) = warning {
             message(&format!("warning: {}", escaped(&warning)));
         }
     }
@@ -86,6 +97,7 @@ pub(super) async fn warn(client: &Client, options: &AcquireOptions) {
 async fn warn_of_capitals(client: &Client, options: &AcquireOptions, name: &LockName) {
     let lower = name.as_str().to_ascii_lowercase();
     let is_requested = options.names.0.iter().chain(options.resources()).any(|own| own.as_str() == lower);
+    // `is_requested` also holds for `name` itself if it has no capitals.
     if is_requested || !(options.verbose || has_reader()) {
         return;
     }
@@ -126,30 +138,38 @@ async fn warn_of_unknown_members(client: &Client, options: &AcquireOptions, pool
     }
 }
 
-/// The warning for a plain lock whose name is that of a pool, or of a pool's member.
-fn warning(name: &LockName, settings: &LockSettings, options: &AcquireOptions) -> Option<String> {
-    let option = |pool: &str| format!("--pool {}", shell::word(&as_argument(pool)));
-    let lease = options.leases.iter().find(|lease| lease.name == *name);
-    if settings.pool {
-        let slots = lease.map_or(options.slots, |lease| lease.slots);
-        let effect = if options.shared || slots.is_some() {
-            "ignores its size and members"
-        } else if options.could_be_exclusive() {
-            "takes all of it (add -x if you mean that)"
-        } else {
-            "takes all of it"
-        };
-        let pool = shown(name.as_str());
-        let option = option(name.as_str());
-        return Some(format!("{pool} is a pool, and this request {effect}; to take one slot or member, use: {option}"));
-    }
-    // A job may lock the name of the member that it was given.
+/// The option that takes a part of this pool, as it can be typed into a shell.
+fn pool_option(pool: &str) -> String {
+    format!("--pool {}", shell::word(&as_argument(pool)))
+}
+
+/// The warning for a request that takes the pool `name` without `--pool`.
+fn pool_warning(name: &LockName, options: &AcquireOptions) -> String {
+    let slots = match options.leases.iter().find(|lease| lease.name == *name) {
+        Some(lease) => lease.slots,
+        None => options.slots,
+    };
+    let effect = if options.shared || slots.is_some() {
+        "ignores its size and members"
+    } else if options.could_be_exclusive() {
+        "takes all of it (add -x if you mean that)"
+    } else {
+        "takes all of it"
+    };
+    let pool = shown(name.as_str());
+    let option = pool_option(name.as_str());
+    format!("{pool} is a pool, and this request {effect}; to take one slot or member, use: {option}")
+}
+
+/// The warning for a plain lock that has the name of a pool's member, if `name` is one.
+fn member_warning(name: &LockName, settings: &LockSettings, options: &AcquireOptions) -> Option<String> {
+    // A job may lock the name of the member that an outer run was given.
     let is_given = settings.member_of.iter().any(|pool| pool_environment::is_given(pool, name.as_str()));
     if is_given {
         return None;
     }
     let pool = settings.member_of.first()?;
-    // The request also takes from that pool. That is right if it asks for exactly this member.
+    // In `run rig1 --pool rig`, the job may get any member, unless `--member rig1` is given too.
     if let Some(taken) = options.pool.names().find(|taken| taken.as_str() == pool) {
         if options.pool.kinds(taken).iter().any(|kind| kind.members == [name.as_str()]) {
             return None;
@@ -163,6 +183,6 @@ fn warning(name: &LockName, settings: &LockSettings, options: &AcquireOptions) -
         "{name} is a member of the pool {}, and the lock {name} does not keep that pool's jobs out{unless}; to take a \
          member, use: {}",
         shown(pool),
-        option(pool)
+        pool_option(pool)
     ))
 }

@@ -6,10 +6,10 @@
 //! The status line appears after a second, and is hidden while the job is in the background. A log
 //! gets its first line once the holder is known, after 1 to 4 s, and then one every minute.
 //!
-//! A query makes the daemon read the boards of all others. So a wait asks every second at first,
-//! after 5 s every 5 s, after a minute every 15 s, and after ten minutes once a minute. The line
-//! shows the age of an old answer, as in `(checked 40 s ago)`. All waits of a host ask at the same
-//! ticks of its clock, so they share a reading.
+//! A full query is costly: the daemon reads the status files (boards) of all other daemons. So a
+//! wait asks every second at first, after 5 s every 5 s, after a minute every 15 s, and after ten
+//! minutes once a minute. The line shows the age of an old answer, as in `(checked 40 s ago)`. All
+//! waits of a host ask at the same ticks of its clock, so they share a reading.
 
 use std::convert::Infallible;
 use std::env;
@@ -39,8 +39,9 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the status of a service is renewed, and a pool is checked for a log.
 const STATUS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often other daemons are asked about: up to which length of a wait, and at which interval, in
-/// milliseconds. Each interval divides the next one, and [`LOG_INTERVAL`], which follows them.
+/// How often a wait sends a full query, as pairs of milliseconds: until the wait has lasted the
+/// first, it asks at intervals of the second. After the last pair, [`LOG_INTERVAL`] applies. Each
+/// interval divides the next, so that older and younger waits ask at the same ticks.
 const ASK_INTERVALS_MS: [(u64, u64); 3] = [(5000, 1000), (60_000, 5000), (600_000, 15_000)];
 
 /// An answer of this age, in milliseconds, is shown with its age.
@@ -59,6 +60,7 @@ pub(crate) enum Audience<'a> {
 }
 
 impl Audience<'_> {
+    /// Whether messages go to a file or a pipe rather than to the job's terminal.
     fn is_log(self) -> bool {
         matches!(self, Self::Job(_)) && !controls_from_stderr()
     }
@@ -102,11 +104,12 @@ fn is_mismatch(peeked: &WithDelay<Peeked>) -> bool {
 /// Shows a wait for these locks until it is dropped. A log gets its first line only when the
 /// holders are known, which other daemons show after a moment: its next line comes much later.
 ///
-/// `named` knows the former names among them. `verbose`: the user wants to read it in any log.
+/// `names` are all locks of the request. `given` are the NAMEs of the command line, by which a
+/// former name is shown as its present one. With `verbose`, any log gets the lines, not only CI's.
 pub(crate) async fn show(
     client: &Client,
     names: &[LockName],
-    named: &Names,
+    given: &Names,
     audience: Audience<'_>,
     verbose: bool,
 ) -> Infallible {
@@ -126,7 +129,7 @@ pub(crate) async fn show(
         }
         let mut peeked = answer.clone()?;
         if let Ok(name) = LockName::parse(peeked.lock.as_bytes()) {
-            peeked.lock = named.present(&name).to_string();
+            peeked.lock = given.present(&name).to_string();
         }
         // A log's next line comes a minute later, so hold the first one back until it can name the
         // cause.
@@ -143,6 +146,7 @@ pub(crate) async fn show_with(
     mut describe: impl AsyncFnMut(Duration) -> Option<String>,
 ) -> Infallible {
     let began = Instant::now();
+    // Only a terminal has a line that is rewritten in place.
     let mut line = match audience {
         Audience::Job(job) if controls_from_stderr() && !is_dumb() => Some(StatusLine::new(job)),
         Audience::Job(_) | Audience::ServiceManager(_) => None,
@@ -151,6 +155,7 @@ pub(crate) async fn show_with(
     loop {
         sleep(pause).await;
         pause = SHOW_INTERVAL;
+        // While the job is in the background, there is nothing to show and no need to ask.
         if line.as_mut().is_some_and(|line| !line.is_seen()) {
             continue;
         }
@@ -196,14 +201,16 @@ fn is_explained(peeked: &WithDelay<Peeked>) -> bool {
 
 /// Whether the lock delay of an answer has ended since the answer came.
 fn has_delay_ended(known: Option<&WithDelay<Peeked>>, age_ms: u64) -> bool {
+    let Some(delay) = known.and_then(|known| known.delay.as_ref()) else { return false };
     // With a `left_ms` of 0 it was already due to end, which must not cause a query every second.
-    known.and_then(|known| known.delay.as_ref()).is_some_and(|delay| (1..=age_ms).contains(&delay.left_ms))
+    delay.left_ms > 0 && delay.left_ms <= age_ms
 }
 
 /// Whether the lock has changed since the `known` answer. This is checked only if its holders and
 /// waiters are sessions of our own daemon, which can answer cheaply, without reading boards.
 async fn has_changed_here(client: &Client, known: Option<&WithDelay<Peeked>>) -> bool {
     let Some(known) = known else { return false };
+    // Only the sessions of other daemons have a `node`.
     let is_held_here = known.holders.first().is_some_and(|holder| holder.node.is_none());
     if known.waiters_elsewhere > 0 || !is_held_here {
         return false;
@@ -245,8 +252,11 @@ fn describe(peeked: WithDelay<Peeked>, waited: Duration, age_ms: u64) -> String 
     let place = describe_place(&peeked);
     let mut lock = LockView::from(peeked);
     lock.age(age_ms);
-    let obstacles = why.into_iter().chain(sessions::obstacle(&lock)).reduce(|why, held| format!("{why}; {held}"));
-    let holder = obstacles.map(|obstacles| format!(": {obstacles}")).unwrap_or_default();
+    let holder = match (why, sessions::obstacle(&lock)) {
+        (Some(why), Some(held)) => format!(": {why}; {held}"),
+        (Some(cause), None) | (None, Some(cause)) => format!(": {cause}"),
+        (None, None) => String::new(),
+    };
     let age = if age_ms < OLD_MS { String::new() } else { format!(" (checked {} ago)", output::duration(age_ms)) };
     format!("waiting for {} for {waited}{place}{age}{holder}", shown(&lock.lock))
 }
@@ -260,6 +270,7 @@ fn describe_place(peeked: &Peeked) -> String {
         return String::new();
     }
     match (peeked.place_everywhere, peeked.waiters_elsewhere) {
+        // The place among all daemons' waiters may be known only as a range, from `best` on.
         (Some(best), _) => {
             let place = sessions::place(best, peeked.place_everywhere_max, total);
             format!(", {place} in the queue{}", sessions::on_other_hosts(peeked.waiters_on_other_hosts))

@@ -1,5 +1,8 @@
 //! Describes a scheduled job: when its latest run began, how it went, and when the next one is due.
 //! `ls` and `last-run` use the same words, and so does the daemon's status page.
+//!
+//! - [`Job::row`] has states such as `ran 5 s ago and failed, the next one is due`.
+//! - [`Job::sentence`] is `the last run began 5 s ago on db1 and succeeded after 2 s` or the like.
 
 use nix::sys::signal::Signal;
 
@@ -55,8 +58,8 @@ impl<'a> Job<'a> {
             Some(Attempt { status: Some(1..), .. }) => format!("ran {ago} ago{FAILED}"),
             _ => format!("ran {ago} ago"),
         };
-        let notes: Vec<String> = self.key.map(|key| format!("for {key}")).into_iter().chain(self.end()).collect();
-        Row { state: state + &self.next(), host: self.host().to_owned(), note: notes.join(", ") }
+        let notes: Vec<String> = self.key.map(|key| format!("for {key}")).into_iter().chain(self.outcome()).collect();
+        Row { state: state + &self.next_run(), host: self.host().to_owned(), note: notes.join(", ") }
     }
 
     /// In a sentence. Not escaped.
@@ -68,14 +71,16 @@ impl<'a> Job<'a> {
         if !self.host().is_empty() {
             text.push_str(&format!(" on {}", self.host()));
         }
-        text.push_str(&match (self.attempt, self.end()) {
+        // Without an `attempt`, only the start of the run is known. An attempt without an end is
+        // still running if the lock is held.
+        text.push_str(&match (self.attempt, self.outcome()) {
             (Some(Attempt { status: Some(status::DONE), .. }), Some(end)) => format!(" and succeeded {end}"),
             (_, Some(end)) => format!(" and failed {end}"),
             (Some(_), None) if self.is_held => " and is running".to_owned(),
             (Some(_), None) => ", no end known".to_owned(),
             (None, None) => String::new(),
         });
-        text += &self.next();
+        text += &self.next_run();
         if self.due_in_ms().is_some_and(|left_ms| left_ms > 0) {
             // "Next in" is no promise: distrilock itself starts no job.
             text += " if something starts it";
@@ -83,6 +88,7 @@ impl<'a> Job<'a> {
         text
     }
 
+    /// How long ago the latest run began.
     fn age_ms(&self) -> u64 {
         let of_run = self.run.map(|run| run.age_ms);
         self.attempt.map(|attempt| attempt.age_ms).or(of_run).unwrap_or_default()
@@ -92,8 +98,8 @@ impl<'a> Job<'a> {
         self.attempt.and_then(|attempt| attempt.host.as_deref()).unwrap_or_default()
     }
 
-    /// How long the run took, and its status if that is not 0.
-    fn end(&self) -> Option<String> {
+    /// How long the run took, and its status if that is not 0. `None` if no end is recorded.
+    fn outcome(&self) -> Option<String> {
         let Attempt { status, took_ms, .. } = self.attempt?;
         let after = format!("after {}", duration((*took_ms)?));
         Some(match (*status)? {
@@ -102,7 +108,7 @@ impl<'a> Job<'a> {
         })
     }
 
-    /// `None` if the job has no period.
+    /// The time until the next run is due. `None` if the job has no period.
     fn due_in_ms(&self) -> Option<u64> {
         let period_ms = self.run.and_then(|run| run.period_ms).or(self.attempt.and_then(|attempt| attempt.period_ms));
         let period_ms = period_ms?;
@@ -111,7 +117,7 @@ impl<'a> Job<'a> {
     }
 
     /// When the next run is due, to follow what is said of the last one.
-    fn next(&self) -> String {
+    fn next_run(&self) -> String {
         match self.due_in_ms() {
             None => String::new(),
             Some(0) => ", the next one is due".to_owned(),
