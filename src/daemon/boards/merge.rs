@@ -3,6 +3,10 @@
 //! For each lock, the holders of all boards are joined, and the waiters are sorted by their *rank*:
 //! the time of the request, shifted by its priority. The lowest rank is served first. The boards of
 //! dead daemons contribute only the last known holders.
+//!
+//! Each board has times on its own daemon's clock. They are made comparable through the moment at
+//! which it was written ([`ReadContext::written_ms`]): if a board was written 2 s ago and shows a
+//! waiter that had waited for 5 s, then that request came 7 s ago.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -23,11 +27,12 @@ use distrilock_protocol::v1::{DelayWord, LockDelay, ModeWord};
 use distrilock_protocol::want::rank;
 
 impl RemoteLocks {
-    /// Merges the `boards` that the daemon on the host `node` has read. Those of running daemons
-    /// come first, and then those of dead ones, the latest first. Their ages are those at
-    /// `begun_ms`. The queue's clock is `ahead_ms` ahead of this process's.
+    /// Merges the `boards` that the daemon on the host `node` began to read at `begun_ms`. The
+    /// slice has those of running daemons first, and then those of dead ones, the latest first.
+    /// The clock by which the queue of all daemons orders waiters is `ahead_ms` ahead of this
+    /// process's.
     pub(super) fn of(boards: &[FoundBoard<Board>], node: &str, begun_ms: u64, ahead_ms: Option<i64>) -> Self {
-        let mut elsewhere = Self { read: Some(Instant::now()), ..Self::default() };
+        let mut merged = Self { read: Some(Instant::now()), ..Self::default() };
         let reading = ReadContext {
             node,
             begun_ms,
@@ -35,26 +40,26 @@ impl RemoteLocks {
             competing: competing(boards),
             took_ms: now_ms().saturating_sub(begun_ms),
         };
-        elsewhere.waits = boards.iter().filter_map(|found| reading.waits(found)).collect();
+        merged.waits = boards.iter().filter_map(|found| reading.waits(found)).collect();
         for found in boards.iter().filter(|found| found.runs) {
-            elsewhere.unlisted = elsewhere.unlisted.saturating_add(found.board.unlisted);
+            merged.unlisted = merged.unlisted.saturating_add(found.board.unlisted);
         }
         let full_boards = boards.iter().filter(|found| is_full(found)).count();
-        for (name, shown) in group_by_name(boards) {
+        for (name, entries) in group_by_name(boards) {
             let mut lock = LockView::free(name.to_string());
-            reading.add_holders(&shown, &mut lock);
-            let queue = reading.add_waiters(&shown, &mut lock);
+            reading.add_holders(&entries, &mut lock);
+            let queue = reading.add_waiters(&entries, &mut lock);
             // Positions in the queue are known only if every full board shows this lock. One that
             // does not may have left out some of its waiters.
-            if shown.iter().filter(|shown| is_full(shown.found)).count() == full_boards {
-                elsewhere.queues.insert(name.clone(), queue);
+            if entries.iter().filter(|entry| is_full(entry.found)).count() == full_boards {
+                merged.queues.insert(name.clone(), queue);
             }
-            lock.alias_of = agreed(shown.iter().map(|shown| shown.lock.alias_of.clone()));
-            lock.delay = reading.delay(&shown);
-            lock.pool = total_use(of_running(&shown).filter_map(|shown| shown.lock.pool.as_deref()));
-            elsewhere.locks.insert(name, lock);
+            lock.alias_of = agreed(entries.iter().map(|entry| entry.lock.alias_of.clone()));
+            lock.delay = reading.delay(&entries);
+            lock.pool = total_use(of_running(&entries).filter_map(|entry| entry.lock.pool.as_deref()));
+            merged.locks.insert(name, lock);
         }
-        elsewhere
+        merged
     }
 
     /// Adds the locks that keepers still hold after their daemons have died, each with the delay
@@ -70,23 +75,31 @@ impl RemoteLocks {
     }
 }
 
-/// A board, and what it shows of a lock.
+/// What one board shows of one lock.
 #[derive(Clone, Copy)]
-struct OnBoard<'a> {
+struct BoardEntry<'a> {
     found: &'a FoundBoard<Board>,
     lock: &'a LockView,
 }
 
+/// A waiter on a board, with its rank on this process's clock.
+struct RankedWaiter<'a> {
+    rank: i64,
+    position: Position,
+    found: &'a FoundBoard<Board>,
+    waiter: &'a Claimant,
+}
+
 /// Returns for each name the boards that show it, in their order.
-fn group_by_name(boards: &[FoundBoard<Board>]) -> BTreeMap<LockName, Vec<OnBoard<'_>>> {
-    let mut by_name: BTreeMap<LockName, Vec<OnBoard<'_>>> = BTreeMap::new();
+fn group_by_name(boards: &[FoundBoard<Board>]) -> BTreeMap<LockName, Vec<BoardEntry<'_>>> {
+    let mut by_name: BTreeMap<LockName, Vec<BoardEntry<'_>>> = BTreeMap::new();
     for found in boards {
         for lock in &found.board.locks {
             let Ok(name) = LockName::parse(lock.lock.as_bytes()) else { continue };
-            let shown = by_name.entry(name).or_default();
+            let entries = by_name.entry(name).or_default();
             // Only a forged board has a name twice.
-            if shown.last().is_none_or(|last| !std::ptr::eq(last.found, found)) {
-                shown.push(OnBoard { found, lock });
+            if entries.last().is_none_or(|last| !std::ptr::eq(last.found, found)) {
+                entries.push(BoardEntry { found, lock });
             }
         }
     }
@@ -94,8 +107,8 @@ fn group_by_name(boards: &[FoundBoard<Board>]) -> BTreeMap<LockName, Vec<OnBoard
 }
 
 /// Leaves out the boards of dead daemons.
-fn of_running<'a>(shown: &[OnBoard<'a>]) -> impl Iterator<Item = OnBoard<'a>> {
-    shown.iter().copied().filter(|shown| shown.found.runs)
+fn of_running<'a>(entries: &[BoardEntry<'a>]) -> impl Iterator<Item = BoardEntry<'a>> {
+    entries.iter().copied().filter(|entry| entry.found.runs)
 }
 
 /// Whether a running daemon has more locks than its board shows.
@@ -122,7 +135,8 @@ fn competing(boards: &[FoundBoard<Board>]) -> Vec<&Board> {
     competing
 }
 
-/// Where and when boards were read.
+/// Where and when boards were read. The first three fields are the arguments of
+/// [`RemoteLocks::of`].
 struct ReadContext<'a> {
     node: &'a str,
     begun_ms: u64,
@@ -133,10 +147,11 @@ struct ReadContext<'a> {
 }
 
 impl ReadContext<'_> {
-    /// Returns a session of a board with its daemon, and with its ages as they are now.
-    fn seen(&self, found: &FoundBoard<Board>, session: &Claimant) -> Claimant {
+    /// Copies a holder or a waiter from a board, adds which daemon has it, and updates its age.
+    fn claimant_now(&self, found: &FoundBoard<Board>, session: &Claimant) -> Claimant {
         let age_ms = found.age_ms.saturating_add(self.took_ms);
-        // What a board shows goes on for as long as its daemon is known to have lived.
+        // The hold or wait has gone on since the board was written: until now if the daemon runs,
+        // and otherwise until it died.
         let lived_ms = if found.runs { age_ms } else { found.lived_ms };
         let mut seen = session.clone();
         seen.node = Some(found.board.node.clone());
@@ -165,9 +180,9 @@ impl ReadContext<'_> {
     }
 
     /// The delay that ends last. One that a dead daemon has left on its board has ended with it.
-    fn delay(&self, shown: &[OnBoard<'_>]) -> Option<LockDelay> {
+    fn delay(&self, entries: &[BoardEntry<'_>]) -> Option<LockDelay> {
         let mut last = None;
-        for OnBoard { found, lock } in of_running(shown) {
+        for BoardEntry { found, lock } in of_running(entries) {
             if let Some(delay) = lock.delay.clone() {
                 last = later(last, Some(shortened(delay, found.age_ms.saturating_add(self.took_ms))));
             }
@@ -176,23 +191,23 @@ impl ReadContext<'_> {
     }
 
     /// Lists the first holders of all boards. Those of dead daemons count as last known.
-    fn add_holders(&self, shown: &[OnBoard<'_>], all: &mut LockView) {
-        for &OnBoard { found, lock } in shown {
+    fn add_holders(&self, entries: &[BoardEntry<'_>], merged: &mut LockView) {
+        for &BoardEntry { found, lock } in entries {
             if found.runs {
-                let room = LIST_SESSIONS_MAX - all.holders.len();
-                all.holders.extend(lock.holders.iter().take(room).map(|holder| self.seen(found, holder)));
+                let room = LIST_SESSIONS_MAX - merged.holders.len();
+                merged.holders.extend(lock.holders.iter().take(room).map(|holder| self.claimant_now(found, holder)));
             } else {
                 // A reservation ends with its daemon, and nobody has worked under it.
-                let room = LAST_KNOWN_MAX - all.last_known.len();
-                all.last_known.extend(lock.working().take(room).map(|holder| self.seen(found, holder)));
+                let room = LAST_KNOWN_MAX - merged.last_known.len();
+                merged.last_known.extend(lock.working().take(room).map(|holder| self.claimant_now(found, holder)));
             }
         }
-        all.mode = all.holders.first().map(|holder| holder.mode.clone());
+        merged.mode = merged.holders.first().map(|holder| holder.mode.clone());
         // A pool can have more holders than are listed, so it gets their total as well.
-        if all.mode == Some(ModeWord::POOL.into()) {
-            let of_pool = of_running(shown).filter(|shown| shown.lock.pool.is_some());
-            let total = of_pool.map(|shown| shown.lock.holder_count()).fold(0, usize::saturating_add);
-            all.holders_total = total_if_cut(total, all.holders.len());
+        if merged.mode == Some(ModeWord::POOL.into()) {
+            let of_pool = of_running(entries).filter(|entry| entry.lock.pool.is_some());
+            let total = of_pool.map(|entry| entry.lock.holder_count()).fold(0, usize::saturating_add);
+            merged.holders_total = total_if_cut(total, merged.holders.len());
         }
     }
 
@@ -206,35 +221,36 @@ impl ReadContext<'_> {
         }
     }
 
-    /// Lists the first waiters of all running daemons in `all`, and counts all of them. Returns the
-    /// ranks by board, from which positions in the queue are computed. Competing waiters have none.
-    fn add_waiters(&self, shown: &[OnBoard<'_>], all: &mut LockView) -> Queue {
+    /// Lists the first waiters of all running daemons in `merged`, and counts all of them. Returns
+    /// the ranks by board, from which positions in the queue follow. Competing waiters have none.
+    fn add_waiters(&self, entries: &[BoardEntry<'_>], merged: &mut LockView) -> Queue {
         let mut queue = Queue::EMPTY;
         let mut waiters = Vec::new();
-        for OnBoard { found, lock } in of_running(shown).filter(|shown| !shown.lock.waiters.is_empty()) {
+        for BoardEntry { found, lock } in of_running(entries).filter(|entry| !entry.lock.waiters.is_empty()) {
             let total = lock.waiter_count();
-            all.waiters_total = Some(all.waiters_total.unwrap_or(0).saturating_add(total));
+            merged.waiters_total = Some(merged.waiters_total.unwrap_or(0).saturating_add(total));
             if found.board.node != self.node {
-                all.waiters_on_other_hosts = all.waiters_on_other_hosts.saturating_add(total);
+                merged.waiters_on_other_hosts = merged.waiters_on_other_hosts.saturating_add(total);
             }
             let mut ranks = Vec::new();
             let written_ms = self.written_ms(found);
-            let queues = !self.competing.iter().any(|board| std::ptr::eq(*board, &*found.board));
+            let is_in_queue = !self.competing.iter().any(|board| std::ptr::eq(*board, &*found.board));
             for (index, waiter) in lock.waiters.iter().enumerate() {
                 // `since_ms` is the waiter's age when the board was written. The rank is signed,
                 // since the request may have come before this host's clock began.
                 let rank = rank(0, waiter.priority).saturating_add(written_ms).saturating_sub_unsigned(waiter.since_ms);
-                if queues {
+                if is_in_queue {
                     ranks.push(rank);
                 }
-                waiters.push((rank, Position { part: queue.parts.len(), index }, found, waiter));
+                let position = Position { part: queue.parts.len(), index };
+                waiters.push(RankedWaiter { rank, position, found, waiter });
             }
             queue.parts.push(Part { ranks, total });
         }
-        waiters.sort_by_key(|(rank, ..)| *rank);
-        for (_, position, found, waiter) in waiters.into_iter().take(LIST_SESSIONS_MAX) {
+        waiters.sort_by_key(|ranked| ranked.rank);
+        for RankedWaiter { position, found, waiter, .. } in waiters.into_iter().take(LIST_SESSIONS_MAX) {
             queue.listed.push(position);
-            all.waiters.push(self.seen(found, waiter));
+            merged.waiters.push(self.claimant_now(found, waiter));
         }
         queue
     }
