@@ -76,22 +76,23 @@ pub(crate) struct Boards {
     /// This host's name.
     node: String,
     /// Whether this daemon shows its locks to others.
-    writes: bool,
-    /// The latest reading.
-    shown: Cached<Arc<RemoteLocks>>,
+    writes_board: bool,
+    /// The locks of the other daemons, as of the latest reading.
+    remote: Cached<Arc<RemoteLocks>>,
+    /// The other daemons, as of the latest reading for which somebody wanted that list.
     daemons: Cached<Arc<DaemonList>>,
     pub(crate) runs: Arc<Runs>,
     pub(crate) cursors: Cursors,
     /// When somebody last asked for the boards of others; 0: never.
     asked_ms: AtomicU64,
     ended: AtomicBool,
-    /// Boards are read as long as somebody watches.
+    /// The sessions that watch all locks. Its `wake` unparks both threads of the boards.
     watchers: Arc<Watchers>,
     /// How often this daemon has written its board, and how often that has failed.
     written: AtomicU64,
     failed: AtomicU64,
     /// The path of this daemon's board, if it has one to remove.
-    own: Mutex<Option<PathBuf>>,
+    own_path: Mutex<Option<PathBuf>>,
     /// The request for the board that goes with a hand-over.
     last_board: Mutex<Option<LastBoard>>,
     /// Where other hosts can reach this daemon, if they can.
@@ -121,8 +122,8 @@ impl Boards {
             locks,
             telemetry,
             node,
-            writes: !settings.no_board,
-            shown: Cached::default(),
+            writes_board: !settings.no_board,
+            remote: Cached::default(),
             daemons: Cached::default(),
             cursors: Cursors::default(),
             asked_ms: AtomicU64::new(0),
@@ -130,14 +131,13 @@ impl Boards {
             watchers,
             written: AtomicU64::new(0),
             failed: AtomicU64::new(0),
-            own: Mutex::default(),
+            own_path: Mutex::default(),
             last_board: Mutex::default(),
             server: OnceLock::new(),
         }
     }
 
-    /// What other daemons show, as far as it has been read. From now on it is read again for a
-    /// while.
+    /// Returns the latest reading at once, and keeps readings going for [`BOARD_ASKED_MS`].
     #[must_use]
     pub(crate) fn elsewhere(&self) -> Arc<RemoteLocks> {
         self.asked_ms.store(now_ms(), Ordering::Relaxed);
@@ -146,12 +146,12 @@ impl Boards {
 
     /// The latest reading, without causing another one.
     pub(crate) fn last_read(&self) -> Arc<RemoteLocks> {
-        self.shown.latest()
+        self.remote.latest()
     }
 
     /// Returns the latest reading, and requests one more unless it is fresh.
     pub(crate) fn read_again(&self) -> Arc<RemoteLocks> {
-        self.shown.refresh(Instant::now(), FRESH, || self.watchers.wake());
+        self.remote.refresh(Instant::now(), FRESH, || self.watchers.wake());
         self.last_read()
     }
 
@@ -166,15 +166,15 @@ impl Boards {
         Some(async move {
             let Some(runs) = runs else { return boards.read_unless_fresh().await };
             // A fresh reading will not do: clients ask about a run right after it has started.
-            let generation = boards.shown.reread(|| boards.watchers.wake());
-            boards.runs.answer(runs, boards.shown.wait(generation)).await;
+            let generation = boards.remote.reread(|| boards.watchers.wake());
+            boards.runs.answer(runs, boards.remote.wait(generation)).await;
         })
     }
 
     async fn read_unless_fresh(&self) {
         if !self.has_ended() {
             let limit = Duration::from_millis(stretched_ms(BOARD_WAIT_MS_MAX));
-            self.shown.get(Instant::now(), FRESH, limit, || self.watchers.wake()).await;
+            self.remote.get(Instant::now(), FRESH, limit, || self.watchers.wake()).await;
         }
     }
 
@@ -186,21 +186,22 @@ impl Boards {
         self.watchers.wake();
         let board = timeout(Duration::from_millis(stretched_ms(BOARD_WAIT_MS_MAX)), board).await.ok()?.ok()?;
         // The next process removes it.
-        *locked(&self.own) = None;
+        *locked(&self.own_path) = None;
         Some(board)
     }
 
     /// Stops reading, and leaves this daemon's board as it is: the daemon ends.
     pub(crate) fn end(&self) {
         self.ended.store(true, Ordering::SeqCst);
-        self.shown.finish(Instant::now(), None);
+        // This releases the sessions that wait for the next reading.
+        self.remote.finish(Instant::now(), None);
         self.watchers.wake();
     }
 
     /// Removes this daemon's board.
     pub(crate) fn leave(&self) {
-        if let Some(own) = locked(&self.own).take() {
-            daemon_dir::remove(&own);
+        if let Some(path) = locked(&self.own_path).take() {
+            daemon_dir::remove(&path);
         }
     }
 
@@ -210,7 +211,7 @@ impl Boards {
         (self.written.load(Ordering::Relaxed), self.failed.load(Ordering::Relaxed))
     }
 
-    /// Waits until the boards of others are read, unless that was just now, or takes too long.
+    /// Waits a limited time for a fresh reading, and keeps readings going for [`BOARD_ASKED_MS`].
     pub(crate) async fn read_soon(&self) {
         self.asked_ms.store(now_ms(), Ordering::Relaxed);
         self.read_unless_fresh().await;
@@ -234,10 +235,15 @@ impl Boards {
     fn is_asked(&self) -> bool {
         let asked_ms = self.asked_ms.load(Ordering::Relaxed);
         let recently = asked_ms > 0 && now_ms().saturating_sub(asked_ms) < BOARD_ASKED_MS;
-        recently || self.shown.is_wanted() || self.watchers.is_watched()
+        recently || self.remote.is_wanted() || self.watchers.is_watched()
+    }
+
+    /// Whether a new watcher's first snapshot has to wait for a fresh reading.
+    fn new_watcher_needs_reading(&self) -> bool {
+        self.watchers.has_new_watcher() && !self.is_fresh()
     }
 
     fn is_fresh(&self) -> bool {
-        self.shown.fresh(Instant::now(), FRESH).is_some()
+        self.remote.fresh(Instant::now(), FRESH).is_some()
     }
 }

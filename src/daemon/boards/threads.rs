@@ -1,5 +1,12 @@
-//! Runs the two threads of the boards. One writes this daemon's board and reads those of others.
-//! The other takes snapshots of all locks for the sessions that watch them.
+//! The two background threads behind [`Boards`], which the daemon starts once with [`start`].
+//!
+//! | thread | what it does in a round | what brings the next round forward |
+//! |---|---|---|
+//! | `boards` ([`BoardThread`]) | writes this daemon's board if its locks have changed, and reads the other daemons' boards if somebody needs them | somebody waits for a reading |
+//! | `snapshots` ([`take_snapshots`]) | joins this daemon's locks and the latest reading into a [`Snapshot`], for the sessions that watch all locks | a session begins to watch |
+//!
+//! A round is due every [`BOARD_EVERY_MS`]. After a slow one, a thread first takes the pause that
+//! [`DUTY_CYCLE`] prescribes.
 
 use std::io;
 use std::sync::Arc;
@@ -7,7 +14,7 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::board_file::{OwnBoard, ReadBoards, read_boards};
+use super::board_file::{FoundBoard, OwnBoard, ReadBoards, read_boards};
 use super::content::{Board, LockText};
 use super::daemons::DaemonList;
 use super::{Boards, LastBoard, orphans};
@@ -30,14 +37,14 @@ use crate::limits::{
 };
 use distrilock_protocol::v1::{DelayWord, LockDelay};
 
-/// How long each thread rests after a round.
+/// The least pause after a round, which keeps each thread to a small share of a CPU.
 const DUTY_CYCLE: DutyCycle = DutyCycle {
     factor: BOARD_PAUSE_FACTOR,
     shortest: Duration::ZERO,
     longest: Duration::from_millis(BOARD_PAUSE_MS_MAX),
 };
 
-/// Starts both threads and those of the runs, before there are sessions.
+/// Starts both threads, and those of [`Boards::runs`]. Call it before there are sessions.
 ///
 /// # Errors
 /// If the system refuses a thread.
@@ -68,35 +75,45 @@ fn take_snapshots(boards: &Boards) {
             }
             continue;
         }
-        // The first snapshot has the locks of other daemons as well, if the storage answers.
-        let deadline = Instant::now() + Duration::from_millis(BOARD_WAIT_MS_MAX);
-        rest(boards, Instant::now(), deadline, || !boards.watchers.has_new_watcher() || boards.is_fresh());
+        await_reading_for_new_watcher(boards);
         let begun = Instant::now();
         shards.collect(&boards.locks, WATCH_LOCKS_PER_SHARD_MAX);
-        let elsewhere = boards.last_read();
+        let remote = boards.last_read();
         let snapshot = Snapshot::new(
             &boards.watchers.snapshot(),
             shards.locks().cloned(),
             shards.unlisted(),
-            &elsewhere,
+            &remote,
             &Conditions::now(&boards.locks),
         );
-        // The other thread waits for this before it reads again.
-        drop(elsewhere);
+        // Let go of the reading early, since the other thread may be in `await_sole_ownership`.
+        drop(remote);
         boards.watchers.show(snapshot, &boards.locks.mailboxes);
-        let earliest = Instant::now() + DUTY_CYCLE.after(begun.elapsed());
-        rest(boards, earliest, begun + every, || boards.watchers.has_new_watcher());
+        let pause_end = Instant::now() + DUTY_CYCLE.after(begun.elapsed());
+        let due = pause_end.max(begun + every);
+        park_until(boards, || if boards.watchers.has_new_watcher() { pause_end } else { due });
     }
+}
+
+/// Waits for a fresh reading if a session has just begun to watch, so that its first snapshot has
+/// the locks of other daemons too. Gives up if the storage is slow.
+fn await_reading_for_new_watcher(boards: &Boards) {
+    let give_up_at = Instant::now() + Duration::from_millis(BOARD_WAIT_MS_MAX);
+    let at_once = Instant::now();
+    park_until(boards, || if boards.new_watcher_needs_reading() { give_up_at } else { at_once });
 }
 
 /// The thread that writes this daemon's board and reads the others.
 struct BoardThread {
     boards: Arc<Boards>,
     state: Arc<PeerState>,
+    /// The locks for this daemon's board, as of the last scan.
     shards: ShownShards<LockText>,
+    /// Who waits for whom, likewise.
     waits: ShownWaits,
-    own: Option<OwnBoard>,
-    /// What is shown has changed since it was written.
+    /// The open and locked file of this daemon's board, if it has one.
+    own_board: Option<OwnBoard>,
+    /// Whether the board's content has changed since the file was last written.
     is_unwritten: bool,
     /// Whether the board says that this daemon is drained.
     draining: bool,
@@ -105,13 +122,13 @@ struct BoardThread {
     /// When the board is written again even without a change, on the same clock.
     renew_at_ms: u64,
     /// Writing failed the last time, which was logged.
-    fails: bool,
+    is_failing: bool,
     /// Whether the waiters here have no place in the queue of all daemons.
     competes: bool,
     /// The boards of others as they were last read.
-    read: ReadBoards<Board>,
+    read_cache: ReadBoards<Board>,
     /// How many boards of daemons that do not run were found the last time.
-    dead: usize,
+    dead_boards: usize,
 }
 
 impl BoardThread {
@@ -121,15 +138,15 @@ impl BoardThread {
             state,
             shards: ShownShards::new(),
             waits: ShownWaits::default(),
-            own: None,
+            own_board: None,
             is_unwritten: false,
             draining: false,
             changed_ms: 0,
             renew_at_ms: 0,
-            fails: false,
+            is_failing: false,
             competes: false,
-            read: ReadBoards::default(),
-            dead: 0,
+            read_cache: ReadBoards::default(),
+            dead_boards: 0,
         }
     }
 
@@ -140,37 +157,42 @@ impl BoardThread {
         orphans::report(&boards);
         while !boards.has_ended() {
             let begun = Instant::now();
-            if boards.writes && last_scan.is_none_or(|last_scan| last_scan.elapsed() >= every) {
+            if boards.writes_board && last_scan.is_none_or(|last_scan| last_scan.elapsed() >= every) {
                 last_scan = Some(begun);
                 self.scan_locks();
                 self.publish();
             }
-            let reads = boards.is_asked();
-            if reads {
+            let needs_reading = boards.is_asked();
+            if needs_reading {
                 self.read_others();
-                // The first snapshot may wait for it.
+                // The other thread may be in `await_reading_for_new_watcher`.
                 boards.watchers.wake();
             }
-            let earliest = Instant::now() + DUTY_CYCLE.after(begun.elapsed());
-            // A reading between two writings does not postpone the second one.
-            let due = earliest.max(last_scan.unwrap_or(begun) + every);
-            // The duty cycle applies only after a reading. After a round without one, the last
-            // reading may be of any age, so a request is served at once.
-            let earliest = if reads { earliest } else { begun };
-            let is_awaited = || boards.shown.is_wanted() || (boards.watchers.has_new_watcher() && !boards.is_fresh());
-            rest(&boards, earliest, due, is_awaited);
+
+            let pause_end = Instant::now() + DUTY_CYCLE.after(begun.elapsed());
+            // Counted from the last scan, so that a round that only reads postpones no write.
+            let due = pause_end.max(last_scan.unwrap_or(begun) + every);
+            // After a round without a reading, the last one may be of any age. A request for a
+            // reading is then served at once, without the pause.
+            let due_if_awaited = if needs_reading { pause_end } else { begun };
+            let is_awaited = || boards.remote.is_wanted() || boards.new_watcher_needs_reading();
+            park_until(&boards, || if is_awaited() { due_if_awaited } else { due });
         }
-        // The daemon is ending. This thread stays to serve a hand-over, and to keep the board
-        // locked until the process ends: an unlocked one is that of a dead daemon.
+        self.serve_hand_overs()
+    }
+
+    /// Answers [`Boards::hand_over`] while the daemon ends. It never returns, so that the board
+    /// stays locked until the process is gone: an unlocked board is that of a dead daemon.
+    fn serve_hand_overs(&mut self) -> ! {
         loop {
-            let request = locked(&boards.last_board).take();
+            let request = locked(&self.boards.last_board).take();
             let Some(LastBoard { free_at_ms, to }) = request else {
                 thread::park();
                 continue;
             };
-            if let Some(own) = self.last_board(free_at_ms) {
+            if let Some(board) = self.write_last_board(free_at_ms) {
                 // The hand-over may have stopped waiting.
-                let _ = to.send(own);
+                let _ = to.send(board);
             }
         }
     }
@@ -192,14 +214,14 @@ impl BoardThread {
 
     /// Writes the board that goes with a hand-over: all locks that are held, and no waiters, since
     /// these compete for nothing until the next process serves them.
-    fn last_board(&mut self, free_at_ms: u64) -> Option<OwnBoard> {
-        if !self.boards.writes {
+    fn write_last_board(&mut self, free_at_ms: u64) -> Option<OwnBoard> {
+        if !self.boards.writes_board {
             return None;
         }
         let mut shards: ShownShards = ShownShards::new();
         shards.include_young();
         shards.collect(&self.boards.locks, BOARD_LOCKS_PER_SHARD_MAX);
-        let handed = |lock: &Arc<LockView>| {
+        let as_handed_over = |lock: &Arc<LockView>| {
             let mut lock = LockView::clone(lock);
             lock.waiters = Vec::new();
             lock.waiters_total = None;
@@ -207,21 +229,21 @@ impl BoardThread {
             lock.delay = Some(LockDelay::new(DelayWord::Restart, free_at_ms));
             LockText::cached(lock, &[])
         };
-        let locks: Vec<_> = shards.locks().filter(|lock| !lock.holders.is_empty()).map(handed).collect();
+        let locks: Vec<_> = shards.locks().filter(|lock| !lock.holders.is_empty()).map(as_handed_over).collect();
         if locks.is_empty() {
             return None;
         }
         let json = Board { handed_over: true, unlisted: shards.unlisted(), waits: Waits::default(), ..self.board() }
             .json(&locks);
         self.write(&json).ok()?;
-        self.own.take()
+        self.own_board.take()
     }
 
     /// Writes this daemon's board, if it has changed or is due to be renewed.
     fn publish(&mut self) {
         // A board that is no longer valid, as after a broken lease, is replaced by a new file.
-        if self.own.as_ref().is_some_and(|own| !own.is_valid(&self.boards.locks.storage.lock_dir)) {
-            self.own = None;
+        if self.own_board.as_ref().is_some_and(|own| !own.is_valid(&self.boards.locks.storage.lock_dir)) {
+            self.own_board = None;
             self.boards.leave();
             self.is_unwritten = true;
         }
@@ -239,7 +261,7 @@ impl BoardThread {
             return;
         }
         // A daemon that has nothing to show creates no board.
-        if self.own.is_none() && is_empty && !draining {
+        if self.own_board.is_none() && is_empty && !draining {
             return;
         }
         if self.is_unwritten {
@@ -248,22 +270,27 @@ impl BoardThread {
         self.renew_at_ms = now_ms + renewal_ms(now_ms - self.changed_ms);
         let renew_ms = if is_empty { None } else { Some(self.renew_at_ms - now_ms) };
         let json = Board { renew_ms, ..self.board() }.json(self.shards.locks());
-        match self.write(&json) {
+        self.write_and_report(&json);
+    }
+
+    /// Writes the board, counts the result for the metrics, and logs the first failure of a series.
+    fn write_and_report(&mut self, json: &[u8]) {
+        match self.write(json) {
             Ok(()) => {
                 self.boards.written.fetch_add(1, Ordering::Relaxed);
                 self.is_unwritten = false;
-                self.fails = false;
+                self.is_failing = false;
             }
             Err(error) => {
                 self.boards.failed.fetch_add(1, Ordering::Relaxed);
-                if !self.fails {
+                if !self.is_failing {
                     tracing::warn!(
                         "other daemons cannot see who holds the locks of this one: cannot write .distrilock/board-...: {error}"
                     );
                 }
-                self.fails = true;
+                self.is_failing = true;
                 // The next attempt begins with a new file.
-                self.own = None;
+                self.own_board = None;
                 self.is_unwritten = true;
                 self.boards.leave();
             }
@@ -272,12 +299,12 @@ impl BoardThread {
 
     /// Writes the board's file, and creates it first if there is none.
     fn write(&mut self, json: &[u8]) -> io::Result<()> {
-        let own = match &self.own {
+        let own = match &self.own_board {
             Some(own) => own,
             None => {
                 let new = OwnBoard::create(&self.boards.locks.storage.lock_dir)?;
-                *locked(&self.boards.own) = Some(new.path().to_owned());
-                self.own.insert(new)
+                *locked(&self.boards.own_path) = Some(new.path().to_owned());
+                self.own_board.insert(new)
             }
         };
         own.write(json)
@@ -310,51 +337,81 @@ impl BoardThread {
         self.state.server_clock.common_ahead_ms(lock_dir, lock_dir.network().is_none()).ok()
     }
 
-    /// Reads the boards of others.
+    /// Takes one reading of the other daemons' boards, and hands it to those who wait for it.
     fn read_others(&mut self) {
-        self.boards.shown.start();
-        let lock_dir = &self.boards.locks.storage.lock_dir;
+        self.boards.remote.start();
         let begun_ms = now_ms();
-        let here_ms = i64::try_from(begun_ms).unwrap_or(i64::MAX);
-        let ahead_ms = self.state.server_clock.rough_ahead_ms(lock_dir).ok();
-        // The time on the clock that stamps files, from which the ages of the boards are computed.
-        // If that clock is unknown, `i64::MIN` makes no board look old.
-        let now_ms = ahead_ms.map_or(i64::MIN, |ahead_ms| here_ms + ahead_ms);
-        // If the boards cannot be read just now, the previous reading stays.
-        let Ok(found) = read_boards(&lock_dir.dir, self.own.as_ref(), now_ms, &mut self.read) else {
-            self.boards.shown.finish(Instant::now(), None);
+        let Ok(found) = self.read_files(begun_ms) else {
+            // The previous reading stays.
+            self.boards.remote.finish(Instant::now(), None);
             return;
         };
-        let dead = found.iter().filter(|found| !found.runs).count();
-        let has_new_death = dead > self.dead;
-        self.dead = dead;
+        self.notice_deaths(&found);
+        let merged = self.merge(&found, begun_ms);
+        let previous = self.boards.remote.finish(Instant::now(), Some(Arc::new(merged)));
+        if let Some(previous) = &previous {
+            await_sole_ownership(previous);
+        }
+        if self.boards.daemons.is_wanted() {
+            self.list_daemons(&found);
+        }
+    }
+
+    /// Returns the other daemons' boards, with the ages that they had at `begun_ms`.
+    fn read_files(&mut self, begun_ms: u64) -> io::Result<Vec<FoundBoard<Board>>> {
+        let lock_dir = &self.boards.locks.storage.lock_dir;
+        // A board's age follows from its modification time, so convert to the clock that stamps
+        // files. If that clock is unknown, `i64::MIN` makes no board look old.
+        let file_clock_ms = match self.state.server_clock.rough_ahead_ms(lock_dir) {
+            Ok(ahead_ms) => i64::try_from(begun_ms).unwrap_or(i64::MAX) + ahead_ms,
+            Err(_) => i64::MIN,
+        };
+        read_boards(&lock_dir.dir, self.own_board.as_ref(), file_clock_ms, &mut self.read_cache)
+    }
+
+    /// Adds the holds of dead daemons to the history, if one has died since the last reading.
+    fn notice_deaths(&mut self, found: &[FoundBoard<Board>]) {
+        let dead_boards = found.iter().filter(|found| !found.runs).count();
+        let has_new_death = dead_boards > self.dead_boards;
+        self.dead_boards = dead_boards;
         // Only in a local directory does an unlocked board prove a death. On a file server, a
         // living daemon's board is also unlocked if its lease breaks.
-        if has_new_death && lock_dir.network().is_none() {
+        if has_new_death && self.boards.locks.storage.lock_dir.network().is_none() {
             orphans::report(&self.boards);
         }
+    }
+
+    /// Merges the boards into one view, and adds the locks that keepers hold for dead daemons.
+    fn merge(&self, found: &[FoundBoard<Board>], begun_ms: u64) -> RemoteLocks {
+        // The queue's clock is needed only to order waiters. A board has `ahead_ms` only with some.
         let has_waiters = found.iter().any(|found| found.runs && found.board.ahead_ms.is_some());
         let queue_ahead_ms = if has_waiters { self.queue_ahead_ms() } else { None };
-        let mut new = RemoteLocks::of(&found, &self.boards.node, begun_ms, queue_ahead_ms);
+        let mut merged = RemoteLocks::of(found, &self.boards.node, begun_ms, queue_ahead_ms);
         if self.competes {
             // The waiters here are outside the queue, so its order says nothing about them.
-            for part in new.queues.values_mut().flat_map(|queue| &mut queue.parts) {
+            for part in merged.queues.values_mut().flat_map(|queue| &mut queue.parts) {
                 part.ranks.clear();
             }
         }
-        new.unread = self.read.unread;
-        new.add_kept(kept_locks(lock_dir));
-        let old = self.boards.shown.finish(Instant::now(), Some(Arc::new(new)));
-        // The old reading can take long to drop. This thread outwaits its other users, so that no
-        // session has to drop it.
-        while old.as_ref().is_some_and(|old| Arc::strong_count(old) > 1) {
-            thread::sleep(Duration::from_millis(1));
-        }
-        if self.boards.daemons.is_wanted() {
-            let own = (self.boards.node.as_str(), std::process::id());
-            let list = DaemonList::of(&found, self.read.unread, live_daemons(lock_dir), own);
-            self.boards.daemons.finish(Instant::now(), Some(Arc::new(list)));
-        }
+        merged.unread = self.read_cache.unread;
+        merged.add_kept(kept_locks(&self.boards.locks.storage.lock_dir));
+        merged
+    }
+
+    /// Answers [`Boards::daemons()`].
+    fn list_daemons(&self, found: &[FoundBoard<Board>]) {
+        let this_daemon = (self.boards.node.as_str(), std::process::id());
+        let live = live_daemons(&self.boards.locks.storage.lock_dir);
+        let list = DaemonList::of(found, self.read_cache.unread, live, this_daemon);
+        self.boards.daemons.finish(Instant::now(), Some(Arc::new(list)));
+    }
+}
+
+/// Waits until nobody else uses an outdated reading. Whoever lets go last has to free it, which can
+/// take long, so that should not be a session.
+fn await_sole_ownership(reading: &Arc<RemoteLocks>) {
+    while Arc::strong_count(reading) > 1 {
+        thread::sleep(Duration::from_millis(1));
     }
 }
 
@@ -364,11 +421,11 @@ fn renewal_ms(unchanged_ms: u64) -> u64 {
     (unchanged_ms / 4).clamp(*BOARD_RENEWED_MS.start(), *BOARD_RENEWED_MS.end())
 }
 
-/// Rests until the next round is due or, if somebody waits for one, until the earliest time for it.
-fn rest(boards: &Boards, earliest: Instant, due: Instant, is_awaited: impl Fn() -> bool) {
+/// Parks this thread until the `deadline`, or until the daemon ends. The deadline is computed again
+/// each time the thread is unparked, so others can bring it forward.
+fn park_until(boards: &Boards, deadline: impl Fn() -> Instant) {
     while !boards.has_ended() {
-        let until = if is_awaited() { earliest } else { earliest.max(due) };
-        let left = until.saturating_duration_since(Instant::now());
+        let left = deadline().saturating_duration_since(Instant::now());
         if left.is_zero() {
             return;
         }
