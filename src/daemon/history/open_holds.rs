@@ -1,9 +1,19 @@
-//! [`OpenHolds`]: pieces together the holds and waits whose own process has written no end.
+//! [`OpenHolds`]: makes one event of each hold or wait that has no `End` record, because it still
+//! goes on or because its daemon died. The `reader` offers every other record of it, from all
+//! segments (the files of the history), and then adds the results to its index.
 //!
-//! Several segments can have a record of the same hold: each segment of its process repeats it, and
-//! a later process may add how it ended. The reader offers all of them, and the best one counts.
+//! For example, a daemon is killed during a long hold, which leaves three records with one id:
+//!
+//! | segment | record | what it says | [`Rank`] |
+//! |---|---|---|---|
+//! | the daemon's first, closed when it was full | `Open` | who holds the lock, and since when | `Over` |
+//! | its second, in use until the kill | `Open`, repeated | the same | `Over`, with a later time |
+//! | that of the next daemon, which found the dead one's board | `Late` | when the hold ended, but not the client's address | `Late` |
+//!
+//! The event takes its end from the third record, and everything else from the second.
+//!
 //! Ids can repeat once a host has rebooted, so two records are about the same hold only if they
-//! also began at about the same time.
+//! also began at about the same time. Below, "hold" includes waits.
 
 use std::collections::HashMap;
 
@@ -17,41 +27,60 @@ use distrilock_protocol::v1::HistoryEvent;
 const REBOOTS_MAX: usize = 16;
 
 /// How far two processes may differ on when a hold began: each estimates the file server's clock.
-const SAME_MS: u64 = 60_000;
+const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
-/// How well a record knows its hold. The greater rank wins, and the fields count in their order.
+/// How reliably a record says whether and when its hold has ended, from the worst to the best.
+/// `alive_ms` is until when the record's segment was in use, so the later of two segments wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Rank {
-    /// A later process has written the record, with the hold's end.
-    pub(super) is_late: bool,
-    /// The record's process still has the hold.
-    pub(super) goes_on: bool,
-    /// Until when the record's segment was in use.
-    pub(super) alive_ms: u64,
+pub(super) enum Rank {
+    /// An `Open` record in a segment that is no longer written. It comes with an [`ImpliedEnd`].
+    Over { alive_ms: u64 },
+    /// An `Open` record in a segment that is still written, or is about to be continued.
+    GoesOn { alive_ms: u64 },
+    /// A `Late` record, which was written after the hold's end and states it.
+    Late,
 }
 
-/// When and how the open holds of a segment have ended, judging by the fate of its process.
+/// The end to assume for the `Open` records of a segment that is no longer written, such as "its
+/// daemon died" at the time of the last write.
 #[derive(Clone, Copy)]
 pub(super) struct ImpliedEnd {
     pub(super) at_ms: u64,
     pub(super) how: &'static str,
 }
 
-/// What is known of one hold or wait.
+/// The two records of which one hold's event is made. They may be the same one.
 struct OpenHold {
-    /// The record with the highest rank, which says whether and how it has ended.
+    /// The record with the highest rank, which decides whether and how the hold has ended.
     best: Provisional,
-    rank: Rank,
-    end: Option<ImpliedEnd>,
-    /// The record that says who it was. A later process knows how a hold ended, and little else.
+    best_rank: Rank,
+    /// The end to assume for `best`, if its segment implies one.
+    implied_end: Option<ImpliedEnd>,
+    /// The record that supplies all other fields.
     details: Provisional,
 }
 
 impl OpenHold {
-    /// Combines the details of one record with the end of the best one.
+    /// Considers a further record of this hold.
+    fn merge(&mut self, record: Provisional, implied_end: Option<ImpliedEnd>, rank: Rank) {
+        let outranks = rank > self.best_rank;
+        if outranks {
+            self.best = record;
+            self.best_rank = rank;
+            self.implied_end = implied_end;
+        }
+        // For the details, a record with the client's address beats one without, whatever its rank.
+        let has_better_details = if record.has_peer == self.details.has_peer { outranks } else { record.has_peer };
+        if has_better_details {
+            self.details = record;
+        }
+    }
+
+    /// Returns the event of `details` with the end of `best`, or `None` if `load` cannot read one
+    /// of them. The end is never put before the beginning.
     fn event(&self, load: impl Fn(Provisional) -> Option<HistoryEvent>) -> Option<HistoryEvent> {
         let mut best = load(self.best)?;
-        if let Some(end) = self.end {
+        if let Some(end) = self.implied_end {
             best.ended_at_ms = Some(end.at_ms.max(self.best.began_ms));
             best.ended = Some(end.how.to_owned());
         }
@@ -70,32 +99,28 @@ impl OpenHold {
 pub(super) struct OpenHolds(HashMap<u64, Vec<OpenHold>>);
 
 impl OpenHolds {
-    /// Adds a record, and keeps the better one if its hold is known already.
-    pub(super) fn offer(&mut self, record: Provisional, end: Option<ImpliedEnd>, rank: Rank) {
-        let offered = OpenHold { best: record, rank, end, details: record };
+    /// Merges a record into the hold that it is about, or adds a new hold.
+    pub(super) fn offer(&mut self, record: Provisional, implied_end: Option<ImpliedEnd>, rank: Rank) {
         // An id nearly always has one hold.
         let holds = self.0.entry(record.id).or_insert_with(|| Vec::with_capacity(1));
-        let is_same = |known: &OpenHold| known.details.began_ms.abs_diff(record.began_ms) <= SAME_MS;
-        let Some(position) = holds.iter().take(REBOOTS_MAX).position(is_same) else {
-            holds.push(offered);
-            return;
-        };
-        let known = &mut holds[position];
-        // Keep the record with the higher rank. If that lacks the client's address, as one made
-        // from a board does, take the details from the other.
-        let worse = if rank > known.rank { std::mem::replace(known, offered) } else { offered };
-        if !known.details.has_peer && worse.details.has_peer {
-            known.details = worse.details;
+        let is_same = |known: &OpenHold| known.details.began_ms.abs_diff(record.began_ms) <= CLOCK_TOLERANCE_MS;
+        let position = holds.iter().take(REBOOTS_MAX).position(is_same);
+        match position {
+            Some(position) => holds[position].merge(record, implied_end, rank),
+            None => holds.push(OpenHold { best: record, best_rank: rank, implied_end, details: record }),
         }
     }
 
-    /// Adds an event to the index for each hold or wait whose end is not there already.
+    /// Adds an event for each hold to the index. No file has these events, so the loader keeps
+    /// them in memory.
     pub(super) fn add_to(mut self, index: &mut Index, loader: &mut Loader) {
+        // So far the index has only `End` records. A hold that has one needs no other event.
         for ended in &index.entries {
             self.forget(ended);
         }
         let holds = Vec::from_iter(self.0.into_values().flatten());
         for (position, hold) in holds.iter().enumerate() {
+            // The loader reads the records of the following holds in the same batch.
             let upcoming = || holds[position..].iter().flat_map(|hold| [hold.best.location, hold.details.location]);
             let event = hold.event(|record| loader.event(record.id, record.location, upcoming(), BATCH_BYTES_MAX));
             if let Some(event) = event
@@ -106,11 +131,12 @@ impl OpenHolds {
         }
     }
 
-    /// Drops the hold of which `ended` is the complete record.
+    /// Drops the hold of which `ended` is the `End` record: it has that id, and began in its time.
     fn forget(&mut self, ended: &IndexEntry) {
         if let Some(holds) = self.0.get_mut(&ended.id) {
-            let lasted = ended.asked_at_ms.saturating_sub(SAME_MS)..=ended.ended_at_ms.saturating_add(SAME_MS);
-            holds.retain(|hold| !lasted.contains(&hold.details.began_ms));
+            let from_ms = ended.asked_at_ms.saturating_sub(CLOCK_TOLERANCE_MS);
+            let until_ms = ended.ended_at_ms.saturating_add(CLOCK_TOLERANCE_MS);
+            holds.retain(|hold| !(from_ms..=until_ms).contains(&hold.details.began_ms));
         }
     }
 }

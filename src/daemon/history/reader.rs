@@ -77,10 +77,11 @@ impl FoundSegment {
         }
     }
 
-    /// Offers the records of its `segment` that count only if no segment has a better one.
+    /// Gives the `Open` and `Late` records of its `segment` to [`OpenHolds`].
     fn offer_open_holds(&self, segment: &Segment, now_ms: u64, open_holds: &mut OpenHolds) {
         let end = self.implied_end(segment.closing, now_ms);
-        let rank = Rank { is_late: false, goes_on: end.is_none(), alive_ms: self.alive_ms(now_ms) };
+        let alive_ms = self.alive_ms(now_ms);
+        let rank = if end.is_some() { Rank::Over { alive_ms } } else { Rank::GoesOn { alive_ms } };
         for record in segment.open.values() {
             // Waits in a closed segment are skipped: one that goes on is repeated in the next.
             if record.is_hold || segment.closing.is_none() {
@@ -88,7 +89,7 @@ impl FoundSegment {
             }
         }
         for record in &segment.late {
-            open_holds.offer(*record, None, Rank { is_late: true, goes_on: false, alive_ms: 0 });
+            open_holds.offer(*record, None, Rank::Late);
         }
     }
 }
@@ -98,7 +99,7 @@ impl FoundSegment {
 pub(super) struct Reader {
     /// By the names of their files.
     found: HashMap<String, FoundSegment>,
-    /// The last reading shares it.
+    /// The events of the segments in `found`. The last [`Reading`] refers to the same index.
     index: Rc<Index>,
     /// The number of the segment that was parsed last.
     last_number: u32,
@@ -108,6 +109,7 @@ pub(super) struct Reader {
 /// What is to be read.
 #[derive(Clone, Copy)]
 pub(super) struct Scope {
+    /// The start of the period that is asked for. All times here are on the directory's clock.
     pub(super) since_ms: u64,
     pub(super) now_ms: u64,
     /// When this process started: without segments, the history begins then.
@@ -176,7 +178,8 @@ impl Reader {
         reading.index = Rc::clone(&self.index);
     }
 
-    /// Reads a segment, unless it is as it was `before`, or too old.
+    /// Returns a listed segment in its present state. `before` is what the last reading found of
+    /// it. It is parsed only if the `scope` needs it, and `before` has no up-to-date content.
     fn read_one(
         &mut self,
         history: &HistoryDirectory,
