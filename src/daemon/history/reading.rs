@@ -1,8 +1,17 @@
-//! [`Reading`]: the history as it was indexed, and the pages that are made of it.
+//! [`Reading`]: the indexed history of all daemons at one moment. The thread that reads the history
+//! calls [`Reading::page`] to answer each query.
 //!
-//! A page has events, changes of settings, summaries of names, or summaries of members. It ends
-//! when its bytes are used up, with a cursor in `next` at which the following page continues. A
-//! page costs only what it has and what it skips, so all pages together cost as much as one pass.
+//! A page ends when its bytes are used up. Its `next` then has a cursor, which the client sends as
+//! `after` to get the following page. There are four kinds of page:
+//!
+//! | query | the page has | order | the cursor names the page's last item by |
+//! |---|---|---|---|
+//! | plain | holds and waits | the latest request first | `TIME-ID` |
+//! | `settings` | pauses and changes of settings | the latest first | `TIME-ID` |
+//! | `summary` | a summary of each name | by name | `NAME` |
+//! | `by_member` | a summary of each member of a pool | by pool, then member | `POOL.MEMBER`, the member in hexadecimal |
+//!
+//! Each page finds its start by a binary search, so all pages together cost as much as one pass.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,26 +32,28 @@ use distrilock_protocol::limits::HELLO_HOST_BYTES_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{HistoryChange, HistoryEvent, HistoryPage, HistoryQuery, HistorySummary};
 
-/// How many hosts a sentence names.
+/// How many hosts a warning about gaps names.
 const NODES_MAX: usize = 5;
 
 /// The result of reading all segments once. Its times are on the directory's clock, unless noted.
 pub(super) struct Reading {
-    /// It has all that ended at this time or later.
+    /// How far back it reaches: it has all events that ended at this time or later.
     pub(super) since_ms: u64,
-    /// When somebody last asked for that much, on this host's clock.
+    /// When a query last needed it to reach that far back, on this host's clock.
     pub(super) needed_ms: u64,
-    /// When the first process started that it knows of.
+    /// When the history begins: the start of the earliest daemon process that is known.
     pub(super) begins_ms: u64,
     /// Up to when segments were deleted; 0: none was.
     pub(super) pruned_ms: u64,
+    /// An entry for each hold and wait, sorted by the time of the request and then by id.
     pub(super) index: Rc<Index>,
+    /// Reads the event that an entry of the index points to.
     pub(super) loader: Loader,
     pub(super) gaps: Vec<Gap>,
     pub(super) changes: Changes,
     /// The summaries of the pool whose members were last asked for, which may fill many pages.
     members: RefCell<Option<MemberSummaries>>,
-    /// The positions in the index, sorted by name, once a summary needs that.
+    /// The cache of [`Self::by_name()`].
     by_name: OnceCell<Vec<usize>>,
 }
 
@@ -52,7 +63,46 @@ struct MemberSummaries {
     all: Vec<HistorySummary>,
 }
 
-/// When the period of a question begins, if it says.
+/// What one page is asked to have.
+struct PageRequest<'a> {
+    query: &'a HistoryQuery,
+    /// Whether the asker may see a lock or, for `None`, all locks.
+    sees: &'a dyn Fn(Option<&LockName>) -> bool,
+    /// The period of the query. Unlike the period that the page reports, it is not cut off at the
+    /// present: another daemon's estimate of the clock may be a little ahead, and its latest events
+    /// should still show.
+    period: RangeInclusive<u64>,
+    /// How large the page may be.
+    bytes: usize,
+}
+
+impl PageRequest<'_> {
+    /// Whether the query asks for a lock, and the asker may see it.
+    fn wants_lock(&self, lock: &LockName) -> bool {
+        self.query.lock.as_ref().is_none_or(|wanted| wanted == lock) && (self.sees)(Some(lock))
+    }
+
+    /// The same for a pause or a change of settings, whose `lock` may be a pattern.
+    fn wants_change(&self, change: &HistoryChange) -> bool {
+        let overlaps_period = change.at_ms.max(*self.period.start()) <= ended_ms(change).min(*self.period.end());
+        if !overlaps_period {
+            return false;
+        }
+        match &self.query.lock {
+            Some(lock) => name_pattern::matches(&change.lock, lock.as_str()) && (self.sees)(Some(lock)),
+            // A pattern is no lock name, so its pauses need the right to see all locks.
+            None => (self.sees)(LockName::parse(change.lock.as_bytes()).ok().as_ref()),
+        }
+    }
+
+    /// The time and the id in the cursor. The page has only what sorts before that pair, so the
+    /// first page gets the greatest one.
+    fn cursor(&self) -> (u64, u64) {
+        self.query.last_event().unwrap_or((u64::MAX, u64::MAX))
+    }
+}
+
+/// Returns when the period of a query begins, or `None` if it asks for the whole history.
 pub(super) fn since_ms(query: &HistoryQuery, now_ms: u64) -> Option<u64> {
     query.since_ms.or(query.age_ms.map(|age_ms| now_ms.saturating_sub(age_ms)))
 }
@@ -82,67 +132,55 @@ impl Reading {
         bytes: usize,
         now_ms: u64,
     ) -> HistoryPage {
-        let asked_ms = since_ms(query, now_ms);
-        // The moment from which the history is still there.
-        let kept_ms = self.begins_ms.max(self.pruned_ms);
+        let asked_since_ms = since_ms(query, now_ms);
+        let period = asked_since_ms.unwrap_or(0)..=query.until_ms.unwrap_or(u64::MAX);
+        let request = PageRequest { query, sees, period, bytes };
+
+        // The page reports the part of that period for which there is a history.
         let mut page = HistoryPage::default();
         page.now_ms = now_ms;
         page.until_ms = query.until_ms.unwrap_or(now_ms).min(now_ms);
-        page.since_ms = asked_ms.unwrap_or(0).max(kept_ms).min(page.until_ms);
-        let is_wanted = |lock: &LockName| query.lock.as_ref().is_none_or(|wanted| wanted == lock) && sees(Some(lock));
-        // Unlike the page's period, this one is not cut off at `now_ms`: another daemon's estimate
-        // of the clock may be a little ahead, and its latest events should still show.
-        let asked = asked_ms.unwrap_or(0)..=query.until_ms.unwrap_or(u64::MAX);
+        page.since_ms = asked_since_ms.unwrap_or(0).max(self.kept_since_ms()).min(page.until_ms);
+
         if query.settings {
-            let is_shown = |change: &HistoryChange| match &query.lock {
-                Some(lock) => name_pattern::matches(&change.lock, lock.as_str()) && sees(Some(lock)),
-                // A pattern is no lock name, so its pauses need the right to see all locks.
-                None => sees(LockName::parse(change.lock.as_bytes()).ok().as_ref()),
-            };
-            self.add_changes(query, &asked, &is_shown, bytes, &mut page);
+            self.add_changes(&request, &mut page);
         } else if query.by_member {
-            self.add_members(query, &is_wanted, bytes, &mut page);
+            self.add_members(&request, &mut page);
         } else if query.summary {
-            self.add_summaries(query, &is_wanted, bytes, &mut page);
+            self.add_summaries(&request, &mut page);
         } else {
-            self.add_events(query, &asked, &is_wanted, bytes, &mut page);
+            self.add_events(&request, &mut page);
         }
-        let begins_too_late = match asked_ms {
-            Some(asked_ms) => asked_ms < kept_ms,
-            None => self.pruned_ms > 0,
-        };
-        if begins_too_late {
-            let why = if self.pruned_ms > 0 { ": older parts were deleted to make room (--history-bytes)" } else { "" };
-            page.incomplete.push(format!("the history starts {} ago{why}", span(now_ms.saturating_sub(kept_ms))));
-        }
-        page.incomplete.extend(self.sentences(&asked));
+        page.incomplete.extend(self.describe_late_start(asked_since_ms, now_ms));
+        page.incomplete.extend(self.describe_gaps(&request.period));
         page
     }
 
+    /// The moment from which the history is still there.
+    fn kept_since_ms(&self) -> u64 {
+        self.begins_ms.max(self.pruned_ms)
+    }
+
     /// Fills a page with holds and waits, the latest request first.
-    fn add_events(
-        &self,
-        query: &HistoryQuery,
-        period: &RangeInclusive<u64>,
-        is_wanted: &dyn Fn(&LockName) -> bool,
-        mut bytes: usize,
-        page: &mut HistoryPage,
-    ) {
-        // The cursor: the time and id of the previous page's last event. This page has older ones.
-        let before = query.last_event().unwrap_or((u64::MAX, u64::MAX));
+    fn add_events(&self, request: &PageRequest<'_>, page: &mut HistoryPage) {
+        let cursor = request.cursor();
         let entries = &self.index.entries;
-        let earlier = self.distinct(entries.partition_point(|entry| entry.order() < before));
-        let mut wanted = earlier
+        let end = entries.partition_point(|entry| entry.order() < cursor);
+        let mut wanted = self
+            .distinct(end)
             .rev()
             .map(|position| &entries[position])
-            .filter(|entry| overlaps(entry, period) && is_wanted(&entry.lock));
-        let mut last = before;
+            .filter(|entry| overlaps(entry, &request.period) && request.wants_lock(&entry.lock));
+        let mut bytes = request.bytes;
+        let mut last = cursor;
         while let Some(entry) = wanted.next() {
+            // The size of the stored record stands in for the event's size in the reply.
             let needed = entry.location.bytes as usize;
             if needed > bytes && !page.events.is_empty() {
                 page.next = Some(cursor_text(last));
                 return;
             }
+            // The loader reads ahead. If it cannot read an event, `describe_gaps` reports that.
             let upcoming = wanted.clone().map(|entry| entry.location);
             let Some(mut event) = self.loader.event(entry.id, entry.location, upcoming, bytes) else { continue };
             if needed > HISTORY_EVENT_BYTES_MAX {
@@ -154,27 +192,22 @@ impl Reading {
         }
     }
 
-    /// Returns the positions in the index before `end`, without those of repeated records.
+    /// Returns the positions in the index before `end`. It skips an entry that
+    /// [repeats](IndexEntry::repeats) the one before it.
     fn distinct(&self, end: usize) -> impl DoubleEndedIterator<Item = usize> + Clone {
         let entries = &self.index.entries;
         (0..end).filter(move |position| *position == 0 || !entries[*position].repeats(&entries[*position - 1]))
     }
 
     /// Fills a page with pauses and changes of settings, the latest first.
-    fn add_changes(
-        &self,
-        query: &HistoryQuery,
-        period: &RangeInclusive<u64>,
-        is_shown: &dyn Fn(&HistoryChange) -> bool,
-        mut bytes: usize,
-        page: &mut HistoryPage,
-    ) {
+    fn add_changes(&self, request: &PageRequest<'_>, page: &mut HistoryPage) {
+        let cursor = request.cursor();
         let all = &self.changes.all;
-        let mut last = query.last_event().unwrap_or((u64::MAX, u64::MAX));
-        let earlier = &all[..all.partition_point(|(id, change)| (change.at_ms, *id) < last)];
-        for (id, change) in earlier.iter().rev() {
-            let overlaps_period = change.at_ms.max(*period.start()) <= ended_ms(change).min(*period.end());
-            if !overlaps_period || !is_shown(change) {
+        let end = all.partition_point(|(id, change)| (change.at_ms, *id) < cursor);
+        let mut bytes = request.bytes;
+        let mut last = cursor;
+        for (id, change) in all[..end].iter().rev() {
+            if !request.wants_change(change) {
                 continue;
             }
             if !push_within(&mut page.changes, change.clone(), &mut bytes) {
@@ -186,6 +219,9 @@ impl Reading {
     }
 
     /// Returns the positions in the index, sorted by name and then by the time of the request.
+    ///
+    /// If the entries of the index are for the locks `b, a, b, a`, this is `[1, 3, 0, 2]`. The
+    /// events of `a` are then the range `0..2` of this list, and those of `b` are `2..4`.
     fn by_name(&self) -> &[usize] {
         self.by_name.get_or_init(|| {
             let entries = &self.index.entries;
@@ -196,49 +232,49 @@ impl Reading {
         })
     }
 
-    /// Returns each name from `first` on, with the range that its events have in [`Self::by_name`].
+    /// Returns each name from `first` on, with the range of its events in [`Self::by_name()`].
     fn names_from(&self, first: &str) -> impl Iterator<Item = (&LockName, Range<usize>)> {
         let name_at = move |position: usize| &*self.index.entries[position].lock;
-        let mut end = self.by_name().partition_point(|position| name_at(*position).as_str() < first);
-        self.by_name()[end..].chunk_by(move |one, other| name_at(*one) == name_at(*other)).map(move |positions| {
-            let start = end;
-            end += positions.len();
-            (name_at(positions[0]), start..end)
+        let by_name = self.by_name();
+        let mut next_start = by_name.partition_point(|position| name_at(*position).as_str() < first);
+        let groups = by_name[next_start..].chunk_by(move |one, other| name_at(*one) == name_at(*other));
+        groups.map(move |group| {
+            let range = next_start..next_start + group.len();
+            next_start = range.end;
+            (name_at(group[0]), range)
         })
     }
 
-    /// Loads the events in a range of [`Self::by_name`] for which `is_needed` holds. The loader
-    /// reads ahead beyond that range, into the following names for which `is_wanted` holds.
+    /// Loads the events in a range of [`Self::by_name()`] for which `is_needed` holds.
     fn events_in(
         &self,
-        part: Range<usize>,
+        range: Range<usize>,
         is_needed: impl Fn(&IndexEntry) -> bool,
-        is_wanted: &dyn Fn(&LockName) -> bool,
+        request: &PageRequest<'_>,
     ) -> impl Iterator<Item = HistoryEvent> {
-        part.filter_map(move |start| {
+        range.filter_map(move |start| {
             let mut entries = self.by_name()[start..].iter().map(|position| &self.index.entries[*position]);
-            let entry = entries.next().filter(|entry| is_needed(entry))?;
-            let upcoming = entries.filter(|entry| is_needed(entry) && is_wanted(&entry.lock));
+            let entry = entries.next()?;
+            if !is_needed(entry) {
+                return None;
+            }
+            // The loader reads ahead beyond the range, since the page goes on with those names.
+            let upcoming = entries.filter(|entry| is_needed(entry) && request.wants_lock(&entry.lock));
             self.loader.event(entry.id, entry.location, upcoming.map(|entry| entry.location), BATCH_BYTES_MAX)
         })
     }
 
     /// Fills a page with a summary of each name, in the order of the names.
-    fn add_summaries(
-        &self,
-        query: &HistoryQuery,
-        is_wanted: &dyn Fn(&LockName) -> bool,
-        mut bytes: usize,
-        page: &mut HistoryPage,
-    ) {
-        let after = query.after.as_deref().unwrap_or_default();
+    fn add_summaries(&self, request: &PageRequest<'_>, page: &mut HistoryPage) {
+        let after = request.query.after.as_deref().unwrap_or_default();
         let period = &(page.since_ms..=page.until_ms);
-        for (lock, part) in self.names_from(after) {
-            if lock.as_str() == after || !is_wanted(lock) {
+        let mut bytes = request.bytes;
+        for (lock, range) in self.names_from(after) {
+            if lock.as_str() == after || !request.wants_lock(lock) {
                 continue;
             }
             let subject = Subject { lock: lock.as_str(), changes: &self.changes, period, now_ms: page.now_ms };
-            let events = self.events_in(part, |entry| overlaps(entry, period), is_wanted);
+            let events = self.events_in(range, |entry| overlaps(entry, period), request);
             let Some(summary) = subject.summary(events) else { continue };
             if !push_within(&mut page.summaries, summary, &mut bytes) {
                 page.next = page.summaries.last().map(|last| last.lock.clone());
@@ -248,31 +284,29 @@ impl Reading {
     }
 
     /// Fills a page with a summary of each member, in the order of pools and then of members.
-    fn add_members(
-        &self,
-        query: &HistoryQuery,
-        is_wanted: &dyn Fn(&LockName) -> bool,
-        mut bytes: usize,
-        page: &mut HistoryPage,
-    ) {
-        // The pool and the hexadecimal name of the member with which the previous page ended.
-        let after = query.last_member().unwrap_or_default();
+    fn add_members(&self, request: &PageRequest<'_>, page: &mut HistoryPage) {
+        let (after_pool, after_member) = request.query.last_member().unwrap_or_default();
         let period = &(page.since_ms..=page.until_ms);
+        let mut bytes = request.bytes;
         let mut cache = self.members.borrow_mut();
-        for (pool, part) in self.pools_from(after.0) {
-            if !is_wanted(&pool) {
+        for (pool, range) in self.pools_from(after_pool) {
+            if !request.wants_lock(&pool) {
                 continue;
             }
+            // All members of a pool are summed up at once, and kept for the following pages.
             if cache.as_ref().is_some_and(|cached| cached.pool != pool || cached.period != *period) {
                 *cache = None;
             }
             let MemberSummaries { all, .. } = cache.get_or_insert_with(|| {
                 let subject = Subject { lock: pool.as_str(), changes: &self.changes, period, now_ms: page.now_ms };
                 let is_needed = |entry: &IndexEntry| entry.has_members && overlaps(entry, period);
-                let all = subject.by_member(self.events_in(part, is_needed, is_wanted));
+                let all = subject.by_member(self.events_in(range, is_needed, request));
                 MemberSummaries { pool: pool.clone(), period: period.clone(), all }
             });
-            let start = all.partition_point(|summary| (pool.as_str(), member_in_hex(summary).as_str()) <= after);
+            // Skip the members that earlier pages had. Hexadecimal names sort like the plain ones.
+            let start = all.partition_point(|summary| {
+                (pool.as_str(), member_in_hex(summary).as_str()) <= (after_pool, after_member)
+            });
             for summary in &all[start..] {
                 if !push_within(&mut page.summaries, summary.clone(), &mut bytes) {
                     page.next = page.summaries.last().map(|last| format!("{}.{}", last.lock, member_in_hex(last)));
@@ -282,7 +316,8 @@ impl Reading {
         }
     }
 
-    /// Like [`Self::names_from`], but also with the pools that have members and no events.
+    /// Like [`Self::names_from`], but a pool that has members and no events is included too, with
+    /// an empty range.
     fn pools_from(&self, first: &str) -> BTreeMap<LockName, Range<usize>> {
         let mut names = BTreeMap::new();
         for pool in self.changes.settings.iter() {
@@ -293,14 +328,29 @@ impl Reading {
                 names.insert(name, 0..0);
             }
         }
-        for (name, part) in self.names_from(first) {
-            names.insert(name.clone(), part);
+        for (name, range) in self.names_from(first) {
+            names.insert(name.clone(), range);
         }
         names
     }
 
-    /// What may be missing in a period: a sentence for each cause.
-    fn sentences(&self, period: &RangeInclusive<u64>) -> Vec<String> {
+    /// Returns a warning if the history does not reach as far back as a query asks.
+    fn describe_late_start(&self, asked_since_ms: Option<u64>, now_ms: u64) -> Option<String> {
+        let was_pruned = self.pruned_ms > 0;
+        let starts_too_late = match asked_since_ms {
+            Some(asked_since_ms) => asked_since_ms < self.kept_since_ms(),
+            None => was_pruned,
+        };
+        if !starts_too_late {
+            return None;
+        }
+        let why = if was_pruned { ": older parts were deleted to make room (--history-bytes)" } else { "" };
+        Some(format!("the history starts {} ago{why}", duration_text(now_ms.saturating_sub(self.kept_since_ms()))))
+    }
+
+    /// Returns a warning for each cause of the gaps in a period. Events that could not be loaded
+    /// for this page count as a gap too.
+    fn describe_gaps(&self, period: &RangeInclusive<u64>) -> Vec<String> {
         let mut nodes: BTreeMap<GapCause, BTreeSet<&str>> = BTreeMap::new();
         for gap in self.gaps.iter().filter(|gap| gap.from_ms <= *period.end() && gap.until_ms >= *period.start()) {
             nodes.entry(gap.cause).or_default().insert(&gap.node);
@@ -308,7 +358,7 @@ impl Reading {
         if self.loader.take_missed() {
             nodes.entry(GapCause::Unread).or_default();
         }
-        nodes.into_iter().map(|(cause, nodes)| sentence(cause, &nodes)).collect()
+        nodes.into_iter().map(|(cause, nodes)| describe_gap(cause, &nodes)).collect()
     }
 }
 
@@ -322,7 +372,8 @@ fn member_in_hex(summary: &HistorySummary) -> String {
     HEXLOWER.encode(summary.member.as_deref().unwrap_or_default().as_bytes())
 }
 
-/// Adds an item to a page, if it is the first or fits the `bytes` that are left.
+/// Adds an item to a page if it fits the `bytes` that are left, and returns whether it did. The
+/// first item is always added, so that every page makes progress.
 fn push_within<T: Serialize>(items: &mut Vec<T>, item: T, bytes: &mut usize) -> bool {
     let needed = serde_json::to_vec(&item).expect("it is plain text and numbers").len() + 1;
     let fits = needed <= *bytes || items.is_empty();
@@ -347,7 +398,8 @@ fn overlaps(entry: &IndexEntry, period: &RangeInclusive<u64>) -> bool {
     entry.asked_at_ms <= *period.end() && entry.ended_at_ms >= *period.start() && !period.is_empty()
 }
 
-fn sentence(cause: GapCause, nodes: &BTreeSet<&str>) -> String {
+/// Words the warning for the gaps of one cause, on the hosts `nodes`.
+fn describe_gap(cause: GapCause, nodes: &BTreeSet<&str>) -> String {
     let printable =
         |node: &&str| node.chars().filter(|c| !c.is_control()).take(HELLO_HOST_BYTES_MAX).collect::<String>();
     let mut named: Vec<String> = nodes.iter().take(NODES_MAX).map(printable).collect();
@@ -365,8 +417,8 @@ fn sentence(cause: GapCause, nodes: &BTreeSet<&str>) -> String {
     }
 }
 
-/// A duration in its largest unit that leaves at least two of them.
-fn span(ms: u64) -> String {
+/// Formats a duration in whole units, such as `119 s` or `2 min`. A larger unit is used from 2 on.
+fn duration_text(ms: u64) -> String {
     match ms / 1000 {
         seconds @ ..120 => format!("{seconds} s"),
         seconds @ ..7200 => format!("{} min", seconds / 60),
