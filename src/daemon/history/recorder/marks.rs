@@ -1,9 +1,16 @@
-//! [`Marks`]: what a session knows of a hold or a wait and the engine does not. The history takes
-//! the mark when the engine reports the end.
+//! [`Marks`]: notes about holds and waits, with facts that the history needs and the engine does
+//! not know. The daemon sets a [`Mark`] when it learns such a fact. The recorder takes the mark
+//! when the engine reports the end of that hold or wait, and corrects the event by it.
 //!
-//! A mark says that a job has failed, that a newer request has replaced this one, or that this one
-//! has *inherited* the place in the queue of a request that it replaced. In the last case the
-//! engine dates the wait from the older request, so the history has to shorten it.
+//! | set by | fact | correction |
+//! |---|---|---|
+//! | [`Marks::failed`] | the holder's job exited with a status other than 0 | the hold is recorded even if it was short |
+//! | [`Marks::replaced`] | a newer request has replaced this one | the wait ends as "replaced", and is recorded even if it was short |
+//! | [`Marks::inherits`] | this request has taken the place in the queue of one that it replaced | the wait is shortened |
+//!
+//! For example, A asks at 10:00. B replaces A at 10:05, and is granted the lock at 10:07. To give B
+//! the place of A, the engine dates B's request back to 10:00, so it reports a wait of 7 minutes.
+//! B's mark has 10:05, so 5 minutes are *inherited*, and the history shows a wait of 2.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -19,13 +26,14 @@ use distrilock_protocol::name::LockName;
 /// Into how many buckets the names are hashed, for [`Marks::may_have`].
 const BUCKETS: usize = 32;
 
-/// What a session has noted about its hold of one name, or its wait for it.
+/// The note about one session's [`Claim`] on one name: its hold, or its wait. The default says
+/// nothing. Times are on this process's clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Mark {
     /// When it was last set.
-    at_ms: u64,
-    /// When the request came, if it has inherited an earlier place in the queue.
-    asked_ms: Option<u64>,
+    updated_ms: u64,
+    /// When the request really came, if it has inherited an earlier place in the queue.
+    arrived_ms: Option<u64>,
     /// A newer request has replaced it.
     pub(super) is_replaced: bool,
     /// Its job has reported a status other than 0.
@@ -35,8 +43,10 @@ pub(crate) struct Mark {
 impl Mark {
     /// Takes the inherited part out of a claim's wait, and returns its length in milliseconds.
     pub(crate) fn remove_inherited_wait(&self, claim: &mut Claim, is_held: bool) -> u64 {
-        // Without `asked_ms`, nothing was inherited, and this is 0.
-        let inherited_ms = self.asked_ms.unwrap_or(0).saturating_sub(began_ms(claim));
+        let inherited_ms = match self.arrived_ms {
+            Some(arrived_ms) => arrived_ms.saturating_sub(wait_began_ms(claim)),
+            None => 0,
+        };
         // A holder's `since` is its grant, and a waiter's is the beginning of its wait.
         if is_held {
             claim.waited = claim.waited.saturating_sub(Millis(inherited_ms));
@@ -48,70 +58,78 @@ impl Mark {
 }
 
 /// Returns when a claim's wait began, including any part that it has inherited.
-fn began_ms(claim: &Claim) -> u64 {
+fn wait_began_ms(claim: &Claim) -> u64 {
     (claim.since - claim.waited).0
 }
 
 /// The marks of all sessions.
+///
+/// A mark can be set just after its claim has ended. Nothing takes it then, and it stays behind as
+/// a *stale* mark, under the key that the session's next claim on that name will have.
 #[derive(Debug, Default)]
 pub(crate) struct Marks {
     marks: Mutex<BTreeMap<(SessionId, LockName), Mark>>,
-    /// How many marks the names of each bucket have, so that other locks do not need the mutex.
-    counts: [AtomicU32; BUCKETS],
+    /// How many marks the names of each bucket have. Every grant and release asks for its mark, and
+    /// nearly none has one. A count of 0 answers that without the mutex.
+    bucket_counts: [AtomicU32; BUCKETS],
 }
 
 impl Marks {
     /// Records that a request, which has just come, takes the place of one that it replaces.
     pub(crate) fn inherits(&self, name: &LockName, session: SessionId) {
         self.set(name, session, |mark| {
-            *mark = Mark { asked_ms: mark.asked_ms.or(Some(now_ms())), ..Mark::default() };
+            // If the request inherits more than once, the first time is its arrival.
+            mark.arrived_ms = mark.arrived_ms.or(Some(now_ms()));
+            mark.is_replaced = false;
+            mark.has_failed = false;
         });
     }
 
+    /// Records that a newer request has replaced this session's request.
     pub(crate) fn replaced(&self, name: &LockName, session: SessionId) {
         self.set(name, session, |mark| mark.is_replaced = true);
     }
 
+    /// Records that this holder's job has failed.
     pub(super) fn failed(&self, name: &LockName, session: SessionId) {
         self.set(name, session, |mark| {
             mark.has_failed = true;
-            // A request whose job has run was not replaced. That mark is left over from an earlier
-            // request, and would pass for this one's now that its time is renewed.
+            // A request whose job has run was not replaced, so this flag can only be stale.
             mark.is_replaced = false;
         });
     }
 
+    /// Changes a mark, which is created if there is none, and stamps it with the time.
     fn set(&self, name: &LockName, session: SessionId, change: impl FnOnce(&mut Mark)) {
         let mut marks = locked(&self.marks);
         let mark = marks.entry((session, name.clone())).or_insert_with(|| {
-            self.count(name).fetch_add(1, Ordering::Relaxed);
+            self.bucket_count(name).fetch_add(1, Ordering::Relaxed);
             Mark::default()
         });
         change(mark);
-        mark.at_ms = now_ms();
-        // A mark that is set just after its claim's end is never taken, so their number needs a
-        // limit. The mark of the oldest session goes.
+        mark.updated_ms = now_ms();
+        // Stale marks must not pile up. The first key is that of the oldest session.
         if marks.len() > HISTORY_OPEN_MAX
-            && let Some(((_, name), _)) = marks.pop_first()
+            && let Some(((_, evicted_name), _)) = marks.pop_first()
         {
-            self.count(&name).fetch_sub(1, Ordering::Relaxed);
+            self.bucket_count(&evicted_name).fetch_sub(1, Ordering::Relaxed);
         }
     }
 
     /// Returns the counter of a name's bucket. The hash is cheap, since every grant computes it.
     #[inline]
-    fn count(&self, name: &LockName) -> &AtomicU32 {
+    fn bucket_count(&self, name: &LockName) -> &AtomicU32 {
         let bytes = name.as_str().as_bytes();
-        &self.counts[(bytes.len() + bytes.last().copied().map_or(0, usize::from)) % BUCKETS]
+        &self.bucket_counts[(bytes.len() + bytes.last().copied().map_or(0, usize::from)) % BUCKETS]
     }
 
     /// Whether any claim on a name may have a mark.
     #[inline]
     pub(super) fn may_have(&self, name: &LockName) -> bool {
-        self.count(name).load(Ordering::Relaxed) > 0
+        self.bucket_count(name).load(Ordering::Relaxed) > 0
     }
 
-    /// Returns the mark of a claim that goes on.
+    /// Returns the mark of a claim that has not ended, and leaves it in place.
     pub(crate) fn of(&self, name: &LockName, claim: &Claim) -> Mark {
         if !self.may_have(name) {
             return Mark::default();
@@ -121,10 +139,11 @@ impl Marks {
 
     /// Removes and returns the mark of a claim that has ended.
     pub(super) fn take(&self, name: &LockName, claim: &Claim) -> Mark {
-        let mark = locked(&self.marks).remove(&(claim.session, name.clone()));
-        self.count(name).fetch_sub(mark.is_some().into(), Ordering::Relaxed);
-        // An older mark is left over from an earlier claim of the same session.
-        mark.filter(|mark| mark.at_ms >= began_ms(claim)).unwrap_or_default()
+        let removed = locked(&self.marks).remove(&(claim.session, name.clone()));
+        let Some(mark) = removed else { return Mark::default() };
+        self.bucket_count(name).fetch_sub(1, Ordering::Relaxed);
+        let is_stale = mark.updated_ms < wait_began_ms(claim);
+        if is_stale { Mark::default() } else { mark }
     }
 }
 

@@ -38,8 +38,8 @@ use recorded_event::RecordedEvent;
 /// Passes events to the sinks. Each kind has its own rate limit, so that none hides another.
 #[derive(Debug)]
 pub(crate) struct History {
-    /// The shortest hold or wait that is logged; `u64::MAX` turns logging off.
-    from_ms: u64,
+    /// The shortest hold or wait that is logged, or [`LOGGING_OFF`].
+    log_from_ms: u64,
     granted: Throttle,
     ended: Throttle,
     gave_up: Throttle,
@@ -66,6 +66,9 @@ struct Deferred {
 /// An event that has passed the rate limit, and how many were dropped since the previous one.
 pub(crate) type Admitted = (Arc<RecordedEvent>, u64);
 
+/// The threshold of `--audit off`, which no hold or wait reaches.
+const LOGGING_OFF: u64 = u64::MAX;
+
 /// How many events are logged without yielding.
 const BATCH_MAX: usize = 16;
 
@@ -73,7 +76,7 @@ impl History {
     pub(crate) fn new(audit: Audit) -> Self {
         let budget = || Throttle::new(HISTORY_PER_MINUTE_MAX);
         Self {
-            from_ms: audit.threshold_ms(),
+            log_from_ms: audit.threshold_ms(),
             granted: budget(),
             ended: budget(),
             gave_up: budget(),
@@ -100,7 +103,8 @@ impl History {
         if self.marks.may_have(name) {
             return self.record_marked(name, lock_event, claim(), describe);
         }
-        if !reaches(&lock_event, self.from_ms.min(HISTORY_FROM_MS)) {
+        // The usual case: the event is too short for the journal and for the lock directory.
+        if !reaches(&lock_event, self.log_from_ms.min(HISTORY_FROM_MS)) {
             return None;
         }
         self.distribute(name, lock_event, Mark::default(), claim, describe)
@@ -130,6 +134,7 @@ impl History {
         }
         let is_held = !matches!(lock_event, LockEvent::GaveUp { .. });
         let inherited_ms = mark.remove_inherited_wait(&mut claim, is_held);
+        // The event has its own copy of the wait, whichever kind it is.
         let (LockEvent::Granted { waited } | LockEvent::Ended { waited, .. } | LockEvent::GaveUp { waited, .. }) =
             &mut lock_event;
         *waited = waited.saturating_sub(Millis(inherited_ms));
@@ -173,7 +178,7 @@ impl History {
                 None => self.backlog.miss(),
             }
         }
-        if !reaches(&lock_event, self.from_ms) {
+        if !reaches(&lock_event, self.log_from_ms) {
             return None;
         }
         let Some(missed) = throttle.pass() else {
@@ -189,7 +194,7 @@ impl History {
     pub(crate) fn record_orphan(&self, event: RecordedEvent) {
         let event = Arc::new(event);
         self.backlog.add(|| Arc::clone(&event));
-        if self.from_ms != u64::MAX {
+        if self.log_from_ms != LOGGING_OFF {
             let Some(missed) = self.ended.pass() else { return self.recent.miss() };
             self.write((event, missed));
         }
@@ -200,11 +205,11 @@ impl History {
     #[must_use]
     pub(crate) fn log(&self, events: Vec<Admitted>) -> bool {
         let mut deferred = locked(&self.deferred);
-        let is_busy = deferred.is_busy;
-        if is_busy || events.len() > BATCH_MAX {
+        let was_busy = deferred.is_busy;
+        if was_busy || events.len() > BATCH_MAX {
             deferred.events.extend(events);
             deferred.is_busy = true;
-            return !is_busy;
+            return !was_busy;
         }
         drop(deferred);
         events.into_iter().for_each(|event| self.write(event));
@@ -280,12 +285,12 @@ impl History {
 
 /// Whether a hold or a wait took at least `from_ms`. The end of a hold also counts if the wait for
 /// it did, so that every logged grant has its end. A loss counts however short the hold was, unless
-/// `from_ms` is `u64::MAX`, which turns logging off.
+/// `from_ms` is [`LOGGING_OFF`].
 #[inline]
 fn reaches(lock_event: &LockEvent, from_ms: u64) -> bool {
     match *lock_event {
         LockEvent::Granted { waited } | LockEvent::GaveUp { waited, .. } => waited.0 >= from_ms,
-        LockEvent::Ended { end: HoldEnd::Lost(_), .. } => from_ms != u64::MAX,
+        LockEvent::Ended { end: HoldEnd::Lost(_), .. } => from_ms != LOGGING_OFF,
         LockEvent::Ended { held_for, waited, .. } => held_for.max(waited).0 >= from_ms,
     }
 }
@@ -299,7 +304,7 @@ fn log_event(event: &RecordedEvent) {
     // What names a holder that has not introduced itself.
     let fallback = if orphan.is_some() { session.as_str() } else { peer.unwrap_or("unknown") };
     if orphan.is_some() {
-        // A board does not show where a session has connected from.
+        // The event was made from a board, which does not show where a session has connected from.
         peer = None;
     } else {
         peer = Some(peer.unwrap_or(""));
