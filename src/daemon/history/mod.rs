@@ -147,9 +147,12 @@ pub(crate) struct DirectoryHistory {
     started_ms: u64,
     reader: Arc<Worker<HistoryAnswer, HistoryQuestion>>,
     state: Mutex<WriterState>,
+    /// Signals a change of `state`.
     changed: Condvar,
 }
 
+/// How the reader's thread asks the writer's for a round, and learns that it is over. The reader
+/// sets `awaited` to the next round, and waits until `finished` has reached it.
 #[derive(Debug, Default)]
 struct WriterState {
     /// How many rounds the writer has begun.
@@ -235,13 +238,13 @@ impl DirectoryHistory {
         let sources = Sources { locks, history: &telemetry.history, peers, node, started_ms: *started_ms };
         let mut writer = Writer::new(sources, *bytes);
         let every = Duration::from_millis(HISTORY_EVERY_MS);
-        let mut earliest = Instant::now();
+        let mut pause_end = Instant::now();
         loop {
-            let due = earliest.max(Instant::now() + every);
-            // First wait until a round is due or asked for, and then until the delay after the last
-            // round is over. In this order, an idle daemon wakes only once for each round.
+            let due = pause_end.max(Instant::now() + every);
+            // First wait until a round is due or asked for, and then for what is left of the pause
+            // after the last round. In this order, an idle daemon wakes only once for each round.
             drop(self.wait(due, |state| state.closing.is_some() || state.awaited > state.begun));
-            let mut state = self.wait(earliest, |state| state.closing.is_some());
+            let mut state = self.wait(pause_end, |state| state.closing.is_some());
             let closing = state.closing.take();
             state.begun += 1;
             drop(state);
@@ -251,13 +254,14 @@ impl DirectoryHistory {
             if closing.is_some() {
                 return;
             }
-            let delay = match written {
+            let pause = match written {
                 // There was nothing to write, so a question need not wait a second for its round.
                 Ok(false) => begun.elapsed().saturating_mul(BOARD_PAUSE_FACTOR).min(every),
+                // It has written, which it does once a second at most.
                 Ok(true) => every,
                 Err(_) => Duration::from_millis(HISTORY_RETRY_MS),
             };
-            earliest = Instant::now() + delay;
+            pause_end = Instant::now() + pause;
         }
     }
 
@@ -312,9 +316,9 @@ impl DirectoryHistory {
     ) -> io::Result<(&'a Reading, i64)> {
         let lock_dir = &self.locks.storage.lock_dir;
         let ahead_ms = self.peers.server_clock.rough_ahead_ms(lock_dir)?;
-        let at = |here_ms: u64| here_ms.saturating_add_signed(ahead_ms);
+        let directory_now_ms = || now_ms().saturating_add_signed(ahead_ms);
         // The earliest time that any query asks for; 0 if one asks for everything.
-        let asked_ms = queries.iter().map(|query| since_ms(query, at(now_ms())).unwrap_or(0)).min().unwrap_or(0);
+        let asked_ms = queries.iter().map(|query| since_ms(query, directory_now_ms()).unwrap_or(0)).min().unwrap_or(0);
         let are_further_pages = queries.iter().all(|query| query.after.is_some());
         if let Some(known) = reading.take_if(|known| are_further_pages && known.since_ms <= asked_ms) {
             return Ok((reading.insert(known), ahead_ms));
@@ -331,6 +335,15 @@ impl DirectoryHistory {
             needed_ms = longer.needed_ms;
         }
 
+        let mut new = self.read_since(reader, since_ms, ahead_ms)?;
+        new.needed_ms = needed_ms;
+        Ok((reading.insert(new), ahead_ms))
+    }
+
+    /// Has the writer bring this daemon's segment up to date, and then reads all segments back to
+    /// `since_ms`. That time is on the directory's clock, which is `ahead_ms` ahead.
+    fn read_since(&self, reader: &mut Reader, since_ms: u64, ahead_ms: i64) -> io::Result<Reading> {
+        let at = |here_ms: u64| here_ms.saturating_add_signed(ahead_ms);
         // Take the settings before the writer's round. A pause that they lack has then ended before
         // the round, which records that end.
         let settings = self.locks.name_settings.current();
@@ -339,8 +352,7 @@ impl DirectoryHistory {
         // larger bound than this one.
         let bytes_max = self.bytes.max(HISTORY_BYTES).saturating_mul(2);
         let scope = Scope { since_ms, now_ms: at(now_ms()), started_ms: at(self.started_ms), bytes_max };
-        let mut new = reader.read(lock_dir, scope)?;
-        new.needed_ms = needed_ms;
+        let mut new = reader.read(&self.locks.storage.lock_dir, scope)?;
         let ahead_of_wall_ms = Encoder { node: &self.node, ahead_ms, settings: &settings }.ahead_of_wall_ms();
         new.changes = Changes::join(reader.segments(), settings, ahead_of_wall_ms, scope.now_ms);
 
@@ -352,7 +364,7 @@ impl DirectoryHistory {
         if self.bytes == 0 {
             new.gaps.push(gap(self.started_ms, GapCause::Off));
         }
-        Ok((reading.insert(new), ahead_ms))
+        Ok(new)
     }
 
     /// Waits until all that has happened at this daemon is written. Returns since when that fails,

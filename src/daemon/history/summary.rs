@@ -1,7 +1,11 @@
 //! [`Subject`]: sums up how a name, or each member of a pool, was used in a period.
 //!
 //! Runs, waits and users are counted here. For the busy and the paused share of the time, each
-//! hold, pause and change of size goes to a [`Usage`].
+//! hold, pause and change of size goes to a [`Usage`]. `reading` is the caller.
+//!
+//! A lock's *size* is how many slots or members it has; a plain lock has 1. A member is *absent*
+//! before it joins its pool and after it leaves. Pauses and absences have `u64::MAX` as their end
+//! while they go on.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
@@ -65,6 +69,7 @@ impl Subject<'_> {
     /// Sums up the events that overlap the period, if there are any. They come in the order of
     /// their requests.
     pub(super) fn summary(&self, events: impl Iterator<Item = HistoryEvent>) -> Option<HistorySummary> {
+        // A skipped request was refused for its host, so it neither held nor waited.
         let mut events = events.filter(|event| !event.is_skipped()).peekable();
         events.peek()?;
         let mut tally = Tally::default();
@@ -75,18 +80,20 @@ impl Subject<'_> {
         let mut last_hold_had_slots = false;
         for event in events {
             is_pool |= event.mode == "pool";
-            let count = count_of(&event);
-            let Some(held) = self.add(&event, count, &mut tally) else { continue };
+            let count = slots_held(&event);
+            let Some(held) = self.add_event(&event, count, &mut tally) else { continue };
             last_hold_had_slots = count.is_some();
             if let Some(size) = event.slots {
                 sized_holds.push(SizedHold { held, size });
             }
+            // While a paused member is still held, its pause keeps no slot idle.
             for number in event.members.iter().filter_map(|member| paused_members.get(member.as_str())) {
                 tally.usage.add(Span::MemberTaken(*number), held.from_ms, held.until_ms);
             }
         }
         // Only pools have their size in the settings, so only their changes count.
-        let has_size = add_sizes(if is_pool { &changes[..] } else { &[] }, sized_holds, &mut tally.usage);
+        let pool_changes = if is_pool { &changes[..] } else { &[] };
+        let has_size = add_sizes(pool_changes, sized_holds, &mut tally.usage);
         let mut summary = self.finish(tally);
         // A name that was last held as a whole shows no size, even if it had slots before.
         let shows_size = has_size && (last_hold_had_slots || is_pool);
@@ -107,7 +114,7 @@ impl Subject<'_> {
             present.map(|(name, _)| ((*name).into(), Tally::default())).collect();
         for event in events {
             for member in &event.members {
-                self.add(&event, None, tallies.entry(member.clone()).or_default());
+                self.add_event(&event, None, tallies.entry(member.clone()).or_default());
             }
         }
         // By member. The pauses of the whole pool are under `None`.
@@ -193,13 +200,15 @@ impl Subject<'_> {
 
     /// Adds an event to a tally. It had `count` slots, or the whole lock for `None`. Returns the
     /// time of its hold, or `None` if it was not granted by the end of the period.
-    fn add(&self, event: &HistoryEvent, count: Option<u32>, tally: &mut Tally) -> Option<Interval> {
+    fn add_event(&self, event: &HistoryEvent, count: Option<u32>, tally: &mut Tally) -> Option<Interval> {
         let Tally { summary, waits, users, usage } = tally;
         let ended_ms = event.ended_at_ms.unwrap_or(self.now_ms);
         let waited_ms = event.granted_at_ms.unwrap_or(ended_ms).saturating_sub(event.asked_at_ms);
         summary.wait_max_ms = summary.wait_max_ms.max(waited_ms);
         summary.replaced += u64::from(event.replaced);
         summary.gave_up += u64::from(event.granted_at_ms.is_none() && event.ended_at_ms.is_some());
+
+        // The rest is about holds. Only the part of a hold within the period counts as held.
         let granted_ms = event.granted_at_ms.filter(|granted_ms| granted_ms <= self.period.end())?;
         let held_ms = ended_ms.min(*self.period.end()).saturating_sub(granted_ms.max(*self.period.start()));
         usage.add(count.map_or(Span::Whole, Span::Slots), granted_ms, ended_ms);
@@ -227,8 +236,10 @@ impl Subject<'_> {
 }
 
 /// Tells `usage` the lock's size over time, and returns whether any size is known; if not, it is 1.
-/// Recorded changes count first. Locks with slots and release 0.4 record none, so the size in each
-/// hold's record counts too, unless a change is close to that hold.
+///
+/// There are two sources. Recorded `changes` of a pool's size are exact. But locks with slots and
+/// daemons of release 0.4 record none, so the size in each hold's record counts too, from that
+/// hold's beginning. A hold that is close to a recorded change is ignored ([`SIZE_LAG_MS`]).
 fn add_sizes(changes: &[&HistoryChange], mut holds: Vec<SizedHold>, usage: &mut Usage) -> bool {
     let mut resizes = Vec::new();
     for change in changes {
@@ -242,6 +253,7 @@ fn add_sizes(changes: &[&HistoryChange], mut holds: Vec<SizedHold>, usage: &mut 
     for SizedHold { held, size } in holds {
         resizes.push(Resize { at_ms: held.from_ms, before: size, after: size });
     }
+    // Until the first of these, the lock had the size that this one started from.
     let first_size = resizes.iter().min_by_key(|resize| resize.at_ms).map(|resize| resize.before);
     usage.resize(0, first_size.unwrap_or(1));
     for resize in resizes {
@@ -257,7 +269,7 @@ fn is_near_resize(held: Interval, resizes: &[Resize]) -> bool {
 }
 
 /// Returns how many slots or members a hold had, unless it had the whole lock.
-fn count_of(event: &HistoryEvent) -> Option<u32> {
+fn slots_held(event: &HistoryEvent) -> Option<u32> {
     // A hold of slots lists them in place of a `take`.
     if event.take.is_none() && event.slots.is_some() {
         return u32::try_from(event.taken.len().max(event.members.len())).ok();

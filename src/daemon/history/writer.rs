@@ -80,12 +80,13 @@ struct ReportedStatus {
     at_ms: u64,
 }
 
-/// Whether a status belongs to a hold, and not to an earlier one of the same session that was too
-/// short to be recorded. A failure is recorded however short its hold is.
+/// Whether an exit `status`, which a session reported at `reported_ms`, belongs to its hold that
+/// began at `since_ms` and lasted `held_ms`. It may instead be left from an earlier hold of the
+/// same lock, which was too short to be recorded.
 fn is_of_hold(status: u8, reported_ms: u64, since_ms: u64, held_ms: u64) -> bool {
-    // Times have whole milliseconds, so a status from the very millisecond of the grant is
-    // ambiguous. A job reports at its end, so if this hold was long, a success then belongs to the
-    // previous one. A failure would have been recorded with its own hold.
+    // Times have whole milliseconds, so a report in the very millisecond of the grant may have come
+    // before it. A job reports at its end, so if this hold was long, the report is not its own.
+    // Only a success can be left over: a failure is recorded with its hold, however short that is.
     let ends_earlier_hold = reported_ms == since_ms && status == 0 && held_ms >= HISTORY_FROM_MS;
     reported_ms >= since_ms && !ends_earlier_hold
 }
@@ -111,7 +112,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Writes what is new, and returns whether there was anything.
+    /// Writes what is new, and returns whether there was anything. `closing` is set in the last
+    /// round of the process, and says why that ends.
     ///
     /// # Errors
     /// If it cannot be written. The next round tries again.
@@ -151,16 +153,13 @@ impl<'a> Writer<'a> {
         };
         let settings = locks.name_settings.current();
         let encoder = Encoder { node, ahead_ms, settings: &settings };
-        let ended = self.add_endings(&encoder, backlog.take());
-        if let Some(scan) = scan {
-            self.reconcile(&encoder, scan, &ended);
-        }
-        self.add_settings(&encoder);
+        self.collect(&encoder, scan);
         if is_last && backlog.next_of_settings().is_some() {
             // There is no next round for the changes that had no room.
             self.note_missed();
         }
         self.last_round_ms = now_ms;
+        // The backlog may have had nothing that makes a record, such as only exit statuses.
         if !must_write && !self.is_behind() && !self.ongoing.has_unwritten_events() {
             return Ok(false);
         }
@@ -171,6 +170,16 @@ impl<'a> Writer<'a> {
         self.ongoing.mark_written();
         self.pending = Pending::default();
         Ok(true)
+    }
+
+    /// Turns the backlog into pending lines, and updates [`Ongoing`] by this round's `scan`.
+    fn collect(&mut self, encoder: &Encoder<'_>, scan: Option<Scan>) {
+        let endings = self.sources.history.backlog.take();
+        let ended = self.add_endings(encoder, endings);
+        if let Some(scan) = scan {
+            self.reconcile(encoder, scan, &ended);
+        }
+        self.add_settings(encoder);
     }
 
     /// Whether there are ends, changes or gaps that the segment lacks.
@@ -240,7 +249,8 @@ impl<'a> Writer<'a> {
         });
     }
 
-    /// Brings what goes on up to date with a scan, after which the ids in `ended` have ended.
+    /// Updates [`Ongoing`] by a scan, and writes off what has vanished without an end. `ended` has
+    /// the ids from this round's backlog, which the scan may still have seen going on.
     fn reconcile(&mut self, encoder: &Encoder<'_>, scan: Scan, ended: &HashSet<u64>) {
         for (id, mut event) in self.ongoing.remove_vanished(&scan, encoder) {
             if event.granted_at_ms.is_some() {
