@@ -1,27 +1,36 @@
-//! Decides which daemons of the lock directory are alive, and of which release they are.
+//! Finds out which daemons use the lock directory, whether they are alive, and of which release.
 //!
-//! Daemons do not talk to each other about that. Each keeps something in the lock directory that
-//! ends with its process, mostly a lock on a file of its own:
+//! The main caller is `pools`. Each change of the settings, such as a pause, has a rising number,
+//! its *revision*, and is complete only when every running daemon has confirmed that number. So the
+//! writer calls [`await_unlisted_daemons`], lists the other daemons with [`live_daemons()`], and
+//! calls [`refresh`] on each until it has confirmed or died. The list of daemons for people and the
+//! health check use [`live_daemons()`] too.
 //!
-//! | evidence | who has it | alive if | what else it proves |
+//! Daemons do not ask each other. Each keeps a file locked, or a socket open, in `.distrilock/`,
+//! and the kernel undoes that when the process ends:
+//!
+//! | what is examined | which daemons have it | the daemon is alive if | what else it shows |
 //! |---|---|---|---|
-//! | keeper file, `keeper-UUID` | releases from 0.4 on, unless they cannot create it | it is locked | host, process, release, and the revision of the settings that the daemon honours |
-//! | presence file, `node-UUID` | daemons on a network file system | it is locked | host and process; without a version in it, a release up to 0.3 |
-//! | socket, `PID-NUMBER.sock` | daemons on a local file system | it accepts a connection | the process; without a keeper file beside it, a release up to 0.3 is assumed |
-//! | [revision lock](unlisted_daemons::RevisionLock) | daemons without a keeper file, on a local file system | it is held | that some daemon does not honour a revision yet, but not which daemon |
-//! | board, `board-UUID` | daemons that have had something to show | it is locked | host, process and release, even for some time after the daemon's death |
+//! | keeper file, `keeper-UUID` | those from release 0.4 on, unless they cannot create it | it is locked | host, process, release, and the confirmed revision |
+//! | presence file, `node-UUID` | those on a network file system | it is locked | host, process and release |
+//! | socket, `PID-NUMBER.sock` | those on a local file system | it accepts a connection | the process |
+//! | board, `board-UUID` | those that have had locks to show | it is locked | host, process and release |
 //!
-//! Evidence that exists but cannot be examined gives [`Liveness::Unknown`]. Such a daemon is listed
-//! with the living ones, so that a change of the settings waits for it.
+//! The keeper file is the normal source. The others cover the exceptions:
 //!
-//! - `daemon` has the answers: [`Daemon`], [`Liveness`] and [`Release`].
-//! - `live_daemons` lists the daemons from the first three kinds of evidence.
-//! - `unlisted_daemons` finds those that honour the settings but have no keeper file.
-//! - The feature `boards` reads the boards, and [`Liveness::of_board`] judges them.
+//! - A daemon of a release up to 0.3 has no keeper file. `live_daemons` recognizes it by a presence
+//!   file without a version, or by a socket that matches no keeper file.
+//! - A later daemon may be unable to create its keeper file, as on a full disk. It is then
+//!   *unlisted*, and `unlisted_daemons` says how a change still waits for it.
+//! - A board outlasts its daemon for a while, so `boards` and `history` use it to name dead daemons
+//!   too ([`Liveness::of_board`]).
 //!
-//! These answers cannot show whether a lock was freed by a daemon's death: the lock on a keeper
-//! file often outlasts those on lock files. For that, `storage::roster` has its own proof of death
-//! (decision 45).
+//! If a file exists but cannot be examined, the result is [`Liveness::Unknown`]. Such a daemon is
+//! listed with the living ones, so that a change of the settings waits for it.
+//!
+//! Do not use this module to decide whether a lock became free because its daemon died. A dead
+//! daemon's lock files are often unlocked before its keeper file is, so it would still count as
+//! alive here. `storage::roster` answers that question (decision 45).
 
 mod daemon;
 mod live_daemons;
