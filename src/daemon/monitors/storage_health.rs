@@ -43,8 +43,10 @@ pub(crate) struct HealthCheck {
 struct CheckState {
     /// When the checkup under way started.
     started: Option<Instant>,
-    /// The latest survey. Only callers that wait for the checkup that starts it wait for it too.
+    /// The number of the latest survey, which may still be under way. A caller that sees it change
+    /// during a checkup knows that this checkup has started a survey.
     survey: Option<Generation>,
+    /// How many descriptors were open at the last checkup.
     descriptors: Option<usize>,
 }
 
@@ -112,7 +114,7 @@ impl HealthCheck {
             if let Err(SubmitError::NoThread(error)) =
                 self.worker.submit((), move |jobs| jobs.for_each(|_| own.check()))
             {
-                self.end(Err(format!("cannot start a thread to try the storage out: {error}").into()));
+                self.finish_checkup(Err(format!("cannot start a thread to try the storage out: {error}").into()));
             }
         })
     }
@@ -140,7 +142,7 @@ impl HealthCheck {
     fn check(&self) {
         let descriptors = open_descriptors();
         locked(&self.state).descriptors = descriptors;
-        self.end(self.try_storage());
+        self.finish_checkup(self.try_storage());
     }
 
     /// Creates a file in `.distrilock/`, and checks that the lock directory is writable too.
@@ -158,15 +160,16 @@ impl HealthCheck {
 
     /// Records how the storage has answered, and then surveys it if that is due. In this order, a
     /// slow survey never counts as silence of the storage.
-    fn end(&self, storage: Result<Duration, Arc<str>>) {
+    fn finish_checkup(&self, storage: Result<Duration, Arc<str>>) {
         let lock_dir = &self.locks.storage.lock_dir;
         // On a file server, surveys are spaced out. On a local disk, each checkup makes one.
         let survey_interval = Duration::from_millis(if lock_dir.network().is_some() { SURVEY_EVERY_MS } else { 0 });
-        // A due check of the fences does not wait for the next survey, since it would cause a
-        // checkup each second until then.
+        // The fences are checked with each survey, and also as soon as that check is due. If it had
+        // to wait for the next survey, it would stay due and cause a checkup each second.
         let are_fences_due = storage.is_ok() && lock_dir.fence_check_due_in_ms() == Some(0);
         let mut is_survey_due = false;
         let mut state = locked(&self.state);
+        // The survey's number is set before the checkup finishes, so that `health` finds it.
         if storage.is_ok() {
             // `refresh` calls the closure only if the last survey is too old and none is under way.
             state.survey = Some(self.survey.refresh(Instant::now(), survey_interval, || is_survey_due = true));
@@ -209,7 +212,7 @@ mod tests {
         let answers = async {
             tokio::task::yield_now().await;
             locked(&health_check.state).descriptors = Some(7);
-            health_check.end(Ok(Duration::ZERO));
+            health_check.finish_checkup(Ok(Duration::ZERO));
         };
         let (health, ()) = runtime.block_on(async { tokio::join!(health_check.health(), answers) });
         assert_eq!((health.storage, health.descriptors), (Ok(Duration::ZERO), Some(7)));

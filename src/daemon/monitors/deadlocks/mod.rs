@@ -2,13 +2,18 @@
 //! good, and refuses a request of each such cycle (docs/internals/decisions/0020).
 //!
 //! No request waits for it. A session that may have closed a cycle only calls
-//! [`Deadlocks::request_search`]. The detector waits briefly for further such calls, reads all
-//! queues, a few hundred entries at a time, and runs the search of [`distrilock_engine::deadlock`].
-//! A deadlock does not change. So the queues are read a second time, and a session that has changed
-//! meanwhile is not stuck. Afterwards the detector sleeps for a multiple of the time that it took.
+//! [`Deadlocks::request_search`]. The detector has two jobs:
 //!
-//! While a session may be part of a cycle, the detector repeats the search, reads the boards of the
-//! other daemons, and acts on the `suspicions` that have lasted (docs/internals/decisions/0035).
+//! - A *search* ([`Deadlocks::break_local_cycles`]) finds cycles among this daemon's sessions. It
+//!   reads all queues, a few hundred entries at a time, and runs [`distrilock_engine::deadlock`] on
+//!   them. A deadlock does not change. So the queues are read a second time, and a session that has
+//!   changed meanwhile is not stuck.
+//! - A *review* ([`Deadlocks::review`]) also reads the boards of the other daemons. Those are late,
+//!   so it acts only on [`Suspicions`] that have lasted (docs/internals/decisions/0035). Reviews
+//!   begin after a search, and repeat while any session here may be part of a cycle.
+//!
+//! A session *encloses* another that runs within its job, as when one `distrilock run` starts
+//! another. The outer one then waits for the inner one to end, which can close a cycle too.
 
 mod cycles;
 mod graph;
@@ -47,6 +52,9 @@ const DUTY_CYCLE: DutyCycle = DutyCycle {
     shortest: Duration::ZERO,
     longest: Duration::from_millis(DEADLOCK_PAUSE_MS_MAX),
 };
+
+/// The time between two reviews while a deadlock is likely.
+const EAGER_INTERVAL: Duration = Duration::from_millis(DEADLOCK_ROUND_MS);
 
 /// The deadlock detector's thread, and the flags by which sessions signal it.
 #[derive(Debug)]
@@ -123,26 +131,17 @@ impl Deadlocks {
         }
     }
 
-    /// The detector's thread. It searches when a session asks for that. It also reviews its
-    /// suspicions periodically while any session here is [entangled](Party::is_entangled): often if
-    /// there are suspicions or a search was requested recently, and seldom otherwise.
+    /// The detector's thread. It searches when a session asks for that, and reviews periodically
+    /// while any session here is [entangled](Party::is_entangled).
     fn watch(&self, boards: &dyn Fn() -> Arc<RemoteLocks>, page: &dyn Fn() -> Option<usize>) {
         let mut suspicions = Suspicions::default();
         // When the next review is due; `None` if none is planned.
         let mut review_at: Option<Instant> = None;
         let mut last_requested_ms = 0;
-        let eager_interval = Duration::from_millis(DEADLOCK_ROUND_MS);
         while !self.ended.load(Ordering::SeqCst) {
             if self.wanted.load(Ordering::SeqCst) {
-                // One search serves all requests that come meanwhile.
-                thread::sleep(Duration::from_millis(DEADLOCK_BATCH_MS));
-                // In this order, `is_searching` stays true throughout.
-                self.searching.store(true, Ordering::SeqCst);
-                self.wanted.store(false, Ordering::SeqCst);
-                let begun = Instant::now();
-                self.break_local_cycles();
-                self.searching.store(false, Ordering::SeqCst);
-                let soon = begun + eager_interval;
+                let begun = self.run_requested_search();
+                let soon = begun + EAGER_INTERVAL;
                 review_at = Some(review_at.map_or(soon, |planned| planned.min(soon)));
                 last_requested_ms = now_ms();
                 thread::sleep(DUTY_CYCLE.after(begun.elapsed()));
@@ -154,20 +153,33 @@ impl Deadlocks {
             }
 
             let begun = Instant::now();
-            if review_at.is_some_and(|due| due <= begun) {
-                let is_entangled = !self.ended.load(Ordering::SeqCst) && self.review(&mut suspicions, boards, page());
+            if review_at.is_none_or(|due| due > begun) {
+                continue;
+            }
+            let is_entangled = !self.ended.load(Ordering::SeqCst) && self.review(&mut suspicions, boards, page());
+            if is_entangled {
                 // A session that holds nothing asks for no search, but may overtake one that does.
-                if is_entangled {
-                    self.break_local_cycles();
-                }
-                let is_eager = !suspicions.is_empty() || now_ms() < last_requested_ms + DEADLOCK_EAGER_MS;
-                let pause = if is_eager { eager_interval } else { Duration::from_millis(DEADLOCK_IDLE_ROUND_MS) };
-                review_at = None;
-                if is_entangled {
-                    review_at = Some(Instant::now() + pause.max(DUTY_CYCLE.after(begun.elapsed())));
-                }
+                self.break_local_cycles();
+            }
+            let interval = review_interval(&suspicions, last_requested_ms);
+            review_at = None;
+            if is_entangled {
+                review_at = Some(Instant::now() + interval.max(DUTY_CYCLE.after(begun.elapsed())));
             }
         }
+    }
+
+    /// Serves [`Self::request_search`]. Returns when the search itself began.
+    fn run_requested_search(&self) -> Instant {
+        // One search serves all requests that come meanwhile.
+        thread::sleep(Duration::from_millis(DEADLOCK_BATCH_MS));
+        // In this order, `is_searching` stays true throughout.
+        self.searching.store(true, Ordering::SeqCst);
+        self.wanted.store(false, Ordering::SeqCst);
+        let begun = Instant::now();
+        self.break_local_cycles();
+        self.searching.store(false, Ordering::SeqCst);
+        begun
     }
 
     /// Searches once for deadlocks among the sessions of this daemon, and refuses a request of
@@ -189,22 +201,10 @@ impl Deadlocks {
         let limited: BTreeSet<_> =
             suspects.iter().copied().filter(|it| self.locks.mailboxes.has_deadline(*it)).collect();
         let after = self.locks.shards.queues(|queues| only(queues, &suspects));
+        // These sessions have done something between the two readings, so they are not stuck.
         let moving = changed(&before, &after);
 
-        // A cycle that runs through enclosing sessions is left alone if a time limit will end it.
-        // Any other cycle is refused in spite of time limits. So with limits, first search without
-        // the enclosing sessions, and then with them but with the limited waits as moving.
-        let mut found = Vec::new();
-        if !limited.is_empty() {
-            found = victims(before.clone(), &pools, &Enclosed::new(), &moving);
-        }
-        if found.is_empty() {
-            found = victims(before, &pools, &enclosed, &(&moving | &limited));
-        }
-        // The second search above, and the one for strangers in `victims`, run only if nothing was
-        // found before them. So what was found may hide further cycles.
-        let has_strangers = enclosed.values().flatten().any(|outer| !outer.is_same_identity);
-        let may_hide_others = (has_strangers || !limited.is_empty()) && !found.is_empty();
+        let Victims { found, may_hide_others } = choose_victims(before, &pools, &enclosed, &moving, &limited);
         let may_be_more = !moving.is_empty() || found.len() == DEADLOCKS_PER_SWEEP_MAX || may_hide_others;
 
         let label_of =
@@ -238,7 +238,7 @@ impl Deadlocks {
         let own = Waits::read(&self.locks, page);
         let now_ms = now_ms();
         let needs_boards = own.sessions.iter().any(|party| party.is_entangled() && self.needs_boards(party, now_ms));
-        let (boards, read) = if needs_boards {
+        let (remote_waits, read) = if needs_boards {
             // Keep only the waits, and drop the reading at once: the thread of the boards blocks
             // until nobody refers to its previous reading.
             let remote = boards();
@@ -246,12 +246,12 @@ impl Deadlocks {
         } else {
             (Arc::default(), None)
         };
-        let parties = boards.iter().flat_map(|board| &board.waits.sessions).chain(&own.sessions);
+        let parties = remote_waits.iter().flat_map(|board| &board.waits.sessions).chain(&own.sessions);
         let waits_for_pools = parties.flat_map(|party| &party.waits).filter(|wait| wait.mode == Mode::POOL);
         let pools = self.pools(waits_for_pools.map(|wait| &wait.lock));
         let evidence = Evidence {
             own: &own,
-            boards: &boards,
+            boards: &remote_waits,
             pools: &pools,
             read,
             now_ms,
@@ -297,6 +297,47 @@ impl Deadlocks {
             self.locks.submit(&asked.name.clone(), Input::Withdraw { asked, why }, Source::Daemon);
         }
     }
+}
+
+/// The result of [`choose_victims`].
+struct Victims {
+    found: Vec<Deadlock>,
+    /// Whether some kinds of cycle may not have been searched for, because others were found first.
+    may_hide_others: bool,
+}
+
+/// Finds the deadlocks to break. Sessions in `moving` are not stuck, and those in `limited` wait
+/// with a time limit. Whether such a limit counts depends on the cycle:
+///
+/// - A cycle of plain holds and waits is broken in spite of time limits.
+/// - A cycle through an enclosing session is left alone if a time limit will end it.
+fn choose_victims(
+    queues: Vec<Queue>,
+    pools: &Pools,
+    enclosed: &Enclosed,
+    moving: &BTreeSet<SessionId>,
+    limited: &BTreeSet<SessionId>,
+) -> Victims {
+    let mut found = Vec::new();
+    // Plain cycles first. Without time limits, the search below finds them as well.
+    if !limited.is_empty() {
+        found = victims(queues.clone(), pools, &Enclosed::new(), moving);
+    }
+    if found.is_empty() {
+        found = victims(queues, pools, enclosed, &(moving | limited));
+    }
+    // Like this function, `victims` skips its second search if its first finds anything. That
+    // second one is for sessions that claim to be within one of another identity.
+    let has_strangers = enclosed.values().flatten().any(|outer| !outer.is_same_identity);
+    let may_hide_others = (has_strangers || !limited.is_empty()) && !found.is_empty();
+    Victims { found, may_hide_others }
+}
+
+/// Returns the time until the next review. It is short while there are suspicions, and for a while
+/// after a session has asked for a search.
+fn review_interval(suspicions: &Suspicions, last_requested_ms: u64) -> Duration {
+    let is_eager = !suspicions.is_empty() || now_ms() < last_requested_ms + DEADLOCK_EAGER_MS;
+    if is_eager { EAGER_INTERVAL } else { Duration::from_millis(DEADLOCK_IDLE_ROUND_MS) }
 }
 
 #[cfg(test)]

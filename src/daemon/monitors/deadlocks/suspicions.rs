@@ -1,12 +1,19 @@
-//! [`Suspicions`]: deadlocks that are uncertain at first sight, and count only once they have
-//! lasted. There are two kinds: those that involve other daemons, whose boards are late, and those
-//! that rest on a session which may release its locks before the sessions within it have ended. It
-//! does no I/O and reads no clock.
+//! [`Suspicions`]: apparent deadlocks that count only once they have lasted. The detector calls
+//! [`Suspicions::review`] periodically with what all daemons show, and carries out the returned
+//! [`Remedy`]s. This file does no I/O and reads no clock.
 //!
-//! A daemon keeps rewriting its board while one of its sessions may be part of a cycle. The first
-//! write after a suspicion began may still have older data, but the second was collected after the
-//! first. So if all sessions are unchanged until then, there was a moment at which all of them were
-//! stuck. A daemon that hangs writes nothing, so its board gets nobody refused.
+//! | what is suspected | what confirms it |
+//! |---|---|
+//! | a request waits for a lock that its own job holds, at this daemon | nothing more if the job is certain to keep the lock; otherwise [`RELEASE_GRACE_MS`] |
+//! | the same, held at another daemon | one further reading of the boards; and [`DEADLOCK_CONFIRM_MS`] unless the job is certain to keep the lock |
+//! | a cycle of waiting sessions | [`DEADLOCK_CONFIRM_MS`]; and two further readings if other daemons are involved |
+//!
+//! Boards are late, so each other daemon with an [entangled](Party::is_entangled) session in the
+//! suspicion must also write its board twice more. It keeps rewriting it while it has such a
+//! session. The first write after a suspicion began may still have older data, but the second was
+//! collected after the first. So if all sessions are unchanged until then, there was a moment at
+//! which all of them were stuck. A daemon that hangs writes nothing, so its board gets nobody
+//! refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -62,6 +69,31 @@ struct Suspicion {
     writings: BTreeMap<u64, BTreeSet<u64>>,
 }
 
+impl Suspicion {
+    /// Notes that the boards which were `read` at this time show it, with these sessions. Each set
+    /// keeps the first sighting and up to [`CONFIRMATIONS`] further ones.
+    fn add_sighting(&mut self, read: Option<Instant>, nodes: &[Node<'_>]) {
+        if self.readings.len() <= CONFIRMATIONS {
+            self.readings.insert(read);
+        }
+        for node in nodes.iter().filter(|node| node.party.is_entangled()) {
+            let Some(board) = node.board else { continue };
+            let writings = self.writings.entry(node.daemon).or_default();
+            if writings.len() <= CONFIRMATIONS {
+                writings.insert(board.written_ms);
+            }
+        }
+    }
+
+    fn is_confirmed(&self, proof: Proof, now_ms: u64) -> bool {
+        let has_lasted = now_ms >= self.since_ms + proof.lasts_ms;
+        // The first sighting is no confirmation, hence `>`.
+        let was_read_again = self.readings.len() > proof.further_readings;
+        let was_written_again = self.writings.values().all(|writings| writings.len() > CONFIRMATIONS);
+        has_lasted && was_read_again && was_written_again
+    }
+}
+
 /// What a suspicion is about.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
@@ -108,6 +140,7 @@ impl Suspicions {
         let selections = evidence.pools.iter().map(|(name, pool)| (name, Selections::new(pool))).collect();
         let mut review = Review { evidence, before, after: &mut self.by_subject, selections, remedies: Vec::new() };
         let graph = Graph::new(evidence.own, evidence.boards);
+        // A node without a board is a session of this daemon.
         for (at, node) in graph.nodes().filter(|(_, node)| node.board.is_none()) {
             let enclosing = graph.enclosing(at);
             for wait in &node.party.waits {
@@ -220,21 +253,8 @@ impl<'a> Review<'a> {
             Some(known) if known.parties == parties => known,
             _ => Suspicion { parties, since_ms: now_ms, readings: BTreeSet::new(), writings: BTreeMap::new() },
         };
-        // Each set has the first sighting and up to `CONFIRMATIONS` later ones, hence the `>`
-        // below.
-        if suspicion.readings.len() <= CONFIRMATIONS {
-            suspicion.readings.insert(self.evidence.read);
-        }
-        for node in nodes.iter().filter(|node| node.party.is_entangled()) {
-            let Some(board) = node.board else { continue };
-            let writings = suspicion.writings.entry(node.daemon).or_default();
-            if writings.len() <= CONFIRMATIONS {
-                writings.insert(board.written_ms);
-            }
-        }
-        let is_confirmed = now_ms >= suspicion.since_ms + proof.lasts_ms
-            && suspicion.readings.len() > proof.further_readings
-            && suspicion.writings.values().all(|writings| writings.len() > CONFIRMATIONS);
+        suspicion.add_sighting(self.evidence.read, nodes);
+        let is_confirmed = suspicion.is_confirmed(proof, now_ms);
         self.after.insert(subject, suspicion);
         is_confirmed
     }
