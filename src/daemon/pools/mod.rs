@@ -94,21 +94,21 @@ pub(crate) struct SettingsStore {
     has_bad_copy: AtomicBool,
     has_lost_pools: AtomicBool,
     thread: OnceLock<Thread>,
-    /// Changes of this daemon take turns here, and not by polling the lock of the files. It has the
-    /// moment at which the last one succeeded.
-    writing: Mutex<Moment>,
+    /// Held during each change, so that this daemon's own changes need not poll for the lock of the
+    /// files. Its value is the moment at which the last change succeeded.
+    write_turn: Mutex<Moment>,
     /// The changes that sessions have sent so far, while more parts are to come.
     staged: Mutex<BTreeMap<SessionId, Staged>>,
     /// Runs each `configure`.
-    worker: Arc<Worker<Outcome>>,
+    configure_worker: Arc<Worker<Outcome>>,
     /// Counts the outcomes of jobs. An answer's `changed` is 1 if that job has paused a member.
-    counter: Arc<Worker<Outcome, JobOutcome>>,
-    /// Waits until the other daemons honour a revision in which `counter` has paused a member. It
-    /// is a worker of its own, so that the counting goes on meanwhile.
-    confirmer: Arc<Worker<Vec<Unconfirmed>, u64>>,
+    outcome_worker: Arc<Worker<Outcome, JobOutcome>>,
+    /// Waits until the other daemons honour a revision in which `outcome_worker` paused a member.
+    /// It is a worker of its own, so that the counting goes on meanwhile.
+    confirm_worker: Arc<Worker<Vec<Unconfirmed>, u64>>,
     departure_check: DepartureCheck,
     /// Ends the pauses of moves. That may wait for other writers, which the poll must not.
-    mover: Arc<Worker<(), ()>>,
+    move_worker: Arc<Worker<(), ()>>,
 }
 
 /// The changes of a session that has more to send.
@@ -129,13 +129,13 @@ impl SettingsStore {
             has_bad_copy: AtomicBool::new(false),
             has_lost_pools: AtomicBool::new(false),
             thread: OnceLock::new(),
-            writing: Mutex::default(),
+            write_turn: Mutex::default(),
             staged: Mutex::default(),
-            worker: Worker::new("configure", CONFIGURES_MAX, 0, Some(Duration::ZERO)),
-            counter: Worker::new("failures", 1, JOB_OUTCOMES_MAX, Some(Duration::ZERO)),
-            confirmer: Worker::new("confirm", 1, JOB_OUTCOMES_MAX, Some(Duration::ZERO)),
+            configure_worker: Worker::new("configure", CONFIGURES_MAX, 0, Some(Duration::ZERO)),
+            outcome_worker: Worker::new("failures", 1, JOB_OUTCOMES_MAX, Some(Duration::ZERO)),
+            confirm_worker: Worker::new("confirm", 1, JOB_OUTCOMES_MAX, Some(Duration::ZERO)),
             departure_check: DepartureCheck::default(),
-            mover: Worker::new("moves", 1, 0, Some(Duration::ZERO)),
+            move_worker: Worker::new("moves", 1, 0, Some(Duration::ZERO)),
         }
     }
 
@@ -185,7 +185,9 @@ impl SettingsStore {
         locked(&self.listing).clone()
     }
 
-    /// Takes one part of a session's changes. Returns all of them after the last one.
+    /// Takes one part of a change; a large one needs several messages. Parts count from 0, and
+    /// all but the last have `more`. Returns the whole change after the last part, and `None`
+    /// before. Refuses a part that is out of order or beyond the limits.
     pub(crate) fn collect(
         &self,
         session: SessionId,
@@ -225,7 +227,8 @@ impl SettingsStore {
         author: Author,
     ) -> Result<impl Future<Output = Outcome> + use<>, Refused> {
         let store = Arc::clone(self);
-        let outcome = self.worker.run(move || store.apply(changes, &author)).map_err(overloaded(CONFIGURES_MAX))?;
+        let outcome =
+            self.configure_worker.run(move || store.apply(changes, &author)).map_err(overloaded(CONFIGURES_MAX))?;
         Ok(async { outcome.await.expect("a worker answers every job that is awaited") })
     }
 
@@ -245,8 +248,10 @@ impl SettingsStore {
         let store = Arc::clone(self);
         let counting = Arc::clone(self);
         let job = JobOutcome::new(pool.as_str(), share, status);
-        let counted =
-            self.counter.run_in_batch(job, move |jobs| counting.count(jobs)).map_err(overloaded(JOB_OUTCOMES_MAX));
+        let counted = self
+            .outcome_worker
+            .run_in_batch(job, move |jobs| counting.count(jobs))
+            .map_err(overloaded(JOB_OUTCOMES_MAX));
         Some(counted.map(|counted| async move {
             let counted = counted.await.expect("a worker answers every job that is awaited")?;
             store.confirmed(counted).await
@@ -281,7 +286,7 @@ impl SettingsStore {
             return Ok(counted);
         }
         let locks = Arc::clone(&self.locks);
-        let queued = self.confirmer.run_in_batch(counted.revision, move |revisions| {
+        let queued = self.confirm_worker.run_in_batch(counted.revision, move |revisions| {
             let newest = revisions.iter().copied().max().unwrap_or_default();
             vec![write::await_daemons(&locks.storage.lock_dir, newest); revisions.len()]
         });
@@ -330,7 +335,7 @@ impl SettingsStore {
         }
         let store = Arc::clone(self);
         // If the last check is still under way, or no thread can start, the next poll tries again.
-        let _ = self.mover.run_in_batch((), move |calls| {
+        let _ = self.move_worker.run_in_batch((), move |calls| {
             store.settle_moves();
             vec![(); calls.len()]
         });
@@ -362,7 +367,7 @@ impl SettingsStore {
         edit: impl FnOnce(&mut Names, u64, u64) -> Result<EndedByAuthor, Refused>,
     ) -> Result<Written, Refused> {
         let asked = clock::now();
-        let mut last_success = locked(&self.writing);
+        let mut last_success = locked(&self.write_turn);
         // The changes before this one may have waited for a daemon that hangs. That time counts
         // for this one too, or each would wait for the whole limit in its turn.
         let waiting_since = asked.max(*last_success);
@@ -374,7 +379,7 @@ impl SettingsStore {
         // Read the files again, even after a refusal: its cause may be a change that this daemon
         // has not read yet.
         let mut reader = locked(&self.reader);
-        reader.unsettle();
+        reader.force_next_read();
         reader.round(&self.locks);
         drop(reader);
         // Wake the polling thread, since a new pause may end before its next planned round.

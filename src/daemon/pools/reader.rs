@@ -1,12 +1,22 @@
-//! [`Reader`]: polls the files of the settings, puts changes in force at this daemon, and confirms
-//! their revision to the other daemons.
+//! [`Reader`]: keeps this daemon's settings (pools, hosts and pauses) in step with the files in the
+//! lock directory. The `SettingsStore` calls [`Reader::round`] periodically, and after each of its
+//! own changes.
 //!
-//! The settings are stored in two copies. If both are damaged, any lock may be paused, so all are
-//! refused until somebody runs `pool apply` or deletes both. Deleting both removes the pools and
-//! hosts, and is logged. With either remedy, running daemons keep the pauses that they know.
+//! The settings are stored in two identical files, the *copies*. Each change raises their
+//! *revision*, and its writer waits until every daemon has confirmed that number. A third file, the
+//! *note*, shows that settings were written at some time (see `settings_file`).
 //!
-//! A daemon that finds the settings gone at its start logs that. If another one runs that has read
-//! them, the new one refuses all locks until that one has noticed the loss.
+//! A daemon that does not know the settings must assume that any lock is paused, so it then
+//! [refuses all grants](Reader::refuse_all):
+//!
+//! | a round finds | the daemon |
+//! |---|---|
+//! | the revision that it has | keeps its settings |
+//! | another revision, in at least one whole copy | puts that in force |
+//! | an error | keeps its settings for [`SETTINGS_FAULT_AFTER_MS`], and then refuses all grants |
+//! | two damaged copies | refuses all grants, until somebody runs `pool apply` or deletes both |
+//! | no settings | drops its pools and hosts, but keeps the pauses that it knows, and writes those again |
+//! | no settings but a note, if it has read none and another daemon has | refuses all grants, until that daemon has noticed the loss |
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -21,6 +31,7 @@ use super::listing::{Listing, Pieces, pieces};
 use super::member_lists::MemberLists;
 use super::moves::Moves;
 use super::names::{Names, by_name};
+use super::refused::Refused;
 use super::settings_file::SettingsFiles;
 use super::settings_file::{Content, Copies, FileVersion};
 use super::settings_table::SettingsTable;
@@ -36,25 +47,26 @@ use crate::limits::{SETTINGS_FAULT_AFTER_MS, SETTINGS_NETWORK_POLL_MS, SETTINGS_
 use crate::pool_rules::moved_member::DAEMON;
 use crate::systemd::ids;
 
-/// What is known of the files.
+/// What one round leaves for the next.
 #[derive(Debug, Default)]
 pub(super) struct Reader {
-    /// The version that was read last, if there were files.
+    /// The inode, size and change time of the file that was read last; `None` if there was none.
     version: Option<FileVersion>,
-    /// The version of the second copy, where that is cheap to know.
+    /// The same for the second copy, on a local file system only.
     copy_version: Option<FileVersion>,
-    /// Whether an unchanged version proves unchanged content. That takes a second reading, since a
-    /// write within the same tick of the file system's clock may leave the version as it was.
-    is_settled: bool,
+    /// Whether a poll may skip reading the files if their versions are unchanged. That takes two
+    /// readings of the same version, since a write within one tick of the file system's clock may
+    /// leave the version as it was. Clearing it makes the next round read again.
+    trusts_version: bool,
     /// When the last successful poll began. `None` makes the next failure count at once.
-    known_ms: Option<u64>,
+    last_success_ms: Option<u64>,
     /// When the next pause ends by itself.
     next_end_unix_ms: Option<u64>,
     /// The pauses of the settings that are over by this host's clock, which may yet be set back.
     ended: EndedPauses,
-    /// The moves in the settings that were read last.
+    /// The members that are moving between pools, as of the settings that were read last.
     moves: Arc<Moves>,
-    /// Stands in for a keeper file that cannot be created.
+    /// Where this daemon confirms revisions if it has no keeper file to do that in.
     revision_lock: Option<RevisionLock>,
     /// The large names of those settings, cut up for listings.
     pieces: Arc<Pieces>,
@@ -63,7 +75,8 @@ pub(super) struct Reader {
     spare: Option<Arc<SettingsTable>>,
     /// What is in force, for sessions, which cannot wait for the reader.
     pub(super) listing: Arc<Mutex<Listing>>,
-    /// A daemon of 0.4 has dropped policies from the files.
+    /// Whether a daemon of 0.4 has dropped settings that it does not know (see `policies`), and
+    /// they have yet to be written again.
     lacks_policies: bool,
     /// Exactly one of the two copies is whole.
     pub(super) has_bad_copy: bool,
@@ -72,39 +85,26 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Polls for changes, puts them in force, and confirms them. Returns the pause until the next
-    /// round.
+    /// Polls for changes, puts them in force, and confirms them. Returns how long to wait for the
+    /// next round.
     pub(super) fn round(&mut self, locks: &Arc<Locks>) -> Duration {
-        let lock_dir = &locks.storage.lock_dir;
         let begun_ms = now_ms();
-        // In this order, a change either is read by the poll or waits for this daemon.
+        // Register first. A change by another daemon then either is read by the poll, or waits for
+        // this daemon's confirmation.
         let polled = self.register(locks).and_then(|()| self.poll(locks));
         match &polled {
-            Ok(()) => self.known_ms = Some(begun_ms),
-            // The lock directory itself is inaccessible, so calls on lock files fail too, and say
-            // why. They may work again before the next round, so the known settings stay.
-            Err(_) if self.known_ms.is_some() && !lock_dir.is_searchable() => {}
-            // A brief failure refuses nobody.
-            Err(_) if self.known_ms.is_some_and(|known_ms| begun_ms - known_ms < SETTINGS_FAULT_AFTER_MS) => {}
-            Err(error) => {
-                let path = SettingsFiles::new(&lock_dir.dir).path(0);
-                let fault = format!("cannot read {}, so any lock may be paused: {error}", path.display());
-                self.fail(locks, format!("{fault}; run distrilock doctor on the daemon's host"));
-                self.is_settled = false;
-            }
+            Ok(()) => self.last_success_ms = Some(begun_ms),
+            Err(error) => self.handle_error(locks, error, begun_ms),
         }
         let table = locks.name_settings.current();
         self.apply_clock(locks, &table);
-        let is_on_network = lock_dir.network().is_some();
+        let is_on_network = locks.storage.lock_dir.network().is_some();
+        // On a file server, the settings become stale unless polls keep succeeding.
         if polled.is_ok() && is_on_network {
             locks.settings_checked(Moment(begun_ms));
         }
-        if let Some(keeper_file) = locks.keeper_file.get() {
-            keeper_file.confirm_settings(table.revision);
-        }
-        if let Some(revision_lock) = &self.revision_lock {
-            revision_lock.confirm(table.revision);
-        }
+        self.confirm(locks, table.revision);
+
         let every_ms = if is_on_network {
             SETTINGS_NETWORK_POLL_MS
         } else if polled.is_err() {
@@ -112,21 +112,52 @@ impl Reader {
         } else {
             SETTINGS_POLL_MS
         };
-        // The next round comes sooner if a pause ends before it.
-        let to_end_ms = self.next_end_unix_ms.map_or(u64::MAX, |end_ms| end_ms.saturating_sub(unix_ms()));
-        Duration::from_millis((begun_ms + every_ms).saturating_sub(now_ms()).min(to_end_ms))
+        let to_pause_end_ms = self.next_end_unix_ms.map_or(u64::MAX, |end_ms| end_ms.saturating_sub(unix_ms()));
+        let to_next_poll_ms = (begun_ms + every_ms).saturating_sub(now_ms());
+        Duration::from_millis(to_next_poll_ms.min(to_pause_end_ms))
     }
 
-    /// Ends the pauses whose time is over, and takes up again those whose time is not.
+    /// Refuses all grants after a round that has failed, unless the known settings may stay.
+    fn handle_error(&mut self, locks: &Arc<Locks>, error: &io::Error, begun_ms: u64) {
+        let lock_dir = &locks.storage.lock_dir;
+        if let Some(last_success_ms) = self.last_success_ms {
+            // If the lock directory itself is inaccessible, calls on lock files fail too, and say
+            // why. They may work again before the next round.
+            if !lock_dir.is_searchable() {
+                return;
+            }
+            // A brief failure refuses nobody.
+            if begun_ms - last_success_ms < SETTINGS_FAULT_AFTER_MS {
+                return;
+            }
+        }
+        let path = SettingsFiles::new(&lock_dir.dir).path(0);
+        let fault = format!("cannot read {}, so any lock may be paused: {error}", path.display());
+        self.refuse_all(locks, format!("{fault}; run distrilock doctor on the daemon's host"));
+        self.trusts_version = false;
+    }
+
+    /// Shows the other daemons that this one honours a revision.
+    fn confirm(&self, locks: &Locks, revision: u64) {
+        if let Some(keeper_file) = locks.keeper_file.get() {
+            keeper_file.confirm_settings(revision);
+        }
+        if let Some(revision_lock) = &self.revision_lock {
+            revision_lock.confirm(revision);
+        }
+    }
+
+    /// Ends the pauses whose time is over. If the clock has gone back, it also restores those that
+    /// were ended too early.
     fn apply_clock(&mut self, locks: &Arc<Locks>, table: &SettingsTable) {
         let now_ms = unix_ms();
-        let has_ended = self.next_end_unix_ms.is_some_and(|end_ms| end_ms <= now_ms);
-        let was_wrong = self.ended.is_any_in_force(now_ms);
-        if !has_ended && !was_wrong {
+        let has_pause_ended = self.next_end_unix_ms.is_some_and(|end_ms| end_ms <= now_ms);
+        let has_clock_gone_back = self.ended.is_any_in_force(now_ms);
+        if !has_pause_ended && !has_clock_gone_back {
             return;
         }
         let mut names = by_name(table.iter().cloned());
-        if was_wrong {
+        if has_clock_gone_back {
             tracing::warn!("this host's clock has gone back, so pauses that had ended are in force again");
             self.ended.restore(&mut names, now_ms);
             self.pieces = pieces(&mut names, &table.lists);
@@ -141,7 +172,8 @@ impl Reader {
         let now_ms = unix_ms();
         self.moves = Arc::new(Moves::of(&names, notes.departures, revision));
         self.ended = notes.ended;
-        // The daemon that has taken them for ended may have had a wrong clock.
+        // The writer's clock may have been wrong, so this host's clock decides which pauses are
+        // over. The pieces are cut in between, since they include pauses that have ended.
         self.ended.restore(&mut names, now_ms);
         self.pieces = pieces(&mut names, &lists);
         self.ended.collect(&mut names, now_ms);
@@ -149,11 +181,12 @@ impl Reader {
     }
 
     /// Makes the next round read the files, because this daemon may have changed them.
-    pub(super) fn unsettle(&mut self) {
-        self.is_settled = false;
+    pub(super) fn force_next_read(&mut self) {
+        self.trusts_version = false;
     }
 
-    /// Makes changes wait for this daemon: by its keeper file if possible, and otherwise by a lock.
+    /// Makes sure that writers of the settings can find this daemon and wait for it: by its keeper
+    /// file if that can be created, and otherwise by a [`RevisionLock`].
     fn register(&mut self, locks: &Arc<Locks>) -> io::Result<()> {
         let lock_dir = &locks.storage.lock_dir;
         // Without `.distrilock/`, the lock directory may be unmounted.
@@ -168,7 +201,7 @@ impl Reader {
                 Err(error) => {
                     // Without a keeper file or this lock, changes may have completed without
                     // waiting for this daemon. So this failure gets no grace period.
-                    self.known_ms = None;
+                    self.last_success_ms = None;
                     return Err(error);
                 }
             }
@@ -181,8 +214,8 @@ impl Reader {
         let files = SettingsFiles::new(&locks.storage.lock_dir.dir);
         let version = files.version()?;
         let copy_version = if version.is_some() { files.local_copy_version() } else { None };
-        let is_same = version == self.version && copy_version == self.copy_version;
-        if is_same && self.is_settled {
+        let is_same_version = version == self.version && copy_version == self.copy_version;
+        if is_same_version && self.trusts_version {
             return Ok(());
         }
         let copies = match version {
@@ -192,26 +225,10 @@ impl Reader {
         };
         self.version = version;
         self.copy_version = copy_version;
-        self.is_settled = is_same || version.is_none();
+        self.trusts_version = is_same_version || version.is_none();
         let known = locks.name_settings.current();
         match &copies.content {
-            Some(content) if content.revision == 0 => {
-                // There are no settings. That is expected after damaged copies were deleted, or
-                // both were deleted while no daemon ran. But if this daemon has never read any and
-                // another one has, that one knows pauses and is about to write them again. Refuse
-                // all locks until then.
-                let is_unexplained_loss = known.revision == 0
-                    && known.fault() != Some(&files.damage())
-                    && files.have_vanished()
-                    && others_may_know_settings(locks);
-                if is_unexplained_loss {
-                    self.is_settled = false;
-                    self.fail(locks, files.loss());
-                } else {
-                    let was_noted = version.is_none() && files.clear_note();
-                    self.without_files(locks, was_noted);
-                }
-            }
+            Some(content) if content.revision == 0 => self.handle_no_settings(locks, &known),
             Some(content) if content.revision == known.revision && known.fault().is_none() => {
                 // Nothing has changed. Still search again for holders on hosts that are no longer
                 // listed: a request may have been checked before the last change, and granted after
@@ -219,14 +236,14 @@ impl Reader {
                 locks.enforce_hosts();
             }
             Some(content) => self.load(locks, content, &known),
-            None => self.fail(locks, files.damage()),
+            None => self.refuse_all(locks, files.damage()),
         }
         if self.lacks_policies {
             self.write_policies(locks);
         }
         // A bad copy counts only at the second reading of a version. At the first, a writer may
         // have written one copy and not yet the other.
-        self.has_bad_copy = is_same && copies.bad.is_some() && copies.content.is_some();
+        self.has_bad_copy = is_same_version && copies.bad.is_some() && copies.content.is_some();
         if self.has_bad_copy
             && let Some(bad) = copies.bad
         {
@@ -239,12 +256,29 @@ impl Reader {
         Ok(())
     }
 
+    /// Handles a directory that has no settings. `known` is the table that is in force.
+    fn handle_no_settings(&mut self, locks: &Arc<Locks>, known: &SettingsTable) {
+        let files = SettingsFiles::new(&locks.storage.lock_dir.dir);
+        let has_read_none = known.revision == 0;
+        // Deleting both copies is the advised remedy for damage, so that loss is expected.
+        let was_damaged = || known.fault() == Some(&files.damage());
+        if has_read_none && !was_damaged() && files.have_vanished() && others_may_know_settings(locks) {
+            // Another daemon may know pauses that this one does not, and will write them again.
+            self.trusts_version = false;
+            self.refuse_all(locks, files.loss());
+            return;
+        }
+        let are_files_gone = self.version.is_none();
+        let was_noted = are_files_gone && files.clear_note();
+        self.keep_only_pauses(locks, was_noted);
+    }
+
     /// Parses a whole copy, and puts it in force in place of the `known` table.
     fn load(&mut self, locks: &Arc<Locks>, content: &Content, known: &Arc<SettingsTable>) {
         let files = SettingsFiles::new(&locks.storage.lock_dir.dir);
         let spare = self.spare.take().and_then(Arc::into_inner);
         let Some((mut names, notes, unchanged)) = parse_whole(content, known, spare) else {
-            self.fail(locks, files.damage());
+            self.refuse_all(locks, files.damage());
             return;
         };
         if content.revision < known.revision {
@@ -267,15 +301,17 @@ impl Reader {
         self.accept(locks, content.revision, names, notes, lists);
     }
 
-    /// Handles a directory without settings. If it had some, the pauses that this daemon knows stay
-    /// in force, and it writes them again for the daemons that start later. `was_noted` says that
-    /// the note beside the files showed that there were settings.
-    fn without_files(&mut self, locks: &Arc<Locks>, was_noted: bool) {
+    /// Drops the pools and hosts, since the directory has none. The pauses that this daemon knows
+    /// stay in force, and it writes them again for the daemons that start later. `was_noted` says
+    /// that the note showed that there were settings.
+    fn keep_only_pauses(&mut self, locks: &Arc<Locks>, was_noted: bool) {
         let files = SettingsFiles::new(&locks.storage.lock_dir.dir);
         let known = locks.name_settings.current();
         self.lacks_policies = false;
         let kept = SettingsTable::new(0, edit::only_pauses(known.iter()), unix_ms());
-        self.has_lost_pools |= known.fault().is_none() && known.iter().any(|it| it.is_defined());
+        if known.fault().is_none() && known.iter().any(|it| it.is_defined()) {
+            self.has_lost_pools = true;
+        }
         let has_pauses = !kept.is_empty();
         if known.revision > 0 || was_noted {
             tracing::error!(
@@ -291,11 +327,10 @@ impl Reader {
             self.publish(locks, kept);
         }
         if has_pauses {
-            self.is_settled = false;
+            self.trusts_version = false;
             // Without `.distrilock/`, the lock directory may be unmounted or about to be removed.
             if files.has_directory()
-                && let Err((_, why)) =
-                    write::change(locks, clock::now(), DAEMON, &Scope::Any, &[], |_, _, _| Ok(EndedByAuthor::default()))
+                && let Err((_, why)) = rewrite_files(locks)
             {
                 tracing::debug!("the pauses are not written yet: {why}");
             }
@@ -304,16 +339,18 @@ impl Reader {
 
     /// Stores the policies again that a daemon of 0.4 has dropped. They are in force here already.
     fn write_policies(&mut self, locks: &Arc<Locks>) {
-        self.is_settled = false;
-        match write::change(locks, clock::now(), DAEMON, &Scope::Any, &[], |_, _, _| Ok(EndedByAuthor::default())) {
-            Ok(_) => self.lacks_policies = false,
+        self.trusts_version = false;
+        match rewrite_files(locks) {
+            Ok(()) => self.lacks_policies = false,
             Err((_, why)) => tracing::debug!("the policies are not written again yet: {why}"),
         }
     }
 
     /// Gives a table to `locks`, and to the sessions that list the settings.
     fn publish(&mut self, locks: &Arc<Locks>, table: SettingsTable) {
-        self.has_lost_pools &= !table.iter().any(|it| it.is_defined());
+        if table.iter().any(|it| it.is_defined()) {
+            self.has_lost_pools = false;
+        }
         self.next_end_unix_ms = table.next_end_unix_ms();
         locks.set_name_settings(table, |table| {
             let listing = Listing { table, pieces: Arc::clone(&self.pieces), moves: Arc::clone(&self.moves) };
@@ -323,7 +360,7 @@ impl Reader {
     }
 
     /// Refuses all new grants with this `fault`, because any name may be paused.
-    fn fail(&mut self, locks: &Arc<Locks>, fault: String) {
+    fn refuse_all(&mut self, locks: &Arc<Locks>, fault: String) {
         self.lacks_policies = false;
         let known = locks.name_settings.current();
         if known.fault() != Some(&fault) {
@@ -331,6 +368,13 @@ impl Reader {
             self.publish(locks, SettingsTable::clone(&known).with_fault(Some(fault)));
         }
     }
+}
+
+/// Makes a change that edits nothing. Like every change, it puts back the pauses and policies that
+/// this daemon knows and the files have lost.
+fn rewrite_files(locks: &Locks) -> Result<(), Refused> {
+    write::change(locks, clock::now(), DAEMON, &Scope::Any, &[], |_, _, _| Ok(EndedByAuthor::default()))?;
+    Ok(())
 }
 
 /// Whether a running daemon has read some settings. True as well if the daemons cannot be listed.
