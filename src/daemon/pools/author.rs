@@ -1,4 +1,9 @@
-//! [`Author`]: who changes the settings, and what the right `reserve` alone allows (decision 50).
+//! [`Author`]: who changes the settings, and the checks for an author with limited rights
+//! (decision 50). `edit` calls them for each change.
+//!
+//! A *reservation* is a pause that still allows some identities, those in its `allow`. Its `owner`
+//! is the verified identity that made it. The right `configure` permits every change. The right
+//! `reserve` alone permits only to reserve a member for oneself, and to renew or end that.
 
 use super::names::Names;
 use super::refused::Refused;
@@ -86,6 +91,7 @@ impl Author {
 /// Counts the members that an identity has reserved for itself.
 pub(super) fn count_reservations(names: &Names, owner: Option<&str>) -> usize {
     let pauses = names.values().flat_map(|settings| &settings.pauses);
+    // A reservation that stops its own owner was made for somebody else.
     pauses.filter(|pause| pause.member.is_some() && pause.owner.as_deref() == owner && !pause.stops(owner)).count()
 }
 
@@ -122,7 +128,7 @@ pub(super) fn check_own(
     let author = author.ok_or_else(unverified)?;
     let member = reservable_member(change).unwrap_or_default();
     let is_own = |pause: &Pause| pause.member.is_some() && pause.owner.as_deref() == Some(author);
-    // Whether the change would end or replace a pause.
+    // A reservation replaces, and a lift ends, the pause with the same reason. A resume ends all.
     let ends = |pause: &Pause| match change {
         Change::Reserve { reason, .. } | Change::Lift { reason, .. } => pause.reason == *reason,
         _ => true,
@@ -139,6 +145,7 @@ pub(super) fn check_own(
             return Err((ErrorWord::Busy, format!("{member} is already {other}{advice}")));
         }
     }
+    // The change must leave alone all pauses that are not the author's own.
     let Some(other) = of_member.iter().find(|pause| ends(pause) && !is_own(pause)) else { return Ok(()) };
     let advice = if of_member.iter().any(is_own) { "; to end only your reservation, give its reason" } else { "" };
     Err((

@@ -1,7 +1,13 @@
 //! Counts the jobs that fail in a row on each member of a pool, and pauses the member at the pool's
-//! `pause_after`. The counts are in the settings, so that all daemons share them.
+//! `pause_after`. The counts are in the settings, so that all daemons share them. The
+//! `SettingsStore` calls [`count`] with the outcomes that holders have reported.
 //!
-//! Jobs on a reserved member do not count.
+//! | a job on a member | the member's count |
+//! |---|---|
+//! | succeeds, or the member is paused, reserved or gone | is removed |
+//! | fails, below `pause_after` | rises by one |
+//! | fails, and reaches `pause_after` | is removed, and the member is paused |
+//! | the same, but it is the last one in service, of the pool or of a kind that the job needs | stays at `pause_after` |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +24,8 @@ pub(super) struct JobOutcome {
     pub(super) pool: String,
     pub(super) members: Vec<String>,
     pub(super) status: u8,
-    /// The kinds of member that the job asked for, each a selector of labels. Empty if it had only
-    /// one member.
+    /// The kinds of member that the job asked for, each a selector of labels, such as a phone and a
+    /// router. Empty if it had only one member.
     kinds: Vec<Selector>,
 }
 
@@ -32,11 +38,13 @@ impl JobOutcome {
     }
 
     /// Whether a member is the last in service of one of the job's kinds. Another member may have
-    /// caused the failure, and a pause of this one would block all such jobs.
+    /// caused the failure, and a pause of this one would block all such jobs. `paused` has the new
+    /// pauses that `pool` does not show yet.
     fn depends_on(&self, member: &str, pool: &NameSettings, paused: &BTreeMap<&String, Pause>) -> bool {
         self.kinds.iter().any(|kind| {
             let of_kind = pool.members.iter().filter(|it| kind.matches(&it.name, &it.labels)).map(|it| &it.name);
             let in_service = of_kind.filter(|name| pool.member_pause(name).is_none() && !paused.contains_key(name));
+            // True if `member` is the only one.
             in_service.eq([member])
         })
     }
@@ -58,7 +66,7 @@ pub(super) fn count(names: &mut Names, jobs: &[JobOutcome], now_unix_ms: u64) ->
     for (name, outcomes) in by_pool {
         let Some(pool) = names.get_mut(name) else { continue };
         let Some(limit) = pool.pause_after else { continue };
-        let in_service = pool.members.iter().filter(|member| pool.member_pause(&member.name).is_none()).count();
+        let in_service_before = pool.members.iter().filter(|member| pool.member_pause(&member.name).is_none()).count();
         // The new pauses, by member. They join the pool's own after the loop.
         let mut paused = BTreeMap::new();
         for (index, member, status) in outcomes {
@@ -70,7 +78,7 @@ pub(super) fn count(names: &mut Names, jobs: &[JobOutcome], now_unix_ms: u64) ->
                 continue;
             }
             // Pausing the last member would block all jobs of the pool.
-            let is_last_in_service = in_service - paused.len() == 1;
+            let is_last_in_service = in_service_before - paused.len() == 1;
             if failures < limit || is_last_in_service || jobs[index].depends_on(member, pool, &paused) {
                 pool.failures.insert(member.clone(), failures);
                 continue;

@@ -1,5 +1,5 @@
 //! Moves the pauses and reservations of a member with it to another pool, since a broken device is
-//! still broken there.
+//! still broken there. `write` calls [`carry`] and then [`of_removed_pools()`] for each change.
 //!
 //! The exception is a member whose whole pool was removed by an earlier change: a later pool may
 //! use the same names for other things. Its pauses stay under the removed pool's name, and apply
@@ -44,7 +44,8 @@ impl Additions<'_> {
         gaining.iter().filter(|to| is_move(member, former_hosts, &to.hosts)).map(|to| to.name.clone()).collect()
     }
 
-    /// Says which pauses stay with a pool, and so do not apply to its member in another one.
+    /// Returns a warning for each member that a pool gains, and whose pause cannot follow it from
+    /// its former pool: that pool still lists the member, or is paused as a whole.
     fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for from in self.new.values().filter(|from| !from.pauses.is_empty()) {
@@ -64,8 +65,8 @@ impl Additions<'_> {
     }
 }
 
-/// Moves the pauses of the members that `new` has in other pools than `old`. Returns warnings about
-/// the pauses that stay behind.
+/// Moves the pauses of the members that change their pool between the settings `old` and `new`.
+/// It edits `new` and `ended`, and returns warnings about the pauses that stay behind.
 pub(super) fn carry(
     old: &Names,
     new: &mut Names,

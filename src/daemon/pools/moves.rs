@@ -4,9 +4,16 @@
 //! member therefore arrives with a pause, which ends when a daemon has found it free in its former
 //! pool. While the settings are edited, these pauses are kept apart here.
 //!
-//! For example, if `a` moves from the pool `old` to the pool `new`, there is a [`Departure`] of `a`
-//! from `old`, and an [`Arrival`] in `new`, which is stored as a pause. A [`Finding`] that `a` is
-//! free in `old` removes both.
+//! For example, the member `a` is removed from the pool `old`. That makes a [`Departure`], which a
+//! daemon checks until it has a [`Finding`] that no job holds `a` through `old`:
+//!
+//! | the pool `new` | at the change | `a` is found in use | `a` is found free |
+//! |---|---|---|---|
+//! | gains `a` now, or while the departure lasts | an [`Arrival`] pauses `a` in `new` | the pause stays | the departure and the arrival go |
+//! | has listed `a` all along | `new` is noted in [`Departure::also_in`], and goes on granting | an arrival pauses `a` in `new` | the departure goes |
+//!
+//! For each change, `write` takes the moves out of the settings ([`Moves::take_from`]), updates
+//! them, and puts them back ([`Moves::put_into`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,8 +93,8 @@ impl Moves {
         self.departures.iter().filter(is_awaited).collect()
     }
 
-    /// Whether both have the same pauses, and as many members that other pools list and that are
-    /// still to be checked. If so, a change from one to the other is not worth a write.
+    /// Whether both have the same pauses, and as many members in `also_in`. If so, a change from
+    /// one to the other is not worth a write.
     pub(super) fn has_same_effect(&self, other: &Self) -> bool {
         let unchecked = |moves: &Self| moves.departures.iter().map(|it| it.also_in.len()).sum::<usize>();
         self.arrivals == other.arrivals && unchecked(self) == unchecked(other)
@@ -101,7 +108,7 @@ impl Moves {
             // With another revision, the member has been back in the pool since the finding.
             let Some(finding) = findings.get(&(departure.pool.as_str(), departure.revision)) else { continue };
             departure.members.retain(|member| finding.in_use.contains(member));
-            // Each becomes an arrival here. `drop_settled` removes those that were found free.
+            // All of `also_in` become arrivals. `drop_settled` removes those of the free members.
             for (member, pools) in std::mem::take(&mut departure.also_in) {
                 for pool in pools {
                     let arrival = Arrival { former_pool: departure.pool.clone(), member: member.clone(), pool };
@@ -124,7 +131,14 @@ impl Moves {
             departure.also_in.retain(|member, _| departure.members.contains(member));
         }
         self.add_departures(old, new, revision);
+        self.add_arrivals(old, new, now_unix_ms);
+        // A member that has left its new pool too needs no pause there.
+        self.arrivals.retain(|arrival, _| is_listed(new, &arrival.pool, &arrival.member));
+        self.drop_settled();
+    }
 
+    /// Pauses each member that a pool gains, if it is the same device as that of a departure.
+    fn add_arrivals(&mut self, old: &Names, new: &Names, now_unix_ms: u64) {
         let gains = gains(old, new);
         for departure in &self.departures {
             for member in &departure.members {
@@ -136,8 +150,6 @@ impl Moves {
                 }
             }
         }
-        self.arrivals.retain(|arrival, _| is_listed(new, &arrival.pool, &arrival.member));
-        self.drop_settled();
     }
 
     /// Ends the pauses that an administrator has lifted by their exact reason. A plain `resume`
@@ -146,9 +158,10 @@ impl Moves {
         self.arrivals.retain(|arrival, since_ms| !ended.lifts(&arrival.pool, &arrival.pause(*since_ms)));
     }
 
+    /// Adds a departure for each pool that loses members in the change from `old` to `new`.
     fn add_departures(&mut self, old: &Names, new: &Names, revision: u64) {
         let mut departures = Vec::new();
-        // The indexes in `departures`, by member.
+        // For each member that has left any pool, its indexes in `departures`.
         let mut left = BTreeMap::<&str, Vec<usize>>::new();
         for pool in old.values() {
             let mut members = BTreeSet::new();
@@ -170,7 +183,7 @@ impl Moves {
         if departures.is_empty() {
             return;
         }
-        // Somebody may have added the member to its new pool first.
+        // Fill in `also_in`: somebody may have added the member to its new pool first.
         for pool in new.values() {
             for member in &pool.members {
                 for index in left.get(member.name.as_str()).into_iter().flatten() {
