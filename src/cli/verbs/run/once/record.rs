@@ -1,13 +1,17 @@
-//! [`DueRun`]: a run that has its locks and is due, and what is recorded of it.
+//! [`DueRun`] writes the start and the end of a scheduled run into its job's record. The guard
+//! calls it while it holds the locks.
 //!
-//! Under `--once-per`, a run counts from just before CMD starts, so that a host which dies does not
-//! make the job run twice. But a command that never starts has not run. If that can be foreseen,
-//! the start is not recorded, so no other host is misled even for a moment. Otherwise the record is
-//! taken back.
+//! A write *counts* if it makes other runs skip the job. Any other write is only *shown* to people.
 //!
-//! A record *counts* if it makes other runs skip the job; any other is only shown to people. Each
-//! write has two forms: an [`OnceStep`] for a daemon that knows the op `once`, and a [`RunRecord`]
-//! for an older one.
+//! | case | before CMD starts | afterwards |
+//! |---|---|---|
+//! | `--once-per` | the start counts, so a host that dies causes no second run | the end is shown |
+//! | `--once-per-success` | the start is shown | a success counts; a failure is shown |
+//! | CMD is expected not to start (`may_start`) | nothing, so no other host is misled | as above if it did start, and `--once-per` then counts the start late |
+//! | CMD has not started | as above | a start that counts is taken back; the failure is shown |
+//!
+//! Each write has two forms: an [`OnceStep`] for a daemon that knows the op `once`, and a
+//! [`RunRecord`] for an older one. [`Schedule::step`] returns `None` if the second is needed.
 
 use std::ffi::OsStr;
 use std::time::Duration;
@@ -38,7 +42,7 @@ pub(super) const NOT_RUN: &str = "the command is not run";
 /// A run that is due, and records itself.
 pub(in crate::cli::verbs::run) struct DueRun {
     schedule: Schedule,
-    /// How old the previous run was when this one began.
+    /// How old the previous run was when this one began. [`Self::take_back`] restores it.
     previous: Option<Duration>,
     /// Whether the record already keeps other hosts from running the job.
     is_counted: bool,
@@ -83,7 +87,7 @@ impl DueRun {
         }
     }
 
-    /// Whether the job runs again unless an end with this status is recorded.
+    /// Whether [`Self::record_end`] has to make a write that counts, after this exit status.
     pub(in crate::cli::verbs::run) fn counts_at_end(&self, status: u8) -> bool {
         match self.schedule.once {
             Once::PerStart => !self.is_counted,
@@ -110,7 +114,7 @@ impl DueRun {
             if self.schedule.once == Once::PerSuccess {
                 return self.count(client, CONSEQUENCE, end, ended).await;
             }
-            // CMD has started although that was not foreseen.
+            // `record_start` expected CMD not to start, and wrote nothing. Count the start now.
             self.count(client, CONSEQUENCE, OnceStep::Begin, RunRecord::begun).await?;
         }
         // A run that counts already is not counted again: a daemon that hangs now would take a
@@ -131,6 +135,7 @@ impl DueRun {
         self.show(client, OnceStep::End { status: status::NOT_RUN, took_ms: 0 }, ended).await;
     }
 
+    /// Makes the previous run the job's last one again.
     async fn take_back(&self, client: &Client) -> Result<(), RequestError> {
         let previous = self.previous.map(|age| age + self.schedule.age());
         match self.schedule.step(client, OnceStep::Undo { previous_ms: previous.map(millis) }).await? {
@@ -171,7 +176,7 @@ impl DueRun {
         let _ = timeout(stretched(SHOW_TIME_MAX), self.record(client, step, record.not_counted())).await;
     }
 
-    /// Takes a step, or at an earlier release writes the record that stands for it.
+    /// Sends `step`, or `record` if the daemon is too old for steps.
     async fn record(&self, client: &Client, step: OnceStep, record: RunRecord) -> Result<(), RequestError> {
         match self.schedule.step(client, step).await? {
             Some(_) => Ok(()),
