@@ -83,10 +83,12 @@ fn relay(step: StepArguments, arguments: &[OsString]) -> io::Result<()> {
         // All that CMD wrote is in the log before the step ends.
         streams.retain_mut(|stream| stream.copy(&mut buffer));
         match event {
+            // The launcher is our only child.
             ChildEvent::Ended(_, ending) => _ = to_step.write_all(&[ENDED, ending.status()]),
             ChildEvent::NoChildren if streams.is_empty() => return Ok(()),
             _ => {
-                // There are at most two streams. The signals stand in for a missing one.
+                // `readable` takes a fixed number of descriptors, and there are at most two
+                // streams. The signals fill the place of a missing one.
                 let source = |index: usize| streams.get(index).map_or(signals.as_fd(), Stream::as_fd);
                 let has_terminal = streams.iter().any(Stream::is_terminal);
                 let timeout = if has_terminal { SIZE_INTERVAL_MS.into() } else { PollTimeout::NONE };

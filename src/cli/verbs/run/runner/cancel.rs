@@ -1,13 +1,24 @@
-//! How the step of `run --ci` learns of a cancel that sends it no signal. Every runner ends the
-//! job's shell, so the step finds that shell and watches it.
+//! Detects the cancel of a CI job when no signal reaches `run --ci`. At a cancel every runner ends
+//! the shell that runs the job's script. So `ci::step` finds that shell with
+//! [`Cancel::of_this_job`], polls [`Cancel::has_happened`], and exits with 143 once it is true.
 //!
-//! Under a runner that we recognise, the end of that shell ends the step at once with status 143,
-//! even if the shell ended before the run began. Except under GitLab and GitHub, that does not
-//! apply to a run that was started with `&` or `setsid`. A script whose parent has ended belongs to
-//! a cancelled step only if no shell is left that could have started it.
+//! A runner's *mark* is a variable that it sets for the processes of a step. The shell is found
+//! near the top of the ancestors that were started with that mark. Under Buildkite, for example:
 //!
-//! A runner's *mark* is a variable that it sets for the processes of a step. The step's shell is
-//! found by going up the ancestors for as long as they were started with that mark.
+//! ```text
+//! buildkite-agent              no mark
+//!   buildkite-agent bootstrap  marked: the runner's own process
+//!     sh                       marked: the step's shell, which we watch
+//!       deploy.sh              marked
+//!         distrilock run --ci
+//! ```
+//!
+//! The cancel may have come before we started. If it has ended `sh` above, deploy.sh goes on as an
+//! orphan. But so does a script whose parent has simply exited. So an orphan at the top means a
+//! cancel only if the step's shell is not found among all processes either.
+//!
+//! Except under GitLab and GitHub, the shell is not watched for a run that was started with `&` or
+//! setsid(1), since that run may be meant to outlive its step.
 
 use std::time::Duration;
 
@@ -25,10 +36,10 @@ const GITLAB_DELAY: Duration = Duration::from_secs(3);
 /// 10 s later at the latest.
 const INT_DELAY: Duration = Duration::from_secs(11);
 
-/// A runner whose step consists of the processes that were started with its variable.
+/// What [`Cancel::of_other`] needs to know about a runner other than GitLab and GitHub.
 struct Runner {
     mark: &'static str,
-    /// How many of the runner's own processes have the variable too. They stand above the shell.
+    /// How many of the runner's own processes have the mark too. They stand above the shell.
     own_processes: usize,
     /// How long the shell may survive a cancel.
     delay: Duration,
@@ -47,6 +58,7 @@ const OTHER_RUNNERS: [Runner; 4] = [
 
 /// How a cancel shows, apart from a signal to this process.
 pub(crate) enum Cancel {
+    /// There is no shell to watch.
     OnlyBySignal,
     /// One of the job's shells ends, at most `delay` after the cancel.
     ShellEnds {
@@ -60,6 +72,8 @@ pub(crate) enum Cancel {
 }
 
 impl Cancel {
+    /// Tries each runner in turn. An `of_*` function returns `None` if its runner's mark is not
+    /// set, or if it finds neither a shell to watch nor an orphan.
     pub(crate) fn of_this_job() -> Self {
         let Some(this) = ProcessHandle::this() else { return Self::OnlyBySignal };
         Self::of_gitlab(this)
@@ -68,19 +82,10 @@ impl Cancel {
             .unwrap_or(Self::OnlyBySignal)
     }
 
-    /// GitLab's shell leads a process group, and under su a session. The script runs in a subshell
-    /// that survives it. That subshell exports the variables, so /proc shows them only below it.
+    /// GitLab's shell leads the process group of the script, and under su(1) its session too. In a
+    /// Kubernetes pod it leads neither, and [`PodShell`] finds it.
     fn of_gitlab(this: ProcessHandle) -> Option<Self> {
-        let mark = variable(GITLAB_MARK)?;
-        // Go up to that subshell: the first ancestor that lacks the mark, or else the last one in
-        // our session.
-        let mut script = this;
-        for ancestor in this.ancestors().take_while(|ancestor| ancestor.shares_session_with(this)) {
-            script = ancestor;
-            if !ancestor.started_with(GITLAB_MARK, &mark) {
-                break;
-            }
-        }
+        let script = gitlab_subshell(this)?;
         let mut shells = Vec::from_iter(script.group_leader());
         match PodShell::of(this) {
             PodShell::Running(shell) => shells.push(shell),
@@ -90,6 +95,7 @@ impl Cancel {
         if !shells.is_empty() {
             return Some(Self::ShellEnds { shells, delay: GITLAB_DELAY, is_exec_faster: false });
         }
+        // No shell is left. If one has led the session, a cancel has ended it.
         if script.has_lost_session_leader() {
             return Some(Self::Already);
         }
@@ -98,33 +104,29 @@ impl Cancel {
 
     /// GitHub signals only the first process of a step. After `exec`, that is this one.
     fn of_github(this: ProcessHandle) -> Option<Self> {
-        let ancestors = marked_ancestors(this, GITHUB_MARK)?;
-        let outermost = ancestors.last().copied().unwrap_or(this);
-        if is_left_behind(outermost) && !is_in_background() && !has_living_shell(outermost, GITHUB_MARK, 0) {
+        let marked = MarkedAncestors::of(this, GITHUB_MARK)?;
+        if is_left_behind(marked.top) && !is_in_background() && !has_living_shell(marked.top, GITHUB_MARK, 0) {
             return Some(Self::Already);
         }
         // Without a marked ancestor, this is the step's first process, and gets the signal itself.
-        let shell = *ancestors.last()?;
+        let shell = marked.shell(0)?;
         Some(Self::ShellEnds { shells: vec![shell], delay: INT_DELAY, is_exec_faster: true })
     }
 
-    /// A run that was started with `&` or setsid(1) may be meant to outlive its step, so the end of
-    /// the shell does not cancel it.
     fn of_other(runner: &Runner, this: ProcessHandle) -> Option<Self> {
-        let ancestors = marked_ancestors(this, runner.mark)?;
+        let marked = MarkedAncestors::of(this, runner.mark)?;
+        // The run was started with `&`.
         if is_in_background() {
             return None;
         }
-        let outermost = ancestors.last().copied().unwrap_or(this);
-        // The chain of ancestors is broken. That is a cancel only if the step's shell is gone too.
-        if is_left_behind(outermost) {
-            if has_living_shell(outermost, runner.mark, runner.own_processes) {
+        if is_left_behind(marked.top) {
+            if has_living_shell(marked.top, runner.mark, runner.own_processes) {
+                // The step goes on, but its shell is no longer our ancestor.
                 return Some(Self::OnlyBySignal);
             }
             return Some(Self::Already);
         }
-        // Counted from the top, the runner's own processes come first, and then the shell.
-        let shell = *ancestors.iter().rev().nth(runner.own_processes)?;
+        let shell = marked.shell(runner.own_processes)?;
         // The run was started with setsid(1).
         if !shell.shares_session_with(this) {
             return None;
@@ -132,6 +134,7 @@ impl Cancel {
         Some(Self::ShellEnds { shells: vec![shell], delay: runner.delay, is_exec_faster: !runner.delay.is_zero() })
     }
 
+    /// Whether the job has been cancelled, as far as its shells show.
     pub(crate) fn has_happened(&self) -> bool {
         match self {
             Self::OnlyBySignal => false,
@@ -146,42 +149,80 @@ impl Cancel {
     }
 }
 
-/// The ancestors that were started with our value of this variable, the parent first. `None` if the
-/// variable is not set.
-fn marked_ancestors(process: ProcessHandle, mark: &str) -> Option<Vec<ProcessHandle>> {
-    let value = variable(mark)?;
-    Some(process.ancestors().take_while(|ancestor| ancestor.started_with(mark, &value)).collect())
+/// The unbroken line of a process's ancestors that were started with our value of a mark.
+struct MarkedAncestors {
+    /// The parent comes first.
+    ancestors: Vec<ProcessHandle>,
+    /// The last of them, or the process itself if there are none.
+    top: ProcessHandle,
 }
 
-/// Whether this process has lost its parent, and has not left the step on purpose.
+impl MarkedAncestors {
+    /// Returns `None` if the mark is not set in our own environment.
+    fn of(process: ProcessHandle, mark: &str) -> Option<Self> {
+        let value = variable(mark)?;
+        Some(Self::with_value(process, mark, &value))
+    }
+
+    fn with_value(process: ProcessHandle, mark: &str, value: &str) -> Self {
+        let ancestors: Vec<_> = process.ancestors().take_while(|ancestor| ancestor.started_with(mark, value)).collect();
+        let top = ancestors.last().copied().unwrap_or(process);
+        Self { ancestors, top }
+    }
+
+    /// The step's shell: the first process from the top after the runner's `own_processes`.
+    fn shell(&self, own_processes: usize) -> Option<ProcessHandle> {
+        self.ancestors.iter().rev().nth(own_processes).copied()
+    }
+}
+
+/// The subshell in which GitLab runs the script, or `None` if this is no job of GitLab.
+///
+/// That subshell exports the mark itself, and /proc shows only what a process was started with. So
+/// it is the first ancestor that lacks the mark, or else the last one in our session.
+fn gitlab_subshell(this: ProcessHandle) -> Option<ProcessHandle> {
+    let value = variable(GITLAB_MARK)?;
+    let mut subshell = this;
+    for ancestor in this.ancestors().take_while(|ancestor| ancestor.shares_session_with(this)) {
+        subshell = ancestor;
+        if !ancestor.started_with(GITLAB_MARK, &value) {
+            break;
+        }
+    }
+    Some(subshell)
+}
+
+/// Whether this process is an orphan that has not left the step on purpose.
 fn is_left_behind(process: ProcessHandle) -> bool {
-    // A server that has forked twice to leave the step is an orphan on purpose.
+    // A server detaches by fork, setsid and fork, which leaves it in a session without a leader.
     process.was_adopted() && !process.has_lost_session_leader()
 }
 
-/// Whether the shell of the step that has started this orphan still runs. It has the runner's
-/// variable, stands below the runner's own processes, and still has its parent. The shell of a
-/// later step does not count, since it is younger than the orphan.
+/// Searches all processes for the shell of the step that has started this orphan.
 fn has_living_shell(orphan: ProcessHandle, mark: &str, own_processes: usize) -> bool {
     let Some(value) = variable(mark) else { return false };
     // Without the list, nothing shows that the step has been cancelled.
     let Ok(all) = ProcessHandle::try_all() else { return true };
     for process in all {
+        // The shell of a later step does not count. It is younger than the orphan.
         if !process.is_older_than(orphan) || !process.shares_session_with(orphan) {
             continue;
         }
         if !process.started_with(mark, &value) {
             continue;
         }
-        let ancestors = marked_ancestors(process, mark).unwrap_or_default();
-        let outermost = ancestors.last().copied().unwrap_or(process);
-        if ancestors.len() == own_processes && !outermost.was_adopted() {
+        // The shell stands directly below the runner's own processes, and is not itself part of an
+        // orphaned script.
+        let marked = MarkedAncestors::with_value(process, mark, &value);
+        if marked.ancestors.len() == own_processes && !marked.top.was_adopted() {
             return true;
         }
     }
     false
 }
 
+/// Whether this run was started with `&`.
+///
 /// A shell script starts its background commands with SIGINT ignored (POSIX, "Signals and Error
 /// Handling" of the shell).
 fn is_in_background() -> bool {
