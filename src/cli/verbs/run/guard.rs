@@ -210,19 +210,7 @@ impl Guard<'_> {
             if let Some(lock) = lock {
                 lock.release_unused().await;
             }
-            let ending = match not_started {
-                NotStarted::LauncherDied => return Ok(()),
-                NotStarted::Signal(signal) => Ending::Signal(signal),
-                NotStarted::Error(error) => {
-                    let status = report_not_acquired(options, &error);
-                    match error {
-                        // The lock was granted and then lost, so `--lost-exit-code` applies.
-                        CommandError::Lost { lost, .. } => Ending::Status(options.lost_status(&lost)),
-                        _ => Ending::Status(status),
-                    }
-                }
-            };
-            return self.link.report(ending, GuardAfterwards::Ends);
+            return self.report_not_started(not_started);
         }
         if options.ci {
             job.watch_for_sweep();
@@ -234,6 +222,24 @@ impl Guard<'_> {
         }
         job.open_gate();
         Supervisor::new(&self.plan, &mut self.link, job, lock, hold_counts_from).run().await
+    }
+
+    /// Tells the launcher how to end after [`Self::confirm_start`] has failed.
+    fn report_not_started(&mut self, not_started: NotStarted) -> io::Result<()> {
+        let options = self.plan.options;
+        let ending = match not_started {
+            NotStarted::LauncherDied => return Ok(()),
+            NotStarted::Signal(signal) => Ending::Signal(signal),
+            NotStarted::Error(error) => {
+                let status = report_not_acquired(options, &error);
+                match error {
+                    // The lock was granted and then lost, so `--lost-exit-code` applies.
+                    CommandError::Lost { lost, .. } => Ending::Status(options.lost_status(&lost)),
+                    _ => Ending::Status(status),
+                }
+            }
+        };
+        self.link.report(ending, GuardAfterwards::Ends)
     }
 
     /// Starts the process that will become CMD. It waits at its gate.

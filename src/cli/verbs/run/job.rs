@@ -74,10 +74,11 @@ pub(super) struct Job {
     shim_progress: Receiver,
     /// Shows a Ctrl-C that goes straight to CMD's group.
     witness: Option<Witness>,
+    /// Shows, under `--ci`, whether somebody sends SIGTERM to every process.
     sweep: Sweep,
     /// The signals that have asked CMD to end.
     asked_to_end: BTreeMap<Signal, EndRequest>,
-    /// The processes that [`Job::terminate`] has found.
+    /// The processes that [`Job::terminate`] has found, so that SIGKILL needs no new search.
     known: Vec<Descendant>,
 }
 
@@ -257,6 +258,7 @@ impl Job {
             return self.kill();
         }
         let reached = self.stopping(signal, kill_after);
+        // Signal CMD's group first, since the search for the other descendants may be slow.
         if reached == Reached::Nobody {
             self.signal(signal);
         }
@@ -278,19 +280,19 @@ impl Job {
             self.placement = Placement::Foreground;
             return self.resume();
         }
-        self.stopped_along = Some(StoppedAlong::Launcher);
         if self.terminal_of(self.pid).is_some() {
-            // Whoever has sent CMD SIGSTOP may continue CMD alone. The whole group that is stopped
-            // below then has to be continued by us.
-            if signal == Signal::SIGSTOP {
-                self.stopped_along = Some(StoppedAlong::UserGroup);
-            }
+            // After Ctrl-Z, the shell's `fg` or `bg` continues the user's whole group. But whoever
+            // has sent CMD SIGSTOP may continue CMD alone, and we must then continue that group.
+            let stopped_along =
+                if signal == Signal::SIGSTOP { StoppedAlong::UserGroup } else { StoppedAlong::Launcher };
+            self.stopped_along = Some(stopped_along);
             self.placement = Placement::Foreground;
             // Ctrl-Z reached CMD's group alone. Without us, it would have reached the group of the
             // user's job.
             self.give_back_terminal();
             let _ = killpg(self.user_job.group, Signal::SIGTSTP);
         } else {
+            self.stopped_along = Some(StoppedAlong::Launcher);
             self.placement = Placement::Background;
             let _ = kill(self.user_job.launcher, Signal::SIGTSTP);
         }

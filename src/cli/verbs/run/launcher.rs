@@ -219,30 +219,31 @@ impl Launcher {
     fn wait_for_report(&mut self, copies: &UnixDatagram) -> io::Result<Report> {
         let mut connection = None;
         loop {
-            // Without a step, the signals stand in for it, and `read_step` does nothing.
+            // `readable` takes a fixed number of descriptors. Without a step, the signals fill its
+            // place, and `read_step` does nothing.
             let step = if let CiStep::Running(step) = &self.step { step.as_fd() } else { self.signals.as_fd() };
             let watched = [self.signals.as_fd(), self.reports.as_fd(), copies.as_fd(), step];
-            let [signalled, reported, copied, answered] = readable(watched, PollTimeout::NONE)?;
-            if copied {
+            let [has_signal, has_report, has_copy, has_answer] = readable(watched, PollTimeout::NONE)?;
+            if has_copy {
                 connection = connection_copy::receive(copies);
             }
-            if reported {
+            if has_report {
                 let mut report = [0; Report::BYTES];
                 if self.reports.read_exact(&mut report).is_ok() {
                     return Ok(Report::from_bytes(report));
                 }
                 // The guard has died. Our copy of its connection keeps the lock until the job is
                 // gone, so the session ends only afterwards.
-                let report = self.replace_guard()?;
+                let report = self.clean_up_after_guard()?;
                 if let Some(connection) = connection {
                     connection.end();
                 }
                 return Ok(report);
             }
-            while signalled && let Some(received) = self.next_signal()? {
+            while has_signal && let Some(received) = self.next_signal()? {
                 self.handle(received)?;
             }
-            if answered {
+            if has_answer {
                 self.read_step();
             }
         }
@@ -342,7 +343,8 @@ impl Launcher {
         self.guard_reaped
     }
 
-    /// Stops until somebody continues us, and passes that on.
+    /// Stops until somebody continues us, and passes on the signals that came meanwhile. Of the
+    /// guard's own signals, only its question ([`CATCH_UP`]) goes back to it, as the answer.
     fn stop(&mut self) -> Result<(), Errno> {
         raise_unblocked(Signal::SIGTSTP)?;
         let mut continued = false;
@@ -365,8 +367,8 @@ impl Launcher {
     }
 
     fn pass_on(&self, signal: Signal, time: EchoTime) {
-        // If the guard has ended, the other pipe shows it. Nobody sends so many signals that this
-        // one is full.
+        // Errors are ignored: if the guard has ended, `reports` shows it, and nobody sends enough
+        // signals to fill the pipe.
         let _ = (&self.passed_on).write(&[time.to_byte(signal)]);
         // The guard itself may have been stopped.
         if signal == Signal::SIGCONT && self.guard_reaped.is_none() {
@@ -376,7 +378,7 @@ impl Launcher {
 
     /// The guard ended without a report. Everything that it guarded is now ours, and is ended.
     /// That includes new orphans of `others`, which cannot be told from those of CMD.
-    fn replace_guard(&mut self) -> io::Result<Report> {
+    fn clean_up_after_guard(&mut self) -> io::Result<Report> {
         let status = match self.wait_for_guard() {
             // It could not begin, and has said why.
             Some(Ending::Status(failure)) if failure != status::DONE => failure,

@@ -38,11 +38,13 @@ const SETTLE_TIME_MAX: Duration = Duration::from_secs(10);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Acquires the lock and becomes CMD. Returns only if that fails.
-pub(super) fn main(plan @ RunPlan { options, words, .. }: &RunPlan<'_>) -> ExitCode {
+pub(super) fn main(plan: &RunPlan<'_>) -> ExitCode {
+    let RunPlan { options, words, .. } = plan;
     let not_run = block_on(async {
         plan.jitter().await;
-        // CMD has no deadline that the daemon could wait for, and says no bye: behind a proxy, each
-        // of its ends would delay the lock. Nor does the silence in client.toml apply to it.
+        // CMD gets no lock delay: it has no deadline that the daemon could wait for, and it sends
+        // no `bye`, so behind a proxy even a normal end would delay the lock. The silence that
+        // client.toml allows does not apply to CMD either.
         let builder = Client::builder().without_lock_delay().silence_max(DEADLINE_DEFAULT);
         let locks = plan.locks(builder.enclosing(HoldsUntil::ConnectionIsClosed));
         let wait = async || locks.obtain().await;
@@ -102,13 +104,16 @@ pub(super) fn report_not_acquired(options: &RunOptions, error: &CommandError) ->
     // Somebody who starts a scheduled job by hand would take silence for a run.
     let explains_skip = options.acquire.verbose || (options.once().is_some() && io::stderr().is_terminal());
     let status = if error.is_busy() && !explains_skip { busy } else { output::report(error, busy) };
-    // The user may have chosen the same number for a busy lock, which is not an outage.
-    if status == status::UNREACHABLE && !error.is_busy() { options.unreachable_status() } else { status }
+    // An outage gets the status that the user has chosen for it. The status for a busy lock may
+    // happen to be `UNREACHABLE` too, and must stay.
+    let is_outage = status == status::UNREACHABLE && !error.is_busy();
+    if is_outage { options.unreachable_status() } else { status }
 }
 
 /// Whether this host may not have something that the job needs, as opposed to the job itself.
 fn lacks_resource(RunOptions { acquire, .. }: &RunOptions, error: &CommandError) -> bool {
     let CommandError::Acquire { error: AcquireError::WrongHost { lock, .. }, .. } = error else { return false };
+    // An error that names no lock is about the first NAME.
     let Some(lock) = lock.as_ref().or(acquire.names.0.first()) else { return false };
     acquire.any || acquire.pool.is(lock) || acquire.resources().any(|resource| resource == lock)
 }

@@ -114,6 +114,7 @@ impl KillAll {
         if children::none_left_after_reaping()? {
             return Ok(None);
         }
+        // A hidden child that was killed earlier and has not ended yet is still worth waiting for.
         self.hidden.retain(|pid| children::is_living_child(*pid));
         killed.extend_from_slice(&self.hidden);
         if !killed.is_empty() {
@@ -124,22 +125,18 @@ impl KillAll {
         if self.fruitless < FRUITLESS_MAX {
             return Ok(Some(self.next_pause(&killed)));
         }
-        // /proc shows nothing that we may kill, and yet there are children. It hides them, or it
-        // cannot be read, or they are those that we may not kill.
-        if refused.is_empty() && self.searches < SEARCHES_MAX {
-            self.searches += 1;
-            for child in self.living_children() {
-                match kill(child, Signal::SIGKILL) {
-                    Ok(()) => self.hidden.push(child),
-                    Err(_) => refused.push(child),
+        // /proc shows nothing that we may kill, and yet there are children. Unless they have
+        // refused our signal, /proc hides them or cannot be read.
+        if refused.is_empty() {
+            if self.searches < SEARCHES_MAX {
+                refused = self.kill_hidden_children();
+                if !self.hidden.is_empty() {
+                    return Ok(Some(self.next_pause(&[])));
                 }
+            } else {
+                // The searches are used up. Report whatever still lives.
+                refused = self.living_children();
             }
-            if !self.hidden.is_empty() {
-                return Ok(Some(self.next_pause(&[])));
-            }
-        } else if refused.is_empty() {
-            // The searches are used up. Report whatever still lives.
-            refused = self.living_children();
         }
         refused.sort_unstable();
         for pid in refused {
@@ -149,6 +146,20 @@ impl KillAll {
             ));
         }
         Ok(None)
+    }
+
+    /// Finds our children without /proc, kills them, and adds them to `hidden`. Returns those that
+    /// could not be killed.
+    fn kill_hidden_children(&mut self) -> Vec<Pid> {
+        self.searches += 1;
+        let mut refused = Vec::new();
+        for child in self.living_children() {
+            match kill(child, Signal::SIGKILL) {
+                Ok(()) => self.hidden.push(child),
+                Err(_) => refused.push(child),
+            }
+        }
+        refused
     }
 
     /// Whether processes are left that could not be killed.

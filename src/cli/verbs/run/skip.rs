@@ -5,6 +5,13 @@
 //! takes a *marker* first instead: a lock that later runs try, and that nobody waits for
 //! (docs/internals/decisions/0036).
 //!
+//! | NAME, resource | checked to be free | tried | waited for |
+//! |---|---|---|---|
+//! | `backup`, `tape` | the marker of `backup` | `backup` | `tape` |
+//! | `upload`, `tape` | `upload` | the marker of `upload` | `tape`, then `upload` |
+//!
+//! The job is skipped if a lock that is checked or tried is busy.
+//!
 //! The marker is `NAME.skip-if-busy`. If the access rules do not allow that name, the status is 77.
 //! A run without `--skip-if-busy` does not try the marker, so it can still take NAME meanwhile, and
 //! this run then waits for it.
@@ -35,14 +42,15 @@ const DELAY_INTERVAL: Duration = Duration::from_secs(1);
 /// that the job is running, so the run waits for its end.
 pub(super) async fn obtain(plan: LockPlan<'_>, run: &RunOptions) -> Result<AcquiredLock, CommandError> {
     let options = plan.options;
+    // A path with a link in it is also held under its former name (`options::names`).
     let names: &[_] = &Vec::from_iter(options.names.0.iter().chain(options.names.all_former()).cloned());
     let markers: &[_] = &Vec::from_iter(options.names.0.iter().map(marker));
     // Without resources there is nothing to wait for. The request cannot travel with the hello,
     // since `check_free` comes first.
     let plan = LockPlan { nonblock: options.resources().next().is_none(), pipelines: false, ..plan };
-    // The request tries either the names or the markers. The `others` have to be free as well.
+    // These are the two rows of the module's table.
     let names_come_first = options.resources().all(|resource| names.iter().all(|name| name < resource));
-    let (plan, others) = if names_come_first {
+    let (plan, checked) = if names_come_first {
         (LockPlan { tried: names, ..plan }, markers)
     } else {
         (LockPlan { tried: markers, markers, ..plan }, names)
@@ -50,7 +58,8 @@ pub(super) async fn obtain(plan: LockPlan<'_>, run: &RunOptions) -> Result<Acqui
     let began = Instant::now();
     let mut wait = plan.wait;
     loop {
-        let in_delay = match attempt(&LockPlan { wait, ..plan.clone() }, others, run).await {
+        let in_delay = match attempt(&LockPlan { wait, ..plan.clone() }, checked, run).await {
+            // A lock that is closed and not paused is in a lock delay.
             Err(error) if error.is_closed() && !error.is_paused() => error,
             done => return done,
         };
@@ -65,12 +74,13 @@ pub(super) async fn obtain(plan: LockPlan<'_>, run: &RunOptions) -> Result<Acqui
 }
 
 /// Acquires the locks once. A busy resource blocks the job, while a busy name or marker skips it.
-async fn attempt(plan: &LockPlan<'_>, others: &[LockName], run: &RunOptions) -> Result<AcquiredLock, CommandError> {
+async fn attempt(plan: &LockPlan<'_>, checked: &[LockName], run: &RunOptions) -> Result<AcquiredLock, CommandError> {
     let acquired = plan.obtain_by(async |client, limit| {
-        check_free(&client, others, plan, &limit).await?;
+        check_free(&client, checked, plan, &limit).await?;
         acquire(client, plan, &limit).await
     });
     acquired.await.map_err(|error| match &error {
+        // A pause or a lock delay, which the caller deals with.
         _ if error.is_closed() => error,
         // What is busy is not a resource, so the job is running already: a skip.
         CommandError::Acquire { error: AcquireError::Busy { lock, .. }, .. }
@@ -82,6 +92,7 @@ async fn attempt(plan: &LockPlan<'_>, others: &[LockName], run: &RunOptions) -> 
         CommandError::Acquire { server, error: AcquireError::TooOld { option: "no_wait" } } => {
             CommandError::Acquire { server: server.clone(), error: AcquireError::TooOld { option: "--skip-if-busy" } }
         }
+        // The wait for the resources has failed.
         _ if error.is_busy() => BlockedError::new(run, &error).into(),
         _ => error,
     })
