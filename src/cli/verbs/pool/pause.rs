@@ -1,8 +1,19 @@
 //! `distrilock pause`: stops the daemons from granting a name, a pattern or a member. With
 //! `--allow`, the pause is a *reservation*, which some identities may pass.
 //!
-//! Most of this module finds out whether the pause has the effect that the user expects, and warns
-//! if it does not.
+//! [`main`] chooses the targets, sends the pauses, and prints the outcome. The rest of this module
+//! warns if the pause does not have the effect that the user probably expects.
+//!
+//! One word can mean both a lock and a pool's member. [`targets`] decides what `pause rig2` means:
+//!
+//! | pools with a member rig2 | a plain pause applies to | a reservation applies to |
+//! |---|---|---|
+//! | none | the lock rig2 | the lock rig2 |
+//! | one | the member and the lock | the member |
+//! | several | the lock, with a warning | nothing: it is refused as ambiguous |
+//!
+//! A target can have several pauses, one for each reason. Throughout, `all` is the settings of all
+//! names from before the change.
 
 use std::path::Path;
 
@@ -40,7 +51,6 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions)
     }
     let all = client.settings().await.map_err(failure(client))?;
     let targets = targets(options, &all)?;
-    let reason = &options.reason;
     let is_reservation = !options.allow.is_empty();
     let (done, earlier_pauses) = if is_reservation {
         (send_reservations(client, &targets, options).await?, EarlierPauses::Stay)
@@ -48,26 +58,21 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions)
         send_pauses(client, &targets, options, &all).await?
     };
 
-    // Other pauses may keep out the people whom a reservation allows.
+    // Other pauses may keep out the people whom a reservation allows. A plain pause allows nobody.
     let paused = if is_reservation { client.pauses().await.unwrap_or_default() } else { Vec::new() };
     // There is always a first target, and it stands for all in the checks that concern the name.
-    let whole_name = pauses_of_whole_name(targets[0], &paused);
+    let in_force = PausesInForce::new(targets[0].name, &paused);
     let until = options.until.map_or_else(|| "it is resumed".to_owned(), pause::moment);
     let lacks_right = lacks_right_to_lock(client, targets[0], options).await;
     let mut lines = Vec::new();
-    for target in &targets {
+    for &target in &targets {
         if lacks_right {
             lines.push(format!("{target} has a reservation until {until}, but you lack the right \"lock\" to use it"));
         } else {
-            let kept_out = kept_out(*target, reason, &paused, &whole_name);
-            lines.push(describe(*target, options, &until, &kept_out));
+            lines.push(describe(target, options, &until, &in_force.kept_out(target, &options.reason)));
         }
         for old in target.pauses(&all) {
-            if earlier_pauses == EarlierPauses::Stay && old.reason != *reason {
-                lines.push(format!("it also stays {}", pause::describe(old)));
-            } else {
-                lines.push(format!("before, it was {}", pause::describe(old)));
-            }
+            lines.push(describe_earlier(old, &options.reason, earlier_pauses));
         }
     }
     let paused_at = Instant::now();
@@ -81,16 +86,12 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions)
     let status = report(&done, options.what.reply, text)?;
 
     warn_of_name(&options.what.configured.typed, &all);
-    warn_of_members(targets[0], reason, &all);
+    warn_of_members(targets[0], &options.reason, &all);
     unknown_name::warn_if_unused(client, targets[0], options, &all).await;
-    if let Some(member) = bare_name(&options.what, &all).filter(|member| pools_of(&all, member).len() > 1) {
-        let commands = commands_for_members(member, options, &all);
-        let text = escaped(&format!("only the lock {member} is paused, since several pools have such a member"));
-        message(&format!("warning: {text}; to pause one of those:\n{}", commands.trim_end()));
-    }
+    warn_of_ambiguous_member(options, &all);
     if is_reservation {
         options.allow.iter().for_each(|who| warn_of_identity(who));
-        warn_of_other_pauses(&targets, reason, &paused, &whole_name);
+        warn_of_other_pauses(&targets, &options.reason, &in_force);
     }
     match options.wait {
         // A daemon that has not confirmed the pause could start another job after the wait.
@@ -99,7 +100,8 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions)
     }
 }
 
-/// Sends plain pauses. A daemon of 0.4 gets them only if that does no harm.
+/// Sends plain pauses. A daemon of 0.4 keeps only one pause for a target, and would silently
+/// replace the others. So this first finds out whether the daemon is that old.
 async fn send_pauses(
     client: &Client,
     targets: &[Target<'_>],
@@ -107,25 +109,28 @@ async fn send_pauses(
     all: &[NameSettings],
 ) -> Result<(Configured, EarlierPauses), CommandError> {
     let pauses = || targets.iter().map(|it| Change::pause(it.name, it.member, &options.reason, options.until));
-    // The pause that follows replaces what this lifts, so it changes nothing. But a daemon of 0.4,
-    // which keeps only one pause for a target, does not know `lift` and refuses the request.
+    // A daemon of 0.4 does not know `lift`, and refuses the whole request. At a newer one the lift
+    // is harmless: it ends the pause with our reason, which the new pause would replace anyway.
     let probe = Change::lift(targets[0].name, targets[0].member, &options.reason);
     match client.configure([probe].into_iter().chain(pauses())).await {
         Err(error) if is_unknown_change(&error) => {}
         done => return Ok((done.map_err(failure(client))?, EarlierPauses::Stay)),
     }
+    // The daemon is old. It gets the pauses without the probe, if that does no harm.
     if let Some(harm) = targets.iter().find_map(|it| harm_at_old_daemon(*it, options, all)) {
         return Err(SettingsError::Unsupported(client.server().clone(), harm).into());
     }
     Ok((client.configure(pauses()).await.map_err(failure_of_pools(client))?, EarlierPauses::Replaced))
 }
 
+/// Sends pauses that let the identities of `--allow` pass.
 async fn send_reservations(
     client: &Client,
     targets: &[Target<'_>],
     options: &PauseOptions,
 ) -> Result<Configured, CommandError> {
     let reserve = |it: &Target<'_>| Change::reserve(it.name, it.member, &options.reason, options.until, &options.allow);
+    // The targets are valid already, and the rest is the same for all, so one check is enough.
     reserve(&targets[0]).check().map_err(SettingsError::from)?;
     match client.configure(targets.iter().map(reserve)).await {
         Err(error) if is_unknown_change(&error) => {
@@ -165,32 +170,35 @@ struct KeptOut<'a> {
     by: &'a Pause,
 }
 
-/// The pauses that apply to all of a target's name: its own, and those of patterns.
-fn pauses_of_whole_name<'a>(target: Target<'_>, paused: &'a [NameSettings]) -> Vec<&'a Pause> {
-    let covering = paused.iter().filter(|it| name_pattern::matches(&it.name, target.name));
-    covering.flat_map(|it| it.pauses_of(None)).collect()
-}
-
-/// Returns who cannot use the reservation of `target` that has this reason.
-fn kept_out<'a>(
-    target: Target<'_>,
-    reason: &str,
+/// The pauses that exist after the change, including the new reservation.
+struct PausesInForce<'a> {
     paused: &'a [NameSettings],
-    whole_name: &[&'a Pause],
-) -> Vec<KeptOut<'a>> {
-    let pauses = target.pauses(paused);
-    let Some(reservation) = pauses.iter().find(|pause| pause.reason == reason) else { return Vec::new() };
-    let mut kept_out = Vec::new();
-    for who in &reservation.allow {
-        let mut others = pauses.iter().chain(whole_name.iter().copied());
-        if let Some(by) = others.find(|pause| pause.stops(Some(who))) {
-            kept_out.push(KeptOut { who, is_author: reservation.owner.as_ref() == Some(who), by });
-        }
-    }
-    kept_out
+    /// Those that apply to the targets' name as a whole: its own, and those of matching patterns.
+    of_whole_name: Vec<&'a Pause>,
 }
 
-/// Says what has become of a target. It is not called reserved for somebody who is kept out.
+impl<'a> PausesInForce<'a> {
+    fn new(name: &str, paused: &'a [NameSettings]) -> Self {
+        let covering = paused.iter().filter(|it| name_pattern::matches(&it.name, name));
+        Self { paused, of_whole_name: covering.flat_map(|it| it.pauses_of(None)).collect() }
+    }
+
+    /// Returns who cannot use the reservation of `target` that has this reason.
+    fn kept_out(&self, target: Target<'_>, reason: &str) -> Vec<KeptOut<'a>> {
+        let pauses = target.pauses(self.paused);
+        let Some(reservation) = pauses.iter().find(|pause| pause.reason == reason) else { return Vec::new() };
+        let mut kept_out = Vec::new();
+        for who in &reservation.allow {
+            let mut others = pauses.iter().chain(self.of_whole_name.iter().copied());
+            if let Some(by) = others.find(|pause| pause.stops(Some(who))) {
+                kept_out.push(KeptOut { who, is_author: reservation.owner.as_ref() == Some(who), by });
+            }
+        }
+        kept_out
+    }
+}
+
+/// The line that confirms a target's new pause or reservation.
 fn describe(target: Target<'_>, options: &PauseOptions, until: &str, kept_out: &[KeptOut<'_>]) -> String {
     if options.allow.is_empty() {
         return format!("{target} is paused until {until}");
@@ -206,10 +214,29 @@ fn describe(target: Target<'_>, options: &PauseOptions, until: &str, kept_out: &
     format!("{target} is reserved for {} until {until}", allowed.join(" and "))
 }
 
+/// The line about a pause that the target had before: it stays, or the new pause has replaced it.
+fn describe_earlier(old: &Pause, new_reason: &str, earlier_pauses: EarlierPauses) -> String {
+    if earlier_pauses == EarlierPauses::Stay && old.reason != new_reason {
+        format!("it also stays {}", pause::describe(old))
+    } else {
+        format!("before, it was {}", pause::describe(old))
+    }
+}
+
+/// Warns if the name is that of a member in several pools, none of which has been paused.
+fn warn_of_ambiguous_member(options: &PauseOptions, all: &[NameSettings]) {
+    let Some(member) = bare_name(&options.what, all) else { return };
+    if pools_of(all, member).len() > 1 {
+        let commands = commands_for_members(member, options, all);
+        let text = escaped(&format!("only the lock {member} is paused, since several pools have such a member"));
+        message(&format!("warning: {text}; to pause one of those:\n{}", commands.trim_end()));
+    }
+}
+
 /// Warns if another pause keeps out somebody whom the new reservation allows.
-fn warn_of_other_pauses(targets: &[Target<'_>], reason: &str, paused: &[NameSettings], whole_name: &[&Pause]) {
+fn warn_of_other_pauses(targets: &[Target<'_>], reason: &str, in_force: &PausesInForce<'_>) {
     for target in targets {
-        if let Some(KeptOut { who, by, .. }) = kept_out(*target, reason, paused, whole_name).first() {
+        if let Some(KeptOut { who, by, .. }) = in_force.kept_out(*target, reason).first() {
             let command = target.command("resume", Some(reason));
             return warn(&format!(
                 "{who} cannot use {target} while it is also {by}; a job has to pass every pause; to undo yours: {command}"
@@ -218,14 +245,14 @@ fn warn_of_other_pauses(targets: &[Target<'_>], reason: &str, paused: &[NameSett
     }
 }
 
-/// What to pause. A name is always its lock, and also the member if one pool has such a member.
+/// What to pause: at least one target. The module's table has the cases.
 fn targets<'a>(options: &'a PauseOptions, all: &'a [NameSettings]) -> Result<Vec<Target<'a>>, SettingsError> {
     let mut targets = Target::named(&options.what, all)?;
-    // A pattern of paths can have a second form. Locks are known by the path without links, and one
-    // entry is easier to resume than two, so keep only the first.
+    // An absolute pattern with a symbolic link in it has two keys, and the first is the resolved
+    // one. Locks are known by that, and one entry is easier to resume than two, so keep only it.
     if options.what.configured.typed.starts_with('/') {
-        let real = targets[0].name;
-        targets.retain(|it| it.name == real);
+        let resolved = targets[0].name;
+        targets.retain(|it| it.name == resolved);
     }
     let Some(name) = bare_name(&options.what, all) else { return Ok(targets) };
     let is_reservation = !options.allow.is_empty();
@@ -244,14 +271,14 @@ fn targets<'a>(options: &'a PauseOptions, all: &'a [NameSettings]) -> Result<Vec
             let commands = format!("{commands}or write {TEXT_PREFIX}{name} for the lock of that name");
             return Err(SettingsError::Ambiguous { member: name.to_owned(), commands });
         }
-        // Several pools have such a member. Only the lock is paused, and `main` warns of that.
+        // Several pools have such a member: see `warn_of_ambiguous_member`.
         _ => {}
     }
     Ok(targets)
 }
 
-/// Whether a member has a pause of its own with the same reason, which lasts long enough. The new
-/// one would replace that, and then end together with the lock's.
+/// Whether the member was paused separately for the same reason, and for at least as long. That
+/// pause must stay: a new one would replace it, and `resume` would end the new one with the lock's.
 fn would_replace_own_pause(member: Target<'_>, lock: Target<'_>, options: &PauseOptions, all: &[NameSettings]) -> bool {
     member.pauses(all).iter().any(|pause| {
         let lasts = pause.until_unix_ms.unwrap_or(u64::MAX) >= options.until.unwrap_or(u64::MAX);
@@ -272,7 +299,7 @@ fn commands_for_members(member: &str, options: &PauseOptions, all: &[NameSetting
     commands
 }
 
-/// Why a daemon of 0.4 must not make this pause, if it must not.
+/// What would go wrong if a daemon of 0.4 got this pause, as the end of an error message.
 fn harm_at_old_daemon(target: Target<'_>, options: &PauseOptions, all: &[NameSettings]) -> Option<&'static str> {
     let pauses = target.pauses(all);
     let new_end_ms = options.until.unwrap_or(u64::MAX);
@@ -303,19 +330,28 @@ fn warn_of_name(typed: &str, all: &[NameSettings]) {
     }
 }
 
-/// Warns if a pattern, or a name like `rig.rig2`, seems to mean members, which it does not pause.
+/// Warns if the user seems to mean a member, but has paused only locks.
 fn warn_of_members(Target { name, member, .. }: Target<'_>, reason: &str, all: &[NameSettings]) {
     if member.is_some() {
         return;
     }
     let text = member_named(name);
-    // The name is an encoded text or path, and a pool has a member that is called like that text.
+    // As in `pause 'name:Pixel 7'`: the lock's name encodes a text, and a member has that text.
     if text != name
         && let Some(pool) = pools_of(all, &text).first()
     {
         let command = Target::new(&pool.name, Some(&text)).command("pause", Some(reason));
         return warn(&format!("only the lock {text} is paused; to pause the member: {command}"));
     }
+    if let Some(meant) = member_matching(name, all) {
+        let command = meant.command("pause", Some(reason));
+        warn(&format!("{name} pauses no member of a pool; pause each by itself, as in: {command}"));
+    }
+}
+
+/// The first member that `name` seems to address: as in `rig.rig2`, `rig.rig*` or `rig?`.
+fn member_matching<'a>(name: &str, all: &'a [NameSettings]) -> Option<Target<'a>> {
+    // A pool whose own name matches is paused with all its members.
     for pool in all.iter().filter(|pool| !matches(name, &pool.name)) {
         let after_pool = name.strip_prefix(pool.name.as_str()).and_then(|rest| rest.strip_prefix('.'));
         let pattern = match after_pool {
@@ -324,8 +360,8 @@ fn warn_of_members(Target { name, member, .. }: Target<'_>, reason: &str, all: &
             None => continue,
         };
         if let Some(member) = pool.members.iter().find(|member| matches(pattern, &member.name)) {
-            let command = Target::new(&pool.name, Some(&member.name)).command("pause", Some(reason));
-            return warn(&format!("{name} pauses no member of a pool; pause each by itself, as in: {command}"));
+            return Some(Target::new(&pool.name, Some(&member.name)));
         }
     }
+    None
 }

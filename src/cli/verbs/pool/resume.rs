@@ -1,12 +1,18 @@
 //! `distrilock resume`: ends pauses, and names those that still apply afterwards.
 //!
-//! One word can stand for both a lock and a pool's member, and `pause rig2` pauses both. `resume`
-//! therefore acts on three kinds of [`Target`]:
+//! One word can mean both a lock and a pool's member: `pause rig2` pauses both, and `resume rig2`
+//! has to undo just that. So it may act on more than the *named* target on its command line:
 //!
-//! - The *named* targets are literally on the command line.
-//! - An *implied* target is the other half of such a pair. It is resumed like a named one.
-//! - A *namesake* is a member that has the name of the resumed lock, but was also paused
-//!   separately. It loses only the pauses that it got together with the lock.
+//! | earlier commands | command | what else ends |
+//! |---|---|---|
+//! | `pause rig2` | `resume rig2` | the pause of the member, which is *implied* |
+//! | `pause rig2` | `resume rig rig2` | the pause of the lock rig2, which is implied |
+//! | `pause rig rig2` | `resume rig2` | the pause of the member, which is implied |
+//! | `pause rig2`, and `pause rig rig2` for another reason | `resume rig2` | only the first pause of the member, which is a *namesake* |
+//!
+//! An implied target is resumed like a named one. A namesake loses only the pauses that it got
+//! together with the lock. In the protocol, [`Change::resume`] ends all pauses of a target, and
+//! [`Change::lift`] the one with a given reason.
 
 use std::collections::BTreeSet;
 
@@ -35,28 +41,17 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &ResumeOptions
     let targets = named_and_implied(&options.what, &named, &namesakes, &before);
 
     let mut text = describe_ended(&targets, reason, &before);
-    // A *lift* ends the one pause that has a given reason, while a resume ends all of a target's.
-    let mut lifts = Vec::new();
-    for member in &namesakes {
-        for pause in member.pauses(&before) {
-            let ends = named[0].shares(pause, &before) && matches_reason(pause, reason);
-            if ends {
-                lifts.push(Change::lift(member.name, member.member, &pause.reason));
-            }
-            let verb = if ends { "is no longer" } else { "stays" };
-            text += &escaped(&format!("{member} {verb} {}", describe(pause)));
-            text.push('\n');
-        }
-    }
+    let lifts = lift_joint_pauses(&namesakes, named[0], reason, &before, &mut text);
     let done = send(client, &targets, reason, lifts, &before).await?;
     let status = report(&done, options.what.reply, text)?;
 
     let left = client.pauses().await.map_err(failure(client))?;
     let is_paused = report_remaining_pauses(client, &targets, &left).await;
     // A name that had no pause, and has none now, may be mistyped.
-    let doubtful: &[Target<'_>] = if done.changed == 0 && !is_paused { &named } else { &[] };
-    warn_of_related_pauses(&options.what.configured.typed, doubtful, &left);
+    let maybe_mistyped: &[Target<'_>] = if done.changed == 0 && !is_paused { &named } else { &[] };
+    warn_of_related_pauses(&options.what.configured.typed, maybe_mistyped, &left);
     for target in &named {
+        // A member that has left its pool can still have a pause. Ending that needs no warning.
         if done.changed == 0 || target.pauses(&before).is_empty() {
             warn_of_unknown_member(*target, &before);
         }
@@ -77,7 +72,8 @@ fn each_pause(all: &[NameSettings]) -> impl Iterator<Item = (Target<'_>, &Pause)
     all.iter().flat_map(|it| it.pauses.iter().map(|pause| (Target::new(&it.name, pause.member.as_deref()), pause)))
 }
 
-/// The members that have the name of the paused `lock`, and must not simply be resumed with it.
+/// The paused members that are called like `lock`, and may have pauses that must outlast its own.
+/// There are none unless the lock has a pause to end.
 fn namesakes<'a>(
     what: &'a PausedOptions,
     lock: Target<'a>,
@@ -94,9 +90,34 @@ fn namesakes<'a>(
     if members.len() > 1 {
         return members;
     }
+    // A single member is a namesake only if resuming it would end a pause that it got separately.
     let is_separate = |pause: &Pause| matches_reason(pause, reason) && !lock.shares(pause, all);
     members.retain(|member| member.pauses(all).iter().any(is_separate));
     members
+}
+
+/// Returns the changes that end the pauses which the `namesakes` got together with `lock`. Adds an
+/// escaped line to `text` for each of their pauses, which says whether it ends or stays.
+fn lift_joint_pauses(
+    namesakes: &[Target<'_>],
+    lock: Target<'_>,
+    reason: Option<&str>,
+    all: &[NameSettings],
+    text: &mut String,
+) -> Vec<Change> {
+    let mut lifts = Vec::new();
+    for member in namesakes {
+        for pause in member.pauses(all) {
+            let ends = lock.shares(pause, all) && matches_reason(pause, reason);
+            if ends {
+                lifts.push(Change::lift(member.name, member.member, &pause.reason));
+            }
+            let verb = if ends { "is no longer" } else { "stays" };
+            text.push_str(&escaped(&format!("{member} {verb} {}", describe(pause))));
+            text.push('\n');
+        }
+    }
+    lifts
 }
 
 /// The targets to resume, each once: the named ones, and then those that they imply.
@@ -119,7 +140,8 @@ fn named_and_implied<'a>(
     targets
 }
 
-/// The target that `pause` has paused together with the `named` one, if there is any.
+/// The target that is resumed along with `named`: for a member its lock, for a pattern its second
+/// entry, and for a lock the paused member of that name, if exactly one pool has one.
 fn implied<'a>(what: &'a PausedOptions, named: Target<'a>, all: &'a [NameSettings]) -> Option<Target<'a>> {
     if named.member.is_some() {
         return lock_paused_with(named, all);
@@ -210,30 +232,7 @@ fn describe_ended(targets: &[Target<'_>], reason: Option<&str>, all: &[NameSetti
 
 /// Prints each pause that still applies to one of the targets. Returns whether there is any.
 async fn report_remaining_pauses(client: &Client, targets: &[Target<'_>], left: &[NameSettings]) -> bool {
-    let target_set = BTreeSet::from_iter(targets.iter().copied());
-    let mut one_per_name = targets.to_vec();
-    one_per_name.dedup_by_key(|target| target.name);
-    let mut is_paused = false;
-    for (owner, pause) in each_pause(left) {
-        // A member's pause applies only to it. That of a name or a pattern covers members too.
-        let affected = match owner.member {
-            Some(_) => target_set.get(&owner),
-            None => one_per_name.iter().find(|target| owner.name == target.name || matches(owner.name, target.name)),
-        };
-        let Some(affected) = affected else { continue };
-        let mut pause = pause.clone();
-        // If the pause is a pattern's, have its description name that pattern.
-        pause.pattern = if owner.name == affected.name { None } else { Some(owner.name.to_owned()) };
-        let who = Target::new(affected.name, owner.member);
-        let command = resume_command(owner, &pause, left);
-        let advice = match former_pool(&pause) {
-            Some(_) => "that ends with the job; if that has another device of this name",
-            None => "to end that",
-        };
-        message(&escaped(&format!("{who} is still {}; {advice}: {command}", describe(&pause))));
-        is_paused = true;
-    }
-    if is_paused {
+    if report_listed_pauses(targets, left) {
         return true;
     }
     // Access rules may hide patterns from the list, but a peek shows their effect.
@@ -244,13 +243,47 @@ async fn report_remaining_pauses(client: &Client, targets: &[Target<'_>], left: 
     true
 }
 
-/// Warns of remaining pauses that the user may have meant by `typed`, or by a `doubtful` target.
-fn warn_of_related_pauses(typed: &str, doubtful: &[Target<'_>], left: &[NameSettings]) {
+/// Prints each pause in `left` that applies to one of the targets. Returns whether there is any.
+fn report_listed_pauses(targets: &[Target<'_>], left: &[NameSettings]) -> bool {
+    let target_set = BTreeSet::from_iter(targets.iter().copied());
+    let mut one_per_name = targets.to_vec();
+    one_per_name.dedup_by_key(|target| target.name);
+    let mut is_paused = false;
+    for (owner, pause) in each_pause(left) {
+        // A member's pause applies only to it. That of a name or a pattern covers members too.
+        let affected = match owner.member {
+            Some(_) => target_set.get(&owner),
+            None => one_per_name.iter().find(|target| owner.name == target.name || matches(owner.name, target.name)),
+        };
+        if let Some(affected) = affected {
+            report_pause(owner, pause.clone(), affected.name, left);
+            is_paused = true;
+        }
+    }
+    is_paused
+}
+
+/// Says that a pause of `owner` still applies to the name `affected`, and how to end it.
+fn report_pause(owner: Target<'_>, mut pause: Pause, affected: &str, left: &[NameSettings]) {
+    // If the pause is a pattern's, have its description name that pattern.
+    pause.pattern = if owner.name == affected { None } else { Some(owner.name.to_owned()) };
+    let who = Target::new(affected, owner.member);
+    let command = resume_command(owner, &pause, left);
+    let advice = match former_pool(&pause) {
+        // The member has moved here, and is paused while a job may have it from its former pool.
+        Some(_) => "that ends with the job; if that has another device of this name",
+        None => "to end that",
+    };
+    message(&escaped(&format!("{who} is still {}; {advice}: {command}", describe(&pause))));
+}
+
+/// Warns of remaining pauses that the user may have meant instead.
+fn warn_of_related_pauses(typed: &str, maybe_mistyped: &[Target<'_>], left: &[NameSettings]) {
     let path_ending = format!("/{typed}");
     let may_be_meant = |paused: Target<'_>| {
-        // From another directory, a relative pattern misses the paths that it has paused.
+        // `pause 'out/*'` in /a has paused `/a/out/*`, which `resume 'out/*'` in /b does not end.
         let is_in_other_directory = typed.contains('/') && paused.name.ends_with(&path_ending);
-        is_in_other_directory || doubtful.iter().take(RELATED_MAX).any(|named| is_related(*named, paused))
+        is_in_other_directory || maybe_mistyped.iter().take(RELATED_MAX).any(|named| is_related(*named, paused))
     };
     for (other, pause) in each_pause(left).filter(|(other, _)| may_be_meant(*other)).take(RELATED_MAX) {
         warn(&format!("{other} stays {pause}; to end that: {}", resume_command(other, pause, left)));
