@@ -18,7 +18,7 @@ use crate::cli::status;
 use crate::cli::text::output::{escaped, print};
 use crate::limits::SETTINGS_BYTES_MAX;
 use distrilock_client::text::decoded;
-use distrilock_client::{Change, Client, ErrorWord, NameSettings, PoolMember, RequestError};
+use distrilock_client::{Change, Client, Configured, ErrorWord, NameSettings, PoolMember, RequestError};
 use distrilock_protocol::pool::natural_order;
 
 /// How often the settings are compared again because somebody else has changed them.
@@ -44,12 +44,6 @@ pub(super) async fn apply(
     dry_run: bool,
     reply: ReplyOptions,
 ) -> Result<u8, CommandError> {
-    // One request clears the settings and sets them again. With a `revision`, the daemon refuses it
-    // as busy if the settings have changed since then.
-    let send = async |revision: Option<u64>| {
-        let first = [Change::clear()].into_iter().chain(revision.map(Change::if_revision));
-        client.configure(first.chain(wanted.iter().flat_map(file::changes))).await
-    };
     let mut retries = 0;
     loop {
         let (revision, present) = match client.settings_with_revision().await {
@@ -57,7 +51,7 @@ pub(super) async fn apply(
             Err(RequestError::Refused { word: ErrorWord::Storage, .. }) if !dry_run => {
                 let text =
                     format!("the settings are written anew; check which pauses are left: {DISTRILOCK} pool ls\n");
-                return report(&send(None).await.map_err(failure(client))?, reply, text);
+                return report(&replace_all(client, wanted, None).await.map_err(failure(client))?, reply, text);
             }
             read => read.map_err(failure(client))?,
         };
@@ -72,19 +66,30 @@ pub(super) async fn apply(
             return Ok(status::DONE);
         }
         additions.refuse_moves_in_use(client).await?;
-        let done = match send(Some(revision)).await {
+        let done = match replace_all(client, wanted, Some(revision)).await {
             Err(RequestError::Refused { word: ErrorWord::Busy, .. }) if retries < RETRIES_MAX => {
                 retries += 1;
                 continue;
             }
             // An older daemon cannot make a change depend on the revision.
-            Err(error) if is_unknown_change(&error) => send(None).await,
+            Err(error) if is_unknown_change(&error) => replace_all(client, wanted, None).await,
             done => done,
         };
         let status = report(&done.map_err(failure_of_pools(client))?, reply, text)?;
         additions.warn(client, Stage::Done).await;
         return Ok(status);
     }
+}
+
+/// Clears the settings and sets the `wanted` ones, in one request. With a `revision`, the daemon
+/// refuses that as busy if the settings have changed since then.
+async fn replace_all(
+    client: &Client,
+    wanted: &[NameSettings],
+    revision: Option<u64>,
+) -> Result<Configured, RequestError> {
+    let first = [Change::clear()].into_iter().chain(revision.map(Change::if_revision));
+    client.configure(first.chain(wanted.iter().flat_map(file::changes))).await
 }
 
 /// What one key has before and after the change.
@@ -140,10 +145,17 @@ fn differences(present: &[NameSettings], wanted: &[NameSettings], additions: &Ad
     if lines.is_empty() {
         lines.push("nothing to change".to_owned());
     }
+    lines.extend(remaining_pauses(present, additions));
+    lines.iter().map(|line| escaped(line) + "\n").collect()
+}
+
+/// A line for each pause. A file has no pauses, so all stay, but a member's may move with it.
+fn remaining_pauses(present: &[NameSettings], additions: &Additions<'_>) -> Vec<String> {
+    let mut lines = Vec::new();
     for settings in present {
         for pause in &settings.pauses {
             lines.push(match &pause.member {
-                // The pauses of a pool that has been removed stay with it.
+                // This pool was removed earlier, and has only its pauses left. They do not move.
                 Some(member) if !settings.is_defined() => {
                     format!("{member} of {} stays {pause}", shown(&settings.name))
                 }
@@ -155,7 +167,7 @@ fn differences(present: &[NameSettings], wanted: &[NameSettings], additions: &Ad
             });
         }
     }
-    lines.iter().map(|line| escaped(line) + "\n").collect()
+    lines
 }
 
 /// The line about a member, unless it stays as it is.

@@ -71,27 +71,34 @@ fn members_of_list<'a, 'i>(pool: &str, list: &'a Value<'i>, part: Part) -> Resul
     let entries = each(list);
     let mut found = Vec::new();
     for (index, entry) in entries.iter().enumerate() {
-        let Some(table) = entry.get_ref().as_table() else {
+        if let Some(table) = entry.get_ref().as_table() {
+            // A long file is first checked in pieces (`file_pieces`). A cut can go through the
+            // first or the last table of a piece, and leave its name in another piece.
+            let may_be_cut = part == Part::Piece && (index == 0 || index == entries.len() - 1);
+            if may_be_cut && !table.contains_key("name") {
+                // Its labels are checked all the same, under any valid name.
+                check(pool, entry, &labelled("m", table, part)?)?;
+            } else {
+                found.push(WrittenMember { at: entry, member: named_in_table(entry, table, part)? });
+            }
+        } else {
             let text = scalar(entry).ok_or_else(|| mistake(entry, FORM))?;
+            // An item of an array is one name, even with spaces. A text by itself is a list.
             let names = if list.get_ref().is_array() { vec![text.trim()] } else { member_names(&text) };
             for name in names.into_iter().filter(|name| !name.is_empty()) {
                 found.push(WrittenMember { at: entry, member: PoolMember::new(name) });
             }
-            continue;
-        };
-        // The first and the last table of a piece may have their name in another piece.
-        let may_be_cut = part == Part::Piece && (index == 0 || index == entries.len() - 1);
-        if may_be_cut && !table.contains_key("name") {
-            // Its labels are checked all the same, under any valid name.
-            check(pool, entry, &labelled("m", table, part)?)?;
-            continue;
         }
-        let name = table.get("name").and_then(scalar).ok_or_else(|| mistake(entry, "this member has no name"))?;
-        let mut member = labelled(&name, table, part)?;
-        member.labels.remove("name");
-        found.push(WrittenMember { at: entry, member });
     }
     Ok(found)
+}
+
+/// Reads `{ name = "a", ram = 8 }`. All keys but `name` are labels.
+fn named_in_table(at: &Value<'_>, table: &DeTable<'_>, part: Part) -> Result<PoolMember, Mistake> {
+    let name = table.get("name").and_then(scalar).ok_or_else(|| mistake(at, "this member has no name"))?;
+    let mut member = labelled(&name, table, part)?;
+    member.labels.remove("name");
+    Ok(member)
 }
 
 /// Refuses a member that a daemon would refuse.
@@ -110,8 +117,8 @@ fn has_too_many_labels(member: &PoolMember) -> bool {
 }
 
 /// Splits one text into members. Spaces separate them only if no comma, semicolon or line break
-/// does, and if the words are alike: "Pixel 7" is one name. It stops at one more than a pool can
-/// have, which is enough for a refusal.
+/// does, and if all words or none begin with a digit: "rig1 rig2" and "0 1" are two members each,
+/// but "Pixel 7" is one. It stops at one more than a pool can have, which is enough for a refusal.
 fn member_names(list: &str) -> Vec<&str> {
     if list.trim().contains([',', ';', '\n']) || mixes_numbers_and_words(list) {
         return list
@@ -183,6 +190,7 @@ fn with_list(mut member: PoolMember, list: &Value<'_>) -> Result<PoolMember, Mis
 /// Adds those words of a text that can be labels, and warns of the others.
 fn add_valid(member: &mut PoolMember, list: &str, part: Part) {
     for (key, value) in words(list).map(label_of).filter(|(_, value)| !value.is_empty()) {
+        // This change is built only to check the label, so any valid pool and member will do.
         match Change::members("pool", [PoolMember::new("member").label(key, value)]).check() {
             Ok(()) => {
                 member.labels.entry(key.into()).or_insert_with(|| value.into());

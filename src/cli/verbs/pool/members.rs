@@ -1,10 +1,20 @@
-//! Checks of the members, labels and hosts that a change adds. Each pool hands out its members by
-//! itself, so a device that two pools list can have two jobs at once. The daemon makes a move safe
-//! (decision 52); these checks say early what it will do, and what a daemon up to 0.5 does not.
+//! [`Additions`] checks the members, labels and hosts that `pool set` or `pool apply` adds.
 //!
-//! Pools with different hosts may repeat the names of members without a warning. So may any pools
-//! for device numbers such as `0`, `gpu1` or `/dev/nvidia0`. Moving one of those while it is in use
-//! gets only a warning.
+//! Each pool hands out its members by itself, so a device in two pools can have two jobs at once.
+//! That also holds for a device that *moves* from one pool to another while a job has it. The
+//! daemon pauses such a member in its new pool until that job ends (decision 52), but a daemon up
+//! to 0.5 does not. If the pool `b` gains the member `rig1`:
+//!
+//! | situation | result |
+//! |---|---|
+//! | a job has rig1 from the pool `a`, which no longer lists it | refused before the change |
+//! | such a job shows up only after the change | a warning that says whether `b` waits for it |
+//! | `a` still lists rig1 | a warning of two jobs at once |
+//! | rig1 is paused in `a`, and not in `b` | a warning that the pause does not apply there |
+//!
+//! A name such as `0`, `gpu1` or `/dev/nvidia0` may be another device on each host. Moving it while
+//! it is in use gets only a warning, and any pools may repeat it. Pools with different hosts may
+//! repeat any name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -94,7 +104,8 @@ impl<'a> Additions<'a> {
         self.added.get(member)?.iter().copied().find(|to| is_move(member, &from.hosts, &to.hosts))
     }
 
-    /// Warns of two members whose names lead to the same byte of the lock file, if one is new.
+    /// Warns of two members with the same hash, if one is new. The hash chooses the byte of the
+    /// lock file that a member's holder locks, so such members exclude each other.
     fn warn_of_shared_bytes(&self) {
         for pool in self.after.values() {
             let is_new = |member: &str| !is_listed(&self.before, &pool.name, member);
@@ -116,21 +127,30 @@ impl<'a> Additions<'a> {
     pub(super) async fn warn(&self, client: &Client, stage: Stage) {
         let MovesInUse { moves, incomplete } = self.moves_in_use(client).await;
         self.warn_of_shared_bytes();
-        // Without an answer, the warnings assume a daemon that does nothing for a moved member.
+        // The pauses as they are now show what the daemon has done for moved members. Without an
+        // answer, assume that it has done nothing.
         let paused = if self.added.is_empty() { Vec::new() } else { client.pauses().await.unwrap_or_default() };
         let paused = by_name(&paused);
         warn_of_unprotected_moves(moves, &paused);
         self.warn_of_new_pauses(&paused);
-        // The list of holders was incomplete. Any new member may then be in use, even one that no
-        // pool loses now: it may have left its old pool by an earlier change.
-        if let Some(why) = incomplete
-            && let Some(member) = self.added.keys().next()
-        {
-            let others = if self.added.len() > 1 { " or another new member" } else { "" };
-            warn(&format!("cannot tell whether {member}{others} is still in use in another pool: {why}"));
+        if let Some(why) = incomplete {
+            self.warn_of_unknown_holders(&why);
         }
         self.warn_of_pauses_left_behind(&paused, stage);
         self.warn_of_devices_in_two_pools();
+        self.warn_of_spelling();
+    }
+
+    /// Warns that the list of holders was incomplete. Any new member may then be in use, even one
+    /// that no pool loses now: it may have left its old pool by an earlier change.
+    fn warn_of_unknown_holders(&self, why: &str) {
+        let Some(member) = self.added.keys().next() else { return };
+        let others = if self.added.len() > 1 { " or another new member" } else { "" };
+        warn(&format!("cannot tell whether {member}{others} is still in use in another pool: {why}"));
+    }
+
+    /// Warns of new members, labels and hosts that are valid, but probably written wrongly.
+    fn warn_of_spelling(&self) {
         if let Some(member) = self.added.keys().find(|member| looks_like_several(member)) {
             warn(&format!("{member:?} is taken as the name of one member; to add several, name each by itself"));
         }
@@ -167,6 +187,7 @@ impl<'a> Additions<'a> {
                 Stage::Done => pauses_in(paused, to, member).contains(pause),
             };
             let mut pauses = from.pauses_of(Some(member)).iter().chain(from.pauses_of(None));
+            // A pause with a former pool is the daemon's own, from an earlier move.
             if let Some(pause) = pauses.find(|pause| former_pool(pause).is_none() && !is_carried(pause)) {
                 let old = shown(&from.name);
                 let new = shown(&to.name);
@@ -226,6 +247,7 @@ impl<'a> Additions<'a> {
             if lock.unnamed_in_use() > 0 && self.before.get(&*lock.lock).is_some_and(|it| !it.members.is_empty()) {
                 incomplete = Some(format!("too many members of {} are in use to list them", shown(&lock.lock)));
             }
+            // A member has moved if a job has it from a pool that no longer lists it.
             let in_use = lock.pool.iter().flat_map(|pool| &pool.members_in_use);
             for member in in_use.filter(|member| !is_listed(&self.after, &lock.lock, member)) {
                 let gaining = self.added.get(member.as_str()).into_iter().flatten();

@@ -1,4 +1,5 @@
-//! `distrilock pool set` and `pool rm`: changes of one name.
+//! `distrilock pool set` and `pool rm`: [`change_one`] sends a change of one name's settings.
+//! Almost any word is a valid member, so the rest of this module warns of words that look wrong.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,9 +44,11 @@ pub(super) fn members_of(words: &[String]) -> Result<Vec<PoolMember>, SettingsEr
 /// Warns if a word that is taken as a member may be meant for a label of the `previous` one.
 fn warn_if_like_label(word: &str, previous: &PoolMember) {
     let is_number = |name: &str| name.parse::<u32>().is_ok();
+    // As in `rig1 model=Pixel 7`, without quotes.
     if is_number(word) && !previous.labels.is_empty() && !is_number(&previous.name) {
         warn(&format!("{word} is taken as a member; quote a label whose value has a space"));
     }
+    // As in `rig1 os:linux`.
     if word.contains(':') && !previous.name.contains(':') {
         warn(&format!("{word} is taken as a member; a label without a value is written {word}=true"));
     }
@@ -62,6 +65,7 @@ pub(super) async fn change_one(
     let name = change.name().unwrap_or_default().to_owned();
     let before = client.settings().await.map_err(failure(client))?;
     let old = before.iter().find(|it| it.name == name).cloned().unwrap_or_else(|| NameSettings::new(&name));
+    // Predict the settings, to check what the change adds. `pool rm` adds nothing.
     let mut after = before.clone();
     if let Change::Set { members, hosts, .. } = &change {
         warn_of_members(&old, members, hosts.as_deref().unwrap_or_default());
@@ -73,6 +77,7 @@ pub(super) async fn change_one(
     // Only `pool set` has a policy, and it has just put its pool last in `after`.
     let lacks_members = !policy.is_empty() && after.last().is_some_and(|pool| pool.members.is_empty());
     let done = client.configure([change.clone()].into_iter().chain(policy)).await.map_err(failure_of_pools(client))?;
+    // The text for people needs another request, and is printed below.
     let status = report(&done, reply, String::new())?;
     if !reply.json {
         let now = client.settings_of(&name).await.map_err(failure(client))?.filter(NameSettings::is_defined);
@@ -136,50 +141,65 @@ fn warn_of_name(name: &str, change: &Change, has_changed: bool, all: &[NameSetti
 /// Warns of members and labels that were probably meant as something else.
 fn warn_of_members(old: &NameSettings, members: &[PoolMember], hosts: &[String]) {
     let pool = argument(&old.name);
-    // The start of a suggested command line, which removes the member again. A pool with a size
-    // refuses members, so there is nothing to undo.
-    let undo = |member: &str| {
-        if old.size.is_some() {
-            String::new()
-        } else {
-            format!("{DISTRILOCK} pool rm {pool} {} && ", shell::word(member))
-        }
-    };
     let known_labels: BTreeSet<_> = old.members.iter().chain(members).flat_map(|it| it.labels.keys()).collect();
-    for PoolMember { name, labels, .. } in members {
+    for member in members {
+        let name = &member.name;
+        // As in `pool set rig rig1 linux`, where other members have a label `linux`.
         if known_labels.contains(name) && !has_member(old, name) {
             warn(&format!(
                 "{name} is taken as a member; the label is written {name}=true. To remove the member: {DISTRILOCK} pool rm {pool} {}",
                 shell::word(name)
             ));
         }
-        let is_bare_in_new_pool = old.members.is_empty() && labels.is_empty();
+        let is_bare_in_new_pool = old.members.is_empty() && member.labels.is_empty();
+        // As in `pool set licence 8`, without `--size`.
         let is_size = name.parse().is_ok_and(|size| Change::size(&old.name, size).check().is_ok());
+        // As in `pool set --hosts db1 backup db2`, where db2 belongs in the list of hosts.
         let is_like_host = |host: &String| !stem(name).is_empty() && stem(host) == stem(name);
         if is_bare_in_new_pool && members.len() == 1 && is_size {
             warn(&format!(
                 "{name} is taken as the name of one member; for a size: {}{DISTRILOCK} pool set --size {name} {pool}",
-                undo(name)
+                undo_command(old, &pool, name)
             ));
         } else if is_bare_in_new_pool && !hosts.contains(name) && hosts.iter().any(is_like_host) {
+            // This suggestion covers all members, so no further warning follows.
             let names = members.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(",");
             let list = shell::word(&format!("{},{names}", hosts.join(","))).into_owned();
             return warn(&format!(
                 "{name} is taken as a member; for a host: {}{DISTRILOCK} pool set --hosts {list} {pool}",
-                undo(&names)
+                undo_command(old, &pool, &names)
             ));
         }
-        for (key, value) in labels {
-            // As in `board=rpi4,ram=8`: the value has no `=` before its first comma, and one after
-            // it.
-            let has_second_label = value.split(',').map(|part| part.contains('=')).take(2).eq([false, true]);
-            if value.is_empty() && !has_member(old, name) {
-                warn(&format!("{name} gets no label {key}, because the value is empty"));
-            } else if key == "hosts" && !value.is_empty() {
-                warn(&format!("hosts={value} is only a label of {name}; --hosts limits a pool to some hosts"));
-            } else if has_second_label {
-                warn(&format!("{key}={value} is one label of {name}; spaces separate labels"));
-            }
+        warn_of_labels(old, member);
+    }
+}
+
+/// The start of a suggested command line, which removes `members` from `pool` again. It is empty
+/// for a pool with a size, since that refuses members.
+fn undo_command(old: &NameSettings, pool: &str, members: &str) -> String {
+    if old.size.is_some() {
+        return String::new();
+    }
+    format!("{DISTRILOCK} pool rm {pool} {} && ", shell::word(members))
+}
+
+/// Warns of those labels of a member that were probably meant as something else.
+fn warn_of_labels(old: &NameSettings, PoolMember { name, labels, .. }: &PoolMember) {
+    for (key, value) in labels {
+        // An empty value removes a label, which makes no sense for a new member.
+        if value.is_empty() && !has_member(old, name) {
+            warn(&format!("{name} gets no label {key}, because the value is empty"));
+        } else if key == "hosts" && !value.is_empty() {
+            warn(&format!("hosts={value} is only a label of {name}; --hosts limits a pool to some hosts"));
+        } else if has_second_label(value) {
+            warn(&format!("{key}={value} is one label of {name}; spaces separate labels"));
         }
     }
+}
+
+/// Whether a label's value looks like `rpi4,ram=8`: a plain value, a comma, and another label.
+fn has_second_label(value: &str) -> bool {
+    let mut parts = value.split(',');
+    let (Some(first), Some(second)) = (parts.next(), parts.next()) else { return false };
+    !first.contains('=') && second.contains('=')
 }
