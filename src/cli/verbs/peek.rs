@@ -18,7 +18,7 @@ use crate::cli::text::jobs::Job;
 use crate::cli::text::output::{escaped, json_line, print};
 use crate::cli::text::sessions::{self, SlotUse};
 use crate::cli::text::{delay, pools, restrictions};
-use crate::explain::{LockRequest, LockView};
+use crate::explain::{Claimant, LockRequest, LockView};
 use distrilock_client::{CauseWord, Client, Labels, LockName, NameSettings, RequestError, SessionInfo};
 use distrilock_protocol::pool::natural_order;
 use distrilock_protocol::want::Mode;
@@ -39,8 +39,9 @@ pub(super) enum Depth {
 pub(super) async fn main(client: &Client, options: &PeekOptions, depth: Depth) -> Result<u8, CommandError> {
     let mut status = status::DONE;
     for name in &options.names.0 {
-        let (text, own) = report_on(client, name, options, depth).await.map_err(CommandError::request(client))?;
-        status = status.max(own);
+        let (text, status_of_name) =
+            report_on(client, name, options, depth).await.map_err(CommandError::request(client))?;
+        status = status.max(status_of_name);
         match print(&text) {
             // The status still says whether it is held.
             Ok(()) | Err(CommandError::ReaderGone) => {}
@@ -90,8 +91,23 @@ async fn report_on(
     if options.json {
         return Ok((json_line(&sessions::lock_to_json(&known.lock)), status));
     }
+    let lines = describe(client, name, options, depth, known).await?;
+    Ok((lines.iter().map(|line| escaped(line) + "\n").collect(), status))
+}
+
+/// The lines for people: first the pools that have a member of this name, and then the lock. Not
+/// escaped.
+async fn describe(
+    client: &Client,
+    name: &LockName,
+    options: &PeekOptions,
+    depth: Depth,
+    mut known: LockDetails,
+) -> Result<Vec<String>, RequestError> {
+    let in_full = depth == Depth::Full;
     let mut memberships = Membership::all(client, &known.lock.lock, &known.lock.settings.member_of).await?;
     if in_full {
+        // A member may also be called like the text or path that the lock's name encodes.
         for member in options.names.as_members(name) {
             let pools = pools_with(client, &member).await;
             memberships.extend(Membership::all(client, &member, &pools).await?);
@@ -106,7 +122,7 @@ async fn report_on(
     if in_full {
         lines.extend(skipped_runs(client, lock).await.map(|skipped| format!("{} was {skipped}", shown(&lock.lock))));
     }
-    Ok((lines.iter().map(|line| escaped(line) + "\n").collect(), status))
+    Ok(lines)
 }
 
 /// The request that the options ask about.
@@ -132,13 +148,17 @@ fn is_taken(options: &PeekOptions, LockDetails { lock, own }: &LockDetails) -> b
     // Scripts ask about the lock itself, from any host and through any daemon. So a refusal that
     // concerns only this host or this daemon does not count, unless the storage has failed.
     let refusal = lock.refusal.clone().filter(|refusal| refusal.cause == CauseWord::Storage);
-    // With `--shared` or `--slots`, a held lock is not busy if its holders are known and nothing is
-    // in the request's way.
-    let may_join = (options.shared || options.slots.is_some()) && !lock.holders.is_empty();
     let for_any_host = LockView { refusal, ..lock.clone() };
     match for_any_host.obstacle_for(&request, own.as_ref()).map(|obstacle| obstacle.cause) {
+        // These make even a lock busy that nobody holds.
         Some(CauseWord::Storage | CauseWord::Paused | CauseWord::MemberPaused) => true,
-        cause => lock.is_locked() && (cause.is_some() || !may_join),
+        Some(_) => lock.is_locked(),
+        None => {
+            // A request with `--shared` or `--slots` can join the holders, if we know how they
+            // hold the lock.
+            let may_join = (options.shared || options.slots.is_some()) && !lock.holders.is_empty();
+            lock.is_locked() && !may_join
+        }
     }
 }
 
@@ -181,26 +201,14 @@ fn state(lock: &LockView, depth: Depth) -> Vec<String> {
     let name = format!("{which}{}", shown(&lock.lock));
     let mut lines = Vec::new();
     let cause = lock.obstacle.as_ref().map(|obstacle| &obstacle.cause);
+    // A lock that nobody holds is not called free if nobody could get it.
     let is_closed = lock.pause().is_some() || matches!(cause, Some(CauseWord::MemberPaused | CauseWord::Storage));
     if !lock.is_locked() && !is_closed {
         lines.push(format!("{name} is free"));
     }
     lines.extend(restrictions::each(lock).iter().map(|restriction| format!("{name} {restriction}")));
     for holder in &lock.holders {
-        let mode = sessions::mode_of_holder(holder).or_else(|| pools::part_of(holder));
-        let mode = mode.map(|mode| format!(", {mode}")).unwrap_or_default();
-        lines.push(format!("{name} is {}{mode}", sessions::held_by(holder)));
-        if depth == Depth::Full {
-            lines.push(format!("  {}", details(holder)));
-        }
-        if let Some(processes) = sessions::background_of(holder) {
-            // A holder with `lock --fd` lists its script too, for as long as that runs.
-            if holder.background.iter().any(|process| Some(process.pid) == holder.pid) {
-                lines.push(format!("  the lock is kept by {processes}"));
-            } else {
-                lines.push(format!("  its command has ended, and the lock is kept by {processes}"));
-            }
-        }
+        add_holder(&name, holder, depth, &mut lines);
     }
     lines.extend(lock.holders_total.map(|total| format!("{name} is held by {total} sessions in all")));
     lines.extend(SlotUse::of(lock).map(|used| format!("{used} are held")));
@@ -216,26 +224,42 @@ fn state(lock: &LockView, depth: Depth) -> Vec<String> {
         };
         lines.push(format!("{name} is held {unknown}"));
     }
-    if let Some(obstacle) = &lock.obstacle {
-        match obstacle.cause {
-            CauseWord::Mismatch
-            | CauseWord::Outdated
-            | CauseWord::MemberPaused
-            | CauseWord::Full
-            | CauseWord::Queue => {
-                lines.push(format!("a request would not be granted now: {}", obstacle.why));
-            }
-            CauseWord::Elsewhere if !lock.has_unknown_holder() => {
-                lines.push(format!("a request may not be granted now: {}", obstacle.why));
-            }
-            // The other causes have their own lines.
-            _ => {}
-        }
-    }
+    lines.extend(obstacle_line(lock));
     lines
 }
 
-/// The members that are neither held nor paused, if that is known.
+/// Adds the lines about one holder of the lock `name`.
+fn add_holder(name: &str, holder: &Claimant, depth: Depth, lines: &mut Vec<String>) {
+    let mode = sessions::mode_of_holder(holder).or_else(|| pools::part_of(holder));
+    let mode = mode.map(|mode| format!(", {mode}")).unwrap_or_default();
+    lines.push(format!("{name} is {}{mode}", sessions::held_by(holder)));
+    if depth == Depth::Full {
+        lines.push(format!("  {}", details(holder)));
+    }
+    let Some(processes) = sessions::background_of(holder) else { return };
+    // A holder with `lock --fd` lists its script too, for as long as that runs.
+    if holder.background.iter().any(|process| Some(process.pid) == holder.pid) {
+        lines.push(format!("  the lock is kept by {processes}"));
+    } else {
+        lines.push(format!("  its command has ended, and the lock is kept by {processes}"));
+    }
+}
+
+/// Says why a request would be refused, unless another line of [`state`] shows that already.
+fn obstacle_line(lock: &LockView) -> Option<String> {
+    let obstacle = lock.obstacle.as_ref()?;
+    match obstacle.cause {
+        CauseWord::Mismatch | CauseWord::Outdated | CauseWord::MemberPaused | CauseWord::Full | CauseWord::Queue => {
+            Some(format!("a request would not be granted now: {}", obstacle.why))
+        }
+        CauseWord::Elsewhere if !lock.has_unknown_holder() => {
+            Some(format!("a request may not be granted now: {}", obstacle.why))
+        }
+        _ => None,
+    }
+}
+
+/// The members that are neither held nor paused, if that is known. `own` is the pool's settings.
 fn free_members(lock: &LockView, own: &NameSettings) -> Option<String> {
     let used = lock.pool.as_ref()?;
     // The reply must name every member in use. A lock that is held with none in use has a holder

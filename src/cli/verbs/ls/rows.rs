@@ -37,8 +37,9 @@ pub(super) fn table(locks: &[LockView], columns_max: Option<usize>) -> String {
             *state = reordered;
         }
     }
-    // Commands and notes may be long, so they are cut first.
+    // The last two columns, commands and notes, may be long, so they are cut first.
     let lines = aligned_rows(&rows, Some(Limit { columns_max, cut_first: 2 }));
+    // Keep this layout only if the start of each command has survived the cut.
     let shows_commands = rows.iter().zip(&lines).skip(1).all(|([.., command, _], line)| {
         line.contains(command.chars().take(COMMAND_CHARS_MIN).collect::<String>().trim_end())
     });
@@ -66,9 +67,10 @@ fn add_lock(lock: &LockView, rows: &mut Vec<Row>) {
     rows.extend(lock.holders.iter().map(|holder| row(&name, state(holder, used, lock), holder)));
     rows.extend(row_for_unlisted(&name, "held", lock.holders_total, lock.holders.len()));
     if let Some(delay) = &lock.delay {
-        let [name, state, age, holder, pid, command, _] =
-            row_without_session(&name, delay::length(delay), String::new());
-        rows.push([name, state, age, holder, pid, command, delay.reason().to_owned()]);
+        rows.push(with_note(
+            row_without_session(&name, delay::length(delay), String::new()),
+            delay.reason().to_owned(),
+        ));
     } else if lock.contender && lock.holders.iter().all(|holder| holder.node.is_none()) {
         // Another process holds the lock file, and no other daemon shows a holder.
         rows.push(row_without_session(&name, "elsewhere".to_owned(), String::new()));
@@ -84,8 +86,7 @@ fn add_lock(lock: &LockView, rows: &mut Vec<Row>) {
     let is_held = is_new || lock.contender || lock.is_worked_under();
     if let Some(job) = Job::of(lock, is_held) {
         let jobs::Row { state, host, note } = job.row();
-        let [name, state, age, holder, pid, command, _] = row_without_session(&name, state, escaped(&host));
-        rows.push([name, state, age, holder, pid, command, note]);
+        rows.push(with_note(row_without_session(&name, state, escaped(&host)), note));
     }
     // The daemons of these holders do not run any more.
     for holder in &lock.last_known {
@@ -155,6 +156,13 @@ fn row_without_session(name: &str, state: String, holder: String) -> Row {
     [name.to_owned(), state, String::new(), holder, String::new(), String::new(), String::new()]
 }
 
+fn with_note(mut row: Row, note: String) -> Row {
+    let [.., last] = &mut row;
+    *last = note;
+    row
+}
+
+/// The row of a holder or a waiter.
 fn row(name: &str, state: String, session: &SessionInfo) -> Row {
     let text = |text: &Option<String>| escaped(text.as_deref().unwrap_or_default());
     let called = match (&session.introduction.name, &session.introduction.host) {
