@@ -127,7 +127,15 @@ impl Modified {
     }
 }
 
-/// What was found in a file.
+/// A file that has a board's name. [`open_board`] describes it, and [`BoardFile::read`] then finds
+/// one of these cases:
+///
+/// | content | `board` | `is_ours` | `is_left_out` |
+/// |---|---|---|---|
+/// | a whole board of this version | `Some` | true | false |
+/// | nothing yet, a torn board, or one of another version | `None` | true | false |
+/// | a board that exceeds the remaining budget of bytes | `None` | true | true |
+/// | anything else | `None` | false | either |
 struct BoardFile<C> {
     file: SharedFile,
     name: String,
@@ -255,6 +263,7 @@ pub(crate) fn read_boards<C: BoardContent>(
 
     let missed = found.iter().filter(|file| file.is_missed()).count();
     cache.unread = unreadable + beyond_limit + missed;
+    // Forget boards that are gone or left out, so that the cache stays within the budget too.
     cache.known.retain(|name, _| found.iter().any(|file| file.name == *name && !file.is_left_out));
     Ok(prune_and_collect(dir, found, now_ms))
 }
@@ -280,6 +289,7 @@ fn prune_and_collect<C: BoardContent>(dir: &DaemonDir, found: Vec<BoardFile<C>>,
     for found in found {
         let age_ms = elapsed_ms(found.written_ms(), now_ms);
         let lived_ms = found.alive_ms().abs_diff(found.written_ms()).min(age_ms);
+        // `BOARDS_KEPT_MAX` counts boards that were read or only left out, and not damaged files.
         let counts_toward_limit = found.board.is_some() || (found.is_ours && found.is_left_out);
         // The difference is the time since its daemon was last known to live.
         let is_too_old = age_ms - lived_ms > BOARDS_KEPT_MS;
