@@ -4,9 +4,11 @@
 //! |---|---|
 //! | `records/stamp` | reads and writes when the last run under a name began |
 //! | `records/stamp_text` | **format that other releases read**: `stamps/NAME.run` |
-//! | `records/run_end` | **format that other releases read**: `ends/NAME.end`, how the latest run went |
+//! | `records/run_end` | writes the end file and the key file |
+//! | `records/end_text` | **format that other releases read**: `ends/NAME.end`, how the latest run went |
 //! | `records/by_job` | **format**, within the end file: when each job last ran |
 //! | `records/keys` | **format that other releases read**: `keys/NAME.key`, the periods and keys served |
+//! | `records/run_files` | reads what the three files say of a name, or of one job |
 //! | `records/once` | the steps of the op `once` on those files; `crate::due` decides |
 //! | `record_kinds` | lists these files and that of the sequence number |
 //! | `runs` | reads the records on threads, for clients that do not hold the lock |

@@ -1,7 +1,7 @@
 //! The kinds of files that a name can have, for the code that counts or removes them all.
 
+use super::records::end_text::ENDS;
 use super::records::keys::KEYS;
-use super::records::run_end::ENDS;
 use super::records::stamp_text::STAMPS;
 use crate::daemon::sequence::records::SEQUENCES;
 use crate::daemon::storage::daemon_dir::name_file::NameFileKind;

@@ -7,6 +7,13 @@
 //! | `Name` | `name_reader` | nothing |
 //! | `Matching` | `pattern_reader` | `by_patterns` |
 //! | `All` | `list_reader` | `all`, which also serves HTTP and the metrics |
+//!
+//! | caller | method | accepts a reading that |
+//! |---|---|---|
+//! | a session | [`Runs::answer`] | began after its question |
+//! | a session, for a list's next page | [`Runs::answer_from_latest`] | is still kept |
+//! | HTTP | [`Runs::recent`] | is up to 10 s old, or a minute if reading is slow |
+//! | the metrics | [`Runs::for_scrape`] | is as old, or older if there are over 1,000 names |
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -18,7 +25,7 @@ use std::{io, thread};
 use tokio::time::timeout;
 
 use super::pattern_readings::{PatternReadings, Patterns};
-use super::records::run_end::{read_all_runs, read_run};
+use super::records::run_files::{read_all_runs, read_run};
 use super::runs_read::{RunsAnswer, RunsRead, RunsUnknownError};
 use crate::base::cached::Cached;
 use crate::base::clock::now_ms;
@@ -70,8 +77,9 @@ pub(crate) struct Runs {
     peers: Arc<PeerState>,
     /// The latest reading of all runs; `None` before the first.
     all: Cached<Option<RunsAnswer>>,
-    /// Whether a scrape of the metrics has asked for the latest reading. [`Self::recent`] then
-    /// reads again, so that scrapes do not make a client get older runs than it would without them.
+    /// Whether the latest reading was made for a scrape of the metrics. [`Self::recent`] does not
+    /// reuse such a reading. Otherwise a page could miss a run only because a scrape came just
+    /// before that run.
     is_of_scrape: AtomicBool,
     list_reader: OnceLock<thread::Thread>,
     name_reader: Arc<Worker<RunsAnswer>>,
@@ -100,8 +108,8 @@ impl Runs {
         }
     }
 
-    /// Starts the threads for one name and for all names now, since the system may refuse threads
-    /// later. Patterns can do without theirs.
+    /// Starts the threads of `name_reader` and `list_reader` now, since the system may refuse
+    /// threads later. That of `pattern_reader` starts on demand, since `list_reader` can stand in.
     pub(crate) fn start(self: &Arc<Self>) -> io::Result<()> {
         // A worker starts its thread for its first job, so it gets an empty one.
         if let Err(SubmitError::NoThread(error)) = self.name_reader.run(|| Err(RunsUnknownError::Slow)) {
@@ -129,24 +137,26 @@ impl Runs {
     /// long, an earlier reading has to do.
     pub(crate) async fn recent(&self) -> RunsAnswer {
         let is_of_scrape = self.is_of_scrape.swap(false, Ordering::Relaxed);
-        if !is_of_scrape && let Some(Ok(fresh)) = self.within(RUNS_FRESH_MS) {
+        if !is_of_scrape && let Some(Ok(fresh)) = self.younger_than(RUNS_FRESH_MS) {
             return Ok(fresh);
         }
         self.read_again().await
     }
 
     /// The latest reading of all runs, if it is not older than this.
-    fn within(&self, age_ms: u64) -> Option<RunsAnswer> {
+    fn younger_than(&self, age_ms: u64) -> Option<RunsAnswer> {
         self.all.fresh(Instant::now(), Duration::from_millis(age_ms)).flatten()
     }
 
     /// Requests a reading of all runs, and waits for it. If that is slow, it returns the previous
     /// reading instead, unless that is stale.
     async fn read_again(&self) -> RunsAnswer {
-        let read = self.all.wait(self.all.refresh(Instant::now(), Duration::ZERO, || self.wake()));
-        // The previous reading must not be stale yet when the wait is over.
-        let answer = match self.within(RUNS_STALE_MS - BOARD_WAIT_MS_MAX) {
-            Some(earlier) => timeout(stretched(HUNG_AFTER), read).await.unwrap_or(Some(earlier)),
+        let generation = self.all.refresh(Instant::now(), Duration::ZERO, || self.wake_list_reader());
+        let read = self.all.wait(generation);
+        // The previous reading can stand in only if it is not stale yet when the wait is over.
+        let fallback = self.younger_than(RUNS_STALE_MS - BOARD_WAIT_MS_MAX);
+        let answer = match fallback {
+            Some(previous) => timeout(stretched(HUNG_AFTER), read).await.unwrap_or(Some(previous)),
             None => unless_hung(&self.list_progress, read).await,
         };
         answer.unwrap_or(Err(RunsUnknownError::Slow))
@@ -160,14 +170,14 @@ impl Runs {
             _ => 0,
         };
         let fresh_ms = RUNS_FRESH_MS.max(names * RUNS_FRESH_MS_PER_NAME);
-        if let Some(Ok(fresh)) = self.within(fresh_ms) {
+        if let Some(Ok(fresh)) = self.younger_than(fresh_ms) {
             return Ok(fresh);
         }
         self.is_of_scrape.store(true, Ordering::Relaxed);
         match timeout(stretched(HUNG_AFTER), self.read_again()).await {
             Ok(answer) => answer,
             // The reading goes on, for a later scrape. Meanwhile an older one has to do.
-            Err(_) => self.within(2 * (fresh_ms + RUNS_STALE_MS)).unwrap_or(Err(RunsUnknownError::Slow)),
+            Err(_) => self.younger_than(2 * (fresh_ms + RUNS_STALE_MS)).unwrap_or(Err(RunsUnknownError::Slow)),
         }
     }
 
@@ -178,18 +188,7 @@ impl Runs {
         let progress = if matches!(question.of, RunsOf::Name(_)) { &self.name_progress } else { &self.list_progress };
         let mut read = pin!(async {
             drop(timeout(stretched(HUNG_AFTER), boards).await);
-            let runs = Arc::clone(self);
-            let asked = Instant::now();
-            let own_reading = match question.of {
-                RunsOf::All => None,
-                of @ RunsOf::Name(_) => Some(self.name_reader.run(move || runs.read(of)).ok()?),
-                // If the system refuses a thread, the reading of all runs has these as well.
-                RunsOf::Matching(patterns) => self.pattern_reader.run(move || runs.read_matching(patterns, asked)).ok(),
-            };
-            let answer = match own_reading {
-                Some(reading) => reading.await.ok()?,
-                None => self.all.wait(self.all.reread(|| self.wake())).await?,
-            };
+            let answer = self.read_on_thread(question.of).await?;
             question.answer.set(answer).ok()
         });
         // Waiting for the boards can take a whole `HUNG_AFTER` without any progress, so progress is
@@ -199,7 +198,34 @@ impl Runs {
         }
     }
 
-    fn wake(&self) {
+    /// Has the thread for this kind of question read the runs. Returns `None` if it does not.
+    async fn read_on_thread(self: &Arc<Self>, of: RunsOf) -> Option<RunsAnswer> {
+        let runs = Arc::clone(self);
+        let asked = Instant::now();
+        match of {
+            RunsOf::All => self.reread_all().await,
+            of @ RunsOf::Name(_) => {
+                let reading = self.name_reader.run(move || runs.read(of)).ok()?;
+                reading.await.ok()
+            }
+            RunsOf::Matching(patterns) => {
+                let submitted = self.pattern_reader.run(move || runs.read_matching(patterns, asked)).ok();
+                match submitted {
+                    Some(reading) => reading.await.ok(),
+                    // If the system refuses a thread, the reading of all runs has these as well.
+                    None => self.reread_all().await,
+                }
+            }
+        }
+    }
+
+    /// Waits for a reading of all runs that starts after this call.
+    async fn reread_all(&self) -> Option<RunsAnswer> {
+        let generation = self.all.reread(|| self.wake_list_reader());
+        self.all.wait(generation).await
+    }
+
+    fn wake_list_reader(&self) {
         if let Some(thread) = self.list_reader.get() {
             thread.unpark();
         }
@@ -213,8 +239,8 @@ impl Runs {
             }
             self.all.start();
             let started = Instant::now();
-            let answer = Some(self.read(RunsOf::All));
-            self.all.finish(Instant::now(), Some(answer));
+            let latest = Some(self.read(RunsOf::All));
+            self.all.finish(Instant::now(), Some(latest));
             thread::sleep(started.elapsed().min(Duration::from_millis(RUNS_PAUSE_MS_MAX)));
         }
     }
@@ -238,6 +264,7 @@ impl Runs {
         let failed = |error| RunsUnknownError::Failed(Arc::new(error));
         let ahead_ms = self.peers.server_clock.rough_ahead_ms(lock_dir).map_err(failed)?;
         let at = Instant::now();
+        // The present on the file system's clock, by which the records are dated.
         let time_ms = ahead_ms.saturating_add_unsigned(now_ms());
         let read_list = |is_wanted: &dyn Fn(&str) -> bool| {
             read_all_runs(lock_dir, time_ms, |name| {

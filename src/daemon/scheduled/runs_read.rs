@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::records::run_end::{KnownRun, LatestRun};
+use super::records::run_files::{KnownRun, LatestRun};
 use crate::base::clock::millis;
 use crate::due::FOREVER_MS;
 use distrilock_protocol::name::LockName;

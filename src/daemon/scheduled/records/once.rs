@@ -1,26 +1,34 @@
-//! The steps of the op `once` on a name's files. `crate::due` decides; this tells it what the files
-//! say, and writes them.
+//! Carries out the op `once`, with which a client runs a job at most once for a period or a key.
+//! [`OnceCall`] works out answers and new records without touching a file, and leaves the rules of
+//! what is due to `crate::due`. [`LockedStep`] reads and writes the files, under the name's lock.
 //!
-//! A run that counts writes the stamp exactly as earlier releases do, then the key file, then the
-//! end file. If only the stamp is written, a calendar run still counts as a run without a key.
+//! A run *counts* if it makes later runs for the same period or key needless. It has then *served*
+//! its key, which is the user's text or a calendar period such as `2027-01-01`. A run counts from
+//! its `begin`, or with the options `success` or `join` only from an `end` with status 0.
 //!
-//! A run *counts* if it makes later runs for the same period or key needless. It counts from its
-//! `begin`, or with `success` or `join` only from an `end` with status 0. A calendar run's stamp is
-//! backdated to the start of its period, while the end file has its true start.
+//! | step | stamp | key file | end file |
+//! |---|---|---|---|
+//! | `look`, `check`: is the run due? (without and with the lock) | read | read | read |
+//! | `begin` of a run that will count at its end | room is reserved | room is reserved | running |
+//! | `begin` or `end` from which the run counts | written | key is added | running, or ended |
+//! | any other `end` | | | ended |
+//! | `undo`: the work could not be started | set back | key is removed | ended with status 69 |
 //!
-//! | step | what it does |
-//! |---|---|
-//! | `look`, `check` | say whether the run is due, without and with the lock |
-//! | `begin`, `end` | record the run in the end file, and in the stamp and the key file if it now counts |
-//! | `undo` | takes back a `begin` that has counted, because the work could not be started |
+//! Earlier releases know no keys, and decide by the stamp, so it is written exactly as they do: a
+//! calendar run *backdates* it to the start of its period. The end file has the true start. A
+//! `check` that skips a calendar run may write too ([`LockedStep::advance_stamp`]).
+//!
+//! The files are written in the order of the columns. If only the stamp gets written, a calendar
+//! run still counts, as a run without a key.
 
 use std::io;
 use std::sync::OnceLock;
 
 use super::by_job::job_key;
+use super::end_text::{ENDS, RunEnd};
 use super::keys::{KEYS, KeyFile, KeyList, KeylessRun, Latest};
-use super::run_end::{ENDS, IfMissing, Report, RunEnd, RunFiles, Runner};
-use super::run_end::{keep_latest_shown, keep_report, read_files, update_keys};
+use super::run_end::{IfMissing, Report, keep_latest_shown, keep_report, update_keys};
+use super::run_files::{JobRun, RunFiles, Runner, read_files};
 use super::stamp::{reserve_stamp, write_stamp_at};
 use super::stamp_text::STAMPS;
 use crate::daemon::storage::daemon_dir::name_file::{NameFile, NameFileKind};
@@ -38,6 +46,9 @@ const NOT_STARTED: RunEnd = RunEnd { took_ms: 0, status: 69 };
 /// By how much the key file can grow when a run counts: the longest key in JSON, and a new list.
 const SUCCESS_BYTES_MAX: usize = 512;
 
+/// The room that any other write of the key file reserves.
+const NO_SPARE_BYTES: usize = 0;
+
 /// A request `once`, and the place for its result.
 #[derive(Debug)]
 pub(crate) struct OnceCall {
@@ -45,12 +56,13 @@ pub(crate) struct OnceCall {
     pub(crate) job: JobKey,
     /// Whether the request's lock is the job's only name.
     pub(crate) is_alone: bool,
+    /// What the run is for: a length of time, a calendar period, or the user's key.
     serves: Serves,
     /// The thread that makes the file calls sets it.
     pub(crate) result: OnceLock<Result<OnceReply, Fault>>,
 }
 
-/// Answers, which touch no file.
+/// Deciding whether the run is due.
 impl OnceCall {
     pub(crate) fn new(request: OnceRequest) -> Result<Self, CalendarError> {
         let serves = Serves::of(&request.run)?;
@@ -63,46 +75,58 @@ impl OnceCall {
 
     /// Answers `look` or `check`: whether the run is due, and if not, why. `is_running` says that
     /// the job's latest run still has the lock.
-    pub(crate) fn judge(&self, record: &RunFiles, is_running: bool) -> OnceReply {
-        let job = record.of_job(self.job, self.is_alone);
+    pub(crate) fn judge(&self, files: &RunFiles, is_running: bool) -> OnceReply {
         let mut reply = self.reply();
         // The run is served if its key is recorded, or if a run of which only the stamp is known
         // covers its period.
-        reply.served = self.has_key(record);
-        if !reply.served
-            && let Some(keyless) = self.keyless_run(record)
+        if self.is_key_served(files) {
+            reply.served = true;
+        } else if let Some(stamp) = self.keyless_stamp(files)
+            && self.serves.is_served_by(stamp)
         {
-            let stamp = self.as_stamp(record, keyless);
-            reply.served = self.serves.is_served_by(stamp);
-            if reply.served {
-                reply.warning = self.serves.warning(stamp);
-            }
+            reply.served = true;
+            reply.warning = self.serves.warning(stamp);
         }
 
-        let is_of_other_key = matches!(&self.serves, Serves::Key(key) if record.latest_key() != Some(key.as_str()));
+        let JobRun { age_ms, ended, .. } = files.of_job(self.job, self.is_alone);
         let mut others = OtherRuns { have_served: reply.served, ..OtherRuns::default() };
-        // The latest run is ignored if it was for another key, or if it could not start: it has
-        // then left the job to this one, even while it has the lock.
-        if !is_of_other_key && record.latest_end() != Some(NOT_STARTED) {
+        if self.does_latest_run_matter(files) {
             others.is_running = is_running;
-            others.ended = job.ended;
+            others.ended = ended;
         }
-        let joins = self.request.run.join;
-        reply.why = match self.request.step {
-            OnceStep::Check { .. } if reply.served => Some(SkipWord::Served),
-            OnceStep::Look { waited_ms } | OnceStep::Check { waited_ms } => {
-                Waiter { joins, waited_ms, saw_no_end: false }.reason_to_skip(others)
-            }
-            _ => None,
-        };
+        reply.why = self.reason_to_skip(others);
         reply.due = Some(reply.why.is_none());
         reply.message = reply.why.as_ref().map(|why| self.skip_message(why));
         reply.wait_ms = Some(self.serves.wait_ms());
-        reply.age_ms = job.age_ms;
+        reply.age_ms = age_ms;
         reply.running = others.is_running;
         reply.ended_ms = others.ended.map(|(ended_ms, _)| ended_ms);
         reply.status = others.ended.map(|(_, status)| status);
         reply
+    }
+
+    /// Whether the name's latest run may be doing, or may have done, this run's work.
+    fn does_latest_run_matter(&self, files: &RunFiles) -> bool {
+        if let Serves::Key(key) = &self.serves
+            && files.latest_key() != Some(key.as_str())
+        {
+            return false;
+        }
+        // A run that could not start has left the job to this one, even while it has the lock.
+        files.latest_end() != Some(NOT_STARTED)
+    }
+
+    /// Returns why the run is skipped, or `None` if it is due.
+    fn reason_to_skip(&self, others: OtherRuns) -> Option<SkipWord> {
+        match self.request.step {
+            // This run has the lock, so there is no other run whose result it could still await.
+            OnceStep::Check { .. } if others.have_served => Some(SkipWord::Served),
+            OnceStep::Look { waited_ms } | OnceStep::Check { waited_ms } => {
+                Waiter { joins: self.request.run.join, waited_ms, saw_no_end: false }.reason_to_skip(others)
+            }
+            // The other steps do not ask.
+            _ => None,
+        }
     }
 
     /// Says in words why the run is skipped.
@@ -115,20 +139,6 @@ impl OnceCall {
         }
     }
 
-    /// The start with which the run is recorded, on the file system's clock.
-    fn began_ms(&self, record: &RunFiles) -> i64 {
-        // The time 0 means "no run". A stamp is therefore at least 1, and a start at least 2, which
-        // is later than any stamp that was raised to 1.
-        let began_ms = record.now_ms.saturating_sub_unsigned(self.request.age_ms).max(2);
-        match (&self.serves, record.last_run(self.job)) {
-            // A run for another key has been stamped since this one began. A run that is not later
-            // than the stamp is not shown, and nobody would hear of its failure. So this one is
-            // recorded as beginning just after that stamp.
-            (Serves::Key(_), Some(last)) if (began_ms..=record.now_ms).contains(&last.stamp_ms) => last.stamp_ms + 1,
-            _ => began_ms,
-        }
-    }
-
     /// The part of the reply that is the same for every step.
     fn reply(&self) -> OnceReply {
         let mut reply = OnceReply::default();
@@ -137,42 +147,114 @@ impl OnceCall {
         reply
     }
 
-    /// Whether a list is that of this job, with keys of this run's kind.
-    fn is_own(&self, list: &KeyList) -> bool {
+    /// Whether a list has this job's keys of this run's kind: days, say, or the user's keys.
+    fn is_own_list(&self, list: &KeyList) -> bool {
         self.serves.key().is_some() && list.job == self.job && list.per == self.request.run.per
     }
 
-    /// The job's keys of this run's kind, unless they have been forgotten.
-    fn list<'a>(&self, record: &'a RunFiles) -> Option<&'a KeyList> {
-        record.keys.lists.iter().find(|list| self.is_own(list) && is_remembered(record, list))
+    /// The list in which this run's key belongs, unless there is none or it is void.
+    fn own_list<'a>(&self, files: &'a RunFiles) -> Option<&'a KeyList> {
+        files.keys.lists.iter().find(|list| self.is_own_list(list) && is_valid(files, list))
     }
 
     /// Whether another run has served this run's key.
-    fn has_key(&self, record: &RunFiles) -> bool {
-        self.list(record).is_some_and(|list| list.keys.iter().any(|key| Some(key.as_str()) == self.serves.key()))
+    fn is_key_served(&self, files: &RunFiles) -> bool {
+        self.own_list(files).is_some_and(|list| list.keys.iter().any(|key| Some(key.as_str()) == self.serves.key()))
     }
 
-    /// The job's last run that has left no key in [`Self::list`]. If the stamp is still that of the
-    /// list, the list remembers that run; otherwise the stamp itself is that run.
-    fn keyless_run(&self, record: &RunFiles) -> Option<KeylessRun> {
-        let last = record.last_run(self.job)?;
-        match self.list(record) {
+    /// The job's last run that counts but has left no key in [`Self::own_list`], such as a run at
+    /// an earlier release.
+    fn keyless_run(&self, files: &RunFiles) -> Option<KeylessRun> {
+        let last = files.last_counted_run(self.job)?;
+        match self.own_list(files) {
+            // The last run wrote the list, so it had a key. It has saved any keyless run there.
             Some(list) if list.stamp_ms == last.stamp_ms => list.keyless,
             _ => Some(last),
         }
     }
 
-    /// Converts a run without a key for `crate::due`, with the age that it had when this run began.
-    fn as_stamp(&self, record: &RunFiles, run: KeylessRun) -> Stamp {
-        let age_ms = record.now_ms.abs_diff(run.stamp_ms).saturating_sub(self.request.age_ms);
-        Stamp { age_ms, period_ms: run.period_ms, is_of_calendar: run.is_of_calendar }
+    /// The [`Self::keyless_run`] for `crate::due`, with the age that it had when this run began.
+    fn keyless_stamp(&self, files: &RunFiles) -> Option<Stamp> {
+        let run = self.keyless_run(files)?;
+        let age_ms = files.now_ms.abs_diff(run.stamp_ms).saturating_sub(self.request.age_ms);
+        Some(Stamp { age_ms, period_ms: run.period_ms, is_of_calendar: run.is_of_calendar })
     }
 }
 
-/// Whether nobody has forgotten the runs of a list's job, or set its stamp back.
-fn is_remembered(record: &RunFiles, list: &KeyList) -> bool {
-    let last = record.last_run(list.job);
+/// Whether a list of keys still holds. Every release can forget a job's runs, by clearing its stamp
+/// or setting it back. So a list is void if the stamp is gone, or clearly earlier than it was.
+fn is_valid(files: &RunFiles, list: &KeyList) -> bool {
+    let last = files.last_counted_run(list.job);
     last.is_some_and(|last| last.stamp_ms.saturating_add_unsigned(CLOCK_SKEW_MS_MAX) >= list.stamp_ms)
+}
+
+/// Working out what to record. Times are on the file system's clock.
+impl OnceCall {
+    /// The start with which the run is recorded.
+    fn began_ms(&self, files: &RunFiles) -> i64 {
+        // The time 0 means "no run". A stamp is therefore at least 1, and a start at least 2, which
+        // is later than any stamp that was raised to 1.
+        let began_ms = files.now_ms.saturating_sub_unsigned(self.request.age_ms).max(2);
+        if let Serves::Key(_) = self.serves
+            && let Some(last) = files.last_counted_run(self.job)
+            && (began_ms..=files.now_ms).contains(&last.stamp_ms)
+        {
+            // A run for another key has been stamped since this one began. A run that is not later
+            // than the stamp is not shown, and nobody would hear of its failure. So this one is
+            // recorded as beginning just after that stamp.
+            return last.stamp_ms + 1;
+        }
+        began_ms
+    }
+
+    /// The end file's record of this run, as one that has neither written the stamp nor ended.
+    fn report(&self, files: &RunFiles, began_ms: i64) -> Report {
+        let period_ms = self.serves.period_ms();
+        Report { job: self.job, began_ms, period_ms, stamp_ms: None, end: None, now_ms: files.now_ms }
+    }
+
+    /// The key file's record of this run as the latest one.
+    fn as_latest(&self, began_ms: i64) -> Latest {
+        let run = &self.request.run;
+        let key = self.serves.key().map(str::to_owned);
+        Latest { began_ms, key, late_after_ms: run.late_after_ms, never_late: run.never_late }
+    }
+
+    /// Returns the key file with this run's key added or removed, if it has a key. `stamp_ms` is
+    /// the time that was just stamped.
+    fn changed_keys(&self, files: &RunFiles, change: KeyChange, stamp_ms: i64) -> KeyFile {
+        let mut key_file = valid_keys(files);
+        let Some(key) = self.serves.key() else { return key_file };
+        let mut keys = self.own_list(files).map(|list| list.keys.clone()).unwrap_or_default();
+        keys.retain(|served| served != key);
+        if let KeyChange::Add = change {
+            keys.push(key.to_owned());
+        }
+        key_file.lists.retain(|list| !self.is_own_list(list));
+        key_file.lists.push(KeyList {
+            job: self.job,
+            per: self.request.run.per,
+            stamp_ms,
+            period_ms: self.serves.period_ms(),
+            keys,
+            keyless: self.keyless_run(files),
+        });
+        key_file
+    }
+}
+
+/// What a step does to the job's keys.
+#[derive(Clone, Copy, Debug)]
+enum KeyChange {
+    Add,
+    Remove,
+}
+
+/// Returns the key file without its void lists.
+fn valid_keys(files: &RunFiles) -> KeyFile {
+    let mut key_file = files.keys.clone();
+    key_file.lists.retain(|list| is_valid(files, list));
+    key_file
 }
 
 /// A step that is taken under the name's lock.
@@ -184,97 +266,123 @@ pub(crate) struct LockedStep<'a> {
     pub(crate) log: &'a dyn Fn(&Fault),
 }
 
-/// What a step does to the job's keys.
-#[derive(Clone, Copy, Debug)]
-enum KeyChange {
-    Add,
-    Remove,
-}
-
 impl LockedStep<'_> {
     /// Carries out the step on the name's files. It may be repeated after a failure.
     pub(crate) fn take(&self) -> Result<OnceReply, Fault> {
         let call = self.call;
-        let record = &self.read()?;
+        let files = &self.read()?;
         let counts_at_end = call.request.run.success || call.request.run.join;
-        let began_ms = call.began_ms(record);
+        let began_ms = call.began_ms(files);
         match call.request.step {
-            OnceStep::Look { .. } | OnceStep::Check { .. } => {
-                let reply = call.judge(record, false);
-                if reply.served {
-                    self.tolerate(self.catch_up(record, began_ms));
-                }
-                return Ok(reply);
-            }
-            OnceStep::Begin if counts_at_end => {
-                // The run has to learn now if its success could not be recorded.
-                reserve_stamp(&self.file(&STAMPS)).map_err(self.fault(&STAMPS))?;
-                self.write_keys(record, Some(began_ms), None)?;
-                self.report(record, began_ms, None, None);
-            }
-            OnceStep::Begin => self.count(record, began_ms, None)?,
+            OnceStep::Look { .. } | OnceStep::Check { .. } => return Ok(self.check(files, began_ms)),
+            OnceStep::Begin if counts_at_end => self.begin_without_counting(files, began_ms)?,
+            OnceStep::Begin => self.count(files, began_ms, None)?,
             OnceStep::End { status: 0, took_ms } if counts_at_end => {
-                self.count(record, began_ms, Some(RunEnd { took_ms, status: 0 }))?;
+                self.count(files, began_ms, Some(RunEnd { took_ms, status: 0 }))?;
             }
-            OnceStep::End { status, took_ms } => self.report(record, began_ms, None, Some(RunEnd { took_ms, status })),
-            OnceStep::Undo { previous_ms } => {
-                // Set the stamp back to the previous run, or to 0 if there was none.
-                let stamp_ms = previous_ms.map_or(0, |age_ms| record.now_ms.saturating_sub_unsigned(age_ms).max(0));
-                self.write_stamp(stamp_ms)?;
-                self.write_keys(record, Some(began_ms), Some((KeyChange::Remove, stamp_ms)))?;
-                self.report(record, began_ms, Some(stamp_ms), Some(NOT_STARTED));
+            OnceStep::End { status, took_ms } => {
+                self.write_end(&Report { end: Some(RunEnd { took_ms, status }), ..call.report(files, began_ms) });
             }
+            OnceStep::Undo { previous_ms } => self.undo(files, began_ms, previous_ms)?,
         }
         Ok(call.reply())
     }
 
-    /// Reads the name's three files, and the file system's clock.
-    fn read(&self) -> Result<RunFiles, Fault> {
-        let failed = |kind| move |error: io::Error| self.fault(kind)(Cause::io(Operation::ReadStamp, &error));
-        let read = |kind| self.file(kind).read().map(Option::unwrap_or_default).map_err(failed(kind));
-        let stamp = read(&STAMPS)?;
-        // Without the end file, the stamp counts for every job.
-        let end = read(&ENDS).unwrap_or_default();
-        let keys =
-            read(&KEYS).and_then(|bytes| KeyFile::parse(&bytes).ok_or(Cause::ForeignStamp).map_err(self.fault(&KEYS)));
-        let keys = self.unless_stamp_suffices(keys)?;
-        let now_ms = self.lock_dir.time_ms().map_err(failed(&STAMPS))?;
-        Ok(read_files(now_ms, &stamp, &end, keys))
+    /// Answers whether the run is due. One that is already served may still move the stamp.
+    fn check(&self, files: &RunFiles, began_ms: i64) -> OnceReply {
+        // This run has the lock, so no other one does.
+        let is_other_running = false;
+        let reply = self.call.judge(files, is_other_running);
+        if reply.served {
+            self.tolerate(self.advance_stamp(files, began_ms));
+        }
+        reply
+    }
+
+    /// Records the start of a run that will count only if it succeeds. It has to learn now if there
+    /// is no room to record that success, so the room is reserved.
+    fn begin_without_counting(&self, files: &RunFiles, began_ms: i64) -> Result<(), Fault> {
+        reserve_stamp(&self.file(&STAMPS)).map_err(self.fault(&STAMPS))?;
+        let key_file = KeyFile { latest: self.call.as_latest(began_ms), ..valid_keys(files) };
+        self.write_keys(files, key_file, SUCCESS_BYTES_MAX)?;
+        self.write_end(&self.call.report(files, began_ms));
+        Ok(())
     }
 
     /// Records this run as one that counts, in all three files. `end` is how it ended, if it has.
-    fn count(&self, record: &RunFiles, mut began_ms: i64, end: Option<RunEnd>) -> Result<(), Fault> {
+    fn count(&self, files: &RunFiles, mut began_ms: i64, end: Option<RunEnd>) -> Result<(), Fault> {
         let call = self.call;
         let mut stamp_ms = began_ms.saturating_sub_unsigned(call.serves.backdating_ms()).max(1);
         if let Serves::Calendar(_) = call.serves
-            && let Some(last) = record.last_run(call.job)
-            && (stamp_ms..=record.now_ms).contains(&last.stamp_ms)
+            && let Some(last) = files.last_counted_run(call.job)
+            && (stamp_ms..=files.now_ms).contains(&last.stamp_ms)
         {
             // A host in a time zone further east has already stamped a later period. Keep its
             // stamp, or earlier releases would run that period again.
             stamp_ms = last.stamp_ms;
+            // The run is shown only if it is later than the stamp.
             began_ms = began_ms.max(stamp_ms + 1);
         }
         self.write_stamp(stamp_ms)?;
-        let keys = self.write_keys(record, Some(began_ms), Some((KeyChange::Add, stamp_ms)));
+        let mut key_file = call.changed_keys(files, KeyChange::Add, stamp_ms);
+        key_file.latest = call.as_latest(began_ms);
+        let keys_written = self.write_keys(files, key_file, NO_SPARE_BYTES);
         // Even if the key is not recorded, the end file has to say whose stamp that is.
-        self.report(record, began_ms, Some(stamp_ms), end);
-        keys
+        self.write_end(&Report { stamp_ms: Some(stamp_ms), end, ..call.report(files, began_ms) });
+        keys_written
     }
 
-    /// Moves the stamp on to the start of this host's period, if a host in a time zone further east
-    /// has served that period. An earlier release would have run the job here, and hosts in this
-    /// zone that have such a release rely on that stamp.
-    fn catch_up(&self, record: &RunFiles, began_ms: i64) -> Result<(), Fault> {
+    /// Takes back a `begin` that has counted. The stamp returns to the job's previous run, which
+    /// began `previous_age_ms` ago, or to 0 if there was none.
+    fn undo(&self, files: &RunFiles, began_ms: i64, previous_age_ms: Option<u64>) -> Result<(), Fault> {
         let call = self.call;
-        let (Serves::Calendar(_), Some(last)) = (&call.serves, record.last_run(call.job)) else { return Ok(()) };
+        let stamp_ms = previous_age_ms.map_or(0, |age_ms| files.now_ms.saturating_sub_unsigned(age_ms).max(0));
+        self.write_stamp(stamp_ms)?;
+        let mut key_file = call.changed_keys(files, KeyChange::Remove, stamp_ms);
+        key_file.latest = call.as_latest(began_ms);
+        self.write_keys(files, key_file, NO_SPARE_BYTES)?;
+        self.write_end(&Report { stamp_ms: Some(stamp_ms), end: Some(NOT_STARTED), ..call.report(files, began_ms) });
+        Ok(())
+    }
+
+    /// Moves the stamp on to the start of this host's period, when a calendar run is skipped
+    /// because a host further east has served that period.
+    ///
+    /// For example, Tokyo has served 2 January, and stamped its own midnight. That is still
+    /// 1 January in Berlin, where an earlier release would therefore run the job again. So a Berlin
+    /// host that skips the day stamps Berlin's midnight, as its run would have.
+    fn advance_stamp(&self, files: &RunFiles, began_ms: i64) -> Result<(), Fault> {
+        let call = self.call;
+        let Serves::Calendar(_) = call.serves else { return Ok(()) };
+        let Some(last) = files.last_counted_run(call.job) else { return Ok(()) };
         let stamp_ms = began_ms.saturating_sub_unsigned(call.serves.backdating_ms());
-        if stamp_ms < last.stamp_ms.saturating_add_unsigned(CLOCK_SKEW_MS_MAX) {
+        let is_already_stamped = stamp_ms < last.stamp_ms.saturating_add_unsigned(CLOCK_SKEW_MS_MAX);
+        if is_already_stamped {
             return Ok(());
         }
         self.write_stamp(stamp_ms)?;
-        self.write_keys(record, None, Some((KeyChange::Add, stamp_ms)))?;
-        keep_latest_shown(self.lock_dir, &call.request.lock, record, call.job, stamp_ms).map_err(self.fault(&ENDS))
+        self.write_keys(files, call.changed_keys(files, KeyChange::Add, stamp_ms), NO_SPARE_BYTES)?;
+        keep_latest_shown(self.lock_dir, &call.request.lock, files, call.job, stamp_ms).map_err(self.fault(&ENDS))
+    }
+
+    /// Reads the name's three files, and the file system's clock.
+    fn read(&self) -> Result<RunFiles, Fault> {
+        let stamp = self.read_bytes(&STAMPS)?;
+        // An end file that cannot be read is like none: the stamp then counts for every job.
+        let end = self.read_bytes(&ENDS).unwrap_or_default();
+        let keys = self.unless_stamp_suffices(self.read_keys())?;
+        let now_ms = self.lock_dir.time_ms().map_err(|error| self.read_fault(&STAMPS, &error))?;
+        Ok(read_files(now_ms, &stamp, &end, keys))
+    }
+
+    fn read_keys(&self) -> Result<KeyFile, Fault> {
+        let bytes = self.read_bytes(&KEYS)?;
+        KeyFile::parse(&bytes).ok_or(Cause::ForeignStamp).map_err(self.fault(&KEYS))
+    }
+
+    /// Reads one of the name's files. A missing one reads as empty.
+    fn read_bytes(&self, kind: &'static NameFileKind) -> Result<Vec<u8>, Fault> {
+        self.file(kind).read().map(Option::unwrap_or_default).map_err(|error| self.read_fault(kind, &error))
     }
 
     fn write_stamp(&self, stamp_ms: i64) -> Result<(), Fault> {
@@ -283,60 +391,27 @@ impl LockedStep<'_> {
             .map_err(self.fault(&STAMPS))
     }
 
-    /// Writes the key file. With `began_ms`, this run becomes the latest one. A `change` comes with
-    /// the time that was just stamped.
-    fn write_keys(
-        &self,
-        record: &RunFiles,
-        began_ms: Option<i64>,
-        change: Option<(KeyChange, i64)>,
-    ) -> Result<(), Fault> {
+    /// Replaces the key file, and keeps `spare_bytes` of room for the next write.
+    fn write_keys(&self, before: &RunFiles, key_file: KeyFile, spare_bytes: usize) -> Result<(), Fault> {
         let call = self.call;
         let run = &call.request.run;
-        let mut file = record.keys.clone();
-        file.lists.retain(|list| is_remembered(record, list));
-        if let Some(began_ms) = began_ms {
-            let key = call.serves.key().map(str::to_owned);
-            file.latest = Latest { began_ms, key, late_after_ms: run.late_after_ms, never_late: run.never_late };
-        }
-        if let (Some((change, stamp_ms)), Some(key)) = (change, call.serves.key()) {
-            let mut keys = call.list(record).map(|list| list.keys.clone()).unwrap_or_default();
-            keys.retain(|served| served != key);
-            if let KeyChange::Add = change {
-                keys.push(key.to_owned());
-            }
-            let period_ms = call.serves.period_ms();
-            file.lists.retain(|list| !call.is_own(list));
-            file.lists.push(KeyList {
-                job: call.job,
-                per: run.per,
-                stamp_ms,
-                period_ms,
-                keys,
-                keyless: call.keyless_run(record),
-            });
-        }
         // Create no key file for a job that has nothing to put into it.
-        let has_news = call.serves.key().is_some() || run.late_after_ms.is_some() || run.never_late;
-        if !has_news && record.keys == KeyFile::default() {
+        let needs_file = call.serves.key().is_some() || run.late_after_ms.is_some() || run.never_late;
+        if !needs_file && before.keys == KeyFile::default() {
             return Ok(());
         }
-        // A run that does not count yet has to learn now if there is no room for its success.
-        let spare_bytes = if change.is_none() { SUCCESS_BYTES_MAX } else { 0 };
-        let written = update_keys(self.lock_dir, &call.request.lock, IfMissing::Create, file, spare_bytes);
+        let written = update_keys(self.lock_dir, &call.request.lock, IfMissing::Create, key_file, spare_bytes);
         self.unless_stamp_suffices(written.map_err(self.fault(&KEYS)))
     }
 
-    /// Writes the end file, which only people and waiting runs read.
-    fn report(&self, record: &RunFiles, began_ms: i64, stamp_ms: Option<i64>, end: Option<RunEnd>) {
-        let OnceCall { request, job, serves, .. } = self.call;
-        let report =
-            Report { job: *job, began_ms, period_ms: serves.period_ms(), stamp_ms, end, now_ms: record.now_ms };
-        self.tolerate(keep_report(self.lock_dir, &request.lock, &report, self.runner).map_err(self.fault(&ENDS)));
+    /// Writes the end file. A failure is only logged, since the run counts without that file.
+    fn write_end(&self, report: &Report) {
+        let written = keep_report(self.lock_dir, &self.call.request.lock, report, self.runner);
+        self.tolerate(written.map_err(self.fault(&ENDS)));
     }
 
     /// Passes on a failure of the key file only to a run with the user's key. Any other run can do
-    /// with the stamp, as it does at an earlier release.
+    /// with the stamp, as it does at an earlier release, so its failure is only logged.
     fn unless_stamp_suffices<T: Default>(&self, result: Result<T, Fault>) -> Result<T, Fault> {
         match result {
             Err(fault) if !matches!(self.call.serves, Serves::Key(_)) => {
@@ -356,6 +431,10 @@ impl LockedStep<'_> {
 
     fn file(&self, kind: &'static NameFileKind) -> NameFile<'_> {
         NameFile::of(self.lock_dir, kind, &self.call.request.lock)
+    }
+
+    fn read_fault(&self, kind: &'static NameFileKind, error: &io::Error) -> Fault {
+        self.fault(kind)(Cause::io(Operation::ReadStamp, error))
     }
 
     /// Adds a file's path to the cause of a failure, for `map_err`.

@@ -1,393 +1,34 @@
-//! The end file of a name: on which host its latest run was, how long it took, and its exit status.
-//! A run that is to be shown reports when it begins and again when it ends, so a run that was cut
-//! off is known too. The file also says when each job last ran (`by_job`). Without the file, the
-//! stamp counts for every job.
+//! Writes a name's end file (`end_text`) and its key file (`keys`), for a holder of the name's
+//! lock. A run that is to be shown reports when it begins and again when it ends, so a run that was
+//! cut off is known too.
 //!
-//! The file is `.distrilock/ends/NAME.end`, and the name's lock protects it like the stamp
-//! (`name_file`). It is separate because earlier releases accept only the stamp text that they
-//! know. It has the time at which the run began, and describes the stamp's run only if the stamp
-//! has the same time. If an older release has stamped the name since, the file is about an earlier
-//! run and is not shown.
-//!
-//! The file describes the *latest* run, which may have failed. The stamp has the *last run that
-//! counts*, which decides whether the job is due.
-//!
-//! | type | what it is |
+//! | function | called when |
 //! |---|---|
-//! | [`Written`] | the file's JSON |
-//! | [`RunFiles`], [`JobRun`] | a name's three files as they were read, and what they say of one job |
-//! | [`KnownRun`], [`LatestRun`] | what is shown of a name's runs |
-//! | [`Run`], [`Report`] | what a holder reports: by the op `stamp` ([`keep_end`]), or by the op `once` ([`keep_report`]) |
+//! | [`keep_end`] | a holder reports a run with the op `stamp` |
+//! | [`keep_report`], [`update_keys`] | a holder takes a step of the op `once` |
+//! | [`keep_latest_shown`] | the op `once` has moved the stamp forward without a run |
+//! | [`preserve_run_of_unknown_job`] | a job is about to overwrite the stamp |
+//!
+//! The end file has two parts: the latest run, and in `jobs` the time at which each job of the name
+//! last ran (`by_job`). A new run replaces the first, and only adds to the second.
 
-use std::collections::BTreeMap;
 use std::io;
 
-use serde::{Deserialize, Serialize};
-
 use super::by_job::ByJob;
-use super::keys::{KEYS, KeyFile, KeylessRun};
+use super::end_text::{Content, ENDS, EndFile, RunEnd, content};
+use super::keys::{KEYS, KeyFile};
+pub(crate) use super::run_files::{JobRun, RunFiles, Runner};
 use super::stamp_text::{self, STAMPS};
 use crate::daemon::storage::daemon_dir;
-use crate::daemon::storage::daemon_dir::framed_text::{json_of, json_text};
 use crate::daemon::storage::daemon_dir::name_file::{NameFile, NameFileKind};
-use crate::daemon::storage::daemon_dir::retention::Relevance;
 use crate::daemon::storage::lock_directory::LockDirectory;
-use crate::due::FOREVER_MS;
 use distrilock_engine::fault::{Cause, Fault, Operation};
-use distrilock_engine::time::{Millis, UnixTime};
-use distrilock_engine::{Run, RunState, SessionId};
-use distrilock_protocol::limits::HELLO_HOST_BYTES_MAX;
+use distrilock_engine::{Run, RunState};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{JobSchedule, OnceRun};
-use distrilock_protocol::want::{JobKey, may_have_begun};
-
-/// How every such file begins. A version follows.
-const MAGIC: &str = "distrilock end ";
-
-/// What this version begins with.
-const HEAD: &str = "distrilock end 1 ";
-
-/// Where the end files are, and when they expire.
-pub(crate) const ENDS: NameFileKind = NameFileKind {
-    folder: daemon_dir::ENDS,
-    suffix: ".end",
-    // Earlier releases take a longer file for somebody else's.
-    bytes_max: 512,
-    relevance: |bytes| match content(bytes) {
-        Content::Nothing => Relevance::Nothing,
-        // Earlier releases do not record the periods of the other jobs, which may be longer.
-        Content::Run(run) if run.jobs.are_several() => {
-            Relevance::OpenEnded { began: UnixTime(run.began_ms.unsigned_abs()), period: Millis(run.kept_ms()) }
-        }
-        Content::Run(run) => stamp_text::relevance_of_run(run.began_ms, run.kept_ms()),
-        Content::Foreign => Relevance::Unknown,
-    },
-};
+use distrilock_protocol::want::JobKey;
 
 /// The files of a name's runs. The stamp is deleted last, because it is a valid record by itself.
 pub(crate) const RUN: [&NameFileKind; 3] = [&ENDS, &KEYS, &STAMPS];
-
-/// What is in a file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Content {
-    /// Nothing that this version can read: it was not written completely, or by a later version.
-    Nothing,
-    Run(Written),
-    /// Somebody else's text.
-    Foreign,
-}
-
-/// The content of an end file, in JSON. Other releases read it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Written {
-    /// When the run began, on the file system's clock. It is 0 if the run was forgotten.
-    began_ms: i64,
-    #[serde(default)]
-    period_ms: u64,
-    /// Whether the run counts as the name's last run, and the stamp has the same time. It is false
-    /// for a calendar run, whose stamp is backdated.
-    counts: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    host: Option<String>,
-    #[serde(flatten, default, skip_serializing_if = "Option::is_none")]
-    end: Option<RunEnd>,
-    /// When it ended, on the same clock.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    ended_ms: Option<i64>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    job: Option<JobKey>,
-    /// The run's session and process id. Together with the host, they tell it from other holders.
-    /// Releases up to 0.4 drop them when the run ends.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    by: Option<(SessionId, Option<u32>)>,
-    #[serde(default, skip_serializing_if = "ByJob::is_empty")]
-    jobs: ByJob,
-    /// The longest period of the runs before this one, if that is longer than its own.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    longest_ms: Option<u64>,
-    /// How much earlier than `began_ms` the run really began (see [`keep_latest_shown`]).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    earlier_ms: Option<u64>,
-}
-
-/// The holder that reports a run.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Runner<'a> {
-    /// The session.
-    pub session: SessionId,
-    /// The host that its `hello` has named.
-    pub host: Option<&'a str>,
-    /// The process id that its `hello` has named.
-    pub pid: Option<u32>,
-}
-
-/// The files of a name as they were read, for questions about one job.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct RunFiles {
-    /// When they were read, on the file system's clock.
-    pub(super) now_ms: i64,
-    /// The time in the stamp, on the same clock. It is 0 if there is none.
-    stamp_ms: i64,
-    /// The period in the stamp.
-    period_ms: u64,
-    /// The content of the end file.
-    latest: Written,
-    /// The content of the key file. A reading of many names leaves out its lists.
-    pub(super) keys: KeyFile,
-}
-
-/// What the files of a name say of one job.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct JobRun<'a> {
-    /// How long ago its last run that counts began, in milliseconds.
-    pub age_ms: Option<u64>,
-    /// How long ago its latest run ended, and with which status.
-    pub ended: Option<(u64, u8)>,
-    /// Its latest run, and how long ago it began.
-    latest: Option<(&'a Written, u64)>,
-}
-
-impl RunFiles {
-    /// Returns what the files say about one job. `alone` says that this is the job's only name.
-    #[must_use]
-    pub(crate) fn of_job(&self, job: JobKey, alone: bool) -> JobRun<'_> {
-        let run = &self.latest;
-        let age_ms = run.jobs.began_ms(self.stamp_ms, job).map(|began_ms| self.age_ms(began_ms));
-        let is_remembered = run.began_ms > 0;
-        let is_of_other_job = run.job.is_some_and(|key| key != job);
-        if !is_remembered || is_of_other_job {
-            return JobRun { age_ms, ended: None, latest: None };
-        }
-        // An end under any one of its names is reported as the job's end. So a job with several
-        // names accepts only an end that carries its key: any other may be another job's.
-        let accepts_end = alone || run.job.is_some();
-        let ended = match run.end {
-            Some(end) if accepts_end => {
-                let ended_ms = run.ended_ms.unwrap_or(run.began_ms.saturating_add_unsigned(end.took_ms));
-                Some((self.age_ms(ended_ms), end.status))
-            }
-            _ => None,
-        };
-        JobRun { age_ms, ended, latest: Some((run, self.age_ms(run.began_ms))) }
-    }
-
-    /// Returns the same files as they are this many milliseconds after their reading.
-    pub(crate) fn aged_by(&self, more_ms: u64) -> Self {
-        Self { now_ms: self.now_ms.saturating_add_unsigned(more_ms), ..self.clone() }
-    }
-
-    /// Returns what the stamp says of a job's last run that counts.
-    pub(super) fn last_run(&self, job: JobKey) -> Option<KeylessRun> {
-        let stamp_ms = self.latest.jobs.began_ms(self.stamp_ms, job)?;
-        if stamp_ms != self.stamp_ms {
-            // Another job has written its own period since.
-            return Some(KeylessRun { stamp_ms, period_ms: 0, is_of_calendar: false });
-        }
-        // A calendar run backdates its stamp. It can be recognized because the end file has its
-        // true start, which is later than the stamp but within its period. Since the two times
-        // differ, `counts` is false for it.
-        let run = &self.latest;
-        let is_in_period = run.began_ms > stamp_ms && run.began_ms.abs_diff(stamp_ms) < self.period_ms;
-        let is_of_calendar = !run.counts && run.job == Some(job) && is_in_period;
-        Some(KeylessRun { stamp_ms, period_ms: self.period_ms, is_of_calendar })
-    }
-
-    /// Returns how the latest run under the name has ended.
-    pub(super) fn latest_end(&self) -> Option<RunEnd> {
-        self.latest.end
-    }
-
-    /// Returns the key of the latest run under the name, unless that had none.
-    pub(super) fn latest_key(&self) -> Option<&str> {
-        let said = &self.keys.latest;
-        let is_same_run = self.has_latest() && said.began_ms == self.latest.true_began_ms();
-        // Anyone who can write the file may have put anything into it.
-        said.key.as_deref().filter(|key| is_same_run && OnceRun::is_key(key))
-    }
-
-    /// Returns whether the end file has a run, and the stamp no later one.
-    fn has_latest(&self) -> bool {
-        let run = &self.latest;
-        // A run that counts has written the stamp itself. Any other must be later than the stamp.
-        let is_latest = if run.counts { run.began_ms == self.stamp_ms } else { run.began_ms > self.stamp_ms };
-        is_latest && run.began_ms > 0
-    }
-
-    /// Returns what the name's job has said of itself, if anything.
-    fn schedule(&self) -> Option<JobSchedule> {
-        let said = &self.keys.latest;
-        let period_ms = if self.has_latest() { self.latest.period_ms } else { self.period_ms };
-        let mut schedule = JobSchedule::default();
-        schedule.key = self.latest_key().map(str::to_owned);
-        schedule.late_after_ms = said.late_after_ms;
-        schedule.never_late = said.late_after_ms.is_none() && (said.never_late || period_ms >= FOREVER_MS);
-        if schedule == JobSchedule::default() { None } else { Some(schedule) }
-    }
-
-    /// Returns the distance between a time on the file system's clock and the reading of the files.
-    fn age_ms(&self, time_ms: i64) -> u64 {
-        self.now_ms.abs_diff(time_ms)
-    }
-}
-
-impl JobRun<'_> {
-    /// Returns whether `holder`, which has held the lock for `held_ms`, is the job's latest run. A
-    /// hold outlasts the run's recorded end if the command has left processes in the background.
-    #[must_use]
-    pub(crate) fn is_run_by(&self, holder: Runner<'_>, held_ms: u64) -> bool {
-        /// Holds and runs are timed by different clocks.
-        const CLOCK_ERROR_MS: u64 = 1000;
-        let Some((run, age_ms)) = self.latest else {
-            return false;
-        };
-        if run.host.as_deref() != holder.host {
-            return false;
-        }
-        let is_running = run.end.is_none();
-        let Some((session, pid)) = run.by else {
-            // Older daemons record only the host, so the age of the hold has to rule out a run that
-            // was cut off long ago.
-            return is_running && may_have_begun(held_ms, age_ms);
-        };
-        let is_same_holder = session == holder.session && pid == holder.pid;
-        let has_ended_during_hold = match self.ended {
-            Some((ended_ago_ms, _status)) => ended_ago_ms <= held_ms.saturating_add(CLOCK_ERROR_MS),
-            None => false,
-        };
-        is_same_holder && (is_running || has_ended_during_hold)
-    }
-}
-
-/// How a run ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RunEnd {
-    /// How long it took, in milliseconds.
-    pub took_ms: u64,
-    /// Its exit status, as a shell has it.
-    pub status: u8,
-}
-
-/// What is known of the runs under a name.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct KnownRun {
-    /// The last run that counts: how long ago it began, and the intended time between runs, both in
-    /// milliseconds. The latter is 0 if none was given.
-    pub last: Option<(u64, u64)>,
-    /// The latest run, whether it counts or not, if it has reported its state.
-    pub latest: Option<LatestRun>,
-    /// The key of the latest run, and when its job is late.
-    pub schedule: Option<JobSchedule>,
-    /// The content of the files from which these were derived.
-    pub files: RunFiles,
-}
-
-impl KnownRun {
-    /// Takes in the bytes of the name's stamp, read at `now_ms` on the file system's clock.
-    fn add_stamp(&mut self, bytes: &[u8], now_ms: i64) {
-        let stamp_text::Content::Run { began_ms, period_ms } = stamp_text::content(bytes) else {
-            return;
-        };
-        // A forgotten run has the time 0.
-        if began_ms > 0 {
-            self.last = Some((now_ms.abs_diff(began_ms), period_ms));
-            self.files.now_ms = now_ms;
-            self.files.stamp_ms = began_ms;
-            self.files.period_ms = period_ms;
-        }
-    }
-
-    /// Takes in the bytes of the name's end file. Call it after [`Self::add_stamp`]: the file's run
-    /// is shown only if the stamp does not record a later one.
-    fn add_end(&mut self, bytes: &[u8], now_ms: i64) {
-        let Content::Run(run) = content(bytes) else {
-            return;
-        };
-        self.files.now_ms = now_ms;
-        self.files.latest = run;
-        if self.files.has_latest() {
-            self.latest = Some(self.files.latest.clone().shown(now_ms));
-        }
-    }
-
-    /// Returns whether either file records a run that can be shown.
-    fn has_run(&self) -> bool {
-        self.last.is_some() || self.latest.is_some()
-    }
-
-    /// Returns whether the runs are those of a scheduled job, which states a time between runs.
-    /// Other programs may record runs too, without one.
-    #[must_use]
-    pub(crate) fn is_of_job(&self) -> bool {
-        let last_has_period = self.last.is_some_and(|(_age_ms, period_ms)| period_ms > 0);
-        let latest_has_period = self.latest.as_ref().is_some_and(|latest| latest.period_ms > 0);
-        last_has_period || latest_has_period
-    }
-}
-
-/// How the latest run goes or went.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LatestRun {
-    /// How long ago it began, in milliseconds.
-    pub age_ms: u64,
-    /// The intended time between runs, in milliseconds. It is 0 if none was given.
-    pub period_ms: u64,
-    /// The host that it was on.
-    pub host: Option<String>,
-    /// How it ended, if that is known.
-    pub end: Option<RunEnd>,
-}
-
-/// Classifies the bytes of an end file. It tells a torn file or one of another version, which may
-/// be overwritten, from somebody else's text, which must be left alone.
-fn content(bytes: &[u8]) -> Content {
-    if bytes.len() > ENDS.bytes_max {
-        return Content::Foreign;
-    }
-    if let Some(written) = json_of(HEAD, bytes) {
-        return Content::Run(written);
-    }
-    let has_magic = bytes.starts_with(MAGIC.as_bytes());
-    let is_cut_in_magic = MAGIC.as_bytes().starts_with(bytes);
-    // Blocks that were allocated to a file and never written read as zeros.
-    let is_blank = bytes.iter().all(|byte| *byte == 0);
-    if has_magic || is_cut_in_magic || is_blank { Content::Nothing } else { Content::Foreign }
-}
-
-impl Written {
-    /// Returns the longest period for which a job of this name may need the record.
-    fn kept_ms(&self) -> u64 {
-        self.period_ms.max(self.longest_ms.unwrap_or(0))
-    }
-
-    /// When the run really began, even if [`keep_latest_shown`] has moved `began_ms`.
-    fn true_began_ms(&self) -> i64 {
-        self.began_ms.saturating_sub_unsigned(self.earlier_ms.unwrap_or(0))
-    }
-
-    /// If this report is the end of the unfinished run `begun`, returns that run with the end
-    /// added. The recorded beginning is kept because it is more exact than the one in this report:
-    /// the daemon may have hung meanwhile.
-    fn as_end_of(&self, begun: &Self) -> Option<Self> {
-        let reports_only_an_end = !self.counts && self.end.is_some();
-        let is_unfinished = begun.end.is_none() && begun.began_ms > 0;
-        if !reports_only_an_end || !is_unfinished {
-            return None;
-        }
-        Some(Self { end: self.end, ended_ms: self.ended_ms, by: self.by, ..begun.clone() })
-    }
-
-    /// Converts the run for display. Anyone who can write the file may have put anything into it,
-    /// so a host name that no `hello` could have carried is left out.
-    fn shown(self, now_ms: i64) -> LatestRun {
-        let is_valid_host = |host: &String| host.len() <= HELLO_HOST_BYTES_MAX && !host.chars().any(char::is_control);
-        LatestRun {
-            age_ms: now_ms.abs_diff(self.true_began_ms()),
-            period_ms: self.period_ms,
-            host: self.host.filter(is_valid_host),
-            end: self.end,
-        }
-    }
-}
 
 /// Records in a name's end file what a run has reported: its state, and which job it belongs to. If
 /// the report asks the name to forget its runs, the end file and the key file are cleared. The
@@ -397,13 +38,12 @@ impl Written {
 /// If the file cannot be written. The stamp stays in force.
 pub(crate) fn keep_end(lock_dir: &LockDirectory, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<(), Fault> {
     let file = NameFile::of(lock_dir, &ENDS, name);
-    let has_state = run.state.is_some();
+    // A run that states whether it has begun or ended wants to be shown.
+    let is_shown = run.state.is_some();
     let counts_for_a_job = run.counts && run.job.is_some();
-    // The holder asks to forget the runs, reports a run, or has only used the stamp.
-    let result = if !has_state && run.is_forgotten() {
-        let keys = update_keys(lock_dir, name, IfMissing::Skip, KeyFile::default(), 0);
-        update(&file, IfMissing::Skip, |_| Written { counts: true, ..Written::default() }).and(keys)
-    } else if has_state || counts_for_a_job {
+    let result = if !is_shown && run.is_forgotten() {
+        forget_runs(lock_dir, name, &file)
+    } else if is_shown || counts_for_a_job {
         match describe_run(lock_dir, name, run, runner) {
             Ok(reported) => update(&file, IfMissing::Create, |recorded| merge(recorded, reported, run)),
             Err(cause) => Err(cause),
@@ -415,27 +55,45 @@ pub(crate) fn keep_end(lock_dir: &LockDirectory, name: &LockName, run: &Run, run
     result.map_err(|cause| Fault { cause, path: file.path().to_string_lossy().into() })
 }
 
+/// Clears a name's key file and its `end_file`, if they exist. Both are tried even if one fails.
+fn forget_runs(lock_dir: &LockDirectory, name: &LockName, end_file: &NameFile<'_>) -> Result<(), Cause> {
+    let spare_bytes = 0;
+    let keys_cleared = update_keys(lock_dir, name, IfMissing::Skip, KeyFile::default(), spare_bytes);
+    // Like the stamp of forgotten runs, the cleared file has the time 0.
+    let end_cleared = update(end_file, IfMissing::Skip, |_| EndFile { counts: true, ..EndFile::default() });
+    end_cleared.and(keys_cleared)
+}
+
 /// Returns the new content of an end file, given what it had `recorded` and what `run` has just
 /// `reported`. The last runs of other jobs are always kept.
-fn merge(recorded: Written, reported: Written, run: &Run) -> Written {
+fn merge(recorded: EndFile, reported: EndFile, run: &Run) -> EndFile {
     let mut jobs = recorded.jobs.clone();
     if run.counts
         && let Some(job) = run.job
     {
         jobs.add(reported.began_ms, job);
     }
-    let latest = if run.state.is_none() {
-        // A run that does not report its state is not shown.
-        recorded
+    // A run that does not report its state is not shown, so the recorded one stays.
+    let latest = if run.state.is_none() { recorded } else { complete_or_replace(&recorded, reported) };
+    EndFile { jobs, ..latest }
+}
+
+/// Returns the latest run after a report. If `reported` is only an end, and the `recorded` run has
+/// none yet, the two are one run. Its recorded beginning is kept, because it is more exact than the
+/// one in the report: the daemon may have hung meanwhile. Any other report replaces the run.
+fn complete_or_replace(recorded: &EndFile, reported: EndFile) -> EndFile {
+    let reports_only_an_end = !reported.counts && reported.end.is_some();
+    let is_unfinished = recorded.end.is_none() && recorded.began_ms > 0;
+    if reports_only_an_end && is_unfinished {
+        EndFile { end: reported.end, ended_ms: reported.ended_ms, by: reported.by, ..recorded.clone() }
     } else {
-        reported.as_end_of(&recorded).unwrap_or(reported)
-    };
-    Written { jobs, ..latest }
+        reported
+    }
 }
 
 /// Converts a holder's report of a run to the form of the end file, with its ages turned into times
 /// on the file system's clock. The result has no runs of jobs; [`merge`] adds those.
-fn describe_run(lock_dir: &LockDirectory, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<Written, Cause> {
+fn describe_run(lock_dir: &LockDirectory, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<EndFile, Cause> {
     let failed = |error: io::Error| Cause::io(Operation::ReadStamp, &error);
     let mut end = None;
     let mut ended_ms = None;
@@ -453,7 +111,7 @@ fn describe_run(lock_dir: &LockDirectory, name: &LockName, run: &Run, runner: Ru
         };
         now_ms.saturating_sub(run.age_ms.into())
     };
-    Ok(Written {
+    Ok(EndFile {
         began_ms,
         period_ms: run.period_ms,
         counts: run.counts,
@@ -462,7 +120,7 @@ fn describe_run(lock_dir: &LockDirectory, name: &LockName, run: &Run, runner: Ru
         ended_ms,
         job: run.job,
         by: Some((runner.session, runner.pid)),
-        ..Written::default()
+        ..EndFile::default()
     })
 }
 
@@ -473,18 +131,19 @@ pub(super) struct Report {
     pub(super) period_ms: u64,
     /// The time that the step has written to the stamp, if it has.
     pub(super) stamp_ms: Option<i64>,
+    /// How the run has ended, if it has.
     pub(super) end: Option<RunEnd>,
     pub(super) now_ms: i64,
 }
 
-/// Records such a report in the end file. The caller holds the name's lock.
+/// Records a step of the op `once` in the end file. The caller holds the name's lock.
 pub(super) fn keep_report(
     lock_dir: &LockDirectory,
     name: &LockName,
     report: &Report,
     runner: Runner<'_>,
 ) -> Result<(), Cause> {
-    let reported = Written {
+    let reported = EndFile {
         began_ms: report.began_ms,
         period_ms: report.period_ms,
         counts: report.stamp_ms == Some(report.began_ms),
@@ -493,7 +152,7 @@ pub(super) fn keep_report(
         ended_ms: report.end.and(Some(report.now_ms)),
         job: Some(report.job),
         by: Some((runner.session, runner.pid)),
-        ..Written::default()
+        ..EndFile::default()
     };
     update(&NameFile::of(lock_dir, &ENDS, name), IfMissing::Create, |recorded| {
         let mut jobs = recorded.jobs.clone();
@@ -502,26 +161,27 @@ pub(super) fn keep_report(
                 jobs.add(stamp_ms, report.job);
                 reported
             }
-            None => reported.as_end_of(&recorded).unwrap_or(reported),
+            None => complete_or_replace(&recorded, reported),
         };
-        Written { jobs, ..latest }
+        EndFile { jobs, ..latest }
     })
 }
 
-/// Records that `job` has moved its stamp forward without a run, after `record` was read. Every
+/// Records that `job` has moved its stamp forward without a run, after `before` was read. Every
 /// release shows the latest run only if it is later than the stamp, so a failed run would now be
 /// hidden. Its `began_ms` therefore moves to just after the stamp, and `earlier_ms` keeps the
 /// difference.
 pub(super) fn keep_latest_shown(
     lock_dir: &LockDirectory,
     name: &LockName,
-    record: &RunFiles,
+    before: &RunFiles,
     job: JobKey,
     stamp_ms: i64,
 ) -> Result<(), Cause> {
     update(&NameFile::of(lock_dir, &ENDS, name), IfMissing::Create, |mut run| {
         run.jobs.add(stamp_ms, job);
-        if record.has_latest() {
+        if before.has_latest() {
+            // The stamp no longer has this run's time.
             run.counts = false;
             if run.began_ms <= stamp_ms {
                 run.earlier_ms = Some(run.true_began_ms().abs_diff(stamp_ms + 1));
@@ -556,14 +216,6 @@ pub(super) fn update_keys(
     file.write(&opened, &text)
 }
 
-/// Puts together the contents of a name's files, read at `now_ms` on the file system's clock.
-pub(super) fn read_files(now_ms: i64, stamp: &[u8], end: &[u8], keys: KeyFile) -> RunFiles {
-    let mut known = KnownRun::default();
-    known.add_stamp(stamp, now_ms);
-    known.add_end(end, now_ms);
-    RunFiles { now_ms, keys, ..known.files }
-}
-
 /// Reads from a name's end file when each job last ran. If the file is missing or cannot be read,
 /// the result is empty, and so the stamp counts for every job.
 pub(super) fn read_by_job(lock_dir: &LockDirectory, name: &LockName) -> ByJob {
@@ -585,7 +237,7 @@ pub(super) fn preserve_run_of_unknown_job(lock_dir: &LockDirectory, name: &LockN
         // Only the name's other jobs need this, so a failure must not hold up the current one.
         // `keep_end` writes the same file next, and reports its failure.
         let _ =
-            update(&NameFile::of(lock_dir, &ENDS, name), IfMissing::Create, |recorded| Written { jobs, ..recorded });
+            update(&NameFile::of(lock_dir, &ENDS, name), IfMissing::Create, |recorded| EndFile { jobs, ..recorded });
     }
 }
 
@@ -597,61 +249,6 @@ fn read_stamp_ms(lock_dir: &LockDirectory, name: &LockName) -> io::Result<Option
     match stamp_text::content(&bytes) {
         stamp_text::Content::Run { began_ms, .. } => Ok(Some(began_ms)),
         stamp_text::Content::Nothing | stamp_text::Content::Foreign => Ok(None),
-    }
-}
-
-/// Reads the remembered runs of all wanted names. This is for display only, since no lock keeps
-/// others from writing meanwhile. `now_ms` is the time on the file system's clock, and `is_wanted`
-/// is called before each file. Also returns how many files could not be read.
-///
-/// # Errors
-/// If a directory cannot be read, or the system is short of resources.
-pub(crate) fn read_all_runs(
-    lock_dir: &LockDirectory,
-    now_ms: i64,
-    is_wanted: impl Fn(&LockName) -> bool,
-) -> io::Result<(BTreeMap<LockName, KnownRun>, usize)> {
-    let mut runs = BTreeMap::<LockName, KnownRun>::new();
-    // The stamps come first, because `add_end` compares with them.
-    let unread_stamps = STAMPS.read_each(&lock_dir.dir, &is_wanted, |name, bytes| {
-        runs.entry(name).or_default().add_stamp(bytes, now_ms);
-    })?;
-    let unread_ends = ENDS.read_each(&lock_dir.dir, &is_wanted, |name, bytes| {
-        runs.entry(name).or_default().add_end(bytes, now_ms);
-    })?;
-    runs.retain(|_, known| known.has_run());
-    let unread_keys = KEYS.read_each(&lock_dir.dir, &is_wanted, |name, bytes| {
-        if let Some(known) = runs.get_mut(&name) {
-            known.files.keys.latest = KeyFile::parse(bytes).unwrap_or_default().latest;
-        }
-    })?;
-    for known in runs.values_mut() {
-        known.schedule = known.files.schedule();
-    }
-    Ok((runs, unread_stamps + unread_ends + unread_keys))
-}
-
-/// Reads the remembered runs of one name, without its lock and so for display only. `now_ms` is the
-/// time on the file system's clock. Returns `None` if no run is remembered.
-///
-/// # Errors
-/// If one of its files cannot be read.
-pub(crate) fn read_run(lock_dir: &LockDirectory, name: &LockName, now_ms: i64) -> io::Result<Option<KnownRun>> {
-    let mut known = KnownRun::default();
-    known.add_stamp(&read_or_empty(lock_dir, &STAMPS, name)?, now_ms);
-    known.add_end(&read_or_empty(lock_dir, &ENDS, name)?, now_ms);
-    known.files.keys = KeyFile::parse(&read_or_empty(lock_dir, &KEYS, name)?).unwrap_or_default();
-    known.schedule = known.files.schedule();
-    if known.has_run() { Ok(Some(known)) } else { Ok(None) }
-}
-
-/// Reads a name's file. A missing file reads as empty, and so does a symbolic link or anything else
-/// that no daemon has put there.
-fn read_or_empty(lock_dir: &LockDirectory, kind: &'static NameFileKind, name: &LockName) -> io::Result<Vec<u8>> {
-    match NameFile::of(lock_dir, kind, name).read() {
-        Ok(bytes) => Ok(bytes.unwrap_or_default()),
-        Err(error) if daemon_dir::is_no_file(&error) && !daemon_dir::is_hard_link(&error) => Ok(Vec::new()),
-        Err(error) => Err(error),
     }
 }
 
@@ -671,30 +268,20 @@ fn open_to_write(file: &NameFile<'_>, if_missing: IfMissing) -> Result<Option<da
 
 /// Reads an end file, applies `change` to its content, and writes it back. It refuses to overwrite
 /// somebody else's text. The caller holds the name's lock.
-fn update(file: &NameFile<'_>, if_missing: IfMissing, change: impl FnOnce(Written) -> Written) -> Result<(), Cause> {
+fn update(file: &NameFile<'_>, if_missing: IfMissing, change: impl FnOnce(EndFile) -> EndFile) -> Result<(), Cause> {
     let Some(opened) = open_to_write(file, if_missing)? else { return Ok(()) };
     let bytes = ENDS.read(&opened).map_err(|error| Cause::io(Operation::ReadStamp, &error))?;
     let recorded = match content(&bytes) {
         Content::Foreign => return Err(Cause::ForeignStamp),
         Content::Run(run) => run,
-        Content::Nothing => Written::default(),
+        Content::Nothing => EndFile::default(),
     };
     let kept_ms = recorded.kept_ms();
     let mut run = change(recorded);
     // Remember the longest period so far, so that the record is not deleted for its age while a job
     // with that period needs it. Forgotten runs need nothing.
     run.longest_ms = if run.began_ms > 0 && kept_ms > run.period_ms { Some(kept_ms) } else { None };
-    // Earlier releases take a longer file for somebody else's, so drop jobs until the text fits.
-    let mut text = json_text(HEAD, &run);
-    while text.len() > ENDS.bytes_max && run.jobs.shorten() {
-        text = json_text(HEAD, &run);
-    }
-    // If it is still too long, drop these two fields. That takes absurd numbers together with the
-    // longest name of a host.
-    if text.len() > ENDS.bytes_max {
-        text = json_text(HEAD, &Written { longest_ms: None, earlier_ms: None, ..run });
-    }
-    file.write(&opened, &text)
+    file.write(&opened, &run.into_text())
 }
 
 #[cfg(test)]
@@ -703,8 +290,11 @@ mod tests {
     use std::path::Path;
 
     use super::*;
+    use crate::daemon::scheduled::records::run_files::{KnownRun, read_all_runs, read_run};
     use crate::daemon::scheduled::records::stamp::read_or_write_stamp;
     use crate::daemon::scheduled::records::stamp_text::text_without_period;
+    use crate::daemon::storage::daemon_dir::retention::Relevance;
+    use distrilock_engine::SessionId;
     use distrilock_engine::steps::call::CallResult;
 
     const DAY_MS: u64 = 86_400_000;
@@ -911,54 +501,5 @@ mod tests {
         assert!(daemon_dir::is_hard_link(&read_run(&lock_dir, &name("n"), 0).unwrap_err()));
         let (all, unread) = read_all_runs(&lock_dir, 0, |_| true).unwrap();
         assert_eq!((&all[&name("n")].latest, unread), (&None, 1));
-    }
-
-    /// What others write into the directory reaches nobody who looks: no host name that a hello
-    /// could not have brought.
-    #[test]
-    fn forged_hosts_are_left_out() {
-        for (host, is_shown) in [("web2", true), ("a\u{1b}[2J", false), (&"x".repeat(65), false)] {
-            let run = Written { began_ms: 1, host: Some(host.to_owned()), ..Written::default() };
-            assert_eq!(run.shown(2).host.is_some(), is_shown, "{host:?}");
-        }
-    }
-
-    proptest::proptest! {
-        /// No bytes make it panic, and what begins like no text of ours is left alone.
-        #[test]
-        fn foreign_bytes_are_left_alone(bytes: Vec<u8>) {
-            let is_ours = content(&bytes) != Content::Foreign;
-            proptest::prop_assert!(!is_ours || bytes.iter().all(|byte| *byte == 0) || b"distrilock end ".starts_with(&bytes));
-        }
-
-        /// Every run is read as it was written, whatever was there before, and fits.
-        #[test]
-        fn a_run_is_read_as_it_was_written(
-            began_ms in 0..i64::MAX,
-            period_ms: u64,
-            counts: bool,
-            host in proptest::option::of("[\"\\\\a-z]{0,64}"),
-            end: Option<(u64, u8)>,
-        ) {
-            let end = end.map(|(took_ms, status)| RunEnd { took_ms, status });
-            let (by, mut jobs) = (Some((SessionId(u64::MAX), Some(u32::MAX))), ByJob::default());
-            jobs.note(began_ms);
-            let run = Written { began_ms, period_ms, counts, host, end, ended_ms: Some(began_ms), job: Some(JobKey(u32::MAX)), by, jobs, ..Written::default() };
-            let mut bytes = json_text(HEAD, &run);
-            proptest::prop_assert!(bytes.len() <= ENDS.bytes_max);
-            bytes.resize(ENDS.bytes_max, b'}');
-            proptest::prop_assert_eq!(content(&bytes), Content::Run(run));
-        }
-    }
-
-    /// An older daemon has recorded a run without its session. A later holder on the same host is
-    /// not that run.
-    #[test]
-    fn a_run_that_an_older_daemon_left_open() {
-        let latest = Written { began_ms: 1, host: Some("db1".into()), ..Written::default() };
-        let files = RunFiles { now_ms: 3_600_000, stamp_ms: 0, latest, ..RunFiles::default() };
-        let holder = Runner { session: SessionId(1), host: Some("db1"), pid: None };
-        let job = files.of_job(JobKey(1), true);
-        assert!(job.is_run_by(holder, 3_599_000) && !job.is_run_by(holder, 60_000));
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::base::time_slice::TimeSlice;
 use crate::base::timeout_scale::stretched;
 use crate::base::worker::Worker;
-use crate::daemon::scheduled::records::run_end::KnownRun;
+use crate::daemon::scheduled::records::run_files::KnownRun;
 use crate::daemon::scheduled::runs::{RunsOf, RunsQuestion};
 use crate::daemon::scheduled::runs_read::RunsRead;
 use crate::daemon::server::write_batch::breathe;
@@ -67,6 +67,7 @@ impl Rechecks {
         shared.boards.runs.answer(question.clone(), ready(())).await;
         let reading = question.answer().ok()?;
         let (_, after) = reading.shown(reading.known.get(lock)?);
+        // The query of the lock file lies between the two readings, and is judged by both.
         Some(Recheck { lock_use: lock_use.between(before, after.as_ref()), reading })
     }
 
@@ -96,14 +97,8 @@ pub(super) struct JobStates<'a> {
 impl<'a> JobStates<'a> {
     /// Finds out what has become of the runs that have no end.
     pub(super) async fn new(shared: &'a Shared, rechecks: &Rechecks, runs: &'a RunsRead) -> Self {
-        let mut unended = Vec::new();
-        for (lock, known) in &runs.known {
-            if known.latest.as_ref().is_some_and(|latest| latest.end.is_none())
-                && let (_, Some(attempt)) = runs.shown(known)
-            {
-                unended.push((lock, attempt));
-            }
-        }
+        let mut unended = runs_without_end(runs);
+        // The other daemons' boards show which of those runs still hold their locks.
         if !unended.is_empty() {
             shared.boards.read_soon().await;
         }
@@ -166,6 +161,19 @@ impl<'a> JobStates<'a> {
         let is_held_elsewhere = self.elsewhere.lock(lock).is_some_and(|remote| remote.is_locked());
         is_held_here || (is_held_elsewhere && !self.elsewhere.is_outdated())
     }
+}
+
+/// Returns the names whose latest run has no recorded end, each with that run.
+fn runs_without_end(runs: &RunsRead) -> Vec<(&LockName, Attempt)> {
+    let mut unended = Vec::new();
+    for (lock, known) in &runs.known {
+        if known.latest.as_ref().is_some_and(|latest| latest.end.is_none())
+            && let (_, Some(attempt)) = runs.shown(known)
+        {
+            unended.push((lock, attempt));
+        }
+    }
+    unended
 }
 
 fn judge(reading: &RunsRead, known: &KnownRun, lock_use: impl FnOnce() -> LockUse) -> JudgedJob {
