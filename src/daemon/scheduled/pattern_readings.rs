@@ -33,7 +33,9 @@ impl PatternReadings {
                 continue;
             }
             runs += earlier.known.len();
-            if runs <= STAMPS_MAX && readings.len() + 1 < RUNS_READINGS_MAX {
+            // One place has to remain for the new reading.
+            let has_place = readings.len() + 1 < RUNS_READINGS_MAX;
+            if runs <= STAMPS_MAX && has_place {
                 readings.push((earlier_patterns, earlier));
             } else {
                 displaced.push(earlier);

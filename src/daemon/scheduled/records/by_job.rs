@@ -3,6 +3,10 @@
 //! any of them. It cannot be extended, because earlier releases accept only the text that they
 //! know.
 //!
+//! For example, one job locks `db`, and another `db` and `web`. They run at 1:00 and at 2:00. The
+//! stamp of `db` then says 2:00, and this record, in the end file of `db`, has both times. If an
+//! earlier release stamps `db` at 3:00, nobody knows for which job, so that run counts for both.
+//!
 //! The end file has room for only about six jobs. Beyond that, a job is skipped if all its names
 //! have a recent run, whichever job made it.
 

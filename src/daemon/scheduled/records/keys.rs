@@ -1,13 +1,19 @@
-//! The key file of a name, `.distrilock/keys/NAME.key`: which periods and keys its jobs have
-//! served, and when the latest run wants its job to count as late. The name's lock protects it like
-//! the stamp. It is separate because earlier releases drop what they do not know of an end file.
+//! Formats and parses the key file of a name, `.distrilock/keys/NAME.key`, for the op `once`.
 //!
-//! Earlier releases still write the stamp, so each list of keys records the time that its job's
-//! stamp had. If the stamp is now later, a run without a key has happened since. If it is earlier
-//! or missing, the runs were forgotten.
+//! A *key* says what a run was for: a calendar period such as `2027-01-01`, or a text that the user
+//! states. A run has *served* its key once it counts, and later runs of the job with that key are
+//! skipped. The file lists the keys that each job has served. It also says after how long the
+//! latest run wants its job to be reported as late.
 //!
-//! A *key* says what a run was for: a calendar period, or a text that the user states. A run has
-//! *served* its key once it counts, and later runs of the job with that key are skipped.
+//! The name's lock protects the file like the stamp. It is separate from the end file because
+//! earlier releases drop what they do not know there. They still write the stamp, so each list of
+//! keys records the time that its job's stamp had:
+//!
+//! | the stamp is now | meaning |
+//! |---|---|
+//! | the same | the list has the key of the last run |
+//! | later | a run without a key has happened since |
+//! | earlier, or missing | the runs were forgotten, and the list is void |
 
 use serde::{Deserialize, Serialize};
 
@@ -81,6 +87,7 @@ pub(super) struct KeyList {
 pub(super) struct KeylessRun {
     pub(super) stamp_ms: i64,
     pub(super) period_ms: u64,
+    /// Whether `stamp_ms` is known to be the start of a calendar period, and not that of the run.
     pub(super) is_of_calendar: bool,
 }
 
@@ -115,7 +122,7 @@ impl KeyFile {
             match self.lists.iter_mut().max_by_key(|list| list.keys.len()) {
                 Some(longest) if longest.keys.len() > 1 => drop(longest.keys.drain(..longest.keys.len() / 2)),
                 Some(_) => drop(self.lists.remove(0)),
-                // Only a file that somebody else has made can have so long a key.
+                // No list is left, so the latest key alone is too long. No daemon writes one.
                 None => self.latest.key = None,
             }
         }
