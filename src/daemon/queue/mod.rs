@@ -1,13 +1,21 @@
-//! One queue for all daemons of a directory (decision 33). Each daemon whose sessions wait has a
-//! page in one file, on which it publishes when its first waiter for each name came. Only the
-//! daemon that is next tries the lock, and rewrites its page as a heartbeat. The others poll, less
-//! often the further back they are. A daemon that releases a name wakes those that the pages show
-//! to be next, if it can reach them. One thread reads and writes the file, in rounds.
+//! Makes the waiters of all daemons of a directory get a lock in the order of their arrival
+//! (decision 33). This file starts the queue's thread, and has its loop.
 //!
-//! A name's *head* is its first waiter at one daemon. A head's *rank* is the time of its arrival,
-//! less a head start for its priority. Between daemons, a name is known by its *key*, a hash. The
-//! *line* for a key is the list of the other daemons' heads, the lowest rank first. A *reading* is
-//! one read of the file, which shows all pages.
+//! The daemons share one file. Each daemon whose sessions wait has a *page* in it, on which it
+//! publishes its *head* for each name: its first waiter. A head's *rank* is the time of its
+//! arrival, less a head start for its priority. Between daemons, a name is known by its *key*, a
+//! hash. For example, three daemons wait for one name:
+//!
+//! | daemon | rank of its head | what it does |
+//! |---|--:|---|
+//! | A | 1000 | is *next*: it alone tries the lock, and rewrites its page as a heartbeat |
+//! | B | 1200 | reads the file often, and ignores A if that heartbeat stops |
+//! | C | 1500 | reads the file less often, since it is further back |
+//!
+//! The *line* for a key is the list of the other daemons' heads, the lowest rank first: at B, it is
+//! A and C. The daemon that releases the name wakes the first few in the line, if it can reach
+//! them. The thread works in *rounds*. Each may make a *reading*, which is one read of the file and
+//! shows all pages, and may then write this daemon's page.
 //!
 //! | file | job |
 //! |---|---|
@@ -78,25 +86,32 @@ use host::Daemon;
 use page::QueuePage;
 use peer_state::PeerState;
 use queue_file::QueueFile;
-use state::QueueConfig;
+use state::{QueueConfig, Round};
 use wake::datagrams;
 
 /// How long the file is left alone after a failure, in milliseconds.
 const RETRY_AFTER_MS: u64 = 3000;
 
-/// The pause after a round is as long as the round, up to this, so that changes are collected.
+/// The moment of a reading that is too old for any grant to rely on.
+const LONG_AGO_MS: u64 = 0;
+
+/// After a round, the thread pauses for as long as the round took, but at most for this long. The
+/// changes that arrive meanwhile are then handled together.
 const PAUSE_MAX: Duration = Duration::from_millis(5);
 
-/// Starts the threads, before there are sessions. `socket` is for wake-ups between hosts.
+/// Starts the queue's thread, before there are sessions. With a `socket` for wake-ups between
+/// hosts, it also starts the thread that receives those.
 ///
 /// # Errors
 /// If the system refuses a thread.
 pub(crate) fn start(locks: Arc<Locks>, state: Arc<PeerState>, socket: Option<UdpSocket>) -> io::Result<()> {
     let is_network = locks.storage.lock_dir.network().is_some();
+    // This daemon's page while it has nothing to publish.
     let mut blank = QueuePage { id: state.nonce.0, ..QueuePage::default() };
     let socket = socket.map(Arc::new);
     if let Some(socket) = &socket {
-        // Each release may have to wake another host.
+        // Another host may have a waiter that is not known here yet, so from now on `locks` has to
+        // report every release.
         locks.consult_peers();
         state.queue.wakes_hosts.store(true, Ordering::Relaxed);
         blank.wake = Some(socket.local_addr()?);
@@ -113,6 +128,7 @@ pub(crate) fn start(locks: Arc<Locks>, state: Arc<PeerState>, socket: Option<Udp
     state.queue.state().is_active = is_network;
     let main_thread = tokio::runtime::Handle::current();
     let serve = move || {
+        // Rounds spawn tasks, which have to run on the main thread.
         let _entered = main_thread.enter();
         run(&Daemon { locks, state, socket, pulse: RefCell::default() }, &blank);
     };
@@ -120,70 +136,102 @@ pub(crate) fn start(locks: Arc<Locks>, state: Arc<PeerState>, socket: Option<Udp
 }
 
 /// This daemon's use of the real queue file.
-type OpenExchange<'a> = Exchange<&'a Daemon, QueueFile<'a>>;
+type OpenExchange<'a> = Box<Exchange<&'a Daemon, QueueFile<'a>>>;
 
-/// Runs rounds until the daemon ends. The file is open only while it is needed and works.
+/// The state of the queue file between two rounds.
+enum FileState<'a> {
+    /// Nobody needs it. The next round opens it.
+    Closed,
+    /// It works, and needs another round at the monotonic moment `next_round_ms`.
+    Open { exchange: OpenExchange<'a>, next_round_ms: u64 },
+    /// A round has failed, and closed it. Rounds do nothing until `retry_at_ms`.
+    Failed { retry_at_ms: u64 },
+}
+
+/// Runs rounds until the daemon ends.
 fn run(daemon: &Daemon, blank: &QueuePage) {
     let queue = &daemon.state.queue;
-    let mut exchange: Option<OpenExchange<'_>> = None;
-    // After a failure: when to use the file again.
-    let mut retry_at_ms: Option<u64> = None;
+    let mut file = FileState::Closed;
     let mut has_reported_lack_of_page = false;
-    let mut earliest = Instant::now();
+    let mut pause_until = Instant::now();
     loop {
-        let work = queue.begin_round(earliest);
+        let round = queue.begin_round(pause_until);
         let begun = Instant::now();
-        let mut next_ms = None;
-        if retry_at_ms.is_none_or(|retry_at_ms| now_ms() >= retry_at_ms) {
-            let round = || {
-                let mut open = reuse_or_open(daemon, blank, exchange.take())?;
-                let due_ms = open.round(&work)?;
-                Ok((due_ms, open))
-            };
-            match daemon.locks.with_room(round) {
-                // The file is no longer needed. `retry_at_ms` stays as it is: after a failure, only
-                // a round that has not read the file gets here, which does not show that the file
-                // works again.
-                Ok((None, mut idle)) => {
-                    // If this fails, closing the file still frees the page, which then only takes
-                    // longer to find.
-                    let _ = idle.give_back();
-                }
-                Ok((Some(due_ms), open)) => {
-                    exchange = Some(open);
-                    next_ms = Some(due_ms);
-                    retry_at_ms = None;
-                }
-                Err(error) => {
-                    let is_first_failure = retry_at_ms.is_none();
-                    retry_at_ms = Some(now_ms() + RETRY_AFTER_MS);
-                    if is_first_failure {
-                        report(&error);
-                    }
-                }
-            }
+        let must_skip = matches!(file, FileState::Failed { retry_at_ms } if now_ms() < retry_at_ms);
+        if !must_skip {
+            file = run_round(daemon, blank, &round, file);
         }
 
-        let lacks_page = exchange.as_ref().is_some_and(|open| open.lacks_page);
+        let lacks_page = matches!(&file, FileState::Open { exchange, .. } if exchange.lacks_page);
         if lacks_page && !has_reported_lack_of_page {
             has_reported_lack_of_page = true;
             report(&format_args!("more than {QUEUE_PAGES_MAX} daemons need a page there, and take turns"));
         }
         // Without a page or a working file, the other daemons cannot see the waiters here.
-        queue.competes.store(lacks_page || retry_at_ms.is_some(), Ordering::Relaxed);
-        if exchange.is_none() {
-            // With the file closed, nothing is known of remote waiters. After a failure, this is
-            // dated at the retry, so that no grant waits for a reading until then. Otherwise it is
-            // dated 0, which is too old for a grant to rely on.
-            forget_remote_waiters(daemon, retry_at_ms.unwrap_or_default());
-            // Schedule the retry only if the file is needed: to hear of newer requests that replace
-            // one here, or to publish waiters. Otherwise the next request for a round retries.
-            if retry_at_ms.is_some() && (daemon.is_replaceable() || queue.state().has_shown()) {
-                next_ms = retry_at_ms;
+        let has_failed = matches!(file, FileState::Failed { .. });
+        queue.competes.store(lacks_page || has_failed, Ordering::Relaxed);
+
+        let next_round_ms = finish_round(daemon, &file);
+        queue.state().end_round(next_round_ms);
+        pause_until = Instant::now() + begun.elapsed().min(PAUSE_MAX);
+    }
+}
+
+/// Runs one round on the file, which it opens if necessary. Returns the file's new state.
+fn run_round<'a>(daemon: &'a Daemon, blank: &QueuePage, round: &Round, before: FileState<'a>) -> FileState<'a> {
+    let (mut previous_exchange, previous_retry_ms) = match before {
+        FileState::Closed => (None, None),
+        FileState::Open { exchange, .. } => (Some(exchange), None),
+        FileState::Failed { retry_at_ms } => (None, Some(retry_at_ms)),
+    };
+    // `with_room` repeats an attempt that has failed for lack of descriptors or disk space.
+    let outcome = daemon.locks.with_room(|| {
+        let mut exchange = reuse_or_open(daemon, blank, previous_exchange.take())?;
+        let next_round_ms = exchange.round(round)?;
+        Ok((exchange, next_round_ms))
+    });
+    match outcome {
+        Ok((exchange, Some(next_round_ms))) => FileState::Open { exchange, next_round_ms },
+        // The file is no longer needed.
+        Ok((mut exchange, None)) => {
+            // If this fails, closing the file still frees the page, which then only takes longer to
+            // find.
+            let _ = exchange.give_back();
+            match previous_retry_ms {
+                // A round that reads the file keeps it open. So this one has not read it, and does
+                // not show that it works again.
+                Some(retry_at_ms) => FileState::Failed { retry_at_ms },
+                None => FileState::Closed,
             }
         }
-        queue.state().end_round(next_ms);
-        earliest = Instant::now() + begun.elapsed().min(PAUSE_MAX);
+        Err(error) => {
+            let retry_at_ms = now_ms() + RETRY_AFTER_MS;
+            let is_first_failure = previous_retry_ms.is_none();
+            if is_first_failure {
+                report(&error);
+            }
+            FileState::Failed { retry_at_ms }
+        }
+    }
+}
+
+/// Returns when the next round is due, or `None` if there is none until somebody requests one.
+/// Unless the file is open, it also makes the engine forget the other daemons' waiters.
+fn finish_round(daemon: &Daemon, file: &FileState<'_>) -> Option<u64> {
+    match *file {
+        FileState::Open { next_round_ms, .. } => Some(next_round_ms),
+        FileState::Closed => {
+            forget_remote_waiters(daemon, LONG_AGO_MS);
+            None
+        }
+        FileState::Failed { retry_at_ms } => {
+            // No reading can come before the retry, so no grant shall wait for one until then.
+            forget_remote_waiters(daemon, retry_at_ms);
+            // The file is needed to hear of newer requests that replace one here, and to publish
+            // the waiters here.
+            let is_needed = daemon.is_replaceable() || daemon.state.queue.state().has_shown();
+            if is_needed { Some(retry_at_ms) } else { None }
+        }
     }
 }
 
@@ -197,16 +245,17 @@ fn reuse_or_open<'a>(
         return Ok(valid);
     }
     let file = QueueFile::open(&daemon.locks.storage.lock_dir)?;
+    // Another file server, with another clock, may have taken over meanwhile.
     daemon.state.server_clock.expire();
     // A new exchange reports only the waiters that it finds, and not those that have left.
-    forget_remote_waiters(daemon, 0);
+    forget_remote_waiters(daemon, LONG_AGO_MS);
     let heads = daemon.state.queue.state().shown();
-    Ok(Exchange::new(daemon, file, blank.clone(), &heads))
+    Ok(Box::new(Exchange::new(daemon, file, blank.clone(), &heads)))
 }
 
 /// Tells the engine that nobody waits elsewhere, as if a reading at the monotonic moment `read_ms`
-/// had shown that. `Queue::await_reading` compares that moment with the present: with 0 it asks for
-/// a real reading, and with a moment in the future it does not.
+/// had shown that. A grant waits for a real reading only if that moment is too long ago
+/// (`Queue::await_reading`).
 fn forget_remote_waiters(daemon: &Daemon, read_ms: u64) {
     let reading = daemon.state.queue.state().nothing_read(read_ms);
     daemon.learn(reading);
