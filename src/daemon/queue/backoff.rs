@@ -1,6 +1,14 @@
 //! How often a daemon reads and writes the queue file: the further back it is, the less often.
 //! Twenty hosts in a queue that stands still make fewer than twenty calls a second together,
 //! including the first one's tries of the lock. All times are in milliseconds.
+//!
+//! | daemons ahead | reads while the queue moves fast, every | reads while it stands still, every |
+//! |--:|--:|--:|
+//! | 0 (this daemon is *next*) | 1000 | 1000 |
+//! | 1 | 20 | 300 |
+//! | 2 | 40 | 1000 |
+//! | 3 | 60 | 2000 |
+//! | 10 | 200 | 5000 |
 
 /// A daemon that is next rewrites its page this often while others wait behind it.
 pub(super) const HEARTBEAT_MS: u64 = 300;

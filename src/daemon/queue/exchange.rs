@@ -1,10 +1,26 @@
-//! [`Exchange`]: a daemon's use of the queue file, until it has been idle for a while. A round
-//! reads the file if that is due, notifies the engine, and writes this daemon's page if that is
-//! due. Its cost depends on what has changed, not on how many names are waited for.
+//! [`Exchange`]: reads the other daemons' pages in the queue file, and writes this daemon's. The
+//! queue's thread calls [`Exchange::round`] whenever a round is due. The parent module defines
+//! *page*, *head*, *rank*, *key* and *line*, with an example.
 //!
-//! The parent module defines *page*, *head*, *rank*, *key* and *line*. The [`Standing`] says how
-//! far back this daemon is, and so how often it reads and writes. A daemon that has ended or misses
-//! its heartbeat is *passed over*: its heads are ignored until it writes again.
+//! A round has three parts, each with an `impl` block below. Its cost depends on what has changed,
+//! not on how many names are waited for.
+//!
+//! 1. **Reading**, if that is due: find out who waits elsewhere, and tell the engine.
+//! 2. **Writing**, if the page has changed or a heartbeat is due.
+//! 3. **Waking** the daemons that a release here or a change of the page concerns.
+//!
+//! What is due depends on this daemon's [`Standing`]. The intervals are in `backoff`.
+//!
+//! | this daemon | reads at least every | writes a heartbeat |
+//! |---|---|---|
+//! | is first, and others wait behind it | second | every 300 ms |
+//! | is next otherwise | second | no |
+//! | has one daemon ahead | 300 ms, and when that one's heartbeat is overdue | no |
+//! | has more daemons ahead | 1 to 5 s | no |
+//!
+//! A daemon that has ended or misses its heartbeat is *passed over*: its heads are ignored until it
+//! writes again. A page also carries [`News`] of requests that replace older ones. Heads and news
+//! that do not fit go to two logs beside the file, `overflow` and `news_log`.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
@@ -78,6 +94,27 @@ enum Audience {
     Concerned,
 }
 
+/// The circumstances of the last reading.
+#[derive(Default)]
+struct LastRead {
+    begun_ms: u64,
+    /// How far the daemons' common clock was ahead of this host's.
+    clock_offset_ms: i64,
+    /// This daemon's page. Its number breaks ties between equal ranks.
+    own_page: Option<usize>,
+}
+
+/// The timing of the last write of this daemon's page.
+#[derive(Default)]
+struct LastWrite {
+    /// When it began. A heartbeat that is withheld counts too.
+    begun_ms: u64,
+    /// The heartbeat interval that it has promised.
+    promised_interval_ms: u64,
+    /// How long its round took.
+    round_took_ms: u64,
+}
+
 /// The open queue file, and what was read and written. Moments are on this host's monotonic clock.
 pub(super) struct Exchange<H, F> {
     host: H,
@@ -86,14 +123,9 @@ pub(super) struct Exchange<H, F> {
     heads: OwnHeads,
     standing: Standing,
 
+    last_read: LastRead,
     /// The keys whose heads have changed since the last reading.
     changed_since_read: HashSet<u64>,
-    /// How far the common clock was ahead at the last reading.
-    ahead_ms: i64,
-    /// This daemon's page at the last reading. Its number breaks ties between equal ranks.
-    own_page_at_read: Option<usize>,
-    /// When the last reading began.
-    read_ms: u64,
     /// When the last reading began that found a rewritten page.
     saw_activity_ms: u64,
     /// When the standing last changed.
@@ -101,6 +133,7 @@ pub(super) struct Exchange<H, F> {
     /// Whether this round has found that a daemon ahead of the waiters here is gone.
     has_passed_over: bool,
 
+    last_write: LastWrite,
     /// The keys whose heads have changed since the last write.
     unwritten: HashSet<u64>,
     /// What was written last.
@@ -108,14 +141,8 @@ pub(super) struct Exchange<H, F> {
     /// Whether the overflow file has any content.
     has_overflown: bool,
     news_log: NewsWriter,
-    /// When the last write began.
-    written_ms: u64,
-    /// The heartbeat interval that the last write has promised.
-    promised_interval_ms: u64,
-    /// How long the round of the last write took.
-    took_ms: u64,
 
-    /// When this daemon's tenure of its page began, if it has one.
+    /// If this daemon has a page: when it took it, or last decided to keep it ([`TENURE_MS`]).
     tenure_since_ms: u64,
     /// The earliest moment at which this daemon may try to take a page.
     take_page_from_ms: u64,
@@ -124,7 +151,7 @@ pub(super) struct Exchange<H, F> {
 }
 
 impl<H: Host, F: PageFile> Exchange<H, F> {
-    /// `blank` is this daemon's page without content.
+    /// `blank` is this daemon's page without content, and `heads` are its first waiters so far.
     pub(super) fn new(host: H, file: F, blank: QueuePage, heads: &[(u64, Option<QueueHead>)]) -> Self {
         let mut exchange = Self {
             host,
@@ -132,20 +159,16 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
             others: OtherDaemons::default(),
             heads: OwnHeads::default(),
             standing: Standing::default(),
+            last_read: LastRead::default(),
             changed_since_read: HashSet::new(),
-            ahead_ms: 0,
-            own_page_at_read: None,
-            read_ms: 0,
             saw_activity_ms: 0,
             moved_ms: 0,
             has_passed_over: false,
+            last_write: LastWrite::default(),
             unwritten: HashSet::new(),
             page: blank,
             has_overflown: false,
             news_log: NewsWriter::default(),
-            written_ms: 0,
-            promised_interval_ms: 0,
-            took_ms: 0,
             tenure_since_ms: 0,
             take_page_from_ms: 0,
             lacks_page: false,
@@ -174,20 +197,21 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         if self.must_read(round, begun_ms) {
             let cause = if round.is_asked { ReadCause::Asked } else { ReadCause::Routine };
             self.read(&round.heads, cause)?;
+            // The reading may have found further waiters.
             self.wake_next(&round.freed, &mut woken);
         }
         self.write(begun_ms)?;
 
-        // Waiters that queue behind another daemon's are not announced to all (`concerns_all`). If
-        // that daemon has just been passed over, announce them now: a third daemon that passed it
-        // over earlier would go on believing that nobody waits.
+        // Suppose that this daemon has queued behind A, and so has not woken all (`concerns_all`).
+        // A hangs, and a third daemon that has passed it over believes that nobody waits. Now that
+        // this daemon has passed A over too, the third one has to learn of the waiters here.
         if self.has_passed_over && self.table.file.is_local() {
             self.host.wake(None, &[WakeUp::Look]);
         }
         self.has_passed_over = false;
 
         // The file stays open until `IDLE_MS` after the last reading.
-        let idle_from_ms = self.read_ms + IDLE_MS;
+        let idle_from_ms = self.last_read.begun_ms + IDLE_MS;
         let close_ms = if idle_from_ms > begun_ms { Some(idle_from_ms) } else { None };
         Ok([self.next_read_ms(), self.next_heartbeat_ms(), close_ms].into_iter().flatten().min())
     }
@@ -201,6 +225,7 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
                 self.table.file.write_log(Log::Heads(own), 0, &[])?;
             }
         }
+        // Only what identifies this daemon stays, and the count of its writes.
         self.page = QueuePage { id: self.page.id, beat: self.page.beat, wake: self.page.wake, ..QueuePage::default() };
         self.table.give_back()
     }
@@ -210,35 +235,44 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
 impl<H: Host, F: PageFile> Exchange<H, F> {
     /// Whether the round that began at `begun_ms` has to read the file.
     fn must_read(&self, round: &Round, begun_ms: u64) -> bool {
-        // A release needs a reading to find out whom to wake. On a network file system on which no
-        // page has changed lately, releases cause one reading a second at most.
-        let is_quiet = begun_ms >= self.saw_activity_ms + KEEP_UP_MS && begun_ms < self.read_ms + KEEP_UP_MS;
-        let may_have_to_wake = !round.freed.is_empty() && (!is_quiet || self.table.file.is_local());
+        let must_find_whom_to_wake = !round.freed.is_empty() && self.release_needs_reading(begun_ms);
         let is_due = self.next_read_ms().is_some_and(|due_ms| begun_ms >= due_ms);
         let have_heads_changed = !round.heads.is_empty() || !self.changed_since_read.is_empty();
-        round.is_asked || have_heads_changed || may_have_to_wake || is_due
+        round.is_asked || have_heads_changed || must_find_whom_to_wake || is_due
+    }
+
+    /// Whether a release is worth a reading, to find waiters that are not known yet. On a network
+    /// file system on which no page has changed lately, that is so only once a second.
+    fn release_needs_reading(&self, now_ms: u64) -> bool {
+        let has_recent_activity = now_ms < self.saw_activity_ms + KEEP_UP_MS;
+        let is_reading_old = now_ms >= self.last_read.begun_ms + KEEP_UP_MS;
+        has_recent_activity || is_reading_old || self.table.file.is_local()
     }
 
     /// How many daemons are ahead, for the name that has the fewest. Only names for which this
     /// daemon is behind others count, and without any the result is 0.
-    fn depth(&self) -> usize {
+    fn daemons_ahead(&self) -> usize {
         self.standing.behind.first().map_or(0, |(ahead, _)| *ahead)
+    }
+
+    /// Whether this daemon has to read every [`KEEP_UP_MS`], however far back its waiters are.
+    fn must_keep_up(&self) -> bool {
+        // It tries a lock, or exchanges news with the others, or has to read a log again.
+        if self.standing.is_next || self.page.has_news() || self.host.is_replaceable() || self.others.is_incomplete() {
+            return true;
+        }
+        // Nobody waits here, but another daemon has a page. If that daemon was killed, its page
+        // keeps locks off the fast path. In a local directory it costs nothing to watch for that.
+        self.table.file.is_local() && self.daemons_ahead() == 0 && self.others.pages().next().is_some()
     }
 
     /// The longest time between two readings, or `None` if there is no need for any.
     fn longest_read_interval_ms(&self) -> Option<u64> {
-        let depth = self.depth();
-        let must_keep_up = self.standing.is_next
-            || self.page.has_news()
-            || self.host.is_replaceable()
-            || self.others.is_incomplete()
-            // A page that a killed daemon has left keeps locks off the fast path. In a local
-            // directory it costs nothing to watch for that.
-            || (self.table.file.is_local() && depth == 0 && self.others.pages().next().is_some());
-        if must_keep_up {
-            Some(longest_read_interval_ms(depth).min(KEEP_UP_MS))
-        } else if depth > 0 {
-            Some(longest_read_interval_ms(depth))
+        let ahead = self.daemons_ahead();
+        if self.must_keep_up() {
+            Some(longest_read_interval_ms(ahead).min(KEEP_UP_MS))
+        } else if ahead > 0 {
+            Some(longest_read_interval_ms(ahead))
         } else {
             None
         }
@@ -246,16 +280,17 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
 
     /// When the next reading is due, if any is.
     fn next_read_ms(&self) -> Option<u64> {
-        let depth = self.depth();
+        let ahead = self.daemons_ahead();
         let is_local = self.table.file.is_local();
-        // In a local directory a daemon is woken when it comes near the front, so it polls slowly.
-        let still_ms = if is_local { u64::MAX } else { self.read_ms - self.moved_ms };
-        let interval_ms = read_interval_ms(depth, still_ms).min(self.longest_read_interval_ms()?);
-        let due_ms = self.read_ms + interval_ms;
+        // The longer the queue has stood still, the less often it is read. In a local directory a
+        // daemon is woken when it comes near the front, so it always reads as seldom as it may.
+        let still_ms = if is_local { u64::MAX } else { self.last_read.begun_ms - self.moved_ms };
+        let interval_ms = read_interval_ms(ahead, still_ms).min(self.longest_read_interval_ms()?);
+        let due_ms = self.last_read.begun_ms + interval_ms;
 
         // The daemon right behind the next one watches its heartbeat, and in a local directory the
         // first few do. The others learn of a hung daemon at their usual readings.
-        let watches_heartbeat = depth == 1 || (is_local && depth <= WOKEN_MAX);
+        let watches_heartbeat = ahead == 1 || (is_local && ahead <= WOKEN_MAX);
         if watches_heartbeat && let Some(deadline_ms) = self.others.earliest_deadline_ms() {
             return Some(due_ms.min(deadline_ms));
         }
@@ -267,8 +302,8 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         let on_own_clock = |(page, head): &(usize, WrittenHead)| {
             // Of equal ranks, the lower page is first. The engine defers only to ranks that are
             // lower than its own, so such a page gets a head start of one millisecond.
-            let wins_ties = self.own_page_at_read.is_none_or(|own| *page < own);
-            (*page, head.ranks(self.ahead_ms.saturating_add(i64::from(wins_ties))))
+            let wins_ties = self.last_read.own_page.is_none_or(|own| *page < own);
+            (*page, head.ranks(self.last_read.clock_offset_ms.saturating_add(i64::from(wins_ties))))
         };
         self.others.line(key).iter().map(on_own_clock).collect()
     }
@@ -276,51 +311,68 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
     /// Reads the file, and tells the engine who waits elsewhere. That includes the keys of `heads`
     /// even if nothing has changed for them, because the engine forgets while nobody waits.
     fn read(&mut self, heads: &[(u64, Option<QueueHead>)], cause: ReadCause) -> io::Result<()> {
-        self.read_ms = self.host.now_ms();
+        let begun_ms = self.host.now_ms();
+        self.last_read.begun_ms = begun_ms;
         self.table.read()?;
         let is_any_rewritten = self.others.read(&self.table);
         if is_any_rewritten {
-            self.saw_activity_ms = self.read_ms;
+            self.saw_activity_ms = begun_ms;
         }
 
-        // Reading the clock may cost calls to the file server.
-        let needs_clock = self.heads.len() > 0 || self.others.pages().next().is_some();
-        let ahead_ms = if needs_clock { self.host.ahead_ms()? } else { self.ahead_ms };
-        if ahead_ms != self.ahead_ms {
-            // Ranks are written on the common clock, so all heads have to be written again.
-            self.changed_since_read.extend(self.heads.keys());
-        }
-        let mut keys = self.others.take_changed();
-        if ahead_ms != self.ahead_ms || self.table.own() != self.own_page_at_read {
-            // `line` depends on these two, so it changes for every key.
-            keys.extend(self.others.keys());
-        }
-        self.ahead_ms = ahead_ms;
-        self.own_page_at_read = self.table.own();
+        let clock_offset_ms = self.read_clock_offset_ms()?;
+        let own_page = self.table.own();
+        let mut keys = self.take_changed_lines(clock_offset_ms, own_page);
+        self.last_read = LastRead { begun_ms, clock_offset_ms, own_page };
         keys.extend(heads.iter().map(|(key, _)| key).chain(&self.changed_since_read));
         self.unwritten.extend(self.changed_since_read.drain());
 
         self.probe_others(cause);
         if self.host.is_replaceable() {
             for page in self.others.news() {
-                self.host.hear(page, ahead_ms);
+                self.host.hear(page, clock_offset_ms);
             }
         }
         let remote_waiters = self.update_standing(&mut keys);
         let next_ms = self.next_read_ms().unwrap_or_default().max(self.host.now_ms());
-        self.host.learn(Reading { remote_waiters, begun_ms: self.read_ms, next_ms, own_page: self.own_page_at_read });
+        self.host.learn(Reading { remote_waiters, begun_ms, next_ms, own_page });
         Ok(())
     }
 
-    /// Checks whether some of the other daemons have ended. A file server is asked only seldom.
+    /// Returns how far the common clock is ahead. That may cost calls to the file server, so the
+    /// last value stays while no daemon has anything to publish.
+    fn read_clock_offset_ms(&self) -> io::Result<i64> {
+        let is_needed = self.heads.len() > 0 || self.others.pages().next().is_some();
+        if is_needed { self.host.ahead_ms() } else { Ok(self.last_read.clock_offset_ms) }
+    }
+
+    /// Returns the keys whose [`Self::line`] has changed since the last reading. That is every key
+    /// if the clock's offset or this daemon's page is new.
+    fn take_changed_lines(&mut self, clock_offset_ms: i64, own_page: Option<usize>) -> HashSet<u64> {
+        let has_clock_moved = clock_offset_ms != self.last_read.clock_offset_ms;
+        if has_clock_moved {
+            // Ranks are written on the common clock, so all heads have to be written again.
+            self.changed_since_read.extend(self.heads.keys());
+        }
+        let mut keys = self.others.take_changed();
+        if has_clock_moved || own_page != self.last_read.own_page {
+            keys.extend(self.others.keys());
+        }
+        keys
+    }
+
+    /// Checks whether some of the other daemons have ended, by testing the locks on their pages.
+    /// That is cheap in a local directory. A file server is asked only seldom.
     fn probe_others(&mut self, cause: ReadCause) {
         let file = &self.table.file;
+        let now_ms = self.last_read.begun_ms;
         if file.is_local() {
-            self.others.probe(self.read_ms, 0, |page| file.is_owned(page).unwrap_or(false));
+            let interval_ms = 0;
+            self.others.probe(now_ms, interval_ms, |page| file.is_owned(page).unwrap_or(false));
         } else if cause == ReadCause::Asked {
-            // A request for members also defers in queues where it has no head, and there
-            // `check_heartbeats` would never find that a daemon has ended.
-            self.others.probe(self.read_ms, READ_INTERVAL_MS_MAX, |page| file.is_owned(page).unwrap_or(true));
+            // `update_standing` checks only the daemons that are ahead of a head here. But a
+            // request for members of a pool can also defer to a daemon in a line where this one has
+            // no head. Nothing else would find that such a daemon has ended.
+            self.others.probe(now_ms, READ_INTERVAL_MS_MAX, |page| file.is_owned(page).unwrap_or(true));
         }
     }
 
@@ -339,7 +391,8 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
             }
             self.standing = self.heads.standing();
             let is_owned = |page| self.table.file.is_owned(page).unwrap_or(false);
-            let is_any_gone = self.others.check_heartbeats(&self.standing.first_pages(), self.read_ms, is_owned);
+            let is_any_gone =
+                self.others.check_heartbeats(&self.standing.first_pages(), self.last_read.begun_ms, is_owned);
             if !is_any_gone {
                 break;
             }
@@ -347,7 +400,7 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         }
         if has_moved {
             tracing::trace!("in the queue of all daemons: {:?}", self.standing);
-            self.moved_ms = self.read_ms;
+            self.moved_ms = self.last_read.begun_ms;
         }
         remote_waiters
     }
@@ -355,8 +408,9 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
 
 /// Writing.
 impl<H: Host, F: PageFile> Exchange<H, F> {
-    /// How long others may have to wait for a heartbeat, once this daemon is next. It first has to
-    /// notice that it is, which takes a reading, or in a local directory only a wake-up.
+    /// How long others may have to wait for a heartbeat, once this daemon is next. Unless it leads
+    /// already, it first has to notice that it has moved up. That takes until its next reading, but
+    /// in a local directory it is woken at once.
     fn heartbeat_interval_ms(&self) -> u64 {
         let is_prompt = self.standing.leads || self.table.file.is_local();
         if is_prompt { HEARTBEAT_MS } else { self.longest_read_interval_ms().unwrap_or_default() }
@@ -365,13 +419,13 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
     /// When the page has to be written although the waiters are the same: as a heartbeat, or to
     /// promise another interval.
     fn next_heartbeat_ms(&self) -> Option<u64> {
-        let is_needed = self.standing.leads || self.heartbeat_interval_ms() != self.promised_interval_ms;
-        if is_needed && !self.page.heads.is_empty() { Some(self.written_ms + HEARTBEAT_MS) } else { None }
+        let is_needed = self.standing.leads || self.heartbeat_interval_ms() != self.last_write.promised_interval_ms;
+        if is_needed && !self.page.heads.is_empty() { Some(self.last_write.begun_ms + HEARTBEAT_MS) } else { None }
     }
 
     /// The head of a key as it is published, on the common clock, or `None` if nobody waits here.
     fn written_head(&self, key: u64) -> Option<WrittenHead> {
-        self.heads.ranks(key).map(|ranks| WrittenHead::new(key, ranks, self.ahead_ms))
+        self.heads.ranks(key).map(|ranks| WrittenHead::new(key, ranks, self.last_read.clock_offset_ms))
     }
 
     /// Whether a page shows some of this daemon's heads, but has no room for all.
@@ -382,14 +436,14 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
     /// The page as it should be, except for the ends of its logs.
     fn filled_page(&self, news: &[News]) -> QueuePage {
         // No heads are published if this daemon is far back, or would not grant anyway.
-        let is_far_back = !self.standing.is_next && self.depth() >= SHOWN_DEPTH_MAX;
+        let is_far_back = !self.standing.is_next && self.daemons_ahead() >= SHOWN_DEPTH_MAX;
         let heads_max = if self.host.grants() && !is_far_back { usize::MAX } else { 0 };
         let mut page = self.page.clone();
         page.fill(news.iter().cloned(), self.heads.keys().take(heads_max).filter_map(|key| self.written_head(key)));
         if self.is_overflowing(&page) {
-            // Daemons of release 0.3 read only the page, so the names that they may want come
-            // first.
-            let contested = self.heads_wanted_by_short_pages();
+            // Daemons of release 0.3 do not read the overflow file. So fill the page again,
+            // beginning with the names for which such a daemon may wait.
+            let contested = self.heads_contested_by_old_daemons();
             let uncontested = self.heads.by_rank().filter(|head| !contested.contains(head));
             let keys = contested.iter().copied().chain(uncontested).map(|(_rank, key)| key);
             page.fill(news.iter().cloned(), keys.filter_map(|key| self.written_head(key)));
@@ -399,7 +453,7 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
 
     /// The rank and key of each head here whose name is also on another daemon's page that has no
     /// overflow file. Such a daemon may be of release 0.3.
-    fn heads_wanted_by_short_pages(&self) -> BTreeSet<(i64, u64)> {
+    fn heads_contested_by_old_daemons(&self) -> BTreeSet<(i64, u64)> {
         let mut wanted = BTreeSet::new();
         for page in self.others.pages().filter(|page| page.overflow.is_none()) {
             for theirs in &page.heads {
@@ -411,30 +465,50 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         wanted
     }
 
-    /// Takes a page or gives it back, and returns its number. A page that is not needed is kept
-    /// while there are plenty.
+    /// Takes a page if `content` needs one, or gives the page back. Returns the page that this
+    /// daemon has afterwards.
     fn take_or_give_back_page(&mut self, content: &QueuePage, now_ms: u64) -> io::Result<Option<usize>> {
         let is_needed = !content.is_empty();
-        if self.table.own().is_none() {
-            if is_needed && now_ms >= self.take_page_from_ms {
-                match self.table.take()? {
-                    Some(_) => self.tenure_since_ms = now_ms,
-                    None => self.take_page_from_ms = now_ms + READ_INTERVAL_MS_MAX,
-                }
-            }
-        } else if !is_needed && self.table.len() >= SHOWN_DEPTH_MAX {
-            self.give_back()?;
-            self.wake_for_changes(Audience::Concerned)?;
-        } else if now_ms >= self.tenure_since_ms + TENURE_MS {
-            self.tenure_since_ms = now_ms;
-            // Daemons without a page would starve unless the owners took turns.
-            if self.table.is_full() {
-                self.take_page_from_ms = now_ms + 2 * READ_INTERVAL_MS_MAX;
+        let are_pages_plentiful = self.table.len() < SHOWN_DEPTH_MAX;
+        match self.table.own() {
+            None if is_needed => self.try_to_take_page(now_ms)?,
+            None => {}
+            // A page that is not needed is kept while there are plenty.
+            Some(_) if !is_needed && !are_pages_plentiful => {
                 self.give_back()?;
+                self.wake_for_changes(Audience::Concerned)?;
             }
+            Some(_) => self.take_turns_with_page(now_ms)?,
         }
         self.lacks_page = is_needed && self.table.own().is_none();
         Ok(self.table.own())
+    }
+
+    /// Takes a page, unless it is too early for another try. If none is free, the next try waits.
+    fn try_to_take_page(&mut self, now_ms: u64) -> io::Result<()> {
+        if now_ms < self.take_page_from_ms {
+            return Ok(());
+        }
+        match self.table.take()? {
+            Some(_) => self.tenure_since_ms = now_ms,
+            None => self.take_page_from_ms = now_ms + READ_INTERVAL_MS_MAX,
+        }
+        Ok(())
+    }
+
+    /// Gives the page up for a while if its tenure is over and all pages have owners. Daemons
+    /// without a page would starve otherwise.
+    fn take_turns_with_page(&mut self, now_ms: u64) -> io::Result<()> {
+        if now_ms < self.tenure_since_ms + TENURE_MS {
+            return Ok(());
+        }
+        self.tenure_since_ms = now_ms;
+        if self.table.is_full() {
+            // Each of the other daemons reads the file within this time.
+            self.take_page_from_ms = now_ms + 2 * READ_INTERVAL_MS_MAX;
+            self.give_back()?;
+        }
+        Ok(())
     }
 
     /// Brings this daemon's logs and then its page up to date, and wakes the daemons that need to
@@ -451,24 +525,26 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         let logged_news: &[News] = if page.news_len() < news.len() { &news } else { &[] };
         page.news = self.news_log.write(&self.table.file, own, logged_news)?;
 
-        let is_damaged = self.table.is_own_page_damaged;
-        let has_changed = page != self.page || is_damaged;
-        let audience = if page.has_news() || is_damaged { Audience::All } else { Audience::Concerned };
         if self.page.heads.is_empty() && !page.heads.is_empty() {
             // The heads were hidden so far, so all of them are new to the other daemons.
             self.unwritten.extend(self.heads.keys());
         }
-        if has_changed || self.next_heartbeat_ms().is_some_and(|due_ms| self.host.now_ms() >= due_ms) {
-            self.written_ms = self.host.now_ms();
+        // A page that somebody has overwritten is written again, like one that has changed.
+        let is_damaged = self.table.is_own_page_damaged;
+        if page != self.page || is_damaged {
+            let audience = if page.has_news() || is_damaged { Audience::All } else { Audience::Concerned };
+            self.last_write.begun_ms = self.host.now_ms();
+            // A change is written whatever the answer. The call starts the next check.
+            let _is_responsive = self.host.is_responsive();
+            self.write_page(own, page, begun_ms)?;
+            self.wake_for_changes(audience)?;
+        } else if self.next_heartbeat_ms().is_some_and(|due_ms| self.host.now_ms() >= due_ms) {
+            self.last_write.begun_ms = self.host.now_ms();
             // The main thread makes the tries. If it hangs, the heartbeat is withheld, so that the
             // other daemons pass this one over.
-            let is_responsive = self.host.is_responsive();
-            if is_responsive || has_changed {
+            if self.host.is_responsive() {
                 self.write_page(own, page, begun_ms)?;
             }
-        }
-        if has_changed {
-            self.wake_for_changes(audience)?;
         }
         self.unwritten.clear();
         Ok(())
@@ -498,13 +574,13 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
 
     /// Writes the page with the next heartbeat, and with the promise of when another will come.
     fn write_page(&mut self, own: usize, mut page: QueuePage, begun_ms: u64) -> io::Result<()> {
-        self.promised_interval_ms = self.heartbeat_interval_ms();
+        self.last_write.promised_interval_ms = self.heartbeat_interval_ms();
         page.beat += 1;
         // Promise a longer interval if rounds are slow, so that a slow server does not get this
         // daemon passed over.
-        page.rest_ms = self.promised_interval_ms.max(2 * self.took_ms);
+        page.rest_ms = self.last_write.promised_interval_ms.max(2 * self.last_write.round_took_ms);
         self.table.write(own, &json(&page))?;
-        self.took_ms = self.host.now_ms() - begun_ms;
+        self.last_write.round_took_ms = self.host.now_ms() - begun_ms;
         self.page = page;
         Ok(())
     }
@@ -537,12 +613,16 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
     fn concerns_all(&self, key: u64) -> bool {
         let line = self.line(key);
         match self.heads.ranks(key) {
-            // The holder's daemon may have no waiters, and so be in no line, but it has to know of
-            // the first waiter. So all are concerned unless an earlier waiter that does not share
-            // the lock is in the line.
-            Some(own) => !line.iter().any(|(_, other)| other.unshared.is_some_and(|rank| rank < own.first)),
-            // The head has left. Daemons that were too far back for a page have to take one before
-            // the line ends, so all are woken at regular steps of its length, including 0.
+            // The holder's daemon has to know of a waiter that may be next. It may have no waiters
+            // itself, and so be in no line, where only a wake-up for all reaches it. A head behind
+            // a waiter that does not share the lock cannot be next.
+            Some(own) => {
+                let is_behind = line.iter().any(|(_, other)| other.unshared.is_some_and(|rank| rank < own.first));
+                !is_behind
+            }
+            // The head has left. Daemons that are too far back publish no heads, so they are in no
+            // line either, and have to notice that they have moved up. All are therefore woken when
+            // the line has shrunk to 64, 32 or 0 daemons, or any other multiple of 32.
             None => line.len().is_multiple_of(SHOWN_DEPTH_MAX / 2),
         }
     }

@@ -1,6 +1,13 @@
 //! [`OtherDaemons`]: the heads that the other daemons publish on their pages, sorted into one line
 //! for each key. A daemon that has ended or misses its heartbeat is taken out of all lines, until
-//! it writes its page again.
+//! it writes its page again. The parent module defines *page*, *head*, *key* and *line*.
+//!
+//! `exchange` calls three methods in each reading:
+//!
+//! 1. [`OtherDaemons::read`] takes in the pages that have changed. A daemon with more heads than
+//!    fit on its page has them all in its `overflow` file, which is then read instead.
+//! 2. [`OtherDaemons::probe`] finds daemons that have ended: those no longer lock their pages.
+//! 3. [`OtherDaemons::check_heartbeats`] finds daemons that are next, but hang.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -93,6 +100,7 @@ impl OtherDaemon {
         if self.frame == text.frame() {
             return false;
         }
+        // A page that is torn, or of another version, leaves everything as it was.
         let Some(content) = text.content() else { return false };
         let Ok(page) = serde_json::from_slice(content) else { return false };
         // A page that is seen for the first time may have been left by a daemon that is long dead.
@@ -146,21 +154,25 @@ impl OtherDaemon {
 
     /// Brings its heads up to date with its overflow file up to `end`, or else with its page.
     fn sync_heads(&mut self, number: usize, lines: &mut Lines, file: &impl PageFile, end: Option<LogEnd>) {
-        if let Some(end) = end {
-            if self.read_overflow(number, lines, file, end) {
-                self.overflow_end = Some(end);
-                self.has_overflow_failed = false;
-                return;
-            }
+        let Some(end) = end else {
+            self.has_overflow_failed = false;
+            self.take_heads_from_page(number, lines);
+            return;
+        };
+        if self.read_overflow(number, lines, file, end) {
+            self.overflow_end = Some(end);
+            self.has_overflow_failed = false;
+        } else if !self.has_overflow_failed {
             // The daemon may be rewriting the file, so the old heads stay for one more reading.
-            // After that, outdated heads are worse than the few on the page.
-            if !self.has_overflow_failed {
-                self.has_overflow_failed = true;
-                return;
-            }
+            self.has_overflow_failed = true;
+        } else {
+            // It has failed again. Outdated heads are worse than the few on the page.
+            self.take_heads_from_page(number, lines);
         }
+    }
+
+    fn take_heads_from_page(&mut self, number: usize, lines: &mut Lines) {
         self.overflow_end = None;
-        self.has_overflow_failed = end.is_some();
         let on_page = self.page.heads.iter().map(|head| (head.key, Some(*head))).collect();
         self.replace_heads(number, lines, on_page);
     }
@@ -291,6 +303,7 @@ impl OtherDaemons {
             if !other.has_sign_of_life {
                 other.has_sign_of_life = is_owned(*number);
             }
+            // The deadline is set when it is first needed, and cleared by each write of the page.
             // The promise is capped, so that a forged page cannot hold up the queue for long.
             let promised_ms = other.page.rest_ms.min(2 * READ_INTERVAL_MS_MAX);
             let deadline_ms = *other.deadline_ms.get_or_insert(read_ms + promised_ms + LATE_MS_MAX);

@@ -1,4 +1,13 @@
 //! [`OwnHeads`]: the first waiters of this daemon, and where they stand among those of the others.
+//! `exchange` paces its reads and heartbeats by the sum over all names, the [`Standing`]. The
+//! parent module defines *head*, *rank*, *key* and *line*. For a head with the rank 20:
+//!
+//! | the other daemons' heads | [`Position`] |
+//! |---|---|
+//! | none | `Alone` |
+//! | 30 | `Leads` |
+//! | 10, and both it and the head here want the lock shared | `Beside` |
+//! | 10, 15 and 30, all exclusive | `Behind`, with 2 ahead |
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

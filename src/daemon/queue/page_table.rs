@@ -77,6 +77,7 @@ impl<F: PageFile> PageTable<F> {
             // The buffer was filled, so the file may be longer. Read it again with much more room.
             pages = 4 * pages + 32;
         }
+        // This daemon's page has to begin with the line that it wrote last.
         self.is_own_page_damaged = match self.own {
             Some(own) => !self.text.get(own * QUEUE_PAGE_BYTES..).unwrap_or_default().starts_with(&self.frame),
             None => false,
@@ -103,6 +104,7 @@ impl<F: PageFile> PageTable<F> {
     /// Takes a page, and returns its number. It prefers a blank page or one without an owner to a
     /// new one, so that the file stays short. Returns `None` if it finds none.
     pub(super) fn take(&mut self) -> io::Result<Option<usize>> {
+        // A written page can be locked only if its daemon has ended, so just a few are tried.
         let probes = self.probes();
         let blank = (0..self.len()).filter(|page| self.text[page * QUEUE_PAGE_BYTES] == 0);
         for page in blank.chain(probes).chain(self.len()..QUEUE_PAGES_MAX) {
@@ -114,8 +116,8 @@ impl<F: PageFile> PageTable<F> {
         Ok(self.own)
     }
 
-    /// Whether there seems to be no page for a further daemon: all others are written, this daemon
-    /// has the last one, and a few probes find none without an owner.
+    /// Whether there seems to be no page for a further daemon: all pages but this daemon's own are
+    /// in use, and a few probes find none without an owner. Call it only while it has a page.
     pub(super) fn is_full(&mut self) -> bool {
         let is_taken = |table: &Self, page| table.own == Some(page) || table.file.is_owned(page).unwrap_or(false);
         self.others().count() + 1 >= QUEUE_PAGES_MAX && self.probes().all(|page| is_taken(self, page))

@@ -70,10 +70,10 @@ impl Peers for PeerState {
 
     fn freed(&self, name: &LockName, blocks: &[LockName]) {
         for block in blocks {
-            // `name` is a member of a large pool, whose waiters queue for blocks of members. A
-            // wake-up for a block makes the receiver test all its members, which pays only in a
-            // burst of releases. So send the member's own name if possible, and wake the block
-            // otherwise.
+            // There are `blocks` only if `name` is a member of a large pool, whose waiters queue
+            // for blocks of members. A wake-up for a block makes the receiver try all its members,
+            // so it is cheaper to name the member. In a burst of releases, `send_rarely` declines,
+            // and one wake-up for the block covers them all.
             let has_named_member =
                 self.queue.has_remote_waiter(block) && self.connections.send_rarely(&format!("member {name}\n"));
             if !has_named_member {

@@ -1,4 +1,7 @@
-//! [`Queue`]: the queue's [`State`], as the engine's threads and the thread of the queue share it.
+//! [`Queue`]: puts the queue's [`State`] behind a mutex, so that two sides can share it. The
+//! threads that run the engine report first waiters and releases, and ask who waits at other
+//! daemons. The queue's thread sleeps here until a round is due, and brings back what it has read.
+//! The parent module defines *round*, *reading*, *head* and *key*.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -80,9 +83,10 @@ impl Queue {
         })
     }
 
-    /// Whether this daemon polls a name, and has a page by which its holder can wake it.
+    /// Whether sessions here wait for a name that another process holds, and this daemon has a page
+    /// by which that holder can wake it.
     pub(crate) fn awaits_holder(&self, name: &LockName) -> bool {
-        !self.competes() && self.state().ask_ms.contains_key(name)
+        !self.competes() && self.state().ask_holder_at_ms.contains_key(name)
     }
 
     pub(crate) fn has_remote_waiter(&self, name: &LockName) -> bool {
@@ -111,7 +115,8 @@ impl Queue {
         let mut state = self.state();
         let now_ms = now_ms();
         let read_ms = state.read_ms;
-        if now_ms > read_ms + QUEUE_FRESH_MS {
+        let is_outdated = now_ms > read_ms + QUEUE_FRESH_MS;
+        if is_outdated {
             state.ask(now_ms);
             self.due.notify_one();
             let left = Duration::from_millis(state.reading_awaited_until_ms(now_ms).saturating_sub(now_ms));
@@ -122,16 +127,20 @@ impl Queue {
     /// Reports a release, so that a round wakes the daemons that are next.
     pub(crate) fn freed(&self, name: &LockName) {
         let wakes_hosts = self.wakes_hosts.load(Ordering::Relaxed);
-        if wakes_hosts || self.has_remote_waiters.load(Ordering::Relaxed) {
-            let key = key_of(name);
-            self.change(|state, now_ms| {
-                if wakes_hosts || (state.config.is_woken && state.is_awaited(key)) {
-                    state.freed(key, now_ms);
-                }
-            });
+        if !wakes_hosts && !self.has_remote_waiters.load(Ordering::Relaxed) {
+            return;
         }
+        let key = key_of(name);
+        self.change(|state, now_ms| {
+            let can_wake_known_waiter = state.config.is_woken && state.is_awaited(key);
+            // With `wakes_hosts`, the round also has to look for waiters that are not known yet.
+            if wakes_hosts || can_wake_known_waiter {
+                state.freed(key, now_ms);
+            }
+        });
     }
 
+    /// The name that has a key, if sessions here wait for it.
     pub(crate) fn name_of(&self, key: u64) -> Option<LockName> {
         self.state().name_of(key)
     }

@@ -1,12 +1,15 @@
-//! [`State`]: who is first for each name here and at other daemons, and when the next round is due.
-//! It has no clock and no lock; `shared` adds both.
+//! [`State`]: carries this daemon's heads from the engine to the queue's rounds, and the other
+//! daemons' waiters back. It also knows when the next round is due. It has no clock and no lock;
+//! `shared` adds both. All moments are milliseconds on this host's monotonic clock.
 //!
-//! The engine learns of a remote waiter before each completion of a file operation, and so before
-//! each grant. Whatever it learns can only make a request wait longer.
+//! **From the engine to the file.** [`State::set_head`] records a new first waiter, and when it is
+//! to be published. At that moment [`State::begin_round`] hands it to a round, and it is *shown*.
 //!
-//! A head is *shown* once a round has been given it to publish. A remote waiter is *announced* once
-//! the engine has been told of it, and the engine believes that only until a stated moment. All
-//! moments are milliseconds on this host's monotonic clock.
+//! **From the file to the engine.** [`State::learn`] records the *remote waiters* that a reading
+//! has found. One is *announced* once the engine has been told of it. That happens at once if there
+//! is a head here, and otherwise before a grant ([`State::remote_waiter`]). The engine believes an
+//! announcement only until a stated moment, so `learn` renews them. If the rounds hang, they
+//! expire. An announcement can only make a request wait longer.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -23,8 +26,8 @@ use distrilock_protocol::name::LockName;
 /// A request that is older than this has not got its lock at the first try.
 const WAITER_FROM_MS: u64 = 100;
 
-/// With many remote waiters, the engine is told of them again after this many milliseconds for
-/// each. Changes reach it at once, so the interval matters only if this daemon's rounds hang.
+/// The interval between two renewals grows by this many milliseconds for each announced name: with
+/// 2,000 names it is 6 s. Changes reach the engine at once, so it matters only if the rounds hang.
 const RENEWED_MS_PER_NAME: u64 = 3;
 
 /// Returns the key that stands for a name between daemons. The hash is cryptographic, so nobody can
@@ -91,8 +94,8 @@ pub(super) struct State {
     keys: HashMap<LockName, u64>,
     /// The name and the first waiter here, by key.
     heads: HashMap<u64, (LockName, QueueHead)>,
-    /// The keys whose heads have changed, and from when on a round has to know.
-    changed: HashMap<u64, u64>,
+    /// For each key whose head has changed: when a round has to publish the change.
+    publish_at_ms: HashMap<u64, u64>,
     /// The keys of the heads that rounds know of.
     shown: HashSet<u64>,
     /// The first waiters of all other daemons together, by key.
@@ -100,17 +103,17 @@ pub(super) struct State {
     /// The names for which the engine knows of a remote waiter.
     announced: BTreeMap<u64, LockName>,
     /// Until when the engine believes in the announced waiters, unless it is told again.
-    until_ms: u64,
+    believed_until_ms: u64,
     /// For each name that another process holds: when to ask the other daemons who holds it
     /// (`wake::holder`).
-    pub(super) ask_ms: HashMap<LockName, u64>,
+    pub(super) ask_holder_at_ms: HashMap<LockName, u64>,
     /// The next [`Round::freed`] and [`Round::is_asked`].
     freed: HashSet<u64>,
     is_asked: bool,
     /// When the next round is due.
     pub(super) due_ms: Option<u64>,
     /// When the round began that is under way.
-    round_ms: Option<u64>,
+    round_begun_ms: Option<u64>,
     /// When the last reading began. While the file is closed, it is 0, or after a failure the
     /// moment of the retry (`forget_remote_waiters`).
     pub(super) read_ms: u64,
@@ -122,18 +125,19 @@ pub(super) struct State {
 impl State {
     /// When the present round began, or else when the next one is due.
     pub(super) fn expected_ms(&self) -> u64 {
-        self.round_ms.or(self.due_ms).unwrap_or_default()
+        self.round_begun_ms.or(self.due_ms).unwrap_or_default()
     }
 
     /// Until when a grant waits for a reading that it has asked for.
     ///
     /// The first reading after a quiet time opens the queue's file, which takes a second or more
     /// if another host has a delegation of it. Without that reading, the waiters here would pass
-    /// all others. A request that has just come does not wait so long: its lock may be free.
+    /// all others, so they wait longer for it. That is not done while all requests here have only
+    /// just come: their locks may be free.
     pub(super) fn reading_awaited_until_ms(&self, now_ms: u64) -> u64 {
-        let is_first = now_ms > self.read_ms + QUEUE_FRESH_MS + QUEUE_LATE_MS_MAX;
+        let is_first_after_quiet = now_ms > self.read_ms + QUEUE_FRESH_MS + QUEUE_LATE_MS_MAX;
         let has_waited = |(_, head): &(LockName, QueueHead)| head.since.0 + WAITER_FROM_MS <= now_ms;
-        if is_first && self.heads.values().any(has_waited) {
+        if is_first_after_quiet && self.heads.values().any(has_waited) {
             return self.expected_ms() + QUEUE_LATE_MS_MAX;
         }
         self.expected_ms() + QUEUE_WAIT_MS_MAX
@@ -158,23 +162,24 @@ impl State {
     pub(super) fn set_head(&mut self, name: LockName, head: Option<QueueHead>, now_ms: u64) {
         let key = self.keys.remove(&name).unwrap_or_else(|| key_of(&name));
         let due_ms = match head {
-            // Other daemons may be deferring to the previous head.
+            // The previous head is shown, and other daemons may be deferring to it.
             _ if self.shown.contains(&key) => Some(now_ms),
-            // It has to line up with the waiters elsewhere at once.
+            // The new head has to line up with the waiters elsewhere at once.
             Some(_) if self.remote_waiters.contains_key(&key) => Some(now_ms),
             // Most waiters are served before the other daemons need to know of them.
             Some(head) => Some((head.since.0 + self.config.shown_after_ms).max(now_ms)),
+            // The waiter has left before it was shown, so there is nothing to publish.
             None => None,
         };
         self.heads.remove(&key);
-        self.changed.remove(&key);
-        self.ask_ms.remove(&name);
+        self.publish_at_ms.remove(&key);
+        self.ask_holder_at_ms.remove(&name);
         if let Some(head) = head {
             self.keys.insert(name.clone(), key);
             self.heads.insert(key, (name, head));
         }
         if let Some(due_ms) = due_ms {
-            self.changed.insert(key, due_ms);
+            self.publish_at_ms.insert(key, due_ms);
             self.begin_round_by(due_ms);
         }
     }
@@ -186,22 +191,23 @@ impl State {
             self.ask(now_ms);
         }
         if self.config.is_woken
-            && let Some(due_ms) = self.keys.get(name).and_then(|key| self.changed.get_mut(key))
+            && let Some(due_ms) = self.keys.get(name).and_then(|key| self.publish_at_ms.get_mut(key))
         {
             *due_ms = now_ms;
             self.begin_round_by(now_ms);
         }
     }
 
-    /// Whether it is time to ask who holds a name that is polled. The holder may change, so the
-    /// question is repeated, less and less often.
+    /// Whether it is time to ask the other daemons who holds a name for which sessions here wait.
+    /// If so, it schedules the next question: the holder may change, so the question is repeated,
+    /// less and less often. With very many heads, it is never asked.
     pub(super) fn asks_for_holder(&mut self, name: &LockName, now_ms: u64) -> bool {
         if self.heads.len() > HOLDERS_ASKED_MAX {
             return false;
         }
         let Some((_, head)) = self.keys.get(name).and_then(|key| self.heads.get(key)) else { return false };
         let (least_ms, most_ms) = HOLDER_ASKED_MS.into_inner();
-        let due_ms = self.ask_ms.entry(name.clone()).or_insert(now_ms + least_ms);
+        let due_ms = self.ask_holder_at_ms.entry(name.clone()).or_insert(now_ms + least_ms);
         let is_due = now_ms >= *due_ms;
         if is_due {
             // The next interval is four times as long as the head has waited so far.
@@ -220,7 +226,7 @@ impl State {
         self.remote_waiters.len()
     }
 
-    /// What the engine has to learn before it grants a name to a waiter.
+    /// Announces a name's remote waiter, if it has one, before the engine grants it to a waiter.
     pub(super) fn remote_waiter(&mut self, name: &LockName, key: u64, now_ms: u64) -> Option<RemoteWaiter> {
         let ranks = *self.remote_waiters.get(&key)?;
         // Without a head here, the file may not be read regularly, and the remote waiter may have
@@ -229,7 +235,7 @@ impl State {
             self.ask(now_ms);
         }
         self.announced.insert(key, name.clone());
-        let until_ms = self.until_ms.max(self.expected_ms() + QUEUE_LATE_MS_MAX);
+        let until_ms = self.believed_until_ms.max(self.expected_ms() + QUEUE_LATE_MS_MAX);
         Some(RemoteWaiter { ranks, slack: Millis(self.config.slack_ms.into()), until: Moment(until_ms) })
     }
 
@@ -256,7 +262,7 @@ impl State {
 
     /// Hands the changes that are due to a round.
     pub(super) fn begin_round(&mut self, now_ms: u64) -> Round {
-        let keys: Vec<u64> = self.changed.extract_if(|_, due_ms| *due_ms <= now_ms).map(|(key, _)| key).collect();
+        let keys: Vec<u64> = self.publish_at_ms.extract_if(|_, due_ms| *due_ms <= now_ms).map(|(key, _)| key).collect();
         let heads: Vec<_> = keys.into_iter().map(|key| self.head(key)).collect();
         for (key, head) in &heads {
             if head.is_some() {
@@ -265,8 +271,8 @@ impl State {
                 self.shown.remove(key);
             }
         }
-        self.due_ms = self.changed.values().copied().min();
-        self.round_ms = Some(now_ms);
+        self.due_ms = self.publish_at_ms.values().copied().min();
+        self.round_begun_ms = Some(now_ms);
         Round { heads, is_asked: std::mem::take(&mut self.is_asked), freed: std::mem::take(&mut self.freed) }
     }
 
@@ -280,34 +286,21 @@ impl State {
         !self.shown.is_empty()
     }
 
-    /// Takes in a reading. Returns what the engine has to learn: the changes, and now and then
-    /// everything again.
+    /// Takes in a reading. Returns what the engine has to learn: the changes, and now and then all
+    /// announcements again.
     pub(super) fn learn(&mut self, reading: Reading) -> Vec<(LockName, Option<RemoteWaiter>)> {
         self.read_ms = reading.begun_ms;
         self.own_page = reading.own_page;
-        let mut to_tell = BTreeMap::new();
-        // What the engine believes must not expire before the next reading.
-        if self.until_ms < reading.next_ms + QUEUE_LATE_MS_MAX {
-            let renewed_ms = QUEUE_RENEWED_MS.max(RENEWED_MS_PER_NAME * self.announced.len() as u64);
-            self.until_ms = reading.next_ms + QUEUE_LATE_MS_MAX + renewed_ms;
-            to_tell = std::mem::take(&mut self.announced);
-        }
+        let mut to_tell = self.take_expiring_announcements(reading.next_ms);
         for (key, ranks) in reading.remote_waiters {
-            let was_awaited = self.remote_waiters.remove(&key).is_some();
-            if let Some(ranks) = ranks {
-                if !was_awaited && self.config.wakes_late {
-                    // The name may have been released before this waiter was known.
-                    self.freed(key, reading.begun_ms);
-                }
-                self.remote_waiters.insert(key, ranks);
-            }
-            // Tell the engine if it knows of an earlier state of this key, or if a remote waiter
-            // now competes with a head here.
+            self.set_remote_waiter(key, ranks, reading.begun_ms);
             if let Some(name) = self.announced.remove(&key) {
+                // The engine knows of an earlier state of this key.
                 to_tell.insert(key, name);
             } else if ranks.is_some()
                 && let Some(name) = self.name_of(key)
             {
+                // A remote waiter now competes with a head here.
                 to_tell.insert(key, name);
             }
         }
@@ -317,6 +310,29 @@ impl State {
             learned.push((name, remote_waiter));
         }
         learned
+    }
+
+    /// Returns no announcements if they last until the next reading, even if that is late.
+    /// Otherwise it sets a new end, and takes them all out, for the caller to announce again.
+    fn take_expiring_announcements(&mut self, next_reading_ms: u64) -> BTreeMap<u64, LockName> {
+        let needed_until_ms = next_reading_ms + QUEUE_LATE_MS_MAX;
+        if self.believed_until_ms >= needed_until_ms {
+            return BTreeMap::new();
+        }
+        let interval_ms = QUEUE_RENEWED_MS.max(RENEWED_MS_PER_NAME * self.announced.len() as u64);
+        self.believed_until_ms = needed_until_ms + interval_ms;
+        std::mem::take(&mut self.announced)
+    }
+
+    /// Records the first waiters of the other daemons for a key, or that there are none.
+    fn set_remote_waiter(&mut self, key: u64, ranks: Option<Ranks>, now_ms: u64) {
+        let was_known = self.remote_waiters.remove(&key).is_some();
+        let Some(ranks) = ranks else { return };
+        if !was_known && self.config.wakes_late {
+            // The name may have been released before this waiter was known, so wake it now.
+            self.freed(key, now_ms);
+        }
+        self.remote_waiters.insert(key, ranks);
     }
 
     /// Returns the remote waiter that the engine is to believe in, and notes that it does.
@@ -330,7 +346,7 @@ impl State {
         }
         let ranks = *self.remote_waiters.get(&key)?;
         self.announced.insert(key, name.clone());
-        Some(RemoteWaiter { ranks, slack: Millis(self.config.slack_ms.into()), until: Moment(self.until_ms) })
+        Some(RemoteWaiter { ranks, slack: Millis(self.config.slack_ms.into()), until: Moment(self.believed_until_ms) })
     }
 
     /// A reading in which all remote waiters have left, for a daemon that does not use the file.
@@ -341,7 +357,7 @@ impl State {
 
     /// The round is over, and the next one is due at this time, if at all.
     pub(super) fn end_round(&mut self, next_ms: Option<u64>) {
-        self.round_ms = None;
+        self.round_begun_ms = None;
         if let Some(next_ms) = next_ms {
             self.begin_round_by(next_ms);
         }

@@ -46,6 +46,7 @@ impl WakeUpService {
                 match &opened {
                     Ok(events) => {
                         tracing::trace!("closed lock files are watched");
+                        // `forward_closes` returns only if it fails, so the timeout is normal.
                         if let Ok(Err(error)) = timeout(period, self.forward_closes(events)).await {
                             tracing::debug!("closed lock files are no longer watched: {error}");
                         }

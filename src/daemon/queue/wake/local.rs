@@ -33,6 +33,7 @@ impl WakeUpService {
             let permit = Arc::clone(&permits).acquire_owned().await.expect("nobody closes it");
             match listener.accept().await {
                 Ok((stream, _)) => {
+                    // Have `connect` open the connection in the other direction.
                     self.newcomer.notify_one();
                     let service = Arc::clone(&self);
                     spawn::task(async move {
@@ -100,6 +101,7 @@ impl WakeUpService {
         // If that daemon has ended, its locks are free and its waiters are gone.
         self.locks.submit_to_all(|| Input::HintAll);
         self.state.queue.refresh();
+        // It may also still be there, so have `connect` search again after a pause.
         sleep(BACK_OFF).await;
         self.newcomer.notify_one();
     }
