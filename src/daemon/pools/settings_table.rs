@@ -218,6 +218,7 @@ impl SettingsTable {
     /// Returns what the reservations of a lock allow an identity: whether it passes the pauses of
     /// the whole lock, and whether it may be granted reserved members.
     pub(crate) fn pass(&self, lock: &LockName, identity: &str) -> Pass {
+        // `Pass::whole` is for a lock that is paused, but whose pauses all let this identity pass.
         let mut is_paused = false;
         let mut is_stopped = false;
         for (_, pause) in self.pauses(lock) {

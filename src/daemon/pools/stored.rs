@@ -1,15 +1,14 @@
 //! Converts the settings to and from their stored text, a JSON array with one object for each name.
-//! Daemons of 0.4 read and write that text as well.
+//! Earlier releases read and write that text as well, which explains its other parts. In order:
 //!
-//! Daemons of 0.4 match a pattern with plain names and texts, but not with paths. For them, a
-//! pattern of paths is stored a second time, encoded as lock names are. The pauses of that *twin*
-//! name the original in `pattern`, and this release skips them.
+//! | part | what it is | why |
+//! |---|---|---|
+//! | `{"name":"",...}` | the [`Notes`], if there are any | releases up to 0.5 skip a name without settings, and drop it when they write |
+//! | *twins* | each pattern of paths, such as `/srv/*`, again, encoded as lock names are | daemons of 0.4 do not match a pattern with paths otherwise |
+//! | `{"name":"db",...}` | the settings of each name or pattern | |
+//! | a line break after the array | shows that no fields were dropped | daemons of 0.4 drop the fields that they do not know, and write no line break |
 //!
-//! Daemons of 0.4 also drop the fields that they do not know. They write no line break after the
-//! JSON, so a final line break shows that nothing was dropped.
-//!
-//! [`Notes`] come first in the list, as an entry with an empty name. Releases up to 0.5 skip it,
-//! as they skip any name without settings, and drop it when they write.
+//! The pauses of a twin name the original in `pattern`, and this release skips them.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -30,7 +29,9 @@ const NOTES_START: &[u8] = br#"[{"name":"","#;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Notes {
+    /// Pauses whose time is over, kept in case the clock that ended them was ahead.
     pub(super) ended: EndedPauses,
+    /// Members that have left a pool, and that a job may still have from there.
     pub(super) departures: Vec<Departure>,
     #[serde(skip_serializing_if = "OfRemovedPools::is_empty")]
     pub(super) of_removed_pools: OfRemovedPools,
@@ -48,11 +49,13 @@ enum StoredItem<'a> {
         unknown: &'a Fields,
     },
     Settings(&'a NameSettings),
+    /// The settings of a name, together with fields that a later release has stored.
     WithUnknown(Value),
 }
 
 /// Returns the settings and the notes in a whole copy, or `None` if its JSON does not parse.
 pub(super) fn parse(content: &Content) -> Option<(Names, Notes)> {
+    // Nothing has been written yet, so the text is empty.
     if content.revision == 0 {
         return Some((Names::new(), Notes::default()));
     }
@@ -121,7 +124,8 @@ pub(super) fn is_of_earlier_release(content: &Content) -> bool {
 /// Returns the copy of a pattern of paths that daemons of 0.4 can match, or `None` for other names.
 fn twin(settings: &NameSettings) -> Option<NameSettings> {
     let name = &settings.name;
-    if !is_pattern(name) || !name.starts_with(['/', '*']) || !name.contains('/') {
+    let may_match_paths = name.starts_with(['/', '*']) && name.contains('/');
+    if !is_pattern(name) || !may_match_paths {
         return None;
     }
     // The wildcards stay as they are.

@@ -1,5 +1,9 @@
 //! [`Unknown`]: the fields that a later release has stored, and that this one writes back as they
 //! are. Each belongs to a name, a member or a pause, and goes when that does.
+//!
+//! Suppose that a later release has stored `"colour":"red"` for a member. Parsing loses that field.
+//! [`Unknown::collect`] finds it by comparing the stored JSON with what was parsed ([`surplus`]).
+//! When `stored` writes the settings again, [`Unknown::entry_of`] adds it to the same member.
 
 use std::collections::BTreeMap;
 

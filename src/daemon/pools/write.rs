@@ -1,10 +1,13 @@
 //! Writes one change of the settings ([`change`]), and waits until the other daemons confirm that
-//! they have read it ([`await_daemons`]).
+//! they have read it ([`await_daemons`]). A change has these steps:
 //!
-//! A change locks the files, reads a [`Base`] from them, applies the edit to a copy, and writes the
-//! result unless nothing differs. A *move* is a member that has changed its pool: it is paused in
-//! the new pool until it is found free in the former one (`moves`). *Policies* are settings that
-//! daemons of 0.4 drop when they write, so a copy of them is kept in the note (`policies`).
+//! 1. Lock the files, and read a [`Base`] from them.
+//! 2. Put back the *policies*, the settings that a daemon of 0.4 drops when it writes. They are
+//!    also kept in the *note*, a file beside the settings (`policies`).
+//! 3. Apply the caller's edit to a copy of the [`Contents`].
+//! 4. Bring pauses and *moves* in line with the edit. A move is a member that has changed its pool:
+//!    it is paused in the new pool until it is found free in the former one (`moves`).
+//! 5. Write the result unless nothing differs, then unlock the files, and log the change.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,7 +23,7 @@ use super::moves::{Arrival, Moves};
 use super::names::{Names, by_name};
 use super::policies::{self, Policies};
 use super::refused::Refused;
-use super::settings_file::{Copies, SettingsFiles};
+use super::settings_file::{Copies, SettingsFiles, SettingsWriter};
 use super::settings_table::SettingsTable;
 use super::stored::{self, Notes, parse};
 use super::unknown::Unknown;
@@ -135,6 +138,19 @@ impl Contents {
         Self { names, ended, moves, of_removed_pools: notes.of_removed_pools }
     }
 
+    /// Makes the pauses fit the edit that has turned `old` into these settings. Returns warnings
+    /// for the log.
+    fn adjust_pauses(&mut self, old: &Self, ended_by_author: &EndedByAuthor) -> Vec<String> {
+        // Pauses follow a member into its new pool.
+        let warnings =
+            moved_pauses::carry(&old.names, &mut self.names, &mut self.ended, &old.of_removed_pools, ended_by_author);
+        self.of_removed_pools =
+            moved_pauses::of_removed_pools(&old.names, &self.names, &old.of_removed_pools, ended_by_author);
+        // A pause that somebody has ended must not come back under a clock that is behind.
+        self.ended.0.retain(|(name, pause)| !ended_by_author.ends(name, pause));
+        warnings
+    }
+
     /// The text to store, with the `unknown` fields of other releases and the `omitted` members. If
     /// it is too long, the ended pauses are left out; if it still is, the change is refused.
     fn text(&self, unknown: &Unknown, omitted: &ListsByPool) -> Result<Vec<u8>, Refused> {
@@ -226,13 +242,7 @@ pub(super) fn change(
     let old = Contents::new(base.names, base.notes, base.revision, now_unix_ms);
     let mut new = old.clone();
     let ended_by_author = edit(&mut new.names, base.revision, now_unix_ms)?;
-    // Pauses follow a member into its new pool.
-    let warnings =
-        moved_pauses::carry(&old.names, &mut new.names, &mut new.ended, &old.of_removed_pools, &ended_by_author);
-    new.of_removed_pools =
-        moved_pauses::of_removed_pools(&old.names, &new.names, &old.of_removed_pools, &ended_by_author);
-    // A pause that somebody has ended must not come back under a clock that is behind.
-    new.ended.0.retain(|(name, pause)| !ended_by_author.ends(name, pause));
+    let warnings = new.adjust_pauses(&old, &ended_by_author);
     new.moves.apply_findings(findings, now_unix_ms);
     new.moves.record_change(&old.names, &new.names, next_revision, now_unix_ms);
     new.moves.lift(&ended_by_author);
@@ -248,13 +258,7 @@ pub(super) fn change(
     if let Some(error) = writer.write(next_revision, &text).map_err(failed)? {
         tracing::warn!(MESSAGE_ID = ids::SETTINGS_DAMAGED, "only one copy of the settings was written: {error}");
     }
-    // The note has a copy of the policies, since a daemon of 0.4 drops them from the settings.
-    let policies = Policies::of(next_revision, new.names.values());
-    if policies.names != noted.names
-        && let Err(error) = writer.write_note(&policies)
-    {
-        tracing::debug!("only running daemons can put back what a daemon of 0.4 drops: {error}");
-    }
+    note_policies(&writer, &Policies::of(next_revision, new.names.values()), &noted);
     drop(writer);
 
     policies::log_restored(&with_restored_policies);
@@ -267,6 +271,16 @@ pub(super) fn change(
         locks.telemetry.history.backlog.add_edit(old.names.get(*name), new.names.get(*name), by);
     }
     Ok(Written { revision: next_revision, changed: changed.len(), has_moved: new.has_moved_from(&old) })
+}
+
+/// Copies the `policies` to the note, unless it has them already (`noted`). A daemon of 0.4 drops
+/// them from the settings when it writes those, but leaves the note alone.
+fn note_policies(writer: &SettingsWriter<'_>, policies: &Policies, noted: &Policies) {
+    if policies.names != noted.names
+        && let Err(error) = writer.write_note(policies)
+    {
+        tracing::debug!("only running daemons can put back what a daemon of 0.4 drops: {error}");
+    }
 }
 
 /// The policies as they were before a daemon of 0.4 wrote the settings, and dropped them.
@@ -329,28 +343,15 @@ pub(super) fn await_daemons(lock_dir: &LockDirectory, revision: u64) -> Vec<Unco
     let wait_ms = stretched_ms(SETTINGS_CONFIRMED_WITHIN_MS);
     let have_unlisted_confirmed = membership::await_unlisted_daemons(lock_dir, revision, wait_ms, pause_ms);
 
-    let daemons = loop {
-        match membership::live_daemons(lock_dir) {
-            Ok(daemons) => break daemons,
-            Err(_) if is_wait_over(started) => return vec![unidentified_daemon()],
-            // A daemon that starts, or was killed just then, has files that cannot be read yet.
-            Err(_) => std::thread::sleep(Duration::from_millis(pause_ms)),
-        }
+    let Some(daemons) = list_daemons(lock_dir, started, pause_ms) else {
+        return vec![unidentified_daemon()];
     };
-    let (mut behind, earlier): (Vec<Daemon>, Vec<Daemon>) =
+    let (honouring, of_earlier_releases): (Vec<Daemon>, Vec<Daemon>) =
         daemons.into_iter().partition(|daemon| daemon.release.honours_settings());
-    loop {
-        // A daemon that has died grants nothing, so it need not confirm.
-        behind.retain(|daemon| daemon.liveness.may_be_alive() && daemon.settings_revision < revision);
-        if behind.is_empty() || is_wait_over(started) {
-            break;
-        }
-        std::thread::sleep(Duration::from_millis(pause_ms));
-        behind = behind.into_iter().map(|daemon| membership::refresh(&lock_dir.dir, daemon)).collect();
-    }
+    let behind = await_confirmations(lock_dir, honouring, revision, started, pause_ms);
 
     let mut unconfirmed = Vec::new();
-    for daemon in earlier.iter().take(LIST_SESSIONS_MAX) {
+    for daemon in of_earlier_releases.iter().take(LIST_SESSIONS_MAX) {
         unconfirmed.push(Unconfirmed::new(daemon.shown_host().to_owned(), daemon.pid, Unconfirmed::EARLIER_RELEASE));
     }
     for daemon in behind.iter().take(LIST_SESSIONS_MAX) {
@@ -360,6 +361,37 @@ pub(super) fn await_daemons(lock_dir: &LockDirectory, revision: u64) -> Vec<Unco
         unconfirmed.push(unidentified_daemon());
     }
     unconfirmed
+}
+
+/// Lists the daemons that run. Returns `None` if that still fails when the wait is over.
+fn list_daemons(lock_dir: &LockDirectory, started: Instant, pause_ms: u64) -> Option<Vec<Daemon>> {
+    loop {
+        match membership::live_daemons(lock_dir) {
+            Ok(daemons) => return Some(daemons),
+            Err(_) if is_wait_over(started) => return None,
+            // A daemon that starts, or was killed just then, has files that cannot be read yet.
+            Err(_) => std::thread::sleep(Duration::from_millis(pause_ms)),
+        }
+    }
+}
+
+/// Polls `daemons` until all have confirmed a revision, or the wait is over. Returns the rest.
+fn await_confirmations(
+    lock_dir: &LockDirectory,
+    mut daemons: Vec<Daemon>,
+    revision: u64,
+    started: Instant,
+    pause_ms: u64,
+) -> Vec<Daemon> {
+    loop {
+        // A daemon that has died grants nothing, so it need not confirm.
+        daemons.retain(|daemon| daemon.liveness.may_be_alive() && daemon.settings_revision < revision);
+        if daemons.is_empty() || is_wait_over(started) {
+            return daemons;
+        }
+        std::thread::sleep(Duration::from_millis(pause_ms));
+        daemons = daemons.into_iter().map(|daemon| membership::refresh(&lock_dir.dir, daemon)).collect();
+    }
 }
 
 /// Whether the time is over for a wait for confirmations that began at `started`.
