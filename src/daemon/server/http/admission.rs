@@ -89,20 +89,26 @@ impl Admission {
                 return Ok(());
             }
         }
-        // The daemon's own pages are admitted. Over TLS, such a page must have come over TLS too,
-        // since anybody on the way can change a plain one. A plain port takes both schemes: a
-        // proxy in front of it may end TLS.
-        if let Some((scheme, _)) = origin.split_once("://")
-            && (!is_tls || scheme.eq_ignore_ascii_case("https"))
-            && let Some(host) = host
-            && let Ok(own) = format!("{scheme}://{host}").parse::<Origin>()
-            && page == Some(own)
-        {
+        if is_own_page(origin, page.as_ref(), host, is_tls) {
             return Ok(());
         }
         let text = format!("Forbidden: to admit pages of this origin, use --allow-origin {origin}");
         Err((StatusCode::FORBIDDEN, text))
     }
+}
+
+/// Whether the page that asks comes from the `host` that it asks, and so from this daemon. `origin`
+/// is the text of the header, and `page` that text as it was parsed.
+fn is_own_page(origin: &str, page: Option<&Origin>, host: Option<&Authority>, is_tls: bool) -> bool {
+    let Some((scheme, _)) = origin.split_once("://") else { return false };
+    // Over TLS, the page must have come over TLS too, since anybody on the way can change a plain
+    // one. A plain port takes both schemes: a proxy in front of it may end TLS.
+    if is_tls && !scheme.eq_ignore_ascii_case("https") {
+        return false;
+    }
+    let Some(host) = host else { return false };
+    let Ok(own) = format!("{scheme}://{host}").parse::<Origin>() else { return false };
+    page == Some(&own)
 }
 
 /// Returns the one Host of a request (RFC 9112, section 3.2). A request of HTTP/1.0 may lack it, as

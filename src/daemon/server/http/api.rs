@@ -1,6 +1,9 @@
 //! Answers the JSON pages under `/api/v1/` (docs/reference/protocol.md): locks, sessions, jobs,
-//! recent history, and the daemons. They are made on the threads that serve sessions, which `ended`
-//! and `breathe` let run in between.
+//! recent history, and the daemons.
+//!
+//! The pages are made on the threads that serve sessions, and must not hold those up. So a long one
+//! takes a turn from `site.pages`, and yields in two ways: with [`breathe`] when its time slice is
+//! used up, and with [`ended`] before a step that cannot be divided, such as encoding the JSON.
 //!
 //! - `/api/v1/locks` reads other daemons' locks on demand, which can delay the first answer by a
 //!   second.
@@ -117,7 +120,7 @@ struct Node {
     version: &'static str,
     uptime_ms: u64,
     directory: String,
-    /// The Unix socket that its command line names, where the command does not look by itself.
+    /// A Unix socket that its command line names. Clients have to be told of such a path.
     #[serde(skip_serializing_if = "Option::is_none")]
     socket: Option<String>,
     kind: &'static str,
@@ -186,6 +189,7 @@ pub(super) async fn sessions(site: &Site, query: &Query<'_>) -> Result<Response,
     // As for pages of locks: others have their turn between two of these.
     let _turn = site.pages.acquire().await.expect("it is never closed");
     ended().await;
+    // One entry too many shows whether there is a further page.
     let mut page = site.shared.locks.mailboxes.page(after, SESSIONS_PER_PAGE_MAX + 1);
     let more = page.len() > SESSIONS_PER_PAGE_MAX;
     page.truncate(SESSIONS_PER_PAGE_MAX);
@@ -246,6 +250,7 @@ pub(super) fn history(site: &Site, who: &Identity, query: &Query<'_>) -> Result<
         mode: end.mode_text(),
         introduction: end.introduction.map(Arc::unwrap_or_clone).unwrap_or_default(),
         identity: end.identity,
+        // An orphan is a hold that ended with its daemon's process, some time before `at_ms`.
         age_ms: now_ms.saturating_sub(end.at_ms).saturating_add(end.orphan.map_or(0, |orphan| orphan.ago_ms)),
         held_ms: end.held_ms,
         waited_ms: end.waited_ms.unwrap_or(0),
@@ -302,10 +307,11 @@ pub(super) async fn node(site: &Site, who: &Identity, pool: DescriptorPool) -> R
     let health = Diagnosis::of(shared, &checkup, pool == DescriptorPool::Reserve).report(may_look);
     let Health { storage, descriptors, .. } = checkup;
     let Totals { held: locks, waiting: waiters, .. } = count(site).await;
+    // The histogram of waits has an entry for every grant, even for one without a wait.
     let granted = shared.telemetry.counts.waits();
     let pending = shared.locks.storage.pending();
     let server = shared.locks.storage.server();
-    let path = |address: &Address| match address {
+    let unix_socket_path = |address: &Address| match address {
         Address::Unix(path) => Some(std::path::absolute(path).ok()?.to_string_lossy().into_owned()),
         Address::Tcp(_) => None,
     };
@@ -315,7 +321,7 @@ pub(super) async fn node(site: &Site, who: &Identity, pool: DescriptorPool) -> R
         version: env!("CARGO_PKG_VERSION"),
         uptime_ms: now_ms().saturating_sub(site.began_ms),
         directory: shared.locks.storage.lock_dir.directory().to_string_lossy().into_owned(),
-        socket: shared.settings.tcp.iter().find_map(path),
+        socket: shared.settings.tcp.iter().find_map(unix_socket_path),
         kind: shared.locks.storage.kind(),
         health,
         draining: shared.locks.is_draining(),

@@ -184,6 +184,7 @@ async fn sessions(site: &Site) -> Vec<Family> {
         breathe(&mut slice).await;
     }
     let totals = count(site).await;
+    // If nothing is held or waited for, the age is 0.
     let age =
         |since: Option<Moment>| Some(Duration::from_millis(since.map_or(0, |since| now_ms().saturating_sub(since.0))));
     let labelled = kinds.into_iter().map(|((dialect, transport), count)| {
@@ -340,9 +341,10 @@ fn requests(shared: &Shared) -> Vec<Family> {
 fn storage(shared: &Shared, health: &Health) -> Vec<Family> {
     let pending = shared.locks.storage.pending();
     let server = shared.locks.storage.server();
-    let millis = |ms: fn(&crate::daemon::locks::storage::Server) -> u64| {
-        server.as_ref().map(|server| Duration::from_millis(ms(server)))
-    };
+    // A local directory has no file server, and so none of these three.
+    let silence = server.as_ref().map(|server| Duration::from_millis(server.silent_ms));
+    let margin = server.as_ref().map(|server| Duration::from_millis(server.margin_ms));
+    let lease = server.as_ref().map(|server| Duration::from_millis(server.lease_ms));
     let ready = f64::from(health.storage.is_ok());
     vec![
         Family::gauge("storage_ready", "1 if a file can be created in the lock directory, 0 if not", Some(ready)),
@@ -362,9 +364,9 @@ fn storage(shared: &Shared, health: &Health) -> Vec<Family> {
             "For how long the oldest of them has been",
             Some(Duration::from_millis(pending.oldest_age.0)),
         ),
-        Family::seconds("storage_silence", "Since when the file server was last heard", millis(|it| it.silent_ms)),
-        Family::seconds("storage_margin", "How much longer it is certain to keep all locks", millis(|it| it.margin_ms)),
-        Family::seconds("storage_lease", "Its lease time", millis(|it| it.lease_ms)),
+        Family::seconds("storage_silence", "Since when the file server was last heard", silence),
+        Family::seconds("storage_margin", "How much longer it is certain to keep all locks", margin),
+        Family::seconds("storage_lease", "Its lease time", lease),
     ]
 }
 
