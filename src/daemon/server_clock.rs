@@ -1,6 +1,13 @@
 //! The clock of the file server, which is the only one that hosts have in common: how to read it
 //! ([`Clock`]), and this daemon's one estimate of it ([`ServerClock`]). The daemons of a local
 //! directory have the host's boot clock in common, from which a time namespace may be offset.
+//!
+//! The estimate is an offset from this host's monotonic clock. It is kept in two grades:
+//!
+//! | grade | for | measured by | kept for |
+//! |---|---|---|---|
+//! | exact | the order of waiters | the fastest of up to three readings | 10 minutes |
+//! | rough | showing ages | one reading | a minute |
 
 use std::io;
 use std::sync::Mutex;

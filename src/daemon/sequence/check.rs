@@ -3,6 +3,11 @@
 //! A request is ordered by its sequence number, or without one by the time of its arrival
 //! ([`Age`]). It is refused if a newer one has been granted. Two daemons may disagree slightly
 //! about the time, so an arrival is compared with a tolerance while the request is young.
+//!
+//! | request | [`Checker::arrival`], before it waits | [`Checker::grant`], under the lock |
+//! |---|---|---|
+//! | with a number | refuses it if the recorded number is higher | the same, and otherwise records its number |
+//! | without one | notes the recorded arrivals that lie in the future, to ignore them later | refuses it if the recorded arrival is later, and otherwise records its own |
 
 use serde::{Deserialize, Serialize};
 
