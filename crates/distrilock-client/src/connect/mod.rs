@@ -1,52 +1,36 @@
-//! [`Builder`]: the settings of a connection, and connecting itself. It tries one server after
-//! another until one answers the hello, and fits the client's times to those of that daemon.
+//! [`Builder`]: the settings with which a program connects to a daemon. This file only collects
+//! them; `open` tries the servers and exchanges the hello.
 
 pub(crate) mod address;
 pub(crate) mod first_acquire;
 #[doc(hidden)]
 pub mod host_names;
+mod open;
 mod own_delay;
 #[doc(hidden)]
 pub mod own_socket;
 pub(crate) mod redial;
 
-use std::future::Future;
-use std::io;
-use std::net::SocketAddr;
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 #[cfg(feature = "tls")]
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use nix::sys::socket::{SockaddrStorage, getpeername, getsockname};
 use nix::unistd::Uid;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::acquire::job::{HoldsUntil, OwnKey, enclosing_keys};
+use crate::acquire::job::HoldsUntil;
 use crate::acquire::wanted::AcquireRequest;
-use crate::client::{Client, ConnectionInfo};
+use crate::client::Client;
 use crate::config::{ConfigError, Sources, token_in};
-use crate::driver::drive;
-use crate::driver::shared::{Handle, Pipelined, Shared};
-use crate::driver::stops::StopNotice;
-use crate::error::{AttemptError, ConnectError, DisconnectedError, RequestError, ServerError};
-use crate::link::Link;
+use crate::error::ConnectError;
 use crate::names;
-use crate::time::alarm::Alarm;
-use crate::time::timing::{DaemonTimes, HEARTBEAT_MIN, SILENCE_MIN, StopTime, Timing};
+use crate::time::timing::{HEARTBEAT_MIN, SILENCE_MIN, StopTime, Timing};
 #[cfg(feature = "tls")]
 use crate::tls::TlsFiles;
 use address::Server;
-use distrilock_protocol::limits::{
-    FRAME_BYTES_MAX, HELLO_COMMAND_BYTES_MAX, HELLO_HOST_BYTES_MAX, HELLO_USER_BYTES_MAX,
-};
-use distrilock_protocol::v1::{HelloReply, Introduction, Job, Op, RequestObject, Token, VERSION};
-use host_names::to_announce;
-use redial::Redial;
+use distrilock_protocol::limits::{HELLO_COMMAND_BYTES_MAX, HELLO_HOST_BYTES_MAX, HELLO_USER_BYTES_MAX};
+use distrilock_protocol::v1::{Introduction, Token};
 
 /// How long one server has to answer.
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
@@ -383,8 +367,9 @@ impl Builder {
     /// How long this program needs to stop its work once it learns that a lock is lost. The default
     /// is 10 s, or less on a file server with a short lease ([`Client::stop_within`]). If the
     /// daemon gives a silent client up sooner than that, connecting fails with
-    /// [`ServerError::NoTime`]. If a file server's lease is too short for it, acquiring fails with
-    /// [`AcquireError::TooSlow`](crate::AcquireError::TooSlow). See [`Builder`] for an example.
+    /// [`ServerError::NoTime`](crate::ServerError::NoTime). If a file server's lease is too short
+    /// for it, acquiring fails with [`AcquireError::TooSlow`](crate::AcquireError::TooSlow). See
+    /// [`Builder`] for an example.
     pub fn stop_within(mut self, time: Duration) -> Self {
         self.timing.stop = StopTime::Exactly(time);
         self
@@ -431,16 +416,18 @@ impl Builder {
         self
     }
 
-    /// Leaves it to the program to end a wait at a frozen daemon, or for the lock of an outer run.
-    /// Not part of the library's interface: the command does both by its own options.
+    /// Turns off two checks by which an acquire gives up its wait: that the daemon is frozen, and
+    /// that a `distrilock run` around this program holds the lock. Not part of the library's
+    /// interface: the command does both by its own options.
     #[doc(hidden)]
     pub fn without_wait_checks(mut self) -> Self {
         self.checks_waits = false;
         self
     }
 
-    /// Asks for the key by which the sessions of this process's command say that this one encloses
-    /// them. Not part of the library's interface: only `distrilock run` knows whom it waits for.
+    /// Marks the session as that of a `distrilock run`, so that it asks the daemon for a key. The
+    /// run passes the key to its command, whose own sessions present it to say that they are inside
+    /// this run. Not part of the library's interface.
     #[doc(hidden)]
     pub fn enclosing(mut self, until: HoldsUntil) -> Self {
         self.holds_until = Some(until);
@@ -459,245 +446,6 @@ impl Builder {
         tokio::spawn(driver);
         Ok(client)
     }
-
-    fn hello(&self) -> RequestObject<'_> {
-        RequestObject { token: self.token.clone(), ..RequestObject::hello(&self.introduction) }
-    }
-
-    /// A server's message without the token, which it may repeat. Programs log their errors.
-    fn masked(&self, message: String) -> String {
-        match &self.token {
-            Some(token) => message.replace(token.secret(), "[token]"),
-            None => message,
-        }
-    }
-
-    /// Connects, and leaves driving the connection to the caller.
-    pub(crate) async fn open(
-        self,
-        servers: &[Server],
-    ) -> Result<(Client, impl Future<Output = ()> + use<>), ConnectError> {
-        let bytes = self.hello().line(1).len();
-        if bytes > FRAME_BYTES_MAX {
-            return Err(ConnectError::TooLong { bytes });
-        }
-        let mut attempts = Vec::new();
-        let began = Instant::now();
-        for (tried, server) in (0_u32..).zip(servers) {
-            let alarm = Alarm::new()?;
-            // Each server that is still to be tried gets an equal share of the remaining time.
-            let left = u32::try_from(servers.len()).unwrap_or(u32::MAX) - tried;
-            let share = self.connect_within_in_all.map(|in_all| in_all.saturating_sub(began.elapsed()) / left);
-            let within = share.map_or(self.connect_within, |share| share.min(self.connect_within));
-            let opened = tokio::time::timeout(within, self.open_one(server, within, alarm)).await;
-            match opened.unwrap_or(Err(ServerError::TimedOut { after: within })) {
-                Ok(opened) => return Ok(opened),
-                Err(failure) => attempts.push(AttemptError { server: server.clone(), failure }),
-            }
-        }
-        Err(if attempts.is_empty() { ConnectError::NoServer } else { ConnectError::Unreachable(attempts) })
-    }
-
-    /// Connects to one server, and exchanges the hello. Returns the client, and the future that
-    /// drives its connection.
-    ///
-    /// Three requests may precede the first acquire: `host_names`, `job` and `timing`. They
-    /// normally wait for the reply to the hello, which says whether the daemon knows them. With a
-    /// [`first_acquire`](Self::first_acquire), they and the acquire follow the hello at once.
-    async fn open_one(
-        &self,
-        server: &Server,
-        within: Duration,
-        alarm: Alarm,
-    ) -> Result<(Client, impl Future<Output = ()> + use<>), ServerError> {
-        let link = Link::open(
-            server,
-            within,
-            #[cfg(feature = "tls")]
-            &self.tls,
-        )
-        .await?;
-        let connection = link.descriptor().map_err(ServerError::Io)?;
-        let is_in_clear = !server.is_encrypted() && !is_on_this_host(&connection);
-        if self.token.is_some() && !self.token_in_clear && is_in_clear {
-            return Err(ServerError::TokenInClear);
-        }
-        let shared = Arc::new(Shared::new(self.timing, Some(link), connection));
-        let checks_waits = self.checks_waits;
-        // What the daemon knows is filled in below, from its reply to the hello.
-        let mut handle = Handle {
-            shared: Arc::clone(&shared),
-            checks_waits,
-            knows_jobs: false,
-            knows_once: false,
-            is_enclosed: false,
-            has_settings: false,
-            configuring: std::panic::AssertUnwindSafe::default(),
-            pipelined: Mutex::default(),
-            stop_notice: StopNotice::new(),
-        };
-        let mut driver = Box::pin(drive(Arc::clone(&shared), alarm));
-        let hello = shared.with(|session, now| session.hello(now, &self.hello()));
-        let mut key = None;
-        let mut is_pipelined = false;
-        // A pipelined acquire counts only after `timing`, which asks for a lock delay. So a client
-        // that wants no delay cannot pipeline.
-        if let Some((asked, began)) = &self.first_acquire
-            && self.asks_for_lock_delay
-        {
-            // A daemon that does not know one of these requests refuses the acquire too.
-            self.announce_host(&shared);
-            key = self.join_job(&mut handle);
-            handle.pipelined = Mutex::new(self.pipeline(server, &shared, asked.after(began.elapsed())));
-            is_pipelined = true;
-        }
-        // The answer is polled first: the driver may end right after delivering it.
-        let answer = tokio::select! {
-            biased;
-            answer = hello => answer,
-            () = &mut driver => {
-                let why = shared.with(|session, _| session.ended().cloned());
-                return Err(ended(why.unwrap_or(DisconnectedError::Dropped)));
-            }
-        };
-        let answer = answer.map_err(|_| ServerError::Ended(DisconnectedError::Dropped))?;
-        let text = answer.map_err(|error| match error {
-            RequestError::Refused { word, message } => ServerError::Refused { word, message: self.masked(message) },
-            RequestError::Disconnected(why) => ended(why),
-            other => ServerError::Stranger { what: other.to_string() },
-        })?;
-        let reply: HelloReply = serde_json::from_slice(&text)
-            .map_err(|error| ServerError::Stranger { what: format!("its reply to hello: {error}") })?;
-        let daemon = DaemonTimes::from(&reply);
-        let HelloReply { welcome, lock_delay_ms, tokens, jobs, host_names, both_ends, once, settings, .. } = reply;
-        if welcome.version != VERSION {
-            return Err(ServerError::Version { version: welcome.version });
-        }
-        let dead_after = daemon.dead_after;
-        let stop_within = self.timing.stop_within();
-        let timing = self.timing.fit(daemon).ok_or(ServerError::NoTime { dead_after, stop_within })?;
-        let lock_delay = lock_delay_ms.filter(|ms| *ms > 0).map(Duration::from_millis);
-        if lock_delay.is_some() && self.asks_for_lock_delay {
-            let request = timing.request(own_address(server, &shared.connection, both_ends));
-            shared.with(|session, _| session.ask_for_lock_delay(request));
-        }
-        if host_names && !is_pipelined {
-            self.announce_host(&shared);
-        }
-        // A daemon without `lock_delay_ms` is too old to say whether it has tokens.
-        let is_token_unused = lock_delay_ms.is_some() && !tokens && !is_in_clear;
-        handle.has_settings = settings;
-        handle.knows_once = once;
-        handle.stop_notice.set_daemon(&welcome);
-        handle.knows_jobs = jobs;
-        if !jobs {
-            // This daemon refuses a `job` that went out with the hello.
-            key = None;
-            handle.is_enclosed = false;
-        } else if !is_pipelined {
-            key = self.join_job(&mut handle);
-        }
-        let info = ConnectionInfo {
-            server: server.clone(),
-            welcome,
-            lock_delay,
-            is_token_unused,
-            key,
-            redial: self.redial(server),
-        };
-        Ok((Client::new(Arc::new(handle), info), driver))
-    }
-
-    /// Sends the names of this host. Nothing waits for the reply, which comes before that of any
-    /// acquire.
-    fn announce_host(&self, shared: &Arc<Shared>) {
-        if let Some(names) = to_announce(self.introduction.host.as_deref()) {
-            drop(shared.with(|session, now| session.ask(now, &RequestObject::from(&Op::HostNames(names)))));
-        }
-    }
-
-    /// Sends the program's own times, and an acquire that counts only if the daemon agrees to them.
-    fn pipeline(&self, server: &Server, shared: &Arc<Shared>, mut asked: AcquireRequest) -> Option<Pipelined> {
-        asked.is_pipelined = true;
-        // The reply to the hello has not come yet, so this assumes the newest form of the address.
-        let both_ends = true;
-        let timing = self.timing.request(own_address(server, &shared.connection, both_ends));
-        let (to, answer) = oneshot::channel();
-        shared.with(|session, sent| {
-            session.ask_for_lock_delay(timing);
-            let id = session.acquire(sent, &asked, to).ok()?;
-            Some(Pipelined { asked, id, sent, answer })
-        })
-    }
-
-    fn redial(&self, server: &Server) -> Redial {
-        let redial = Redial {
-            server: server.clone(),
-            token: self.token.clone(),
-            token_in_clear: self.token_in_clear,
-            #[cfg(feature = "tls")]
-            tls: self.tls.clone(),
-        };
-        redial.with_absolute_paths()
-    }
-
-    /// Connects to a client's server again, for a session that holds nothing.
-    pub(crate) async fn connect_again(redial: &Redial) -> Result<Client, ConnectError> {
-        let builder = Self {
-            token: redial.token.clone(),
-            token_in_clear: redial.token_in_clear,
-            #[cfg(feature = "tls")]
-            tls: redial.tls.clone(),
-            ..Self::default()
-        };
-        builder.stop_within(Duration::ZERO).connect(std::slice::from_ref(&redial.server)).await
-    }
-
-    /// Sends `job`, which says which runs enclose this session. If the session is a run itself,
-    /// that also asks for its own key, which is returned. Sends nothing if neither applies. Nothing
-    /// waits for the reply, which comes before that of any acquire.
-    fn join_job(&self, handle: &mut Handle) -> Option<OwnKey> {
-        let keys = enclosing_keys();
-        let within = if keys.is_empty() { None } else { Some(keys) };
-        handle.is_enclosed = within.is_some();
-        if within.is_none() && self.holds_until.is_none() {
-            return None;
-        }
-        let job = Op::Job(Box::new(Job { within, encloses: self.holds_until.map(HoldsUntil::encloses) }));
-        let reply = handle.shared.with(|session, now| session.ask(now, &RequestObject::from(&job)));
-        Some(OwnKey::new(self.holds_until?, reply))
-    }
-}
-
-/// The `address` of the request `timing`: this connection as the daemon sees it if no proxy is
-/// between them. By comparing, the daemon learns whether the connection is direct.
-///
-/// It is `unix:INODE:MTIME` of the socket file, or the client's own `IP:PORT`. With `both_ends`,
-/// for a daemon that accepts it, a space and the far end's `IP:PORT` follow.
-fn own_address(server: &Server, connection: &OwnedFd, both_ends: bool) -> Option<String> {
-    if let Server::Unix(path) = server {
-        return std::fs::metadata(path).ok().map(|file| format!("unix:{}:{}", file.ino(), file.mtime()));
-    }
-    let address = |end: SockaddrStorage| match (end.as_sockaddr_in(), end.as_sockaddr_in6()) {
-        (Some(end), _) => Some(SocketAddr::from((end.ip(), end.port()))),
-        (None, end) => end.map(|end| SocketAddr::from((end.ip(), end.port()))),
-    };
-    let own = address(getsockname(connection.as_raw_fd()).ok()?)?;
-    if !both_ends {
-        return Some(own.to_string());
-    }
-    Some(format!("{own} {}", address(getpeername(connection.as_raw_fd()).ok()?)?))
-}
-
-/// Whether what is sent stays on this host.
-fn is_on_this_host(connection: &OwnedFd) -> bool {
-    let peer = getpeername::<SockaddrStorage>(connection.as_raw_fd());
-    peer.is_ok_and(|peer| match (peer.as_sockaddr_in(), peer.as_sockaddr_in6()) {
-        (Some(peer), _) => peer.ip().is_loopback(),
-        (_, Some(peer)) => peer.ip().to_canonical().is_loopback(),
-        // Without an IP address, it is a Unix socket.
-        _ => true,
-    })
 }
 
 /// As much of a text as a daemon accepts, without the control characters that it refuses.
@@ -706,17 +454,6 @@ fn fitting(text: &str, bytes_max: usize) -> String {
     let end = (0..=bytes_max).rev().find(|end| fitting.is_char_boundary(*end)).unwrap_or_default();
     fitting.truncate(end);
     fitting
-}
-
-/// Why a connection ended before the first reply. A server that sends garbage is not a daemon.
-fn ended(why: DisconnectedError) -> ServerError {
-    match why {
-        DisconnectedError::Garbage { what } => ServerError::Stranger { what },
-        DisconnectedError::Told { word, message } => ServerError::Refused { word, message },
-        // A server with TLS may refuse a client's certificate only now.
-        DisconnectedError::Broken { kind: io::ErrorKind::InvalidData, message } => ServerError::Tls { what: message },
-        why => ServerError::Ended(why),
-    }
 }
 
 #[cfg(test)]
