@@ -10,7 +10,7 @@ use super::grant::{GrantGuard, HeldLock};
 use crate::driver::shared::Handle;
 use crate::error::{AcquireError, DisconnectedError, LostError, RequestError};
 use crate::ops::run_record::{RunRecord, run};
-use crate::session::Standing;
+use crate::session::{ReplyResult, Standing};
 use crate::time::boottime::BootTime;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Member;
@@ -52,7 +52,23 @@ pub struct Held {
     /// The names that are [resources](crate::Wanted::resource). No runs are recorded under them.
     resources: Vec<LockName>,
     /// Whether the program has learnt of a loss, and so may have stopped its work early.
-    is_told: AtomicBool,
+    has_shown_loss: AtomicBool,
+}
+
+/// How a release relates to a shutdown of the daemon, which decides the result of
+/// [`Held::release`].
+///
+/// A daemon that shuts down sends `revoke`, so its locks count as lost. But it keeps them until
+/// they are released. A program that never noticed has therefore done all of its work under the
+/// lock, and its release succeeds. One that noticed may have cut its work short, and its release
+/// fails.
+enum DaemonStop {
+    /// No shutdown matters: the locks are held, or lost for another reason.
+    Irrelevant,
+    /// The locks have this loss only because of a shutdown, and the program has not noticed.
+    Unseen(LostError),
+    /// The program has noticed a shutdown of this daemon, on any lock of any connection.
+    Seen,
 }
 
 impl Held {
@@ -63,7 +79,7 @@ impl Held {
         if let Standing::Lost(lost) = &*standing.borrow() {
             return Err(AcquireError::Lost(lost.clone()));
         }
-        Ok(Self { standing, grant, handle, resources, is_told: AtomicBool::new(false) })
+        Ok(Self { standing, grant, handle, resources, has_shown_loss: AtomicBool::new(false) })
     }
 
     /// What is held, in the order requested. See [`HeldLock`] for an example.
@@ -185,11 +201,11 @@ impl Held {
         standing
     }
 
-    /// If the locks are lost, remembers that the program now knows it; [`release`](Self::release)
-    /// depends on that. Call this after every read that can show the program a loss.
+    /// If the locks are lost, remembers that the program now knows it; see [`DaemonStop`] for why.
+    /// Call this after every read that can show the program a loss.
     fn note_loss(&self) {
         if let Standing::Lost(lost) = &*self.standing.borrow() {
-            self.is_told.store(true, Ordering::Relaxed);
+            self.has_shown_loss.store(true, Ordering::Relaxed);
             if lost.is_stop() {
                 self.handle.stop_notice.record();
             }
@@ -501,37 +517,41 @@ impl Held {
     /// See [`Held`] for an example.
     pub async fn release(self) -> Result<(), RequestError> {
         let (to, answer) = oneshot::channel();
+        let stop = self.send_release(to);
+        let answer = answer.await.map_err(|_| DisconnectedError::Dropped)?;
+        match stop {
+            DaemonStop::Irrelevant => answer.map(drop),
+            DaemonStop::Unseen(lost) => match answer {
+                Ok(_) => Ok(()),
+                // This is how a daemon that stops confirms that the locks were held until now.
+                Err(RequestError::Lost(LostError::Told { reason, .. })) if reason == DAEMON_STOPS => Ok(()),
+                Err(_) => Err(lost.into()),
+            },
+            DaemonStop::Seen => {
+                answer?;
+                // The release has succeeded, so it was sent before any `revoke` came on this
+                // connection. If one has come since, the shutdown concerns these locks too.
+                match self.handle.shared.with(|session, _| session.stop()) {
+                    Some(lost) => Err(lost.into()),
+                    None => Ok(()),
+                }
+            }
+        }
+    }
+
+    /// Sends the release, whose answer goes to `to`. For locks that are lost, that answer is the
+    /// loss, except in the case [`DaemonStop::Unseen`]: there it is the daemon's own reply.
+    fn send_release(&self, to: oneshot::Sender<ReplyResult>) -> DaemonStop {
         let key = self.grant.key;
         let has_seen_stop = self.handle.stop_notice.is_seen();
-        let is_told = has_seen_stop || self.is_told.load(Ordering::Relaxed);
-        // If the program knows nothing of the daemon's stop, its work has run to its end, and the
-        // daemon's reply decides. Any other loss fails the release at once.
-        let unseen_stop = self.handle.shared.with(|session, now| match session.kept_at_stop(now, key) {
-            Some(stop) if !is_told => {
+        let has_noticed = has_seen_stop || self.has_shown_loss.load(Ordering::Relaxed);
+        self.handle.shared.with(|session, now| {
+            if !has_noticed && let Some(lost) = session.kept_at_stop(now, key) {
                 session.release_kept(now, key, to);
-                Some(stop)
+                return DaemonStop::Unseen(lost);
             }
-            _ => {
-                session.release(now, key, Some(to));
-                None
-            }
-        });
-        let answer = answer.await.map_err(|_| DisconnectedError::Dropped)?;
-        // The program learnt of the stop through another connection, and may have cut its work
-        // short. The daemon accepted this release only because it crossed this connection's
-        // `revoke`.
-        if has_seen_stop
-            && answer.is_ok()
-            && let Some(stop) = self.handle.shared.with(|session, _| session.stop())
-        {
-            return Err(stop.into());
-        }
-        match (answer, unseen_stop) {
-            (Ok(_), _) => Ok(()),
-            // This is how a daemon that stops confirms that the locks were held until the release.
-            (Err(RequestError::Lost(LostError::Told { reason, .. })), Some(_)) if reason == DAEMON_STOPS => Ok(()),
-            (Err(_), Some(stop)) => Err(stop.into()),
-            (Err(error), None) => Err(error),
-        }
+            session.release(now, key, Some(to));
+            if has_seen_stop { DaemonStop::Seen } else { DaemonStop::Irrelevant }
+        })
     }
 }

@@ -1,10 +1,17 @@
-//! Remembers which daemons the program has seen shut down in order (a "stop").
+//! Remembers which daemons the program has seen shut down in order (a "stop"), for
+//! [`Held::release`](crate::Held::release).
 //!
 //! A stop takes all locks of that daemon, on every connection. A program that sees it on one lock
 //! may end the work of any other early, so none of their releases may then pass for a success.
 //!
 //! The knowledge is global to the process. A counter orders the stops and the connections, so that
-//! a stop counts only for connections that were opened before the program learnt of it.
+//! a stop does not count for connections to the restarted daemon:
+//!
+//! | what happens | `COUNT` | `LATEST` of the daemon | `is_seen` |
+//! |---|---|---|---|
+//! | A and B connect, with `count_before` 0 | 0 | none | false |
+//! | the program sees the stop on a lock of A | 1 | 1 | true for A and B |
+//! | C connects after the restart, with `count_before` 1 | 1 | 1 | false for C |
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
