@@ -3,6 +3,10 @@
 //! The daemon takes a session for one thread of work, so it refuses both as `deadlock`. A cycle
 //! among independent tasks ends by itself, so the acquire repeats its request, and fails only if
 //! the cycle lasts (docs/internals/decisions/0046).
+//!
+//! For example, task 1 of a client holds `a`. Another client holds `b`, and waits for `a`. Task 2
+//! of the first client now asks for `b`, and is refused. But task 1 goes on and releases `a`, so a
+//! later request of task 2 succeeds. Had task 2 held `a` itself, the cycle would last.
 
 use std::sync::Arc;
 use std::time::Duration;

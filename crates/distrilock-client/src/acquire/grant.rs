@@ -1,4 +1,5 @@
-//! Grants: how they are read, and the guard that releases what nobody wants any more.
+//! Reads the daemon's reply to an acquire, and checks it against the request ([`read`]). The
+//! session passes the result on in a [`GrantGuard`], which releases the locks if nobody takes it.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -75,7 +76,7 @@ fn held_lock(grant: v1::Grant<'_>, name: &LockName, wanted: &Wanted, fence: bool
         return Err(format!("a grant of another lock than {name}"));
     }
     let share = match wanted.selection() {
-        Some((take, labels)) => Some(share(&grant, Share::wanted(take, labels))?),
+        Some((take, labels)) => Some(granted_share(&grant, Share::wanted(take, labels))?),
         None => None,
     };
     // A grant lists its slots in `taken`, or names its only one in `slot`.
@@ -86,7 +87,18 @@ fn held_lock(grant: v1::Grant<'_>, name: &LockName, wanted: &Wanted, fence: bool
     }
     // The daemon leaves the mode out for slots and for an exclusive lock.
     let mode = grant.mode.unwrap_or(if wanted.slots.is_some() { ModeWord::Slots } else { ModeWord::Exclusive });
-    let asked = if share.is_some() {
+    if mode != wanted_mode(wanted) {
+        return Err(format!("a grant of {name} in another mode than was asked for: {}", shown(mode.as_str())));
+    }
+    check_slots(&slots, name, wanted)?;
+    if fence && grant.fence.is_none() {
+        return Err(format!("a grant of {name} without the fence that was asked for"));
+    }
+    Ok(HeldLock { name: name.clone(), slots, fence: grant.fence, share })
+}
+
+fn wanted_mode(wanted: &Wanted) -> ModeWord {
+    if wanted.pool.is_some() {
         ModeWord::POOL.into()
     } else if wanted.slots.is_some() {
         ModeWord::Slots
@@ -94,10 +106,11 @@ fn held_lock(grant: v1::Grant<'_>, name: &LockName, wanted: &Wanted, fence: bool
         ModeWord::Shared
     } else {
         ModeWord::Exclusive
-    };
-    if mode != asked {
-        return Err(format!("a grant of {name} in another mode than was asked for: {}", shown(mode.as_str())));
     }
+}
+
+/// Checks that as many slots were granted as were wanted, and that the lock has each of them.
+fn check_slots(slots: &[u16], name: &LockName, wanted: &Wanted) -> Result<(), String> {
     let count = if wanted.slots.is_some() { usize::from(wanted.take.unwrap_or(1)) } else { 0 };
     if slots.len() != count {
         return Err(format!("a grant of {} slots of {name}, not of the {count} that were asked for", slots.len()));
@@ -105,35 +118,40 @@ fn held_lock(grant: v1::Grant<'_>, name: &LockName, wanted: &Wanted, fence: bool
     if let Some(slot) = slots.iter().find(|slot| wanted.slots.is_none_or(|of| **slot >= of)) {
         return Err(format!("a grant of slot {slot} of {name}, which has no such slot"));
     }
-    if fence && grant.fence.is_none() {
-        return Err(format!("a grant of {name} without the fence that was asked for"));
-    }
-    Ok(HeldLock { name: name.clone(), slots, fence: grant.fence, share })
+    Ok(())
 }
 
 /// Completes `share`, the part of a pool that was asked for, with the slots or members of the
 /// grant. Fails unless their number is right and each member meets the conditions of its
 /// [`Selector`].
-fn share(grant: &v1::Grant<'_>, mut share: Share) -> Result<Share, String> {
-    let take = share.take;
-    let kinds = Selector::parse(take, &share.labels).unwrap_or_default();
+fn granted_share(grant: &v1::Grant<'_>, mut share: Share) -> Result<Share, String> {
     share.ranges = grant.ranges.as_deref().unwrap_or_default().to_vec();
     share.members = grant.members.as_deref().unwrap_or_default().to_vec();
     let slots: u64 = share.ranges.iter().map(|(_, count)| u64::from(*count)).sum();
-    // A grant lists its members kind by kind, in the order of the request.
-    let in_order = kinds.iter().flat_map(|kind| iter::repeat_n(kind, kind.take as usize));
-    let matching = in_order.zip(&share.members).filter(|(kind, member)| kind.matches(&member.name, &member.labels));
-    let distinct_matching = matching.map(|(_, member)| &member.name).collect::<HashSet<_>>().len();
     let fits = match share.members.len() {
         // A pool with a size grants slots, which cannot meet any conditions.
-        0 => slots == u64::from(take) && share.labels.is_empty(),
+        0 => slots == u64::from(share.take) && share.labels.is_empty(),
         // A pool with members grants `take` different ones, and no slots.
-        count => slots == 0 && count == distinct_matching && u32::try_from(count) == Ok(take),
+        count => slots == 0 && count == count_matching_members(&share) && u32::try_from(count) == Ok(share.take),
     };
     if fits { Ok(share) } else { Err(format!("a grant of another part of the pool {} than was asked for", grant.lock)) }
 }
 
-/// What can release a grant.
+/// Counts the different members that meet the conditions for their position. A grant lists its
+/// members in the order of the request: for one board and two probes, as board, probe, probe.
+fn count_matching_members(share: &Share) -> usize {
+    let kinds = Selector::parse(share.take, &share.labels).unwrap_or_default();
+    let kind_of_each = kinds.iter().flat_map(|kind| iter::repeat_n(kind, kind.take as usize));
+    let mut names = HashSet::new();
+    for (kind, member) in kind_of_each.zip(&share.members) {
+        if kind.matches(&member.name, &member.labels) {
+            names.insert(&member.name);
+        }
+    }
+    names.len()
+}
+
+/// What can release a grant: the connection, or a stand-in for it in the session's tests.
 pub(crate) trait Release: fmt::Debug + Send + Sync {
     /// Releases what was granted under `key`.
     fn release(self: Arc<Self>, key: u64);

@@ -7,7 +7,16 @@
 //! guard, the process that supervises its command, is an ancestor of this one. The guard is a
 //! subreaper (prctl(2)), so it remains an ancestor even of orphans.
 //!
-//! Inside two runs, of which the inner one has `--close`, the variable is `KEY:PID:close KEY:PID`.
+//! For example, `distrilock run a -- distrilock run --close b -- script` makes these processes:
+//!
+//! ```text
+//! guard of a (pid 10)
+//! └─ ...
+//!    └─ guard of b (pid 20)
+//!       └─ script           DISTRILOCK_JOB="KEY_OF_B:20:close KEY_OF_A:10"
+//!          ├─ step          presents both keys
+//!          └─ server &      presents only KEY_OF_A: with --close, b does not wait for it
+//! ```
 
 use std::sync::Mutex;
 use std::{env, fs, iter, process};
@@ -76,9 +85,11 @@ impl OwnKey {
         Self { until, state: Mutex::new(KeyState { receiver, reply: None }) }
     }
 
-    /// The value of [`VARIABLE`] for what this process starts, once the daemon has answered.
+    /// The value of [`VARIABLE`] for the run's command: this run's entry, followed by the inherited
+    /// ones. `None` until the daemon has answered with a key.
     pub(crate) fn variable(&self) -> Option<String> {
         let mut state = self.state.lock().ok()?;
+        // The channel delivers the reply only once, so keep it for later calls.
         if let Ok(Ok(text)) = state.receiver.try_recv() {
             state.reply = serde_json::from_slice(&text).ok();
         }
@@ -130,8 +141,13 @@ fn own_entries() -> Vec<EnclosingRun> {
 /// The keys of the runs that wait for this process.
 pub(crate) fn enclosing_keys() -> Vec<JobKey> {
     let entries = own_entries();
-    let line = if entries.is_empty() { Vec::new() } else { ancestry() };
-    entries.into_iter().filter(|entry| waits_for(entry, &line)).map(|entry| entry.key).take(ENCLOSING_MAX).collect()
+    // Outside any run, there is no need to read /proc.
+    if entries.is_empty() {
+        return Vec::new();
+    }
+    let ancestors = ancestry();
+    let waiting = entries.into_iter().filter(|entry| waits_for(entry, &ancestors));
+    waiting.map(|entry| entry.key).take(ENCLOSING_MAX).collect()
 }
 
 /// Whether a run waits for this process.
@@ -215,22 +231,25 @@ pub(crate) fn is_above(pid: u32) -> bool {
     ancestry().iter().any(|above| above.pid == pid)
 }
 
-/// Whether a run waits for the process `line[0]`. The rest of `line` are its ancestors, parent
-/// first.
-fn waits_for(run: &EnclosingRun, line: &[Process]) -> bool {
-    let Some(index) = line.iter().position(|above| above.pid == run.pid) else { return false };
+/// Whether a run waits for a process, given that process's [`ancestry`].
+fn waits_for(run: &EnclosingRun, ancestors: &[Process]) -> bool {
+    let Some(index) = ancestors.iter().position(|above| above.pid == run.pid) else { return false };
     if !run.closes {
         return true;
     }
     // With `--close`, the run waits only for its command and that command's foreground.
-    let guard = &line[index];
-    let below = &line[..index];
-    // `child` is the guard's child on this line. There is none if this process is the run itself.
-    let Some(child) = below.last() else { return true };
+    is_in_foreground(&ancestors[..index], &ancestors[index])
+}
+
+/// Whether the process `chain[0]` is the command of `guard`, or one that this command waits for.
+/// `chain` goes on with that process's parent, and so on, up to a child of the guard.
+fn is_in_foreground(chain: &[Process], guard: &Process) -> bool {
+    // The chain is empty if the process is the run itself.
+    let Some(child) = chain.last() else { return true };
     // The command leads a process group in the guard's session. Any other child of the guard is an
     // orphan that it has adopted.
     let is_command = child.group == child.pid && child.session == guard.session;
-    is_command && !below.windows(2).any(|pair| pair[0].is_detached_from(&pair[1]))
+    is_command && !chain.windows(2).any(|pair| pair[0].is_detached_from(&pair[1]))
 }
 
 #[cfg(test)]

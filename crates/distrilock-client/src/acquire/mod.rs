@@ -1,7 +1,13 @@
 //! [`Acquire`]: the builder of an acquire, and the future that sends it and waits for the grant.
 //!
-//! While it waits, the future also watches for what the daemon cannot report: that the daemon is
-//! frozen (`wait_limit`), or that a run around this program holds the lock (`outer_run`).
+//! Usually that is one request and one reply. Four cases add to it:
+//!
+//! | case | what the future does | where |
+//! |---|---|---|
+//! | the request has gone out with the hello ("pipelined") | waits for that reply | `adopt` |
+//! | independent tasks of one client form a cycle | repeats the request | `outwait_cycle` |
+//! | the daemon is frozen | ends a limited wait by itself | `give_up` |
+//! | a `distrilock run` around this program holds the lock | ends an endless wait | `give_up` |
 
 mod cycle;
 pub(crate) mod grant;
@@ -326,25 +332,26 @@ impl Acquire {
     /// # Ok(()) }
     /// ```
     pub async fn acquire(self) -> Result<Held, AcquireError> {
-        let shared = &self.handle.shared;
         let replacing = self.replacing();
         let asked = AcquireRequest::new(&self.wanted, self.wait, self.fence)?
             .queued(self.priority, replacing)?
             .numbered(self.sequence)?;
-        // This ends if the client has to give the wait up without an answer of the daemon.
-        let given_up = async {
-            match self.wait {
-                Wait::No => std::future::pending().await,
-                Wait::Millis(millis) => wait_limit::exceeded(shared, Duration::from_millis(millis)).await,
-                // The daemon knows all runs around this program, and refuses such a wait itself.
-                Wait::NoLimit if self.handle.knows_jobs && !outer_run::lacks_key() => std::future::pending().await,
-                Wait::NoLimit => outer_run::in_the_way(shared, &asked).await,
-            }
-        };
         tokio::select! {
             biased;
             answer = self.obtain(&asked) => answer.map_err(|error| self.timeout_if_held_around(asked.explain(error))),
-            error = given_up, if self.handle.checks_waits => Err(error),
+            error = self.give_up(&asked), if self.handle.checks_waits => Err(error),
+        }
+    }
+
+    /// Ends only if the client has to give the wait up without an answer of the daemon.
+    async fn give_up(&self, asked: &AcquireRequest) -> AcquireError {
+        let shared = &self.handle.shared;
+        match self.wait {
+            Wait::No => std::future::pending().await,
+            Wait::Millis(millis) => wait_limit::exceeded(shared, Duration::from_millis(millis)).await,
+            // The daemon knows all runs around this program, and refuses such a wait itself.
+            Wait::NoLimit if self.handle.knows_jobs && !outer_run::lacks_key() => std::future::pending().await,
+            Wait::NoLimit => outer_run::in_the_way(shared, asked).await,
         }
     }
 
@@ -365,8 +372,9 @@ impl Acquire {
         self.handle.checks_waits && self.handle.is_enclosed && outer_run::holds_any(names)
     }
 
-    /// Turns the refusal of a limited wait for the lock of a run around this program into the
-    /// timeout with which that wait would have ended at an older daemon.
+    /// If a run around this program holds the lock, a daemon that knows of that run refuses the
+    /// wait as a deadlock. At an older daemon, a limited wait would time out. This turns the first
+    /// error into the second, so that the program sees the same at both.
     fn timeout_if_held_around(&self, error: AcquireError) -> AcquireError {
         let is_limited = self.handle.checks_waits && matches!(self.wait, Wait::Millis(_));
         match error {
@@ -377,25 +385,35 @@ impl Acquire {
         }
     }
 
-    /// Sends the request, unless it has gone out with the hello, and returns the answer. An
-    /// [independent](Self::independent) acquire repeats it while it is refused for a [`Cycle`].
+    /// Sends the request, unless it has gone out with the hello, and returns the answer.
     async fn obtain(&self, asked: &AcquireRequest) -> Result<Held, AcquireError> {
         let began = BootTime::now();
-        let remaining = || asked.after(BootTime::now().saturating_since(began));
-        let mut answer = match self.handle.take_pipelined() {
+        let answer = match self.handle.take_pipelined() {
             None => self.request(asked).await,
             Some(pipelined) => match Box::pin(self.adopt(asked, pipelined)).await {
                 Some(answer) => answer,
-                None => self.request(&remaining()).await,
+                None => self.request_again(asked, began).await,
             },
         };
+        // A request with `replace` is not repeated, since it might then replace a newer one.
+        if !self.is_independent || self.replace.is_some() {
+            return answer;
+        }
+        self.outwait_cycle(asked, began, answer).await
+    }
+
+    /// Repeats the request while its `answer` is a refusal for a [`Cycle`] that may end by itself.
+    /// Returns the last answer.
+    async fn outwait_cycle(
+        &self,
+        asked: &AcquireRequest,
+        began: BootTime,
+        mut answer: Result<Held, AcquireError>,
+    ) -> Result<Held, AcquireError> {
         let shared = &self.handle.shared;
         let mut cycle = None;
-        // A request with `replace` is not repeated, since it might then replace a newer one. A
-        // cycle through a run around this program (`is_about_job`) never ends by itself.
+        // A cycle through a run around this program (`is_about_job`) never ends by itself.
         while let Err(AcquireError::Deadlock { message, lock }) = &answer
-            && self.is_independent
-            && self.replace.is_none()
             && !is_about_job(message)
         {
             let cycle = cycle.get_or_insert_with(|| Cycle::new(shared));
@@ -408,7 +426,7 @@ impl Acquire {
                 return Err(AcquireError::Timeout { message, lock: lock.clone() });
             }
             cycle.pause(shared, left).await;
-            answer = self.request(&remaining()).await;
+            answer = self.request_again(asked, began).await;
         }
         answer
     }
@@ -426,17 +444,10 @@ impl Acquire {
         if !pipelined.asked.is_like(asked) {
             return None;
         }
-        // The daemon counts a limit from when it reads the request. If connecting was slow, it may
-        // have read it late, so the client times the rest of the wait itself.
-        let mut own_limit = None;
-        if let Some(limit) = self.limit()
-            && BootTime::now().saturating_since(pipelined.sent) > OVERRUN_MAX
-        {
-            own_limit = Some(limit.max(OVERRUN_MAX));
-        }
+        let own_limit = self.own_limit(pipelined.sent);
         tokio::select! {
             biased;
-            answer = self.held(asked, pipelined.answer) => match answer {
+            answer = self.await_grant(asked, pipelined.answer) => match answer {
                 // The daemon is too old for pipelining, or has not agreed to this client's times.
                 Err(AcquireError::BadRequest { .. }) => None,
                 answer => Some(answer),
@@ -445,8 +456,17 @@ impl Acquire {
         }
     }
 
+    /// After how long the client itself ends a pipelined wait that was `sent` then; `None` if it
+    /// can leave that to the daemon. The daemon counts the limit from when it reads the request. If
+    /// connecting was slow, it may have read it late, and would let the wait last too long.
+    fn own_limit(&self, sent: BootTime) -> Option<Duration> {
+        let limit = self.limit()?;
+        let was_slow = BootTime::now().saturating_since(sent) > OVERRUN_MAX;
+        if was_slow { Some(limit.max(OVERRUN_MAX)) } else { None }
+    }
+
     /// Waits for the answer to a request that has been sent.
-    async fn held(
+    async fn await_grant(
         &self,
         asked: &AcquireRequest,
         answer: oneshot::Receiver<Result<GrantGuard, AcquireError>>,
@@ -459,19 +479,25 @@ impl Acquire {
         Held::new(grant, Arc::clone(&self.handle), resources)
     }
 
+    /// Sends the request with what is left of a wait that `began` then.
+    async fn request_again(&self, asked: &AcquireRequest, began: BootTime) -> Result<Held, AcquireError> {
+        let remaining = asked.after(BootTime::now().saturating_since(began));
+        self.request(&remaining).await
+    }
+
     /// Sends the request once. If one of its names is still being released, it waits for that.
     async fn request(&self, asked: &AcquireRequest) -> Result<Held, AcquireError> {
         let shared = &self.handle.shared;
         loop {
             let freed = shared.freed.notified();
             let mut freed = std::pin::pin!(freed);
-            // From here on, no change is missed.
+            // Subscribe before trying, so that the end of that release is not missed.
             freed.as_mut().enable();
             let (to, answer) = oneshot::channel();
             match shared.with(|session, now| session.acquire(now, asked, to)) {
                 Ok(id) => {
                     let _waiting = Waiting { shared: Arc::clone(shared), id };
-                    return self.held(asked, answer).await;
+                    return self.await_grant(asked, answer).await;
                 }
                 Err(StartError::Refused(error)) => return Err(error),
                 Err(StartError::Leaving) => freed.await,

@@ -5,6 +5,13 @@
 //! The environment names the run's locks and session. But processes that the run does not wait for
 //! inherit it too, and the same name may be another lock at another daemon. So the daemon has to
 //! confirm that this session holds the lock, and that its process is an ancestor of this one.
+//!
+//! | variable | example | meaning |
+//! |---|---|---|
+//! | `DISTRILOCK_HELD` | `1` | the innermost run holds its locks |
+//! | `DISTRILOCK_LOCK` | `a,b` | their names |
+//! | `DISTRILOCK_SESSION` | `s1` | that run's session |
+//! | `DISTRILOCK_OUTER` | `c,d/s2/GUARD e/s3/GUARD` | the names and sessions of runs further out |
 
 use std::env;
 use std::sync::Arc;
@@ -23,7 +30,8 @@ const GRANTED_WITHIN: Duration = Duration::from_millis(50);
 /// How often the daemon is asked.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// By then, every daemon of the lock directory shows a lock that is held at another one.
+/// After this many peeks the check ends, and the wait goes on. By then, the daemon would show the
+/// run's lock even if the run holds it through another daemon.
 const ASKS_MAX: usize = 16;
 
 /// Whether, according to the environment, a run around this program holds one of these names.
@@ -33,9 +41,8 @@ pub(crate) fn holds_any<'a>(mut names: impl Iterator<Item = &'a str>) -> bool {
 
 /// Whether a run around this program has no key, so that no daemon knows that it encloses others.
 pub(crate) fn lacks_key() -> bool {
-    // The innermost run sets `DISTRILOCK_HELD`, and lists those further out in `DISTRILOCK_OUTER`.
-    let runs = usize::from(own_variable("DISTRILOCK_HELD") == "1");
-    let runs = runs + own_variable("DISTRILOCK_OUTER").split_whitespace().count();
+    let innermost = usize::from(own_variable("DISTRILOCK_HELD") == "1");
+    let runs = innermost + own_variable("DISTRILOCK_OUTER").split_whitespace().count();
     runs > 0 && job::runs_with_key() < runs
 }
 
@@ -84,15 +91,15 @@ fn sessions_holding(name: &str, variable: impl Fn(&str) -> String) -> Vec<String
 async fn stays_in_the_way(shared: &Arc<Shared>, name: &LockName, wanted: &Wanted, sessions: &[String]) -> bool {
     let is_run =
         |holder: &SessionInfo| sessions.contains(&holder.session) && holder.introduction.pid.is_some_and(is_above);
-    let mut was_seen = false;
+    let mut was_in_the_way = false;
     for _ in 0..ASKS_MAX {
         let mut holders = holders_of(shared, name).await.unwrap_or_default();
         holders.retain(is_run);
-        let is_seen = leave_no_room(&holders, wanted);
-        if is_seen && was_seen {
+        let is_in_the_way = leave_no_room(&holders, wanted);
+        if is_in_the_way && was_in_the_way {
             return true;
         }
-        was_seen = is_seen;
+        was_in_the_way = is_in_the_way;
         shared.sleep(ASK_INTERVAL).await;
     }
     false

@@ -1,5 +1,16 @@
 //! What an acquire asks for. A program describes each lock with a [`Wanted`]. An
 //! [`AcquireRequest`] is the checked whole, which can be written as a request.
+//!
+//! | the program says | the request has |
+//! |---|---|
+//! | `.shared()` | `"mode":"shared"` |
+//! | `.slots(4).take(2)` | `"slots":4,"take":2` |
+//! | `.pool(2)` | `"mode":"pool","take":2` |
+//! | `.pool(1).matching("board", "rpi4")` | `"mode":"pool","take":1,"where":{"board":"rpi4"}` |
+//! | `.pool(1).among(["a"]).plus(2)` | `"mode":"pool","take":3`, and both kinds in `where` |
+//!
+//! The last line asks for two *kinds* of member: `a`, and any two others. Each kind is a
+//! [`Selector`], which also defines how kinds are written into `where`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,7 +120,8 @@ impl Wanted {
     pub fn among(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
         let members = &mut self.last_kind().members;
         members.extend(names.into_iter().map(Into::into));
-        // An empty list would allow every member; an empty name is refused.
+        // An empty list would mean "any member", the opposite of what was said. Add an empty name,
+        // for which `check_kinds` refuses the acquire.
         if members.is_empty() {
             members.push(String::new());
         }
@@ -137,6 +149,7 @@ impl Wanted {
     /// The kind to which further conditions apply. It creates the first one if there is none.
     fn last_kind(&mut self) -> &mut Selector {
         if self.kinds.is_empty() {
+            // The count is a placeholder: `selection` replaces it with that of `pool`.
             self.kinds.push(Selector::new(1));
         }
         let last = self.kinds.len() - 1;
@@ -146,15 +159,16 @@ impl Wanted {
     /// For a pool, the request's fields `take` (the count of all kinds together) and `where` (their
     /// conditions).
     pub(crate) fn selection(&self) -> Option<(u32, Labels)> {
-        let take = self.pool?;
+        let take_of_first = self.pool?;
         let mut kinds = self.kinds.clone();
         if kinds.is_empty() {
-            kinds.push(Selector::new(take));
+            kinds.push(Selector::new(take_of_first));
         }
-        kinds[0].take = take;
-        let (take, conditions) = Selector::encode(&kinds);
-        // Kinds without conditions are one kind, which a pool with a size can serve too.
-        Some((take, if kinds.iter().all(Selector::is_any) { Labels::new() } else { conditions }))
+        kinds[0].take = take_of_first;
+        let (take_in_all, conditions) = Selector::encode(&kinds);
+        // If no kind has a condition, the total says it all. A pool that has only a size, and no
+        // members, can serve such a request too.
+        Some((take_in_all, if kinds.iter().all(Selector::is_any) { Labels::new() } else { conditions }))
     }
 
     /// Checks that the conditions can be written without changing their meaning.
@@ -262,21 +276,21 @@ pub(crate) struct AcquireRequest {
 }
 
 impl AcquireRequest {
-    pub(crate) fn new(wanted: &[Wanted], wait: Wait, fence: bool) -> Result<Self, AcquireError> {
+    pub(crate) fn new(all: &[Wanted], wait: Wait, fence: bool) -> Result<Self, AcquireError> {
         let bad = |message: String, lock| AcquireError::BadRequest { message, lock };
-        if !(1..=LOCKS_PER_REQUEST_MAX).contains(&wanted.len()) {
+        if !(1..=LOCKS_PER_REQUEST_MAX).contains(&all.len()) {
             return Err(bad(
-                format!("an acquire has 1 to {LOCKS_PER_REQUEST_MAX} names; this one has {}", wanted.len()),
+                format!("an acquire has 1 to {LOCKS_PER_REQUEST_MAX} names; this one has {}", all.len()),
                 None,
             ));
         }
         let mut locks: Vec<(LockName, Wanted)> = Vec::new();
-        for wanted in wanted {
+        for wanted in all {
             let name = LockName::parse(wanted.name.as_bytes())?;
             if locks.iter().any(|(other, _)| *other == name) {
                 return Err(bad(format!("the lock {name} is named twice"), Some(name)));
             }
-            if wanted.pool.is_some() && (wanted.shared || wanted.slots.or(wanted.take).is_some()) {
+            if wanted.pool.is_some() && (wanted.shared || wanted.slots.is_some() || wanted.take.is_some()) {
                 return Err(bad(
                     "`pool` says how much to take, and does not go with `shared`, `slots` or `take`".into(),
                     Some(name),
@@ -286,7 +300,7 @@ impl AcquireRequest {
             locks.push((name, wanted.clone()));
         }
         // If no lock may be waited for, the whole acquire is a try.
-        let wait = if wanted.iter().all(|wanted| wanted.no_wait) { Wait::No } else { wait };
+        let wait = if all.iter().all(|wanted| wanted.no_wait) { Wait::No } else { wait };
         Ok(Self { locks: locks.into(), wait, fence, priority: 0, replacing: None, sequence: None, is_pipelined: false })
     }
 
@@ -316,7 +330,7 @@ impl AcquireRequest {
 
     /// Whether the request marks this lock as a resource. Older daemons refuse that field, so it is
     /// sent only where it matters: with `replace` or `sequence`.
-    fn marks(&self, wanted: &Wanted) -> bool {
+    fn is_sent_as_resource(&self, wanted: &Wanted) -> bool {
         wanted.is_resource && (self.replacing.is_some() || self.sequence.is_some())
     }
 
@@ -346,7 +360,7 @@ impl AcquireRequest {
         if has_bad_entry && self.locks.iter().any(|(_, wanted)| wanted.no_wait) {
             return Some("no_wait");
         }
-        if has_bad_entry && self.locks.iter().any(|(_, wanted)| self.marks(wanted)) {
+        if has_bad_entry && self.locks.iter().any(|(_, wanted)| self.is_sent_as_resource(wanted)) {
             return Some(if self.sequence.is_some() { "sequence" } else { "resource" });
         }
         None
@@ -361,10 +375,13 @@ impl AcquireRequest {
         self.locks.iter().map(|(name, _)| name.clone()).collect()
     }
 
-    /// The names that are resources, unless all of them are.
+    /// The names under which no runs are recorded: the resources. If all names are resources, this
+    /// is empty, so that a run still has a name to be recorded under.
     pub(crate) fn resources(&self) -> Vec<LockName> {
-        let has_own = self.locks.iter().any(|(_, wanted)| !wanted.is_resource);
-        self.locks.iter().filter(|(_, wanted)| has_own && wanted.is_resource).map(|(name, _)| name.clone()).collect()
+        if self.locks.iter().all(|(_, wanted)| wanted.is_resource) {
+            return Vec::new();
+        }
+        self.locks.iter().filter(|(_, wanted)| wanted.is_resource).map(|(name, _)| name.clone()).collect()
     }
 
     pub(crate) fn locks(&self) -> &[(LockName, Wanted)] {
@@ -379,7 +396,8 @@ impl AcquireRequest {
         self.wait != Wait::No
     }
 
-    /// The same request when this much of its wait is over. A wait stays a wait.
+    /// The same request when this much of its wait is over. At least a millisecond is left, since
+    /// zero would turn the wait into a try.
     pub(crate) fn after(&self, elapsed: Duration) -> Self {
         let Wait::Millis(limit) = self.wait else { return self.clone() };
         let left = limit.saturating_sub(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX));
@@ -401,7 +419,8 @@ impl AcquireRequest {
         }
     }
 
-    /// Appends the line of [`request`](Self::request).
+    /// Appends the line of [`request`](Self::request). The most frequent ones are written without
+    /// serde, which is faster.
     pub(crate) fn append_line(&self, id: u64, out: &mut Vec<u8>) {
         // All fields are named, so that the compiler points here when an option is added.
         let Self { locks: _, fence: _, wait, priority, replacing, sequence, is_pipelined } = self;
@@ -414,6 +433,8 @@ impl AcquireRequest {
         }
     }
 
+    /// The request as it is sent. A single lock has its fields at the top level; several are listed
+    /// in `locks`.
     pub(crate) fn request(&self) -> RequestObject<'_> {
         let request = RequestObject::new_acquire(self.fence, self.wait).queued(self.priority, self.replacing);
         let request = RequestObject { sequence: self.sequence, if_agreed: only_if_set(self.is_pipelined), ..request };
@@ -424,7 +445,8 @@ impl AcquireRequest {
             }
             several => {
                 let entries = several.iter().map(|(name, wanted)| {
-                    LockObject { resource: only_if_set(self.marks(wanted)), ..wanted.object(name) }.entry()
+                    LockObject { resource: only_if_set(self.is_sent_as_resource(wanted)), ..wanted.object(name) }
+                        .entry()
                 });
                 RequestObject { locks: Some(entries.collect()), ..request }
             }
