@@ -1,5 +1,5 @@
-//! The task that drives a connection: bytes between the socket and the session, and the session's
-//! clock.
+//! The task that drives a connection. It sends the session's requests, hands it the daemon's
+//! messages, and wakes it when a heartbeat or a deadline is due. Each connection has one.
 
 pub(crate) mod plain;
 pub(crate) mod shared;
@@ -7,7 +7,6 @@ pub(crate) mod stops;
 
 use std::future::poll_fn;
 use std::mem;
-use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -57,37 +56,45 @@ async fn close_after_stop_time(shared: &Arc<Shared>, alarm: &mut Alarm) {
     }
 }
 
+/// What the driver does next.
+enum Next {
+    /// The session has ended.
+    Stop,
+    /// Sleep until the socket is ready or the session changes, but at most until this time.
+    SleepUntil(Option<BootTime>),
+}
+
 /// Exchanges bytes until the session ends, and sleeps in between until the socket is ready, the
 /// session has changed, or the alarm fires.
 ///
-/// It polls by hand to keep its futures from one request to the next, since registering a waker
-/// takes locks. The inner future ends only when the alarm has to be set again.
+/// The loop makes one round for each setting of the alarm. Within a round, every wake-up runs the
+/// closure again. Unlike a loop around `select!`, this keeps the futures from one request to the
+/// next, which matters because registering a waker takes locks.
 async fn run(shared: &Arc<Shared>, alarm: &mut Alarm) -> Result<(), DisconnectedError> {
     let mut buffers = Buffers::default();
     let mut woken = pin!(shared.wake.notified());
     let mut alarm_at = None;
     loop {
         let mut fired = pin!(alarm.wait_until(alarm_at));
-        let new_alarm = poll_fn(|context| {
-            // This comes first, so that no later change of the session is missed.
+        let round = poll_fn(|context| -> Poll<Result<Next, DisconnectedError>> {
+            // Register for the session's next change before reading it, so that none is missed.
             while woken.as_mut().poll(context).is_ready() {
                 woken.set(shared.wake.notified());
             }
-            let next = match exchange(shared, &mut buffers, context)? {
-                ControlFlow::Continue(next) => next,
-                ended => return Poll::Ready(Ok(ended)),
+            let Next::SleepUntil(due) = exchange(shared, &mut buffers, context)? else {
+                return Poll::Ready(Ok(Next::Stop));
             };
             // Set the alarm again only if it has to ring earlier. Each request postpones the next
             // tick, and an alarm that rings too early does no harm.
-            if next.is_some_and(|next| alarm_at.is_none_or(|at| next < at)) {
-                return Poll::Ready(Ok(ControlFlow::Continue(next)));
+            if due.is_some_and(|due| alarm_at.is_none_or(|at| due < at)) {
+                return Poll::Ready(Ok(Next::SleepUntil(due)));
             }
             ready!(fired.as_mut().poll(context))?;
             // The alarm has rung. Start over without one; the next exchange says when to wake.
-            Poll::Ready(Ok::<_, DisconnectedError>(ControlFlow::Continue(None)))
+            Poll::Ready(Ok(Next::SleepUntil(None)))
         });
-        let ControlFlow::Continue(next) = new_alarm.await? else { return Ok(()) };
-        alarm_at = next;
+        let Next::SleepUntil(due) = round.await? else { return Ok(()) };
+        alarm_at = due;
     }
 }
 
@@ -98,20 +105,20 @@ struct Buffers {
     messages: Vec<Vec<u8>>,
 }
 
-/// Moves bytes in both directions until the link would block, and returns the time of the next tick
-/// or timer. Breaks if the session has ended.
+/// Moves bytes in both directions until the link would block, or the session has ended. On the way,
+/// it sends the heartbeat and fires the timers that are due.
 fn exchange(
     shared: &Arc<Shared>,
     Buffers { requests, messages }: &mut Buffers,
     context: &mut Context<'_>,
-) -> Result<ControlFlow<(), Option<BootTime>>, DisconnectedError> {
+) -> Result<Next, DisconnectedError> {
     loop {
         let times = shared.with(|session, now| {
             session.tick(now);
             mem::swap(requests, &mut session.outbox);
             if session.ended().is_some() { None } else { Some((now, session.next_tick())) }
         });
-        let Some((now, next_tick)) = times else { return Ok(ControlFlow::Break(())) };
+        let Some((now, next_tick)) = times else { return Ok(Next::Stop) };
         let next_timer = shared.fire_timers(now);
         let polled = shared.with_link(|link| {
             link.push(requests)?;
@@ -121,10 +128,12 @@ fn exchange(
         for message in messages.drain(..) {
             shared.with(|session, now| session.receive(now, &message));
         }
-        match polled.ok_or(DisconnectedError::Dropped)?? {
+        // `with_link` returns `None` if the client has closed the connection meanwhile.
+        let polled = polled.ok_or(DisconnectedError::Dropped)?;
+        match polled? {
             Poll::Ready(LinkState::Open) => {}
             Poll::Ready(LinkState::Closed) => return Err(DisconnectedError::Closed),
-            Poll::Pending => return Ok(ControlFlow::Continue(next_tick.into_iter().chain(next_timer).min())),
+            Poll::Pending => return Ok(Next::SleepUntil(next_tick.into_iter().chain(next_timer).min())),
         }
     }
 }

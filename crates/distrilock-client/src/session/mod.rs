@@ -5,6 +5,20 @@
 //! The deadline (docs/internals/decisions/0013): the daemon gives a silent client up, and grants
 //! its locks to others. So the client counts from when the last answered request was *sent*, since
 //! the daemon cannot have received it earlier, and stops before the daemon gives it up.
+//!
+//! A grant is lost for one of five causes. Each also sets `stop_by`, the time by which the work has
+//! to have stopped. `stop_within` is how long the program needs for that.
+//!
+//! | cause | found in | `stop_by` at the latest |
+//! |---|---|---|
+//! | no reply comes before the deadline | `check` | the deadline + `stop_within` |
+//! | the connection ends, or the program says bye | `end`, `bye` | now + `stop_within` |
+//! | the storage's own deadline (on NFS) passes | `expire_grants` | that deadline + `stop_within` |
+//! | the daemon says that one lock is lost | `receive.rs` | now + `stop_within` |
+//! | the daemon revokes the session (a kick, its shutdown) | `receive.rs` | see `Revocation` |
+//!
+//! This file has what the program and the clock do to a session, and `receive.rs` what the daemon's
+//! messages do.
 
 mod held;
 mod receive;
@@ -86,7 +100,7 @@ enum RequestKind {
         asked: AcquireRequest,
         to: GrantSender,
     },
-    /// A heartbeat between a grant and its delivery: see `granted`.
+    /// A heartbeat that renews the storage's deadline of a grant, before the program gets it.
     Confirm {
         key: u64,
         locks: Vec<HeldLock>,
@@ -120,7 +134,8 @@ enum NameState {
     Leaving,
 }
 
-/// Whether the daemon keeps this session's locks closed after its connection has broken.
+/// Whether the session has a lock delay. If its connection breaks, the daemon then grants its locks
+/// to nobody else until the program has had time to stop.
 #[derive(Debug)]
 enum LockDelay {
     /// The daemon has no lock delay, the program wants none, or nothing was acquired yet.
@@ -131,6 +146,10 @@ enum LockDelay {
 
 /// What the event `revoke` has said: the daemon takes all locks away after some time. The client
 /// does not know how long the event was under way, so it keeps two estimates of that moment.
+///
+/// For example, the last answered request was sent at second 100, and at 103 an event comes that
+/// allows 8 s. The daemon sent it between 100 and 103. So `stop_by_min` is 108, and `stop_by` and
+/// `promised_until` are 111. For a program that stops within 2 s, both estimates are 105.
 #[derive(Debug)]
 struct Revocation {
     lost: LostError,
@@ -175,7 +194,7 @@ pub(crate) struct ClientSession {
     replies: u64,
     /// Whether bye has been sent. The daemon releases what it grants after that.
     has_sent_bye: bool,
-    /// Why everything that is granted counts as lost, if somebody ends the session.
+    /// Set once the event `revoke` has come. Every grant then counts as lost, even a later one.
     revoked: Option<Revocation>,
     lock_delay: LockDelay,
     /// The request for a lock delay. It goes out with the next acquire: most connections that only
@@ -374,7 +393,8 @@ impl ClientSession {
             match held.until() {
                 Some(until) if now >= until => held.lose(LostError::Unproven, until + self.timing.stop_within()),
                 Some(until) if !held.is_lost() => {
-                    self.next_expiry = Some(self.next_expiry.map_or(until, |due| due.min(until)))
+                    let earliest = self.next_expiry.map_or(until, |due| due.min(until));
+                    self.next_expiry = Some(earliest);
                 }
                 _ => {}
             }
@@ -421,12 +441,28 @@ impl ClientSession {
             return;
         }
         self.ended = Some(why.clone());
-        let stop_by = self.stop_by_after_end();
+        self.lose_all_grants(why);
+        self.fail_pending(why);
+        self.names.clear();
+        self.outbox.clear();
+        self.effects.extend([Effect::Freed, Effect::Changed]);
+    }
+
+    /// Marks every grant as lost, because the connection has ended.
+    fn lose_all_grants(&self, why: &DisconnectedError) {
+        let session_stop_by = self.stop_by_after_end();
         for held in self.held.values() {
-            // The storage may give the lock away even sooner.
-            let unproven = held.until().map(|until| until + self.stop_within());
-            held.lose(LostError::Disconnected(why.clone()), unproven.map_or(stop_by, |time| time.min(stop_by)));
+            let stop_by = match held.until() {
+                // The storage may give the lock away even sooner than the daemon.
+                Some(until) => session_stop_by.min(until + self.stop_within()),
+                None => session_stop_by,
+            };
+            held.lose(LostError::Disconnected(why.clone()), stop_by);
         }
+    }
+
+    /// Answers all pending requests, because the connection has ended.
+    fn fail_pending(&mut self, why: &DisconnectedError) {
         let revoked = self.revoked.as_ref().map(|revoked| revoked.lost.clone());
         for (_, Pending { kind, .. }) in std::mem::take(&mut self.pending) {
             match kind {
@@ -455,28 +491,27 @@ impl ClientSession {
                 RequestKind::Release { to: None, .. } => {}
             }
         }
-        self.names.clear();
-        self.outbox.clear();
-        self.effects.extend([Effect::Freed, Effect::Changed]);
     }
 
     /// When the work has to have stopped if the connection ends at this moment.
     fn stop_by_after_end(&self) -> BootTime {
         let stop_by = self.stop_by_now();
         let Some(revoked) = &self.revoked else { return stop_by };
-        // The daemon closes the connection of a revoked session when its time is over, so an end
-        // may mean just that, and the earliest estimate applies. But an end before even that
-        // estimate has another cause. With a lock delay, the locks then stay closed, and the later
-        // estimate is safe.
-        let is_covered = matches!(self.lock_delay, LockDelay::Requested) && self.now < revoked.stop_by_min;
-        if is_covered { stop_by.min(revoked.stop_by) } else { stop_by.min(revoked.stop_by_min) }
+        if matches!(self.lock_delay, LockDelay::Requested) && self.now < revoked.stop_by_min {
+            // The revocation's time cannot be over yet, so the connection has ended for another
+            // cause. The lock delay keeps others out, and the later estimate is safe.
+            return stop_by.min(revoked.stop_by);
+        }
+        // The daemon may have closed the connection because the revocation's time is over, or no
+        // lock delay protects the work. Only the earlier estimate is safe.
+        stop_by.min(revoked.stop_by_min)
     }
 
     fn not_granted(&mut self, to: GrantSender, why: &DisconnectedError) {
         self.effects.push(Effect::NotGranted { to, error: AcquireError::Disconnected(why.clone()) });
     }
 
-    /// Asks to watch the locks. The program watches them until it drops the share that it gets.
+    /// Asks to watch the locks. The program watches them until it drops the returned `Arc`.
     pub(crate) fn start_watch(&mut self, now: BootTime, op: &Op) -> (Arc<()>, oneshot::Receiver<ReplyResult>) {
         let (to, answer) = oneshot::channel();
         match self.unusable() {
@@ -546,10 +581,11 @@ impl ClientSession {
             return Err(StartError::Refused(slow.into()));
         }
         let names = asked.names();
-        let taken = |name: &&LockName| self.names.get(*name) == Some(&NameState::Taken) && !self.is_unwanted(name);
-        if let Some(lock) = names.iter().find(taken) {
+        let is_in_use = |name: &&LockName| self.names.get(*name) == Some(&NameState::Taken) && !self.is_unwanted(name);
+        if let Some(lock) = names.iter().find(is_in_use) {
             return Err(StartError::Refused(AcquireError::AlreadyHeld { lock: lock.clone() }));
         }
+        // Any name that the session still knows is on its way out.
         if names.iter().any(|name| self.names.contains_key(name)) {
             return Err(StartError::Leaving);
         }
@@ -592,13 +628,13 @@ impl ClientSession {
         let Some(held) = self.held.get(&key) else { return };
         let standing = held.standing.borrow().clone();
         let names = held.names.clone();
-        if let Standing::Lost(lost) = standing {
-            // No reply of the daemon can undo the loss, so the caller learns of it at once.
-            if let Some(to) = to {
-                self.reply_to(to, Err(RequestError::Lost(lost)));
-            }
-            to = None;
+        // No reply of the daemon can undo a loss, so the caller learns of it at once.
+        if let Standing::Lost(lost) = standing
+            && let Some(to) = to.take()
+        {
+            self.reply_to(to, Err(RequestError::Lost(lost)));
         }
+        // Even a lost grant is released, since the daemon may still keep some of its names.
         if self.ended.is_none() && !names.is_empty() {
             self.send_release(now, &names, to);
         } else if let Some(to) = to {

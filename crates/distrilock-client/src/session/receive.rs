@@ -1,4 +1,11 @@
-//! Messages of the daemon, and what they mean for the session.
+//! Applies the daemon's messages to a [`ClientSession`]. The driver calls `receive` for each one.
+//!
+//! | the message has | it is | handled by |
+//! |---|---|---|
+//! | `event` | news that nobody asked for, such as a lost lock | `event` |
+//! | `id` and `ok` | the reply to a pending request | `reply` |
+//! | only `"ok":false` | the reason why the daemon closes the connection | `end` |
+//! | anything else | not of the protocol | `garbage` |
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -37,6 +44,7 @@ impl ClientSession {
 
     fn parse_and_handle(&mut self, now: BootTime, text: &[u8]) -> Result<(), serde_json::Error> {
         let refusal = || serde_json::from_slice::<Refusal<'_>>(text).map(Refused::from);
+        // The most frequent reply is recognized without serde.
         let head = match plain::read_reply(text) {
             Some((id, _)) => Head { event: None, id: Some(Id::Number(id)), ok: Some(true), valid_ms: None },
             None => serde_json::from_slice(text)?,
@@ -79,8 +87,8 @@ impl ClientSession {
                 };
                 self.revoke(now, revoked, after);
             }
-            // This is for clients that do not know `revoke`. The daemon keeps the lock until it is
-            // released.
+            // After `revoke`, the daemon also sends `lost`, for clients that know only that.
+            // It keeps the lock until it is released, so the session must not forget the name.
             Event::Lost { .. } if self.revoked.is_some() => {}
             event => self.event_of_lock(now, &event),
         }
@@ -90,15 +98,16 @@ impl ClientSession {
     fn revoke(&mut self, now: BootTime, lost: LostError, after: Duration) {
         let stop_by = self.stop_by_now().min(now + after);
         self.held.values().for_each(|held| held.lose(lost.clone(), stop_by));
-        let before = self.revoked.take();
+        let previous = self.revoked.take();
         // Answer the first `revoke`. Without `stopping`, the daemon has to assume that the event
         // has not arrived, and keeps the locks closed for longer.
-        if before.is_none() && matches!(self.lock_delay, LockDelay::Requested) && !self.has_sent_bye {
+        if previous.is_none() && matches!(self.lock_delay, LockDelay::Requested) && !self.has_sent_bye {
             self.send(now, &RequestObject::from(&Op::Stopping), RequestKind::Notice);
         }
         // The daemon counts `after` from when it sent the event, which was later than
         // `confirmed_at`. A repeated `revoke` can only make this estimate earlier.
-        let stop_by_min = before.map_or(stop_by, |before| before.stop_by_min).min(self.confirmed_at + after);
+        let estimate_so_far = previous.map_or(stop_by, |previous| previous.stop_by_min);
+        let stop_by_min = estimate_so_far.min(self.confirmed_at + after);
         self.revoked = Some(Revocation { lost, stop_by, stop_by_min, promised_until: now + after });
     }
 
@@ -118,6 +127,8 @@ impl ClientSession {
         }
     }
 
+    /// Applies an event about one lock to the grant that has it: `lost`, `suspect` (the daemon
+    /// cannot reach the storage) or `held` (it can again). Other events are ignored.
     fn event_of_lock(&mut self, now: BootTime, event: &Event<'_>) {
         let (Event::Lost { lock, .. } | Event::Suspect { lock, .. } | Event::Held { lock }) = event else { return };
         let Ok(lock) = LockName::parse(lock.as_bytes()) else { return };
@@ -146,6 +157,8 @@ impl ClientSession {
         self.expire_grants(now);
     }
 
+    /// Handles the reply to a request. `valid_ms`, which comes only from a daemon on a file server,
+    /// says for how long the storage is certain to keep the session's locks.
     fn reply(&mut self, now: BootTime, pending: Pending, body: ReplyBody<'_>, valid_ms: Option<u64>) {
         let Pending { sent, kind } = pending;
         // The daemon cannot have heard from this client before the request was sent, so the
@@ -165,7 +178,7 @@ impl ClientSession {
                 {
                     self.welcomed(sent, &hello);
                 }
-                self.reply_to(to, body.map(<[u8]>::to_vec).map_err(RequestError::from));
+                self.reply_to(to, result_of(body));
             }
             // `timing` was pipelined, and the hello has since shown that there is no lock delay.
             RequestKind::Timing if matches!(self.lock_delay, LockDelay::Off) => {}
@@ -182,19 +195,7 @@ impl ClientSession {
                 self.effects.push(Effect::Granted { to, key, locks });
             }
             RequestKind::Verify { key, to } => self.verified(key, body, to),
-            RequestKind::Release { names, to } => {
-                if body.is_err() && names.len() > 1 {
-                    // One of them was lost meanwhile, so the daemon has released none. Release them
-                    // one by one.
-                    names.iter().for_each(|name| self.send_release(now, slice::from_ref(name), None));
-                } else {
-                    self.free(&names);
-                }
-                let reply = body.map(<[u8]>::to_vec).map_err(|refused| refused_release(&names, refused));
-                if let Some(to) = to {
-                    self.reply_to(to, reply);
-                }
-            }
+            RequestKind::Release { names, to } => self.released(now, &names, body, to),
             RequestKind::Bye { to } => {
                 self.reply_to(to, Ok(Vec::new()));
                 self.end(&DisconnectedError::Bye);
@@ -204,9 +205,9 @@ impl ClientSession {
                     // The daemon starts over. What came before this was for an earlier watch.
                     self.watched = Watched::default();
                 }
-                self.reply_to(to, body.map(<[u8]>::to_vec).map_err(RequestError::from));
+                self.reply_to(to, result_of(body));
             }
-            RequestKind::Ask { to } => self.reply_to(to, body.map(<[u8]>::to_vec).map_err(RequestError::from)),
+            RequestKind::Ask { to } => self.reply_to(to, result_of(body)),
         }
     }
 
@@ -230,6 +231,28 @@ impl ClientSession {
         self.schedule_ping(now);
     }
 
+    /// Handles the reply to the release of `names`.
+    fn released(
+        &mut self,
+        now: BootTime,
+        names: &[LockName],
+        body: ReplyBody<'_>,
+        to: Option<oneshot::Sender<ReplyResult>>,
+    ) {
+        if body.is_err() && names.len() > 1 {
+            // One of them was lost meanwhile, so the daemon has released none. Release them one by
+            // one.
+            names.iter().for_each(|name| self.send_release(now, slice::from_ref(name), None));
+        } else {
+            self.free(names);
+        }
+        let reply = body.map(<[u8]>::to_vec).map_err(|refused| refused_release(names, refused));
+        if let Some(to) = to {
+            self.reply_to(to, reply);
+        }
+    }
+
+    /// Lets the program request these names again.
     fn free(&mut self, names: &[LockName]) {
         for name in names {
             self.names.remove(name);
@@ -239,11 +262,6 @@ impl ClientSession {
 
     /// Handles the reply that grants an acquire. From here on the locks count as held, even before
     /// the program has them.
-    ///
-    /// On a file server, `valid_until` says how long they are certain, counted from when the
-    /// request was `sent`. After a long wait, that time may be over already. So the grant of a
-    /// request that could wait is delivered only after one more heartbeat (`Confirm`), which brings
-    /// a fresh time.
     fn granted(
         &mut self,
         now: BootTime,
@@ -254,6 +272,7 @@ impl ClientSession {
         text: &[u8],
     ) {
         let locks = match grant::read(text, asked) {
+            // The grant has crossed the `bye`, on which the daemon releases it.
             Ok(_) if self.has_sent_bye => {
                 let error = AcquireError::Disconnected(DisconnectedError::Bye);
                 return self.effects.push(Effect::NotGranted { to, error });
@@ -267,15 +286,8 @@ impl ClientSession {
         };
         self.last_id += 1;
         let key = self.last_id;
-        let mut needs_confirmation = false;
-        if let Some(until) = valid_until
-            && asked.waits()
-        {
-            // A pipelined acquire is meant to take one round trip. It needs no second one while
-            // three quarters of its time are left.
-            let is_fresh = now.saturating_since(sent) < until.saturating_since(sent) / 4;
-            needs_confirmation = !(asked.is_pipelined && is_fresh);
-        }
+        let needs_confirmation = must_confirm(asked, sent, now, valid_until);
+        // The storage's deadline of an unconfirmed grant is unknown until the heartbeat's reply.
         let proven_until = if needs_confirmation { None } else { valid_until };
         let names = asked.names();
         // A grant can cross a `revoke`. It is then lost from the start, like the session's other
@@ -294,6 +306,7 @@ impl ClientSession {
         self.check(now);
     }
 
+    /// Handles the reply to `verify` for one lock of the grant `key`.
     fn verified(&mut self, key: u64, body: ReplyBody<'_>, to: oneshot::Sender<ReplyResult>) {
         let Err(refused) = body else { return self.reply_to(to, Ok(Vec::new())) };
         let held = match self.held.get(&key) {
@@ -310,8 +323,31 @@ impl ClientSession {
     }
 }
 
-/// Makes sure that the message of a `deadlock` with `"job":true` says so, since the public error
-/// has no field for that.
+/// A reply as the caller gets it.
+fn result_of(body: ReplyBody<'_>) -> ReplyResult {
+    body.map(<[u8]>::to_vec).map_err(RequestError::from)
+}
+
+/// Whether the program gets a grant only after one more heartbeat ([`RequestKind::Confirm`]).
+///
+/// On a file server, `valid_until` says how long the locks are certain, counted from when the
+/// request was `sent`. After a long wait, that time may be over already. The heartbeat brings a
+/// fresh one.
+fn must_confirm(asked: &AcquireRequest, sent: BootTime, now: BootTime, valid_until: Option<BootTime>) -> bool {
+    let Some(until) = valid_until else { return false };
+    if !asked.waits() {
+        return false;
+    }
+    if !asked.is_pipelined {
+        return true;
+    }
+    // A pipelined acquire is meant to take one round trip. It needs a second one only once a
+    // quarter of its time is used up.
+    now.saturating_since(sent) >= until.saturating_since(sent) / 4
+}
+
+/// A refusal `deadlock` has `"job":true` if a `distrilock run` around this program is in the cycle.
+/// The public error has no field for that, so this makes sure that its message says so.
 fn with_job_cause(mut refused: Refused, text: &[u8]) -> Refused {
     let has_flag = || serde_json::from_slice::<serde_json::Value>(text).is_ok_and(|reply| reply["job"] == true);
     if refused.word == ErrorWord::Deadlock && !is_about_job(&refused.message) && has_flag() {
@@ -320,8 +356,8 @@ fn with_job_cause(mut refused: Refused, text: &[u8]) -> Refused {
     refused
 }
 
-/// A loss that a refusal reports. Its message begins with the words that [`LostError`] puts before
-/// the reason.
+/// Turns the message of a refusal into a loss. It drops a leading "the lock NAME is lost: ", since
+/// [`LostError`] prints those words itself.
 fn told(lock: LockName, message: String) -> LostError {
     let reason = message.strip_prefix(&format!("the lock {lock} is lost: ")).map(str::to_owned);
     LostError::Told { lock, reason: reason.unwrap_or(message) }
