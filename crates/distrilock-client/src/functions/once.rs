@@ -1,13 +1,11 @@
-//! One run of a scheduled job. The daemon decides whether it is due, so this has no calendar.
+//! [`Builder::once`]: one run of a scheduled job. The daemon decides whether the job is due, so
+//! this file has no calendar. It asks through the op `once`, which has four steps:
 //!
-//! ```text
-//! try ──granted─────────────────────> check ──due──> begin ──> the work ──> end
-//!  └─busy─> look ──due──> wait, and look ─┘ └──> skipped
-//!            └──not due──> skipped <──┘
-//! ```
-//!
-//! `check`, `look`, `begin` and `end` are steps of the op `once`. `look` is a precheck without the
-//! locks.
+//! 1. Try the locks. If they are busy, wait for them, and now and then send `look`, a precheck that
+//!    needs no locks. If it finds that the job is not due, skip the run.
+//! 2. With the locks, send `check`. If the job is not due, release them and skip the run.
+//! 3. Send `begin`, which records the start, and do the work.
+//! 4. Send `end`, which records the result, and release the locks.
 //!
 //! A busy lock is no reason to skip: its holder may be another job, or may fail to record its run.
 
@@ -16,6 +14,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::scheduled_job::{ScheduledJob, millis};
 use super::warn;
+use crate::acquire::Acquire;
 use crate::acquire::held::Held;
 use crate::client::Client;
 use crate::connect::Builder;
@@ -112,7 +111,7 @@ impl Builder {
     }
 }
 
-/// One attempt to run a job, which takes the steps of the diagram above.
+/// One attempt to run a job, which takes the steps listed above.
 pub(crate) struct ScheduledRun {
     names: Vec<LockName>,
     description: OnceRun,
@@ -196,16 +195,25 @@ impl ScheduledRun {
         let limit = match self.wait {
             Some(Duration::ZERO) => return Err(busy),
             Some(limit) => limit,
+            // To join is to wait for the run that is under way, however long it takes.
             None if self.description.join => Duration::MAX,
             // Do not wait for a paused job: its runs would pile up, and one of them would start
             // when the pause ends.
             None if busy.is_paused() => return Err(busy),
             None => suggested,
         };
-        // Wait with a single request, which keeps its position in the queue, and precheck now and
-        // then. The precheck is outside `select!` so that it is never dropped half-way: the daemon
-        // takes one step at a time.
-        let mut acquiring = pin!(request.wait_at_most(limit).acquire());
+        self.wait_while_due(client, request.wait_at_most(limit), wait_began).await
+    }
+
+    /// Waits for the locks with a single request, which keeps its position in the queue. Returns
+    /// `None` as soon as a precheck finds that the run is no longer due.
+    async fn wait_while_due(
+        &self,
+        client: &Client,
+        request: Acquire,
+        wait_began: BootTime,
+    ) -> Result<Option<Held>, AcquireError> {
+        let mut acquiring = pin!(request.acquire());
         let mut pause = PAUSE_MIN;
         let acquired = loop {
             tokio::select! {
@@ -213,6 +221,8 @@ impl ScheduledRun {
                 acquired = &mut acquiring => break acquired,
                 () = client.handle.shared.sleep(pause) => {}
             }
+            // This is outside `select!` so that it is never dropped half-way: the daemon takes one
+            // step at a time.
             if let Precheck::Skipped = self.precheck(client, wait_began).await {
                 return Ok(None);
             }

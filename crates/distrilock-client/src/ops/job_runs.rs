@@ -1,4 +1,8 @@
 //! [`JobRuns`]: reads and records the runs of one job, apart from other jobs that share a name.
+//!
+//! The daemon keeps the record of a job's last run, its *stamp*, under each of the job's names. So
+//! each call here sends one request for each name, and combines the replies. If a daemon is too old
+//! for a request, the call falls back to a simpler one.
 
 use std::time::Duration;
 
@@ -108,16 +112,16 @@ impl JobRuns {
     /// # Errors
     /// If the daemon refuses, or the connection has ended.
     pub async fn peek(&self) -> Result<JobState, RequestError> {
-        let mut all = Vec::new();
+        let mut stamps = Vec::new();
         for lock in &self.names {
-            all.push(match self.ask(&Op::PeekStamp { lock: lock.clone(), names: self.names.clone() }).await {
+            stamps.push(match self.ask(&Op::PeekStamp { lock: lock.clone(), names: self.names.clone() }).await {
                 Err(error) if is_too_new(&error) => self.peek_at_older_daemon(lock).await?,
                 peeked => peeked?,
             });
         }
         // The most recent end under any of the names.
-        let ended = all.iter().filter_map(|one| Some((Duration::from_millis(one.ended_ms?), one.status?))).min();
-        Ok(JobState { last_run: oldest(&all), is_running: all.iter().all(|one| one.running), ended })
+        let ended = stamps.iter().filter_map(|one| Some((Duration::from_millis(one.ended_ms?), one.status?))).min();
+        Ok(JobState { last_run: oldest(&stamps), is_running: stamps.iter().all(|one| one.running), ended })
     }
 
     /// Works out the stamp of a name from a list of locks. Daemons up to 0.3 cannot peek at a
@@ -150,14 +154,14 @@ impl JobRuns {
     /// Reads the job's stamp (the record of its last run) under each name, or writes `run` to it.
     /// An older daemon has only one stamp for a name, whatever the job.
     async fn stamp(&self, run: Option<Run>) -> Result<Vec<PeekedStamp>, RequestError> {
-        let mut all = Vec::new();
+        let mut stamps = Vec::new();
         for lock in &self.names {
-            all.push(match self.ask(&Op::StampOfJob { lock: lock.clone(), names: self.names.clone(), run }).await {
+            stamps.push(match self.ask(&Op::StampOfJob { lock: lock.clone(), names: self.names.clone(), run }).await {
                 Err(error) if is_too_new(&error) => self.ask(&Op::Stamp { lock: lock.clone(), run }).await?,
                 stamped => stamped?,
             });
         }
-        Ok(all)
+        Ok(stamps)
     }
 
     async fn ask(&self, op: &Op) -> Result<PeekedStamp, RequestError> {
@@ -167,8 +171,8 @@ impl JobRuns {
 
 /// The age of the job's last run, given its stamps; `None` if any name has none. A run is recorded
 /// under every name of its job, so the oldest stamp counts: a younger one is another job's.
-fn oldest(all: &[PeekedStamp]) -> Option<Duration> {
-    let ages: Option<Vec<u64>> = all.iter().map(|one| one.age_ms).collect();
+fn oldest(stamps: &[PeekedStamp]) -> Option<Duration> {
+    let ages: Option<Vec<u64>> = stamps.iter().map(|one| one.age_ms).collect();
     ages?.into_iter().max().map(Duration::from_millis)
 }
 

@@ -1,9 +1,14 @@
-//! Lists of locks: their pages, and what is missing from them.
+//! The calls of [`Client`] that list locks, or look one up. All use the op `list`.
 //!
-//! A daemon lists its locks in pages, in the order of their names; a request says after which name
-//! to go on. To begin at a given name, a request therefore names its
-//! [predecessor](LockName::predecessor). An older daemon refuses an option that it does not know as
-//! `bad_request`, and most calls then fall back to a simpler request.
+//! - **Pages.** A daemon lists its locks in pages, in the order of their names; a request says
+//!   after which name to go on. To begin at a given name, a request therefore names its
+//!   [predecessor](LockName::predecessor).
+//! - **Gaps.** A daemon knows the locks of other daemons only from what they publish in the lock
+//!   directory. A page says if that could not be read (`incomplete`), or has only some of their
+//!   locks (`unlisted`). The call then fails with [`RequestError::IncompleteList`], which has the
+//!   locks that are known.
+//! - **Older daemons.** They refuse an option that they do not know as `bad_request`, and most
+//!   calls then fall back to a simpler request.
 
 use crate::client::Client;
 use crate::error::RequestError;
@@ -41,7 +46,7 @@ impl ListScope {
 }
 
 /// Why locks may be missing from a page.
-fn missing(page: &Listing) -> Option<String> {
+fn gap_in(page: &Listing) -> Option<String> {
     if page.incomplete.is_some() {
         return page.incomplete.clone();
     }
@@ -52,8 +57,8 @@ fn missing(page: &Listing) -> Option<String> {
 }
 
 /// The locks, unless there is a reason why some may be missing.
-fn complete(locks: Locks, missing: Option<String>) -> Result<Locks, RequestError> {
-    match missing {
+fn fail_if_gap(locks: Locks, gap: Option<String>) -> Result<Locks, RequestError> {
+    match gap {
         None => Ok(locks),
         Some(why) => Err(RequestError::IncompleteList { locks, why }),
     }
@@ -205,8 +210,8 @@ impl Client {
         let name = LockName::parse(name.as_bytes())?;
         let mut page = self.list_page(name.predecessor(), true).await?;
         page.locks.retain(|lock| lock.lock == name.as_str());
-        let why = self.missing_of(&name, &page).await;
-        Ok(complete(page.locks, why)?.pop())
+        let why = self.gap_for_name(&name, &page).await;
+        Ok(fail_if_gap(page.locks, why)?.pop())
     }
 
     /// The first locks whose names begin like this, at most a page of them: as a person looks for
@@ -278,10 +283,10 @@ impl Client {
                 }
                 page => page?,
             };
-            why = why.or(self.missing_of(name, &page).await);
+            why = why.or(self.gap_for_name(name, &page).await);
             locks.extend(page.locks);
         }
-        complete(locks, why)
+        fail_if_gap(locks, why)
     }
 
     /// Lists all locks, and keeps those with these names.
@@ -291,19 +296,22 @@ impl Client {
             listed => (listed?, None),
         };
         locks.retain(|lock| names.iter().any(|name| name.as_str() == lock.lock));
-        complete(locks, why)
+        fail_if_gap(locks, why)
     }
 
     /// Why holders of `name` may be missing from a page about it, or `None` if none can be.
-    ///
-    /// Other daemons may have more locks than they show. That hides no holder of this lock if its
-    /// exclusive holder is on the page, or if a peek finds it free.
-    async fn missing_of(&self, name: &LockName, page: &Listing) -> Option<String> {
-        let why = missing(page)?;
-        let has_sole_holder = page.locks.iter().flat_map(|lock| &lock.holders).any(|it| it.mode == ModeWord::Exclusive);
-        let is_whole = page.incomplete.is_none()
-            && (has_sole_holder || self.peek(name.as_str()).await.is_ok_and(|peeked| !peeked.locked));
-        if is_whole { None } else { Some(why) }
+    async fn gap_for_name(&self, name: &LockName, page: &Listing) -> Option<String> {
+        let why = gap_in(page)?;
+        if page.incomplete.is_some() {
+            return Some(why);
+        }
+        // The only gap is that other daemons have more locks than they show. That hides no holder
+        // of this lock if its exclusive holder is on the page, or if a peek finds it free.
+        if page.locks.iter().flat_map(|lock| &lock.holders).any(|holder| holder.mode == ModeWord::Exclusive) {
+            return None;
+        }
+        let is_free = self.peek(name.as_str()).await.is_ok_and(|peeked| !peeked.locked);
+        if is_free { None } else { Some(why) }
     }
 
     /// A page with only this name and its runs, or an empty one. Daemons up to 0.3 cannot be asked
@@ -330,7 +338,7 @@ impl Client {
         if patterns.len() <= LIST_PATTERNS_MAX && patterns.iter().all(|it| it.len() <= LIST_PATTERN_BYTES_MAX) {
             let runs_of = || Some(patterns.iter().map(|pattern| Text::from(*pattern)).collect());
             let request = || RequestObject { all: Some(true), runs_of: runs_of(), ..RequestObject::new("list") };
-            match self.list_pages(request, missing).await {
+            match self.list_pages(request, gap_in).await {
                 // The daemon is of 0.5 or earlier, or cannot read the runs. Fall back to the whole
                 // list, which copes with both.
                 Err(RequestError::Refused { word: ErrorWord::BadRequest | ErrorWord::Storage, .. }) => {}
@@ -356,15 +364,15 @@ impl Client {
     }
 
     pub(super) async fn list_in(&self, scope: ListScope) -> Result<Locks, RequestError> {
-        self.list_pages(|| scope.request(), missing).await
+        self.list_pages(|| scope.request(), gap_in).await
     }
 
-    /// Collects all pages of a list, given the request for its `first` one. `missing` says why a
+    /// Collects all pages of a list, given the request for its `first` one. `find_gap` says why a
     /// page may lack something.
     async fn list_pages<'a>(
         &self,
         first: impl Fn() -> RequestObject<'a>,
-        missing: fn(&Listing) -> Option<String>,
+        find_gap: fn(&Listing) -> Option<String>,
     ) -> Result<Locks, RequestError> {
         let mut locks: Locks = Vec::new();
         let mut bytes = 0;
@@ -373,22 +381,30 @@ impl Client {
             let after = locks.last().map(|last| last.lock.as_str());
             let request = RequestObject { after: after.map(Text::from), ..first() };
             let page: Listing = self.ask(&request).await?;
-            // With a page that makes no progress, this would never end.
-            let names = after.into_iter().chain(page.locks.iter().map(|lock| lock.lock.as_str()));
-            if !names.is_sorted_by(|before, name| before < name) || page.more && page.locks.is_empty() {
+            if !makes_progress(&page, after) {
                 return Err(self.garbage("a page of the list of locks that does not continue the page before".into()));
             }
             bytes += page.locks.iter().map(|lock| lock.bytes()).sum::<usize>();
-            why = why.or_else(|| missing(&page));
+            why = why.or_else(|| find_gap(&page));
             locks.extend(page.locks);
             if !page.more {
-                return complete(locks, why);
+                return fail_if_gap(locks, why);
             }
             if bytes > LIST_BYTES_MAX {
                 return Err(RequestError::EndlessList { locks: locks.len() });
             }
         }
     }
+}
+
+/// Whether a page's names ascend from `after`, and it has any if more are to follow. Otherwise,
+/// asking for further pages might never end.
+fn makes_progress(page: &Listing, after: Option<&str>) -> bool {
+    if page.more && page.locks.is_empty() {
+        return false;
+    }
+    let names = after.into_iter().chain(page.locks.iter().map(|lock| lock.lock.as_str()));
+    names.is_sorted_by(|before, name| before < name)
 }
 
 fn without_delays(locks: Vec<WithDelay<Listed>>) -> Vec<Listed> {

@@ -1,4 +1,12 @@
-//! The settings of names: pools, hosts and pauses.
+//! The calls of [`Client`] that read and change the settings of names: pools, hosts and pauses.
+//!
+//! Settings can be larger than a message may be, so they are divided in both directions:
+//!
+//! - Reading goes page by page (`read_settings`). A single name that is too large for a page, such
+//!   as a pool with thousands of members, comes in pieces (`whole_page`). Each reply has the
+//!   revision of the settings, which shows whether they have changed meanwhile.
+//! - `configure` cuts a change with too many members into several (`split`), and sends the changes
+//!   in as many requests as they need. The daemon applies them together, after the last one.
 
 use serde::Serialize;
 use serde::de::IgnoredAny;
@@ -79,6 +87,7 @@ impl Client {
         let mut revision = None;
         for _ in 0..PAGES_MAX {
             query.after = names.last().map(|last| last.name.clone());
+            // If the settings have changed in the middle of this page, read it again.
             let Some(page) = self.whole_page(&query).await? else { continue };
             let has_changed = revision.is_some_and(|before| before != page.revision);
             revision = Some(page.revision);
@@ -88,7 +97,8 @@ impl Client {
                 continue;
             }
             // With a page that makes no progress, this would never end.
-            if page.more && page.names.last().map(|last| &last.name) <= query.after.as_ref() {
+            let last_name = page.names.last().map(|last| &last.name);
+            if page.more && last_name <= query.after.as_ref() {
                 break;
             }
             names.extend(page.names);
@@ -112,6 +122,7 @@ impl Client {
             Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => return Err(refusal),
             page => page?,
         };
+        // `page` has the first piece of its first name. Append the other pieces to that.
         let (Some(parts), Some(whole)) = (page.parts, page.names.first_mut()) else { return Ok(Some(page)) };
         if parts > PAGES_MAX as u64 {
             return Err(RequestError::EndlessList { locks: 1 });
@@ -159,21 +170,24 @@ impl Client {
     /// ```
     pub async fn configure(&self, changes: impl IntoIterator<Item = Change>) -> Result<Configured, RequestError> {
         let send = async |configure: Configure| self.ask(&RequestObject::from(&Op::Configure(configure.into()))).await;
-        let mut small = Vec::new();
-        changes.into_iter().for_each(|change| split(change, &mut small));
+        let mut split_changes = Vec::new();
+        for change in changes {
+            split(change, &mut split_changes);
+        }
         // No other `configure` may come between the parts of one that takes several requests. So
         // that one locks `configuring` exclusively, and any other shares it, until this function
         // returns.
-        let (_alone, _beside_others);
-        if small.iter().map(item_bytes).sum::<usize>() > PART_BYTES_MAX {
-            _alone = self.handle.configuring.write().await;
+        let (_exclusive_guard, _shared_guard);
+        let takes_several_requests = split_changes.iter().map(item_bytes).sum::<usize>() > PART_BYTES_MAX;
+        if takes_several_requests {
+            _exclusive_guard = self.handle.configuring.write().await;
         } else {
-            _beside_others = self.handle.configuring.read().await;
+            _shared_guard = self.handle.configuring.read().await;
         }
         // Fill one request after another. All but the last have `more`.
         let mut next = Configure::default();
         let mut bytes = 0;
-        for change in small {
+        for change in split_changes {
             let more_bytes = item_bytes(&change);
             if bytes + more_bytes > PART_BYTES_MAX && bytes > 0 {
                 let following = Configure { part: next.part + 1, ..Configure::default() };
@@ -188,7 +202,7 @@ impl Client {
     }
 }
 
-/// The size of an item in a list of JSON.
+/// The size of an item in a list of JSON, with its comma.
 fn item_bytes(item: &impl Serialize) -> usize {
     serde_json::to_vec(item).map_or(0, |text| text.len()) + 1
 }
@@ -198,6 +212,7 @@ fn split(change: Change, changes: &mut Vec<Change>) {
     let is_large = item_bytes(&change) > PART_BYTES_MAX;
     match change {
         Change::Set { name, size, members, hosts } if is_large => {
+            // Set the members in portions, and then the other fields without them.
             changes.extend(chunks(members).into_iter().map(|members| Change::members(&name, members)));
             changes.push(Change::Set { name, size, members: Vec::new(), hosts });
         }
