@@ -59,7 +59,8 @@ pub fn name_of_text(text: &str) -> Result<LockName, NameError> {
     }
     // The text is too long: keep as many whole characters as fit, and add a digest of all of it.
     let mut name = TEXT_MARK.to_owned();
-    for escape in text.split_inclusive(|_| true).map(|character| escaped(character.as_bytes())) {
+    for character in text.chars() {
+        let escape = escaped(character.encode_utf8(&mut [0; 4]).as_bytes());
         if name.len() + escape.len() + DIGEST_MARK.len() + DIGEST_DIGITS > NAME_BYTES_MAX {
             break;
         }
@@ -97,6 +98,7 @@ pub fn text_of_name(name: &str) -> Option<String> {
         let is_its_name = name_of_text(&text).is_ok_and(|again| again.as_str() == name);
         return if is_its_name { Some(text) } else { None };
     }
+    // Otherwise it can only be the name of a long text: a beginning, the mark and a digest.
     let (beginning, digest) = body.rsplit_once(DIGEST_MARK)?;
     // A text is cut only where its next character does not fit, so its name is nearly full.
     let is_cut = name.len() + ESCAPE_BYTES_MAX > NAME_BYTES_MAX && is_hexadecimal(digest, DIGEST_DIGITS);
@@ -154,8 +156,12 @@ fn unescaped_bytes(name: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Whether a valid lock name has the form of a text's name or of a path's. The Python client names
-/// very long paths by their digest.
+/// Whether a valid lock name looks like an encoded one. A text that spells such a name is encoded
+/// too, so that it does not get the lock of another text or of a path. The forms are:
+///
+/// - `_t-...`: the name of a text;
+/// - `__tmp__a`: the name of a path, which is `__` for the root;
+/// - `_sha256-` and 64 digits: the name that the Python client gives to a very long path.
 fn is_reserved(name: &str) -> bool {
     let is_path = |parts: &str| {
         // An escape never ends in `_`, so the leftmost `__` is always a slash.

@@ -1,4 +1,14 @@
-//! The text of one `client.toml`, as settings. It knows neither files nor variables.
+//! Parses the text of one `client.toml` into [`Settings`]. The parent module reads the files, and
+//! merges them with the environment.
+//!
+//! ```text
+//! server = ["tls://db1", "tls://db2"]
+//! ca = "ca.pem"
+//! silence_max = "90s"
+//! ```
+//!
+//! People paste such lines from web pages, with no-break spaces and the like, which TOML forbids.
+//! So [`normalized`] cleans the text before the parser sees it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -136,6 +146,7 @@ fn normalized(mut rest: &str) -> String {
             _ => first.len_utf8(),
         };
         let (part, after) = rest.split_at(length);
+        // A string is copied whole, so that a `#` or a space in it stays.
         let is_blank = matches!(first, '#' | '\u{feff}') || (first.is_whitespace() && first != '\n');
         text.push_str(if is_blank { " " } else { part });
         rest = after;
@@ -144,10 +155,11 @@ fn normalized(mut rest: &str) -> String {
 }
 
 /// The length of the TOML string that begins a text, with its quotes. One that is not closed takes
-/// the rest, for the parser to refuse.
+/// the rest, for the parser to refuse. A string has one quote at each end, or three if it may have
+/// several lines.
 fn string_length(text: &[u8]) -> usize {
     let quote = text[0];
-    // Counts the quotes in a row at a position. No more than five matter: see below.
+    // Counts the quotes in a row at a position, up to five: two in the string and three to end it.
     let quotes_at = |at: usize| text[at..].iter().take(5).take_while(|byte| **byte == quote).count();
     let is_multi_line = quotes_at(0) >= 3;
     let mut at = if is_multi_line { 3 } else { 1 };

@@ -127,18 +127,12 @@ impl FromStr for Server {
             let path = path.strip_prefix("//").unwrap_or(path);
             return if path.is_empty() { Err(bad("the path is missing")) } else { Ok(Self::Unix(path.into())) };
         }
-        let websocket = |rest: &str, default_port| {
-            let (host, path) = rest.find('/').map_or((rest, ""), |at| rest.split_at(at));
-            // Browsers and people put a slash at the end.
-            let path = if matches!(path, "" | "/" | "/distrilock/") { WEBSOCKET_PATH } else { path };
-            Ok((host_and_port(host, default_port).map_err(bad)?, path.to_owned()))
-        };
         if let Some(rest) = after("ws://") {
-            let (host, path) = websocket(rest, WEBSOCKET_PORT)?;
+            let (host, path) = host_and_path(rest, WEBSOCKET_PORT).map_err(bad)?;
             return Ok(Self::WebSocket { host, path });
         }
         if let Some(rest) = after("wss://") {
-            let (host, path) = websocket(rest, SECURE_WEBSOCKET_PORT)?;
+            let (host, path) = host_and_path(rest, SECURE_WEBSOCKET_PORT).map_err(bad)?;
             return Ok(Self::SecureWebSocket(host + &path));
         }
         if let Some(rest) = after("tls://") {
@@ -155,8 +149,7 @@ impl FromStr for Server {
     }
 }
 
-/// Whether an address begins with this scheme, in which case does not matter (RFC 3986, section
-/// 3.1).
+/// Whether an address begins with this scheme, in upper or lower case (RFC 3986, section 3.1).
 fn has_scheme(text: &str, scheme: &str) -> bool {
     text.get(..scheme.len()).is_some_and(|start| start.eq_ignore_ascii_case(scheme))
 }
@@ -188,24 +181,43 @@ fn connect_nonblocking(path: &Path) -> nix::Result<()> {
     connected.map(drop).map_err(|error| error.raw_os_error().map_or(Errno::ENAMETOOLONG, Errno::from_raw))
 }
 
-/// Takes `HOST:PORT` apart, as it was checked. The brackets of an IPv6 address go; its zone stays,
-/// which getaddrinfo(3) understands only without them.
+/// Splits a checked `HOST:PORT` for getaddrinfo(3), which takes an IPv6 address without brackets:
+/// `[fe80::1%eth0]:1` becomes `fe80::1%eth0` and 1.
 pub(crate) fn host_and_port_of(text: &str) -> Option<(&str, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     let inner = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     Some((inner.unwrap_or(host), port.parse().ok()?))
 }
 
-/// Checks `HOST:PORT`, and adds the port if there is none. An IPv6 address needs brackets.
-fn host_and_port(text: &str, default_port: u16) -> Result<String, &'static str> {
+/// Splits what follows `ws://` or `wss://` into `HOST:PORT` and a path, and adds the defaults.
+fn host_and_path(text: &str, default_port: u16) -> Result<(String, String), &'static str> {
+    let (host, path) = text.find('/').map_or((text, ""), |at| text.split_at(at));
+    // Browsers and people put a slash at the end.
+    let path = if matches!(path, "" | "/" | "/distrilock/") { WEBSOCKET_PATH } else { path };
+    Ok((host_and_port(host, default_port)?, path.to_owned()))
+}
+
+/// Splits `HOST`, `HOST:PORT`, `[IPV6]` or `[IPV6]:PORT`, without checking the parts.
+fn split_off_port(text: &str) -> Result<(&str, Option<&str>), &'static str> {
     const BRACKETS: &str = "an IPv6 address needs brackets, as in [::1]:40800";
-    let bracketed = text.strip_prefix('[').map(|rest| rest.split_once(']').ok_or(BRACKETS)).transpose()?;
-    let (name, port) = match bracketed {
-        Some((address, "")) => (address, None),
-        Some((address, rest)) => (address, Some(rest.strip_prefix(':').ok_or(BRACKETS)?)),
-        None if text.matches(':').count() > 1 => return Err(BRACKETS),
-        None => text.split_once(':').map_or((text, None), |(name, port)| (name, Some(port))),
-    };
+    if let Some(bracketed) = text.strip_prefix('[') {
+        let (address, rest) = bracketed.split_once(']').ok_or(BRACKETS)?;
+        if rest.is_empty() {
+            return Ok((address, None));
+        }
+        let port = rest.strip_prefix(':').ok_or(BRACKETS)?;
+        return Ok((address, Some(port)));
+    }
+    match text.split_once(':') {
+        Some((_, port)) if port.contains(':') => Err(BRACKETS),
+        Some((name, port)) => Ok((name, Some(port))),
+        None => Ok((text, None)),
+    }
+}
+
+/// Checks `HOST:PORT`, and adds the port if there is none.
+fn host_and_port(text: &str, default_port: u16) -> Result<String, &'static str> {
+    let (name, port) = split_off_port(text)?;
     let is_strange = |c: char| matches!(c, '/' | '@' | '[' | ']' | ' ') || c.is_control();
     if name.is_empty() {
         return Err("the host is missing");

@@ -22,6 +22,7 @@ impl Client {
     /// or takes too long, the delay expires by itself. Not part of the library's interface.
     #[doc(hidden)]
     pub async fn end_own_delay(self, within: Duration) {
+        // There is a key only if the connection has broken and everything has been released.
         let Some(keyed) = self.handle.shared.with(|session, _| session.stop_key()) else { return };
         // Connecting again reads the TLS files again, which could block if one is a pipe.
         #[cfg(feature = "tls")]
@@ -31,8 +32,13 @@ impl Client {
         let is_direct = keyed.reply.direct;
         let stopped = Op::Stopped(keyed.stop_key);
         let attempts = async {
-            // Without a proxy, a failure means that the daemon itself is gone.
-            while !self.send_on_new_connection(&stopped).await && !is_direct {
+            loop {
+                let is_answered = self.send_on_new_connection(&stopped).await;
+                // Only a proxy is worth another attempt. Without one, a failure means that the
+                // daemon itself is gone.
+                if is_answered || is_direct {
+                    break;
+                }
                 sleep(RETRY_INTERVAL).await;
             }
         };
