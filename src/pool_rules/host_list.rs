@@ -1,8 +1,17 @@
 //! Whether a host is on a list of hosts. `--only-on` and the `hosts` of a lock both ask here.
 //!
-//! A host's domain comes from its own name or its `/etc/hosts`, never from DNS. If a list has
-//! `db1.example.org` and `db1` does not know its domain, `--only-on` exits with status 64, while
-//! `--hosts` admits the host and the daemon logs a warning.
+//! A host's domain comes from its own name or its `/etc/hosts`, never from DNS, so a host may not
+//! know it. This is how [`Host::judge`] answers:
+//!
+//! | entry | the host `db1.example.org` | the host `db1`, which knows no domain |
+//! |---|---|---|
+//! | `db1` or `db*` | `Listed` | `Listed` |
+//! | `db1.example.org` | `Listed` | `UnknownDomain` |
+//! | `db1.example.com` | `OtherDomain` | `UnknownDomain` |
+//! | `db2` | `Unlisted` | `Unlisted` |
+//!
+//! For `UnknownDomain`, `--only-on` exits with status 64, while `--hosts` admits the host and the
+//! daemon logs a warning.
 
 use std::fmt;
 
@@ -56,7 +65,8 @@ impl Host {
         self.0.iter().map(String::as_str).find(|name| name.contains('.'))
     }
 
-    /// Whether its only domain is the one that installers write when they are given none.
+    /// Whether it has no domain other than `localdomain`, which installers write when they are
+    /// given none. This is also true if it has no domain at all.
     #[must_use]
     pub(crate) fn has_placeholder_domain(&self) -> bool {
         let mut domains = self.0.iter().filter_map(|name| name.split_once('.'));

@@ -1,17 +1,33 @@
-//! What the daemon and the command agree on about members that move between pools (decision 52):
-//! when a name means one device, and the pause that keeps a moved member from a second job.
+//! Decides whether two pools mean the same device by a member's name, and makes the pause that
+//! protects a device which moves from one pool to another (docs/internals/decisions/0052).
 //!
-//! Each host may have its own device with a number such as `0`, `gpu1` or `/dev/nvidia0`. Such a
-//! member counts as moved only if both pools list a common host.
+//! Each pool locks its members in its own file, so the new pool cannot see a job that still has the
+//! device from the former pool. The daemon therefore adds a [`pause`] to the member, and ends it
+//! once the member is free there. `distrilock pool` uses the same rules to warn and to refuse.
+//!
+//! A name such as `phone-7` is taken to be one device everywhere. A *local* name such as `gpu1` may
+//! be a different device on each host ([`is_local`]). So the pools' lists of hosts matter too:
+//!
+//! | the lists of hosts | name | [`is_one_device`] | [`is_move`] |
+//! |---|---|---|---|
+//! | have a host in common | any | yes | yes |
+//! | have no host in common | `phone-7` | no | yes |
+//! | have no host in common | `gpu1` | no | no |
+//! | one pool or both have none | `phone-7` | yes | yes |
+//! | one pool or both have none | `gpu1` | no | no |
+//!
+//! Ask [`is_one_device`] if both pools list the name at the same time, and [`is_move`] if one pool
+//! loses it and the other gains it. They differ only in the second row: pools on separate hosts may
+//! each have a `phone-7`, but one that vanishes here and appears there has probably been moved.
 
 use distrilock_protocol::v1::Pause;
 
-/// The author of the pauses and changes that a daemon makes by itself. The author that is recorded
-/// for a session includes its host.
+/// The author of the pauses and changes that a daemon makes by itself. It differs from the author
+/// that is recorded for a session, since that includes the session's host.
 pub(crate) const DAEMON: &str = "distrilockd";
 
-/// How the reason of a move's pause begins; the name of the former pool follows. It is stored, and
-/// daemons know the pause by it, so it can never change.
+/// How the reason of a [`pause`] begins; the name of the former pool follows. This text is stored,
+/// and [`former_pool`] recognizes the pause by it, so it must never change.
 const REASON: &str = "moved while a job may still have it from ";
 
 /// The names of devices that each host numbers for itself, in lower case and without the number.
@@ -25,7 +41,7 @@ pub(crate) fn pause(member: &str, former_pool: &str, now_unix_ms: u64) -> Pause 
     pause
 }
 
-/// The pool that such a pause waits for; `None` for every other pause.
+/// Returns the former pool of a pause that [`pause`] has made, and `None` for every other pause.
 pub(crate) fn former_pool(pause: &Pause) -> Option<&str> {
     if pause.by != DAEMON || pause.member.is_none() {
         return None;
@@ -33,25 +49,28 @@ pub(crate) fn former_pool(pause: &Pause) -> Option<&str> {
     pause.reason.strip_prefix(REASON)
 }
 
-/// Whether each host may have its own device of this name, such as `0` or `gpu1`. A path with
-/// `/by-id/` names one particular device, and so is not local.
+/// Whether each host may have its own device of this name, such as `0`, `GPU-1`, `/dev/nvidia0` or
+/// `localhost:5555`.
 pub(crate) fn is_local(member: &str) -> bool {
-    let kind = member.trim_end_matches(|c: char| c.is_ascii_digit()).trim_end_matches(['-', '_', ':']);
-    let is_of_host = ["/dev/", "localhost:", "127.0.0.1:"].iter().any(|start| member.starts_with(start));
-    (is_of_host && !member.contains("/by-id/")) || LOCAL_DEVICES.iter().any(|known| known.eq_ignore_ascii_case(kind))
+    if ["/dev/", "localhost:", "127.0.0.1:"].iter().any(|start| member.starts_with(start)) {
+        // A path such as /dev/disk/by-id/SERIAL names one particular device, wherever it is.
+        return !member.contains("/by-id/");
+    }
+    let without_number = member.trim_end_matches(|c: char| c.is_ascii_digit()).trim_end_matches(['-', '_', ':']);
+    LOCAL_DEVICES.iter().any(|device| device.eq_ignore_ascii_case(without_number))
 }
 
-/// Whether a member's name probably means one device while two pools with these hosts list it.
+/// Whether two pools that both list `member`, and that have these hosts, probably mean one device.
 pub(crate) fn is_one_device(member: &str, hosts: &[String], other_hosts: &[String]) -> bool {
     // A pool without a list admits every host, so only the name can tell.
     if hosts.is_empty() || other_hosts.is_empty() {
         return !is_local(member);
     }
-    hosts.iter().any(|host| other_hosts.iter().any(|it| it.eq_ignore_ascii_case(host)))
+    hosts.iter().any(|host| other_hosts.iter().any(|other| other.eq_ignore_ascii_case(host)))
 }
 
-/// Whether a member that a pool gains is the one that a pool with `former_hosts` has lost. A job
-/// keeps its device when that moves, whatever the hosts of the new pool are.
+/// Whether the `member` that a pool with `hosts` gains is the device that a pool with
+/// `former_hosts` has lost. The hosts matter only for a local name.
 pub(crate) fn is_move(member: &str, former_hosts: &[String], hosts: &[String]) -> bool {
     !is_local(member) || is_one_device(member, former_hosts, hosts)
 }
