@@ -51,7 +51,7 @@ impl Conditions {
         Self { asker, ..self }
     }
 
-    /// A lock's own settings.
+    /// The settings that are stored under a lock's exact name, without those of patterns.
     pub(crate) fn own(&self, name: &LockName) -> Option<&NameSettings> {
         self.table.get(name.as_str())
     }
@@ -64,21 +64,18 @@ impl Conditions {
             || self.table.pause(name).is_some()
     }
 
-    /// Adds a lock's settings to its view, as far as a reply has room, and the daemon's refusal.
+    /// Adds to a lock's view its pauses, hosts and pools, and the daemon's refusal. A list that is
+    /// too long for a reply is cut short, and `settings.more` is then set.
     pub(crate) fn apply(&self, lock: &mut LockView, name: &LockName) {
         let own = self.own(name);
+        // The pauses under the lock's own name: of the whole lock, and of single members.
         let own_pauses = own.map_or(&[][..], |own| &own.pauses[..]);
         let hosts = own.map_or(&[][..], |own| &own.hosts[..]);
-        // The pauses of the whole lock, including those of patterns that match it.
+        // The pauses of the whole lock: its own, and those of patterns that match it.
         let mut whole_pauses = self.table.pauses_of(name);
 
-        // `allowed_as` is the asker, if a pause allows them. `is_stopped_by` reads it below.
-        lock.settings.allowed_as = None;
-        if let Some(asker) = &self.asker
-            && whole_pauses.iter().chain(own_pauses).any(|pause| pause.allow.contains(asker))
-        {
-            lock.settings.allowed_as = Some(asker.clone());
-        }
+        // This has to be set first, since `is_stopped_by` reads it.
+        lock.settings.allowed_as = self.asker_if_allowed(whole_pauses.iter().chain(own_pauses));
 
         // The pauses that stop the asker come first, so that a list that is cut short keeps one.
         whole_pauses.sort_by_key(|pause| !lock.is_stopped_by(pause));
@@ -93,6 +90,12 @@ impl Conditions {
             lock.set_pool_size(own);
         }
         lock.refusal = self.refusal.clone().map(Box::new);
+    }
+
+    /// Returns the asker's identity, if one of these pauses has it on its `allow` list.
+    fn asker_if_allowed<'a>(&self, mut pauses: impl Iterator<Item = &'a Pause>) -> Option<String> {
+        let asker = self.asker.as_ref()?;
+        if pauses.any(|pause| pause.allow.contains(asker)) { Some(asker.clone()) } else { None }
     }
 
     /// Like [`apply`](Self::apply), and then works out what is in the way of the lock's requests.

@@ -23,7 +23,8 @@ use distrilock_protocol::v1::{DelayWord, LockDelay, ModeWord, SessionInfo};
 /// daemons are estimated again with each reading.
 const SAME_MS: u64 = 3000;
 
-/// A session that holds a lock or waits for it, as others see it.
+/// Describes the session behind a claim (a hold or a wait) as other clients see it. The fields for
+/// its place in the queue and for its daemon are left empty.
 #[must_use]
 pub(crate) fn seen(locks: &Locks, claim: &Claim, since_ms: u64) -> SessionInfo {
     let (slots, take) = match claim.extent {
@@ -64,11 +65,13 @@ pub(crate) fn claimant(locks: &Locks, name: &LockName, claim: &Claim, since_ms: 
 
 /// A waiter of this daemon, with what it wants of a pool.
 fn waiter(locks: &Locks, claim: &Claim, since_ms: u64) -> Claimant {
-    let share = |Share { take, labels, members, ranges, .. }: &Share| {
-        let members = members.iter().map(|member| member.name.clone()).collect();
-        Box::new(PoolShare { take: *take, labels: labels.clone(), members, ranges: ranges.clone() })
-    };
-    Claimant { share: claim.slots.share().map(share), ..seen(locks, claim, since_ms).into() }
+    Claimant { share: claim.slots.share().map(pool_share), ..seen(locks, claim, since_ms).into() }
+}
+
+/// Converts what a claim has or wants of a pool into the form that is shown.
+fn pool_share(share: &Share) -> Box<PoolShare> {
+    let members = share.members.iter().map(|member| member.name.clone()).collect();
+    Box::new(PoolShare { take: share.take, labels: share.labels.clone(), members, ranges: share.ranges.clone() })
 }
 
 /// Returns a lock of this daemon that lists the `shown` holders, without its delay. `time` turns
@@ -101,7 +104,8 @@ pub(crate) fn total_if_cut(total: usize, listed: usize) -> Option<usize> {
     if total > listed { Some(total) } else { None }
 }
 
-/// What the engine knows of a name, joined with what other daemons show of it and of its queue.
+/// Returns everything that is known of a name now, with ages. `view` is what this daemon's engine
+/// knows. `other` and `queue` are what the boards of other daemons show of the lock and its queue.
 pub(crate) fn known_of(
     locks: &Locks,
     name: &LockName,
@@ -134,7 +138,8 @@ pub(crate) fn known_of(
     lock
 }
 
-/// The delay of a name that this daemon withholds after another one's crash.
+/// Returns the delay that is left if this daemon does not grant a name yet, because another daemon
+/// has crashed and its clients may still work under the lock.
 pub(crate) fn withheld(locks: &Locks, name: &LockName) -> Option<LockDelay> {
     withheld_for(&locks.storage.lock_dir, name).map(|left| LockDelay::new(DelayWord::Crash, left.0))
 }
@@ -150,14 +155,14 @@ pub(crate) fn total_use<'a>(uses: impl IntoIterator<Item = &'a PoolUse>) -> Opti
     // This sort merges the parts that are in order already.
     total.members_in_use.sort();
     total.members_in_use.dedup();
-    // A board may still show a member that has passed on to another daemon.
+    // A board may still show a member that has passed on to another daemon. It counts only once.
     let twice = u32::try_from(listed - total.members_in_use.len()).unwrap_or(u32::MAX);
     total.in_use = total.in_use.saturating_sub(twice);
     Some(total)
 }
 
-/// Returns the lock for which `name` is a second name, if all of its holders and waiters here say
-/// so.
+/// Returns the lock for which `name` is a second name. Each session states that for itself, so it
+/// counts only if all holders and waiters here state the same lock.
 fn alias_of(locks: &Locks, name: &LockName, view: &View) -> Option<String> {
     let said = |claim: &Claim| locks.mailboxes.description(claim.session).alias_of(name).map(LockName::to_string);
     agreed(view.holders.iter().chain(&view.waiters).map(said))
@@ -170,7 +175,8 @@ pub(crate) fn agreed(mut said: impl Iterator<Item = Option<String>>) -> Option<S
     if all_agree { Some(first) } else { None }
 }
 
-/// Leaves out the names of other locks, unless the client `sees` them.
+/// Removes from a view the names of other locks that the client may not see: the lock that a
+/// reservation waits for, and the pools that have this lock as a member.
 pub(crate) fn hide_unseen(lock: &mut LockView, sees: impl Fn(&LockName) -> bool) {
     let is_seen = |name: &str| LockName::parse(name.as_bytes()).is_ok_and(|name| sees(&name));
     for reserved in lock.holders.iter_mut().filter_map(|holder| holder.reserved.as_mut()) {
@@ -241,33 +247,15 @@ fn adopt_close_times(new: &mut [Claimant], old: &[Claimant]) {
     }
 }
 
-/// Joins what is known `here` of a lock with what `other` daemons show of it. Where the two
-/// contradict each other, the boards of the others are out of date.
+/// Joins what is known `here` of a lock with what `other` daemons show of it.
 pub(crate) fn joined(here: LockView, mut other: LockView) -> LockView {
     let with_sessions = [&here, &other].into_iter().filter(|lock| lock.has_sessions());
     let alias_of = agreed(with_sessions.map(|lock| lock.alias_of.clone()));
     let waiting = here.waiter_count().saturating_add(other.waiter_count());
     let waiters_total = total_if_cut(waiting, here.waiters.len() + other.waiters.len());
-    // Only the holders of a pool are added up. In other modes, the total is this daemon's.
-    let shares_pool = other.mode == Some(ModeWord::POOL.into()) && (here.mode.is_none() || here.mode == other.mode);
-    let is_any_cut = here.holders_total.is_some() || other.holders_total.is_some();
-    let holders_total = if shares_pool && is_any_cut {
-        Some(here.holder_count().saturating_add(other.holder_count()))
-    } else {
-        here.holders_total
-    };
+    let holders_total = joined_holders_total(&here, &other);
 
-    // If the lock is held here exclusively, nobody else holds any of it.
-    let is_exclusive_here = here.mode == Some(ModeWord::Exclusive);
-    if is_exclusive_here {
-        other.pool = None;
-        other.contender = false;
-        other.delay = None;
-    }
-    // Beside holders here, others can hold it only in the same mode.
-    if !here.holders.is_empty() {
-        other.holders.retain(|holder| !is_exclusive_here && here.mode.as_ref() == Some(&holder.mode));
-    }
+    remove_outdated(&mut other, &here);
     let pool = total_use(here.pool.as_deref().into_iter().chain(other.pool.as_deref()));
     LockView {
         holders: here.holders.into_iter().chain(other.holders).collect(),
@@ -282,6 +270,35 @@ pub(crate) fn joined(here: LockView, mut other: LockView) -> LockView {
         alias_of,
         pool,
         ..here
+    }
+}
+
+/// The `holders_total` of a joined lock, which is set only if a list of holders was cut short. Only
+/// the holders of a pool are added up. In other modes, the total is this daemon's.
+fn joined_holders_total(here: &LockView, other: &LockView) -> Option<usize> {
+    let is_pool_elsewhere = other.mode == Some(ModeWord::POOL.into());
+    let agrees_here = here.mode.is_none() || here.mode == other.mode;
+    let is_any_cut = here.holders_total.is_some() || other.holders_total.is_some();
+    if is_pool_elsewhere && agrees_here && is_any_cut {
+        return Some(here.holder_count().saturating_add(other.holder_count()));
+    }
+    here.holders_total
+}
+
+/// Removes what `other` daemons show although it contradicts what is known `here`. Their boards lag
+/// behind, so this daemon is right.
+fn remove_outdated(other: &mut LockView, here: &LockView) {
+    if here.mode == Some(ModeWord::Exclusive) {
+        // Nobody else can hold any part of the lock.
+        other.pool = None;
+        other.contender = false;
+        other.delay = None;
+        if !here.holders.is_empty() {
+            other.holders.clear();
+        }
+    } else if !here.holders.is_empty() {
+        // Others can hold it too, but only in the same mode.
+        other.holders.retain(|holder| here.mode.as_ref() == Some(&holder.mode));
     }
 }
 

@@ -1,5 +1,10 @@
-//! Places in the whole queue of a lock: that of all daemons of the directory, in the order of
-//! [`rank`]. Where the boards do not say who of two waiters is first, a place is a range.
+//! Works out each waiter's place in the whole queue of a lock, across all daemons of the directory.
+//! Each daemon has a [`Part`] of that queue, and the lowest [`rank`] goes first. Where the boards
+//! do not say which of two waiters is first, a place is a range.
+//!
+//! For example, waiters came to this daemon at 100 ms and 400 ms, and to another at 200 ms and
+//! 420 ms. The one of 400 ms is behind two for certain, and too close to the last one to tell. Its
+//! place is 3 to 4.
 //!
 //! A new waiter at another daemon may take three seconds to count, and those of a daemon with
 //! `--no-board` never do.
@@ -93,13 +98,17 @@ impl Queue {
         position_among(own, index, self.parts.iter())
     }
 
-    /// Gives their places to the waiters of a lock, which lists those of this daemon first.
+    /// The place of a waiter at another daemon. `own` is this daemon's part, if it has one.
+    fn place_of_remote(&self, own: Option<&Part>, Position { part, index }: Position) -> QueuePosition {
+        let other_parts = self.parts[..part].iter().chain(&self.parts[part + 1..]).chain(own);
+        position_among(&self.parts[part], index, other_parts)
+    }
+
+    /// Sets `place` and `place_max` of a lock's waiters. The lock must list first the waiters in
+    /// this daemon's `own` part, and then those in [`Self::listed`].
     pub(crate) fn number(&self, own: Option<&Part>, lock: &mut LockView) {
         let here = own.into_iter().flat_map(|own| (0..own.ranks.len()).map(|index| self.place_of_own(own, index)));
-        let elsewhere = self.listed.iter().map(|&Position { part, index }| {
-            let other_parts = self.parts[..part].iter().chain(&self.parts[part + 1..]).chain(own);
-            position_among(&self.parts[part], index, other_parts)
-        });
+        let elsewhere = self.listed.iter().map(|position| self.place_of_remote(own, *position));
         for (waiter, QueuePosition { best, worst }) in lock.waiters.iter_mut().zip(here.chain(elsewhere)) {
             waiter.place = Some(best);
             waiter.place_max = if worst > best { Some(worst) } else { None };

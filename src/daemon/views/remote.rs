@@ -1,4 +1,8 @@
-//! [`RemoteLocks`]: what other daemons show of their locks.
+//! [`RemoteLocks`]: what other daemons show of their locks. Each daemon writes that into its
+//! *board*, a file in the lock directory. Listings and snapshots use the latest reading of them.
+//!
+//! A reading stores *ages* (how long ago a hold or wait began), so each answer adds the time that
+//! has passed since the reading.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -20,15 +24,15 @@ use distrilock_protocol::v1::LockDelay;
 pub(crate) struct RemoteLocks {
     /// When the boards were read; `None` before the first reading.
     pub(crate) read: Option<Instant>,
-    /// Their times are ages, as of `read`.
+    /// The locks that the boards show. Their times are ages, as of `read`.
     pub(crate) locks: BTreeMap<LockName, LockView>,
     /// The queues of these locks, unless a board may have left a part of one out.
     pub(crate) queues: BTreeMap<LockName, Queue>,
     /// Who waits for whom at the daemons that run.
     pub(crate) waits: Arc<[RemoteWaits]>,
-    /// How many locks they leave out.
+    /// How many locks the boards leave out.
     pub unlisted: usize,
-    /// How many of their boards could not be read.
+    /// How many boards could not be read.
     pub(crate) unread: usize,
 }
 
@@ -36,7 +40,7 @@ impl RemoteLocks {
     /// What is shown of a name.
     #[must_use]
     pub(crate) fn lock(&self, name: &LockName) -> Option<LockView> {
-        self.locks.get(name).map(|lock| self.now(lock))
+        self.locks.get(name).map(|lock| self.aged(lock))
     }
 
     /// The lock delay of a name.
@@ -100,7 +104,7 @@ impl RemoteLocks {
     }
 
     /// Returns a lock with its ages advanced by the time since the reading.
-    fn now(&self, lock: &LockView) -> LockView {
+    fn aged(&self, lock: &LockView) -> LockView {
         let mut lock = lock.clone();
         lock.age(self.age_ms());
         lock
@@ -110,7 +114,7 @@ impl RemoteLocks {
     pub(super) fn moments(&self) -> impl Iterator<Item = (LockName, LockView)> {
         let now_ms = now_ms();
         self.locks.iter().map(move |(name, lock)| {
-            let mut lock = self.now(lock);
+            let mut lock = self.aged(lock);
             // A delay that is over keeps the moment 0, so that it does not count as a change.
             if let Some(delay) = lock.delay.as_mut().filter(|delay| delay.left_ms > 0) {
                 delay.left_ms = delay.left_ms.saturating_add(now_ms);

@@ -1,5 +1,12 @@
-//! [`ShownShards`]: a cache of this daemon's locks, for its board and for snapshots. A shard is
-//! scanned again only if what is shown of it may have changed.
+//! [`ShownShards`]: a cache of this daemon's locks, for its board (the file that other daemons
+//! read) and for the snapshots of watchers. The engine keeps its locks in shards, and a shard is
+//! scanned again only if what is shown of it may have changed:
+//!
+//! | what has happened | how it is noticed |
+//! |---|---|
+//! | the shard has changed, as by a grant or a release | its count of `changes` differs |
+//! | a hold or wait was too young to show, a lock is reserved, or a crash delay runs | the previous scan has set `needs_rescan` |
+//! | the lock delay of a holder has begun or changed | it differs from the one in `delays` |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,6 +67,12 @@ impl<L> Default for ShownShard<L> {
 }
 
 impl<L> ShownShard<L> {
+    /// Returns a holder's lock delay. It is read only once in a scan, and kept in `delays`.
+    fn delay_of(&mut self, locks: &Locks, holder: SessionId) -> Option<Delay> {
+        let read = || locks.mailboxes.delay(holder).map(Box::new);
+        self.delays.entry(holder).or_insert_with(read).as_deref().cloned()
+    }
+
     /// Whether the lock delay of a holder has changed since the shard was scanned.
     fn has_stale_delay(&self, locks: &Locks) -> bool {
         self.delays.iter().any(|(holder, delay)| locks.mailboxes.delay(*holder).as_ref() != delay.as_deref())
@@ -85,7 +98,7 @@ impl<L: CachedLock> ShownShards<L> {
             if changes == shown.changes && !shown.needs_rescan && !shown.has_stale_delay(locks) {
                 continue;
             }
-            let new = ShownShard { changes, ..shown_of(locks, index, locks_max, self.after_ms, &shown.locks) };
+            let new = ShownShard { changes, ..scan_shard(locks, index, locks_max, self.after_ms, &shown.locks) };
             if new.locks != shown.locks || new.unlisted != shown.unlisted {
                 differs = true;
             }
@@ -103,16 +116,17 @@ impl<L: CachedLock> ShownShards<L> {
     }
 }
 
-/// Scans a shard, which is locked for only a few names at a time. The scan stops after about
-/// [`BOARD_NAMES_MAX`] names, and the rest are not even counted in `unlisted`.
-fn shown_of<L: CachedLock>(
+/// Scans a shard in small batches of names, so that its mutex is never held for long. The scan
+/// stops after about [`BOARD_NAMES_MAX`] names, and the rest are not even counted in `unlisted`.
+/// `before` has the locks of the previous scan.
+fn scan_shard<L: CachedLock>(
     locks: &Locks,
     index: ShardIndex,
     locks_max: usize,
     after_ms: u64,
     before: &[L],
 ) -> ShownShard<L> {
-    let until_ms = now_ms().saturating_sub(after_ms);
+    let cutoff_ms = now_ms().saturating_sub(after_ms);
     let mut shown = ShownShard::default();
     let mut after = None;
     let mut scanned = 0;
@@ -120,7 +134,7 @@ fn shown_of<L: CachedLock>(
         let names = locks.shards.names_of(index, after.as_ref());
         for name in &names {
             let Some(view) = locks.shards.view(name) else { continue };
-            let Some(lock) = shown_name(locks, name, &view, until_ms, &mut shown) else { continue };
+            let Some(lock) = scan_lock(locks, name, &view, cutoff_ms, &mut shown) else { continue };
             if shown.locks.len() >= locks_max {
                 shown.unlisted += 1;
                 continue;
@@ -134,36 +148,34 @@ fn shown_of<L: CachedLock>(
     shown
 }
 
-/// Returns a lock if a session has held it or waited for it since `until_ms` or longer. Notes in
-/// `shown` what can change without a change in the shard.
-fn shown_name<L>(
+/// Returns what to show of a lock, or `None` if all its holds and waits began after `cutoff_ms`.
+/// Updates `needs_rescan` and `delays` of the lock's shard, `shown`.
+fn scan_lock<L>(
     locks: &Locks,
     name: &LockName,
     view: &View,
-    until_ms: u64,
+    cutoff_ms: u64,
     shown: &mut ShownShard<L>,
 ) -> Option<LockView> {
-    let old_enough = |claim: &&Claim| claim.since.0 <= until_ms;
+    let old_enough = |claim: &&Claim| claim.since.0 <= cutoff_ms;
     let claims = || view.holders.iter().chain(&view.waiters);
-    if !claims().all(|claim| old_enough(&claim)) || view.holders.iter().any(|holder| holder.reserved) {
+    let has_young_claim = !claims().all(|claim| old_enough(&claim));
+    if has_young_claim || view.holders.iter().any(|holder| holder.reserved) {
         shown.needs_rescan = true;
     }
     if !claims().any(|claim| old_enough(&claim)) {
         return None;
     }
-    // A session's delay is read once for all of its locks.
-    let mut delay = last_delay(view.holders.iter().filter_map(|holder| {
-        let read = || locks.mailboxes.delay(holder.session).map(Box::new);
-        shown.delays.entry(holder.session).or_insert_with(read).as_deref().cloned()
-    }));
+    let mut delay = last_delay(view.holders.iter().filter_map(|holder| shown.delay_of(locks, holder.session)));
     if let Some(crash_delay) = withheld(locks, name)
         && view.holders.is_empty()
     {
-        // Without holders there is no other delay.
+        // Without holders there is no other delay to overwrite. In the cache, a delay has the
+        // moment at which it ends.
         delay = Some(LockDelay::new(crash_delay.cause, now_ms() + crash_delay.left_ms));
         shown.needs_rescan = true;
     }
-    // All waiters are shown, since places depend on new ones as well.
+    // Young holders are left out. Young waiters are not, since the places of others depend on them.
     let holders = view.holders.iter().filter(old_enough).take(BOARD_SESSIONS_MAX);
     // Times stay moments: unlike ages, they do not make an unchanged lock look changed.
     Some(LockView { contender: false, delay, ..own_lock(locks, name, view, holders, |moment_ms| moment_ms) })

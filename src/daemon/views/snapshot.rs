@@ -5,7 +5,14 @@
 //!
 //! The differences are sent in *pages*: each covers a range of names, and is at most one event.
 //! Sessions that are at the same [`PageCursor`] get the same page, so each page is made once and
-//! cached for a moment.
+//! cached for a moment. For example, a new watcher gets snapshot 1 in two pages, and then the
+//! changes in snapshot 2:
+//!
+//! | cursor: `shown`, `after`, `has_sent` | the page has | its flags |
+//! |---|---|---|
+//! | none, none, false | the locks up to `m` | `reset`, `more` |
+//! | none, `m`, true | the other locks | none |
+//! | snapshot 1, none, false | the locks that are new, changed or gone | none |
 
 use std::collections::BTreeMap;
 use std::iter::Peekable;
@@ -75,9 +82,27 @@ impl Snapshot {
         conditions: &Conditions,
     ) -> Self {
         let here: LocksByName = here.filter_map(|lock| before.next_own_lock(lock, conditions)).collect();
+        let all = before.next_locks_of_all(&here, elsewhere, conditions);
+        Self {
+            here,
+            all,
+            unlisted_here,
+            unlisted_elsewhere: elsewhere.unlisted,
+            incomplete: elsewhere.incomplete(),
+            pages: Pages::default(),
+        }
+    }
 
-        // Two kinds of locks differ in the view of all daemons: those that other daemons show, and
-        // those whose waiters here need their places.
+    /// Returns the locks of all daemons for the snapshot after this one, or `None` if they are the
+    /// same as those `here`.
+    fn next_locks_of_all(
+        &self,
+        here: &LocksByName,
+        elsewhere: &RemoteLocks,
+        conditions: &Conditions,
+    ) -> Option<LocksByName> {
+        // Two kinds of locks differ from those here: those that other daemons show, and those whose
+        // waiters here need their places.
         let shown_elsewhere = elsewhere.moments().map(|(name, other)| match here.get(&name) {
             Some(lock) => (name, joined(LockView::clone(lock), other)),
             None => (name, other),
@@ -94,23 +119,17 @@ impl Snapshot {
                 queue.number(own_part.as_ref(), &mut lock);
             }
             conditions.explain(&mut lock, &name);
-            let lock = old_if_unchanged(before.locks(Scope::AllDaemons).get(&name), lock);
+            let lock = old_if_unchanged(self.locks(Scope::AllDaemons).get(&name), lock);
             all.get_or_insert_with(|| here.clone()).insert(name, lock);
         }
-        Self {
-            here,
-            all,
-            unlisted_here,
-            unlisted_elsewhere: elsewhere.unlisted,
-            incomplete: elsewhere.incomplete(),
-            pages: Pages::default(),
-        }
+        all
     }
 
     /// Prepares a lock of this daemon for the snapshot after this one, and returns it by its name.
     fn next_own_lock(&self, mut lock: Arc<LockView>, conditions: &Conditions) -> Option<(LockName, Arc<LockView>)> {
         let name = LockName::parse(lock.lock.as_bytes()).ok()?;
-        // A plain lock stays shared with the cache of the shards. It is explained when it is sent.
+        // A lock without waiters or settings stays shared with the cache of the shards. Explaining
+        // it here would copy it, so `aged` does that when it is sent.
         if lock.waiters.is_empty() && !conditions.concern(&name) {
             return Some((name, lock));
         }
@@ -173,21 +192,24 @@ impl Snapshot {
         changes.incomplete = incomplete;
         let now_ms = now_ms();
         let mut bytes = 0;
+        let mut last_compared = None;
         for compared in 1..=WATCH_NAMES_AT_ONCE {
-            let Some(Pair { name, old, new }) = next_of_both(&mut old, &mut new) else {
+            let Some(pair) = next_of_both(&mut old, &mut new) else {
                 return Differences { changes, last: None };
             };
-            match (old, new) {
-                _ if !may_see(name) => {}
-                (Some(old), Some(new)) if Arc::ptr_eq(old, new) => {}
-                (_, Some(new)) => {
-                    let mut lock = aged(new, now_ms);
-                    hide_unseen(&mut lock, &may_see);
-                    let lock = lock.into_reply();
-                    bytes += lock.bytes();
-                    changes.locks.push(lock);
+            let name = pair.name;
+            last_compared = Some(name);
+            if may_see(name) && !pair.is_unchanged() {
+                match pair.new {
+                    Some(lock) => {
+                        let mut lock = aged(lock, now_ms);
+                        hide_unseen(&mut lock, &may_see);
+                        let reply = lock.into_reply();
+                        bytes += reply.bytes();
+                        changes.locks.push(reply);
+                    }
+                    None => changes.gone.push(name.to_string()),
                 }
-                (_, None) => changes.gone.push(name.to_string()),
             }
             let is_full = changes.locks.len().max(changes.gone.len()) == LIST_LOCKS_MAX || bytes >= LIST_BYTES_ENOUGH;
             if is_full {
@@ -197,16 +219,9 @@ impl Snapshot {
                 break;
             }
         }
-        let next = next_name(&mut old, &mut new).cloned();
-        // The name before the next one is the last one that was compared.
-        let last = next.and_then(|next| self.name_before(before, scope, &next));
+        let has_more = next_name(&mut old, &mut new).is_some();
+        let last = if has_more { last_compared.cloned() } else { None };
         Differences { changes, last }
-    }
-
-    /// The greatest name below `next` in this snapshot or the one `before`.
-    fn name_before(&self, before: &Self, scope: Scope, next: &LockName) -> Option<LockName> {
-        let last = |locks: &LocksByName| locks.range::<LockName, _>(..next).next_back().map(|(name, _)| name.clone());
-        last(self.locks(scope)).max(last(before.locks(scope)))
     }
 }
 
@@ -217,6 +232,13 @@ struct Pair<'a> {
     name: &'a LockName,
     old: Option<&'a Arc<LockView>>,
     new: Option<&'a Arc<LockView>>,
+}
+
+impl Pair<'_> {
+    /// Whether both snapshots have the same lock. An unchanged lock keeps its `Arc`.
+    fn is_unchanged(&self) -> bool {
+        matches!((self.old, self.new), (Some(old), Some(new)) if Arc::ptr_eq(old, new))
+    }
 }
 
 /// The smaller of the next names of two sorted lists.
@@ -242,7 +264,7 @@ fn next_of_both<'a>(
 /// A lock with ages in place of moments.
 fn aged(lock: &LockView, now_ms: u64) -> LockView {
     let mut lock = lock.clone();
-    // The snapshot shares plain locks with the cache of the shards, which does not explain them.
+    // `Snapshot::next_own_lock` has left a lock without waiters or settings unexplained.
     if lock.obstacle.is_none() && lock.settings.is_empty() {
         lock.explain(None, None);
     }
@@ -260,7 +282,8 @@ pub(crate) struct SnapshotPage {
     pub(crate) last: Option<LockName>,
 }
 
-/// What a page depends on, beside the snapshot.
+/// How far a session has got in sending a snapshot, and what it may see. With the snapshot, this
+/// determines its next page.
 #[derive(Clone, Debug)]
 pub(crate) struct PageCursor<'a> {
     /// What the client was shown before; `None`: nothing.
@@ -271,7 +294,7 @@ pub(crate) struct PageCursor<'a> {
     pub(crate) has_sent: bool,
     /// Whether the client is shown the locks of other daemons as well.
     pub(crate) all: bool,
-    /// The rules for the session; `None`: it sees everything.
+    /// The access rules that apply to the session; `None`: it sees everything.
     pub(crate) picked: Option<&'a Arc<Picked>>,
 }
 

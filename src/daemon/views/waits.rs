@@ -54,7 +54,7 @@ pub(crate) struct Hold {
     pub(crate) lock: LockName,
     pub(crate) mode: Mode,
     pub(crate) slots: u32,
-    /// The places of its members of a pool. Release 0.4 does not say.
+    /// In a pool: which members it holds, by their places. Boards of release 0.4 lack this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     places: Vec<u32>,
     pub(crate) since_ms: u64,
@@ -67,10 +67,10 @@ pub(crate) struct Wait {
     pub(crate) mode: Mode,
     /// How many slots or members it wants.
     pub(crate) take: u32,
-    /// In a pool: how much others can hold while it is granted, if it does not matter which part.
+    /// In a pool, if any members will do: how much of it others may hold without blocking this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) room: Option<u32>,
-    /// Which members of a pool it can use. Release 0.4 does not say.
+    /// The labels that it asks of a pool's members. Boards of release 0.4 lack this.
     #[serde(default, rename = "where", skip_serializing_if = "Option::is_none")]
     labels: Option<Labels>,
     pub(crate) since_ms: u64,
@@ -78,7 +78,7 @@ pub(crate) struct Wait {
     /// Its moment of arrival, shifted by its priority. The lowest rank goes first.
     pub(crate) rank: i64,
     /// What orders requests with the same rank: its daemon's page in the queue, and then its place
-    /// among those of that daemon. Releases up to 0.5 do not say.
+    /// among those of that daemon. Boards of releases up to 0.5 lack this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) tie_break: Option<(usize, u32)>,
 }
@@ -163,55 +163,63 @@ struct Claims {
 /// Sorts sessions so that a full board drops those that matter least. Entangled ones come first,
 /// then those whose jobs enclose an entangled one, and then the other holders.
 fn sort_by_relevance(sessions: &mut [Party]) {
-    let waiting_jobs = sessions.iter().filter(|party| party.is_entangled()).flat_map(|party| &party.job);
-    let keys: BTreeSet<_> = waiting_jobs.flat_map(|job| &job.within).copied().collect();
-    let encloses_waiter = |party: &Party| party.job.iter().flat_map(|job| job.key).any(|key| keys.contains(&key.0));
+    let entangled_jobs = sessions.iter().filter(|party| party.is_entangled()).flat_map(|party| &party.job);
+    // An inner session names the sessions around it by their keys.
+    let enclosing_keys: BTreeSet<_> = entangled_jobs.flat_map(|job| &job.within).copied().collect();
+    let encloses_entangled =
+        |party: &Party| party.job.iter().flat_map(|job| job.key).any(|(key, _)| enclosing_keys.contains(&key));
     // `false` sorts before `true`.
-    sessions.sort_by_cached_key(|party| (!party.is_entangled(), !encloses_waiter(party), party.holds.is_empty()));
+    sessions.sort_by_cached_key(|party| (!party.is_entangled(), !encloses_entangled(party), party.holds.is_empty()));
+}
+
+/// Returns the waits of each session that is in a queue. `page` is as in [`Waits::read`].
+fn read_waits(locks: &Locks, page: Option<usize>) -> BTreeMap<SessionId, Claims> {
+    let mut claims: BTreeMap<SessionId, Claims> = BTreeMap::new();
+    for queue in locks.shards.queues(|_| {}) {
+        // `turn` numbers the waiters that have the same rank, for their `tie_break`.
+        for tied in queue.waiters.chunk_by(|one, other| one.rank == other.rank) {
+            for (turn, waiter) in (0..).zip(tied) {
+                let wait = Wait {
+                    lock: queue.name.clone(),
+                    mode: waiter.mode,
+                    take: waiter.take,
+                    room: waiter.room,
+                    labels: waiter.labels().cloned(),
+                    since_ms: waiter.since.0,
+                    request: waiter.request,
+                    rank: waiter.rank,
+                    tie_break: page.map(|page| (page, turn)),
+                };
+                claims.entry(waiter.session).or_default().waits.push(wait);
+            }
+        }
+    }
+    claims
+}
+
+/// Adds the holds that can be part of a cycle: those of sessions that wait, either in a queue (they
+/// are in `claims` already) or for an inner session.
+fn add_holds(locks: &Locks, claims: &mut BTreeMap<SessionId, Claims>) {
+    let waiting: BTreeSet<SessionId> = claims.keys().copied().chain(locks.jobs.enclosing_any()).collect();
+    for (lock, holder) in locks.shards.holds_of(&waiting) {
+        let hold =
+            Hold { lock, mode: holder.mode, slots: holder.slots, places: holder.places(), since_ms: holder.since.0 };
+        claims.entry(holder.session).or_default().holds.push(hold);
+    }
 }
 
 impl Waits {
-    /// Reads them from the engine, in pieces. `page` is this daemon's in the queue of all daemons.
+    /// Reads them from the engine. `page` is the number of this daemon's page in the file through
+    /// which all daemons queue, if it has one.
     pub(crate) fn read(locks: &Locks, page: Option<usize>) -> Self {
-        let mut parties: BTreeMap<SessionId, Claims> = BTreeMap::new();
-        for queue in locks.shards.queues(|_| {}) {
-            // `turn` numbers the waiters that have the same rank, for their `tie_break`.
-            for tied in queue.waiters.chunk_by(|one, other| one.rank == other.rank) {
-                for (turn, waiter) in (0..).zip(tied) {
-                    let wait = Wait {
-                        lock: queue.name.clone(),
-                        mode: waiter.mode,
-                        take: waiter.take,
-                        room: waiter.room,
-                        labels: waiter.labels().cloned(),
-                        since_ms: waiter.since.0,
-                        request: waiter.request,
-                        rank: waiter.rank,
-                        tie_break: page.map(|page| (page, turn)),
-                    };
-                    parties.entry(waiter.session).or_default().waits.push(wait);
-                }
-            }
-        }
-        // A holder can be part of a cycle only if it waits too: in a queue, or for an inner
-        // session.
-        let wanted: BTreeSet<SessionId> = parties.keys().copied().chain(locks.jobs.enclosing_any()).collect();
-        for (lock, holder) in locks.shards.holds_of(&wanted) {
-            let hold = Hold {
-                lock,
-                mode: holder.mode,
-                slots: holder.slots,
-                places: holder.places(),
-                since_ms: holder.since.0,
-            };
-            parties.entry(holder.session).or_default().holds.push(hold);
-        }
+        let mut claims = read_waits(locks, page);
+        add_holds(locks, &mut claims);
         let mut sessions = Vec::new();
-        for (session, Claims { holds, waits }) in parties {
+        for (session, Claims { holds, waits }) in claims {
             let description = locks.mailboxes.description(session);
             let job = locks.jobs.member(session).as_deref().cloned();
             let has_deadline = locks.mailboxes.has_deadline(session);
-            // A session that was told to stop releases its locks in any case.
+            // A session that was told to stop releases its locks in any case, so it is left out.
             if description.revocation.is_none() {
                 let name = description.name().map(str::to_owned);
                 sessions.push(Party { session, name, job, holds, waits, has_deadline });
@@ -279,10 +287,10 @@ impl ShownWaits {
         let begun_ms = now_ms();
         let changes = Shards::all().map(|shard| locks.shards.changes(shard)).sum::<u64>() + locks.jobs.changes();
         let mut differs = false;
-        // Waits that are about to be confirmed are always read again: a revoked session has to
-        // leave the graph, and revoking changes no shard.
-        let confirms = self.waits.has_entangled();
-        if may_differ || confirms || self.changes != Some(changes) || self.page != page {
+        // While a session is entangled, always read again. It may have been revoked, which takes it
+        // out of the graph but changes no shard.
+        let had_entangled = self.waits.has_entangled();
+        if may_differ || had_entangled || self.changes != Some(changes) || self.page != page {
             self.page = page;
             let all = Waits::read(locks, page);
             let are_all_old = all.latest_ms().is_none_or(|latest_ms| latest_ms + BOARD_AFTER_MS <= begun_ms);

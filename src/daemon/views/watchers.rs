@@ -1,5 +1,8 @@
-//! [`Watchers`]: the sessions that `watch`, and the snapshot that they are shown
+//! [`Watchers`]: the sessions that `watch`, and the snapshot of all locks that they are shown
 //! (docs/internals/decisions/0026).
+//!
+//! A background thread takes each new [`Snapshot`] and passes it to [`Watchers::show`], which
+//! notifies the sessions. Each session then fetches it with [`Watchers::snapshot`].
 
 use std::sync::{Arc, Mutex, OnceLock};
 use std::task::Waker;
@@ -20,7 +23,8 @@ pub(crate) struct Watchers {
     /// What they were shown before, as long as some still need it. Dropping it takes long, and is
     /// left to the thread that takes snapshots.
     old_snapshots: Mutex<Vec<Arc<Snapshot>>>,
-    /// The threads that have work when somebody begins or ceases to watch.
+    /// The threads of the boards and of the snapshots. They are woken when a session begins to
+    /// watch, and when the last one stops.
     pub(crate) threads: OnceLock<[Thread; 2]>,
 }
 
