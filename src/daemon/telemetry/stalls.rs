@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 thread_local! {
     /// When this thread's turn began.
-    static BEGUN: Cell<Option<Instant>> = const { Cell::new(None) };
+    static TURN_BEGAN: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
 /// The longest turns of all session threads.
@@ -57,14 +57,15 @@ impl Stalls {
 }
 
 impl ThreadStalls {
-    /// A turn of this thread ends, and the next one begins.
+    /// Ends the current turn of this thread, records its length, and begins the next one.
     pub(crate) fn next(&self) {
         let now = Instant::now();
-        if let Some(begun) = BEGUN.replace(Some(now)) {
+        if let Some(begun) = TURN_BEGAN.replace(Some(now)) {
             self.took(now - begun);
         }
     }
 
+    /// Records a turn of this length.
     fn took(&self, turn: Duration) {
         let us = u64::try_from(turn.as_micros()).unwrap_or(u64::MAX);
         if us > self.lately_us.load(Ordering::Relaxed) {
@@ -85,9 +86,10 @@ impl ThreadStalls {
     }
 }
 
-/// A session thread wakes: its turn begins now, not when the previous one ended.
+/// Begins a turn now. The runtime calls this when a session thread wakes, so that the time for
+/// which it slept counts for no turn.
 pub(crate) fn begin() {
-    BEGUN.set(Some(Instant::now()));
+    TURN_BEGAN.set(Some(Instant::now()));
 }
 
 #[cfg(test)]
