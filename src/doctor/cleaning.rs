@@ -1,5 +1,14 @@
-//! Whether the lock directory is in a place that is cleaned: by a rule of systemd-tmpfiles
-//! (tmpfiles.d(5)), or by custom.
+//! The doctor's check of whether something may delete files in the lock directory: a rule of
+//! systemd-tmpfiles (tmpfiles.d(5)), or the custom of cleaning `/tmp` and `/var/tmp`.
+//!
+//! The check walks from the directory upwards. For example, for `/srv/locks`:
+//!
+//! | rules | result |
+//! |---|---|
+//! | `d /srv - - - 10d` | cleaned: files are deleted after 10 days |
+//! | that, and `x /srv/locks` | safe: a nearer rule exempts it from the age of `/srv` |
+//! | that first rule, and `X /srv/locks` | cleaned: `X` protects the directory, but not its files |
+//! | `R /srv` and `x /srv/locks` | cleaned: no rule exempts it from removal at boot |
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -64,7 +73,8 @@ fn parse(configuration: &str) -> Vec<Rule> {
         let [kind, path, ..] = fields[..] else { continue };
         let Some(kind) = kind.chars().next().filter(char::is_ascii_alphabetic) else { continue };
         let age = fields.get(5).filter(|age| **age != "-").map(|age| (*age).to_owned());
-        // A rule with an age may lead through a link, such as /var/run.
+        // The lock directory's path has no links, so resolve those of a rule that deletes by age:
+        // /var/run/x has to match /run/x.
         let mut path = PathBuf::from(path);
         if age.is_some()
             && let Ok(resolved) = fs::canonicalize(&path)
@@ -89,13 +99,13 @@ impl Rule {
 /// Says what cleans the lock directory, if anything does. `ancestors` begins with that directory,
 /// and goes upwards.
 fn cleaner_of(ancestors: &[&Path], rules: &[Rule]) -> Option<String> {
-    let mut is_exempt = false;
+    let mut has_nearer_rule = false;
     for ancestor in ancestors {
-        let own: Vec<&Rule> = rules.iter().filter(|rule| rule.applies_to(ancestor)).collect();
-        for rule in &own {
+        let rules_here: Vec<&Rule> = rules.iter().filter(|rule| rule.applies_to(ancestor)).collect();
+        for rule in &rules_here {
             if let Some(age) = &rule.age
                 && AGEING_TYPES.contains(rule.kind)
-                && !is_exempt
+                && !has_nearer_rule
             {
                 return Some(format!("systemd-tmpfiles deletes files in {} after {age}", ancestor.display()));
             }
@@ -103,13 +113,13 @@ fn cleaner_of(ancestors: &[&Path], rules: &[Rule]) -> Option<String> {
                 return Some(format!("systemd-tmpfiles empties {} at boot", ancestor.display()));
             }
         }
-        if !is_exempt && TEMPORARY.iter().any(|temporary| Path::new(temporary) == *ancestor) {
+        if !has_nearer_rule && TEMPORARY.iter().any(|temporary| Path::new(temporary) == *ancestor) {
             return Some(format!("{} is for temporary files, which may be deleted", ancestor.display()));
         }
         // A rule of its own exempts a directory from the ages of those above it. `X` exempts only
         // the directory, and not its files.
-        if own.iter().any(|rule| rule.kind != 'X') {
-            is_exempt = true;
+        if rules_here.iter().any(|rule| rule.kind != 'X') {
+            has_nearer_rule = true;
         }
     }
     None

@@ -93,12 +93,7 @@ pub(crate) fn id_of(path: &Path) -> Option<String> {
 fn access(settings: &Settings) -> Finding {
     const CHECK: &str = "access";
     const WHY: &str = "whoever may lock can keep others waiting";
-    let is_reached = |address: &Address| matches!(address, Address::Tcp(ip) if reaches_network(ip));
-    // Whether strangers can connect: a plain listener faces the network, or one with TLS does and
-    // admits clients without a certificate.
-    let is_open = settings.tcp.iter().chain(&settings.ws).any(is_reached)
-        || settings.tls.iter().chain(&settings.wss).any(is_reached)
-            && !Tls::load(settings).is_ok_and(|tls| tls.knows_every_client());
+    let admits_strangers = strangers_can_connect(settings);
     match Access::open(settings) {
         Err(error) => {
             Finding::wrong(CHECK, WHY, error.to_string(), "correct the file; a daemon does not start with it")
@@ -107,10 +102,11 @@ fn access(settings: &Settings) -> Finding {
             Finding::warning(CHECK, WHY, access.warnings().join("; "), "correct the file, and reload the daemon")
         }
         Ok(access) if access.has_rules() => Finding::ok(CHECK, WHY, "by access rules"),
+        // In the remaining cases there are no access rules.
         Ok(_) if settings.open => {
             Finding::warning(CHECK, WHY, "open to everyone who can connect", "write access rules")
         }
-        Ok(_) if is_open => {
+        Ok(_) if admits_strangers => {
             let remedy = format!("write access rules ({DEFAULT_FILE}), or say --open");
             Finding::wrong(CHECK, WHY, "a daemon does not serve a network without access rules", remedy)
         }
@@ -129,6 +125,19 @@ fn access(settings: &Settings) -> Finding {
     }
 }
 
+/// Whether anybody on the network can connect to a daemon with these settings.
+fn strangers_can_connect(settings: &Settings) -> bool {
+    let faces_network = |address: &Address| matches!(address, Address::Tcp(ip) if reaches_network(ip));
+    if settings.tcp.iter().chain(&settings.ws).any(faces_network) {
+        return true;
+    }
+    if !settings.tls.iter().chain(&settings.wss).any(faces_network) {
+        return false;
+    }
+    // TLS keeps strangers out only if every client needs a certificate.
+    !Tls::load(settings).is_ok_and(|tls| tls.knows_every_client())
+}
+
 fn reaches_network(address: &SocketAddr) -> bool {
     !address.ip().to_canonical().is_loopback()
 }
@@ -145,12 +154,12 @@ fn sockets_of_service() -> Option<String> {
     Some(String::from_utf8_lossy(&shown.stdout).into_owned())
 }
 
-/// Whether one of these addresses can be reached by other hosts.
+/// Whether other hosts can reach one of the addresses that [`sockets_of_service`] has returned.
 fn shows_network(sockets: &str) -> bool {
     sockets.split_whitespace().filter_map(|word| word.parse().ok()).any(|address| reaches_network(&address))
 }
 
-/// The certificate, if there is one.
+/// Whether the daemon's certificate can be used, and for how long. `None` if there is none.
 fn certificate(settings: &Settings) -> Option<Finding> {
     const CHECK: &str = "certificate";
     const WHY: &str = "clients refuse a daemon whose certificate has run out";

@@ -1,4 +1,13 @@
-//! What the doctor checks about the file system: kind, version, timing, client identifiers, owners.
+//! The doctor's checks of the file system under the lock directory. Which checks run depends on its
+//! kind:
+//!
+//! | kind | checks after `file system` |
+//! |---|---|
+//! | local | `reboots` |
+//! | NFSv4 | `version`, `mount options`, `network errors`, `delegations`, `recover_lost_locks`, `restarts`, `timing`, `client identifier`, `NFS servers`, `owners` |
+//! | CephFS, or unknown | `timing`, `owners` |
+//!
+//! Some of them yield a finding only if they have something to report.
 
 use std::fs;
 use std::io;
@@ -22,43 +31,25 @@ const FILES_MAX: usize = 1000;
 
 const UNREAD: &str = "not all files of other daemons can be read";
 
-/// Adds the findings on the file system. A local directory is not shared with other hosts, so it
-/// gets no checks of timing, clients and owners.
+/// Bits of a directory's mode (inode(7)).
+const GROUP_WRITES: u32 = 0o020;
+const OTHERS_WRITE: u32 = 0o002;
+const SET_GROUP_ID: u32 = 0o2000;
+
+/// Adds the findings on the file system.
 pub(super) fn examine(directory: &Directory, findings: &mut Vec<Finding>) {
-    let Directory { path, mount, timing, doubt, assumed, .. } = directory;
-    const WHY: &str = "a lost lock can be noticed in time only if the server's leases are known";
-    match mount {
-        Mount::Local => {
-            findings.push(match doubt {
-                None => Finding::ok("file system", WHY, format!("{} is local to this host; other hosts share its locks only by connecting to this host's daemon", path.display())),
-                Some(Doubt { found, remedy }) => {
-                    Finding::warning("file system", "locks in a local directory exclude no other host", found, remedy)
-                }
-            });
-            findings.extend(reboots(path));
-            return;
-        }
-        Mount::Unknown { kind, known } => findings.push(Finding::warning(
-            "file system",
-            WHY,
-            format!("{} is on {kind}: {}", path.display(), known.why),
-            known.remedy,
-        )),
-        Mount::Ceph(ceph) => {
-            let found = format!("{} is on {} at {}", path.display(), mount.describe(), ceph.mount_point.display());
-            findings.push(Finding::ok("file system", WHY, found));
-        }
-        Mount::Nfs4(nfs) => {
-            let mut found = format!("{} is {} at {}", path.display(), mount.describe(), nfs.mount_point.display());
-            if let Some(cloud_service) = cloud_service(&nfs.source) {
-                found = format!("{found}; {cloud_service}");
-            }
-            findings.push(Finding::ok("file system", WHY, found));
-            nfs4(path, nfs, findings);
-            if directory.hides_restarts() {
-                let why = "after the restart of a server that grants delegations, no lock may be believed";
-                findings.push(Finding::unknown("restarts", why, RESTARTS_HIDDEN, delegations::remedy(nfs)));
-            }
+    let Directory { path, mount, timing, assumed, .. } = directory;
+    findings.push(file_system(directory));
+    // The other checks are about sharing the directory with other hosts.
+    if matches!(mount, Mount::Local) {
+        findings.extend(reboots(path));
+        return;
+    }
+    if let Mount::Nfs4(nfs) = mount {
+        nfs4(path, nfs, findings);
+        if directory.hides_restarts() {
+            let why = "after the restart of a server that grants delegations, no lock may be believed";
+            findings.push(Finding::unknown("restarts", why, RESTARTS_HIDDEN, delegations::remedy(nfs)));
         }
     }
     if let Some(timing) = timing {
@@ -75,6 +66,42 @@ pub(super) fn examine(directory: &Directory, findings: &mut Vec<Finding>) {
         findings.extend(nfs_servers(path, mount));
     }
     findings.push(owners(path, mount));
+}
+
+/// Says which kind of file system the directory is on, and whether locks are known to work there.
+fn file_system(directory: &Directory) -> Finding {
+    const WHY: &str = "a lost lock can be noticed in time only if the server's leases are known";
+    let Directory { path, mount, doubt, .. } = directory;
+    match mount {
+        Mount::Local => {
+            if let Some(Doubt { found, remedy }) = doubt {
+                let why = "locks in a local directory exclude no other host";
+                return Finding::warning("file system", why, found, remedy);
+            }
+            let found = format!(
+                "{} is local to this host; other hosts share its locks only by connecting to this host's daemon",
+                path.display()
+            );
+            Finding::ok("file system", WHY, found)
+        }
+        Mount::Unknown { kind, known } => Finding::warning(
+            "file system",
+            WHY,
+            format!("{} is on {kind}: {}", path.display(), known.why),
+            known.remedy,
+        ),
+        Mount::Ceph(ceph) => {
+            let found = format!("{} is on {} at {}", path.display(), mount.describe(), ceph.mount_point.display());
+            Finding::ok("file system", WHY, found)
+        }
+        Mount::Nfs4(nfs) => {
+            let mut found = format!("{} is {} at {}", path.display(), mount.describe(), nfs.mount_point.display());
+            if let Some(cloud_service) = cloud_service(&nfs.source) {
+                found = format!("{found}; {cloud_service}");
+            }
+            Finding::ok("file system", WHY, found)
+        }
+    }
 }
 
 /// Says what a directory in memory does not survive. Only the user knows whether that matters, so
@@ -124,7 +151,7 @@ fn nfs4(directory: &Path, nfs: &Nfs4, findings: &mut Vec<Finding>) {
     findings.push(match delegations::granted(directory, nfs) {
         Ok(true) => Finding::warning("delegations", DELEGATIONS, "the server grants them", delegations::remedy(nfs)),
         Ok(false) => Finding::ok("delegations", DELEGATIONS, "none"),
-        Err(error) => unknown("delegations", DELEGATIONS, &error),
+        Err(error) => check_failed("delegations", DELEGATIONS, &error),
     });
     findings.push(recovery(Nfs4::lost_lock_recovery()));
 }
@@ -143,8 +170,8 @@ fn recovery(recovers: LostLockRecovery) -> Finding {
     }
 }
 
-/// An error keeps the doctor from finding something out.
-fn unknown(check: &'static str, why: &'static str, error: &io::Error) -> Finding {
+/// The warning for a check that an error has kept from finishing.
+fn check_failed(check: &'static str, why: &'static str, error: &io::Error) -> Finding {
     let remedy = if is_shortage(error) {
         "raise the limit of open files (ulimit -n), and run the doctor again"
     } else {
@@ -161,7 +188,7 @@ fn clients(directory: &Path, mount: &Mount) -> Finding {
     let (others, own) = match found {
         Ok(found) => found,
         Err(error) => {
-            return unknown("client identifier", WHY, &error);
+            return check_failed("client identifier", WHY, &error);
         }
     };
     match others.running.iter().find(|other| own.clashes_with(other)) {
@@ -193,12 +220,12 @@ fn nfs_servers(directory: &Path, mount: &Mount) -> Option<Finding> {
     }
     let others = match others(&DaemonDir::new(directory, mount), None) {
         Ok(others) => others,
-        Err(error) => return Some(unknown(CHECK, WHY, &error)),
+        Err(error) => return Some(check_failed(CHECK, WHY, &error)),
     };
     let server = mount.server();
     let elsewhere = others.running.iter().find(|other| !other.server.is_empty() && other.server != server);
     Some(match elsewhere {
-        None if !others.is_complete => unknown(CHECK, WHY, &io::Error::other(UNREAD)),
+        None if !others.is_complete => check_failed(CHECK, WHY, &io::Error::other(UNREAD)),
         None => Finding::ok(CHECK, WHY, format!("{server} exports a CephFS; no daemon is known to use another server")),
         Some(other) => Finding::warning(
             CHECK,
@@ -217,44 +244,33 @@ fn owners(directory: &Path, mount: &Mount) -> Finding {
     let Ok(metadata) = fs::metadata(directory) else {
         return Finding::wrong("owners", WHY, "the directory's mode cannot be read", REMEDY);
     };
-    let is_lock = |entry: &fs::DirEntry| entry.path().extension().is_some_and(|extension| extension == "lck");
-    let locks = fs::read_dir(directory).and_then(|entries| {
-        // Errors pass the filter, so that they are reported.
-        entries.filter(|entry| entry.as_ref().map_or(true, is_lock)).take(FILES_MAX).collect::<io::Result<Vec<_>>>()
-    });
-    let locks = match locks {
-        Ok(locks) => locks,
-        Err(error) => return unknown("owners", WHY, &error),
-    };
-    for entry in locks {
-        let Err(error) = trial_lock::open(&entry.path(), mount) else { continue };
-        if is_shortage(&error) {
-            return unknown("owners", WHY, &error);
-        }
-        if error.kind() == io::ErrorKind::PermissionDenied {
+    match forbidden_lock_file(directory, mount) {
+        Ok(None) => {}
+        Ok(Some(entry)) => {
             let owner = entry.metadata().map(|metadata| format!("{}:{}", metadata.uid(), metadata.gid()));
             let found = format!("{} of {} cannot be opened", entry.path().display(), owner.unwrap_or_default());
             return Finding::wrong("owners", WHY, found, REMEDY);
         }
+        Err(error) => return check_failed("owners", WHY, &error),
     }
     let mode = metadata.mode();
     let found = format!("{}:{}, mode {:o}", metadata.uid(), metadata.gid(), mode & 0o7777);
     // Only the owner may write in the directory, so all daemons have to run as one user.
-    if mode & 0o022 == 0 {
+    if mode & (GROUP_WRITES | OTHERS_WRITE) == 0 {
         let others = match others(&DaemonDir::new(directory, mount), None) {
             Ok(others) => others,
-            Err(error) => return unknown("owners", WHY, &error),
+            Err(error) => return check_failed("owners", WHY, &error),
         };
         if others.running.iter().any(|other| other.user != nix::unistd::geteuid().as_raw()) {
             return Finding::warning("owners", WHY, format!("{found}; other daemons run as other users"), REMEDY);
         }
         if !others.is_complete {
-            return unknown("owners", WHY, &io::Error::other(UNREAD));
+            return check_failed("owners", WHY, &io::Error::other(UNREAD));
         }
     }
-    // The group may write (0o020), but others may not (0o002), and new files do not inherit the
-    // directory's group (0o2000).
-    if mode & 0o020 != 0 && mode & 0o2002 == 0 {
+    // If users share the directory through its group, new files have to inherit that group.
+    let is_shared_by_group = mode & GROUP_WRITES != 0 && mode & OTHERS_WRITE == 0;
+    if is_shared_by_group && mode & SET_GROUP_ID == 0 {
         let directory = directory.to_string_lossy();
         let remedy = format!("run chmod g+s {}, so that lock files get the directory's group", shell::word(&directory));
         return Finding::warning(
@@ -265,6 +281,25 @@ fn owners(directory: &Path, mount: &Mount) -> Finding {
         );
     }
     Finding::ok("owners", WHY, found)
+}
+
+/// Returns a lock file that this user may not open, if there is one among the first [`FILES_MAX`].
+/// It fails if the directory cannot be listed, or if this process runs short of resources.
+fn forbidden_lock_file(directory: &Path, mount: &Mount) -> io::Result<Option<fs::DirEntry>> {
+    let is_lock = |entry: &fs::DirEntry| entry.path().extension().is_some_and(|extension| extension == "lck");
+    // Errors pass the filter, so that they are reported.
+    let locks = fs::read_dir(directory)?.filter(|entry| entry.as_ref().map_or(true, is_lock));
+    let locks = locks.take(FILES_MAX).collect::<io::Result<Vec<_>>>()?;
+    for entry in locks {
+        let Err(error) = trial_lock::open(&entry.path(), mount) else { continue };
+        if is_shortage(&error) {
+            return Err(error);
+        }
+        if error.kind() == io::ErrorKind::PermissionDenied {
+            return Ok(Some(entry));
+        }
+    }
+    Ok(None)
 }
 
 #[cfg(test)]
