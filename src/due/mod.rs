@@ -2,10 +2,18 @@
 //! record and no clock. The daemon decides with it for every client, and the command does where its
 //! daemon is too old for that.
 //!
-//! A run has a *key*: the part of the calendar in which it begins (`calendar`), or one that the
-//! user states. It is due unless a run has served that key. Of a run without a key, such as one of
-//! an earlier release, only the [`Stamp`] is known. The stamp of a calendar run has the start of
-//! its period, and a later run compares that with the start of its own.
+//! A run is due unless another run has *served* it, which means that it has covered the same period
+//! or key. What that takes depends on how the job is scheduled ([`Serves`]):
+//!
+//! | schedule | key | without a recorded key, it is served by a [`Stamp`] that |
+//! |---|---|---|
+//! | `--once-per 1h` | none | is younger than nine tenths of the hour |
+//! | `--once-per day` | the date, as in `2027-03-01` | lies in this day, or at the start of the same date in a zone further east |
+//! | a key that the user states | that key | (no stamp serves it) |
+//!
+//! The caller looks the key up in the job's record. This module judges what is left: the stamp of a
+//! run that has recorded no key, such as one of an earlier release ([`Serves::is_served_by`]), and
+//! whether a run that waits for its locks can give up ([`Waiter::reason_to_skip`]).
 
 pub(crate) mod calendar;
 
@@ -23,7 +31,7 @@ pub(crate) const FOREVER_MS: u64 = 365_000 * DAY_MS;
 /// By how much two hosts may differ about the start of one period.
 pub(crate) const CLOCK_SKEW_MS_MAX: u64 = 5 * MINUTE_MS;
 
-/// Ages rest on an estimate of the file system's clock.
+/// By how much an age can be wrong, since it rests on an estimate of the file system's clock.
 pub(crate) const CLOCK_ERROR_MS: u64 = 1000;
 
 /// UTC+13:30. A stamp does not record its zone, so [`begins_earlier_in_the_east`] infers it. A
@@ -66,7 +74,7 @@ pub(crate) struct OtherRuns {
 /// A run that has had to wait for its locks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Waiter {
-    /// Whether it waits for the result of a run that is under way.
+    /// Whether it was started with `--join`, and so wants the result of a run that is under way.
     pub(crate) joins: bool,
     pub(crate) waited_ms: u64,
     /// Whether an earlier query of this run found no ended run in the record. An end that is there
@@ -127,8 +135,13 @@ impl Serves {
             Self::Calendar(period) => {
                 // How long before the start of this period the stamp lies; 0 if it is within it.
                 let earlier_ms = stamp.age_ms.saturating_sub(period.elapsed_ms);
-                let is_comparable = stamp.is_of_calendar && !self.differs_from(stamp.period_ms);
-                earlier_ms < CLOCK_SKEW_MS_MAX || (is_comparable && begins_earlier_in_the_east(period, earlier_ms))
+                if earlier_ms < CLOCK_SKEW_MS_MAX {
+                    return true;
+                }
+                // An earlier stamp can still be the start of the same day, week or month in another
+                // zone, but only if it marks the start of a period of this length.
+                let starts_like_period = stamp.is_of_calendar && !self.differs_from(stamp.period_ms);
+                starts_like_period && begins_earlier_in_the_east(period, earlier_ms)
             }
             // A stamp has no key, so it cannot show that the user's key was served.
             Self::Key(_) => false,
@@ -161,12 +174,17 @@ impl Serves {
 /// date in a zone further east. For example, a day begins 8 hours earlier in UTC+9 than in UTC+1,
 /// so for a host in UTC+1 a stamp 8 hours before midnight has served the new day.
 fn begins_earlier_in_the_east(period: &CalendarPeriod, earlier_ms: u64) -> bool {
-    // The previous day of the host's own zone may have had only 23 hours.
-    let may_be_previous_day = earlier_ms >= 23 * HOUR_MS - CLOCK_SKEW_MS_MAX;
-    if period.unit == CalendarUnit::Hour || may_be_previous_day {
+    // The key of an hour is in UTC, so no zone begins the same hour earlier.
+    if period.unit == CalendarUnit::Hour {
         return false;
     }
-    period.offset_ms.saturating_add_unsigned(earlier_ms) <= EASTMOST_OFFSET_MS
+    // A stamp this early may be the previous day of the host's own zone, if that had only 23 hours.
+    if earlier_ms >= 23 * HOUR_MS - CLOCK_SKEW_MS_MAX {
+        return false;
+    }
+    // The zone in which the period would have begun at the stamp has to exist.
+    let stamp_offset_ms = period.offset_ms.saturating_add_unsigned(earlier_ms);
+    stamp_offset_ms <= EASTMOST_OFFSET_MS
 }
 
 /// Writes a period as the user would, in its largest whole unit.
@@ -183,20 +201,28 @@ fn period_text(period_ms: u64) -> String {
 }
 
 impl Waiter {
-    /// Why the run need not wait any longer, if it need not.
+    /// Why the run is skipped, or `None` if it is still due. The first row that applies decides:
+    ///
+    /// | another run | a plain run | a run that joins |
+    /// |---|---|---|
+    /// | has served the period, and an end is recorded | `Served` | `Served` |
+    /// | has served the period, and is still under way | `Served` | due: it waits for the result |
+    /// | has succeeded during the wait | `Ended` | `Ended` |
+    /// | has failed during the wait | `Ended` | due: it repeats the job |
+    /// | is under way | `Running` | due: it waits for the result |
     pub(crate) fn reason_to_skip(self, others: OtherRuns) -> Option<SkipWord> {
-        // The period can count as served while the run that serves it is still under way. A run
-        // that joins wants the result of that one, so it keeps waiting until there is an end.
-        if others.have_served && (!self.joins || others.ended.is_some()) {
+        let awaits_result = self.joins && others.ended.is_none();
+        if others.have_served && !awaits_result {
             return Some(SkipWord::Served);
         }
         // A run that ended during our wait has done the work, even if it took longer than the
-        // period. Only a run that joins repeats it, and only if it has failed.
-        if let Some((ended_ms, status)) = others.ended
-            && (self.saw_no_end || ended_ms.saturating_add(CLOCK_ERROR_MS) < self.waited_ms)
-            && (!self.joins || status == 0)
-        {
-            return Some(SkipWord::Ended);
+        // period.
+        if let Some((ended_ago_ms, status)) = others.ended {
+            let ended_during_wait = self.saw_no_end || ended_ago_ms.saturating_add(CLOCK_ERROR_MS) < self.waited_ms;
+            let repeats_failure = self.joins && status != 0;
+            if ended_during_wait && !repeats_failure {
+                return Some(SkipWord::Ended);
+            }
         }
         if others.is_running && !self.joins { Some(SkipWord::Running) } else { None }
     }
