@@ -104,13 +104,7 @@ impl<'a> Members<'a> {
         identities: impl Iterator<Item = &'a str>,
     ) -> Self {
         let list = own.map_or(&[][..], |own| &own.members[..]);
-        let labels = selectors.flat_map(|selector| &selector.labels).map(|(key, value)| (key.as_str(), value.as_str()));
-        let labels = BTreeSet::from_iter(labels);
-        let index = match index {
-            Some(index) => Cow::Borrowed(index),
-            None if labels.is_empty() => Cow::Owned(LabelIndex::new(&[])),
-            None => Cow::Owned(LabelIndex::new(list)),
-        };
+        let by_label = members_by_label(list, index, selectors);
 
         let mut reserved_for: BTreeMap<&str, Vec<usize>> = identities.map(|who| (who, Vec::new())).collect();
         let mut open = Vec::new();
@@ -126,6 +120,7 @@ impl<'a> Members<'a> {
                 open.push(position);
                 continue;
             };
+            // A paused member is reserved for the identities that every one of its pauses allows.
             for who in &first.allow {
                 if others.iter().all(|other| other.allow.contains(who))
                     && let Some(reserved) = reserved_for.get_mut(who.as_str())
@@ -142,10 +137,7 @@ impl<'a> Members<'a> {
             all: MemberSet::of(list.len(), 0..list.len()),
             open: set(open),
             reserved_for: reserved_for.into_iter().map(|(who, theirs)| (who, set(theirs))).collect(),
-            by_label: labels
-                .into_iter()
-                .map(|(key, value)| ((key, value), MemberSet::of(list.len(), index.having(key, value))))
-                .collect(),
+            by_label,
         }
     }
 
@@ -159,7 +151,8 @@ impl<'a> Members<'a> {
         MemberSet::of(self.list.len(), names.iter().filter_map(index))
     }
 
-    /// Those that no pause keeps from one of the indexed identities.
+    /// The members that `who` may use: those without a pause, and those reserved for it. `who` has
+    /// to be among the identities that were passed to [`Self::new`].
     pub(super) fn in_service(&self, who: Option<&str>) -> MemberSet {
         match who.and_then(|who| self.reserved_for.get(who)) {
             Some(reserved) => self.open.or(reserved),
@@ -175,9 +168,11 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// What some of the indexed selectors want together.
+    /// Finds the members for each selector of one request. The selectors have to be among those
+    /// that were passed to [`Self::new`].
     pub(super) fn demand(&self, selectors: &'a [Selector]) -> Demand<'a> {
-        let mut demand = Demand { kinds: Vec::with_capacity(selectors.len()), matching: self.named(&[]) };
+        let mut demand =
+            Demand { kinds: Vec::with_capacity(selectors.len()), matching: MemberSet::of(self.count(), []) };
         for selector in selectors {
             let kind = self.selected_by(selector);
             demand.matching = demand.matching.or(&kind);
@@ -197,16 +192,38 @@ impl<'a> Members<'a> {
     }
 }
 
+/// Returns the members that have each label (a key and a value) that one of the `selectors` names.
+fn members_by_label<'a>(
+    list: &[PoolMember],
+    index: Option<&LabelIndex>,
+    selectors: impl Iterator<Item = &'a Selector>,
+) -> BTreeMap<(&'a str, &'a str), MemberSet> {
+    let labels = selectors.flat_map(|selector| &selector.labels).map(|(key, value)| (key.as_str(), value.as_str()));
+    let labels = BTreeSet::from_iter(labels);
+    if labels.is_empty() {
+        // No index has to be made.
+        return BTreeMap::new();
+    }
+    let index = match index {
+        Some(index) => Cow::Borrowed(index),
+        None => Cow::Owned(LabelIndex::new(list)),
+    };
+    labels.into_iter().map(|(key, value)| ((key, value), MemberSet::of(list.len(), index.having(key, value)))).collect()
+}
+
 impl Demand<'_> {
     /// Returns a group of kinds that has too few `available` members, or `None` if the request can
     /// be served. Up to `lost` of these members may in fact be in use, and nobody knows which.
     ///
     /// By Hall's theorem, all kinds can be served unless some of them together match fewer members
-    /// than they need together. So this tries the subsets of the kinds.
+    /// than they need together. So this tries the subsets of the kinds. For example, a request
+    /// wants one member with `gpu=a100` and one with `disk=ssd`, and the only available member has
+    /// both. Each kind alone has enough, but together they match one member and need two.
     pub(super) fn shortage(&self, available: &MemberSet, lost: usize) -> Option<Shortage> {
         let total: usize = self.kinds.iter().map(|(selector, _)| selector.take as usize).sum();
         // Each kind is added to each group of earlier kinds, beginning with the empty group.
-        let mut groups = vec![Group { selectors: Vec::new(), matching: available.without(available), needed: 0 }];
+        let no_members = available.without(available);
+        let mut groups = vec![Group { selectors: Vec::new(), matching: no_members, needed: 0 }];
         for (selector, kind) in &self.kinds {
             for index in 0..groups.len() {
                 let smaller = &groups[index];
@@ -217,7 +234,8 @@ impl Demand<'_> {
                 if found < needed {
                     return Some(Shortage { matching, needed, which: in_words(&selectors) });
                 }
-                // If a group has enough for the whole request, so has every larger one.
+                // If a group has enough for the whole request, so has every larger one. Only the
+                // other groups are kept to be extended.
                 if found < total {
                     groups.push(Group { selectors, matching, needed });
                 }

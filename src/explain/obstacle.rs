@@ -5,9 +5,22 @@
 //! applies is its [`Obstacle`]. No sentence here contains a time, so that an unchanged lock has an
 //! unchanged explanation.
 //!
-//! A *try* is a request that does not wait. It is the imagined newcomer, called `attempt` in the
-//! code, as opposed to the waiters that are listed. A pool has either a `size`, which is a number
-//! of anonymous slots, or named [`Members`].
+//! | cause, in this order | when | found by |
+//! |---|---|---|
+//! | `Paused` | a pause of the whole lock stops the requester | `LockView::pause_for` |
+//! | `Mismatch` | the pool is too small, or the lock is held in a mode that disagrees | `mismatch` |
+//! | `Outdated` | a higher sequence number has been granted | `outdated` |
+//! | `MemberPaused` | it could be served only with paused members | `needs_paused_members` |
+//! | `Held`, `Reserved` | it cannot share the lock with a holder | `holder_in_the_way` |
+//! | `Full` | too few slots or members are free | `lack_of_room` |
+//! | `Queue` | earlier waiters go first | `lack_of_room` |
+//!
+//! `Delay` replaces the last three rows if a lock delay is the whole cause. `Elsewhere` means that
+//! the view does not show enough to name the cause.
+//!
+//! Two kinds of requests are explained: the waiters that are listed, and a *try*, which is the
+//! request of an imagined `newcomer` that would not wait. A pool has either a `size`, which is a
+//! number of anonymous slots, or named [`Members`].
 
 use super::members::{Demand, MemberSet, Members, Shortage};
 use super::view::{Claimant, LockView};
@@ -100,8 +113,8 @@ impl LockView {
     /// Why a request that does not wait would be refused now; `None` if it would be granted. `own`
     /// has the lock's own settings, which requests for a pool need.
     pub(crate) fn obstacle_for(&self, request: &LockRequest, own: Option<&NameSettings>) -> Option<Obstacle> {
-        let (waiters, attempt) = self.requesters(request.clone());
-        Queue::new(self, own, None, &waiters, &attempt).obstacle_of_try(&waiters, &attempt)
+        let (waiters, newcomer) = self.requesters(request.clone());
+        Queue::new(self, own, None, &waiters, &newcomer).obstacle_of_try(&waiters, &newcomer)
     }
 
     /// The waiters, and a try of whoever has asked.
@@ -118,27 +131,13 @@ impl LockView {
     /// Records what is in the way of the usual request, and of each waiter. Without an `index` of
     /// the members in `own`, it makes one.
     pub(crate) fn explain(&mut self, own: Option<&NameSettings>, index: Option<&LabelIndex>) {
-        let (waiters, attempt) = self.requesters(self.usual_request());
-        let mut queue = Queue::new(self, own, index, &waiters, &attempt);
-        let of_try = queue.obstacle_of_try(&waiters, &attempt);
-        // The list has this daemon's waiters first. They are replayed in the order of their places.
-        let mut order = Vec::from_iter(0..self.waiters.len());
-        order.sort_by_key(|index| self.waiters[*index].place.unwrap_or(usize::MAX));
+        let (waiters, newcomer) = self.requesters(self.usual_request());
+        let mut queue = Queue::new(self, own, index, &waiters, &newcomer);
+        let of_try = queue.obstacle_of_try(&waiters, &newcomer);
         queue.clear();
-        let mut obstacles = Vec::new();
-        for index in order {
-            let listed = &self.waiters[index];
-            let waiter = &waiters[index];
-            let demand = queue.members.demand(&waiter.kinds);
-            // A place that is skipped belongs to a waiter that is not listed.
-            if listed.place.is_some_and(|place| place > obstacles.len() + 1) {
-                queue.is_partial = true;
-            }
-            obstacles.push((index, queue.obstacle_of_waiter(listed, waiter, &demand)));
-            queue.push(waiter, &demand);
-        }
+        let of_waiters = queue.obstacles_of_waiters(&waiters);
         self.obstacle = of_try.map(Box::new);
-        for (index, obstacle) in obstacles {
+        for (index, obstacle) in of_waiters {
             self.waiters[index].obstacle = Some(obstacle.into());
         }
     }
@@ -175,7 +174,7 @@ struct Queue<'a> {
     /// later requests therefore must not take. The sets only grow, so the last one covers all.
     awaited: Vec<MemberSet>,
     /// Whether further requests are ahead, and nobody says which members they want.
-    is_partial: bool,
+    has_unknown_waiters: bool,
 }
 
 impl<'a> Queue<'a> {
@@ -185,36 +184,37 @@ impl<'a> Queue<'a> {
         own: Option<&'a NameSettings>,
         index: Option<&LabelIndex>,
         waiters: &'a [Requester<'a>],
-        attempt: &'a Requester<'a>,
+        newcomer: &'a Requester<'a>,
     ) -> Self {
-        let of_pool = || waiters.iter().chain([attempt]).filter(|requester| !requester.kinds.is_empty());
+        let of_pool = || waiters.iter().chain([newcomer]).filter(|requester| !requester.kinds.is_empty());
         let selectors = of_pool().flat_map(|requester| &requester.kinds);
         let identities = of_pool().filter_map(|requester| requester.identity);
         let members = Members::new(own, index, selectors, identities);
         let in_use = members.named(lock.pool.as_ref().map_or(&[][..], |pool| &pool.members_in_use));
         let size = own.and_then(|own| own.size);
-        Self { lock, size, members, in_use, ahead: Vec::new(), awaited: Vec::new(), is_partial: false }
+        Self { lock, size, members, in_use, ahead: Vec::new(), awaited: Vec::new(), has_unknown_waiters: false }
     }
 
     fn clear(&mut self) {
         self.ahead.clear();
         self.awaited.clear();
-        self.is_partial = false;
+        self.has_unknown_waiters = false;
     }
 
     /// Adds a waiter. One that a pause stops, or that its pool cannot serve, is in nobody's way.
     fn push(&mut self, waiter: &Requester<'_>, demand: &Demand<'_>) {
         let request = &waiter.request;
         let is_paused = self.lock.pause_for(waiter.identity).is_some();
-        if is_paused || self.misfit(request, demand).is_some() || self.needs_paused(waiter, demand) {
+        if is_paused || self.beyond_pool(request, demand).is_some() || self.needs_paused_members(waiter, demand) {
             return;
         }
+        // The members that later requests have to leave to this one.
         let keeps = match request.mode {
             Mode::POOL => demand.matching.and(&self.members.in_service(waiter.identity)),
             _ => self.members.all.clone(),
         };
         if request.mode == Mode::POOL && waiter.kinds.is_empty() {
-            self.is_partial = true;
+            self.has_unknown_waiters = true;
         }
         let awaited = match self.awaited.last() {
             Some(before) => keeps.or(before),
@@ -227,22 +227,44 @@ impl<'a> Queue<'a> {
     }
 
     /// Queues the waiters that a try does not pass, and returns what is in its way.
-    fn obstacle_of_try(&mut self, waiters: &'a [Requester<'a>], attempt: &'a Requester<'a>) -> Option<Obstacle> {
+    fn obstacle_of_try(&mut self, waiters: &'a [Requester<'a>], newcomer: &'a Requester<'a>) -> Option<Obstacle> {
         let lock = self.lock;
         for (waiter, listed) in waiters.iter().zip(&lock.waiters) {
             // Only in a pool does a try queue behind the waiters of other daemons.
-            if listed.node.is_none() || attempt.request.mode == Mode::POOL {
+            if listed.node.is_none() || newcomer.request.mode == Mode::POOL {
                 self.push(waiter, &self.members.demand(&waiter.kinds));
             }
         }
         // The list was cut short, so more waiters are ahead than were queued above.
         if waiters.len() >= LIST_SESSIONS_MAX && lock.waiter_count() > waiters.len() {
-            self.is_partial = true;
+            self.has_unknown_waiters = true;
         }
         if let Some(refusal) = lock.refusal.as_deref() {
             return Some(refusal.clone());
         }
-        self.obstacle_of_lock(attempt, &self.members.demand(&attempt.kinds))
+        self.obstacle_of_lock(newcomer, &self.members.demand(&newcomer.kinds))
+    }
+
+    /// Queues all waiters in the order of their places. Returns what is in the way of each, with
+    /// its index in the lock's list, which has another order: this daemon's waiters come first.
+    fn obstacles_of_waiters(&mut self, waiters: &'a [Requester<'a>]) -> Vec<(usize, Obstacle)> {
+        let lock = self.lock;
+        let mut order = Vec::from_iter(0..lock.waiters.len());
+        order.sort_by_key(|index| lock.waiters[*index].place.unwrap_or(usize::MAX));
+        let mut obstacles = Vec::new();
+        for index in order {
+            let listed = &lock.waiters[index];
+            let waiter = &waiters[index];
+            let demand = self.members.demand(&waiter.kinds);
+            // A place that is skipped belongs to a waiter that is not listed.
+            let next_place = obstacles.len() + 1;
+            if listed.place.is_some_and(|place| place > next_place) {
+                self.has_unknown_waiters = true;
+            }
+            obstacles.push((index, self.obstacle_of_waiter(listed, waiter, &demand)));
+            self.push(waiter, &demand);
+        }
+        obstacles
     }
 
     /// Why the next `waiter`, which the lock has as `listed`, still waits. There is always a cause.
@@ -279,8 +301,8 @@ impl<'a> Queue<'a> {
         if let Some(why) = self.outdated(request) {
             return Some(Obstacle::new(CauseWord::Outdated, why));
         }
-        if self.needs_paused(requester, demand) {
-            let why = self.lack_among(&self.members.in_service(requester.identity), requester, demand)?;
+        if self.needs_paused_members(requester, demand) {
+            let why = self.describe_shortage(&self.members.in_service(requester.identity), requester, demand)?;
             return Some(Obstacle::new(CauseWord::MemberPaused, why));
         }
         // Nobody knows which slots a crashed daemon had, so its delay blocks all of them.
@@ -288,7 +310,8 @@ impl<'a> Queue<'a> {
         if has_crashed && matches!(request.mode, Mode::Slots(_)) {
             return self.delay();
         }
-        let in_use = self.holder_in_the_way(request).or_else(|| self.lack_of_room(requester, demand))?;
+        // If neither holders nor waiters are in the way, nothing is.
+        let obstacle = self.holder_in_the_way(request).or_else(|| self.lack_of_room(requester, demand))?;
         // The delay is the whole cause only if there is at most one holder. Of several, the others
         // may still be working.
         if self.lock.holders.len() < 2
@@ -296,7 +319,7 @@ impl<'a> Queue<'a> {
         {
             return Some(delay);
         }
-        Some(in_use)
+        Some(obstacle)
     }
 
     fn delay(&self) -> Option<Obstacle> {
@@ -305,15 +328,16 @@ impl<'a> Queue<'a> {
     }
 
     /// Whether the members that are not paused are too few for the request, even if all were free.
-    fn needs_paused(&self, requester: &Requester<'_>, demand: &Demand<'_>) -> bool {
+    fn needs_paused_members(&self, requester: &Requester<'_>, demand: &Demand<'_>) -> bool {
         self.members.count() > 0 && demand.shortage(&self.members.in_service(requester.identity), 0).is_some()
     }
 
-    /// Why the pool could not serve a request even if nothing were held or paused.
-    fn misfit(&self, request: &LockRequest, demand: &Demand<'_>) -> Option<String> {
+    /// Why a request asks for more than the pool has at all, even if nothing were held or paused.
+    fn beyond_pool(&self, request: &LockRequest, demand: &Demand<'_>) -> Option<String> {
         if request.mode != Mode::POOL {
             return None;
         }
+        // `with` is empty, or names the labels in question, as in " with gpu=a100".
         let (found, with, needed) = match self.size {
             Some(size) if request.labels.is_empty() => (size, String::new(), request.take),
             // The slots of a pool with a size have no labels.
@@ -332,13 +356,13 @@ impl<'a> Queue<'a> {
 
     /// Why a request does not fit the pool, or the mode in which the lock is held.
     fn mismatch(&self, Requester { request, waits, .. }: &Requester<'_>, demand: &Demand<'_>) -> Option<String> {
-        let misfit = self.misfit(request, demand);
+        let beyond_pool = self.beyond_pool(request, demand);
         // A pool can change under a waiter, which is then not refused at once.
         if *waits && request.mode == Mode::POOL {
-            return misfit.map(|why| why + "; it is refused unless that changes soon");
+            return beyond_pool.map(|why| why + "; it is refused unless that changes soon");
         }
-        if misfit.is_some() {
-            return misfit;
+        if beyond_pool.is_some() {
+            return beyond_pool;
         }
         let held = self.lock.holders.iter().map(Claimant::lock_mode).find(|held| held.disagrees_with(request.mode))?;
         Some(disagreement(held, request.mode))
@@ -416,19 +440,27 @@ impl<'a> Queue<'a> {
     }
 
     /// Says which kinds are lacking among the `available` members, and which of them are paused.
-    fn lack_among(&self, available: &MemberSet, requester: &Requester<'_>, demand: &Demand<'_>) -> Option<String> {
+    fn describe_shortage(
+        &self,
+        available: &MemberSet,
+        requester: &Requester<'_>,
+        demand: &Demand<'_>,
+    ) -> Option<String> {
         let short = demand.shortage(available, 0)?;
-        let lack = match (short.matching.and(available).without(&self.in_use).count(), &short.which) {
+        let free_count = short.matching.and(available).without(&self.in_use).count();
+        let lack = match (free_count, &short.which) {
             (0, None) => "no member is free".to_owned(),
             (0, Some(which)) => format!("no free member has {which}"),
             (found, _) => format!("{}{}, but it needs {}", self.at_most(), short.are_free(found), short.needed),
         };
+        // Of the paused members that would have helped, the first is named and the rest counted.
         let paused = short.matching.without(&self.members.in_service(requester.identity));
-        let first = self.members.pauses_of_first(&paused).iter().filter(|pause| pause.stops(requester.identity));
-        Some(lack + &paused_members(first, 1) + &more_paused(paused.count().saturating_sub(1)))
+        let pauses = self.members.pauses_of_first(&paused).iter().filter(|pause| pause.stops(requester.identity));
+        Some(lack + &paused_members(pauses, 1) + &more_paused(paused.count().saturating_sub(1)))
     }
 
-    /// What goes before a number of members that are not known to be held.
+    /// The words to put before a number of free members. The number is only an upper bound if the
+    /// view does not name all members that are in use.
     fn at_most(&self) -> &'static str {
         if self.lock.unnamed_in_use() > 0 { "at most " } else { "" }
     }
@@ -436,7 +468,7 @@ impl<'a> Queue<'a> {
     /// Why a request cannot get the members that it wants, if it cannot.
     fn lack_of_members(&self, requester: &Requester<'_>, demand: &Demand<'_>) -> Option<Obstacle> {
         let free = self.members.in_service(requester.identity).without(&self.in_use);
-        if let Some(why) = self.lack_among(&free, requester, demand) {
+        if let Some(why) = self.describe_shortage(&free, requester, demand) {
             return Some(Obstacle::new(CauseWord::Full, why));
         }
         if let Some(why) = self.lack_by_count(&free, requester.request.take, demand) {
@@ -486,7 +518,7 @@ impl<'a> Queue<'a> {
         if demand.shortage(&left, unnamed).is_some() {
             return Some(Obstacle::new(CauseWord::Elsewhere, "too many members are in use to tell which are free"));
         }
-        if self.is_partial || requester.kinds.is_empty() {
+        if self.has_unknown_waiters || requester.kinds.is_empty() {
             return Some(Obstacle::new(CauseWord::Elsewhere, CROWDED));
         }
         None

@@ -1,4 +1,9 @@
-//! [`LockView`]: everything that is known of a lock.
+//! [`LockView`]: everything that is known of a lock, in the one form that the daemon's listings and
+//! the command's output both use. `wire` converts it to and from the protocol.
+//!
+//! An *age* says how long ago something began, and a *moment* is a reading of this host's clock.
+//! The *asker* is the client for which the view was made; `settings.allowed_as` has its identity if
+//! a pause allows it.
 
 use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
@@ -34,7 +39,7 @@ pub(crate) struct LockView {
     pub(crate) alias_of: Option<String>,
     pub(crate) pool: Option<Box<PoolUse>>,
     pub(crate) settings: LockSettings,
-    /// The last run that counts.
+    /// For a scheduled job: the last run that counts as having served its period.
     pub(crate) run: Option<LastRun>,
     /// How the latest run went.
     pub(crate) attempt: Option<Attempt>,
@@ -152,7 +157,8 @@ impl LockView {
         !others.any(|other| self.is_stopped_by(other))
     }
 
-    /// Who holds a member of this pool, or the whole pool.
+    /// Who holds this member of the pool. A session that holds the lock in another mode than as a
+    /// pool has all members.
     pub(crate) fn holder_of(&self, member: &str) -> Option<&Claimant> {
         self.holders.iter().find(|holder| match &holder.share {
             Some(share) => share.members.iter().any(|name| name == member),
@@ -170,7 +176,8 @@ impl LockView {
         !(self.settings.pauses.is_empty() && self.settings.hosts.is_empty())
     }
 
-    /// Drops runs without a period or a schedule. They are not of a job: `hold` keeps a mark there.
+    /// Drops `run` and `attempt` unless they are of a scheduled job, which has a schedule or a
+    /// period. `distrilock hold` keeps a mark of its own in the same record, without either.
     pub(crate) fn keep_only_job_runs(&mut self) {
         if self.schedule.is_some() {
             return;

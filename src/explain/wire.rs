@@ -109,7 +109,8 @@ impl From<Listed> for LockView {
     }
 }
 
-/// A peek counts the waiters, and lists none.
+/// A peek counts the waiters, and lists none. If it says that the lock is held but lists no holder,
+/// another process holds the file.
 impl From<WithDelay<Peeked>> for LockView {
     fn from(wire: WithDelay<Peeked>) -> Self {
         Self::from(wire.map(|peeked| Listed {
@@ -166,24 +167,29 @@ impl LockView {
     /// The lock in its form on the wire, without what would make a reply too long.
     pub(crate) fn into_reply(self) -> WithDelay<Listed> {
         let mut wire = self.into_wire();
-        // Most locks are simply held, which their other fields say.
+        // Most locks are simply held. A reader can work that obstacle out from the other fields.
         if wire.settings.is_none() {
             wire.obstacle.take_if(|obstacle| matches!(obstacle.cause, CauseWord::Held | CauseWord::Elsewhere));
         }
-        // The details of holders come first, and have no `why`. They are cut first, so that long
-        // lists of members leave up to half of the room for the reasons of the waiters.
-        let holders = wire.details.iter().take_while(|detail| detail.why.is_none()).count();
-        let reasons = wire.details.split_off(holders);
-        let room = reasons.iter().map(Detail::bytes).sum::<usize>().min(LIST_DETAILS_BYTES_MAX / 2);
-        keep_within(&mut wire.details, LIST_DETAILS_BYTES_MAX - room, Detail::bytes);
-        wire.details.extend(reasons);
-        keep_within(&mut wire.details, LIST_DETAILS_BYTES_MAX, Detail::bytes);
+        shorten_details(&mut wire.details);
         if let Some(pool) = &mut wire.pool {
             // In JSON, a name also takes two quotes and a comma.
             keep_within(&mut pool.members_in_use, LIST_MEMBERS_BYTES_MAX, |name| name.len() + 3);
         }
         wire
     }
+}
+
+/// Drops details until they fit into [`LIST_DETAILS_BYTES_MAX`]. Those of the holders come first,
+/// and can have long lists of members. So up to half of the room is set aside for the waiters.
+fn shorten_details(details: &mut Vec<Detail>) {
+    // Only a waiter has a `why`.
+    let holder_count = details.iter().take_while(|detail| detail.why.is_none()).count();
+    let of_waiters = details.split_off(holder_count);
+    let set_aside = of_waiters.iter().map(Detail::bytes).sum::<usize>().min(LIST_DETAILS_BYTES_MAX / 2);
+    keep_within(details, LIST_DETAILS_BYTES_MAX - set_aside, Detail::bytes);
+    details.extend(of_waiters);
+    keep_within(details, LIST_DETAILS_BYTES_MAX, Detail::bytes);
 }
 
 /// Keeps the items that fit into `room`, in their order. One that is too large is skipped.
