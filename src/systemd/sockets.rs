@@ -5,11 +5,19 @@
 //! descriptors, and `plan`, which is pure, decides. A descriptor that does not fit stops the daemon
 //! at start, where an operator sees it.
 //!
-//! A name (`FileDescriptorName=`) is `tcp`, `ws`, `tls` or `wss` for any number of stream sockets,
-//! or `wake` for one UDP socket in place of `--wake-ups`. A single socket without a name is TCP.
+//! A .socket unit sets the name with `FileDescriptorName=`. The file descriptor store (`store.rs`)
+//! passes its descriptors the same way. The first row that applies decides:
 //!
-//! The file descriptor store (`store.rs`) passes its descriptors the same way. Any that the daemon
-//! does not know are closed, and do not stop it.
+//! | name | descriptor | result |
+//! |---|---|---|
+//! | `tcp`, `ws`, `tls`, `wss` | any | a listener; an error unless it is a listening stream socket (TCP for TLS) |
+//! | `wake` | any | the socket of `--wake-ups`; an error unless it is the only one, and UDP |
+//! | `store...` | an end of the daemon's socket pair | kept for `store.rs` |
+//! | `store...` | anything else | closed |
+//! | none, `unknown`, `connection` | a connection | an error: the unit has `Accept=yes` |
+//! | any other | one that only the store can have passed, such as a file | closed |
+//! | none, `unknown`, `*.socket` | the only one from a unit | as for `tcp` |
+//! | any other | any | an error |
 
 use std::fmt;
 use std::io;
@@ -218,27 +226,14 @@ pub fn take(copies: &mut Vec<(String, OwnedFd)>) -> Result<Passed, SocketError> 
     for index in 0..count {
         descriptors.push(identify(&mut listen_fd, index)?);
     }
-    for (name, (found, descriptor)) in names.iter().zip(&descriptors) {
-        if is_stored(name)
-            && is_pair(*found)
-            && let PassedDescriptor::Socket(end) = descriptor
-            && let Ok(copy) = end.try_clone()
-        {
-            copies.push((name.clone(), copy));
-        }
-    }
+    copy_store_ends(&names, &descriptors, copies);
     let found: Vec<Found> = descriptors.iter().map(|(found, _)| *found).collect();
     let uses = plan(&names, &found)?;
 
     let mut passed = Passed::default();
     for (index, (name, (found, descriptor))) in names.into_iter().zip(descriptors).enumerate() {
         if uses[index] == Use::Unknown {
-            match descriptor {
-                PassedDescriptor::Socket(socket) => drop(socket),
-                // This fails only if it is closed already.
-                PassedDescriptor::Other(number) => drop(nix::unistd::close(number)),
-                PassedDescriptor::Nothing => {}
-            }
+            descriptor.close();
             passed.unknown_fds.push(name);
             continue;
         }
@@ -260,6 +255,19 @@ pub fn take(copies: &mut Vec<(String, OwnedFd)>) -> Result<Passed, SocketError> 
     Ok(passed)
 }
 
+/// Adds to `copies` a duplicate of each end of the store's socket pair, with its name.
+fn copy_store_ends(names: &[String], descriptors: &[(Found, PassedDescriptor)], copies: &mut Vec<(String, OwnedFd)>) {
+    for (name, (found, descriptor)) in names.iter().zip(descriptors) {
+        if is_store_name(name)
+            && is_store_end(*found)
+            && let PassedDescriptor::Socket(end) = descriptor
+            && let Ok(copy) = end.try_clone()
+        {
+            copies.push((name.clone(), copy));
+        }
+    }
+}
+
 /// Splits `LISTEN_FDNAMES`; without it, all `count` descriptors have no name.
 fn names_of(names: Option<&str>, count: usize) -> Result<Vec<String>, SocketError> {
     let Some(names) = names else {
@@ -269,12 +277,10 @@ fn names_of(names: Option<&str>, count: usize) -> Result<Vec<String>, SocketErro
     if names.len() == count { Ok(names) } else { Err(SocketError::Count { names: names.len(), descriptors: count }) }
 }
 
-/// Decides what each descriptor is for, by its name and its kind.
-///
-/// If only one descriptor is not from the store, it needs no name: it is for TCP.
+/// Decides what each descriptor is for, by the table at the top of this file.
 fn plan(names: &[String], found: &[Found]) -> Result<Vec<Use>, SocketError> {
-    let from_unit = |(name, found): &(&String, &Found)| !is_stored(name) && !only_stored(**found);
-    let single = names.iter().zip(found).filter(from_unit).count() == 1;
+    let from_unit = |(name, found): &(&String, &Found)| !is_store_name(name) && !must_be_from_store(**found);
+    let is_only_one_from_unit = names.iter().zip(found).filter(from_unit).count() == 1;
     let mut uses = Vec::new();
     for (index, (name, &found)) in names.iter().zip(found).enumerate() {
         let position = index + 1;
@@ -284,26 +290,21 @@ fn plan(names: &[String], found: &[Found]) -> Result<Vec<Use>, SocketError> {
             "ws" => Use::Ws,
             "tls" => Use::Tls,
             "wss" => Use::Wss,
-            "wake"
-                if matches!(found, Found::Socket { family: Family::Inet, kind: Kind::Datagram, .. })
-                    && !uses.contains(&Use::Wake) =>
-            {
-                Use::Wake
-            }
+            "wake" if is_udp(found) && !uses.contains(&Use::Wake) => Use::Wake,
             "wake" => return Err(SocketError::Wake { position, found }),
-            stored if is_stored(stored) && is_pair(found) => Use::Stored,
-            stored if is_stored(stored) => Use::Unknown,
-            nameless if single && is_nameless(nameless) && !only_stored(found) => Use::Tcp,
+            other if is_store_name(other) && is_store_end(found) => Use::Stored,
+            other if is_store_name(other) => Use::Unknown,
             // A connection with one of these names comes from a unit with `Accept=yes`, which is a
             // mistake to report. The store would give it another name (sd_listen_fds(3)).
             "" | "unknown" | "connection" if is_connection(found) => {
                 return Err(SocketError::Unfit { position, name, found });
             }
-            // Whatever its name is, no .socket unit can have passed it.
-            _ if only_stored(found) => Use::Unknown,
+            _ if must_be_from_store(found) => Use::Unknown,
+            other if is_only_one_from_unit && is_nameless(other) => Use::Tcp,
             _ => return Err(SocketError::Name { position, name }),
         };
-        if !matches!(purpose, Use::Wake | Use::Stored | Use::Unknown) && !accepts(found) {
+        let must_listen = matches!(purpose, Use::Tcp | Use::Ws | Use::Tls | Use::Wss);
+        if must_listen && !accepts(found) {
             return Err(SocketError::Unfit { position, name, found });
         }
         if matches!(purpose, Use::Tls | Use::Wss) && matches!(found, Found::Socket { family: Family::Unix, .. }) {
@@ -316,18 +317,22 @@ fn plan(names: &[String], found: &[Found]) -> Result<Vec<Use>, SocketError> {
 
 /// Whether a name is one from the store: the daemon's own, or `stored`, which systemd gives to a
 /// descriptor that was stored without a name (sd_pid_notify_with_fds(3)).
-fn is_stored(name: &str) -> bool {
+fn is_store_name(name: &str) -> bool {
     name.starts_with("store") || name.starts_with("distrilock-store")
 }
 
+fn is_udp(found: Found) -> bool {
+    matches!(found, Found::Socket { family: Family::Inet, kind: Kind::Datagram, .. })
+}
+
 /// Whether it is an end of the pair that the daemon stores (`store`).
-fn is_pair(found: Found) -> bool {
+fn is_store_end(found: Found) -> bool {
     matches!(found, Found::Socket { family: Family::Unix, kind: Kind::SeqPacket, listening: false })
 }
 
 /// Whether no .socket unit passes such a descriptor (systemd.socket(5)), so that it can only come
 /// from the store.
-fn only_stored(found: Found) -> bool {
+fn must_be_from_store(found: Found) -> bool {
     match found {
         Found::Socket { kind, listening, .. } => matches!(kind, Kind::Stream | Kind::SeqPacket) && !listening,
         found => found == Found::File || found == Found::Anonymous,
@@ -373,6 +378,17 @@ enum PassedDescriptor {
     Socket(OwnedFd),
     Other(libc::c_int),
     Nothing,
+}
+
+impl PassedDescriptor {
+    fn close(self) {
+        match self {
+            Self::Socket(socket) => drop(socket),
+            // This fails only if it is closed already.
+            Self::Other(number) => drop(nix::unistd::close(number)),
+            Self::Nothing => {}
+        }
+    }
 }
 
 /// Finds out what the descriptor at `index` is, and takes it, close-on-exec, if it is a socket.

@@ -1,16 +1,22 @@
-//! What a process of the daemon leaves to the next one: descriptors, and bytes that describe them.
-//! They wait in the queue of a socket pair that the service manager keeps in its file descriptor
-//! store (sd_pid_notify_with_fds(3)). The pair takes two entries of the store, however many
-//! descriptors are queued; the manager's work grows with the square of the number of entries. The
-//! queue keeps its descriptors open (unix(7), SCM_RIGHTS), and everything in it is closed when the
-//! manager drops the pair.
+//! [`Store`]: how a process of the daemon leaves its sockets and lock files to the next one, so
+//! that sessions and locks survive a restart.
 //!
-//! ```text
-//! one direction:  BEGIN (bytes, board)  MORE (sockets)...  MORE (lock files)...  END
-//! after hang_up:  MORE (lock files)...  END, and in the other:  UNTIL  MORE (the rest)...
-//! ```
+//! The service manager (systemd) keeps both ends of a socket pair in its file descriptor store
+//! (sd_pid_notify_with_fds(3)). The old process sends its descriptors into that pair. While they
+//! are queued there, the kernel keeps them open (unix(7), SCM_RIGHTS), until the manager drops the
+//! pair. This takes only two entries of the store, which matters because the manager's work grows
+//! with the square of the number of entries.
 //!
-//! The manager may pass the two ends in any order.
+//! | step | by | queued at one end afterwards | queued at the other |
+//! |---|---|---|---|
+//! | [`Store::new`] | a process that starts | nothing | nothing |
+//! | [`StoreWriter::leave`] | the old process | `BEGIN`, `MORE` with sockets, `MORE` with lock files, `END` | nothing |
+//! | [`Store::copy`] | the new process | the same, since it only peeks | nothing |
+//! | [`Store::hang_up`] | a process that ends the sessions instead | `MORE` with lock files, `END` | `UNTIL`, `MORE` with the rest |
+//! | [`Store::clear`] | a process that has taken over or given up | nothing | nothing |
+//!
+//! `BEGIN` carries a memory file with the bytes that describe the descriptors. `MORE` is repeated
+//! as often as needed. The manager may pass the two ends in any order.
 
 use std::fs::{File, Permissions};
 use std::io::{self, IoSlice, IoSliceMut, Read, Seek, Write};
@@ -287,8 +293,8 @@ impl Store {
             // files into one message with the last sockets.
             let put_back = send(end, MORE, &borrowed(&descriptors));
             // That fails if more descriptors are in flight than this process may open (ETOOMANYREFS
-            // in unix(7)). Only lock files must not be closed, and the other clients still have to
-            // learn of the end.
+            // in unix(7)), and these are then closed. For lock files that is an error, since it
+            // frees their locks. For sockets it is harmless, so go on to the remaining clients.
             let has_lock_files = word == MORE && !descriptors.iter().all(is_socket);
             if has_lock_files {
                 put_back?;
