@@ -21,7 +21,7 @@ use rustls::{
 use super::error::TlsError;
 use super::file::contents;
 use super::name::is_self_issued;
-use super::paths::TlsPaths;
+use super::paths::{ClientAuthorities, TlsPaths};
 use super::pem::{is_of_authority, unsupported_key};
 use super::revocation::{CrlInfo, authority_of};
 use crate::settings::ClientCertificates;
@@ -57,7 +57,7 @@ impl Clients {
     /// Reads the authorities and their revocation lists. Nothing in the files is silently ignored:
     /// an authority that is only in the file of the lists is an error.
     pub(super) fn read(paths: &TlsPaths, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
-        let Some((path, demand)) = &paths.clients else {
+        let Some(ClientAuthorities { file: path, demand }) = &paths.clients else {
             let verifier = WebPkiClientVerifier::no_client_auth();
             return Ok(Self {
                 verifier,
@@ -80,6 +80,7 @@ impl Clients {
         clients.map_err(|why| TlsError::Authorities { path: path.clone(), why })
     }
 
+    /// Builds one webpki verifier for each set of `lists`, all trusting the same `certificates`.
     fn of(
         certificates: &[CertificateDer<'static>],
         lists: Lists,
@@ -104,19 +105,8 @@ impl Clients {
         };
         let first = verifier(sets.first().cloned().unwrap_or_default())?;
         let more: Vec<_> = sets.into_iter().skip(1).map(verifier).collect::<Result<_, _>>()?;
-        // If no authority has a list, revocation is not in use, and none is reported as missing.
-        let has_list =
-            |subject: &Vec<u8>| newest_lists.is_empty() || newest_lists.iter().any(|list| list.issuer == *subject);
-        let without_list = certificates.iter().filter_map(authority_of).filter(|(subject, _)| !has_list(subject));
-        let without_list = without_list.map(|(_, name)| name).collect();
-        let unsupported = certificates.iter().filter_map(|certificate| {
-            let kind = unsupported_key(certificate)?;
-            Some(format!(
-                "the authority {} has a key {kind}, which is not supported: its clients are refused",
-                authority_of(certificate)?.1
-            ))
-        });
-        let unsupported = unsupported.collect();
+        let without_list = authorities_without_list(certificates, &newest_lists);
+        let unsupported = certificates.iter().filter_map(remark_if_unsupported).collect();
         let verifier = Arc::new(Verifier { first, more, trusted: certificates.to_vec() });
         Ok(Self { verifier, authorities: certificates.to_vec(), lists: newest_lists, without_list, unsupported })
     }
@@ -148,6 +138,28 @@ impl Clients {
         remarks.extend_from_slice(&self.unsupported);
         remarks
     }
+}
+
+/// The names of the authorities that have none of these lists. If there is no list at all,
+/// revocation is not in use, and none is reported as missing.
+fn authorities_without_list(certificates: &[CertificateDer<'static>], lists: &[CrlInfo]) -> Vec<String> {
+    if lists.is_empty() {
+        return Vec::new();
+    }
+    let mut names = Vec::new();
+    for (subject, name) in certificates.iter().filter_map(authority_of) {
+        if !lists.iter().any(|list| list.issuer == subject) {
+            names.push(name);
+        }
+    }
+    names
+}
+
+/// Returns a warning if the signatures of this authority cannot be checked.
+fn remark_if_unsupported(certificate: &CertificateDer<'static>) -> Option<String> {
+    let kind = unsupported_key(certificate)?;
+    let (_, name) = authority_of(certificate)?;
+    Some(format!("the authority {name} has a key {kind}, which is not supported: its clients are refused"))
 }
 
 type Lists = Vec<CertificateRevocationListDer<'static>>;
@@ -218,6 +230,17 @@ struct Verifier {
     trusted: Vec<CertificateDer<'static>>,
 }
 
+/// Whether a check has failed because of a signature. That need not be the client's fault: an
+/// authority that has a new key under its old name has lists signed with either key, and a set with
+/// a list of the other key fails in this way.
+fn has_bad_signature(result: &Result<ClientCertVerified, Error>) -> bool {
+    matches!(
+        result,
+        Err(Error::InvalidCertRevocationList(CertRevocationListError::BadSignature)
+            | Error::InvalidCertificate(CertificateError::BadSignature))
+    )
+}
+
 impl ClientCertVerifier for Verifier {
     fn verify_client_cert(
         &self,
@@ -227,29 +250,21 @@ impl ClientCertVerifier for Verifier {
     ) -> Result<ClientCertVerified, Error> {
         let verify = |by: &Arc<dyn ClientCertVerifier>| by.verify_client_cert(end_entity, intermediates, now);
         let mut verified = verify(&self.first);
+        // webpki refuses a client's certificate that is marked as an authority's. If it is one of
+        // the trusted ones and self-issued, nobody else can have revoked it, so it is accepted.
         if verified.as_ref().is_err_and(is_of_authority)
             && is_self_issued(end_entity)
             && self.trusted.contains(end_entity)
         {
             return Ok(ClientCertVerified::assertion());
         }
+        // Every set has to accept. A set that fails with a bad signature is ignored, unless all do.
         for result in self.more.iter().map(verify) {
-            // An authority that has a new key under its old name has lists signed with either key.
-            // A set with a list of the other key fails with a bad signature, which says nothing
-            // about this client, so it is ignored unless all sets fail so. All other sets have to
-            // accept.
-            let of_other_key = |result: &Result<_, Error>| {
-                matches!(
-                    result,
-                    Err(Error::InvalidCertRevocationList(CertRevocationListError::BadSignature)
-                        | Error::InvalidCertificate(CertificateError::BadSignature))
-                )
-            };
-            verified = match (verified, result) {
-                (before, result) if of_other_key(&before) => result,
-                (before, result) if of_other_key(&result) => before,
-                (before, result) => before.and(result),
-            };
+            if has_bad_signature(&verified) {
+                verified = result;
+            } else if !has_bad_signature(&result) {
+                verified = verified.and(result);
+            }
         }
         verified
     }

@@ -127,9 +127,10 @@ impl RenewalNotice {
     }
 }
 
-/// The directory in which `distrilock cert` keeps the authority of the daemon's files, if it does.
+/// Returns the directory of the daemon's TLS files, if `distrilock cert renew` can renew them
+/// there: it needs the authority's key, `ca.key`.
 pub(super) fn directory_of_authority(paths: &TlsPaths) -> Option<PathBuf> {
-    let file = paths.clients.as_ref().map_or(&paths.certificate, |(authorities, _)| authorities);
+    let file = paths.clients.as_ref().map_or(&paths.certificate, |authorities| &authorities.file);
     // systemd's credentials are copies, which the shipped drop-in takes from the default directory.
     let is_credential = file.ends_with("tls-client-ca") || file.ends_with("tls-cert");
     let directory = if is_credential { DEFAULT_FOLDER.into() } else { path::absolute(file).ok()?.parent()?.to_owned() };

@@ -44,6 +44,7 @@ use expiry::{Role, directory_of_authority, is_announced, is_forgotten};
 use file::{contents, text_of};
 use name::names_as_issuer;
 pub(crate) use name::{hosts_of, name_of, public_key_of};
+use paths::ClientAuthorities;
 pub(crate) use paths::{DEFAULT_FOLDER, TlsPaths};
 pub(crate) use revocation::{revoked_by, serial_of};
 use seen_clients::SeenClients;
@@ -51,7 +52,7 @@ use seen_clients::SeenClients;
 /// How often a daemon reads which certificates the other daemons of its directory have seen.
 const SYNC_EVERY: Duration = Duration::from_secs(600);
 
-/// What TLS connections are made with.
+/// The daemon's TLS configuration, and the certificates that its clients have shown.
 #[derive(Debug)]
 pub(crate) struct Tls {
     loaded: Mutex<Loaded>,
@@ -188,13 +189,13 @@ impl Tls {
         }
     }
 
-    /// What a connection that speaks lines is made with.
+    /// The configuration for connections that speak the line protocol.
     #[must_use]
     pub(crate) fn for_streams(&self) -> Arc<ServerConfig> {
         Arc::clone(&locked(&self.loaded).streams)
     }
 
-    /// What a connection that speaks HTTP and WebSocket is made with.
+    /// The configuration for connections that speak HTTP and WebSocket.
     #[must_use]
     pub(crate) fn for_websockets(&self) -> Arc<ServerConfig> {
         Arc::clone(&locked(&self.loaded).websockets)
@@ -203,7 +204,10 @@ impl Tls {
     /// Whether a client without a certificate is refused.
     #[must_use]
     pub(crate) fn knows_every_client(&self) -> bool {
-        matches!(locked(&self.loaded).paths.clients, Some((_, ClientCertificates::Required)))
+        matches!(
+            locked(&self.loaded).paths.clients,
+            Some(ClientAuthorities { demand: ClientCertificates::Required, .. })
+        )
     }
 
     /// Why the certificate in use is not valid now, if it is not.
@@ -269,6 +273,7 @@ pub(crate) struct Examined {
 /// Why a daemon cannot use it.
 pub(crate) fn examine(settings: &Settings) -> Option<Result<Examined, TlsError>> {
     let examined = TlsPaths::of(settings).and_then(|paths| match Loaded::read(&paths) {
+        // Usually only the daemon's user may read the key. The certificate alone has the dates.
         Err(TlsError::Read { error, .. }) if error.kind() == io::ErrorKind::PermissionDenied => {
             let chain = certificates(&paths.certificate)?;
             let authority = validity_of_authority(&chain, &authorities_beside(&paths));
@@ -335,36 +340,18 @@ impl Loaded {
         }
         let chain = certificates(&paths.certificate)?;
         let key = key(&paths.key)?;
-        let der = key.secret_der().to_vec();
         let validity = validity_of(&chain, &paths.certificate)?;
         let provider = Arc::new(provider());
         let clients = Clients::read(paths, &provider)?;
         let own = chain[0].clone();
+        // The certificates of authorities that are at hand, so that their ends can be announced.
         let known = if paths.clients.is_some() { clients.authorities.clone() } else { authorities_beside(paths) };
         let own_authority = validity_of_authority(&chain, &known);
         let authorities = Expiry::of_authorities(chain[1..].iter().chain(&known));
         let directory = directory_of_authority(paths);
-        let unfit = |error| {
-            let certificate = paths.certificate.clone();
-            let key = paths.key.clone();
-            TlsError::Unfit { certificate, key, why: pem::about_key(&der, &error) }
-        };
-        let config = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let config = config
-            .map_err(unfit)?
-            .with_client_cert_verifier(Arc::clone(&clients.verifier))
-            .with_single_cert(chain, key);
-        let mut streams = config.map_err(unfit)?;
-        // Our order of cipher suites decides, for the reason that `provider` gives.
-        streams.ignore_client_order = true;
-        // No resumption: a returning client is verified again, against the present authorities.
-        // Without tickets, each record after the handshake is the session's, so kernel TLS can take
-        // over.
-        streams.session_storage = Arc::new(NoServerSessionStorage {});
-        streams.send_tls13_tickets = 0;
-        streams.enable_secret_extraction = true;
+        let mut streams = server_config(paths, chain, key, provider, &clients)?;
         let mut websockets = streams.clone();
-        // What is meant for one port is of no use at the other (RFC 7301).
+        // With ALPN (RFC 7301), a client that asks for the protocol of the other port is refused.
         streams.alpn_protocols = vec![b"distrilock".to_vec()];
         websockets.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(Self {
@@ -379,6 +366,34 @@ impl Loaded {
             clients,
         })
     }
+}
+
+/// The configuration that all TLS ports share. `paths` serves only to name the files in an error.
+fn server_config(
+    paths: &TlsPaths,
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+    provider: Arc<CryptoProvider>,
+    clients: &Clients,
+) -> Result<ServerConfig, TlsError> {
+    // rustls consumes the key, and an error still has to describe it.
+    let key_der = key.secret_der().to_vec();
+    let unfit = |error| {
+        let certificate = paths.certificate.clone();
+        let key = paths.key.clone();
+        TlsError::Unfit { certificate, key, why: pem::about_key(&key_der, &error) }
+    };
+    let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().map_err(unfit)?;
+    let builder = builder.with_client_cert_verifier(Arc::clone(&clients.verifier));
+    let mut config = builder.with_single_cert(chain, key).map_err(unfit)?;
+    // Our order of cipher suites decides, for the reason that `provider` gives.
+    config.ignore_client_order = true;
+    // No resumption: a returning client is verified again, against the present authorities. Without
+    // tickets, each record after the handshake is the session's, so kernel TLS can take over.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    config.enable_secret_extraction = true;
+    Ok(config)
 }
 
 /// Returns ring's algorithms, with the cipher suites of ChaCha20-Poly1305 first. Their keys last as

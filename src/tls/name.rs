@@ -28,6 +28,11 @@ const DNS: u8 = 0x82;
 const URI: u8 = 0x86;
 const IP_ADDRESS: u8 = 0x87;
 
+/// The indexes of fields in the signed part, not counting the optional version.
+const ISSUER_INDEX: usize = 2;
+const SUBJECT_INDEX: usize = 4;
+const PUBLIC_KEY_INDEX: usize = 5;
+
 /// The name of a certificate's owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OwnerName {
@@ -67,24 +72,26 @@ pub(crate) fn hosts_of(certificate: &CertificateDer<'_>) -> Vec<String> {
     signed_part(certificate).and_then(alternative_names).into_iter().flatten().filter_map(text).collect()
 }
 
-/// The subject of a certificate: the fifth field, after a version that may be absent.
+/// Returns a field of the signed part, by its index after the optional version.
+fn signed_field<'a>(certificate: &'a CertificateDer<'_>, index: usize) -> Option<Element<'a>> {
+    let fields = signed_part(certificate)?;
+    fields.elements().filter(|field| field.tag != VERSION).nth(index)
+}
+
+/// The subject of a certificate, which names its owner.
 pub(super) fn subject_of<'a>(certificate: &'a CertificateDer<'_>) -> Option<Element<'a>> {
-    let fields = signed_part(certificate)?;
-    fields.elements().filter(|field| field.tag != VERSION).nth(4).filter(|field| field.tag == SEQUENCE)
+    signed_field(certificate, SUBJECT_INDEX).filter(|field| field.tag == SEQUENCE)
 }
 
-/// The public key in a certificate: the sixth field, as a `SubjectPublicKeyInfo` in DER.
+/// The public key in a certificate, as a `SubjectPublicKeyInfo` in DER.
 pub(crate) fn public_key_of<'a>(certificate: &'a CertificateDer<'_>) -> Option<&'a [u8]> {
-    let fields = signed_part(certificate)?;
-    Some(fields.elements().filter(|field| field.tag != VERSION).nth(5)?.whole)
+    Some(signed_field(certificate, PUBLIC_KEY_INDEX)?.whole)
 }
 
-/// Whether a certificate names the owner of the other one as its authority: the third field is its
-/// issuer. This checks no signature.
+/// Whether the issuer of a certificate is the subject of `authority`. This checks no signature.
 pub(super) fn names_as_issuer(certificate: &CertificateDer<'_>, authority: &CertificateDer<'_>) -> bool {
-    let issuer =
-        signed_part(certificate).and_then(|fields| fields.elements().filter(|field| field.tag != VERSION).nth(2));
-    issuer.is_some_and(|issuer| subject_of(authority).is_some_and(|subject| subject.whole == issuer.whole))
+    let Some(issuer) = signed_field(certificate, ISSUER_INDEX) else { return false };
+    subject_of(authority).is_some_and(|subject| subject.whole == issuer.whole)
 }
 
 /// Whether a certificate names itself as its authority. Nobody else can revoke such a certificate.
@@ -92,10 +99,17 @@ pub(super) fn is_self_issued(certificate: &CertificateDer<'_>) -> bool {
     names_as_issuer(certificate, certificate)
 }
 
+/// Returns the alternative names among the signed `fields`. They are nested like this:
+///
+/// ```text
+/// EXTENSIONS { SEQUENCE { extension, ... } }
+/// extension = SEQUENCE { identifier, optional flag, OCTET_STRING { SEQUENCE { name, ... } } }
+/// ```
 fn alternative_names(fields: Element<'_>) -> Option<Vec<Element<'_>>> {
     let extensions = fields.elements().find(|field| field.tag == EXTENSIONS)?.elements().next()?;
-    let is_it = |extension: &Element<'_>| extension.elements().next().is_some_and(|id| id.content == ALTERNATIVE_NAMES);
-    let value = extensions.elements().find(is_it)?.elements().find(|part| part.tag == OCTET_STRING)?;
+    let has_names =
+        |extension: &Element<'_>| extension.elements().next().is_some_and(|id| id.content == ALTERNATIVE_NAMES);
+    let value = extensions.elements().find(has_names)?.elements().find(|part| part.tag == OCTET_STRING)?;
     Some(value.elements().next()?.elements().collect())
 }
 

@@ -1,4 +1,14 @@
 //! [`TlsPaths`]: where the daemon's certificate and key are, and the authorities of its clients.
+//! The first source that has a certificate is used:
+//!
+//! | source | certificate | key | authorities of clients |
+//! |---|---|---|---|
+//! | the command line | `--tls-cert` | `--tls-key` | none |
+//! | systemd's credentials | `tls-cert` | `tls-key` | `tls-client-ca`, if it exists |
+//! | [`DEFAULT_FOLDER`] | `cert.pem` | `key.pem` | `ca.pem`, if it exists |
+//!
+//! `--tls-client-ca` overrides the last column. Revocation lists are looked for next to the
+//! authorities: in `tls-client-crl` next to `tls-client-ca`, and otherwise in `crl.pem`.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -18,14 +28,21 @@ pub(crate) struct TlsPaths {
     pub certificate: PathBuf,
     /// Its key.
     pub key: PathBuf,
-    /// The authorities from which certificates of clients have to come, and whether every client
-    /// needs one.
-    pub clients: Option<(PathBuf, ClientCertificates)>,
+    /// How clients are checked; `None` if they are not asked for certificates.
+    pub clients: Option<ClientAuthorities>,
     /// The certificates that these authorities have revoked.
     pub revoked: Option<PathBuf>,
     /// The file beside the certificate that has the authorities if `--tls-client-ca` names none. It
     /// need not exist yet. `None` if the certificate was named on the command line.
-    beside: Option<PathBuf>,
+    default_authorities: Option<PathBuf>,
+}
+
+/// The authorities from which the certificates of clients have to come.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ClientAuthorities {
+    pub file: PathBuf,
+    /// Whether every client needs a certificate.
+    pub demand: ClientCertificates,
 }
 
 impl TlsPaths {
@@ -35,11 +52,12 @@ impl TlsPaths {
     /// # Errors
     /// If clients are to have certificates, and nothing says from whom.
     pub(crate) fn of(settings: &Settings) -> Result<Self, TlsError> {
-        // libsystemd ignores a path that is not UTF-8, and with it the authorities of clients.
+        // libsystemd ignores a path that is not UTF-8, so the variable is read directly as well.
+        // Otherwise the authorities in such a directory would be missed.
         let directory =
             CredentialsLoader::path_from_env().or_else(|| env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from));
         let credential = directory.map(|directory| directory.join("tls-cert")).filter(|path| is_there(path));
-        let (certificate, key, beside) = match (&settings.tls_cert, &settings.tls_key, credential) {
+        let (certificate, key, default_authorities) = match (&settings.tls_cert, &settings.tls_key, credential) {
             (Some(certificate), Some(key), _) => (certificate.clone(), key.clone(), None),
             (_, _, Some(certificate)) => {
                 let key = certificate.with_file_name("tls-key");
@@ -51,13 +69,16 @@ impl TlsPaths {
                 (default.join("cert.pem"), default.join("key.pem"), Some(default.join("ca.pem")))
             }
         };
-        let authorities = settings.tls_client_ca.clone().or_else(|| beside.clone().filter(|path| is_there(path)));
+        let authorities =
+            settings.tls_client_ca.clone().or_else(|| default_authorities.clone().filter(|path| is_there(path)));
         let clients = match (authorities, settings.tls_client_auth) {
-            (Some(authorities), demand) => Some((authorities, demand.unwrap_or(ClientCertificates::Required))),
+            (Some(file), demand) => {
+                Some(ClientAuthorities { file, demand: demand.unwrap_or(ClientCertificates::Required) })
+            }
             (None, Some(_)) => return Err(TlsError::NoAuthorities),
             (None, None) => None,
         };
-        let mut paths = Self { certificate, key, clients, revoked: None, beside };
+        let mut paths = Self { certificate, key, clients, revoked: None, default_authorities };
         paths.find_added_files();
         Ok(paths)
     }
@@ -67,11 +88,11 @@ impl TlsPaths {
     /// one that was revoked.
     pub(super) fn find_added_files(&mut self) {
         if self.clients.is_none() {
-            let added = self.beside.clone().filter(|path| is_there(path));
-            self.clients = added.map(|path| (path, ClientCertificates::Required));
+            let added = self.default_authorities.clone().filter(|path| is_there(path));
+            self.clients = added.map(|file| ClientAuthorities { file, demand: ClientCertificates::Required });
         }
         if self.revoked.is_none()
-            && let Some((authorities, _)) = &self.clients
+            && let Some(ClientAuthorities { file: authorities, .. }) = &self.clients
         {
             let name = if authorities.ends_with("tls-client-ca") { "tls-client-crl" } else { "crl.pem" };
             self.revoked = Some(authorities.with_file_name(name)).filter(|path| is_there(path));

@@ -46,9 +46,9 @@ struct Record {
 #[derive(Clone, Debug)]
 struct Sighting {
     chain: Chain,
-    /// When it first did so after using another one.
+    /// When the client first connected with this chain, after having used another one or none.
     since_unix_ms: u64,
-    /// That of the certificate in the chain that ends first.
+    /// The validity of the certificate in the chain that expires first.
     validity: Validity,
     /// Whether this daemon accepts the chain, or did until its end.
     is_admitted: bool,
@@ -104,7 +104,8 @@ impl Sighting {
 pub(super) struct SeenClients(Mutex<BTreeMap<Box<str>, Sighting>>);
 
 impl SeenClients {
-    /// Notes the chain with which a client has just been admitted. Returns whether that is news.
+    /// Notes the chain with which a client has just been admitted. Returns true if the table has
+    /// gained it, so that the file has to be written.
     pub(super) fn note(&self, name: &str, chain: &[CertificateDer<'static>]) -> bool {
         let mut table = locked(&self.0);
         let mut since_unix_ms = unix_ms();
