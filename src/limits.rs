@@ -78,8 +78,8 @@ pub(crate) const UNUSED_AT_ONCE: usize = 64;
 /// milliseconds.
 pub(crate) const MAKE_ROOM_EVERY_MS: u64 = 100;
 
-/// Stamps in a lock directory, each a small file that stays: 44 new names a day, for as long as a
-/// stamp may matter.
+/// Stamps in a lock directory. A stamp is a small file that records the last run under a name. This
+/// leaves room for 44 new names a day during [`STAMP_KEPT_MS`].
 pub(crate) const STAMPS_MAX: usize = 16_384;
 
 /// From this many records of one kind on, the daemon reports a problem. At the rate above, three
@@ -94,7 +94,7 @@ pub(crate) const KEYS_KEPT: usize = 100;
 /// keys.
 pub(crate) const KEY_FILE_BYTES_MAX: usize = 32 * 1024;
 
-/// From this many stamps on, their number is kept in a file. Fewer are as quickly counted.
+/// From this many stamps on, their number is kept in a file. Counting fewer is just as fast.
 pub(crate) const STAMPS_TALLIED: usize = 256;
 
 /// From this many records on, creating one deletes year-old ones, on a local file system.
@@ -602,11 +602,17 @@ const RESERVE_FROM_MIN: u64 = 33;
 /// See [`RESERVE_FROM_MIN`].
 const RESERVE_MIN: u64 = 1;
 
-/// Descriptors from this number on are the reserve.
+/// Returns the number of the first descriptor in the reserve, which new sessions must not use:
+///
+/// | `descriptors_max` | for lock files | for health checks | result |
+/// |---|---|---|---|
+/// | 1024 | 128 | 8 | 888 |
+/// | 36 | 4 | 0 | 33, raised from 32 to [`RESERVE_FROM_MIN`] |
+/// | 30 | 3 | 0 | 29, raised from 27 as far as [`RESERVE_MIN`] allows |
 #[must_use]
 pub(crate) fn reserve_from(descriptors_max: u64) -> u64 {
-    let for_watchers = (descriptors_max / WATCHERS_SHARE_OF_DESCRIPTORS).min(WATCHERS_RESERVE_MAX);
-    let by_share = descriptors_max - descriptors_max / RESERVE_SHARE_OF_DESCRIPTORS - for_watchers;
+    let for_health_checks = (descriptors_max / WATCHERS_SHARE_OF_DESCRIPTORS).min(WATCHERS_RESERVE_MAX);
+    let by_share = descriptors_max - descriptors_max / RESERVE_SHARE_OF_DESCRIPTORS - for_health_checks;
     let lowest = RESERVE_FROM_MIN.min(descriptors_max.saturating_sub(RESERVE_MIN));
     by_share.max(lowest)
 }
@@ -753,7 +759,7 @@ pub(crate) const TIE_SEARCHES_MAX: usize = 256;
 /// its place, which takes two rounds of news between daemons.
 pub(crate) const PLACE_PASSED_ON_MS: u64 = 3000;
 
-/// By how much boards can be wrong about when a request came.
+/// By how many milliseconds boards can be wrong about when a request came.
 pub(crate) const ORDER_DOUBT_MS: i64 = 1000;
 
 /// How many holds and waits a board shows for the search for deadlocks: as many as locks.
