@@ -1,5 +1,9 @@
 //! Fetches the history in the lock directory from a daemon, page by page, and converts its times to
 //! this host's clock.
+//!
+//! Times in queries and pages are those of the directory's clock (`there_ms`); the user gives and
+//! reads those of this host's (`here_us`). If this host is a minute ahead, `--since 03:00` is sent
+//! as 02:59, and an event of 03:10 is printed as 03:11. The first page shows the difference.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -73,7 +77,7 @@ impl Period {
 pub(super) struct Fetched {
     /// The pages, merged. Its `next` is set if fetching stopped early, at [`ROWS_MAX`] rows.
     pub(super) all: HistoryPage,
-    /// The events, which `all` leaves out.
+    /// The events as rows. They are stored here, and not in `all`.
     pub(super) rows: Vec<SpooledRow>,
     /// The exact names that were asked for, and have no event.
     pub(super) unseen: BTreeSet<String>,
@@ -150,20 +154,24 @@ async fn fetch_pages(
         let all = &mut fetched.all;
         all.summaries.extend(page.summaries.into_iter().filter(|summary| is_chosen(&options.names, &summary.lock)));
         all.changes.extend(page.changes.into_iter().filter(|change| is_change_chosen(&change.lock, options, &names)));
-        for why in page.incomplete {
-            // Each page repeats the reasons, with a later time in them. So compare them only up to
-            // their first digit.
-            let start = why.split(|c: char| c.is_ascii_digit()).next().unwrap_or_default();
-            if !all.incomplete.iter().any(|known| known.starts_with(start)) {
-                all.incomplete.push(why);
-            }
-        }
+        add_new_reasons(&mut all.incomplete, page.incomplete);
         if page.next.is_none() || fetched.rows.len() + all.changes.len() >= ROWS_MAX {
             all.next = page.next;
             return Ok(fetched);
         }
         query.after = page.next;
         page = ask(client, &query).await?;
+    }
+}
+
+/// Adds a page's reasons why the history is incomplete to those that are `known`. Each page repeats
+/// them with a later time in the text, so they are compared only up to their first digit.
+fn add_new_reasons(known: &mut Vec<String>, of_page: Vec<String>) {
+    for why in of_page {
+        let start = why.split(|c: char| c.is_ascii_digit()).next().unwrap_or_default();
+        if !known.iter().any(|reason| reason.starts_with(start)) {
+            known.push(why);
+        }
     }
 }
 
@@ -191,9 +199,9 @@ async fn first_page(
     Ok((page, ahead_ms))
 }
 
-/// Whether the user has asked for the changes of `changed`, which is a name or a pattern. A pattern
-/// counts if it matches one of the `exact_names`. Those are empty if the user gave no name or a
-/// pattern, and then every pattern counts, since it may cover a name that is meant.
+/// Whether to show a change of the settings of `changed`, which is a name or a pattern. A change of
+/// `db-*` is shown for `history db-1`, which it affects. If the user gave no name, or a pattern,
+/// `exact_names` is empty. The changes of all patterns are shown then, since any may be relevant.
 fn is_change_chosen(changed: &str, options: &HistoryOptions, exact_names: &BTreeSet<LockName>) -> bool {
     if is_chosen(&options.names, changed) {
         return true;

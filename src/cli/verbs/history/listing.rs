@@ -1,4 +1,9 @@
-//! Prints rows as a table or as JSON, a few at a time.
+//! Prints the result of `distrilock history` as a table or as JSON. There may be very many rows, so
+//! each is loaded from the spool only while it is needed, and the output is written in pieces.
+//!
+//! A path with a link in it is locked under a present and a
+//! [former name](crate::cli::lock::former_names). So one hold of `/var/run/job` may have two rows,
+//! for `__run__job` and for `__var__run__job`. The table shows only the first; JSON has both.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -8,7 +13,7 @@ use unicode_width::UnicodeWidthStr;
 
 use super::changes::ChangeRow;
 use super::moment::{exact, local};
-use super::row::Row;
+use super::row::{Details, Row};
 use super::spool::SpooledRow;
 use crate::cli::error::CommandError;
 use crate::cli::lock::former_names::usual_present;
@@ -67,6 +72,7 @@ fn to_json(row: &Row) -> String {
         "host": host, "from": row.from_us.and_then(exact), "to": row.to_us.and_then(exact), "held_ms": held_ms,
         "waited_ms": waited_ms, "ended": ended,
     });
+    // A row that the lock directory knows has further fields.
     if let Some(recorded) = &row.recorded {
         object["ongoing"] = json!(row.to_us.is_none());
         for (field, value) in json!(recorded).as_object().into_iter().flatten() {
@@ -106,7 +112,7 @@ fn each_line(
     let mut changes = changes.iter().peekable();
     for spooled in rows {
         let row = spooled.load()?;
-        if spooled.may_repeat && under_present_name(&row).is_some_and(|hold| repeated.contains(&hold)) {
+        if spooled.has_former_name && under_present_name(&row).is_some_and(|hold| repeated.contains(&hold)) {
             continue;
         }
         // A change comes before the rows that ended after it.
@@ -126,21 +132,24 @@ fn under_present_name(row: &Row) -> Option<Hold> {
     Some(Hold { lock: usual_present(&row.lock)?, session: row.session.clone(), host: row.host.clone() })
 }
 
-/// Returns the holds that have a second row, each under its present name. A path through a link is
-/// held under a present and a former name, and the table omits the row of the former one.
+/// Returns the holds that have a row under both of their names. Each is given by its present name.
 fn repeated_holds(rows: &VecDeque<SpooledRow>) -> Result<HashSet<Hold>, CommandError> {
+    // For each row with a former name, note which row would duplicate it.
     let mut sought = HashSet::new();
-    for spooled in rows.iter().filter(|spooled| spooled.may_repeat) {
+    for spooled in rows.iter().filter(|spooled| spooled.has_former_name) {
         sought.extend(under_present_name(&spooled.load()?));
     }
+    // Then find out which of those exist.
     let mut repeated = HashSet::new();
     for spooled in rows {
         if sought.is_empty() {
             break;
         }
         let row = spooled.load()?;
-        if row.is_hold {
-            repeated.extend(sought.take(&Hold { lock: row.lock, session: row.session, host: row.host }));
+        if row.is_hold
+            && let Some(hold) = sought.take(&Hold { lock: row.lock, session: row.session, host: row.host })
+        {
+            repeated.insert(hold);
         }
     }
     Ok(repeated)
@@ -156,8 +165,35 @@ fn cells_of_change(change: &ChangeRow) -> Cells {
 }
 
 fn cells(row: &Row, zone: &TimeZone) -> Cells {
-    let Row { lock, holder, held_ms, waited_ms, ended, .. } = row;
-    let ended = match (ended, row.is_hold) {
+    [
+        escaped(&lock_with_members(row)),
+        escaped(&row.holder),
+        local(row.from_us, zone),
+        local(row.to_us, zone),
+        span(row.held_ms),
+        span(row.waited_ms),
+        how_it_ended(row),
+    ]
+}
+
+/// The column LOCK: the name, and for a pool the members that were held, as in `gpus (gpu0, gpu1)`.
+fn lock_with_members(row: &Row) -> String {
+    let lock = shown(&row.lock);
+    let Some(Details { members, take, .. }) = &row.recorded else { return lock };
+    if members.is_empty() {
+        return lock;
+    }
+    if members.len() <= MEMBERS_MAX {
+        return format!("{lock} ({})", members.join(", "));
+    }
+    // `take` is the number of members held, in case the event does not list them all.
+    let more = members.len().max(take.unwrap_or(0) as usize) - MEMBERS_MAX;
+    format!("{lock} ({} and {more} more)", members[..MEMBERS_MAX].join(", "))
+}
+
+/// The column ENDED, escaped.
+fn how_it_ended(row: &Row) -> String {
+    match (&row.ended, row.is_hold) {
         (Some(ended), true) => match row.recorded.as_ref().and_then(|recorded| recorded.status) {
             Some(status @ 1..) => format!("{} (exit status {status})", escaped(ended)),
             _ => escaped(ended),
@@ -167,19 +203,7 @@ fn cells(row: &Row, zone: &TimeZone) -> Cells {
         (None, true) if row.recorded.is_some() => "still held".to_owned(),
         (None, false) => "still waiting".to_owned(),
         (None, true) => "no end recorded".to_owned(),
-    };
-    let from = local(row.from_us, zone);
-    let to = local(row.to_us, zone);
-    let lock = match row.recorded.as_ref().filter(|recorded| !recorded.members.is_empty()) {
-        Some(recorded) if recorded.members.len() > MEMBERS_MAX => {
-            // `take` is the number of members held, in case the event does not list them all.
-            let more = recorded.members.len().max(recorded.take.unwrap_or(0) as usize) - MEMBERS_MAX;
-            format!("{} ({} and {more} more)", shown(lock), recorded.members[..MEMBERS_MAX].join(", "))
-        }
-        Some(recorded) => format!("{} ({})", shown(lock), recorded.members.join(", ")),
-        None => shown(lock).to_string(),
-    };
-    [escaped(&lock), escaped(holder), from, to, span(*held_ms), span(*waited_ms), ended]
+    }
 }
 
 #[cfg(test)]

@@ -1,9 +1,19 @@
-//! Joins the rows of this host's journal with the events in the lock directory. What is in both has
-//! one row: the journal's, unless only the directory knows the end.
+//! Joins the two sources of `distrilock history`, this host's journal and the lock directory, so
+//! that a hold or a wait that is in both is printed once.
 //!
-//! The two sources share no id for an event. Rows count as the same if they have the same lock,
-//! session and host, began within [`SAME_US_MAX`] of each other, and pass one of the tests in
-//! [`add_details`].
+//! The sources share no id for an event. So each row of the journal searches for its *counterpart*:
+//! a row of the directory with the same lock, session and host, which began at about the same time.
+//! A row of the directory is the counterpart of at most one row. These cases are tried in order:
+//!
+//! | the journal has | the directory has | printed |
+//! |---|---|---|
+//! | a hold or a wait | the same, with equal durations | the journal's row |
+//! | a hold with its end | that hold, with another end or none | the journal's row |
+//! | only a grant | that hold | the directory's row |
+//! | a request whose wait is over | that request, still waiting | the journal's row |
+//!
+//! In the first two cases, the journal's row gets the fields that only the directory has
+//! ([`Row::recorded`]). Rows without a counterpart are printed as they are.
 
 use super::directory::Fetched;
 use super::row::Row;
@@ -19,122 +29,163 @@ const SAME_US_MAX: i64 = 10_000_000;
 /// At most this many rows of the directory are tried as the counterpart of one row of the journal.
 const COMPARED_MAX: usize = 64;
 
-/// The rows of the directory, by session and by when they began.
-struct Recorded {
-    rows: Vec<SpooledRow>,
-    /// Which of them have a counterpart in the journal.
-    is_taken: Vec<bool>,
+/// Adds the rows that were fetched from the `directory` to those of the `journal`. The result is in
+/// the order for printing, and has only the last [`ROWS_MAX`] rows.
+pub(super) fn merge(journal: &mut FoundRows, directory: Fetched) -> Result<(), CommandError> {
+    // If the directory has further pages, rows are missing. How many is never printed.
+    journal.too_many += u64::from(directory.all.next.is_some());
+    if directory.rows.is_empty() {
+        return Ok(());
+    }
+    let mut counterparts = Counterparts::new(directory.rows);
+    match_rows(journal, &mut counterparts)?;
+    let mut rows = counterparts.into_unclaimed()?;
+
+    // Among rows with equal times, those of the journal come first.
+    note_positions(journal.rows.iter_mut().chain(&mut rows));
+    rows.extend(std::mem::take(&mut journal.rows));
+    rows.sort_unstable_by_key(|row| (row.order(), row.position));
+
+    let too_many = rows.len().saturating_sub(ROWS_MAX);
+    rows.drain(..too_many);
+    journal.rows = rows.into();
+    journal.too_many += too_many as u64;
+    Ok(())
 }
 
-impl Recorded {
+/// Lets each row of the journal claim its counterpart, and replaces it by the row to print. All
+/// exact matches come first, so that a loose match cannot take another row's exact counterpart.
+fn match_rows(journal: &mut FoundRows, counterparts: &mut Counterparts) -> Result<(), CommandError> {
+    let mut spool = Spool::default();
+    let mut unmatched = Vec::new();
+    for spooled in &mut journal.rows {
+        let row = spooled.load()?;
+        match counterparts.claim(spooled.who_hash, spooled.began_us, |other| have_equal_durations(&row, other))? {
+            Some(counterpart) => *spooled = spool.keep(&with_details_of(counterpart, row)),
+            None if may_be_in_directory(&row) => unmatched.push(spooled),
+            None => {}
+        }
+    }
+    for spooled in unmatched {
+        let row = spooled.load()?;
+        match counterparts.claim(spooled.who_hash, spooled.began_us, |other| row.is_hold && other.is_hold)? {
+            Some(counterpart) => *spooled = spool.keep(&join_holds(row, counterpart)),
+            None => discard_outdated_wait(&row, spooled, counterparts)?,
+        }
+    }
+    Ok(())
+}
+
+/// Whether two rows agree on whether they have ended, and on how long they held and waited.
+fn have_equal_durations(one: &Row, other: &Row) -> bool {
+    one.to_us.is_some() == other.to_us.is_some() && one.held_ms == other.held_ms && one.waited_ms == other.waited_ms
+}
+
+/// The journal's row, with the fields that only the directory has.
+fn with_details_of(of_directory: Row, of_journal: Row) -> Row {
+    Row { recorded: of_directory.recorded, ..of_journal }
+}
+
+/// The row to print for a hold on whose end the two sources differ.
+fn join_holds(of_journal: Row, of_directory: Row) -> Row {
+    if of_journal.to_us.is_some() {
+        return with_details_of(of_directory, of_journal);
+    }
+    // The journal has only the grant. All that it adds is the systemd unit that logged it.
+    Row { unit: of_journal.unit, ..of_directory }
+}
+
+/// The directory is read before the journal, so it may still show as waiting a request that the
+/// journal shows as granted or ended. This claims that outdated row, so that it is not printed.
+/// `row` and `spooled` are the same row of the journal.
+fn discard_outdated_wait(row: &Row, spooled: &SpooledRow, counterparts: &mut Counterparts) -> Result<(), CommandError> {
+    // The directory has no shorter waits.
+    if row.waited_ms.unwrap_or(0) < HISTORY_FROM_MS {
+        return Ok(());
+    }
+    let is_outdated_wait = |other: &Row| !other.is_hold && other.to_us.is_none() && other.at_us <= row.at_us;
+    counterparts.claim(spooled.who_hash, spooled.asked_us, is_outdated_wait)?;
+    Ok(())
+}
+
+/// Whether this row of the journal may have a counterpart in the directory, which lacks holds and
+/// waits that are shorter than [`HISTORY_FROM_MS`].
+fn may_be_in_directory(row: &Row) -> bool {
+    // If the journal has no end, or only one that was logged after the daemon's death, it does not
+    // know how long the hold really was.
+    row.to_us.is_none() || row.is_late || row.held_ms.max(row.waited_ms) >= Some(HISTORY_FROM_MS)
+}
+
+/// The rows of the directory, among which the rows of the journal search for their counterparts.
+struct Counterparts {
+    /// Sorted by [`SpooledRow::who_hash`] and then by their beginnings, for a binary search.
+    rows: Vec<SpooledRow>,
+    /// For each of `rows`, whether a row of the journal has claimed it.
+    is_claimed: Vec<bool>,
+}
+
+impl Counterparts {
     fn new(mut rows: Vec<SpooledRow>) -> Self {
-        number(&mut rows);
-        rows.sort_unstable_by_key(|row| (row.who, row.began_us, row.number));
-        Self { is_taken: vec![false; rows.len()], rows }
+        note_positions(&mut rows);
+        rows.sort_unstable_by_key(|row| (row.who_hash, row.began_us, row.position));
+        Self { is_claimed: vec![false; rows.len()], rows }
     }
 
-    /// Finds the row that `fits` and began closest to `at_us`, among the untaken ones whose
-    /// [`SpooledRow::who`] is `who`. Marks it as taken, and returns it.
-    fn take(&mut self, who: u64, at_us: i64, fits: impl Fn(&Row) -> bool) -> Result<Option<Row>, CommandError> {
-        let start = self.rows.partition_point(|row| (row.who, row.began_us) < (who, at_us.saturating_sub(SAME_US_MAX)));
-        let end = self.rows.partition_point(|row| (row.who, row.began_us) <= (who, at_us.saturating_add(SAME_US_MAX)));
-        let mut near = Vec::from_iter((start..end).filter(|index| !self.is_taken[*index]).take(COMPARED_MAX));
-        near.sort_by_key(|index| self.rows[*index].began_us.abs_diff(at_us));
-        for index in near {
+    /// Claims and returns the row that `fits` and began closest to `began_us`. Only unclaimed rows
+    /// with this `who_hash` count, and only if they began within [`SAME_US_MAX`] of that time.
+    fn claim(
+        &mut self,
+        who_hash: u64,
+        began_us: i64,
+        fits: impl Fn(&Row) -> bool,
+    ) -> Result<Option<Row>, CommandError> {
+        let earliest = (who_hash, began_us.saturating_sub(SAME_US_MAX));
+        let latest = (who_hash, began_us.saturating_add(SAME_US_MAX));
+        let start = self.rows.partition_point(|row| (row.who_hash, row.began_us) < earliest);
+        let end = self.rows.partition_point(|row| (row.who_hash, row.began_us) <= latest);
+        let mut candidates = Vec::from_iter((start..end).filter(|index| !self.is_claimed[*index]).take(COMPARED_MAX));
+        candidates.sort_by_key(|index| self.rows[*index].began_us.abs_diff(began_us));
+        for index in candidates {
             let row = self.rows[index].load()?;
             if fits(&row) {
-                self.is_taken[index] = true;
+                self.is_claimed[index] = true;
                 return Ok(Some(row));
             }
         }
         Ok(None)
     }
 
-    /// Returns the rows without a counterpart, by their times, and then by lock and session.
-    fn into_rest(self) -> Result<Vec<SpooledRow>, CommandError> {
-        let Self { mut rows, is_taken } = self;
-        let mut is_taken = is_taken.into_iter();
-        rows.retain(|_| is_taken.next() == Some(false));
-        rows.sort_unstable_by_key(|row| (row.order(), row.number));
-        // The names are in the spool, so they are loaded only for rows with equal times.
-        for equal in rows.chunk_by_mut(|one, other| one.order() == other.order()).filter(|equal| equal.len() > 1) {
-            let mut names = Vec::new();
-            for row in &*equal {
-                names.push(row.load()?.who().map(str::to_owned));
+    /// Returns the rows that only the directory has, sorted by their times, and then by names.
+    fn into_unclaimed(self) -> Result<Vec<SpooledRow>, CommandError> {
+        let Self { mut rows, is_claimed } = self;
+        // `retain` visits the rows in order, so each row meets its own flag.
+        let mut flags = is_claimed.into_iter();
+        rows.retain(|_| flags.next() == Some(false));
+        rows.sort_unstable_by_key(|row| (row.order(), row.position));
+        // Names have to be loaded from the spool, so they are compared only where times are equal.
+        for simultaneous in rows.chunk_by_mut(|one, other| one.order() == other.order()) {
+            if simultaneous.len() > 1 {
+                sort_by_names(simultaneous)?;
             }
-            // Each row's number becomes its index in `names`.
-            number(&mut *equal);
-            equal.sort_by_key(|row| &names[row.number as usize]);
         }
         Ok(rows)
     }
 }
 
-/// Numbers rows in their present order.
-fn number<'a>(rows: impl IntoIterator<Item = &'a mut SpooledRow>) {
-    for (number, row) in (0..).zip(rows) {
-        row.number = number;
+/// Sorts rows by lock, session and host.
+fn sort_by_names(rows: &mut [SpooledRow]) -> Result<(), CommandError> {
+    let mut names_by_position = Vec::new();
+    for row in &*rows {
+        names_by_position.push(row.load()?.who().map(str::to_owned));
     }
-}
-
-/// Adds the rows that were `fetched` from the directory to those `found` in the journal.
-pub(super) fn merge(found: &mut FoundRows, fetched: Fetched) -> Result<(), CommandError> {
-    // The directory had more rows than were fetched. Only whether the count is 0 matters.
-    found.too_many += u64::from(fetched.all.next.is_some());
-    if fetched.rows.is_empty() {
-        return Ok(());
-    }
-    let mut recorded = Recorded::new(fetched.rows);
-    add_details(found, &mut recorded)?;
-    let mut rows = recorded.into_rest()?;
-    // Among rows with equal times, those of the journal come first.
-    number(found.rows.iter_mut().chain(&mut rows));
-    rows.extend(std::mem::take(&mut found.rows));
-    rows.sort_unstable_by_key(|row| (row.order(), row.number));
-    let too_many = rows.len().saturating_sub(ROWS_MAX);
-    rows.drain(..too_many);
-    found.rows = rows.into();
-    found.too_many += too_many as u64;
+    note_positions(&mut *rows);
+    rows.sort_by_key(|row| &names_by_position[row.position as usize]);
     Ok(())
 }
 
-/// Marks the counterparts of the journal's rows as taken, and copies into the journal's rows what
-/// only the directory knows.
-fn add_details(found: &mut FoundRows, recorded: &mut Recorded) -> Result<(), CommandError> {
-    let mut spool = Spool::default();
-    let mut unmatched = Vec::new();
-    // First the exact matches: what has ended in the usual way has the same durations in both.
-    for spooled in &mut found.rows {
-        let row = spooled.load()?;
-        let durations = |row: &Row| (row.to_us.is_some(), row.held_ms, row.waited_ms);
-        match recorded.take(spooled.who, spooled.began_us, |other| durations(other) == durations(&row))? {
-            Some(same) => *spooled = spool.keep(&Row { recorded: same.recorded, ..row }),
-            None if may_be_recorded(&row) => unmatched.push(spooled),
-            None => {}
-        }
+/// Stores each row's present index in its [`SpooledRow::position`].
+fn note_positions<'a>(rows: impl IntoIterator<Item = &'a mut SpooledRow>) {
+    for (position, row) in (0..).zip(rows) {
+        row.position = position;
     }
-    // Then the holds of which the sources know different ends, or only one knows any.
-    for spooled in unmatched {
-        let row = spooled.load()?;
-        match recorded.take(spooled.who, spooled.began_us, |other| row.is_hold && other.is_hold)? {
-            // The journal knows the end, so its row stays.
-            Some(same) if row.to_us.is_some() => *spooled = spool.keep(&Row { recorded: same.recorded, ..row }),
-            // The journal has only the grant, so the directory's row replaces it.
-            Some(same) => *spooled = spool.keep(&Row { unit: row.unit, ..same }),
-            // The directory was read before the journal, and may show this request as still
-            // waiting. Take that outdated row, so that it is not printed.
-            None if row.waited_ms >= Some(HISTORY_FROM_MS) => {
-                let waits_on = |other: &Row| !other.is_hold && other.to_us.is_none() && other.at_us <= row.at_us;
-                recorded.take(spooled.who, spooled.asked_us, waits_on)?;
-            }
-            None => {}
-        }
-    }
-    Ok(())
-}
-
-/// Whether this row of the journal may have a counterpart in the directory, which lacks holds and
-/// waits that are shorter than [`HISTORY_FROM_MS`].
-fn may_be_recorded(row: &Row) -> bool {
-    row.to_us.is_none() || row.is_late || row.held_ms.max(row.waited_ms) >= Some(HISTORY_FROM_MS)
 }

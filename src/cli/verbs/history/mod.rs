@@ -34,6 +34,7 @@ use crate::cli::status;
 use crate::cli::text::output::{escaped, message};
 use changes::ChangeRow;
 use directory::{Fetched, Period, fetch, fetch_changes, period};
+use distrilock_client::Client;
 use event::{FIELDS, IDS, JournalEntry};
 use moment::{FORMS, for_journal};
 use rows::{FoundRows, ROWS_MAX, Rows};
@@ -84,33 +85,25 @@ pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<
     if options.here {
         return of_journal(options, OtherLog::of_daemon(servers).as_ref());
     }
-    // This is set even if the fetch fails after connecting.
+    of_daemon_and_journal(options, servers)
+}
+
+/// The usual case: asks a daemon for the history in the lock directory, and prints that with this
+/// host's journal. If the daemon cannot be asked, it prints the journal alone.
+fn of_daemon_and_journal(options: &HistoryOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
+    // Where the daemon logs, if not to this journal. It is known even if the fetch then fails.
     let mut other_log = None;
-    let mut changes = Vec::new();
-    let fetched = block_on(async {
+    let answer = block_on(async {
         let period = period(options)?;
         let client = connect_to_ask(servers).await?;
         other_log = OtherLog::of_client(&client);
         let mut fetched = fetch(&client, options, period).await?;
-        // JSON leaves out pauses and changes, since programs take each line for a hold or a wait.
-        if !options.json {
-            match fetch_changes(&client, options, period).await {
-                Ok(fetched) => changes = changes::rows(&fetched),
-                // The daemon is too old to record them.
-                Err(error) if error.status(status::DONE) == status::PROTOCOL => {}
-                Err(error) => fetched.all.incomplete.push(format!("pauses and changes are missing: {error}")),
-            }
-        }
-        let mut names = exact_names(&options.names).unwrap_or_default();
-        names.dedup();
-        // A name without events may be a pool's member. Two names cover `history POOL MEMBER`.
-        for name in names.iter().filter(|name| fetched.unseen.contains(name.as_str())).take(2) {
-            point_to_pools(&client, name).await;
-        }
-        Ok(fetched)
+        let changes = changes_for_table(&client, options, period, &mut fetched).await;
+        hint_at_pools(&client, options, &fetched).await;
+        Ok((fetched, changes))
     });
-    match fetched {
-        Ok(fetched) => of_both(options, fetched, &changes, other_log),
+    match answer {
+        Ok((fetched, changes)) => of_both(options, fetched, &changes, other_log),
         Err(error) => {
             let why = error.to_string();
             message(&format!(
@@ -122,6 +115,39 @@ pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<
     }
 }
 
+/// Fetches the pauses and changes of settings that the table shows among the holds. If that fails,
+/// it notes in `fetched` that they are missing.
+async fn changes_for_table(
+    client: &Client,
+    options: &HistoryOptions,
+    period: Period,
+    fetched: &mut Fetched,
+) -> Vec<ChangeRow> {
+    // JSON leaves them out, since programs take each line for a hold or a wait.
+    if options.json {
+        return Vec::new();
+    }
+    match fetch_changes(client, options, period).await {
+        Ok(found) => changes::rows(&found),
+        // The daemon is too old to record them.
+        Err(error) if error.status(status::DONE) == status::PROTOCOL => Vec::new(),
+        Err(error) => {
+            fetched.all.incomplete.push(format!("pauses and changes are missing: {error}"));
+            Vec::new()
+        }
+    }
+}
+
+/// A name without events may be a pool's member. If so, this tells the user of its pool.
+async fn hint_at_pools(client: &Client, options: &HistoryOptions, fetched: &Fetched) {
+    let mut names = exact_names(&options.names).unwrap_or_default();
+    names.dedup();
+    // Two names are enough for `history POOL MEMBER`.
+    for name in names.iter().filter(|name| fetched.unseen.contains(name.as_str())).take(2) {
+        point_to_pools(client, name).await;
+    }
+}
+
 /// Prints the history in the lock directory, joined with this host's journal. The journal only adds
 /// to it, so it is no failure if there is none.
 fn of_both(
@@ -130,7 +156,7 @@ fn of_both(
     changes: &[ChangeRow],
     other_log: Option<OtherLog>,
 ) -> Result<u8, CommandError> {
-    let (mut found, ended) = match journalctl(options).arg("--quiet").stderr(Stdio::null()).spawn() {
+    let (mut found, exit_status) = match journalctl(options).arg("--quiet").stderr(Stdio::null()).spawn() {
         Ok(child) => read(options, child)?,
         // Without journalctl there are no rows, and the default status is success.
         Err(_) => (FoundRows::default(), ExitStatus::default()),
@@ -147,7 +173,7 @@ fn of_both(
     warn_of_time_as_name(options, &found)?;
     show(options, &found, changes)?;
     incomplete.iter().for_each(|why| message(&format!("incomplete: {}", escaped(why))));
-    if !ended.success() {
+    if !exit_status.success() {
         message("this host's journal cannot be read, so older and shorter holds are missing; --here says why");
     }
     Ok(status::DONE)
@@ -182,20 +208,21 @@ fn of_journal(options: &HistoryOptions, other_log: Option<&OtherLog>) -> Result<
         Err(_) if other_log.is_some() => return Ok(status::NOT_RUN),
         Err(error) => return Err(JournalError::NotRun(error).into()),
     };
-    let (found, ended) = read(options, child)?;
+    let (found, exit_status) = read(options, child)?;
     // If the daemon logs elsewhere and the journal has no rows, omit the empty table.
     if !found.rows.is_empty() || other_log.is_none() {
         show(options, &found, &[])?;
     } else {
-        explain(&found);
+        report_omissions(&found);
     }
-    if ended.success() {
+    if exit_status.success() {
         return Ok(status::DONE);
     }
     if options.since.is_some() || options.until.is_some() {
+        // journalctl may have refused one of these times.
         message(FORMS);
     }
-    Err(JournalError::Failed(ended).into())
+    Err(JournalError::Failed(exit_status).into())
 }
 
 /// The rows of what journalctl prints, and how it has ended.
@@ -203,7 +230,7 @@ fn read(options: &HistoryOptions, mut child: Child) -> Result<(FoundRows, ExitSt
     let mut rows = Rows::new(&options.names, &options.unit);
     let mut stdout = BufReader::new(child.stdout.take().expect("it is a pipe"));
     let mut line = Vec::new();
-    let read = loop {
+    let reading = loop {
         line.clear();
         match stdout.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line) {
             Ok(0) => break Ok(()),
@@ -217,19 +244,19 @@ fn read(options: &HistoryOptions, mut child: Child) -> Result<(FoundRows, ExitSt
     };
     // If reading has failed, the closed pipe ends journalctl at its next write.
     drop(stdout);
-    let ended = child.wait().map_err(CommandError::system("wait for journalctl"))?;
-    read?;
-    Ok((rows.finish(), ended))
+    let exit_status = child.wait().map_err(CommandError::system("wait for journalctl"))?;
+    reading?;
+    Ok((rows.finish(), exit_status))
 }
 
 fn show(options: &HistoryOptions, found: &FoundRows, changes: &[ChangeRow]) -> Result<(), CommandError> {
     listing::print_rows(options, &found.rows, changes)?;
-    explain(found);
+    report_omissions(found);
     Ok(())
 }
 
 /// Says what was left out.
-fn explain(found: &FoundRows) {
+fn report_omissions(found: &FoundRows) {
     if found.too_many > 0 {
         message(&format!("only the last {ROWS_MAX} are shown; for fewer, name a lock, or use --since or --until"));
     }

@@ -1,5 +1,5 @@
 //! Parses the times of `--since` and `--until`, which have the forms of journalctl(1), and formats
-//! times for output.
+//! times for the output of `distrilock history`.
 
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};

@@ -1,5 +1,17 @@
 //! [`Rows`]: pairs the grants and ends in the journal into one row for each hold or wait. The entry
 //! of a hold's end says all about it, so a grant becomes a row only if no end follows.
+//!
+//! | entries of one lock and session | rows |
+//! |---|---|
+//! | a grant, then its end | one, made from the end |
+//! | a grant and nothing more | one without an end |
+//! | two grants | the first is a row without an end: its daemon was killed |
+//! | a grant, then the end of a hold that began at another time | one for each |
+//! | an end, then a late end of the same hold | one, made from the first end |
+//! | the end of a wait | one |
+//!
+//! A *late end* ([`Row::is_late`]) is logged after a daemon has died, by its next process. That
+//! finds the holds on the dead daemon's board, its status file in the lock directory.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -17,8 +29,7 @@ pub(super) const ROWS_MAX: usize = 100_000;
 /// to be compared because a restarted daemon uses the same session numbers again.
 const SAME_US_MAX: u64 = 10_000_000;
 
-/// How many rows are searched for the end of a hold that a later process logs again: as many as a
-/// daemon logs in two minutes.
+/// How many rows are searched for the hold of a late end: as many as a daemon logs in two minutes.
 const RECENT_ROWS: usize = 2 * HISTORY_PER_MINUTE_MAX as usize;
 
 /// How far the beginnings may differ, in microseconds, if a late end and an earlier row are the
@@ -45,11 +56,11 @@ struct Key {
 pub(super) struct Rows<'a> {
     names: &'a [NamePattern],
     units: &'a [String],
-    /// The grants that have not ended, numbered as they came.
+    /// The grants that have not ended. Their keys are serial numbers, so the oldest is the first.
     granted: BTreeMap<u64, Row>,
-    /// The number of each grant in `granted`.
+    /// An index into `granted`: the serial number of each grant.
     numbers: HashMap<Key, u64>,
-    /// The last [`RECENT_ROWS`] that were found.
+    /// Copies of the last [`RECENT_ROWS`] rows, for [`Self::has_row_already`].
     recent: VecDeque<Row>,
     spool: Spool,
     found: FoundRows,
@@ -88,14 +99,26 @@ impl<'a> Rows<'a> {
             JournalEntry::Gap { unit, .. } if !self.is_trusted(&unit) => self.add_stranger(unit),
             JournalEntry::Gap { missed, .. } => self.found.missed = self.found.missed.saturating_add(missed),
             JournalEntry::Row(row) if !self.is_trusted(&row.unit) => self.add_stranger(row.unit),
-            JournalEntry::Row(row) if !is_chosen(self.names, &row.lock) => {}
-            JournalEntry::Row(row) if !row.is_hold => self.push(*row),
-            JournalEntry::Row(row) if row.to_us.is_none() => self.add_grant(*row),
-            JournalEntry::Row(row) if row.is_late && self.has_ended(&row) => {}
-            JournalEntry::Row(row) => self.add_end(*row),
+            JournalEntry::Row(row) if is_chosen(self.names, &row.lock) => self.add_event(*row),
+            JournalEntry::Row(_) => {}
         }
     }
 
+    /// Adds the end of a wait, a grant, or the end of a hold.
+    fn add_event(&mut self, row: Row) {
+        if !row.is_hold {
+            return self.push(row);
+        }
+        if row.to_us.is_none() {
+            return self.add_grant(row);
+        }
+        if row.is_late && self.has_row_already(&row) {
+            return;
+        }
+        self.add_end(row);
+    }
+
+    /// Counts an entry that is left out because its unit is not trusted.
     fn add_stranger(&mut self, unit: String) {
         self.found.strangers += 1;
         self.found.stranger.get_or_insert(unit);
@@ -135,7 +158,7 @@ impl<'a> Rows<'a> {
     /// Whether the hold of a late `end` has a row already. A later process logs an end for each
     /// hold on a dead daemon's board. A board lags, so it may show a hold whose end was logged
     /// properly.
-    fn has_ended(&self, end: &Row) -> bool {
+    fn has_row_already(&self, end: &Row) -> bool {
         let Some(began_us) = end.from_us else { return false };
         let is_same = |row: &Row| {
             (&row.lock, &row.session, &row.host) == (&end.lock, &end.session, &end.host)
@@ -158,6 +181,7 @@ impl<'a> Rows<'a> {
         self.found
     }
 
+    /// Adds a finished row to the result.
     fn push(&mut self, row: Row) {
         self.found.rows.push_back(self.spool.keep(&row));
         self.recent.push_back(row);

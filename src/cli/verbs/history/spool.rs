@@ -23,33 +23,36 @@ const MEMORY_BYTES: usize = 384 * 1024;
 /// have been dropped.
 const FILE_BYTES: u32 = 32 << 20;
 
-/// A row as JSON.
+/// Where the JSON of a row is stored.
 #[derive(Debug)]
 enum Text {
     InMemory(Box<[u8]>),
     InFile { file: Rc<File>, offset: u32, bytes: u32 },
 }
 
-/// What a row is matched and ordered by, and where the rest of it is.
+/// A small handle for a stored [`Row`]. It has only what rows are matched and sorted by;
+/// [`Self::load`] returns the whole row.
 #[derive(Debug)]
 pub(super) struct SpooledRow {
     /// A hash of [`Row::who`].
-    pub(super) who: u64,
-    /// `i64::MAX` if it has no end.
+    pub(super) who_hash: u64,
+    /// When it ended. `i64::MAX` if it has no end, so that it sorts last.
     to_us: i64,
     /// When the request came.
     pub(super) asked_us: i64,
     /// When the hold began, or else the wait.
     pub(super) began_us: i64,
-    /// Keeps equal rows in their order. A stable sort would need room for a copy of all.
-    pub(super) number: u32,
-    /// Whether it is a hold that another row may show under the lock's present name.
-    pub(super) may_repeat: bool,
+    /// Its index before a sort, which `merge` sets and uses to keep equal rows in their order. A
+    /// stable sort would need room for a copy of all rows.
+    pub(super) position: u32,
+    /// Whether it is a hold whose lock has a [former name](crate::cli::lock::former_names). The
+    /// same hold may then have a second row, under the present name.
+    pub(super) has_former_name: bool,
     text: Text,
 }
 
 impl SpooledRow {
-    /// Rows of both sources are printed in this order.
+    /// The key by which rows are sorted for printing: by end, then by request, then by beginning.
     pub(super) fn order(&self) -> (i64, i64, i64) {
         (self.to_us, self.asked_us, self.began_us)
     }
@@ -85,17 +88,18 @@ impl Spool {
         // The wait ended with the grant, or at `at_us` if there was none.
         let asked_us = row.from_us.unwrap_or(row.at_us).saturating_sub(waited_us);
         SpooledRow {
-            who: BuildHasherDefault::<DefaultHasher>::default().hash_one(row.who()),
+            who_hash: BuildHasherDefault::<DefaultHasher>::default().hash_one(row.who()),
             to_us: row.to_us.unwrap_or(i64::MAX),
             asked_us,
             began_us: row.from_us.unwrap_or(asked_us),
-            number: 0,
-            may_repeat: row.is_hold && usual_present(&row.lock).is_some(),
+            position: 0,
+            has_former_name: row.is_hold && usual_present(&row.lock).is_some(),
             text: self.write(&json).unwrap_or_else(|| Text::InMemory(json.into())),
         }
     }
 
-    /// Returns `None` if the row has to stay in memory.
+    /// Appends a row to the file, and starts a file first if one is due. Returns `None` if the row
+    /// has to stay in memory: there are still few rows, or no file can be created or written.
     fn write(&mut self, json: &[u8]) -> Option<Text> {
         let needs_file = match &self.file {
             Some((_, size)) => *size >= FILE_BYTES,
@@ -118,7 +122,8 @@ impl Spool {
 }
 
 fn temporary_file() -> Option<File> {
-    // A write beyond `ulimit -f` would end this process with SIGXFSZ.
+    // A write beyond `ulimit -f` would end this process with SIGXFSZ. The factor leaves room for
+    // the last row of a file, which ends beyond `FILE_BYTES`.
     if getrlimit(Resource::Fsize).current.is_some_and(|bytes| bytes < 2 * u64::from(FILE_BYTES)) {
         return None;
     }
