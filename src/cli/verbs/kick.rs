@@ -1,11 +1,22 @@
 //! `distrilock kick`: ends the session of a holder, who is told and has time to stop.
 //!
-//! The user names a session, a lock or a pool's member. Only the daemon of a session can end it.
-//! For a holder at another daemon, this tries the other servers that the user has named, and
-//! otherwise fails with the command to run on that host.
+//! Only the daemon of a session can end it. So each form of the command takes the same steps:
 //!
-//! To "tell" a session is to kick it: it is notified, and loses its locks when its time is over. A
-//! session has a `node` only if it is connected to another daemon than the one that was asked.
+//! 1. Ask the daemon that `client` is connected to. Its sessions are *here*.
+//! 2. For sessions *elsewhere*, ask the other servers that the user has named, if they use the same
+//!    lock directory. In a reply, such a session has a `node`: the host of its daemon.
+//! 3. If that fails too, say why. Usually the error has the command to run on the other host.
+//!
+//! | command | function |
+//! |---|---|
+//! | `kick s-3`, `kick s-3@db2` | [`kick_session`] |
+//! | `kick NAME` | [`kick_holders`] |
+//! | `kick POOL MEMBER` | [`kick_member`] |
+//!
+//! To "tell" a session is to kick it: it is notified, and loses its locks when its time is over.
+//!
+//! After a daemon has crashed, its locks stay closed for a while, because their holders may still
+//! be working. `kick NAME --after 0` ends such a *lock delay* early.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,7 +40,7 @@ use crate::cli::text::sessions;
 use crate::cli::text::{delay, restrictions};
 use crate::explain::LockView;
 use distrilock_client::shell;
-use distrilock_client::{Client, DelayWord, ErrorWord, KickOutcome, ModeWord, RequestError, SessionInfo};
+use distrilock_client::{Client, DelayWord, ErrorWord, KickOutcome, ModeWord, RequestError, Server, SessionInfo};
 use distrilock_protocol::name::LockName;
 
 /// How long all locks may take to be listed.
@@ -70,15 +81,30 @@ async fn kick_under_both_names(
     let under_former = peek_everywhere(client, former).await.map_err(CommandError::request(client))?;
     let all_holders = holders::each_once(under_present.holders.clone(), under_former.holders.clone());
     let some_have_only_former = all_holders.len() > under_present.holders.len();
-    // Skip the present name only if the lock is held under the former name alone. If it is held
-    // under neither, the present name produces the error.
-    if under_present.is_locked() || !under_former.is_locked() {
-        let status = kick_holders(client, name, options, servers).await?;
-        if !some_have_only_former {
-            return Ok(status);
-        }
+    if under_former.is_locked() && !under_present.is_locked() {
+        return kick_holders(client, former, options, servers).await;
     }
-    kick_holders(client, former, options, servers).await
+    // If neither name is locked, this call reports that nobody holds the lock.
+    let status = kick_holders(client, name, options, servers).await?;
+    if some_have_only_former {
+        return kick_holders(client, former, options, servers).await;
+    }
+    Ok(status)
+}
+
+/// The servers that the user has named, except the one that `client` is connected to.
+fn other_servers(client: &Client, servers: &ServerOptions) -> Result<Vec<Server>, CommandError> {
+    let mut others = servers.list()?;
+    others.retain(|server| server != client.server());
+    Ok(others)
+}
+
+/// Connects to one of the [`other_servers`]. Returns `None` if that fails, or if it is not known to
+/// use the lock directory of `client`: in another directory, the same name is another lock.
+async fn connect_to_peer(client: &Client, server: Server, servers: &ServerOptions) -> Option<Client> {
+    let peer = connect_beside(server, servers).await.ok()?;
+    let directory = client.welcome().directory_id.as_ref()?;
+    if peer.welcome().directory_id.as_ref() == Some(directory) { Some(peer) } else { None }
 }
 
 /// Tells the holder of a member, at whichever of the named servers it is. Each is asked, since a
@@ -97,14 +123,14 @@ async fn kick_member(
     };
     match kick_at(client).await {
         Ok(told) => return print(&told).map(|()| status::DONE),
+        // No session here has the member.
         Err(RequestError::Refused { word: ErrorWord::NotHeld, .. }) => {}
         Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => return Err(KickError::TooOld.into()),
         Err(error) => return Err(CommandError::request(client)(error)),
     }
-    for server in servers.list()?.into_iter().filter(|server| server != client.server()) {
-        if let Ok(other) = connect_beside(server, servers).await
-            && uses_same_directory(client, &other)
-            && let Ok(told) = kick_at(&other).await
+    for server in other_servers(client, servers)? {
+        if let Some(peer) = connect_to_peer(client, server, servers).await
+            && let Ok(told) = kick_at(&peer).await
         {
             return print(&told).map(|()| status::DONE);
         }
@@ -115,7 +141,7 @@ async fn kick_member(
 
 /// Why none of the named servers has a session with this member.
 fn member_not_kicked(
-    LockDetails { lock, own, .. }: &LockDetails,
+    LockDetails { lock, own: settings, .. }: &LockDetails,
     pool: &LockName,
     member: &str,
     reason: &str,
@@ -123,27 +149,38 @@ fn member_not_kicked(
     let name = shown(pool.as_str());
     let typed = as_argument(pool.as_str());
     let what = format!("the member {member} of {name}");
-    // Whether the pool's settings list the member, and whether it is reported as taken.
-    let is_listed = own.iter().flat_map(|own| &own.members).any(|it| it.name == member);
-    let is_in_use = lock.pool.iter().flat_map(|used| &used.members_in_use).any(|it| it == member);
-    match (lock.holder_of(member), &lock.delay) {
+    let holder = lock.holder_of(member);
+    if let Some(holder) = holder
+        && holder.node.is_some()
+        && holder.mode == ModeWord::POOL
+    {
         // Its holder is at a daemon that we could not ask.
-        (Some(holder), _) if holder.node.is_some() && holder.mode == ModeWord::POOL => {
-            KickError::elsewhere(format!("{what} is held"), &[&typed, member], reason, [&holder.info])
-        }
-        _ if !is_listed && !is_in_use => KickError::Nobody(format!(
+        return KickError::elsewhere(format!("{what} is held"), &[&typed, member], reason, [&holder.info]);
+    }
+    let is_configured = settings.iter().flat_map(|settings| &settings.members).any(|it| it.name == member);
+    let is_in_use = lock.pool.iter().flat_map(|used| &used.members_in_use).any(|it| it == member);
+    if !is_configured && !is_in_use {
+        return KickError::Nobody(format!(
             "{name} has no member {member}; see: {DISTRILOCK} pool ls {}",
             shell::word(&typed)
-        )),
-        (Some(holder), _) if holder.mode != ModeWord::POOL => KickError::WholePool(pool.clone()),
-        (_, Some(left)) if has_crash_delay(lock) => KickError::Delayed(pool.clone(), delay::describe(left)),
-        // No holder of it is shown, but it is in use, or may be: the reply names only some of the
-        // members in use, or the pool is locked by somebody unknown.
-        _ if is_in_use || lock.unnamed_in_use() > 0 || (lock.is_locked() && lock.holders.is_empty()) => {
-            KickError::Unshown(what)
-        }
-        _ => KickError::Nobody(format!("nobody holds {what}")),
+        ));
     }
+    // A holder in another mode has locked the pool's name, and with it all members.
+    if holder.is_some_and(|holder| holder.mode != ModeWord::POOL) {
+        return KickError::WholePool(pool.clone());
+    }
+    if let Some(left) = &lock.delay
+        && left.cause == DelayWord::Crash
+    {
+        return KickError::Delayed(pool.clone(), delay::describe(left));
+    }
+    // The member may have a holder that the reply does not show.
+    let has_unnamed_members_in_use = lock.unnamed_in_use() > 0;
+    let is_locked_by_unknown = lock.is_locked() && lock.holders.is_empty();
+    if is_in_use || has_unnamed_members_in_use || is_locked_by_unknown {
+        return KickError::Unshown(what);
+    }
+    KickError::Nobody(format!("nobody holds {what}"))
 }
 
 /// Ends one session. `node` is the host of its daemon, if the user has named it.
@@ -157,63 +194,94 @@ async fn kick_session(
     // A lock directory that hangs must not keep anybody from ending a session here.
     let listed = timeout(stretched(LISTED_WITHIN), client.list_everywhere()).await.unwrap_or_else(|_| Ok(Vec::new()));
     let (listed, missing) = lists::known(listed).map_err(CommandError::request(client))?;
-    let Some(seen) = session_elsewhere(client, &listed, session, node)? else {
-        return match client.kick_with(session, &options.reason, options.after).await {
-            Ok(kicked) => print_kicked_session(session, &kicked),
-            Err(RequestError::Refused { word: ErrorWord::NoSession, message }) => {
-                lists::warn(missing.as_deref());
-                Err(KickError::Nobody(message).into())
-            }
-            Err(error) => Err(CommandError::request(client)(error)),
-        };
+    let seen = match locate_session(client, &listed, session, node)? {
+        Location::Here => return kick_session_here(client, session, options, missing.as_deref()).await,
+        Location::Elsewhere(seen) => seen,
     };
     // If no node was named, the user may have meant a session here that has just ended. Another
     // daemon's session with the same number must not be ended for it.
-    let others = if node.is_some() { servers.list()? } else { Vec::new() };
-    for server in others.into_iter().filter(|server| server != client.server()) {
-        let Ok(other) = connect_beside(server, servers).await else { continue };
-        if !uses_same_directory(client, &other) {
-            continue;
-        }
-        let (own, _) = lists::known(other.list().await).unwrap_or_default();
-        if sessions_of(&own).any(|own| is_same_session(&other, own, seen))
-            && let Ok(kicked) = other.kick_with(session, &options.reason, options.after).await
-        {
-            return print_kicked_session(session, &kicked);
+    if node.is_some() {
+        for server in other_servers(client, servers)? {
+            if let Some(peer) = connect_to_peer(client, server, servers).await
+                && has_session(&peer, seen).await
+                && let Ok(kicked) = peer.kick_with(session, &options.reason, options.after).await
+            {
+                return print_kicked_session(session, &kicked);
+            }
         }
     }
     let whom = format!("{session}@{}", seen.node.as_deref().unwrap_or_default());
     Err(KickError::elsewhere(format!("session {session} is connected"), &[&whom], &options.reason, [seen]).into())
 }
 
-/// Returns the session that the user means if it is another daemon's, and `None` if the daemon that
-/// was asked should be tried. Each daemon numbers its sessions from 1, so this fails if the number
-/// is ambiguous, or if the named other daemon has no such session.
-fn session_elsewhere<'a>(
+/// Ends a session of the daemon that `client` is connected to. If there is none, the user is also
+/// told why the list of other daemons' sessions was `incomplete`, if it was.
+async fn kick_session_here(
+    client: &Client,
+    session: &str,
+    options: &KickOptions,
+    incomplete: Option<&str>,
+) -> Result<u8, CommandError> {
+    match client.kick_with(session, &options.reason, options.after).await {
+        Ok(kicked) => print_kicked_session(session, &kicked),
+        Err(RequestError::Refused { word: ErrorWord::NoSession, message }) => {
+            lists::warn(incomplete);
+            Err(KickError::Nobody(message).into())
+        }
+        Err(error) => Err(CommandError::request(client)(error)),
+    }
+}
+
+/// Where the session is that the user means.
+enum Location<'a> {
+    /// At the daemon that `client` is connected to, if anywhere.
+    Here,
+    /// At another daemon, as the list shows it.
+    Elsewhere(&'a SessionInfo),
+}
+
+/// Finds the session with this number, on the host `node` if that is given. Each daemon numbers its
+/// sessions from 1, so this fails if several match. It also fails if another host has none.
+fn locate_session<'a>(
     client: &Client,
     listed: &'a [LockView],
     session: &str,
     node: Option<&str>,
-) -> Result<Option<&'a SessionInfo>, KickError> {
-    let own = client.welcome().node.as_str();
-    let node_of = |it: &'a SessionInfo| it.node.as_deref().unwrap_or(own);
+) -> Result<Location<'a>, KickError> {
+    let own_node = client.welcome().node.as_str();
+    let node_of = |it: &'a SessionInfo| it.node.as_deref().unwrap_or(own_node);
     let is_meant = |it: &&'a SessionInfo| it.session == session && node.is_none_or(|node| node == node_of(it));
-    // The map lists each session once, and sorts a session of the daemon that was asked first.
-    let found: BTreeMap<_, _> = sessions_of(listed).filter(is_meant).map(|it| (holders::identity(it), it)).collect();
-    let found: Vec<&SessionInfo> = found.into_values().collect();
-    match (node, &found[..]) {
-        (Some(node), []) if node != own => {
-            Err(KickError::Nobody(format!("the daemon at {node} shows no session {session} that holds or waits")))
-        }
-        // The user has named this host. If it has several daemons, the one that was asked is meant.
-        (Some(_), [first, ..]) if first.node.is_none() => Ok(None),
-        (_, [_, _, ..]) => {
-            let each: BTreeSet<String> = found.iter().map(|it| format!("{session}@{}", node_of(it))).collect();
-            let each = each.into_iter().collect::<Vec<_>>().join(" or ");
-            Err(KickError::Several { session: session.to_owned(), each })
-        }
-        (_, found) => Ok(found.first().copied().filter(|it| it.node.is_some())),
+    // A session is listed once for each of its locks. The map has it once, and one from here first.
+    let by_identity: BTreeMap<_, _> =
+        sessions_of(listed).filter(is_meant).map(|it| (holders::identity(it), it)).collect();
+    let found: Vec<&SessionInfo> = by_identity.into_values().collect();
+
+    let Some(&first) = found.first() else {
+        return match node {
+            Some(node) if node != own_node => {
+                Err(KickError::Nobody(format!("the daemon at {node} shows no session {session} that holds or waits")))
+            }
+            // The session may be here all the same: a list has only those that hold or wait.
+            _ => Ok(Location::Here),
+        };
+    };
+    let is_here = first.node.is_none();
+    // The user has named this host. If it has several daemons, the one that was asked is meant.
+    if is_here && node.is_some() {
+        return Ok(Location::Here);
     }
+    if found.len() > 1 {
+        let choices: BTreeSet<String> = found.iter().map(|it| format!("{session}@{}", node_of(it))).collect();
+        let each = Vec::from_iter(choices).join(" or ");
+        return Err(KickError::Several { session: session.to_owned(), each });
+    }
+    Ok(if is_here { Location::Here } else { Location::Elsewhere(first) })
+}
+
+/// Whether `seen`, a session that was listed as being elsewhere, is connected to `peer`.
+async fn has_session(peer: &Client, seen: &SessionInfo) -> bool {
+    let (locks, _) = lists::known(peer.list().await).unwrap_or_default();
+    sessions_of(&locks).any(|own| is_same_session(peer, own, seen))
 }
 
 /// The sessions that hold these locks or wait for them.
@@ -227,14 +295,7 @@ fn is_same_session(daemon: &Client, own: &SessionInfo, seen: &SessionInfo) -> bo
         && (&own.session, &own.introduction) == (&seen.session, &seen.introduction)
 }
 
-fn uses_same_directory(client: &Client, other: &Client) -> bool {
-    let directory = client.welcome().directory_id.as_ref();
-    directory.is_some() && other.welcome().directory_id.as_ref() == directory
-}
-
-/// Tells the holders of a lock: those at the daemon that was asked, and those at the other servers
-/// that the user names. It never connects to an address from a board: anyone who may write to the
-/// lock directory can forge one, and this client would show its token there.
+/// Tells the holders of a lock, first those here and then those elsewhere.
 async fn kick_holders(
     client: &Client,
     name: &LockName,
@@ -242,7 +303,7 @@ async fn kick_holders(
     servers: &ServerOptions,
 ) -> Result<u8, CommandError> {
     let peeked = peek_everywhere(client, name).await.map_err(CommandError::request(client))?;
-    let (mut elsewhere, here): (Vec<_>, Vec<_>) =
+    let (elsewhere, here): (Vec<_>, Vec<_>) =
         peeked.holders.iter().map(|it| &it.info).partition(|holder| holder.node.is_some());
     // A kick with `--after 0` also ends the lock delay that follows a daemon's crash.
     let ends_delay = options.after == Some(Duration::ZERO) && has_crash_delay(&peeked);
@@ -250,34 +311,57 @@ async fn kick_holders(
         match client.kick_holders_with(name.as_str(), &options.reason, options.after).await {
             // The daemon has accepted the kick but told nobody, so it is ending the delay.
             Ok(kicked) if kicked.told.sessions.is_empty() => return confirm_end_of_delay(client, name, peeked).await,
+            Ok(kicked) => print(&describe_kicked(&peeked, &kicked))?,
             // A daemon of release 0.4 cannot end a delay.
             Err(RequestError::Refused { word: ErrorWord::NotHeld, .. }) if here.is_empty() => {}
-            kicked => print(&describe_kicked(&peeked, &kicked.map_err(CommandError::request(client))?))?,
+            Err(error) => return Err(CommandError::request(client)(error)),
         }
     }
-    // Warn if other daemons may have holders that were not listed; an exclusive holder here rules
-    // that out. This comes after the kick, which a hanging lock directory must not delay.
-    let is_alone = here.iter().any(|holder| holder.mode == ModeWord::Exclusive);
-    let missing = if peeked.is_locked() && !is_alone { lists::missing_of(client, name).await } else { None };
-    lists::warn(missing.as_deref());
+    // This comes after the kick, which a hanging lock directory must not delay.
+    warn_of_unlisted_holders(client, name, &peeked, &here).await;
     if here.is_empty() && elsewhere.is_empty() {
         return Err(nobody_to_kick(client, name, peeked, &options.reason).await.into());
     }
-    for server in servers.list()?.into_iter().filter(|server| server != client.server()) {
-        if elsewhere.is_empty() {
-            break;
-        }
-        let Ok(other) = connect_beside(server, servers).await else { continue };
-        if let Some((peeked, kicked)) = kick_at_other_daemon(client, &other, name, options).await {
-            elsewhere.retain(|holder| !peeked.holders.iter().any(|told| is_same_session(&other, told, holder)));
-            print(&describe_kicked(&peeked, &kicked))?;
-        }
-    }
-    if elsewhere.is_empty() {
+    let not_kicked = kick_holders_elsewhere(client, name, elsewhere, options, servers).await?;
+    if not_kicked.is_empty() {
         return Ok(status::DONE);
     }
     let what = format!("the lock {} is held", shown(name.as_str()));
-    Err(KickError::elsewhere(what, &[&as_argument(name.as_str())], &options.reason, elsewhere).into())
+    Err(KickError::elsewhere(what, &[&as_argument(name.as_str())], &options.reason, not_kicked).into())
+}
+
+/// Warns if other daemons may have holders that `lock` does not list. An exclusive holder `here`
+/// rules that out.
+async fn warn_of_unlisted_holders(client: &Client, name: &LockName, lock: &LockView, here: &[&SessionInfo]) {
+    let is_exclusive_here = here.iter().any(|holder| holder.mode == ModeWord::Exclusive);
+    let missing = if lock.is_locked() && !is_exclusive_here { lists::missing_of(client, name).await } else { None };
+    lists::warn(missing.as_deref());
+}
+
+/// Asks the [`other_servers`] to tell their holders, until none of those `elsewhere` is left.
+/// Returns those that it has not reached.
+///
+/// It never connects to the address that a holder's daemon has published. Anyone who may write to
+/// the lock directory can forge one, and this client would show its token there.
+async fn kick_holders_elsewhere<'a>(
+    client: &Client,
+    name: &LockName,
+    mut elsewhere: Vec<&'a SessionInfo>,
+    options: &KickOptions,
+    servers: &ServerOptions,
+) -> Result<Vec<&'a SessionInfo>, CommandError> {
+    for server in other_servers(client, servers)? {
+        if elsewhere.is_empty() {
+            break;
+        }
+        let Some(peer) = connect_to_peer(client, server, servers).await else { continue };
+        let Ok(peeked) = peek_here(&peer, name).await else { continue };
+        // This fails if the peer has no holders, or does not let us kick them.
+        let Ok(kicked) = peer.kick_holders_with(name.as_str(), &options.reason, options.after).await else { continue };
+        elsewhere.retain(|holder| !peeked.holders.iter().any(|told| is_same_session(&peer, told, holder)));
+        print(&describe_kicked(&peeked, &kicked))?;
+    }
+    Ok(elsewhere)
 }
 
 fn has_crash_delay(lock: &LockView) -> bool {
@@ -352,22 +436,6 @@ async fn nobody_to_kick(client: &Client, name: &LockName, lock: LockView, reason
     KickError::Nobody(parts.join("; "))
 }
 
-/// Tells the holders at another daemon of the same lock directory. `None` if there are none, or it
-/// does not let us.
-async fn kick_at_other_daemon(
-    client: &Client,
-    other: &Client,
-    name: &LockName,
-    options: &KickOptions,
-) -> Option<(LockView, KickOutcome)> {
-    if !uses_same_directory(client, other) {
-        return None;
-    }
-    let peeked = peek_here(other, name).await.ok()?;
-    let kicked = other.kick_holders_with(name.as_str(), &options.reason, options.after).await.ok()?;
-    Some((peeked, kicked))
-}
-
 /// Who was told, with what is known about them.
 fn describe_kicked(peeked: &LockView, kicked: &KickOutcome) -> String {
     let mut text = String::new();
@@ -387,6 +455,9 @@ fn print_kicked_session(session: &str, kicked: &KickOutcome) -> Result<u8, Comma
     Ok(status::DONE)
 }
 
+/// Says when the locks of a kicked session will be free. By default, the daemon waits until a
+/// holder that it cannot reach must have stopped by itself, which may be later than the time given.
+/// With `--after` it does not, and so that holder's work may overlap with the next holder's.
 fn describe_when_free(kicked: &KickOutcome) -> String {
     let given = output::duration(kicked.told.after_ms);
     let latest = output::duration(millis(kicked.free_within));
@@ -409,6 +480,7 @@ enum KickError {
     /// There is nobody to kick.
     #[error("{0}")]
     Nobody(String),
+    /// The sessions are connected to daemons that could not be asked.
     #[error(
         "{what} through the daemon at {nodes}; on that host, run: distrilock kick {whom} --reason {reason}{}", from_here(.servers)
     )]
