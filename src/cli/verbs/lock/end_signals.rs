@@ -81,6 +81,8 @@ fn signals_whole_jobs(sender: Pid, job_session: Pid) -> bool {
         0 => true,
         // Process 1 is an ancestor, even if /proc hides it.
         1 => is_in_other_session,
+        // An ancestor counts if it is in another session, as a service manager is, or if it is the
+        // guard process of an enclosing `run`. The script's own shell is neither.
         _ => is_ancestor(sender) == Some(true) && (is_in_other_session || is_called(sender, GUARD_NAME)),
     }
 }

@@ -42,7 +42,7 @@ use crate::cli::process::exec::{close_inherited, open_descriptors};
 use crate::cli::process::process_list::HOLDER_SUBCOMMAND;
 use crate::cli::status;
 use crate::cli::text::output::{self, escaped};
-use distrilock_client::{Client, RequestError};
+use distrilock_client::{Client, LostError, RequestError};
 use end_signals::EndSignals;
 use hold_end::{GivenProcess, HoldEnd, OutputWatch, is_file_or_null, why_input_ends_at_once};
 use outcome::{print, report, time_to_stop};
@@ -116,7 +116,15 @@ fn typed(options: &LockOptions) -> String {
     (text + &options.acquire.typed()).trim_end().to_owned()
 }
 
-/// The forms of `lock` that stay in the foreground: acquires, reports, and holds until an end.
+/// The forms of `lock` that stay in the foreground: acquires the lock, prints it, and holds it
+/// until one of the [`EndSignals`] comes, or until this happens:
+///
+/// | option | the hold also ends when |
+/// |---|---|
+/// | none | our input ends |
+/// | `--pid` | that process ends |
+/// | `--until-closed` | nobody reads our output any more |
+/// | `--until-signal` | nothing else |
 async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     let mut signals = EndSignals::new().map_err(CommandError::system("wait for signals"))?;
     // If the request may be repeated, it is withdrawn while the job is stopped (Ctrl-Z).
@@ -132,6 +140,8 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
     let reads_input = !options.until_signal && !options.until_closed && process.is_none();
     let mut hold_end = HoldEnd::of(process.clone(), OutputWatch::from_flag(options.until_closed))
         .map_err(CommandError::system("start a thread that waits"))?;
+
+    // Wait for the lock.
     let plan = LockPlan::new(&options.acquire, servers, Client::builder(), None);
     let wait = async || plan.obtain().await;
     let acquired = async {
@@ -153,7 +163,9 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
     }
     // Check the input before printing the grant, whose reader may close the input in response.
     let early_end = if reads_input { why_input_ends_at_once() } else { None };
+    // Check the terminal before we may leave its foreground process group, below.
     let is_typed = is_typed();
+    // If a signal ends the job that works under the lock, keep the lock through its clean-up.
     let outlasts_job = is_for_own_job(options);
     let mut stuck_wait = StuckWait::default();
     if outlasts_job {
@@ -163,18 +175,16 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
     }
     print(&json::held(&lock, &options.acquire))?;
     if let Some(why) = early_end {
-        let locks = options.acquire.typed_with_wait();
-        output::message(&escaped(&format!(
-            "{why}, so the lock is released at once; for a command or a whole script, use: {DISTRILOCK} run {locks} -- \
-             CMD; for a part of a script, use: exec 9</dev/null && {DISTRILOCK} lock --fd 9 {locks} || exit"
-        )));
-    } else if options.until_closed && !options.until_signal && process.is_none() && is_file_or_null(io::stdout()) {
+        warn_of_early_end(why, options);
+    } else if has_nothing_to_be_closed(options) {
         output::message(
             "warning: --until-closed needs a pipe as its output, so the lock is held until a signal arrives",
         );
     } else if is_typed {
         output::message(&escaped(&how_to_release(&lock, options, outlasts_job)));
     }
+
+    // Hold the lock. Each `break` leads to its release.
     let (sender, mut lines) = mpsc::channel(1);
     if reads_input {
         read_input(sender).map_err(CommandError::system("start a thread that reads stdin"))?;
@@ -183,26 +193,22 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
         tokio::select! {
             biased;
             lost = lock.held.lost() => {
-                // The signal comes first: printing blocks if nobody reads our output.
-                if let (Some(process), Some(OnLost::Signal(signal))) = (&process, options.on_lost) {
-                    process.signal(signal);
-                }
-                // The reader of our output may be gone. The exit status still reports the loss.
-                let _ = json::lost(&lock, &options.acquire.names, &lost).iter().try_for_each(print);
-                // The connection stays open meanwhile, so that nobody else gets the lock before the
-                // work has stopped.
+                announce_loss(&lock, options, process.as_deref(), &lost);
+                // Keep the connection open until the work has stopped or its time is over, so that
+                // nobody else gets the lock before that.
                 let has_former = options.acquire.names.all_former().next().is_some();
                 tokio::select! {
                     () = sleep(time_to_stop(&lock, has_former, &lost)) => {}
                     _ = signals.next() => {}
                     () = hold_end.wait() => {}
-                    () = async { while lines.recv().await.is_some() {} }, if reads_input => {}
+                    () = until_input_ends(&mut lines), if reads_input => {}
                 }
                 return Err(CommandError::Lost { server: lock.client.server().clone(), lost });
             }
             _ = signals.next() => break,
             () = hold_end.wait() => break,
             () = stuck_wait.happens(&lock.client) => {
+                // The script waits for our end. Pass the lock to another process, and end.
                 if cleanup_holder::start(&lock.client, options).is_ok() {
                     // Dropping the lock would end the session, which the clean-up holder has now.
                     std::mem::forget(lock);
@@ -211,20 +217,57 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
                 // No holder could be started. Release anyway, or the script would wait for ever.
                 break;
             }
-            line = lines.recv(), if reads_input => match line.as_deref() {
-                // If the lock is lost, the next round says so.
-                Some("verify") => {
-                    if let Some(answer) = verify(&lock).await {
-                        print(&answer)?;
-                    }
-                }
-                Some("") => {}
-                Some(_) => print(&json::not_understood())?,
+            line = lines.recv(), if reads_input => match line {
+                Some(line) => answer_line(&lock, &line).await?,
                 None => break,
             },
         }
     }
     release(lock).await
+}
+
+/// Warns that the input cannot keep the lock held, and says what to use instead.
+fn warn_of_early_end(why: &str, options: &LockOptions) {
+    let locks = options.acquire.typed_with_wait();
+    output::message(&escaped(&format!(
+        "{why}, so the lock is released at once; for a command or a whole script, use: {DISTRILOCK} run {locks} -- \
+         CMD; for a part of a script, use: exec 9</dev/null && {DISTRILOCK} lock --fd 9 {locks} || exit"
+    )));
+}
+
+/// Whether the hold is to end only by `--until-closed`, but our output has no reader to close it.
+fn has_nothing_to_be_closed(options: &LockOptions) -> bool {
+    options.until_closed && !options.until_signal && options.pid.is_none() && is_file_or_null(io::stdout())
+}
+
+/// Sends the `process` of `--pid` the signal of `--on-lost`, and prints the loss.
+fn announce_loss(lock: &AcquiredLock, options: &LockOptions, process: Option<&GivenProcess>, lost: &LostError) {
+    // The signal comes first: printing blocks if nobody reads our output.
+    if let Some(process) = process
+        && let Some(OnLost::Signal(signal)) = options.on_lost
+    {
+        process.signal(signal);
+    }
+    // The reader of our output may be gone. The exit status still reports the loss.
+    let _ = json::lost(lock, &options.acquire.names, lost).iter().try_for_each(print);
+}
+
+/// Answers a line of our input. The only request is `verify`.
+async fn answer_line(lock: &AcquiredLock, line: &str) -> Result<(), CommandError> {
+    match line {
+        "verify" => match verify(lock).await {
+            Some(answer) => print(&answer),
+            // The lock is lost, which the loop in `hold` reports next.
+            None => Ok(()),
+        },
+        "" => Ok(()),
+        _ => print(&json::not_understood()),
+    }
+}
+
+/// Discards the lines of our input until it ends.
+async fn until_input_ends(lines: &mut mpsc::Receiver<String>) {
+    while lines.recv().await.is_some() {}
 }
 
 async fn release(AcquiredLock { client, held }: AcquiredLock) -> Result<u8, CommandError> {

@@ -1,7 +1,10 @@
-//! [`Hold`]: what a detached holder does from the grant to the release.
+//! [`Hold`]: what the detached holder (see [`super::holder`]) does from the grant to the release.
+//! It keeps the lock while the script's [`Work`] goes on, answers the script's later `lock`
+//! commands over a socket, and stops the work if the lock is lost.
 //!
-//! The lock is free some milliseconds after the end of the work. A line with `--fd` or
-//! `--until-exit` and `-n` waits for that on the same host; `run -n` does not.
+//! It notices the end of the work some milliseconds late. So a new `lock -n` with `--fd` or
+//! `--until-exit` on this host first sends it a query, which it answers only after releasing the
+//! lock of ended work. `run -n` sends none, and may find the lock still busy.
 
 use std::time::Duration;
 
@@ -31,11 +34,12 @@ const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const KILL_DUTY_CYCLE: DutyCycle =
     DutyCycle { factor: 50, shortest: STOP_CHECK_INTERVAL, longest: Duration::from_secs(5) };
 
-/// A lock that its script has been told of.
+/// A lock that has been granted, and under which the script is now working.
 pub(super) struct Hold<'a> {
     options: &'a LockOptions,
     lock: AcquiredLock,
     work: Work,
+    /// Says how much time the work has to stop after a loss.
     clock: StopClock,
 }
 
@@ -59,8 +63,8 @@ impl<'a> Hold<'a> {
                 () = self.work.until_ended(&self.lock.client) => break None,
                 caller = Caller::next(listener.as_ref()) => caller,
             };
-            let is_unlocked = caller.query == Query::Unlock && caller.is_trusted();
-            if is_unlocked || self.work.has_ended() {
+            let wants_release = caller.query == Query::Unlock && caller.is_trusted();
+            if wants_release || self.work.has_ended() {
                 break Some(caller);
             }
             self.answer(caller);
@@ -73,6 +77,7 @@ impl<'a> Hold<'a> {
         }
     }
 
+    /// Tells a caller how the lock is held, if it may know that.
     fn answer(&self, caller: Caller) {
         if !caller.is_trusted() {
             return caller.answer(&Answer::Denied);
@@ -86,21 +91,24 @@ impl<'a> Hold<'a> {
     /// before the work has stopped.
     async fn after_loss(mut self, lost: &LostError) {
         let on_lost = self.options.on_lost.unwrap_or(OnLost::Kill);
-        let then = match on_lost {
+        let consequence = match on_lost {
             OnLost::Kill => "ending the script",
             OnLost::Signal(_) => "sending the script a signal",
             OnLost::Warn => "the script keeps running",
         };
         let time = self.clock.after(lost);
-        output::message(&escaped(&format!("{}; {then}; server: {}", describe_loss(lost), self.lock.client.server())));
-        // The script stops by itself or not at all. Wait only while the daemon may keep the lock.
-        if on_lost != OnLost::Kill {
-            if let OnLost::Signal(signal) = on_lost {
+        output::message(&escaped(&format!(
+            "{}; {consequence}; server: {}",
+            describe_loss(lost),
+            self.lock.client.server()
+        )));
+        match on_lost {
+            OnLost::Kill => {}
+            OnLost::Signal(signal) => {
                 self.work.notify(signal);
+                return self.let_work_stop_by_itself(lost).await;
             }
-            let has_former = self.options.acquire.names.all_former().next().is_some();
-            let _ = timeout(time_to_stop(&self.lock, has_former, lost), until_stopped(&mut self.work)).await;
-            return;
+            OnLost::Warn => return self.let_work_stop_by_itself(lost).await,
         }
         // If no time is left, skip SIGTERM: the clean-up that it starts would run beside the next
         // holder.
@@ -118,18 +126,30 @@ impl<'a> Hold<'a> {
         // The connection stays open until the work is gone, however long that takes.
         let more_time = MoreTime::ask_for(&self.lock);
         stderr::close();
-        loop {
-            let began = Instant::now();
-            self.work.signal(Signal::SIGKILL);
-            let pause = KILL_DUTY_CYCLE.after(began.elapsed());
-            // A process has ended only when the kernel says so, however often it was killed.
-            if self.work.has_ended() {
-                break;
-            }
-            sleep(pause).await;
-        }
+        kill_until_gone(&mut self.work).await;
         more_time.end().await;
         self.lock.release_stopped(async |_| {}).await;
+    }
+
+    /// Waits for the end of work that we must not kill, but only as long as the daemon may still
+    /// keep the lock for us.
+    async fn let_work_stop_by_itself(&mut self, lost: &LostError) {
+        let has_former = self.options.acquire.names.all_former().next().is_some();
+        let _ = timeout(time_to_stop(&self.lock, has_former, lost), until_stopped(&mut self.work)).await;
+    }
+}
+
+/// Sends SIGKILL again and again, until nothing of the work is left.
+async fn kill_until_gone(work: &mut Work) {
+    loop {
+        let began = Instant::now();
+        work.signal(Signal::SIGKILL);
+        let pause = KILL_DUTY_CYCLE.after(began.elapsed());
+        // A process has ended only when the kernel says so, however often it was killed.
+        if work.has_ended() {
+            return;
+        }
+        sleep(pause).await;
     }
 }
 

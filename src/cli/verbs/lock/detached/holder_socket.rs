@@ -1,7 +1,10 @@
-//! The socket over which later commands reach the holder of a script's lock. It is named after the
-//! names, the server and the work, which is a shell or a descriptor, since a command cannot leave a
-//! variable in its shell. So a repeated line finds the holder only if all three are the same. A
-//! query is one byte, and the answer is JSON.
+//! The Unix socket over which later `lock` commands of a script reach the background process that
+//! holds its lock: to release it, or to find that the script has it already. A command uses
+//! [`HolderAddress`], and the holder [`Caller`]. A query is one byte, and the answer is JSON.
+//!
+//! A command cannot leave a variable in its shell, so later ones have to compute the address. It is
+//! made from the lock's names, the server, and the *work*: the shell or the descriptor that the
+//! lock is held for. A later command finds the holder only if all three are the same.
 
 use std::env;
 use std::io::{self, Read, Write};

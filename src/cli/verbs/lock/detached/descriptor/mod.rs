@@ -1,5 +1,14 @@
 //! `lock --fd`: a lock that lasts as long as any process has a descriptor open, as under flock(1).
 //!
+//! ```text
+//! exec 9</dev/null
+//! distrilock lock --fd 9 db    # returns; a holder process in the background keeps the lock
+//! ./work                       # inherits descriptor 9, and so counts as work under the lock
+//! exec 9<&-                    # the last copy is closed: the holder releases the lock
+//! ```
+//!
+//! [`DescriptorWork`] runs in the holder, and [`unlock`] in a later `lock --unlock --fd`.
+//!
 //! The holder puts a [`Marker`] on the script's open `file`, opens that file a second time, and
 //! closes its own copy of the descriptor. The kernel then says when the work has ended, and which
 //! processes belong to it (`sharers`). Nothing is inferred from parents, groups or arguments.
@@ -60,7 +69,7 @@ pub(super) struct DescriptorWork {
     /// Our copy of the descriptor. It is closed at the grant, or the marker would never go away.
     copy: Option<File>,
     /// The same file, opened again, through which we check whether the marker is still there.
-    other: File,
+    reopened: File,
     /// The outermost process above the command that has the descriptor.
     pid: Pid,
     sharers: Sharers,
@@ -83,7 +92,7 @@ impl DescriptorWork {
     ) -> Result<Option<Self>, CommandError> {
         let unfit = |why| DescriptorError::Unfit { number, why };
         let copy = File::from(copy);
-        let other = file::open_again(&copy).map_err(unfit)?;
+        let reopened = file::open_again(&copy).map_err(unfit)?;
         if options.acquire.names.0.is_empty() {
             let path = file::path_of(&copy).map_err(unfit)?;
             options.acquire.names = Names::of_path(&path).map_err(UsageError::from)?;
@@ -101,7 +110,7 @@ impl DescriptorWork {
             number,
             marker,
             copy: Some(copy),
-            other,
+            reopened,
             pid,
             sharers,
             stopping: Vec::new(),
@@ -117,7 +126,7 @@ impl DescriptorWork {
         Ok(Some(work))
     }
 
-    /// Why the script that has run the command could not be stopped, if that is so.
+    /// Why we could not kill the script after a loss of the lock, or `None` if we could.
     fn unstoppable(&self, command: ProcessHandle) -> Option<&'static str> {
         for process in self.sharers.known() {
             match process.pid() {
@@ -142,8 +151,8 @@ impl DescriptorWork {
         HolderAddress::new(&options.acquire, servers, &self.marker.name())
     }
 
-    /// Waits until another line has got the lock for this descriptor. Our request would wait for
-    /// ever then, since the command that waits for it has the descriptor too.
+    /// Waits until another line has got the same lock for this descriptor. Our own request is then
+    /// needless, and would never be granted: that hold lasts while our command has the descriptor.
     pub(super) async fn until_held_by_another_line(
         &self,
         options: &LockOptions,
@@ -160,7 +169,8 @@ impl DescriptorWork {
         }
     }
 
-    /// Closes our own copies of the descriptor.
+    /// Called at the grant. Closes our own copies of the descriptor, which would keep the marker
+    /// for ever. Our stderr may be one of them.
     pub(super) fn begin(&mut self) {
         self.copy = None;
         if Marker::all_on(io::stderr().as_raw_fd()).contains(&self.marker) {
@@ -183,11 +193,11 @@ impl DescriptorWork {
 
     /// Whether nobody has the descriptor any more, and all that were told to stop have ended.
     pub(super) fn has_ended(&self) -> bool {
-        self.marker.is_gone(&self.other) && !self.stopping.iter().any(|process| process.is_alive())
+        self.marker.is_gone(&self.reopened) && !self.stopping.iter().any(|process| process.is_alive())
     }
 
-    /// Signals the processes that have the descriptor. One that closes it while it cleans up is
-    /// still waited for, and killed.
+    /// Signals the processes that have the descriptor, and remembers them in `stopping`. So one
+    /// that closes the descriptor while it cleans up is still waited for, and gets later signals.
     pub(super) fn signal(&mut self, signal: Signal) {
         self.stopping.retain(|process| process.is_alive());
         for process in &self.stopping {
@@ -202,12 +212,13 @@ impl DescriptorWork {
         self.sharers.signal(signal, &[]);
     }
 
-    /// Keeps stderr, for the message of a loss, only while the work has it too. cron, ssh, CI
-    /// runners and `$( ... )` read it to its end.
+    /// Closes our stderr once no process of the work has it open. We keep it for the message of a
+    /// loss, but cron, ssh, CI runners and `$( ... )` wait until all its writers have closed it.
     fn check_stderr(&mut self) {
         if !self.has_stderr || self.sharers.one_has_our_stderr() {
             return;
         }
+        // None of the known processes has it, but a new one may.
         self.sharers.search();
         if !self.sharers.one_has_our_stderr() {
             self.close_stderr();

@@ -1,9 +1,13 @@
-//! `lock --until-exit`: a lock for the rest of a script. The kernel does not know what a script is,
-//! so this form infers it, and docs/reference/distrilock.md has its limits. `--fd` needs no such
-//! inference, so prefer it to more rules here.
+//! `lock --until-exit`: a lock for the rest of a script. The command returns at the grant, and a
+//! holder process in the background keeps the lock until the script's shell, and all that it has
+//! started since, have ended. [`ScriptWork`] runs in that holder; the "command" is its parent.
+//! [`unlock`] runs in a later `lock --unlock`, and finds the holder by a socket that is named after
+//! the shell.
 //!
-//! `script` finds the shell that the lock is for, and `processes` those that it starts. A lost lock
-//! ends an interactive shell too, if the line was typed there.
+//! The kernel does not know what a script is, so this is inferred: `script` finds the shell, and
+//! `processes` those that it starts. docs/reference/distrilock.md has the limits. `--fd` needs no
+//! such inference, so prefer it to more rules here. A lost lock ends an interactive shell too, if
+//! the command was typed there.
 
 mod processes;
 mod script;
@@ -39,8 +43,9 @@ const SEARCH_DUTY_CYCLE: DutyCycle =
 /// A script that asks for a lock, or holds it.
 pub(super) struct ScriptWork {
     script: Script,
+    /// The shell's process ID.
     pid: Pid,
-    /// `None` once the shell has ended.
+    /// Reports the end of the shell. `None` once the shell has ended.
     shell_end: Option<HoldEnd>,
     processes: Processes,
 }
@@ -94,7 +99,8 @@ impl ScriptWork {
     pub(super) fn begin(&self, options: &LockOptions) {
         let Script { shell, line } = self.script;
         // A shell gives a command its own process group only if a person types the commands.
-        if !shell.shares_group_with(line) && io::stderr().is_terminal() && options.pid.is_none() {
+        let is_interactive = !shell.shares_group_with(line);
+        if is_interactive && io::stderr().is_terminal() && options.pid.is_none() {
             let names = options.acquire.names.typed();
             output::message(&escaped(&format!(
                 "{names} is held until this shell ends, or until you use: {DISTRILOCK} lock --unlock {names}"
@@ -134,32 +140,40 @@ impl ScriptWork {
 
 /// Releases the lock of the script that runs this command.
 pub(super) fn unlock(options: &LockOptions, servers: &ServerOptions) -> Result<(), CommandError> {
-    // Another user's socket is not our holder's, so it counts as no answer.
-    let ask = |shell| match address_of(shell, options, servers).ask(Query::Unlock) {
-        Ok(Some(Answer::Untrusted)) => Ok(None),
-        answer => answer.map_err(HolderError::NoAnswer),
-    };
-    let this = ProcessHandle::this().ok_or(NoScriptError::Hidden)?;
-    // A shell may `exec` its last command. This process is then the former shell, so try it first.
-    let mut answer = ask(this)?;
-    // An ancestor with `lock --unlock` among its arguments looks like a wrapper, but may be the
-    // script itself, called with those words. If it has the lock, it is the script.
-    for ancestor in this.ancestors() {
-        if answer.is_some() || options.pid.is_some() || !is_wrapper(ancestor, UNLOCKING) {
-            break;
-        }
-        answer = ask(ancestor)?;
-    }
-    if answer.is_none() {
-        answer = ask(Script::around(this, options.pid, UNLOCKING)?.shell)?;
-    }
-    match answer {
+    match ask_holder_to_unlock(options, servers)? {
         Some(Answer::Released) => Ok(()),
         Some(Answer::Denied) => Err(HolderError::Denied.into()),
         Some(Answer::Held(_) | Answer::Untrusted) | None => {
             Err(HolderError::NotHeld(options.acquire.names.typed()).into())
         }
     }
+}
+
+/// Tries each process that may be the script's shell, from the innermost, and returns the answer of
+/// the first one's holder. `None` if none of them has a holder.
+fn ask_holder_to_unlock(options: &LockOptions, servers: &ServerOptions) -> Result<Option<Answer>, CommandError> {
+    // Another user's socket is not our holder's, so it counts as no answer.
+    let ask_holder_of = |shell| match address_of(shell, options, servers).ask(Query::Unlock) {
+        Ok(Some(Answer::Untrusted)) => Ok(None),
+        answer => answer.map_err(HolderError::NoAnswer),
+    };
+    let this = ProcessHandle::this().ok_or(NoScriptError::Hidden)?;
+    // A shell may `exec` its last command. This process is then the former shell, so try it first.
+    if let Some(answer) = ask_holder_of(this)? {
+        return Ok(Some(answer));
+    }
+    // An ancestor with `lock --unlock` among its arguments looks like a wrapper, such as sudo. But
+    // it may be the script itself, called with those words. `--pid` leaves no such doubt.
+    if options.pid.is_none() {
+        for ancestor in this.ancestors().take_while(|ancestor| is_wrapper(*ancestor, UNLOCKING)) {
+            if let Some(answer) = ask_holder_of(ancestor)? {
+                return Ok(Some(answer));
+            }
+        }
+    }
+    // The usual case.
+    let script = Script::around(this, options.pid, UNLOCKING)?;
+    Ok(ask_holder_of(script.shell)?)
 }
 
 fn address_of(shell: ProcessHandle, options: &LockOptions, servers: &ServerOptions) -> HolderAddress {
@@ -178,6 +192,8 @@ fn holds_already(shell: ProcessHandle, options: &LockOptions, servers: &ServerOp
 fn has_stderr_of(shell: ProcessHandle) -> bool {
     let Some(this) = ProcessHandle::this() else { return false };
     let (Ok(ours), Ok(its)) = (fs::metadata(this.file("fd/2")), fs::metadata(shell.file("fd/2"))) else { return false };
-    // ksh runs a command substitution without a subshell, and so has both ends of its pipe.
-    ours.dev() == its.dev() && ours.ino() == its.ino() && pipes_between(this, shell).is_empty()
+    let is_same_file = ours.dev() == its.dev() && ours.ino() == its.ino();
+    // ksh runs `$(... 2>&1)` without a subshell. Its stderr is then ours, but it also reads that
+    // pipe, and waits for its end.
+    is_same_file && pipes_between(this, shell).is_empty()
 }

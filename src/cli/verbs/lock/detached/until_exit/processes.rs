@@ -1,10 +1,18 @@
 //! Finds the processes that work under a script's lock: the shell, and what it has started since it
 //! asked for the lock.
 //!
-//! Unlike the guard of `run`, we are not above the script, so the kernel does not hand us its
-//! orphans: the command that was running when the shell was killed, or a job that it has left in
-//! the background. We know them by their process group. If the shell does not lead that group,
-//! they may be another script's, so they keep the lock but get no signal.
+//! The holder of `lock --until-exit` keeps the lock until they have all ended, and signals them if
+//! it is lost. It is not their ancestor, so it has to find them in /proc. An *orphan*, such as a
+//! background job whose shell has ended, has a new parent. Only its process group links it to the
+//! script:
+//!
+//! | process | keeps the lock | is signalled |
+//! |---|---|---|
+//! | the shell | yes | yes |
+//! | its children since the request, and their descendants | yes | yes |
+//! | one that was seen as such earlier | yes | yes |
+//! | a new orphan in the shell's group, if the shell leads that group | yes | yes |
+//! | a new orphan in the shell's group, otherwise | yes | no: it may be another script's |
 
 use nix::sys::signal::Signal;
 
@@ -31,11 +39,12 @@ impl Processes {
         if self.script.shell.is_alive() {
             return false;
         }
-        // A list of processes is no snapshot: it misses a child whose parent forks and ends
-        // meanwhile. The next list has it.
+        // Check twice. A list of processes is no snapshot: it misses a child whose parent forks and
+        // ends meanwhile. The next list has it.
         self.is_nothing_left() && self.is_nothing_left()
     }
 
+    /// Reads the list of processes once, and updates `known` from it.
     fn is_nothing_left(&mut self) -> bool {
         // Whatever cannot be read may still be working.
         let Ok(all) = ProcessHandle::try_all() else { return false };
@@ -79,7 +88,8 @@ impl Processes {
             all.iter().copied().filter(|process| process.shares_group_with(shell)).collect();
         let mut orphans = Vec::new();
         for process in &group {
-            if process.is_older_than(line) || group.iter().any(|parent| process.is_child_of(*parent)) {
+            let has_parent_in_group = || group.iter().any(|parent| process.is_child_of(*parent));
+            if process.is_older_than(line) || has_parent_in_group() {
                 continue;
             }
             // Ignore an orphan that runs a waiting `distrilock`. It may be waiting for this very
@@ -92,8 +102,9 @@ impl Processes {
     }
 }
 
-/// These processes and their descendants, parents first. Holders are left out: they end with their
-/// scripts, and they are the shell's children if that is process 1.
+/// These processes and their descendants, parents first. Holders of locks, such as this process,
+/// are left out, since they wait for the script's end. They are among the descendants if the shell
+/// is process 1, which adopts all orphans.
 fn with_descendants(mut found: Vec<ProcessHandle>, all: &[ProcessHandle]) -> Vec<ProcessHandle> {
     let mut next = 0;
     while let Some(parent) = found.get(next).copied() {

@@ -62,7 +62,8 @@ impl VerbError for NoScriptError {
 #[derive(Clone, Copy)]
 pub(super) struct Script {
     pub(super) shell: ProcessHandle,
-    /// The first process of the line that asks for the lock. Older ones do not work under it.
+    /// The outermost process of the script's line that asks for the lock: our command, its wrapper
+    /// or its subshell. Processes that are older than this do not work under the lock.
     pub(super) line: ProcessHandle,
 }
 
@@ -76,6 +77,8 @@ impl Script {
         }
         let mut line = command;
         let mut shell = line.parent().ok_or(NoScriptError::Hidden)?;
+        // Skip the wrappers. The guard process of an enclosing `run` may have our command among its
+        // arguments too, but the search has to end there.
         while is_wrapper(shell, options) && !shell.is_called(GUARD_NAME) {
             line = shell;
             shell = line.parent().ok_or(NoScriptError::Hidden)?;
@@ -85,6 +88,7 @@ impl Script {
         if shell.is_called(GUARD_NAME) || !shell.shares_session_with(line) {
             return Err(NoScriptError::Alone.into());
         }
+        // Skip the subshells of command substitutions.
         while let Some(parent) = shell.parent()
             && is_substitution(shell, parent)
         {
