@@ -128,15 +128,13 @@ pub(super) fn sign_host(directory: &Path, names: &[String]) -> Result<Validity, 
     let params = params_of_host(names)?;
     let certificate = directory.join("cert.pem");
     let key_file = directory.join("key.pem");
-    let hosts = || read_certificate(&certificate).map(|found| tls::hosts_of(&found)).unwrap_or_default();
-    // `hosts` reads the file, so it returns the old names here and the new ones below.
-    let mut dropped = hosts();
+    let old_hosts = hosts_in(&certificate);
     let key = KeyPair::generate()?;
     let (signed, until) = sign(directory, params, &key)?;
     write(&key_file, &key.serialize_pem(), Readers::Daemon)?;
     write_public(&certificate, signed)?;
-    let kept = hosts();
-    dropped.retain(|host| !kept.contains(host));
+    let new_hosts = hosts_in(&certificate);
+    let dropped: Vec<String> = old_hosts.into_iter().filter(|host| !new_hosts.contains(host)).collect();
     if !dropped.is_empty() {
         let dropped = escaped(&dropped.join(" "));
         message(&format!(
@@ -144,6 +142,11 @@ pub(super) fn sign_host(directory: &Path, names: &[String]) -> Result<Validity, 
         ));
     }
     Ok(until)
+}
+
+/// The hosts that the certificate in this file is for; none if it cannot be read.
+fn hosts_in(certificate: &Path) -> Vec<String> {
+    read_certificate(certificate).map(|found| tls::hosts_of(&found)).unwrap_or_default()
 }
 
 /// Gives the daemon a new certificate for the key and the names of its `old` one. Returns until
@@ -288,26 +291,7 @@ pub(super) fn revoke(directory: &Path, name: &str) -> Result<(), CertError> {
     let (own, issuer) = authority(directory)?;
     let serial = tls::serial_of(&read_certificate(&certificate)?);
     let serial = serial.ok_or_else(|| CertError::Authority(certificate.clone()))?;
-    let mut revoked = Vec::new();
-    let mut others = String::new();
-    if list.exists() {
-        let file = read(&list)?;
-        let pem = |error| CertError::Pem { path: list.clone(), error };
-        let found = Contents::read(&file, "revocation list").map_err(pem)?;
-        if found.revocation_lists.is_empty() {
-            return Err(pem(found.without("revocation list", &file)));
-        }
-        for one in &found.revocation_lists {
-            match tls::revoked_by(&own, one) {
-                Some(more) => revoked.extend(more),
-                // A damaged list, or that of another authority, stays as it is.
-                None => others.push_str(&pem_of("X509 CRL", one)),
-            }
-        }
-        // Of several entries for one serial number, the earliest stays.
-        revoked.sort();
-        revoked.dedup_by(|later, earlier| later.0 == earlier.0);
-    }
+    let RevocationFile { mut revoked, other_lists } = RevocationFile::read(&list, &own)?;
     let now = SystemTime::now();
     for serial in replaced_certificates(&certificate)?.iter().filter_map(tls::serial_of).chain([serial]) {
         if !revoked.iter().any(|(known, _)| *known == serial) {
@@ -323,7 +307,42 @@ pub(super) fn revoke(directory: &Path, name: &str) -> Result<(), CertError> {
         revoked_certs: revoked.into_iter().map(revoked_since).collect(),
         key_identifier_method: KeyIdMethod::Sha256,
     };
-    update_public(&list, params.signed_by(&issuer)?.pem()? + &others)
+    update_public(&list, params.signed_by(&issuer)?.pem()? + &other_lists)
+}
+
+/// What `crl.pem` has.
+#[derive(Default)]
+struct RevocationFile {
+    /// The serial numbers that our authority has revoked, each with the time of its revocation.
+    revoked: Vec<(Vec<u8>, SystemTime)>,
+    /// Damaged lists and those of other authorities, as PEM. They are written back unchanged.
+    other_lists: String,
+}
+
+impl RevocationFile {
+    /// Reads the file, which need not exist. `authority` is our authority's certificate.
+    fn read(path: &Path, authority: &CertificateDer<'_>) -> Result<Self, CertError> {
+        let mut file = Self::default();
+        if !path.exists() {
+            return Ok(file);
+        }
+        let bytes = read(path)?;
+        let invalid = |error| CertError::Pem { path: path.to_owned(), error };
+        let found = Contents::read(&bytes, "revocation list").map_err(invalid)?;
+        if found.revocation_lists.is_empty() {
+            return Err(invalid(found.without("revocation list", &bytes)));
+        }
+        for list in &found.revocation_lists {
+            match tls::revoked_by(authority, list) {
+                Some(entries) => file.revoked.extend(entries),
+                None => file.other_lists.push_str(&pem_of("X509 CRL", list)),
+            }
+        }
+        // Of several entries for one serial number, the earliest stays.
+        file.revoked.sort();
+        file.revoked.dedup_by(|(later_serial, _), (earlier_serial, _)| later_serial == earlier_serial);
+        Ok(file)
+    }
 }
 
 fn pem_of(label: &str, der: &[u8]) -> String {

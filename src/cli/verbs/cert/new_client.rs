@@ -1,4 +1,6 @@
-//! `--daemon`: makes all that a new client host needs (docs/one-daemon.md).
+//! `cert client --daemon` and `token --daemon`, run on the daemon's host: they make all that a new
+//! client host needs (docs/one-daemon.md). That is a directory to copy there, an entry in the
+//! access rules, and the first time also an authority and the daemon's certificate.
 //!
 //! Every check comes before the first file is written. The daemon is never restarted or relaxed
 //! from here: the user does that, with the commands that are printed.
@@ -81,38 +83,28 @@ pub(super) fn set_up(
     if directory.join("ca.key").exists() {
         certificates::check_authority(directory, &certificates::read_certificate(&directory.join("ca.pem"))?)?;
     }
-    let has_certificate = directory.join("cert.pem").exists();
-    if has_certificate {
+    let daemon_has_certificate = directory.join("cert.pem").exists();
+    if daemon_has_certificate {
         certificates::check_host(directory, &address.host)?;
     }
-    // Whether the daemon demands a certificate so far. Without a service to inspect, an earlier
-    // client with a token shows that it does not.
-    let mut client_certificates = match &service {
-        Some(service) => service.client_certificates(),
-        None if has_token_client(directory) => ClientCertificates::Optional,
-        None => ClientCertificates::Required,
-    };
-    match credential {
-        // A known client keeps its rights, even if the administrator has taken them all away.
-        Credential::Certificate if certificate.exists() => rules.check_may_lock(&format!("cert:{name}"))?,
-        Credential::Certificate => rules.add_certificate(name)?,
-        Credential::Token(token) => {
-            // The first rules would shut out the clients that `--open` has admitted so far.
-            if !rules.exists() && service.as_ref().is_some_and(|service| service.has_option("--open")) {
-                return Err(CertError::Open);
-            }
-            // A client with a token has no certificate, so certificates become optional. Check
-            // first that this gives strangers no rights.
-            if client_certificates == ClientCertificates::Required {
-                rules.check_closed_to_strangers()?;
-            }
-            client_certificates = ClientCertificates::Optional;
-            rules.add_token(name, token)?;
+    let so_far = certificates_so_far(directory, service.as_ref());
+    // This changes the rules only in memory.
+    let client_certificates = match credential {
+        Credential::Certificate => {
+            admit_certificate(&mut rules, name, &certificate)?;
+            so_far
         }
-    }
+        Credential::Token(token) => {
+            check_tokens_are_safe(&rules, service.as_ref(), so_far)?;
+            rules.add_token(name, token)?;
+            // A client with a token has no certificate.
+            ClientCertificates::Optional
+        }
+    };
 
+    // All checks have passed. Write the files, and then say what is left to do.
     let mut report = String::new();
-    if !has_certificate {
+    if !daemon_has_certificate {
         if matches!(credential, Credential::Token(_)) {
             report += "TLS keeps the token secret on the network, so the daemon needs a certificate.\n";
         }
@@ -135,6 +127,39 @@ pub(super) fn set_up(
         report += &next_steps::for_client(&client_directory, name, credential.file());
     }
     Ok(report)
+}
+
+/// Whether the daemon demands a certificate of its clients so far. Without a service to inspect, an
+/// earlier client with a token shows that it does not.
+fn certificates_so_far(directory: &Path, service: Option<&Service>) -> ClientCertificates {
+    match service {
+        Some(service) => service.client_certificates(),
+        None if has_token_client(directory) => ClientCertificates::Optional,
+        None => ClientCertificates::Required,
+    }
+}
+
+/// Lets a new client lock. If the file `certificate` exists, the client is known, and keeps its
+/// rights even if the administrator has taken them all away.
+fn admit_certificate(rules: &mut RulesFile, name: &str, certificate: &Path) -> Result<(), CertError> {
+    if certificate.exists() { rules.check_may_lock(&format!("cert:{name}")) } else { rules.add_certificate(name) }
+}
+
+/// A token needs access rules, and a daemon that accepts clients without a certificate. Fails if
+/// one of these changes would shut out present clients, or give strangers rights.
+fn check_tokens_are_safe(
+    rules: &RulesFile,
+    service: Option<&Service>,
+    so_far: ClientCertificates,
+) -> Result<(), CertError> {
+    // The first rules would shut out the clients that `--open` has admitted so far.
+    if !rules.exists() && service.is_some_and(|service| service.has_option("--open")) {
+        return Err(CertError::Open);
+    }
+    if so_far == ClientCertificates::Required {
+        rules.check_closed_to_strangers()?;
+    }
+    Ok(())
 }
 
 fn has_token_client(directory: &Path) -> bool {

@@ -61,7 +61,7 @@ pub(super) fn for_reload(directory: &Path) -> String {
 }
 
 /// The command that copies renewed files to a host. Copying over the old ones keeps their owners
-/// and modes there. The ping shows the daemon the new certificate.
+/// and modes there. It ends with a ping, so that the daemon sees the new certificate in use.
 pub(super) fn copy_of_renewed(host: &str, files: &[PathBuf]) -> String {
     let files: Vec<String> = files.iter().map(|file| typed(file)).collect();
     let files = files.join(" ");
@@ -74,7 +74,8 @@ pub(super) fn copy_of_renewed(host: &str, files: &[PathBuf]) -> String {
     format!("scp {files} {login}:{directory} && ssh {login} distrilock ping")
 }
 
-/// The command line that starts a daemon without systemd.
+/// The commands that start a daemon without systemd: a `mkdir` of the directories that it needs,
+/// and its command line.
 pub(super) fn for_daemon_by_hand(needs: &DaemonNeeds<'_>) -> String {
     // With --tls alone, the daemon would no longer listen where this host's programs look for it.
     let mut line = format!("distrilockd --tls :{} --tcp 127.0.0.1:40800 --ws 127.0.0.1:40801", needs.port);
@@ -87,6 +88,7 @@ pub(super) fn for_daemon_by_hand(needs: &DaemonNeeds<'_>) -> String {
     } else {
         line += &format!(" --tcp unix:{}", typed(&needs.directory.join("distrilock.sock")));
     }
+    // The daemon finds the files in the default directory by itself.
     if !is_default_directory {
         for (option, file) in [("--tls-cert", "cert.pem"), ("--tls-key", "key.pem"), ("--tls-client-ca", "ca.pem")] {
             line += &format!(" {option} {}", typed(&needs.directory.join(file)));

@@ -1,5 +1,15 @@
 //! [`RulesFile`]: adds a client to the access rules, or takes its token away. It edits the text, so
-//! comments and the rights of everybody else stay as they are.
+//! comments and the rights of everybody else stay as they are. For a new token of `web1`, it
+//! adds these entries:
+//!
+//! ```text
+//! [tokens]
+//! web1 = ["HASH"]
+//!
+//! [[rule]]
+//! who = ["token:web1"]
+//! may = ["lock"]
+//! ```
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -74,8 +84,14 @@ impl RulesFile {
         }
     }
 
-    /// Adds a rule, unless the daemon needs none, or the administrator has provided for this
-    /// certificate: by a rule that lets it lock, or by one that singles it out.
+    /// Adds a rule that lets this certificate lock, unless the administrator has provided for it.
+    /// A daemon without rules needs none.
+    ///
+    /// | the rules that apply to it | a rule is added |
+    /// |---|---|
+    /// | none, or only those for `anyone` | yes |
+    /// | also some for `cert:*` | only if they do not let it lock |
+    /// | one that is not for all certificates | no |
     pub(super) fn add_certificate(&mut self, name: &str) -> Result<(), CertError> {
         let Some(rules) = &self.old else { return Ok(()) };
         let who = format!("cert:{name}");
@@ -86,16 +102,15 @@ impl RulesFile {
         // matches.
         let any_certificate = Identity { certificate: Some("".into()), ..Identity::default() };
         let is_singled_out = lines != rules.lines_for(&any_certificate);
-        let has_rule = lines != rules.lines_for(&Identity::default());
+        let has_more_than_stranger = lines != rules.lines_for(&Identity::default());
         let may_lock = rules.gives_anywhere(&rules.picked(&own), Right::Lock);
-        if !has_rule || (!may_lock && !is_singled_out) {
+        if !has_more_than_stranger || (!may_lock && !is_singled_out) {
             self.add_rule(&who);
         }
         self.check_may_lock(&who)
     }
 
-    /// Warns if a client may take no lock, and remarks on it if it may take only some. A demand
-    /// without a name is allowed only by a rule for all names.
+    /// Warns if a client may take no lock, and sets `remark` if it may take only some.
     pub(super) fn check_may_lock(&mut self, who: &str) -> Result<(), CertError> {
         if self.old.is_none() {
             return Ok(());
@@ -103,13 +118,15 @@ impl RulesFile {
         let rules = self.parse_changed()?;
         let picked = rules.picked(&identity(who)?);
         let file = shown(&self.path);
+        // A demand without a name is allowed only by a rule for all names.
+        let any_lock = Demand { right: Right::Lock, lock: None, want: Some(Want::PLAIN) };
         if !rules.gives_anywhere(&picked, Right::Lock) {
             let rule = rule_for(who);
             message(&format!(
                 "warning: {who} may take no lock, since {file} gives it no rights for that; to let it take any lock, \
                  add:\n{rule}"
             ));
-        } else if rules.allows(&picked, Demand { right: Right::Lock, lock: None, want: Some(Want::PLAIN) }).is_none() {
+        } else if rules.allows(&picked, any_lock).is_none() {
             self.remark = format!("The rules in {file} let {who} take only some locks, or only in some modes.\n");
         }
         Ok(())
@@ -152,30 +169,39 @@ impl RulesFile {
         }
         let who = format!("token:{name}");
         if let Some(list) = self.token_lists()?.get(name) {
-            self.text.insert_str(list.span().start + "[".len(), &format!("\"{}\", ", TokenHash::of(token)));
-            self.changes += &format!("Added a new first hash for {who} to {file}.");
-            if !list.get_ref().is_empty() {
-                self.changes += " Its earlier tokens work until you delete the other hashes.";
-            }
-            self.changes.push('\n');
+            self.add_hash(&who, list, token);
         } else {
-            let line = token_line(name, token) + "\n";
-            match end_of_tokens_heading(&self.text) {
-                Some(at) => self.text.insert_str(at, &line),
-                None => self.text += &format!("\n[tokens]\n{line}"),
-            }
-            // Add a rule only if the token would have no other rules than a stranger has. Some may
-            // be left from a deleted token of this name.
-            if self.parse_changed()?.lines_for(&identity(&who)?)
-                == self.parse_changed()?.lines_for(&Identity::default())
-            {
-                self.add_rule(&who);
-            } else {
-                self.changes += &format!("Added {who} to {file}, which has rules for it already.\n");
-            }
+            self.add_token_name(&who, name, token)?;
         }
         self.parse_changed()?;
         self.check_may_lock(&who)
+    }
+
+    /// Puts a token's hash at the start of the `list` that its name has already.
+    fn add_hash(&mut self, who: &str, list: &Spanned<Vec<String>>, token: &str) {
+        self.text.insert_str(list.span().start + "[".len(), &format!("\"{}\", ", TokenHash::of(token)));
+        self.changes += &format!("Added a new first hash for {who} to {}.", shown(&self.path));
+        if !list.get_ref().is_empty() {
+            self.changes += " Its earlier tokens work until you delete the other hashes.";
+        }
+        self.changes.push('\n');
+    }
+
+    /// Adds a new name under `[tokens]`, and a rule for it if it has no other rules than a stranger
+    /// has. Some may be left from a deleted token of this name.
+    fn add_token_name(&mut self, who: &str, name: &str, token: &str) -> Result<(), CertError> {
+        let line = token_line(name, token) + "\n";
+        match end_of_tokens_heading(&self.text) {
+            Some(at) => self.text.insert_str(at, &line),
+            None => self.text += &format!("\n[tokens]\n{line}"),
+        }
+        let rules = self.parse_changed()?;
+        if rules.lines_for(&identity(who)?) == rules.lines_for(&Identity::default()) {
+            self.add_rule(who);
+        } else {
+            self.changes += &format!("Added {who} to {}, which has rules for it already.\n", shown(&self.path));
+        }
+        Ok(())
     }
 
     fn add_rule(&mut self, who: &str) {
