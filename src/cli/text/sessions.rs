@@ -29,12 +29,12 @@ pub(crate) fn describe(session: &SessionInfo) -> String {
     format!("{text} for {}", output::duration(session.since_ms))
 }
 
-/// What a session is called: its name, or its number. Where its daemon is another one, its host or
-/// that of its daemon is part of it. Not escaped.
+/// What a session is called: its name, or else its number. A session of another daemon gets `@HOST`
+/// appended, unless its name has an `@`. HOST is its own host, or else its daemon's. Not escaped.
 pub(crate) fn called(session: &SessionInfo) -> String {
     let text = session.introduction.name.clone().unwrap_or_else(|| session.session.clone());
-    match session.introduction.host.as_ref().or(session.node.as_ref()) {
-        Some(host) if session.node.is_some() && !text.contains('@') => format!("{text}@{host}"),
+    match &session.node {
+        Some(node) if !text.contains('@') => format!("{text}@{}", session.introduction.host.as_ref().unwrap_or(node)),
         _ => text,
     }
 }
@@ -194,7 +194,8 @@ fn numbers(numbers: &[u16]) -> String {
     numbers.iter().map(u16::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// A lock as `--json` prints it (docs/reference/json.md).
+/// A lock as `--json` prints it (docs/reference/json.md): as in the protocol, but with two fields
+/// renamed, the waiters in order, and some values added that a script would have to compute.
 pub(crate) fn lock_to_json(lock: &LockView) -> Value {
     let mut object = json!(lock.clone().into_wire());
     for (on_wire, printed) in [("run", "last_run"), ("attempt", "last_attempt")] {

@@ -1,5 +1,15 @@
 //! Lays out text in columns. Widths are counted in the cells of a terminal, where a character may
 //! take two cells or none.
+//!
+//! With a [`Limit`], columns are narrowed and their texts are cut. Texts of the first column are
+//! never cut; a long one gets a line of its own:
+//!
+//! ```text
+//! LOCK  HOLDER      NOTE
+//! db    alice@web1  nightly…
+//! a-very-long-name
+//!       bob@web2    test
+//! ```
 
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
@@ -31,24 +41,35 @@ pub(crate) fn columns<const N: usize>(rows: &[[String; N]], limit: Option<Limit>
 pub(crate) fn aligned_rows<const N: usize>(rows: &[[String; N]], limit: Option<Limit>) -> Vec<String> {
     let widest = |column: usize| rows.iter().map(|row| row[column].width()).max().unwrap_or(0);
     let mut widths: [usize; N] = std::array::from_fn(widest);
-    if let Some(Limit { columns_max, cut_first }) = limit {
-        let room = columns_max.saturating_sub(GAP * N.saturating_sub(1));
-        let (leading, trailing) = widths.split_at_mut(N - cut_first);
-        // First narrow the last columns, so that the others may keep their full widths.
-        fit(trailing, room.saturating_sub(leading.iter().sum()));
-        // The first column may take a third of the line, or what the others leave if that is more.
-        let share = (columns_max / 3).max(room.saturating_sub(widths[1..].iter().sum()));
-        // A first cell that is wider than this share goes above its row, and does not count here.
-        widths[0] = rows.iter().map(|row| row[0].width()).filter(|width| *width <= share).max().unwrap_or(0);
-        // If the rows are still too wide, narrow all columns but the first.
-        let rest = room.saturating_sub(widths[0]);
-        fit(&mut widths[1..], rest);
+    if let Some(limit) = limit {
+        narrow(&mut widths, rows, limit);
     }
     rows.iter().map(|row| aligned_row(row, &widths, limit)).collect()
 }
 
+/// Reduces the full `widths` of the columns of these rows, so that a line fits the limit.
+fn narrow<const N: usize>(widths: &mut [usize; N], rows: &[[String; N]], limit: Limit) {
+    // What a line has for texts, without the gaps.
+    let room = limit.columns_max.saturating_sub(GAP * N.saturating_sub(1));
+
+    // First narrow the last columns, so that the others may keep their full widths.
+    let (leading, trailing) = widths.split_at_mut(N - limit.cut_first);
+    fit(trailing, room.saturating_sub(leading.iter().sum()));
+
+    // The first column may take a third of the line, or what the others leave if that is more. A
+    // wider text goes above its row, and so does not count for the column's width.
+    let left_by_others = room.saturating_sub(widths[1..].iter().sum());
+    let first_max = (limit.columns_max / 3).max(left_by_others);
+    widths[0] = rows.iter().map(|row| row[0].width()).filter(|width| *width <= first_max).max().unwrap_or(0);
+
+    // If the rows are still too wide, narrow all columns but the first.
+    let rest = room.saturating_sub(widths[0]);
+    fit(&mut widths[1..], rest);
+}
+
 /// The text of a row in columns of these widths, with its line end.
 pub(crate) fn aligned_row<const N: usize>(row: &[String; N], widths: &[usize; N], limit: Option<Limit>) -> String {
+    // A first text that is too wide for its column goes above the row, and leaves its place empty.
     let above = match limit {
         Some(limit) if row[0].width() > widths[0] => Some(wrapped(&row[0], limit.columns_max)),
         _ => None,

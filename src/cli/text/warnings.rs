@@ -61,52 +61,81 @@ const BARE_PERIOD_MAX: u8 = 24;
 /// Prints the warnings about a command line. `arguments` are its words.
 pub(crate) fn warn(line: &CommandLine, arguments: &[OsString]) {
     let words: Vec<String> = arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-    let mut mistakes = vec![unused_tls_files(&line.servers), empty_pattern(&line.verb)];
-    let mut doubts = Vec::new();
-    let mut acquire = None;
-    match &line.verb {
-        Verb::Run(options) | Verb::Elect(options) => {
-            let run = RunLine::new(options, &words);
-            let missing = run.missing_value().or_else(|| run.missing_name());
-            mistakes.extend([
-                missing,
-                run.count_as_name().or_else(|| run.second_name()),
-                run.late_option(),
-                run.ignored_string(),
-            ]);
-            doubts.extend([run.bare_period(), run.unset_variable()]);
-            acquire = Some(&options.acquire);
-        }
-        Verb::Lock(options) | Verb::Try(options) => acquire = Some(&options.acquire),
-        Verb::Peek(options) | Verb::Who(options) => doubts.push(options.names.doubtful_path().map(relative_path)),
-        Verb::Wait(options) => doubts.push(options.names.doubtful_path().map(relative_path)),
-        Verb::LastRun(options) => {
-            doubts.push(options.names.as_ref().and_then(Names::doubtful_path).map(relative_path));
-        }
-        Verb::Pool(_) | Verb::Pause(_) | Verb::Resume(_) | Verb::Kick(_) | Verb::Drain(_) => {
-            doubts.push(empty_server(&line.servers));
-            mistakes.push(ignored_server_variable(&line.servers));
-        }
-        _ => {}
-    }
-    if let Some(options) = acquire {
-        let leased = || options.leases.iter().find_map(|lease| lease.doubtful_path.as_deref());
-        let path = options.names.doubtful_path().or_else(leased).map(relative_path);
-        doubts.extend([path, unfinished_name(options, &words), empty_server(&line.servers)]);
-        mistakes.push(ignored_server_variable(&line.servers));
-    }
-    if matches!(line.verb, Verb::Peek(_) | Verb::Who(_) | Verb::Ls(_) | Verb::Wait(_) | Verb::Status(_) | Verb::Ping(_))
-    {
-        mistakes.push(ignored_server_variable(&line.servers));
-    }
     let warning = |text: String| escaped(&format!("warning: {text}"));
-    for text in mistakes.into_iter().flatten() {
+    for text in mistakes(line, &words) {
         complain(&warning(text));
     }
-    let is_verbose = acquire.is_some_and(|options| options.verbose);
-    for text in doubts.into_iter().flatten() {
+    let is_verbose = acquire_options(&line.verb).is_some_and(|options| options.verbose);
+    for text in doubts(line, &words) {
         if is_verbose || has_reader() {
             message(&warning(text));
+        }
+    }
+}
+
+/// The warnings that are always printed.
+fn mistakes(line: &CommandLine, words: &[String]) -> Vec<String> {
+    let mut found = vec![unused_tls_files(&line.servers), empty_pattern(&line.verb)];
+    if let Verb::Run(options) | Verb::Elect(options) = &line.verb {
+        let run = RunLine::new(options, words);
+        // Two checks that are joined by `or_else` explain the same words, so one warning is enough.
+        found.push(run.missing_value().or_else(|| run.missing_name()));
+        found.push(run.count_as_name().or_else(|| run.second_name()));
+        found.push(run.late_option());
+        found.push(run.ignored_string());
+    }
+    if takes_or_changes_locks(&line.verb) || asks_for_state(&line.verb) {
+        found.push(ignored_server_variable(&line.servers));
+    }
+    found.into_iter().flatten().collect()
+}
+
+/// The warnings that are printed only where a person is likely to read them.
+fn doubts(line: &CommandLine, words: &[String]) -> Vec<String> {
+    let mut found = Vec::new();
+    if let Verb::Run(options) | Verb::Elect(options) = &line.verb {
+        let run = RunLine::new(options, words);
+        found.push(run.bare_period());
+        found.push(run.unset_variable());
+    }
+    found.push(doubtful_path(&line.verb).map(relative_path));
+    if let Some(options) = acquire_options(&line.verb) {
+        found.push(unfinished_name(options, words));
+    }
+    if takes_or_changes_locks(&line.verb) {
+        found.push(empty_server(&line.servers));
+    }
+    found.into_iter().flatten().collect()
+}
+
+/// The options that say which locks to take, for `run`, `elect`, `lock` and `try`.
+fn acquire_options(verb: &Verb) -> Option<&AcquireOptions> {
+    match verb {
+        Verb::Run(options) | Verb::Elect(options) => Some(&options.acquire),
+        Verb::Lock(options) | Verb::Try(options) => Some(&options.acquire),
+        _ => None,
+    }
+}
+
+fn takes_or_changes_locks(verb: &Verb) -> bool {
+    acquire_options(verb).is_some()
+        || matches!(verb, Verb::Pool(_) | Verb::Pause(_) | Verb::Resume(_) | Verb::Kick(_) | Verb::Drain(_))
+}
+
+fn asks_for_state(verb: &Verb) -> bool {
+    matches!(verb, Verb::Peek(_) | Verb::Who(_) | Verb::Ls(_) | Verb::Wait(_) | Verb::Status(_) | Verb::Ping(_))
+}
+
+/// A name on the command line that was taken as a relative path, perhaps by mistake.
+fn doubtful_path(verb: &Verb) -> Option<&str> {
+    match verb {
+        Verb::Peek(options) | Verb::Who(options) => options.names.doubtful_path(),
+        Verb::Wait(options) => options.names.doubtful_path(),
+        Verb::LastRun(options) => options.names.as_ref().and_then(Names::doubtful_path),
+        _ => {
+            let options = acquire_options(verb)?;
+            let leased = || options.leases.iter().find_map(|lease| lease.doubtful_path.as_deref());
+            options.names.doubtful_path().or_else(leased)
         }
     }
 }
@@ -150,6 +179,7 @@ fn empty_pattern(verb: &Verb) -> Option<String> {
 
 /// `deploy-$STAGE` with an empty variable.
 fn unfinished_name(options: &AcquireOptions, words: &[String]) -> Option<String> {
+    // A name that was written as `name:TEXT` or as a path is not among the words, and is accepted.
     let is_typed = |name: &str| words.iter().flat_map(|word| word.split(',')).any(|word| word == name);
     let name = options.names.0.iter().find(|name| name.as_str().ends_with(['-', '.']) && is_typed(name.as_str()))?;
     Some(format!("the name \"{name}\" looks unfinished: is a variable empty? If it is right, write name:{name}"))
@@ -224,7 +254,8 @@ fn unused_tls_files(options: &ServerOptions) -> Option<String> {
     Some(format!("{option} has no effect, since {server} is not encrypted; for TLS, write tls://HOST or wss://HOST"))
 }
 
-/// The command line of `run` or `elect`, split where CMD starts.
+/// The command line of `run` or `elect`, split where CMD starts. For `distrilock run db ./job x`,
+/// `own` is `distrilock run db`, and `command` is `./job x`.
 struct RunLine<'a> {
     options: &'a RunOptions,
     /// The words before CMD: our program, the verb, its options and the name.
@@ -351,9 +382,13 @@ impl<'a> RunLine<'a> {
             return None;
         }
         let has_slots = acquire.slots.is_some() || acquire.resources().next().is_some() || acquire.name_is_pool();
-        let variables =
-            [("$DISTRILOCK_FENCE", acquire.fence, "--fence"), ("$DISTRILOCK_SLOT", has_slots, "--slots or --pool")];
-        let (variable, _, option) = variables.into_iter().find(|(name, is_set, _)| !is_set && string.contains(name))?;
+        let (variable, option) = if !acquire.fence && string.contains("$DISTRILOCK_FENCE") {
+            ("$DISTRILOCK_FENCE", "--fence")
+        } else if !has_slots && string.contains("$DISTRILOCK_SLOT") {
+            ("$DISTRILOCK_SLOT", "--slots or --pool")
+        } else {
+            return None;
+        };
         Some(format!("the command uses {variable}, which is not set without {option}"))
     }
 }
