@@ -45,6 +45,29 @@ pub(super) async fn main(
     }
 }
 
+/// What came of a peek at [`PROBE`]. A refusal has the daemon's message.
+enum Probe {
+    /// The daemon answered after this many microseconds.
+    Answered(u64),
+    /// The access rules do not let us peek, which says nothing about the storage.
+    Denied(String),
+    Failed(String),
+}
+
+/// How long the daemon's file system took to answer, in microseconds, or why it did not. `health`
+/// has just come, and was asked for at `health_asked_at`.
+fn judge_storage(probe: Probe, health: &DaemonHealth, health_asked_at: Instant) -> Result<u64, String> {
+    if let Some(fault) = health.problems().iter().find(|it| it.problem == "storage") {
+        return Err(fault.message.clone());
+    }
+    match probe {
+        Probe::Answered(after_us) => Ok(after_us),
+        // The daemon has checked its storage for the health report, so that time stands in.
+        Probe::Denied(_) if health.0.is_ok() => Ok(micros_since(health_asked_at)),
+        Probe::Denied(message) | Probe::Failed(message) => Err(message),
+    }
+}
+
 /// The answers of the daemon.
 struct DaemonStatus {
     /// How long a ping took, in microseconds.
@@ -57,7 +80,8 @@ struct DaemonStatus {
     /// The other servers that the user has named.
     others: Vec<Other>,
     health: DaemonHealth,
-    /// What keeps other users from this host's `client.toml`; only root is told.
+    /// The paths whose modes keep other users from reading this host's `client.toml`. This is
+    /// checked only for root.
     closed_paths: Vec<PathBuf>,
 }
 
@@ -69,20 +93,15 @@ impl DaemonStatus {
         let answered_us = micros_since(began);
         let began = Instant::now();
         let probe = match client.peek(PROBE).await {
-            Ok(_) => Ok(micros_since(began)),
-            Err(RequestError::Refused { word, message }) => Err((word, message)),
+            Ok(_) => Probe::Answered(micros_since(began)),
+            Err(RequestError::Refused { word, message }) if word == "denied" => Probe::Denied(message),
+            Err(RequestError::Refused { message, .. }) => Probe::Failed(message),
             Err(error) => return Err(failed(error)),
         };
         let (locks, missing) = lists::known(client.list_everywhere_with_delays().await).map_err(&failed)?;
         let began = Instant::now();
         let health = DaemonHealth::ask(client).await;
-        let storage = match (health.problems().iter().find(|it| it.problem == "storage"), probe) {
-            (Some(fault), _) => Err(fault.message.clone()),
-            // The access rules deny the probe. But the daemon has just checked its storage for the
-            // health report, so the time of that request stands in.
-            (None, Err((word, _))) if word == "denied" && health.0.is_ok() => Ok(micros_since(began)),
-            (None, probe) => probe.map_err(|(_, message)| message),
-        };
+        let storage = judge_storage(probe, &health, began);
         let others = Other::ask_all(client, servers).await?;
         let closed_paths =
             if Uid::effective().is_root() { closed_to_others(Path::new(host_file::PATH)) } else { Vec::new() };

@@ -5,10 +5,11 @@
 //! For example, bash passes `--server=db1` as `--server`, `=` and `db1`, which are joined again
 //! here.
 
-/// The words up to the cursor, and for each the number that bash has for it.
+/// The words up to the cursor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Words {
     pub(super) words: Vec<String>,
+    /// For each word, the index of its first piece among the words that the shell has passed.
     numbers: Vec<usize>,
 }
 
@@ -23,12 +24,13 @@ impl Words {
     /// `line` are joined.
     pub(super) fn joined(words: &[String], cursor: usize, line: &str) -> Self {
         let mut joined = Self { words: Vec::new(), numbers: Vec::new() };
+        // Walk through `line` word by word. `rest` is what follows the previous word.
         let mut rest = line;
         for (number, word) in words.iter().take(cursor + 1).enumerate() {
             let trimmed = rest.trim_start();
-            let is_apart = trimmed.len() < rest.len() || number == 0;
+            let follows_blank = trimmed.len() < rest.len();
             match joined.words.last_mut() {
-                Some(last) if !is_apart => last.push_str(word),
+                Some(last) if !follows_blank => last.push_str(word),
                 _ => {
                     joined.words.push(word.clone());
                     joined.numbers.push(number);

@@ -18,7 +18,7 @@ use crate::cli::status;
 use crate::cli::text::output;
 use crate::doctor::{self, Finding};
 use crate::settings::Settings;
-use distrilock_client::{ConnectError, Server, shell};
+use distrilock_client::{Client, ConnectError, Server, shell};
 use distrilock_protocol::v1::{Impact, ProblemReport};
 
 /// Why it is not known which directory to examine.
@@ -48,16 +48,10 @@ impl VerbError for NoDirectoryError {
 
 /// Prints the findings. The status is the doctor's own.
 pub(super) fn main(options: &DoctorOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
-    let (directory, findings) = match (&options.unit, &options.directory) {
-        (Some(name), _) => (None, unit::examine(name).map_err(CommandError::system("ask systemd about the unit"))?),
-        (None, given) => {
-            let (directory, of_daemons) = match given {
-                Some(directory) => (directory.clone(), ask_daemon_of(directory, servers)),
-                None => directory_of_daemon(servers)?,
-            };
-            let settings = Settings::for_directory(Some(directory.clone()));
-            let mut findings = doctor::examine(&settings, options.peer.as_deref());
-            findings.extend(of_daemons);
+    let (directory, findings) = match &options.unit {
+        Some(name) => (None, unit::examine(name).map_err(CommandError::system("ask systemd about the unit"))?),
+        None => {
+            let (directory, findings) = examine_directory(options, servers)?;
             (Some(directory), findings)
         }
     };
@@ -66,6 +60,22 @@ pub(super) fn main(options: &DoctorOptions, servers: &ServerOptions) -> Result<u
         .map_err(CommandError::system("write a report"))?;
     output::print(&String::from_utf8_lossy(&report))?;
     Ok(status)
+}
+
+/// Examines the directory that the user has named, or else that of the daemon that answers. Returns
+/// it, with the findings about it and about its daemons.
+fn examine_directory(
+    options: &DoctorOptions,
+    servers: &ServerOptions,
+) -> Result<(PathBuf, Vec<Finding>), CommandError> {
+    let (directory, about_daemons) = match &options.directory {
+        Some(directory) => (directory.clone(), ask_daemon_of(directory, servers)),
+        None => directory_of_daemon(servers)?,
+    };
+    let settings = Settings::for_directory(Some(directory.clone()));
+    let mut findings = doctor::examine(&settings, options.peer.as_deref());
+    findings.extend(about_daemons);
+    Ok((directory, findings))
 }
 
 /// What a daemon says of its own problems.
@@ -97,23 +107,27 @@ fn ask_daemon_of(directory: &Path, servers: &ServerOptions) -> Vec<Finding> {
                 continue;
             }
             let Ok(client) = connect_beside(server, servers).await else { continue };
-            let Some(path) = &client.welcome().path else {
-                if let Some(id) = &client.welcome().directory_id
-                    && doctor::id_of(&directory).is_some_and(|own| own != *id)
-                {
+            match &client.welcome().path {
+                Some(path) if Path::new(path) == directory => {
+                    return Ok(findings_of(client.server(), &DaemonHealth::ask(&client).await));
+                }
+                Some(path) => mismatch = Some(not_used(&directory, client.server(), Some(path.as_str()))),
+                None if has_other_id(&client, &directory) => {
                     mismatch = Some(not_used(&directory, client.server(), None));
                 }
-                continue;
-            };
-            if Path::new(path) == directory {
-                return Ok(findings_of(client.server(), &DaemonHealth::ask(&client).await));
+                None => {}
             }
-            mismatch = Some(not_used(&directory, client.server(), Some(path.as_str())));
         }
         Ok(mismatch.into_iter().collect())
     });
     // The directory is examined even if no daemon can be asked.
     asked.unwrap_or_default()
+}
+
+/// Whether the daemon's lock directory and this one both have an id, and the two differ.
+fn has_other_id(client: &Client, directory: &Path) -> bool {
+    let Some(of_daemon) = &client.welcome().directory_id else { return false };
+    doctor::id_of(directory).is_some_and(|id| id != *of_daemon)
 }
 
 /// The daemon has another directory, which is at `its_path` if it says so.
@@ -163,7 +177,8 @@ fn directory_of_daemon(servers: &ServerOptions) -> Result<(PathBuf, Vec<Finding>
     if let Some(path) = &client.welcome().path {
         return Ok((path.into(), findings));
     }
-    // A daemon that was started by hand usually listens only for TCP.
+    // A daemon that was started by hand usually listens only for TCP, where it does not name its
+    // directory. It may be the one that uses the default directory on this host.
     let found = match client.server() {
         Server::Tcp(address) => doctor::default_directory_of(address),
         _ => None,

@@ -69,7 +69,8 @@ pub(super) async fn after_kill(options: &HoldOptions) -> Result<(), NotStoppedEr
 
 /// Stops what is bound to the unit, and kills what is left of it when the time is over.
 async fn end_bound(unit: &str, deadline: impl Future<Output = ()>) -> Result<(), NotStoppedError> {
-    // The bound units, once they are known, and only if there are any.
+    // `stop` puts the bound units here once it knows them, if there are any. `kill_at_deadline`
+    // runs beside it, and reads them.
     let bound = OnceCell::new();
     let is_stopped = tokio::select! {
         is_stopped = stop(unit, &bound) => is_stopped,

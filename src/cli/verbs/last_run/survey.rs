@@ -1,5 +1,9 @@
 //! [`Survey`]: scheduled jobs with their states. It takes no lock. It computes the states from the
 //! recorded runs, and so works with daemons that do not report any.
+//!
+//! A lock's `attempt` is the job's latest run. If that has no recorded exit status, it is *open*:
+//! the job is either still running or was cut off. Only the lock shows which, so a survey reads the
+//! records, then asks whether the locks of open runs are held, and may read the records again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +18,7 @@ use crate::cli::options::names::Names;
 use crate::cli::text::output::json_line;
 use crate::cli::text::sessions;
 use crate::explain::{JobHealth, JobStatus, LockUse, LockView};
-use distrilock_client::{Client, ErrorWord, LockName, RequestError};
+use distrilock_client::{Attempt, Client, ErrorWord, LockName, RequestError};
 
 /// How long the daemon may take to read what is recorded.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
@@ -34,28 +38,28 @@ pub(super) struct SurveyedJob {
     lock_use: LockUse,
 }
 
+/// A run that was open at the first reading.
+struct OpenRun {
+    /// Whether its lock was held just after that reading.
+    lock_use: LockUse,
+    attempt: Attempt,
+}
+
 impl Survey {
     /// Reads and judges the jobs. One of the `names` that has no record is in an unknown state.
     pub(super) async fn take(client: &Client, names: Option<&Names>) -> Result<Self, CommandError> {
         let (mut locks, mut incomplete) = read(client, names).await?;
-        // A run without a recorded end either goes on or was cut off. Only its lock shows which.
-        let mut queried = BTreeMap::new();
-        for lock in &locks {
-            if let Some(attempt) = &lock.attempt
-                && attempt.status.is_none()
-            {
-                queried.insert(lock.lock.clone(), (query(client, &lock.lock).await, attempt.clone()));
-            }
-        }
+        let open_runs = query_open_runs(client, &locks).await;
         // A free lock may mean that its run ended properly after the first reading. Read again, so
         // that such a run is not reported as cut off.
-        if queried.values().any(|(lock_use, _)| *lock_use == LockUse::Free) {
+        if open_runs.values().any(|run| run.lock_use == LockUse::Free) {
             (locks, incomplete) = read(client, names).await?;
         }
         let mut jobs = Vec::new();
         for lock in locks {
-            let lock_use = match queried.get(&lock.lock) {
-                Some((lock_use, before)) => lock_use.between(before, lock.attempt.as_ref()),
+            let lock_use = match open_runs.get(&lock.lock) {
+                // If a newer run has begun since the query, that one holds the lock.
+                Some(run) => run.lock_use.between(&run.attempt, lock.attempt.as_ref()),
                 // The lock was not queried, since no run was open at the first reading. If one is
                 // open now, it has only just begun, and so has the lock.
                 None => LockUse::Held,
@@ -121,6 +125,20 @@ async fn read(client: &Client, names: Option<&Names>) -> Result<(Vec<LockView>, 
         }
     }
     Ok((locks, incomplete))
+}
+
+/// The open runs of these jobs, by the names of their locks.
+async fn query_open_runs(client: &Client, locks: &[LockView]) -> BTreeMap<String, OpenRun> {
+    let mut open_runs = BTreeMap::new();
+    for lock in locks {
+        if let Some(attempt) = &lock.attempt
+            && attempt.status.is_none()
+        {
+            let lock_use = query(client, &lock.lock).await;
+            open_runs.insert(lock.lock.clone(), OpenRun { lock_use, attempt: attempt.clone() });
+        }
+    }
+    open_runs
 }
 
 /// Asks whether a lock is held. For a peek the daemon queries the lock's file, unlike for a list.

@@ -25,14 +25,20 @@ pub(super) async fn list(
     client: &Client,
     options: &LsOptions,
 ) -> Result<(Vec<LockView>, Option<String>), CommandError> {
-    // Choose the narrowest request: a few exact names, everything, or everything with only the
-    // recorded runs that match the patterns. `select` filters the result in any case.
-    let listed = match exact_names(&options.patterns) {
-        Some(names) if !options.here && names.len() <= NAMED_MAX => {
-            client.list_named(&Vec::from_iter(names.iter().map(LockName::as_str))).await
-        }
-        _ if options.here || options.patterns.is_empty() => client.list_with_delays(!options.here).await,
-        _ => client.list_with_runs_of(&Vec::from_iter(options.patterns.iter().flat_map(NamePattern::texts))).await,
+    // Choose the narrowest request. `select` filters the result in any case.
+    let listed = if options.here {
+        let everywhere = false;
+        client.list_with_delays(everywhere).await
+    } else if let Some(names) = exact_names(&options.patterns)
+        && names.len() <= NAMED_MAX
+    {
+        client.list_named(&Vec::from_iter(names.iter().map(LockName::as_str))).await
+    } else if options.patterns.is_empty() {
+        let everywhere = true;
+        client.list_with_delays(everywhere).await
+    } else {
+        // All locks, but only those recorded runs that match the patterns.
+        client.list_with_runs_of(&Vec::from_iter(options.patterns.iter().flat_map(NamePattern::texts))).await
     };
     let (mut locks, missing) = lists::known(listed).map_err(CommandError::request(client))?;
     locks.iter_mut().for_each(LockView::keep_only_job_runs);
@@ -41,9 +47,9 @@ pub(super) async fn list(
         let has_run = lock.run.is_some() || lock.attempt.is_some();
         has_run || !is_idle(lock)
     });
-    let unread = idle::add(client, &options.patterns, &mut locks).await;
+    let settings_missing = idle::add(client, &options.patterns, &mut locks).await;
     select(options, &mut locks);
-    Ok((locks, missing.or(unread)))
+    Ok((locks, missing.or(settings_missing)))
 }
 
 /// Whether there is nothing to say of a lock but its last run.
