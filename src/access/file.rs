@@ -35,7 +35,7 @@ use super::pattern::{Glob, Who};
 use super::quota::{Limits, ReservationLimits};
 use super::rule_set::RuleSet;
 use super::rules::{Right, Rule, Rules, RulesId};
-use super::subjects::{Mentioned, Subjects};
+use super::subjects::{SubjectTable, Subjects};
 use super::tables::{FileLimit, FileRule, is_every_name};
 use super::token::TokenHash;
 use crate::base::human_values;
@@ -81,6 +81,27 @@ struct File {
     limits: Vec<Spanned<FileLimit>>,
 }
 
+impl File {
+    /// Parses the TOML, and checks the number of rules.
+    fn parse(text: &str, lines: &LineStarts) -> Result<Self, RulesError> {
+        let wrong = |span: Range<usize>, what: String| RulesError { line: lines.line_of(span.start), what };
+        // A syntax error must not quote its line, which may have a token.
+        let document = toml::Deserializer::parse(text).map_err(|error| {
+            let span = error.span().unwrap_or_default();
+            let hint = text.lines().nth(lines.line_of(span.start) - 1).and_then(copy_and_paste_hint);
+            wrong(span, hint.unwrap_or(error.message()).to_owned())
+        })?;
+        let file = Self::deserialize(document)
+            .map_err(|error| wrong(error.span().unwrap_or_default(), without_value(error)))?;
+        if let Some(first_excess_rule) = file.rules.get(ACCESS_RULES_MAX) {
+            let what =
+                format!("there are {} rules, and the daemon takes {ACCESS_RULES_MAX}: {FEWER_RULES}", file.rules.len());
+            return Err(wrong(first_excess_rule.span(), what));
+        }
+        Ok(file)
+    }
+}
+
 /// The longest `hold_max` and `reserve_max`: a year.
 const HOLD_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 
@@ -107,7 +128,7 @@ fn without_value(mut error: toml::de::Error) -> String {
         Some((start, expected)) if !start.starts_with("unknown field") => format!("expected {}", plain(expected)),
         _ => error.message().to_owned(),
     };
-    // Without its input, the error does not quote the line, and ends with the member.
+    // Without its input, the error does not quote the line. It ends with a line "in KEY".
     error.set_input(None);
     match error.to_string().trim_end().rsplit_once("\nin ") {
         Some((_, member)) => format!("{member}: {what}"),
@@ -115,7 +136,7 @@ fn without_value(mut error: toml::de::Error) -> String {
     }
 }
 
-/// What a member has to be, in words of the file.
+/// Translates serde's name of a type into words for an administrator.
 fn plain(expected: &str) -> &str {
     match expected {
         "usize" | "u16" | "u32" | "i64" => "a whole number, without quotes",
@@ -144,7 +165,10 @@ struct Reader<'a> {
     lines: LineStarts,
     tokens: &'a BTreeMap<String, Vec<Spanned<String>>>,
     groups: &'a BTreeMap<String, Vec<Spanned<String>>>,
-    subjects: Mentioned<'a>,
+    subjects: SubjectTable<'a>,
+    patterns: PatternTable<'a>,
+    /// The numbers of the rules that apply to all names.
+    for_all_names: Vec<u32>,
     /// The lines that name a token which the file does not have.
     missing_tokens: Vec<usize>,
 }
@@ -190,7 +214,26 @@ impl<'a> Reader<'a> {
         Ok(self.subjects.add(text.get_ref(), who, members))
     }
 
-    /// Converts a `[[rule]]`, except for its `who` and `names`, which the caller indexes.
+    /// Notes the number of a `[[rule]]` under each entry of its `who` and its `names`.
+    fn index_rule(&mut self, number: u32, rule: &'a FileRule) -> Result<(), RulesError> {
+        for text in &rule.who {
+            let subject = self.subject(text)?;
+            self.subjects.parsed[subject as usize].rules.push(number);
+        }
+        for name in rule.names.iter().flatten() {
+            if self.patterns.mention(name.get_ref(), number).is_none() {
+                let what = "a name is a lock name or a text without control characters, with * and ? as wildcards; write \
+                            a path as its lock name, as in __run__lock__*";
+                return Err(self.error_at(name.span(), what.into()));
+            }
+        }
+        if rule.names.as_ref().is_none_or(|names| names.iter().any(|name| is_every_name(name.get_ref()))) {
+            self.for_all_names.push(number);
+        }
+        Ok(())
+    }
+
+    /// Converts the rest of a `[[rule]]`: what it allows.
     fn rule(&self, rule: &Spanned<FileRule>) -> Result<Rule, RulesError> {
         let FileRule { who, may, modes, slots_max, priority_max, .. } = rule.get_ref();
         let priority_max = match priority_max {
@@ -201,9 +244,10 @@ impl<'a> Reader<'a> {
             None => None,
         };
         let line = self.lines.line_of(rule.span().start);
+        // If the rule gives an administrative right, refusals name a few of those who have it.
         let mut administrators = Vec::new();
         if may.iter().any(|right| !matches!(right, Right::Look | Right::Lock)) {
-            // What stands in place of a token's name may be the secret itself.
+            // Never show an unknown token: its "name" may be the secret, written there by mistake.
             let can_be_shown =
                 |text: &&String| text.strip_prefix("token:").is_none_or(|name| self.tokens.contains_key(name));
             administrators
@@ -229,7 +273,7 @@ impl<'a> Reader<'a> {
         let reservations = ReservationLimits { count: reservations, time: reserve_max };
         for text in who {
             let subject = self.subject(text)?;
-            self.subjects.mentions[subject as usize].limit.get_or_insert(number);
+            self.subjects.parsed[subject as usize].limit.get_or_insert(number);
         }
         Ok(Limits { sessions, locks, waits, requests_per_second, hold_max, reservations })
     }
@@ -254,18 +298,30 @@ impl<'a> Reader<'a> {
         }
         Ok(tokens)
     }
+
+    /// The warnings about a file that has been read: those of [`lint`], then the missing tokens.
+    fn warnings(&self, file: &File) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (offset, what) in lint::warnings(&file.rules, &file.limits) {
+            warnings.push(format!("line {}: {what}", self.lines.line_of(offset)));
+        }
+        for line in &self.missing_tokens {
+            warnings.push(format!("line {line}: [tokens] has no token of this name, so the entry grants nothing"));
+        }
+        warnings
+    }
 }
 
 /// The distinct patterns in the `names` of all rules. `numbers` gives the index of a pattern in the
 /// other two lists: `globs` has it parsed, and `rules` has the rules that mention it.
 #[derive(Default)]
-struct MentionedNames<'a> {
+struct PatternTable<'a> {
     numbers: HashMap<&'a str, usize>,
     globs: Vec<Glob>,
     rules: Vec<Vec<u32>>,
 }
 
-impl<'a> MentionedNames<'a> {
+impl<'a> PatternTable<'a> {
     /// Notes that a rule mentions a name. Returns `None` if the name is not valid.
     fn mention(&mut self, name: &'a str, rule: u32) -> Option<()> {
         let number = match self.numbers.get(name) {
@@ -289,71 +345,46 @@ impl Rules {
     /// What is wrong, and in which line.
     pub(crate) fn parse(text: &str) -> Result<Self, RulesError> {
         let lines = LineStarts::of(text);
-        let wrong = |span: Range<usize>, what: String| RulesError { line: lines.line_of(span.start), what };
-        // A syntax error must not quote its line, which may have a token.
-        let document = toml::Deserializer::parse(text).map_err(|error| {
-            let span = error.span().unwrap_or_default();
-            let line = text.lines().nth(lines.line_of(span.start) - 1).and_then(copy_and_paste_hint);
-            wrong(span, line.unwrap_or(error.message()).to_owned())
-        })?;
-        let file = File::deserialize(document)
-            .map_err(|error| wrong(error.span().unwrap_or_default(), without_value(error)))?;
-        if let Some(rule) = file.rules.get(ACCESS_RULES_MAX) {
-            let what =
-                format!("there are {} rules, and the daemon takes {ACCESS_RULES_MAX}: {FEWER_RULES}", file.rules.len());
-            return Err(wrong(rule.span(), what));
-        }
-        let File { contact, tokens, groups, rules: of_file, limits: limits_of_file } = &file;
-        let mut reader = Reader { lines, tokens, groups, subjects: Mentioned::default(), missing_tokens: Vec::new() };
+        let file = File::parse(text, &lines)?;
+        let mut reader = Reader {
+            lines,
+            tokens: &file.tokens,
+            groups: &file.groups,
+            subjects: SubjectTable::default(),
+            patterns: PatternTable::default(),
+            for_all_names: Vec::new(),
+            missing_tokens: Vec::new(),
+        };
         let tokens = reader.tokens()?;
         let mut rules = Vec::new();
-        let mut names = MentionedNames::default();
-        // The rules that apply to all names.
-        let mut everywhere = Vec::new();
-        for (number, rule) in (0..).zip(of_file) {
-            let of_names = &rule.get_ref().names;
-            for text in &rule.get_ref().who {
-                let subject = reader.subject(text)?;
-                reader.subjects.mentions[subject as usize].rules.push(number);
-            }
-            for name in of_names.iter().flatten() {
-                let what = "a name is a lock name or a text without control characters, with * and ? as wildcards; write \
-                            a path as its lock name, as in __run__lock__*";
-                names.mention(name.get_ref(), number).ok_or_else(|| reader.error_at(name.span(), what.into()))?;
-            }
-            if of_names.as_ref().is_none_or(|names| names.iter().any(|name| is_every_name(name.get_ref()))) {
-                everywhere.push(number);
-            }
+        for (number, rule) in (0..).zip(&file.rules) {
+            reader.index_rule(number, rule.get_ref())?;
             rules.push(reader.rule(rule)?);
         }
         let mut limits = Vec::new();
-        for (number, limit) in (0..).zip(limits_of_file) {
+        for (number, limit) in (0..).zip(&file.limits) {
             limits.push(reader.limit(number, limit.get_ref())?);
         }
-        let count = rules.len();
+        reader.missing_tokens.sort_unstable();
+        reader.missing_tokens.dedup();
+        let warnings = reader.warnings(&file);
+
+        let Reader { subjects, patterns, for_all_names, missing_tokens, .. } = reader;
+        let rule_count = rules.len();
         // The lists are in ascending order, and have a rule twice if it repeats a name.
-        let numbers = |mut of_name: Vec<u32>| {
-            of_name.dedup();
-            RuleSet::new(&of_name, count)
+        let rule_set = |mut numbers: Vec<u32>| {
+            numbers.dedup();
+            RuleSet::new(&numbers, rule_count)
         };
-        let warnings = lint::warnings(of_file, limits_of_file).into_iter();
-        let mut warnings: Vec<_> =
-            warnings.map(|(at, what)| format!("line {}: {what}", reader.lines.line_of(at))).collect();
-        let mut missing_tokens = reader.missing_tokens;
-        missing_tokens.sort_unstable();
-        missing_tokens.dedup();
-        for line in &missing_tokens {
-            warnings.push(format!("line {line}: [tokens] has no token of this name, so the entry grants nothing"));
-        }
         Ok(Self {
             warnings,
             missing_tokens,
-            contact: contact.clone(),
+            contact: file.contact.clone(),
             tokens,
-            subjects: Subjects::new(reader.subjects.mentions, count),
-            everywhere: numbers(everywhere),
-            names: Globs::from_iter(names.globs),
-            of_names: names.rules.into_iter().map(numbers).collect(),
+            subjects: Subjects::new(subjects.parsed, rule_count),
+            for_all_names: rule_set(for_all_names),
+            patterns: Globs::from_iter(patterns.globs),
+            rules_of_pattern: patterns.rules.into_iter().map(rule_set).collect(),
             rules,
             limits,
             id: RulesId::default(),

@@ -1,9 +1,16 @@
-//! [`Globs`]: an index that finds the patterns which match a name, without trying each one.
+//! [`Globs`]: an index that finds the patterns which match a name, without trying each one. The
+//! access rules use it for their patterns of lock names and of certificate names.
 //!
-//! The *ends* of a pattern are its literal prefix and its literal suffix: `ci-` and `.lock` in
-//! `ci-*.lock`. Few of those fit a given name. They are found in sorted lists, and only patterns
-//! that fit at both ends are compared in full. If a literal between two wildcards is longer than
-//! both ends, as in `*-web-*`, the pattern is indexed by that *inner* part instead.
+//! A name can match a pattern only if it contains the pattern's literal text. So each pattern is
+//! filed under that text, in one of two indexes:
+//!
+//! | pattern | index | key | candidate for names that |
+//! |---|---|---|---|
+//! | `backup` | `by_ends` | prefix `backup`, empty suffix | begin with `backup` |
+//! | `ci-*.lock` | `by_ends` | prefix `ci-`, suffix `.lock` | begin with `ci-` and end with `.lock` |
+//! | `*-web-*` | `by_inner` | `-web-` | contain `-web-` |
+//!
+//! A search collects the candidates from both indexes, and compares only those with the name.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -12,14 +19,14 @@ use std::iter;
 use super::pattern::Glob;
 use crate::base::wildcard::Text;
 
-/// Patterns, each with its number from 0.
+/// A list of patterns, with two indexes. The *number* of a pattern is its position in the list.
 #[derive(Debug, Default)]
 pub(super) struct Globs {
     globs: Vec<Glob>,
-    /// The numbers of the patterns by their prefix, and then by their suffix. Suffixes are
+    /// The numbers of patterns by their prefix, and then by their suffix. Suffixes are stored
     /// reversed, so that they can be searched as prefixes of the reversed name.
     by_ends: PrefixIndex<PrefixIndex<Vec<u32>>>,
-    /// The numbers by the longest inner part, for those that have a longer one than their ends.
+    /// The numbers of the other patterns, by their [longest inner part](Glob::longest_inner_part).
     by_inner: HashMap<Box<[u8]>, Vec<u32>>,
     /// The lengths of the keys of `by_inner`. Only substrings of these lengths are looked up.
     inner_lengths: BTreeSet<usize>,
@@ -28,57 +35,87 @@ pub(super) struct Globs {
 impl FromIterator<Glob> for Globs {
     fn from_iter<I: IntoIterator<Item = Glob>>(globs: I) -> Self {
         let globs: Vec<Glob> = globs.into_iter().collect();
-        let mut ends: BTreeMap<Box<[u8]>, BTreeMap<_, Vec<_>>> = BTreeMap::new();
+        let mut by_prefix: BTreeMap<Box<[u8]>, BTreeMap<_, Vec<_>>> = BTreeMap::new();
         let mut by_inner: HashMap<Box<[u8]>, Vec<u32>> = HashMap::new();
         for (number, glob) in (0..).zip(&globs) {
-            let (left, right) = glob.ends();
-            let inner = glob.inner();
-            if inner.len() > left.len().max(right.len()) {
+            let (prefix, suffix) = glob.prefix_and_suffix();
+            let inner = glob.longest_inner_part();
+            // File it under its longest literal text, which is likely to rule out the most names.
+            if inner.len() > prefix.len().max(suffix.len()) {
                 by_inner.entry(inner.as_bytes().into()).or_default().push(number);
-                continue;
+            } else {
+                let by_suffix = by_prefix.entry(prefix.as_bytes().into()).or_default();
+                let reversed_suffix: Box<[u8]> = suffix.bytes().rev().collect();
+                by_suffix.entry(reversed_suffix).or_default().push(number);
             }
-            let right: Box<[u8]> = right.bytes().rev().collect();
-            ends.entry(left.as_bytes().into()).or_default().entry(right).or_default().push(number);
         }
-        let by_ends = ends.into_iter().map(|(left, rights)| (left, PrefixIndex::from_iter(rights))).collect();
+        let by_ends =
+            by_prefix.into_iter().map(|(prefix, by_suffix)| (prefix, PrefixIndex::from_iter(by_suffix))).collect();
         let inner_lengths = by_inner.keys().map(|inner| inner.len()).collect();
         Self { globs, by_ends, by_inner, inner_lengths }
     }
 }
 
 impl Globs {
-    /// The numbers of the patterns that a name matches, in no order. Patterns for which `counts`
+    /// The numbers of the patterns that a name matches, in no order. Patterns for which `is_wanted`
     /// returns false are skipped before the costly comparison.
-    pub(super) fn matching(&self, name: &str, counts: impl Fn(u32) -> bool) -> impl Iterator<Item = u32> {
-        let backwards: Vec<u8> = name.bytes().rev().collect();
-        // The name is prepared for a full comparison only if some pattern needs one.
-        let text = OnceCell::new();
-        let is_match = |number: &u32| {
-            let glob = &self.globs[*number as usize];
-            let all = || text.get_or_init(|| Text::new(name)).matches(glob.text());
-            counts(*number) && glob.fits_between(name).unwrap_or_else(all)
+    pub(super) fn matching(&self, name: &str, is_wanted: impl Fn(u32) -> bool) -> impl Iterator<Item = u32> {
+        // The name is prepared for a full comparison only if some candidate needs one.
+        let prepared_name = OnceCell::new();
+        let mut found = Vec::new();
+        let mut check_candidates = |numbers: &[u32]| {
+            for &number in numbers {
+                let glob = &self.globs[number as usize];
+                let compare_in_full = || prepared_name.get_or_init(|| Text::new(name)).matches(glob.text());
+                if is_wanted(number) && glob.match_by_length(name).unwrap_or_else(compare_in_full) {
+                    found.push(number);
+                }
+            }
         };
-        let of_ends = self.by_ends.of(name.as_bytes()).flat_map(|rights| rights.of(&backwards).flatten());
-        let mut found: Vec<u32> = of_ends.copied().filter(is_match).collect();
-        // Look up every substring that could be an inner part. The set keeps a pattern from being
-        // found twice if the name repeats that part.
-        let parts = self.inner_lengths.iter().flat_map(|length| name.as_bytes().windows(*length));
-        let parts: BTreeSet<&[u8]> = parts.filter(|part| self.by_inner.contains_key(*part)).collect();
-        found.extend(parts.iter().flat_map(|part| &self.by_inner[*part]).copied().filter(is_match));
+        let reversed_name: Vec<u8> = name.bytes().rev().collect();
+        for by_suffix in self.by_ends.prefixes_of(name.as_bytes()) {
+            for numbers in by_suffix.prefixes_of(&reversed_name) {
+                check_candidates(numbers);
+            }
+        }
+        for part in self.inner_parts_in(name) {
+            check_candidates(&self.by_inner[part]);
+        }
         found.into_iter()
+    }
+
+    /// The keys of `by_inner` that occur in a name. It is a set, so that a pattern is not found
+    /// twice if the name repeats its inner part.
+    fn inner_parts_in<'a>(&self, name: &'a str) -> BTreeSet<&'a [u8]> {
+        let substrings = self.inner_lengths.iter().flat_map(|length| name.as_bytes().windows(*length));
+        substrings.filter(|part| self.by_inner.contains_key(*part)).collect()
     }
 }
 
-/// A sorted map that finds all of its keys that are prefixes of a name.
+/// A map that finds all of its keys that are prefixes of a name. The entries are sorted by key, and
+/// each points to its *parent*: the longest other key that is a prefix of its own.
+///
+/// ```text
+/// index  key     parent
+/// 0      ci      none
+/// 1      ci-a    0
+/// 2      ci-ab   1
+/// 3      db      none
+/// ```
+///
+/// To find the prefixes of `ci-ax`, a binary search finds the last key that does not sort after it,
+/// `ci-ab`. Following the parents from there visits `ci-ab` (not a prefix), `ci-a` and `ci`.
+///
+/// This misses nothing. Every text that sorts between a name and one of its prefixes also begins
+/// with that prefix, so the prefix is the key that was found, or one of its ancestors.
 #[derive(Debug)]
-struct PrefixIndex<T>(Vec<Prefix<T>>);
+struct PrefixIndex<T>(Vec<PrefixEntry<T>>);
 
-/// An entry of a [`PrefixIndex`].
 #[derive(Debug)]
-struct Prefix<T> {
-    text: Box<[u8]>,
-    /// The index of the longest other key that is a prefix of this one.
-    shorter: Option<usize>,
+struct PrefixEntry<T> {
+    key: Box<[u8]>,
+    /// The index of its parent.
+    parent: Option<usize>,
     value: T,
 }
 
@@ -89,39 +126,32 @@ impl<T> Default for PrefixIndex<T> {
 }
 
 impl<T> FromIterator<(Box<[u8]>, T)> for PrefixIndex<T> {
-    /// The texts have to be in order.
-    fn from_iter<I: IntoIterator<Item = (Box<[u8]>, T)>>(texts: I) -> Self {
-        let mut prefixes: Vec<Prefix<T>> = Vec::new();
-        for (text, value) in texts {
-            // In sorted order, any key that is a prefix of this one is the previous key, or on that
-            // key's chain of `shorter`.
-            let mut shorter = prefixes.len().checked_sub(1);
-            while let Some(at) = shorter
-                && !text.starts_with(&prefixes[at].text)
+    /// The keys have to be sorted.
+    fn from_iter<I: IntoIterator<Item = (Box<[u8]>, T)>>(pairs: I) -> Self {
+        let mut entries: Vec<PrefixEntry<T>> = Vec::new();
+        for (key, value) in pairs {
+            // The parent is the previous entry or one of its ancestors, for the same reason as in a
+            // search.
+            let mut parent = entries.len().checked_sub(1);
+            while let Some(index) = parent
+                && !key.starts_with(&entries[index].key)
             {
-                shorter = prefixes[at].shorter;
+                parent = entries[index].parent;
             }
-            prefixes.push(Prefix { text, shorter, value });
+            entries.push(PrefixEntry { key, parent, value });
         }
-        Self(prefixes)
+        Self(entries)
     }
 }
 
 impl<T> PrefixIndex<T> {
-    /// The values of all texts with which a name begins.
-    fn of(&self, name: &[u8]) -> impl Iterator<Item = &T> {
-        // Each key that is a prefix of the name is also a prefix of the last key that does not sort
-        // after the name. So all of them are on that key's chain of `shorter`.
-        let mut next = self.0.partition_point(|prefix| *prefix.text <= *name).checked_sub(1);
-        iter::from_fn(move || {
-            loop {
-                let prefix = &self.0[next?];
-                next = prefix.shorter;
-                if name.starts_with(&prefix.text) {
-                    return Some(&prefix.value);
-                }
-            }
-        })
+    /// The values of all keys that are prefixes of `name`.
+    fn prefixes_of(&self, name: &[u8]) -> impl Iterator<Item = &T> {
+        let last_not_after = self.0.partition_point(|entry| *entry.key <= *name).checked_sub(1);
+        iter::successors(last_not_after, move |index| self.0[*index].parent)
+            .map(move |index| &self.0[index])
+            .filter(move |entry| name.starts_with(&entry.key))
+            .map(|entry| &entry.value)
     }
 }
 

@@ -37,7 +37,7 @@ use std::time::Duration;
 pub(crate) use file::{PRIVATE_SOCKET_GROUP, RulesError};
 pub(crate) use identity::{Identity, Origin};
 use nix::unistd::Uid;
-use quota::Quota;
+use quota::{Limits, Quota};
 pub(crate) use quota::{ReservationLimits, Share};
 pub(crate) use rules::{Demand, Picked, RIGHTS, Right, Rules};
 pub use token::TokenHash;
@@ -90,7 +90,7 @@ pub(crate) struct Access {
     rules: Mutex<Option<Arc<Rules>>>,
     /// Increases whenever the rules are reloaded. It is never 0.
     generation: AtomicU32,
-    /// What the sessions of an identity have together.
+    /// What the sessions of an identity have together, by [`Identity::quota_key`].
     quotas: Mutex<HashMap<String, Arc<Quota>>>,
     /// Whether a token may cross a network without TLS (`--tokens-in-clear`).
     tokens_in_clear: bool,
@@ -238,6 +238,11 @@ impl Access {
         if allowed.allows(demand) {
             return Ok(());
         }
+        Err(self.denial(who, &allowed, demand))
+    }
+
+    /// The message for a demand that the rules deny: what was denied, why, and whom to ask.
+    fn denial(&self, who: &Identity, allowed: &Allowed, demand: Demand<'_>) -> String {
         let what = match (demand.right, demand.lock) {
             (Right::Look, Some(lock)) => format!("see who holds the lock {lock}"),
             (Right::Look, None) => "see who holds locks".into(),
@@ -253,15 +258,15 @@ impl Access {
         let who = who.in_refusal();
         let contact = allowed.rules.contact().unwrap_or("the administrator of the daemon");
         if let Some(most) = allowed.lower_priority(demand) {
-            return Err(format!(
+            return format!(
                 "{who} may not {what}: the priority can be {most} at most (priority_max in the access rules); lower it, or ask {contact}"
-            ));
+            );
         }
         let remedy = match demand.right {
             Right::Look | Right::Lock => format!("ask {contact}"),
-            right => format!("{}ask {contact} for the right \"{right}\"", self.who_may(&allowed, demand)),
+            right => format!("{}ask {contact} for the right \"{right}\"", self.who_may(allowed, demand)),
         };
-        Err(format!("{who} may not {what}: no access rule allows it; {remedy}"))
+        format!("{who} may not {what}: no access rule allows it; {remedy}")
     }
 
     /// The part of a refusal that says who may do what was refused: root on the Unix socket if the
@@ -317,8 +322,8 @@ impl Access {
         self.rules().is_some_and(|rules| !rules.tokens.is_empty())
     }
 
-    /// Counts a session in the quota of its identity, if the rules limit that. Anonymous clients
-    /// are told apart by `peer`, the address with its port.
+    /// Counts a session in the quota of its identity. Returns `None` if the rules have no limits
+    /// for it. Anonymous clients are told apart by `peer`, the address with its port.
     ///
     /// # Errors
     /// If the limit of sessions is reached, and the session was not counted before.
@@ -333,29 +338,33 @@ impl Access {
         let Some(limits) = picked.limits() else { return Ok(None) };
         let who = rules.known(who);
         let key = who.quota_key(peer);
-        let mut quotas = locked(&self.quotas);
-        let quota = match quotas.get(&key) {
-            // If a reload has changed the limits, a new quota replaces the old one.
-            Some(quota) if quota.has(limits) => Arc::clone(quota),
-            _ => {
-                if quotas.len() == quotas.capacity() {
-                    // Drop the quotas of identities that have gone. Then make room for as many
-                    // again as remain, so that this scan is not repeated for each new identity.
-                    quotas.retain(|_, quota| Arc::strong_count(quota) > 1 || quota.counts_requests());
-                    let count = quotas.len();
-                    quotas.reserve(count);
-                }
-                let quota = Arc::new(Quota::new(limits));
-                quotas.insert(key.clone(), Arc::clone(&quota));
-                quota
-            }
-        };
-        drop(quotas);
+        let quota = self.quota(&key, limits);
         let share = Share::new(quota, was_counted).map_err(|limit| {
             let name = if who.is_known() { who.to_string() } else { key };
             format!("{name} already has {limit}")
         })?;
         Ok(Some(Box::new(share)))
+    }
+
+    /// Finds or creates the quota for an [`Identity::quota_key`]. If a reload has changed the
+    /// limits, a new quota replaces the old one.
+    fn quota(&self, key: &str, limits: Limits) -> Arc<Quota> {
+        let mut quotas = locked(&self.quotas);
+        if let Some(quota) = quotas.get(key)
+            && quota.has(limits)
+        {
+            return Arc::clone(quota);
+        }
+        if quotas.len() == quotas.capacity() {
+            // Drop the quotas that no session uses. Then make room for as many again as remain, so
+            // that this scan is not repeated for each new identity.
+            quotas.retain(|_, quota| Arc::strong_count(quota) > 1 || quota.counts_requests());
+            let count = quotas.len();
+            quotas.reserve(count);
+        }
+        let quota = Arc::new(Quota::new(limits));
+        quotas.insert(key.to_owned(), Arc::clone(&quota));
+        quota
     }
 }
 
@@ -378,9 +387,9 @@ impl Allowed {
         let want = demand.want?;
         // A rule that allows a priority allows all lower ones, so a binary search works.
         let lower: Vec<i8> = (0..want.priority).collect();
-        let allowed =
+        let allowed_count =
             lower.partition_point(|&priority| self.allows(Demand { want: Some(Want { priority, ..want }), ..demand }));
-        lower[..allowed].last().copied()
+        lower[..allowed_count].last().copied()
     }
 
     /// Whether it may see who holds a lock.

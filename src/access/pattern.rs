@@ -85,8 +85,8 @@ impl Glob {
         Self(text.into())
     }
 
-    /// Parses an entry of `names`. Clients encode a text that is not a lock name, such as
-    /// `envs/prod`, as one ([`name_of_text`]). A rule may be written for either form;
+    /// Parses an entry of `names`. Clients encode a text that is not a valid lock name, such as
+    /// `envs/prod`, as one ([`name_of_text`]). A rule may give the lock name or the text, and
     /// [`TEXT_PREFIX`] marks a text explicitly.
     ///
     /// Returns `None` for an empty text, for control characters, and for a path: only the client's
@@ -96,19 +96,23 @@ impl Glob {
         if pattern.starts_with('/') || text.contains(char::is_control) {
             return None;
         }
-        let is_as_written = text.contains(['*', '?']) || LockName::parse(pattern.as_bytes()).is_ok();
-        // A text without wildcards is stored as its encoded name. The name of a long text cannot be
-        // decoded in full, so the text itself would never match.
-        Some(if is_as_written { Self::new(text) } else { Self::new(name_of_text(text).ok()?.as_str()) })
+        // A pattern with wildcards cannot be encoded. The rules compare it both with a lock's name
+        // and with the text that this name decodes to.
+        if text.contains(['*', '?']) || LockName::parse(pattern.as_bytes()).is_ok() {
+            return Some(Self::new(text));
+        }
+        // Any other text is stored as its encoded name. The name of a long text cannot be decoded
+        // in full, so the text itself would never match.
+        Some(Self::new(name_of_text(text).ok()?.as_str()))
     }
 
     pub(super) fn text(&self) -> &str {
         &self.0
     }
 
-    /// What stands before the first wildcard, and after the last one. Without a wildcard, all of it
-    /// stands before.
-    pub(super) fn ends(&self) -> (&str, &str) {
+    /// The text before the first wildcard, and that after the last one: `ci-` and `.lock` for
+    /// `ci-*.lock`. Without a wildcard, the whole pattern is the prefix.
+    pub(super) fn prefix_and_suffix(&self) -> (&str, &str) {
         let text = &*self.0;
         let wildcards = ['*', '?'];
         match (text.find(wildcards), text.rfind(wildcards)) {
@@ -117,23 +121,25 @@ impl Glob {
         }
     }
 
-    /// The longest part between two wildcards.
-    pub(super) fn inner(&self) -> &str {
-        let (left, right) = self.ends();
-        let between = &self.0[left.len()..self.0.len() - right.len()];
-        between.split(['*', '?']).max_by_key(|part| part.len()).unwrap_or_default()
+    /// The longest text between two wildcards: `-web-` for `ci-*-web-?.lock`.
+    pub(super) fn longest_inner_part(&self) -> &str {
+        let (prefix, suffix) = self.prefix_and_suffix();
+        let middle = &self.0[prefix.len()..self.0.len() - suffix.len()];
+        middle.split(['*', '?']).max_by_key(|part| part.len()).unwrap_or_default()
     }
 
-    /// Decides by length alone whether a text matches that fits both [ends](Self::ends). Returns
-    /// `None` if it has to be compared in full.
-    pub(super) fn fits_between(&self, text: &str) -> Option<bool> {
-        let (left, right) = self.ends();
-        let ends = left.len() + right.len();
-        // What the pattern has between its ends: nothing, one `*`, or more.
-        match &self.0[left.len()..self.0.len() - right.len()] {
-            "" => Some(text.len() == ends),
-            "*" => Some(text.len() >= ends),
-            _ if text.len() < ends => Some(false),
+    /// Decides by its length alone whether a name matches, or returns `None` if it has to be
+    /// compared in full. If the pattern has no wildcard or a single `*`, the caller must have
+    /// checked that the name has the pattern's prefix and suffix.
+    pub(super) fn match_by_length(&self, name: &str) -> Option<bool> {
+        let (prefix, suffix) = self.prefix_and_suffix();
+        let ends_bytes = prefix.len() + suffix.len();
+        match &self.0[prefix.len()..self.0.len() - suffix.len()] {
+            // Without a wildcard, the name must have nothing after the prefix.
+            "" => Some(name.len() == ends_bytes),
+            // Prefix and suffix must not overlap: `aba` does not match `ab*ba`.
+            "*" => Some(name.len() >= ends_bytes),
+            _ if name.len() < ends_bytes => Some(false),
             _ => None,
         }
     }

@@ -1,10 +1,13 @@
-//! Sets of rules, by their numbers in the file. The rules of an identity are a bitset ([`Bits`]).
-//! Those that mention a name or a subject are a [`RuleSet`], which is a list while that is smaller.
+//! Sets of access rules, for the indexes in `rules`. A rule is identified by its *number*: its
+//! position in the file, from 0.
+//!
+//! Each identity has one [`Bits`] with the rules that apply to it. Each name and each entry of a
+//! `who` has a [`RuleSet`] with the rules that mention it. A check intersects the two.
 
-/// A bit for each rule.
+/// A bitset of rules: rule `n` is bit `n % 64` of word `n / 64`.
 pub(super) type Bits = Box<[u64]>;
 
-/// Numbers of rules, in order.
+/// A set of rules, as a sorted list of their numbers or as a bitset, whichever needs less memory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum RuleSet {
     Few(Box<[u32]>),
@@ -22,7 +25,16 @@ pub(super) fn none_of(count: usize) -> Bits {
     vec![0; count.div_ceil(64)].into()
 }
 
-/// Whether the rule of this number is among them.
+/// A bitset with all of `count` rules.
+pub(super) fn all_of(count: usize) -> Bits {
+    let mut bits = none_of(count);
+    for number in (0_u32..).take(count) {
+        add(&mut bits, number);
+    }
+    bits
+}
+
+/// Whether the bitset has the rule of this number.
 pub(super) fn has(bits: &[u64], number: u32) -> bool {
     bits[number as usize / 64] >> (number % 64) & 1 == 1
 }
@@ -53,29 +65,28 @@ impl RuleSet {
 
     /// The intersection with `bits`, in ascending order.
     pub(super) fn among<'a>(&'a self, bits: &'a [u64]) -> impl Iterator<Item = u32> + 'a {
-        // One of the two is empty. Chaining both gives one type of iterator for either form.
-        let (few, many): (&[u32], &[u64]) = match self {
+        // A function can return only one type of iterator. So treat the set as a list and a bitset,
+        // one of which is empty, and chain the two results.
+        let (list, words): (&[u32], &[u64]) = match self {
             Self::Few(numbers) => (numbers, &[]),
             Self::Many(many) => (&[], many),
         };
-        let words = (0..).zip(many.iter().zip(bits).map(|(one, other)| one & other));
-        few.iter()
-            .copied()
-            .filter(|number| has(bits, *number))
-            .chain(words.flat_map(|(word, bits)| numbers_in(word, bits)))
+        let from_list = list.iter().copied().filter(|number| has(bits, *number));
+        let common_words = words.iter().zip(bits).map(|(one, other)| one & other);
+        from_list.chain((0..).zip(common_words).flat_map(|(index, word)| numbers_in(index, word)))
     }
 }
 
-/// The numbers of the rules whose bits are set in the word with this index.
-fn numbers_in(word: u32, mut bits: u64) -> impl Iterator<Item = u32> {
+/// The numbers of the rules in one word of a bitset. `index` is the position of that word.
+fn numbers_in(index: u32, mut word: u64) -> impl Iterator<Item = u32> {
     std::iter::from_fn(move || {
-        if bits == 0 {
+        if word == 0 {
             return None;
         }
-        let lowest = bits.trailing_zeros();
+        let lowest = word.trailing_zeros();
         // This clears the lowest bit.
-        bits &= bits - 1;
-        Some(word * 64 + lowest)
+        word &= word - 1;
+        Some(index * 64 + lowest)
     })
 }
 

@@ -5,6 +5,16 @@
 //! identity are collected once into a bitset, [`Picked`]. The rules whose `names` match a lock are
 //! found in an index, [`Globs`]. Only rules that are in both sets are examined.
 //!
+//! | rule | `who` | `names` | `may` |
+//! |---|---|---|---|
+//! | 0 | `anyone` | absent | `look` |
+//! | 1 | `token:ci` | `ci-*` | `lock` |
+//! | 2 | `unix:root` | `ci-*` | `kick` |
+//!
+//! With this file, [`Rules::picked`] gives `token:ci` the rules 0 and 1. The rules of the lock
+//! `ci-7` are 0, 1 and 2. To check an acquire, [`Rules::allows`] therefore examines 0 and 1, and
+//! finds that 1 allows it.
+//!
 //! The rules treat a pool as the mode `slots`, and `slots_max` limits how much of it a request may
 //! take.
 
@@ -115,12 +125,13 @@ pub(crate) struct Rules {
     pub(super) rules: Vec<Rule>,
     pub(super) limits: Vec<Limits>,
     pub(super) subjects: Subjects,
-    /// The rules for all names.
-    pub(super) everywhere: RuleSet,
-    /// The patterns of names in the other rules; `of_names` has the rules of each.
-    pub(super) names: Globs,
-    pub(super) of_names: Vec<RuleSet>,
-    /// A cache of the rules of live sessions, by the subjects that they count as.
+    /// The rules that apply to all names.
+    pub(super) for_all_names: RuleSet,
+    /// The distinct patterns in the `names` of all rules.
+    pub(super) patterns: Globs,
+    /// For each of `patterns`, by its number: the rules that mention it.
+    pub(super) rules_of_pattern: Vec<RuleSet>,
+    /// A cache for [`Self::picked`]. The key is the numbers of an identity's [`Subjects`].
     pub(super) picked: Mutex<HashMap<Box<[u32]>, Weak<Picked>>>,
 }
 
@@ -138,7 +149,8 @@ impl Default for RulesId {
 /// The rules and limits that apply to one identity. Identities with the same subjects share them.
 #[derive(Debug)]
 pub(crate) struct Picked {
-    of: RulesId,
+    /// The rules from which it was picked. Its numbers mean nothing in others.
+    source: RulesId,
     rules: Bits,
     limits: Option<Limits>,
 }
@@ -188,42 +200,46 @@ impl Rules {
         if let Some(picked) = locked(&self.picked).get(&subjects).and_then(Weak::upgrade) {
             return picked;
         }
-        let (rules, limit) = self.subjects.mentions(&subjects, self.rules.len());
-        let limits = limit.map(|limit| self.limits[limit as usize]);
-        let new = Arc::new(Picked { of: self.id, rules, limits });
-        let mut picked = locked(&self.picked);
-        if picked.len() == picked.capacity() {
+        let (rules, limit_index) = self.subjects.rules_and_limit(&subjects, self.rules.len());
+        let limits = limit_index.map(|index| self.limits[index as usize]);
+        let picked = Arc::new(Picked { source: self.id, rules, limits });
+        let mut cache = locked(&self.picked);
+        if cache.len() == cache.capacity() {
             // Drop the entries of identities that have gone. Then make room for as many again as
             // remain, so that this scan is not repeated for each new identity.
-            picked.retain(|_, picked| picked.strong_count() > 0);
-            let count = picked.len();
-            picked.reserve(count);
+            cache.retain(|_, entry| entry.strong_count() > 0);
+            let count = cache.len();
+            cache.reserve(count);
         }
-        picked.insert(subjects, Arc::downgrade(&new));
-        new
+        cache.insert(subjects, Arc::downgrade(&picked));
+        picked
     }
 
     /// The lines of all rules that apply to an identity, whatever they allow.
     #[must_use]
     pub(crate) fn lines_for(&self, who: &Identity) -> Vec<usize> {
         let picked = self.picked(who);
-        // Intersecting the bitset with itself lists its numbers.
-        let own = RuleSet::Many(picked.rules.clone());
-        own.among(&picked.rules).map(|number| self.rules[number as usize].line).collect()
+        let mut lines = Vec::new();
+        for (number, rule) in (0..).zip(&self.rules) {
+            if rule_set::has(&picked.rules, number) {
+                lines.push(rule.line);
+            }
+        }
+        lines
     }
 
     /// Whether `picked` was made from these rules, and not from those before or after a reload.
     #[must_use]
     pub(crate) fn has(&self, picked: &Picked) -> bool {
-        self.id == picked.of
+        self.id == picked.source
     }
 
-    /// Which rule allows something, by its line in the file: the first of those that were
-    /// [picked](Self::picked) from these rules.
+    /// The line of the identity's first rule that allows the demand; `None` if it is denied.
+    /// `picked` must come from [`Self::picked`] of these rules.
     #[must_use]
     pub(crate) fn allows(&self, picked: &Picked, demand: Demand<'_>) -> Option<usize> {
         let Demand { right, lock, want } = demand;
-        self.first(picked, lock, |rule| rule.gives(right) && rule.fits(want))
+        self.first_line(picked, lock, |rule| rule.gives(right) && rule.fits(want))
     }
 
     /// Whether an identity has a right for at least one name.
@@ -234,13 +250,10 @@ impl Rules {
     /// Names a few identities that have an administrative right, from the first rule that gives it.
     pub(super) fn administrators_for(&self, right: Right, lock: Option<&LockName>) -> Option<String> {
         // Search as an imaginary identity to which every rule applies.
-        let all: Vec<u32> = (0..).zip(&self.rules).map(|(number, _)| number).collect();
-        let mut rules = rule_set::none_of(all.len());
-        RuleSet::new(&all, all.len()).add_to(&mut rules);
-        let everybody = Picked { of: self.id, rules, limits: None };
+        let everybody = Picked { source: self.id, rules: rule_set::all_of(self.rules.len()), limits: None };
         let is_wanted = |rule: &Rule| rule.gives(right) && !rule.administrators.is_empty();
-        let line = self.first(&everybody, lock, is_wanted)?;
-        // `first` returns only a line, on which several rules can begin, so test them again.
+        let line = self.first_line(&everybody, lock, is_wanted)?;
+        // Several rules can begin on that line, as inline tables, so test them again.
         let rule = self.rules.iter().find(|rule| rule.line == line && is_wanted(rule))?;
         Some(rule.administrators.join(", "))
     }
@@ -250,28 +263,30 @@ impl Rules {
     pub(crate) fn allows_every_acquire(&self, picked: &Picked, lock: Option<&LockName>) -> bool {
         let in_every_way =
             |rule: &Rule| rule.modes.is_none() && rule.slots_max.is_none() && rule.priority_max.is_none();
-        self.first(picked, lock, |rule| rule.gives(Right::Lock) && in_every_way(rule)).is_some()
+        self.first_line(picked, lock, |rule| rule.gives(Right::Lock) && in_every_way(rule)).is_some()
     }
 
     /// The line of the identity's first rule that applies to the lock and passes `is_wanted`.
     /// Without a lock, only the rules for all names apply.
-    fn first(&self, picked: &Picked, lock: Option<&LockName>, is_wanted: impl Fn(&Rule) -> bool) -> Option<usize> {
+    fn first_line(&self, picked: &Picked, lock: Option<&LockName>, is_wanted: impl Fn(&Rule) -> bool) -> Option<usize> {
         assert!(self.has(picked), "the numbers of other rules mean nothing here");
-        // Three searches, each for the number of the first such rule: in a set of rules, among the
-        // rules of one pattern, and among those of all patterns that match a text.
-        let first =
-            |numbers: &RuleSet| numbers.among(&picked.rules).find(|number| is_wanted(&self.rules[*number as usize]));
-        let of_name = |name: u32| first(&self.of_names[name as usize]);
-        let first_for =
-            |text: &str| self.names.matching(text, |name| of_name(name).is_some()).filter_map(of_name).min();
+        // Each search returns the number of the first such rule that it finds.
+        let search_set =
+            |set: &RuleSet| set.among(&picked.rules).find(|number| is_wanted(&self.rules[*number as usize]));
+        let search_pattern = |pattern: u32| search_set(&self.rules_of_pattern[pattern as usize]);
+        let search_name = |name: &str| {
+            // Only patterns that have such a rule are worth comparing with the name.
+            let patterns = self.patterns.matching(name, |pattern| search_pattern(pattern).is_some());
+            patterns.filter_map(search_pattern).min()
+        };
         let mut by_text = None;
         let mut by_name = None;
         if let Some(lock) = lock {
-            // A rule may name the text that the lock's name was made from.
-            by_text = text_of_name(lock.as_str()).and_then(|text| first_for(&text));
-            by_name = first_for(lock.as_str());
+            // Clients encode a text such as `envs/prod` as a lock name, and a rule may give either.
+            by_text = text_of_name(lock.as_str()).and_then(|text| search_name(&text));
+            by_name = search_name(lock.as_str());
         }
-        let number = [first(&self.everywhere), by_name, by_text].into_iter().flatten().min()?;
+        let number = [search_set(&self.for_all_names), by_name, by_text].into_iter().flatten().min()?;
         Some(self.rules[number as usize].line)
     }
 

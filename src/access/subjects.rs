@@ -2,6 +2,21 @@
 //!
 //! A *subject* is one distinct entry of a `who`, such as `unix:joe`, `cert:*.example.com` or
 //! `group:admins`. Subjects are numbered in the order in which the file first mentions them.
+//!
+//! ```toml
+//! [groups]
+//! ops = ["unix:root"]
+//!
+//! [[rule]]
+//! who = ["group:ops", "token:ci"]
+//! ```
+//!
+//! Here `unix:root` is subject 0, `group:ops` is 1 and `token:ci` is 2. For root on a Unix socket,
+//! [`Subjects::of`] finds subject 0 by its uid, and adds 1 because 0 is a member of it.
+//! [`Subjects::rules_and_limit`] then finds the rule, because it mentions subject 1.
+//!
+//! The parser collects the subjects in a [`SubjectTable`], from which [`Subjects::new`] builds the
+//! indexes.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -21,7 +36,7 @@ pub(super) struct Subjects {
     /// By uid. A Unix group is listed here for each of its members.
     users: HashMap<u32, Vec<u32>>,
     /// Unix groups, by the gid of the connecting process.
-    groups: HashMap<u32, Vec<u32>>,
+    unix_groups: HashMap<u32, Vec<u32>>,
     tokens: HashMap<Box<str>, Vec<u32>>,
     /// For each certificate pattern, by its number in `patterns`, the number of its subject.
     certificates: Vec<u32>,
@@ -42,47 +57,54 @@ struct Subject {
 
 /// What the file says of a subject, while it is read.
 #[derive(Debug, Default)]
-pub(super) struct Mentions {
-    /// Whom it means. A group of the file has its members instead.
+pub(super) struct ParsedSubject {
+    /// Whom it matches directly; `None` for an ordinary group of the file.
     pub(super) who: Option<Who>,
+    /// For a group of the file: the numbers of its members.
     pub(super) members: Vec<u32>,
-    /// In order; a rule can mention it twice.
+    /// The numbers of the rules that mention it, in order. One that does so twice is listed twice.
     pub(super) rules: Vec<u32>,
+    /// The index of the first `[[limit]]` that names it.
     pub(super) limit: Option<u32>,
 }
 
 impl Subjects {
-    /// Builds the indexes for a file of `rules` rules.
-    pub(super) fn new(mentions: Vec<Mentions>, rules: usize) -> Self {
-        let mut all = Self::default();
+    /// Builds the indexes for a file of `rule_count` rules.
+    pub(super) fn new(parsed: Vec<ParsedSubject>, rule_count: usize) -> Self {
+        let mut index = Self::default();
         let mut patterns: Vec<Glob> = Vec::new();
-        all.subjects.resize_with(mentions.len(), Subject::default);
-        for (number, Mentions { who, members, rules: mut of_rules, limit }) in (0..).zip(mentions) {
-            of_rules.dedup();
-            let subject = &mut all.subjects[number as usize];
-            subject.rules = RuleSet::new(&of_rules, rules);
+        index.subjects.resize_with(parsed.len(), Subject::default);
+        for (number, ParsedSubject { who, members, mut rules, limit }) in (0..).zip(parsed) {
+            rules.dedup();
+            let subject = &mut index.subjects[number as usize];
+            subject.rules = RuleSet::new(&rules, rule_count);
             subject.limit = limit;
-            members.iter().for_each(|member| all.subjects[*member as usize].member_of.push(number));
+            for member in members {
+                index.subjects[member as usize].member_of.push(number);
+            }
             match who {
+                // A group of the file is found through its members.
                 None => {}
-                Some(Who::Anyone) => all.anyone.push(number),
-                Some(Who::Local) => all.local.push(number),
-                Some(Who::PrivateSocket) => all.private_socket.push(number),
-                Some(Who::User(uid)) => all.users.entry(uid).or_default().push(number),
-                Some(Who::Group { gid, members }) => {
-                    all.groups.entry(gid).or_default().push(number);
-                    members.iter().for_each(|uid| all.users.entry(*uid).or_default().push(number));
+                Some(Who::Anyone) => index.anyone.push(number),
+                Some(Who::Local) => index.local.push(number),
+                Some(Who::PrivateSocket) => index.private_socket.push(number),
+                Some(Who::User(uid)) => index.users.entry(uid).or_default().push(number),
+                Some(Who::Group { gid, members: uids }) => {
+                    index.unix_groups.entry(gid).or_default().push(number);
+                    for uid in uids {
+                        index.users.entry(uid).or_default().push(number);
+                    }
                 }
                 Some(Who::Certificate(glob)) => {
-                    all.certificates.push(number);
+                    index.certificates.push(number);
                     patterns.push(glob);
                 }
-                Some(Who::Token(name)) => all.tokens.entry(name).or_default().push(number),
+                Some(Who::Token(name)) => index.tokens.entry(name).or_default().push(number),
             }
         }
-        all.patterns_of_hosts = patterns.iter().map(|glob| Glob::new(&glob.text().to_ascii_lowercase())).collect();
-        all.patterns = patterns.into_iter().collect();
-        all
+        index.patterns_of_hosts = patterns.iter().map(|glob| Glob::new(&glob.text().to_ascii_lowercase())).collect();
+        index.patterns = patterns.into_iter().collect();
+        index
     }
 
     /// The numbers of the subjects that match an identity, in ascending order.
@@ -96,7 +118,7 @@ impl Subjects {
                     all.extend(&self.private_socket);
                 }
                 all.extend(self.users.get(&peer.uid).unwrap_or(&none));
-                all.extend(self.groups.get(&peer.gid).unwrap_or(&none));
+                all.extend(self.unix_groups.get(&peer.gid).unwrap_or(&none));
             }
             Origin::Loopback => all.extend(&self.local),
             Origin::Proxy | Origin::Network => {}
@@ -106,7 +128,8 @@ impl Subjects {
             let patterns = if who.is_host { &self.patterns_of_hosts } else { &self.patterns };
             all.extend(patterns.matching(name, |_| true).map(|pattern| self.certificates[pattern as usize]));
         }
-        // Add the groups of those. Groups have no groups as members, so one pass is enough.
+        // Add the file's groups that have one of these subjects as a member. Groups cannot be
+        // nested, so one pass is enough.
         for at in 0..all.len() {
             all.extend(&self.subjects[all[at] as usize].member_of);
         }
@@ -115,10 +138,10 @@ impl Subjects {
         all.into()
     }
 
-    /// All rules that mention any of these subjects, in a file of `rules` rules, and the index of
-    /// the first limit that does.
-    pub(super) fn mentions(&self, subjects: &[u32], rules: usize) -> (Bits, Option<u32>) {
-        let mut all = none_of(rules);
+    /// All rules that mention any of these subjects, in a file of `rule_count` rules, and the index
+    /// of the first limit that does.
+    pub(super) fn rules_and_limit(&self, subjects: &[u32], rule_count: usize) -> (Bits, Option<u32>) {
+        let mut all = none_of(rule_count);
         let mut first_limit = None;
         for number in subjects {
             let subject = &self.subjects[*number as usize];
@@ -135,12 +158,13 @@ impl Subjects {
 
 /// Numbers the subjects while the file is read. The same text always gets the same number.
 #[derive(Debug, Default)]
-pub(super) struct Mentioned<'a> {
+pub(super) struct SubjectTable<'a> {
     numbers: BTreeMap<&'a str, u32>,
-    pub(super) mentions: Vec<Mentions>,
+    /// The subjects, by their numbers.
+    pub(super) parsed: Vec<ParsedSubject>,
 }
 
-impl<'a> Mentioned<'a> {
+impl<'a> SubjectTable<'a> {
     /// The number of a subject, if it was mentioned before.
     pub(super) fn known(&self, text: &str) -> Option<u32> {
         self.numbers.get(text).copied()
@@ -148,9 +172,9 @@ impl<'a> Mentioned<'a> {
 
     /// Adds a subject that is mentioned for the first time, and returns its number.
     pub(super) fn add(&mut self, text: &'a str, who: Option<Who>, members: Vec<u32>) -> u32 {
-        let number = u32::try_from(self.mentions.len()).expect("the file has fewer bytes");
+        let number = u32::try_from(self.parsed.len()).expect("the file has fewer bytes");
         self.numbers.insert(text, number);
-        self.mentions.push(Mentions { who, members, ..Mentions::default() });
+        self.parsed.push(ParsedSubject { who, members, ..ParsedSubject::default() });
         number
     }
 }
@@ -163,8 +187,8 @@ mod tests {
     #[test]
     fn certificates_of_hosts_and_people() {
         let matches = |who, text| {
-            let mentions = Mentions { who: Some(Who::parse(who).unwrap()), ..Mentions::default() };
-            !Subjects::new(vec![mentions], 0).of(&Identity::parse(text).unwrap()).is_empty()
+            let subject = ParsedSubject { who: Some(Who::parse(who).unwrap()), ..ParsedSubject::default() };
+            !Subjects::new(vec![subject], 0).of(&Identity::parse(text).unwrap()).is_empty()
         };
         assert!(matches("cert:*.Example.com", "cert:DB1.example.COM") && matches("cert:Alice", "cert:Alice"));
         assert!(!matches("cert:alice", "cert:Alice") && !matches("cert:*.Example.com", "cert:example.com"));
