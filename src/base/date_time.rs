@@ -33,6 +33,8 @@ pub(crate) enum Direction {
 #[must_use]
 pub(crate) fn parse(text: &str, now: &ZonedDateTime, direction: Direction) -> Option<Timestamp> {
     let text = text.trim();
+    // First try ISO 8601 with an offset, then a text without a zone, and then one that ends in a
+    // zone.
     if let Ok(at) = text.parse::<Timestamp>() {
         // An offset must agree with a zone in brackets (RFC 9557, section 3.4).
         if text.contains('[') && text.parse::<ZonedDateTime>().is_err() {
@@ -77,9 +79,11 @@ fn relative(text: &str, now: Timestamp, direction: Direction) -> Option<Timestam
 
 /// Splits off the zone at the end: `UTC`, `Europe/Paris`, `[Europe/Paris]`, `Z` or `-05:00`.
 fn split_zone(text: &str) -> Option<(&str, TimeZone)> {
-    let word = text.strip_suffix(']').and_then(|text| text.rsplit_once('[')).or_else(|| text.rsplit_once(' '));
-    if let Some(found) = word.and_then(|(rest, word)| Some((rest, zone(word)?))) {
-        return Some(found);
+    let in_brackets = text.strip_suffix(']').and_then(|text| text.rsplit_once('['));
+    if let Some((rest, last_word)) = in_brackets.or_else(|| text.rsplit_once(' '))
+        && let Some(found) = zone(last_word)
+    {
+        return Some((rest, found));
     }
     // No separate word is a zone. It may be attached to the time of day, as in `08:00Z`: then it
     // starts at the first character after the colon that cannot be part of a time.
@@ -111,30 +115,47 @@ fn is_of_time(c: char) -> bool {
 
 /// Parses a day, a time of day or both, in lower case.
 fn civil(text: &str, now: &ZonedDateTime, direction: Direction) -> Option<Timestamp> {
-    // When clocks go back, an hour comes twice. A pause must not end at the first.
-    let resolve = |at: DateTime| {
-        let at = now.time_zone().to_ambiguous_timestamp(at);
-        match direction {
-            Direction::Past => at.compatible().ok(),
-            Direction::Future => at.later().ok(),
-        }
-    };
     let today = now.date();
     if let Some(time) = time_of_day(text) {
         // A time of day alone means today. If it has to be in the future and is over, tomorrow.
-        let mut days = [today, today.tomorrow().ok()?].into_iter().filter_map(|day| resolve(day.to_datetime(time)));
-        return days.find(|at| direction == Direction::Past || *at > now.timestamp());
+        for day in [today, today.tomorrow().ok()?] {
+            if let Some(at) = timestamp_of(day.to_datetime(time), now.time_zone(), direction)
+                && (direction == Direction::Past || at > now.timestamp())
+            {
+                return Some(at);
+            }
+        }
+        return None;
     }
-    let (first, rest) = text.split_once(' ').map_or((text, ""), |(first, rest)| (first, rest.trim_start()));
-    let on = |day: Date| Some(if rest.is_empty() { day.into() } else { day.to_datetime(time_of_day(rest)?) });
-    resolve(match first {
-        "yesterday" => on(today.yesterday().ok()?),
-        "today" => on(today),
-        "tomorrow" => on(today.tomorrow().ok()?),
-        _ if first.starts_with(|c: char| c.is_ascii_digit()) => date_and_time(text),
+    timestamp_of(day_and_time(text, today)?, now.time_zone(), direction)
+}
+
+/// Converts a reading of a wall clock. When clocks go back, an hour comes twice. For the future,
+/// this chooses the second, so that something like a pause does not end too early.
+fn timestamp_of(at: DateTime, zone: &TimeZone, direction: Direction) -> Option<Timestamp> {
+    let candidates = zone.to_ambiguous_timestamp(at);
+    match direction {
+        Direction::Past => candidates.compatible().ok(),
+        Direction::Future => candidates.later().ok(),
+    }
+}
+
+/// Parses a day with an optional time: `tomorrow`, `today 8:00` or `tue 2027-01-05 08:00`. Without
+/// a time, it means the start of the day.
+fn day_and_time(text: &str, today: Date) -> Option<DateTime> {
+    let (first_word, rest) = text.split_once(' ').unwrap_or((text, ""));
+    let rest = rest.trim_start();
+    let day = match first_word {
+        "yesterday" => today.yesterday().ok()?,
+        "today" => today,
+        "tomorrow" => today.tomorrow().ok()?,
+        _ if first_word.starts_with(|c: char| c.is_ascii_digit()) => return date_and_time(text),
         // A weekday, which may be abbreviated, must be that of the date after it.
-        weekday => date_and_time(rest).filter(|at| at.strftime("%A").to_string().to_lowercase().starts_with(weekday)),
-    }?)
+        weekday => {
+            return date_and_time(rest).filter(|at| at.strftime("%A").to_string().to_lowercase().starts_with(weekday));
+        }
+    };
+    if rest.is_empty() { Some(day.into()) } else { Some(day.to_datetime(time_of_day(rest)?)) }
 }
 
 /// Parses `8:00` or `08:00:30`. jiff needs two digits for the hour, so it is padded.
