@@ -1,7 +1,8 @@
 //! [`Budget`]: a limited resource that many users share, such as sessions or other daemons.
 //!
-//! No user may take more than remains free. One alone can have half of it; ten greedy ones get an
-//! eleventh each, and an eleventh remains for newcomers. So no user can starve the others.
+//! A user may take more only if its total would not exceed what is free now. Of a budget of 110,
+//! one greedy user thus gets 55, and 55 stay free. Ten greedy ones get 10 each, and 10 stay free
+//! for newcomers. So no user can starve the others.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -23,7 +24,7 @@ impl Budget {
         own.saturating_add(more) <= self.most.saturating_sub(self.taken.load(Ordering::Relaxed))
     }
 
-    /// How much somebody may take who has taken `own` of it.
+    /// How much more a user who has `own` may take: the largest `more` for [`Self::admits`], or 0.
     #[must_use]
     pub(crate) fn room(&self, own: usize) -> usize {
         self.most.saturating_sub(self.taken.load(Ordering::Relaxed)).saturating_sub(own)
