@@ -11,6 +11,11 @@
 //!   answer says for how long the locks are still *certain*: at least `valid_min`, after the daemon
 //!   has subtracted the time that it assumes a program needs to stop. A program that needs longer
 //!   subtracts the difference itself ([`Timing::slower`]).
+//!
+//! For example, a program tolerates a silence of 20 s and needs 10 s to stop. A daemon whose
+//! `dead_after` is 25 s leaves it a `silence_max` of just under 15 s, and so a heartbeat every
+//! 3.7 s. If that daemon is on NFS and assumes 7 s to stop, `slower` is 3 s: an answer that makes
+//! the locks certain for 8 s then counts for 5 s.
 
 use std::time::Duration;
 
@@ -30,9 +35,8 @@ pub(crate) const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
 /// However short a file server's lease is, it shortens the time between heartbeats only to this.
 const HEARTBEAT_SHORT_MIN: Duration = Duration::from_millis(100);
 
-/// An answer makes locks on a file server certain for some time, of which a program that stops
-/// slowly uses up a part. At least this has to be left, or half of the time if that is less: enough
-/// for a heartbeat and a slow answer.
+/// How much of `valid_min` has to be left after [`Timing::slower`] is subtracted: enough for a
+/// heartbeat and a slow answer. If half of `valid_min` is less, that half is enough.
 const CERTAIN_MIN: Duration = Duration::from_secs(2);
 
 /// This many heartbeats fit into the time for which locks are certain, and into the longest
@@ -72,6 +76,29 @@ impl From<&HelloReply> for DaemonTimes {
     }
 }
 
+/// The two times of a daemon whose file server has leases; see [`DaemonTimes`].
+#[derive(Clone, Copy)]
+struct LeaseTimes {
+    assumed_stop: Duration,
+    valid_min: Duration,
+}
+
+impl LeaseTimes {
+    /// How long the program may take to stop.
+    fn choose_stop(self, stop: StopTime) -> Duration {
+        match stop {
+            StopTime::Exactly(time) => time,
+            // Leave half of `valid_min`, unless `least` demands more.
+            StopTime::Between(least, most) => most.min(self.assumed_stop + self.valid_min / 2).max(least),
+        }
+    }
+
+    /// The longest time to stop that still leaves [`CERTAIN_MIN`].
+    fn stop_within_max(self) -> Duration {
+        self.assumed_stop + self.valid_min - CERTAIN_MIN.min(self.valid_min / 2)
+    }
+}
+
 /// The program stops more slowly than a file server's lease allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TooSlow {
@@ -85,7 +112,7 @@ pub(crate) struct Timing {
     /// The longest silence the client tolerates, counted from when the last answered request was
     /// sent. Then it gives its locks up.
     pub(crate) silence_max: Duration,
-    /// The silence of the network that the user has named, if `silence_max` is derived from one.
+    /// The network outage that the user wants to outlast, if `silence_max` is derived from one.
     pub(crate) outlasts: Option<Duration>,
     /// How long the program needs to stop its work once the client has given its locks up.
     pub(crate) stop: StopTime,
@@ -94,7 +121,7 @@ pub(crate) struct Timing {
     /// How much longer the program takes to stop than the daemon assumes. Its locks count as held
     /// for that much less.
     pub(crate) slower: Duration,
-    /// Set if that leaves too little time to hold locks at all.
+    /// Set if `slower` leaves too little time to hold locks at all.
     pub(crate) too_slow: Option<TooSlow>,
 }
 
@@ -140,28 +167,14 @@ impl Timing {
         if let Some(assumed_stop) = daemon.stop
             && let Some(valid_min) = daemon.valid_min
         {
-            if let StopTime::Between(least, most) = self.stop {
-                // We may choose the time. Unless `least` demands more, choose it so that half of
-                // `valid_min` is left.
-                stop_within = most.min(assumed_stop + valid_min / 2).max(least);
-            }
-            let stop_within_max = assumed_stop + valid_min - CERTAIN_MIN.min(valid_min / 2);
+            let lease = LeaseTimes { assumed_stop, valid_min };
+            stop_within = lease.choose_stop(self.stop);
+            let stop_within_max = lease.stop_within_max();
             if stop_within > stop_within_max {
                 too_slow = Some(TooSlow { stop_within, stop_within_max });
             }
         }
-        // The part of one of the daemon's times that is certain even if the clocks drift apart.
-        let usable = |time: Duration| time.saturating_mul(CLOCK_RATE - 1) / (CLOCK_RATE + 1);
-        // The extra millisecond makes the inequality above strict.
-        let reserved = stop_within.saturating_add(Duration::from_millis(1));
-        let mut silence_max = usable(daemon.dead_after).checked_sub(reserved)?.min(self.silence_max);
-        if self.outlasts.is_some() {
-            // The connection may be reset during the silence, unseen by this client. Then only the
-            // daemon's lock delay keeps others out, so a deadline may exceed the default only as
-            // far as that delay covers it.
-            let covered = usable(daemon.lock_delay).saturating_sub(reserved);
-            silence_max = silence_max.min(covered.max(DEADLINE_DEFAULT));
-        }
+        let silence_max = self.silence_that_fits(daemon, stop_within)?;
         if silence_max < SILENCE_MIN {
             return None;
         }
@@ -169,6 +182,25 @@ impl Timing {
         let slower = daemon.stop.map_or(Duration::ZERO, |stop| stop_within.saturating_sub(stop));
         let stop = StopTime::Exactly(stop_within);
         Some(Self { silence_max, stop, heartbeat, slower, too_slow, ..self })
+    }
+
+    /// `silence_max`, shortened so that the program has stopped before the daemon gives its locks
+    /// away. Returns `None` if stopping alone takes too long.
+    fn silence_that_fits(&self, daemon: DaemonTimes, stop_within: Duration) -> Option<Duration> {
+        // The part of one of the daemon's times that is certain even if the clocks drift apart.
+        let despite_drift = |time: Duration| time.saturating_mul(CLOCK_RATE - 1) / (CLOCK_RATE + 1);
+        // The extra millisecond makes the inequality of `fit` strict.
+        let for_stopping = stop_within.saturating_add(Duration::from_millis(1));
+        let within_dead_after = despite_drift(daemon.dead_after).checked_sub(for_stopping)?;
+        let silence_max = within_dead_after.min(self.silence_max);
+        if self.outlasts.is_none() {
+            return Some(silence_max);
+        }
+        // The user wants to outlast an outage. The connection may be reset during it, unseen by
+        // this client. Then only the daemon's lock delay keeps others out, so `silence_max` may
+        // exceed the default only as far as that delay covers it.
+        let within_lock_delay = despite_drift(daemon.lock_delay).saturating_sub(for_stopping);
+        Some(silence_max.min(within_lock_delay.max(DEADLINE_DEFAULT)))
     }
 
     /// The request that tells a daemon these times, rounded up, and the client's own address.
