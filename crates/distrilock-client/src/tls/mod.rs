@@ -77,24 +77,25 @@ impl TlsFiles {
         observe(&Certificates { own: &own, server, trusted: &trusted });
     }
 
+    /// Builds the configuration of rustls for one connection. It reads the files again each time.
     fn config(&self, protocol: &str) -> Result<ClientConfig, ServerError> {
-        let unusable = |error: String| failed(format!("cannot use the authorities: {error}"));
         let provider = Arc::new(provider());
-        let (roots, trusted) = self.roots()?;
-        let inner = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider)).build();
-        let verifier = Verifier { inner: inner.map_err(|error| unusable(error.to_string()))?, trusted };
-        let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let config = config.map_err(|error| failed(error.to_string()))?;
-        // rustls calls every custom verifier dangerous. Ours is its own, with the one exception
-        // that `own_authority` describes.
-        let config = config.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+        let verifier = self.verifier(&provider)?;
+        let builder = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|error| failed(error.to_string()))?
+            // rustls calls every custom verifier dangerous. Ours wraps that of rustls, and makes
+            // the one exception that `own_authority` describes.
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
         let mut config = match &self.own {
-            None => config.with_no_client_auth(),
+            None => builder.with_no_client_auth(),
             Some((certificate, path)) => {
                 let chain = certificates(certificate)?;
                 let key = from_file(path, pem::key)?;
+                // rustls consumes the key, so keep a copy to explain an error.
                 let der = key.secret_der().to_vec();
-                config.with_client_auth_cert(chain, key).map_err(|error| {
+                builder.with_client_auth_cert(chain, key).map_err(|error| {
                     failed(format!("cannot use the key {}: {}", path.display(), certificate::about_key(&der, &error)))
                 })?
             }
@@ -103,8 +104,17 @@ impl TlsFiles {
         Ok(config)
     }
 
-    /// Returns all authorities to trust, and separately those from a file that the user named
-    /// (`ca`, or else `SSL_CERT_FILE`). `ca` replaces the system's authorities.
+    fn verifier(&self, provider: &Arc<CryptoProvider>) -> Result<Verifier, ServerError> {
+        let (roots, trusted) = self.roots()?;
+        let inner = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(provider))
+            .build()
+            .map_err(|error| failed(format!("cannot use the authorities: {error}")))?;
+        Ok(Verifier { inner, trusted })
+    }
+
+    /// Returns all authorities to trust, and separately those from a file that the user named.
+    /// The option `ca` (`self.authorities`) names a file that replaces the system's authorities.
+    /// Without it, the variable `SSL_CERT_FILE` may name one.
     fn roots(&self) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), ServerError> {
         let mut roots = RootCertStore::empty();
         // rustls-native-certs also reads `SSL_CERT_FILE`, but skips what it cannot parse. We read

@@ -23,8 +23,8 @@ const BEGIN: &[u8] = b"-----BEGIN ";
 const END: &[u8] = b"-----END ";
 const DASHES: &[u8] = b"-----";
 
-/// Every certificate begins with these letters, since it is a sequence of more than 127 bytes, and
-/// so do most keys and lists.
+/// The base64 of every certificate begins with these letters, which encode the start of a DER
+/// sequence of more than 127 bytes. So does that of most keys and revocation lists.
 const BASE64_OF_DER: &[u8] = b"MI";
 
 /// A line of base64 is at least this long; a word of a text is shorter.
@@ -97,7 +97,7 @@ struct Flaw {
 /// The certificates in a file.
 ///
 /// # Errors
-/// If there is none, or if a part of the file would not count.
+/// If there is none, or if a block is damaged or in a form that cannot be used.
 pub fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let contents = Contents::read(file, "certificate")?;
     if contents.certificates.is_empty() {
@@ -109,7 +109,7 @@ pub fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemErro
 /// The first key in a file.
 ///
 /// # Errors
-/// If there is none, or if a part of the file would not count.
+/// If there is none, or if a block is damaged or in a form that cannot be used.
 pub fn key(file: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
     let mut contents = Contents::read(file, "key")?;
     if contents.keys.is_empty() {
@@ -122,30 +122,33 @@ impl Contents {
     /// Reads all that a file has. `wanted` is for the message if nothing in it can be read.
     ///
     /// # Errors
-    /// If a part of the file would not count.
+    /// If a block is damaged or in a form that cannot be used.
     pub fn read(file: &[u8], wanted: &'static str) -> Result<Self, PemError> {
-        if form_of(file).is_some() {
-            return Self::read_binary(file, wanted);
-        }
+        if form_of(file).is_some() { Self::read_binary(file, wanted) } else { Self::read_text(file, wanted) }
+    }
+
+    /// Reads a file in PEM form, block by block.
+    fn read_text(file: &[u8], wanted: &'static str) -> Result<Self, PemError> {
         // PEM is ASCII, and UTF-16 puts a zero beside each of its characters.
         let text: Vec<u8> = file.iter().copied().filter(|byte| *byte != 0).collect();
         let text = without_disabled_blocks(&text);
         let mut contents = Self::default();
         let mut at = 0;
-        // Before anything was read, the message says that the file lacks what is wanted. Later, it
-        // says that only a part is bad.
-        let failed = |contents: &Self, Flaw { at, why }: Flaw| {
-            let line = line_of(&text, at);
-            if contents.is_empty() {
-                PemError::Missing { wanted, why: format!(": line {line}: {why}") }
-            } else {
-                PemError::Part { line, why }
-            }
-        };
         loop {
-            let block = next_block(&text, &mut at).map_err(|error| failed(&contents, error))?;
+            let block = next_block(&text, &mut at).map_err(|flaw| contents.error_for(flaw, &text, wanted))?;
             let Some(block) = block else { return Ok(contents) };
-            contents.take(&block).map_err(|error| failed(&contents, error))?;
+            contents.add_block(&block).map_err(|flaw| contents.error_for(flaw, &text, wanted))?;
+        }
+    }
+
+    /// The error for a flaw in `text`. If nothing has been read before it, the message says that
+    /// the file lacks what is `wanted`. Otherwise it says that only a part is bad.
+    fn error_for(&self, Flaw { at, why }: Flaw, text: &[u8], wanted: &'static str) -> PemError {
+        let line = line_of(text, at);
+        if self.is_empty() {
+            PemError::Missing { wanted, why: format!(": line {line}: {why}") }
+        } else {
+            PemError::Part { line, why }
         }
     }
 
@@ -210,11 +213,13 @@ impl Contents {
 
     /// Decodes a block and adds it. One that looks like a certificate or a revocation list is never
     /// skipped.
-    fn take(&mut self, block: &Block<'_>) -> Result<(), Flaw> {
+    fn add_block(&mut self, block: &Block<'_>) -> Result<(), Flaw> {
         let refused = |why: &str| Err(Flaw { at: block.at, why: why.to_owned() });
         match block.label.as_str() {
-            "CERTIFICATE" | "X509 CERTIFICATE" => self.add("CERTIFICATE", whole(block, SectionKind::Certificate)?),
-            "X509 CRL" => self.add("X509 CRL", whole(block, SectionKind::Crl)?),
+            "CERTIFICATE" | "X509 CERTIFICATE" => {
+                self.add("CERTIFICATE", decoded_element(block, SectionKind::Certificate)?)
+            }
+            "X509 CRL" => self.add("X509 CRL", decoded_element(block, SectionKind::Crl)?),
             // OpenSSL's older form of a key with a passphrase has the usual label, and the header
             // "Proc-Type: 4,ENCRYPTED" in its body (RFC 1421, section 4.6.1.1).
             "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" if find(block.body, b"ENCRYPTED").is_some() => {
@@ -250,19 +255,21 @@ impl Contents {
 /// Returns the next block from `at` on, and moves `at` behind it.
 fn next_block<'a>(text: &'a [u8], at: &mut usize) -> Result<Option<Block<'a>>, Flaw> {
     let Some(begin) = find(&text[*at..], BEGIN).map(|found| *at + found) else {
-        return no_stray_line(text, *at, text.len()).map(|()| None);
+        check_between_blocks(text, *at, text.len())?;
+        return Ok(None);
     };
-    no_stray_line(text, *at, begin)?;
+    check_between_blocks(text, *at, begin)?;
     let unterminated = |why: &str| Flaw { at: begin, why: format!("what begins here {why}; copy the file anew") };
     let (label, body_at) =
-        label(text, begin + BEGIN.len()).ok_or_else(|| unterminated("has no ----- at the end of its line"))?;
+        read_label(text, begin + BEGIN.len()).ok_or_else(|| unterminated("has no ----- at the end of its line"))?;
+    // Base64 has no dashes, so the next five must be those of the END marker.
     let body_bytes = find(&text[body_at..], DASHES).ok_or_else(|| unterminated("has no -----END"))?;
     let end = body_at + body_bytes;
     let body = &text[body_at..end];
     if !text[end..].starts_with(END) {
         return Err(unterminated("has no -----END"));
     }
-    match self::label(text, end + END.len()) {
+    match read_label(text, end + END.len()) {
         Some((end_label, after)) if end_label == label => *at = after,
         _ => return Err(unterminated("has no -----END of its own")),
     }
@@ -271,7 +278,7 @@ fn next_block<'a>(text: &'a [u8], at: &mut usize) -> Result<Option<Block<'a>>, F
 
 /// Reads the label of a marker from `at` on. Returns it in upper case, with the offset after the
 /// closing dashes; `None` if these are not on the same line.
-fn label(text: &[u8], at: usize) -> Option<(String, usize)> {
+fn read_label(text: &[u8], at: usize) -> Option<(String, usize)> {
     let bytes = find(&text[at..], DASHES)?;
     let label = str::from_utf8(&text[at..at + bytes]).ok().filter(|label| !label.contains(['\r', '\n']))?;
     Some((label.trim().to_ascii_uppercase(), at + bytes + DASHES.len()))
@@ -279,7 +286,7 @@ fn label(text: &[u8], at: usize) -> Option<(String, usize)> {
 
 /// Refuses base64 between blocks: it belongs to a block whose markers are damaged. Any other text
 /// there is ignored.
-fn no_stray_line(text: &[u8], from: usize, to: usize) -> Result<(), Flaw> {
+fn check_between_blocks(text: &[u8], from: usize, to: usize) -> Result<(), Flaw> {
     let mut at = from;
     for line in text[from..to].split(|byte| matches!(byte, b'\r' | b'\n')) {
         let bare = line.trim_ascii();
@@ -295,9 +302,9 @@ fn no_stray_line(text: &[u8], from: usize, to: usize) -> Result<(), Flaw> {
 
 /// Decodes a block, and checks that its DER is exactly one element. Lost lines of base64 can still
 /// decode, but then the length is wrong.
-fn whole(block: &Block<'_>, kind: SectionKind) -> Result<Vec<u8>, Flaw> {
+fn decoded_element(block: &Block<'_>, kind: SectionKind) -> Result<Vec<u8>, Flaw> {
     let der = decoded(block, kind)?;
-    if Elements(&der).next().is_none_or(|whole| whole.whole.len() != der.len()) {
+    if Elements(&der).next().is_none_or(|element| element.whole.len() != der.len()) {
         return Err(Flaw {
             at: block.at,
             why: "what begins here is damaged: its length is wrong; copy the file anew".to_owned(),
@@ -348,11 +355,12 @@ fn find(text: &[u8], what: &[u8]) -> Option<usize> {
     text.windows(what.len()).position(|window| window == what)
 }
 
-/// The line in which a byte is. CR, LF and both together end one.
+/// The number of the line that has the byte at this offset, from 1. LF, CRLF and CR each end one.
 fn line_of(text: &[u8], at: usize) -> usize {
     let before = &text[..at];
-    let ends = before.iter().filter(|byte| **byte == b'\n').count();
-    1 + ends + before.windows(2).filter(|pair| pair[0] == b'\r' && pair[1] != b'\n').count()
+    let line_feeds = before.iter().filter(|byte| **byte == b'\n').count();
+    let lone_returns = before.windows(2).filter(|pair| pair[0] == b'\r' && pair[1] != b'\n').count();
+    1 + line_feeds + lone_returns
 }
 
 #[cfg(test)]

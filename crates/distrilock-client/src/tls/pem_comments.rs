@@ -19,46 +19,88 @@ const END: &[u8] = b"-----END ";
 /// The byte order marks of UTF-8 and UTF-16.
 const BYTE_ORDER_MARKS: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
 
+/// What precedes `-----BEGIN` on its line: a row of the table above.
+enum Lead {
+    Nothing,
+    /// The END marker of the previous block, whose file had no final newline.
+    PreviousEnd,
+    /// The `>` of a mail.
+    MailQuote,
+    /// See [`is_pasted`].
+    Pasted,
+    Other,
+}
+
+impl Lead {
+    /// Classifies the text before the offset `begin`. `in_disabled_block` says whether the line
+    /// starts inside a block that is switched off.
+    fn of(line: &[u8], begin: usize, next_line: Option<&[u8]>, in_disabled_block: bool) -> Self {
+        let lead = &line[..begin];
+        if lead.is_empty() {
+            Self::Nothing
+        } else if line.starts_with(END) || (!in_disabled_block && has_end(lead)) {
+            // In a disabled block, text before END may be a `#`, which also disables the next one.
+            Self::PreviousEnd
+        } else if lead.starts_with(b">") && next_line.is_some_and(|next| next.starts_with(b">")) {
+            Self::MailQuote
+        } else if is_pasted(lead) {
+            Self::Pasted
+        } else {
+            Self::Other
+        }
+    }
+}
+
 /// The text with empty lines in place of the blocks that are switched off, and with LF at the end
-/// of each line.
+/// of each line. The empty lines keep the line numbers of error messages right.
 pub(crate) fn without_disabled_blocks(text: &[u8]) -> Vec<u8> {
     let text = plain(text);
     let mut lines: Vec<&[u8]> = text.split(|byte| *byte == b'\n').collect();
-    // The kinds of block that begin at the very start of a line somewhere in the file.
-    let unindented: HashSet<Vec<u8>> = lines.iter().filter_map(|line| line.strip_prefix(BEGIN)).map(kind).collect();
-    // Whether the current line is inside a block that is switched off.
-    let mut is_off = false;
+    let unindented_kinds: HashSet<Vec<u8>> =
+        lines.iter().filter_map(|line| line.strip_prefix(BEGIN)).map(kind_of).collect();
+    let mut in_disabled_block = false;
     for number in 0..lines.len() {
         let line = lines[number];
         let Some(begin) = offsets_of(line, BEGIN).next() else {
-            if is_off {
+            if in_disabled_block {
                 lines[number] = b"";
-                is_off = offsets_of(line, END).next().is_none();
+                in_disabled_block = !has_end(line);
             }
             continue;
         };
-        // What stands before the marker decides whether the block counts.
-        let lead = &line[..begin];
-        let kind = kind(&line[begin + BEGIN.len()..]);
-        // The previous block ends on this line, because its file had no final newline.
-        let is_joined = line.starts_with(END) || !is_off && offsets_of(lead, END).next().is_some();
-        // If all blocks of a kind are indented, the text was pasted that way. If another is not,
-        // this one was indented on purpose. A lost revocation list would let revoked clients in, so
-        // indentation never switches one off.
-        let is_pasted = is_pasted(lead) && (kind == b"CRL" || !unindented.contains(&kind));
-        // Keep a block that is quoted from a mail. The `>` in its body then causes an error, which
-        // is better than skipping it silently.
-        let is_quoted = lead.starts_with(b">") && lines.get(number + 1).is_some_and(|next| next.starts_with(b">"));
-        if lead.is_empty() || is_joined || is_pasted || is_quoted {
-            is_off = false;
+        let is_kept = match Lead::of(line, begin, lines.get(number + 1).copied(), in_disabled_block) {
+            // The `>` in the body of a quoted block then causes an error, which is better than
+            // skipping it silently.
+            Lead::Nothing | Lead::PreviousEnd | Lead::MailQuote => true,
+            // If all blocks of a kind are indented, the text was pasted that way. If another is
+            // not, this one was indented on purpose. A lost revocation list would let revoked
+            // clients in, so indentation never switches one off.
+            Lead::Pasted => {
+                let kind = kind_of(&line[begin + BEGIN.len()..]);
+                kind == b"CRL" || !unindented_kinds.contains(&kind)
+            }
+            Lead::Other => false,
+        };
+        if is_kept {
+            in_disabled_block = false;
         } else {
             lines[number] = b"";
-            // The block goes on unless an END follows the last BEGIN of this line. `None`, for no
-            // END, is less than any offset.
-            is_off = offsets_of(line, END).last() < offsets_of(line, BEGIN).last();
+            in_disabled_block = !ends_its_last_block(line);
         }
     }
     lines.join(&b'\n')
+}
+
+fn has_end(text: &[u8]) -> bool {
+    offsets_of(text, END).next().is_some()
+}
+
+/// Whether an END follows the last BEGIN of a line, as when a whole block is written on one line.
+fn ends_its_last_block(line: &[u8]) -> bool {
+    match (offsets_of(line, BEGIN).last(), offsets_of(line, END).last()) {
+        (Some(begin), Some(end)) => begin < end,
+        _ => false,
+    }
 }
 
 /// The text without byte order marks, and with LF for CR and CRLF.
@@ -75,19 +117,24 @@ fn plain(mut text: &[u8]) -> Vec<u8> {
     plain
 }
 
-/// Whether this stands before BEGIN in a text that was copied out of YAML, a program or a variable:
-/// indentation, `NAME="`, or a line end that is written out.
+/// Whether the text before BEGIN looks as if the block was copied out of YAML, a variable or a
+/// program.
 fn is_pasted(lead: &[u8]) -> bool {
     let is_name = |name: &[u8]| name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
-    let bare = lead.trim_ascii_start();
-    let bare = bare.strip_suffix(b"\"").or_else(|| bare.strip_suffix(b"'")).unwrap_or(bare);
-    bare.is_empty()
-        || bare.strip_suffix(b"=").is_some_and(|name| !name.is_empty() && is_name(name))
-        || matches!(lead, [.., b'\\', b'n' | b'r']) && !lead.contains(&b'#')
+    let unindented = lead.trim_ascii_start();
+    let unquoted = unindented.strip_suffix(b"\"").or_else(|| unindented.strip_suffix(b"'")).unwrap_or(unindented);
+    // Spaces, perhaps with an opening quote.
+    let is_indentation = unquoted.is_empty();
+    // `NAME=` or `NAME="`.
+    let is_assignment = unquoted.strip_suffix(b"=").is_some_and(|name| !name.is_empty() && is_name(name));
+    // The two characters `\n` or `\r` in a string, unless the line is a comment.
+    let is_escaped_line_end = matches!(lead, [.., b'\\', b'n' | b'r']) && !lead.contains(&b'#');
+    is_indentation || is_assignment || is_escaped_line_end
 }
 
-/// The last word of a label, in upper case: `RSA PRIVATE KEY-----` gives `KEY`.
-fn kind(label: &[u8]) -> Vec<u8> {
+/// The kind of a block: the last word of its label, in upper case. `RSA PRIVATE KEY-----` gives
+/// `KEY`.
+fn kind_of(label: &[u8]) -> Vec<u8> {
     let label = label.split(|byte| *byte == b'-').next().unwrap_or_default().trim_ascii();
     label.rsplit(|byte| *byte == b' ').next().unwrap_or_default().to_ascii_uppercase()
 }
