@@ -17,7 +17,7 @@
 //! # Adding an op
 //!
 //! In the protocol, add it to the table in [`op`] (or to a file of its own there, if it is large):
-//! the variant of [`Op`], its row, the two arms that read and write it, and the body of its reply.
+//! the variant of [`Op`], its row, an arm in `op/read.rs` and in `op/write.rs`, and its reply.
 //! In the daemon, answer it in `src/daemon/session/v1.rs`: the compiler points to the `match`.
 //! Describe it in docs/reference/protocol.md, chapter 3, with a test vector.
 

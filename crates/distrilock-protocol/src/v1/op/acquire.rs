@@ -158,16 +158,16 @@ impl<'a> Grant<'a> {
 }
 
 impl<'a> RequestObject<'a> {
-    /// How an acquire of one lock wants it held.
+    /// How an acquire of one lock wants it held. It checks `where`, but leaves it to the caller.
     pub(super) fn want(&mut self) -> Result<Want, ParseError> {
         let fence = self.fence.take().unwrap_or_default();
-        let text = self.mode.take();
+        let mode_word = self.mode.take();
         let slots = self.slots.take();
         let take = self.take.take();
         let priority = self.priority.take().unwrap_or_default();
-        let mode = mode(text.as_ref())?;
+        let mode = parse_mode(mode_word.as_ref())?;
         check_labels(self.labels.as_ref(), mode, take)?;
-        Ok(Want { priority, ..want(mode, slots, take, fence)? })
+        Ok(Want { extent: parse_extent(mode, slots, take)?, fence, priority, ..Want::PLAIN })
     }
 
     /// The entries of `locks` that have a `where`. Bad names are skipped here: `wants` refuses
@@ -183,25 +183,26 @@ impl<'a> RequestObject<'a> {
     /// The locks of an acquire of several, in the order asked.
     pub(super) fn wants(&mut self) -> Result<Vec<(LockName, Want)>, ParseError> {
         let fence = self.fence.take().unwrap_or_default();
-        let for_all = mode(self.mode.take().as_ref())?;
+        let default_mode = parse_mode(self.mode.take().as_ref())?;
         let entries = self.locks.take().ok_or_else(|| missing("locks"))?;
         let priority = self.priority.take().unwrap_or_default();
+        // `fence` and `priority` apply to every lock of the request.
+        let common = Want { fence, priority, ..Want::PLAIN };
         let mut wants = Vec::new();
         for entry in entries {
             match entry {
                 Entry::Name(Text(lock)) => {
-                    wants.push((name(&lock)?, Want { priority, ..want(for_all, None, None, fence)? }));
+                    wants.push((name(&lock)?, Want { extent: parse_extent(default_mode, None, None)?, ..common }));
                 }
-                Entry::Object(LockObject { lock: Text(lock), mode: text, slots, take, labels, wait, .. }) => {
-                    let mut mode = mode(text.as_ref())?;
-                    // The request's `mode` is the default of an entry, unless that has slots, which
-                    // exclude a mode.
+                Entry::Object(LockObject { lock: Text(lock), mode: mode_word, slots, take, labels, wait, .. }) => {
+                    let mut mode = parse_mode(mode_word.as_ref())?;
+                    // An entry with `slots` must have no mode, so it does not get the default.
                     if mode.is_none() && slots.is_none() {
-                        mode = for_all;
+                        mode = default_mode;
                     }
                     check_labels(labels.as_ref(), mode, take)?;
                     let no_wait = wait == Some(false);
-                    wants.push((name(&lock)?, Want { priority, no_wait, ..want(mode, slots, take, fence)? }));
+                    wants.push((name(&lock)?, Want { extent: parse_extent(mode, slots, take)?, no_wait, ..common }));
                 }
             }
         }
@@ -221,11 +222,13 @@ impl<'a> RequestObject<'a> {
         Ok(names)
     }
 
+    /// Writes an acquire of one lock.
     pub(super) fn acquire(lock: &'a LockName, want: Want, wait: Wait) -> Self {
         let LockObject { lock, mode, slots, take, .. } = LockObject::new(lock, want);
         Self { lock: Some(lock), mode, slots, take, ..Self::new_acquire(want.fence, wait) }
     }
 
+    /// Writes an acquire of several locks. The arguments are the fields of `Op::AcquireAll`.
     pub(super) fn acquire_all(
         wants: &'a [(LockName, Want)],
         resources: &[LockName],
@@ -238,6 +241,7 @@ impl<'a> RequestObject<'a> {
             ..LockObject::new(lock, *want)
         };
         let locks = wants.iter().map(|wanted| object(wanted).entry()).collect();
+        // The request has one `fence` for all of its locks.
         let fence = wants.iter().any(|(_, want)| want.fence);
         Self { locks: Some(locks), ..Self::new_acquire(fence, wait) }
     }
@@ -296,7 +300,7 @@ fn check_names<'a>(locks: impl ExactSizeIterator<Item = &'a LockName>) -> Result
     }
 }
 
-fn mode(text: Option<&Text<'_>>) -> Result<Option<Mode>, ParseError> {
+fn parse_mode(text: Option<&Text<'_>>) -> Result<Option<Mode>, ParseError> {
     match text.map(|Text(mode)| &**mode) {
         None => Ok(None),
         Some("exclusive") => Ok(Some(Mode::Exclusive)),
@@ -315,8 +319,8 @@ fn mode(text: Option<&Text<'_>>) -> Result<Option<Mode>, ParseError> {
 fn check_labels(labels: Option<&Labels>, mode: Option<Mode>, take: Option<u64>) -> Result<(), ParseError> {
     let Some(labels) = labels else { return Ok(()) };
     let texts = || labels.iter().flat_map(|(key, value)| [key, value]);
-    // `Selector::parse` needs a `take` of at least 1. A wrong one is replaced here, since `want`
-    // refuses it with a better message.
+    // `Selector::parse` needs a `take` of at least 1. A wrong one is replaced here, since
+    // `parse_extent` refuses it with a better message.
     let take = take.and_then(|take| u32::try_from(take).ok()).unwrap_or(1).max(1);
     let message = if mode != Some(Mode::POOL) {
         "\"where\" picks members of a pool; add \"mode\":\"pool\"".into()
@@ -332,31 +336,33 @@ fn check_labels(labels: Option<&Labels>, mode: Option<Mode>, take: Option<u64>) 
     Err(ParseError::bad_request(message))
 }
 
-/// Checks that `mode`, `slots` and `take` fit together, and returns what they ask for.
-fn want(mode: Option<Mode>, slots: Option<u64>, take: Option<u64>, fence: bool) -> Result<Want, ParseError> {
+/// Checks that `mode`, `slots` and `take` are a row of the table at the top of this file, and
+/// returns what they ask for.
+fn parse_extent(mode: Option<Mode>, slots: Option<u64>, take: Option<u64>) -> Result<Extent, ParseError> {
+    let refused = |message: &str| Err(ParseError::bad_request(message.to_owned()));
+    match (mode, slots, take) {
+        (Some(Mode::POOL), None, _) => pool_extent(take.unwrap_or(1)),
+        (_, None, None) => Ok(Extent::from(mode.unwrap_or(Mode::Exclusive))),
+        (_, None, Some(_)) => refused("\"take\" is how many of the \"slots\", which are missing"),
+        (Some(_), Some(_), _) => refused("a lock with \"slots\" has no \"mode\""),
+        (None, Some(slots), _) => slots_extent(slots, take.unwrap_or(1)),
+    }
+}
+
+fn pool_extent(take: u64) -> Result<Extent, ParseError> {
+    match u32::try_from(take) {
+        Ok(take @ 1..=POOL_TAKE_MAX) => Ok(Extent::new(Mode::POOL, take)),
+        _ => Err(ParseError::bad_request(format!("\"take\" is {take}; it can be 1 to {POOL_TAKE_MAX}"))),
+    }
+}
+
+fn slots_extent(slots: u64, take: u64) -> Result<Extent, ParseError> {
     let refused = |message: String| Err(ParseError::bad_request(message));
-    if mode == Some(Mode::POOL) && slots.is_none() {
-        let take = take.unwrap_or(1);
-        return match u32::try_from(take) {
-            Ok(take @ 1..=POOL_TAKE_MAX) => Ok(Want { extent: Extent::new(Mode::POOL, take), fence, ..Want::PLAIN }),
-            _ => refused(format!("\"take\" is {take}; it can be 1 to {POOL_TAKE_MAX}")),
-        };
-    }
-    let Some(slots) = slots else {
-        return match take {
-            Some(_) => refused("\"take\" is how many of the \"slots\", which are missing".into()),
-            None => Ok(Want { fence, ..Want::from(mode.unwrap_or(Mode::Exclusive)) }),
-        };
-    };
-    if mode.is_some() {
-        return refused("a lock with \"slots\" has no \"mode\"".into());
-    }
-    let Some(of) = u16::try_from(slots).ok().filter(|of| (1..=SLOTS_MAX).contains(of)) else {
+    let Ok(of @ 1..=SLOTS_MAX) = u16::try_from(slots) else {
         return refused(format!("\"slots\" is {slots}; it can be 1 to {SLOTS_MAX}"));
     };
-    let take = take.unwrap_or(1);
     match u16::try_from(take) {
-        Ok(take) if (1..=of).contains(&take) => Ok(Want { extent: Extent::Slots { of, take }, fence, ..Want::PLAIN }),
+        Ok(take) if (1..=of).contains(&take) => Ok(Extent::Slots { of, take }),
         _ => refused(format!("\"take\" is {take}; it can be 1 to {of}, the number of \"slots\"")),
     }
 }

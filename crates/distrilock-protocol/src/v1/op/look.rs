@@ -26,8 +26,8 @@ pub struct Peeked {
     /// [`SessionInfo::node`].
     #[serde(default)]
     pub holders: Vec<SessionInfo>,
-    /// How many hold it through this daemon, if more do than are listed. Of a pool, the holders
-    /// that other daemons show count as well, if these were asked about.
+    /// How many hold it through this daemon, if more do than are listed. For a pool, and a `peek`
+    /// with `all`, it includes the holders that other daemons show.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub holders_total: Option<usize>,
     /// How many wait for it at this daemon.
@@ -296,17 +296,26 @@ impl WithDelay<Listed> {
     /// An estimate of its length as JSON, with its pool, details, settings and schedule.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        // The 3 and the 40 are rough allowances for the JSON around a text. Settings and schedules
-        // are measured by serializing them.
-        let members = self.pool.iter().flat_map(|pool| &pool.members_in_use).map(|name| name.len() + 3);
-        let settings = self.settings.iter().flat_map(serde_json::to_vec).map(|text| text.len());
-        let texts = self.obstacle.iter().map(|it| &it.why).chain(self.pause.iter().map(|it| &it.reason));
-        let explanation: usize = settings.chain(texts.map(|text| text.len() + 40)).sum();
-        let schedule: usize = self.schedule.iter().flat_map(serde_json::to_vec).map(|text| text.len()).sum();
-        self.inner.bytes()
-            + explanation
-            + schedule
-            + members.chain(self.details.iter().map(Detail::bytes)).sum::<usize>()
+        // Rough lengths of the JSON around a member's name, and around a reason.
+        const AROUND_NAME: usize = 3;
+        const AROUND_REASON: usize = 40;
+        let mut bytes = self.inner.bytes();
+        if let Some(pool) = &self.pool {
+            bytes += pool.members_in_use.iter().map(|name| name.len() + AROUND_NAME).sum::<usize>();
+        }
+        if let Some(obstacle) = &self.obstacle {
+            bytes += obstacle.why.len() + AROUND_REASON;
+        }
+        if let Some(pause) = &self.pause {
+            bytes += pause.reason.len() + AROUND_REASON;
+        }
+        if let Some(settings) = &self.settings {
+            bytes += serde_json::to_vec(settings).map_or(0, |json| json.len());
+        }
+        if let Some(schedule) = &self.schedule {
+            bytes += serde_json::to_vec(schedule).map_or(0, |json| json.len());
+        }
+        bytes + self.details.iter().map(Detail::bytes).sum::<usize>()
     }
 }
 

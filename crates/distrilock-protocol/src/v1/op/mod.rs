@@ -1,13 +1,18 @@
-//! The table of ops (docs/reference/protocol.md, chapter 3): what each asks, how it is read and
-//! written, and the body of its reply.
+//! The ops of version 1, which are the things that a request can ask (docs/reference/protocol.md,
+//! chapter 3). A request has two forms, and this file defines both:
 //!
-//! An op has a variant of [`Op`], a row in `ops!` with its word and its [`OpKind`], an arm in
-//! `RequestObject::op` that reads it, and one in [`RequestObject::from`] that writes it. Members
-//! that no other op has go into [`RequestObject`]. If the reply contains more than `ok`, the type
-//! of its body is here or in the file of the op.
+//! ```text
+//! on the wire    {"id":7,"op":"peek","lock":"backup"}
+//! RequestObject  op: "peek", id: Some(7), lock: Some("backup"), and None in all other fields
+//! Request        id: Some(7), op: Op::Peek { lock: backup, all: false }
+//! ```
 //!
-//! To read an op, the daemon takes that op's members out of the [`RequestObject`]. Any member that
-//! is then left over does not belong to the op, and the request is refused.
+//! A [`RequestObject`] mirrors the JSON, and is not checked. A [`Request`] is valid, and its [`Op`]
+//! has only what that op needs. The daemon converts the first to the second in `read.rs`, and a
+//! client converts the other way in `write.rs`. The larger ops have files of their own, with the
+//! bodies of their replies. The small functions at the end of this file serve all of these.
+//!
+//! Each op has a variant of [`Op`], a row in `ops!`, an arm in `read.rs` and one in `write.rs`.
 
 pub mod account;
 pub mod acquire;
@@ -24,10 +29,12 @@ pub mod look;
 pub mod once;
 pub mod pool_member;
 pub mod queue;
+mod read;
 pub mod reserved;
 pub mod settings;
 pub mod stamp;
 pub mod timing;
+mod write;
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -47,13 +54,13 @@ use self::queue::Replacing;
 use self::settings::{Configure, SettingsQuery};
 use self::timing::Timing;
 use super::id::whole;
-use super::{ErrorWord, Id, Rejected, Text, VERSION};
-use crate::limits::{LIST_PATTERN_BYTES_MAX, LIST_PATTERNS_MAX};
+use super::{ErrorWord, Id, Text, VERSION};
 use crate::name::LockName;
 use crate::pool::Labels;
-use crate::want::{Run, RunState, Want};
+use crate::want::{Run, Want};
 
-/// Why the members of an object do not make a request. With the request's id, it is a [`Rejected`].
+/// Why the members of an object do not make a request. With the request's id, it becomes a
+/// [`Rejected`](super::Rejected).
 struct ParseError {
     word: ErrorWord,
     message: String,
@@ -88,7 +95,7 @@ pub enum Op {
         /// What proves who it is, if it has a token.
         token: Option<Token>,
     },
-    /// Say all names of the session's host, by which lists of hosts judge it.
+    /// Give all names of the session's host. A lock's settings may allow only certain hosts.
     HostNames(Vec<String>),
     /// Acquire a lock.
     Acquire {
@@ -100,7 +107,7 @@ pub enum Op {
         wait: Wait,
         /// Which older requests it replaces, if any.
         replacing: Option<Replacing>,
-        /// How new its work is, if it says so.
+        /// Its sequence number, if any: a higher one means newer work, and outdates lower ones.
         sequence: Option<u64>,
         /// The labels that members of a pool have to have.
         labels: Labels,
@@ -113,11 +120,11 @@ pub enum Op {
         wait: Wait,
         /// Which older requests it replaces, if any.
         replacing: Option<Replacing>,
-        /// How new its work is, if it says so.
+        /// Its sequence number, if any: a higher one means newer work, and outdates lower ones.
         sequence: Option<u64>,
-        /// The locks that are marked `resource`: `replacing` and `sequence` do not apply to them.
+        /// The locks to which `replacing` and `sequence` do not apply (`"resource":true`).
         resources: Vec<LockName>,
-        /// The `where` of each pool that has one.
+        /// For each pool whose entry has a `where`: the labels that its members have to have.
         labels: Vec<(LockName, Labels)>,
     },
     /// An acquire that a client sends without waiting for the replies to `hello` and `timing`. It
@@ -134,7 +141,7 @@ pub enum Op {
     Stamp {
         /// Which lock.
         lock: LockName,
-        /// What it is to say; `None`: only ask.
+        /// The run to record; `None` only reads the stamp.
         run: Option<Run>,
     },
     /// Like [`Stamp`](Self::Stamp), for a job that is identified by all of its names, since several
@@ -144,7 +151,7 @@ pub enum Op {
         lock: LockName,
         /// All names of the job.
         names: Vec<LockName>,
-        /// What it is to say; `None`: only ask.
+        /// The run to record; `None` only reads the stamp.
         run: Option<Run>,
     },
     /// Ask what is known of a job under one of its names, without holding the lock.
@@ -176,7 +183,7 @@ pub enum Op {
     Peek {
         /// Which lock.
         lock: LockName,
-        /// Whether to include what other daemons show.
+        /// Whether to include the sessions of the other daemons that share the lock directory.
         all: bool,
     },
     /// End the wait of another request.
@@ -185,12 +192,12 @@ pub enum Op {
     List {
         /// From the first name after this one.
         after: Option<LockName>,
-        /// Whether to list those that other daemons show as well.
+        /// Whether to list the locks of other daemons as well.
         all: bool,
         /// Whether to include how jobs last ran under the names.
         runs: RunsListed,
     },
-    /// List one name as [`List`](Self::List) does with the other daemons and the runs.
+    /// Like [`List`](Self::List) with `all` and `runs`, for a single name.
     ListOne(LockName),
     /// List the locks of all daemons, and the runs of only some names.
     ListRunsOf {
@@ -215,15 +222,19 @@ pub enum Op {
     },
     /// Say how long the client's work may go on once it no longer hears the daemon.
     Timing(Box<Timing>),
-    /// Say that `revoke` has arrived, and that the work is stopping.
+    /// Confirm the event `revoke`, by which the daemon takes the session's locks away: the work
+    /// under them is now stopping.
     Stopping,
-    /// End the session that has this stop key: its connection broke, and all its work has stopped.
+    /// End an earlier session whose connection broke, and whose work has stopped since. The token
+    /// is that session's [stop key](timing::KeyedTimingReply::stop_key).
     Stopped(Token),
-    /// Give up, for good, every right but to keep and release what the session holds.
+    /// Give up, for good, every right but to keep and release what the session holds. A client
+    /// sends it before it lets another program inherit its connection.
     Restrict,
-    /// Say which sessions enclose this one, or ask for a key to enclose others.
+    /// Tell the daemon which sessions run inside each other's commands; see [`job`].
     Job(Box<Job>),
-    /// Say that the session takes a lock only as a second name of another one.
+    /// Say that the session takes a lock only as a second name of another one, as for a path
+    /// through a symbolic link. It only affects how the lock is shown.
     Alias {
         /// The second name.
         lock: LockName,
@@ -247,14 +258,14 @@ pub enum Op {
 /// Whether an op counts against the limit `requests_per_second` of the access rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpKind {
-    /// It takes locks or queries them: an identity may do so only so often.
+    /// It counts, as do acquires and queries.
     Limited,
-    /// It ends something, or costs next to nothing.
+    /// It is exempt, because it gives something back or costs next to nothing.
     Unlimited,
 }
 
-// Each row has an op's word, its `OpKind`, and the variants of `Op` that are written with that
-// word.
+// Generates `Op::WORDS`, `Op::word` and `Op::kind` from the table below. A row has the value of the
+// member `op` (the op's *word*), its `OpKind`, and the variants of `Op` that share that word.
 macro_rules! ops {
     ($($word:literal $kind:ident $($variant:ident)|+,)*) => {
         impl Op {
@@ -341,6 +352,34 @@ pub struct Pong {
 /// A request as it is written: every member that any op has. A client fills in those of one op. A
 /// daemon reads them in one pass, strictly, before it knows whether they fit together; text stays
 /// borrowed.
+///
+/// | op | its members, besides `op` and `id` |
+/// |---|---|
+/// | `hello` | `version`, `name`, `note`, `host`, `pid`, `command`, `user`, `token` |
+/// | `host_names` | `names` |
+/// | `acquire` | `lock`, `slots`, `take` and `where`, or else `locks`; `mode`, `fence`, `wait_ms`, `priority`, `replace`, `stop_ms`, `sequence`, `if_agreed` |
+/// | `release` | `lock` or `locks` |
+/// | `verify`, `check_host` | `lock` |
+/// | `stamp` | `lock`, `locks`, `all`, `age_ms`, `period_ms`, `status`, `took_ms`, `counts` |
+/// | `once` | `lock`, `run`, `step`, `age_ms`, `waited_ms`, `status`, `took_ms`, `previous_ms` |
+/// | `report` | `lock`, `status` |
+/// | `background` | `processes` |
+/// | `sequence` | `lock`, `reset` |
+/// | `peek` | `lock`, `all` |
+/// | `cancel` | `request` |
+/// | `list` | `after`, `all`, `runs`, `jobs`, `runs_of`, `lock` |
+/// | `history` | `lock`, `since_ms`, `age_ms`, `until_ms`, `after`, `summary`, `by_member`, `settings` |
+/// | `watch` | `all` |
+/// | `kick` | `session`, or `lock` and `member`; `reason`, `after_ms` |
+/// | `drain` | `end` |
+/// | `timing` | `silence_ms`, `stop_ms`, `address` |
+/// | `stopped` | `stop_key` |
+/// | `job` | `within`, `encloses` |
+/// | `alias` | `lock`, `name` |
+/// | `settings` | `lock`, `after`, `paused`, `part` |
+/// | `configure` | `changes`, `part`, `more` |
+///
+/// Whole numbers may also be written as `5000.0`.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[expect(missing_docs, reason = "the protocol's chapter 3 says what each member means")]
@@ -365,7 +404,7 @@ pub struct RequestObject<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<bool>,
     /// `null` differs from an absent member: it means a wait without a limit.
-    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "wait_or_null", skip_serializing_if = "Option::is_none")]
     pub wait_ms: Option<Wait>,
     #[serde(default, deserialize_with = "queue::priority", skip_serializing_if = "Option::is_none")]
     pub priority: Option<i8>,
@@ -471,7 +510,7 @@ pub struct RequestObject<'a> {
 }
 
 /// Reads `wait_ms`. Unlike a plain `Option`, this tells `null` from an absent member.
-fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Wait>, D::Error> {
+fn wait_or_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Wait>, D::Error> {
     Wait::deserialize(deserializer).map(Some)
 }
 
@@ -487,273 +526,9 @@ impl<'a> RequestObject<'a> {
         Self { op: Text::from(op), ..Self::default() }
     }
 
+    /// A request that has only its op and the member `lock`.
     fn of_lock(op: &'static str, lock: &'a LockName) -> Self {
         Self { lock: Some(lock.as_str().into()), ..Self::new(op) }
-    }
-
-    /// The request as a line, with this id.
-    #[must_use]
-    pub fn line(&self, id: u64) -> Vec<u8> {
-        let mut line = Vec::new();
-        self.append_line(id, &mut line);
-        line
-    }
-
-    /// Appends that line to a buffer.
-    pub fn append_line(&self, id: u64, out: &mut Vec<u8>) {
-        #[derive(Serialize)]
-        struct Numbered<'a> {
-            id: u64,
-            #[serde(flatten)]
-            object: &'a RequestObject<'a>,
-        }
-        serde_json::to_writer(&mut *out, &Numbered { id, object: self }).expect("text and numbers are valid JSON");
-        out.push(b'\n');
-    }
-
-    /// Checks that the members make a request.
-    pub(super) fn request(mut self) -> Result<Request, Rejected> {
-        let id = self.id.take();
-        match self.op() {
-            Ok(op) => Ok(Request { id, op }),
-            Err(ParseError { word, message }) => Err(Rejected { id, error: word, message }),
-        }
-    }
-
-    /// Takes the members of the op, and checks that no other is left.
-    fn op(&mut self) -> Result<Op, ParseError> {
-        let op = std::mem::take(&mut self.op).0;
-        let request = match &*op {
-            "hello" => Op::Hello { token: self.token()?, introduction: Box::new(self.introduction()?) },
-            "host_names" => Op::HostNames(self.host_names()?),
-            "acquire" => self.acquire_op()?,
-            "release" if self.locks.is_some() => Op::ReleaseAll(self.names()?),
-            "release" => Op::Release(self.lock()?),
-            "verify" => Op::Verify(self.lock()?),
-            "stamp" if self.locks.is_some() => self.stamp_of_job()?,
-            "stamp" => Op::Stamp { lock: self.lock()?, run: self.run()? },
-            "once" => self.once()?,
-            "report" => {
-                let status = self.status.take().flatten().ok_or_else(|| missing("status"))?;
-                Op::Report { lock: self.lock()?, status: within("status", status, u8::MAX)? }
-            }
-            "background" => Op::Background(self.background()?),
-            "sequence" => Op::Sequence { lock: self.lock()?, reset: self.reset.take().unwrap_or_default() },
-            "peek" => Op::Peek { lock: self.lock()?, all: self.all() },
-            "cancel" => Op::Cancel(self.request.take().ok_or_else(|| missing("request"))?),
-            // `lock` needs `all` and `runs`, and `runs_of` needs `all`. Without them, the plain
-            // `list` leaves the member over, and the request is refused.
-            "list" if self.lock.is_some() && self.all == Some(true) && self.runs == Some(true) => {
-                self.all = None;
-                self.runs = None;
-                Op::ListOne(self.lock()?)
-            }
-            "list" if self.runs_of.is_some() && self.all == Some(true) => self.list_runs_of()?,
-            "list" => self.list()?,
-            "history" => Op::History(Box::new(self.history()?)),
-            "watch" => Op::Watch { all: self.all() },
-            "kick" => Op::Kick(Box::new(self.kick()?)),
-            "drain" => Op::Drain { end: self.end.take().unwrap_or_default() },
-            "timing" => Op::Timing(Box::new(self.timing()?)),
-            "stopping" => Op::Stopping,
-            "stopped" => Op::Stopped(self.stop_key.take().ok_or_else(|| missing("stop_key"))?),
-            "restrict" => Op::Restrict,
-            "job" => Op::Job(Box::new(self.job()?)),
-            "alias" => {
-                let lock = self.lock()?;
-                let Text(of) = self.name.take().ok_or_else(|| missing("name"))?;
-                Op::Alias { lock, of: name(&of)? }
-            }
-            "settings" => Op::Settings(Box::new(self.settings_query()?)),
-            "configure" => Op::Configure(Box::new(self.configure()?)),
-            "check_host" => Op::CheckHost(self.lock()?),
-            "health" => Op::Health,
-            "ping" => Op::Ping,
-            "bye" => Op::Bye,
-            op => return Err(ParseError { word: ErrorWord::UnknownOp, message: unknown(op) }),
-        };
-        match self.left_over() {
-            Some(member) => Err(ParseError::bad_request(format!("{op} has no member \"{member}\""))),
-            None => Ok(request),
-        }
-    }
-
-    /// An `acquire` of one lock, or of several.
-    fn acquire_op(&mut self) -> Result<Op, ParseError> {
-        let wait = self.wait_ms.take().unwrap_or_default();
-        let replacing = self.replacing(wait)?;
-        let sequence = self.sequence()?;
-        let acquire = if self.locks.is_some() {
-            // These two read the entries that `wants` takes away.
-            let resources = self.resources();
-            let labels = self.labels_of_entries();
-            Op::AcquireAll { resources, wants: self.wants()?, wait, replacing, sequence, labels }
-        } else {
-            let lock = self.lock()?;
-            let want = self.want()?;
-            let labels = self.labels.take().unwrap_or_default();
-            Op::Acquire { lock, want, wait, replacing, sequence, labels }
-        };
-        let if_agreed = self.if_agreed.take();
-        if if_agreed == Some(true) { Ok(Op::IfAgreed(Box::new(acquire))) } else { Ok(acquire) }
-    }
-
-    fn list(&mut self) -> Result<Op, ParseError> {
-        let after = self.after.take().map(|Text(after)| name(&after)).transpose()?;
-        let all = self.all();
-        if !all {
-            // `runs` and `jobs` need `all`. They are left over, so the request is refused if it has
-            // one.
-            return Ok(Op::List { after, all, runs: RunsListed::No });
-        }
-        let runs = match (self.runs.take(), self.jobs.take()) {
-            (_, Some(true)) => RunsListed::Only,
-            (Some(true), _) => RunsListed::Also,
-            _ => RunsListed::No,
-        };
-        Ok(Op::List { after, all, runs })
-    }
-
-    fn lock(&mut self) -> Result<LockName, ParseError> {
-        let Text(lock) = self.lock.take().ok_or_else(|| missing("lock"))?;
-        name(&lock)
-    }
-
-    fn all(&mut self) -> bool {
-        self.all.take().unwrap_or_default()
-    }
-
-    /// A `list` with `runs_of`. The caller has checked that `all` is true, so it is only removed.
-    fn list_runs_of(&mut self) -> Result<Op, ParseError> {
-        self.all = None;
-        let after = self.after.take().map(|Text(after)| name(&after)).transpose()?;
-        let patterns: Vec<String> = self.runs_of.take().into_iter().flatten().map(|Text(it)| it.into_owned()).collect();
-        if patterns.len() > LIST_PATTERNS_MAX || patterns.iter().any(|it| it.len() > LIST_PATTERN_BYTES_MAX) {
-            let why =
-                format!("\"runs_of\" takes at most {LIST_PATTERNS_MAX} patterns of {LIST_PATTERN_BYTES_MAX} bytes");
-            return Err(ParseError::bad_request(why));
-        }
-        Ok(Op::ListRunsOf { after, patterns })
-    }
-
-    /// The run that a `stamp` records. Without `age_ms` there is none. Members that make no sense
-    /// then are not taken, so the request is refused for them: likewise `counts` without `status`,
-    /// and `took_ms` for a run that has not ended.
-    fn run(&mut self) -> Result<Option<Run>, ParseError> {
-        let Some(age_ms) = self.age_ms.take() else { return Ok(None) };
-        let age_ms = within("age_ms", age_ms, u32::MAX)?;
-        let period_ms = self.period_ms.take().unwrap_or_default();
-        let Some(status) = self.status.take() else { return Ok(Some(Run::new(age_ms, period_ms))) };
-        let state = match status {
-            None => RunState::Begun,
-            Some(status) => {
-                let took_ms = self.took_ms.take().map(|took_ms| within("took_ms", took_ms, u32::MAX)).transpose()?;
-                RunState::Ended { took_ms: took_ms.unwrap_or(age_ms), status: within("status", status, u8::MAX)? }
-            }
-        };
-        Ok(Some(Run { state: Some(state), counts: self.counts.take().unwrap_or(true), ..Run::new(age_ms, period_ms) }))
-    }
-
-    fn of_run(lock: &'a LockName, run: &Run) -> Self {
-        let (status, took_ms) = match run.state {
-            None => (None, None),
-            Some(RunState::Begun) => (Some(None), None),
-            Some(RunState::Ended { took_ms, status }) => (Some(Some(status.into())), Some(took_ms.into())),
-        };
-        Self {
-            age_ms: Some(run.age_ms.into()),
-            period_ms: if run.period_ms > 0 { Some(run.period_ms) } else { None },
-            status,
-            took_ms,
-            counts: if run.counts { None } else { Some(false) },
-            ..Self::of_lock("stamp", lock)
-        }
-    }
-
-    /// A member that the op does not have. It is refused, since ignoring it might change what the
-    /// request means.
-    fn left_over(&self) -> Option<String> {
-        if *self == Self::default() {
-            return None;
-        }
-        let left = serde_json::to_string(self).expect("text and numbers are valid JSON");
-        // Only members that are set are serialized, so the first one after the emptied `op` is left
-        // over. This way needs no second list of all members.
-        let members = left.strip_prefix(r#"{"op":"",""#);
-        let member = members.and_then(|members| members.split_once('"')).map_or(&*left, |(member, _)| member);
-        Some(member.to_owned())
-    }
-}
-
-impl<'a> From<&'a Op> for RequestObject<'a> {
-    fn from(op: &'a Op) -> Self {
-        match op {
-            Op::Hello { introduction, token } => Self { token: token.clone(), ..Self::hello(introduction) },
-            Op::HostNames(names) => Self::of_host_names(names),
-            Op::Acquire { lock, want, wait, replacing, sequence, labels } => {
-                let labels = if labels.is_empty() { None } else { Some(labels.clone()) };
-                Self {
-                    sequence: *sequence,
-                    labels,
-                    ..Self::acquire(lock, *want, *wait).queued(want.priority, *replacing)
-                }
-            }
-            Op::AcquireAll { wants, wait, replacing, sequence, resources, labels } => {
-                let priority = wants.first().map_or(0, |(_, want)| want.priority);
-                Self {
-                    sequence: *sequence,
-                    ..Self::acquire_all(wants, resources, labels, *wait).queued(priority, *replacing)
-                }
-            }
-            Op::IfAgreed(acquire) => Self { if_agreed: Some(true), ..Self::from(&**acquire) },
-            Op::Release(lock) => Self::of_lock("release", lock),
-            Op::ReleaseAll(locks) => {
-                let names = locks.iter().map(|lock| Entry::Name(lock.as_str().into()));
-                Self { locks: Some(names.collect()), ..Self::new("release") }
-            }
-            Op::Verify(lock) => Self::of_lock("verify", lock),
-            Op::Stamp { lock, run: None } => Self::of_lock("stamp", lock),
-            Op::Stamp { lock, run: Some(run) } => Self::of_run(lock, run),
-            Op::StampOfJob { lock, names, run } => Self::of_job(lock, names, run.as_ref()),
-            Op::PeekStamp { lock, names } => Self { all: Some(true), ..Self::of_job(lock, names, None) },
-            Op::Once(request) => Self::of_once(request),
-            Op::Report { lock, status } => {
-                Self { status: Some(Some((*status).into())), ..Self::of_lock("report", lock) }
-            }
-            Op::Background(processes) => Self { processes: Some(processes.clone()), ..Self::new("background") },
-            Op::Sequence { lock, reset } => Self { reset: flag(*reset), ..Self::of_lock("sequence", lock) },
-            Op::Peek { lock, all } => Self { all: flag(*all), ..Self::of_lock("peek", lock) },
-            Op::Cancel(request) => Self { request: Some(request.clone()), ..Self::new("cancel") },
-            Op::List { after, all, runs } => {
-                let after = after.as_ref().map(|after| after.as_str().into());
-                let runs_too = flag(*runs == RunsListed::Also);
-                let jobs = flag(*runs == RunsListed::Only);
-                Self { after, all: flag(*all), runs: runs_too, jobs, ..Self::new("list") }
-            }
-            Op::ListOne(lock) => Self { all: Some(true), runs: Some(true), ..Self::of_lock("list", lock) },
-            Op::ListRunsOf { after, patterns } => Self {
-                after: after.as_ref().map(|after| after.as_str().into()),
-                all: Some(true),
-                runs_of: Some(patterns.iter().map(|pattern| pattern.as_str().into()).collect()),
-                ..Self::new("list")
-            },
-            Op::History(query) => Self::of_history(query),
-            Op::Watch { all } => Self { all: flag(*all), ..Self::new("watch") },
-            Op::Kick(kick) => Self::of_kick(kick),
-            Op::Drain { end } => Self { end: flag(*end), ..Self::new("drain") },
-            Op::Timing(timing) => Self::of_timing(timing),
-            Op::Stopping => Self::new("stopping"),
-            Op::Stopped(key) => Self { stop_key: Some(key.clone()), ..Self::new("stopped") },
-            Op::Restrict => Self::new("restrict"),
-            Op::Job(job) => Self::of_nesting(job),
-            Op::Alias { lock, of } => Self { name: Some(of.as_str().into()), ..Self::of_lock("alias", lock) },
-            Op::Settings(query) => Self::of_settings_query(query),
-            Op::Configure(configure) => Self::of_configure(configure),
-            Op::CheckHost(lock) => Self::of_lock("check_host", lock),
-            Op::Health => Self::new("health"),
-            Op::Ping => Self::new("ping"),
-            Op::Bye => Self::new("bye"),
-        }
     }
 }
 
@@ -762,6 +537,7 @@ fn flag(is_set: bool) -> Option<bool> {
     if is_set { Some(true) } else { None }
 }
 
+/// The error for a required member that is absent.
 fn missing(member: &str) -> ParseError {
     ParseError::bad_request(format!("the member \"{member}\" is missing"))
 }
@@ -772,10 +548,12 @@ fn within<T: TryFrom<u64> + Copy + Display>(member: &str, number: u64, max: T) -
     T::try_from(number).map_err(wrong)
 }
 
+/// Parses a lock name.
 fn name(text: &str) -> Result<LockName, ParseError> {
     LockName::parse(text.as_bytes()).map_err(|bad| ParseError::bad_name(bad.to_string()))
 }
 
+/// The message for an op that does not exist.
 pub(super) fn unknown(op: &str) -> String {
     format!("{:?} is no op of version {VERSION}; it has {}", shortened(op), Op::WORDS.join(", "))
 }

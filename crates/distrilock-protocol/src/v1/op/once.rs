@@ -3,6 +3,8 @@
 //! A run asks `check` once it holds its locks. If it is due, it sends `begin`, does its work, and
 //! sends `end`. While its locks are busy, it repeats `look`, to learn whether it can stop waiting.
 //! A run *serves* a period or a key: if it counts, no other run is due for that period or key.
+//! A run *counts* as soon as it begins, or with [`OnceRun::success`] only once it has succeeded.
+//! A job is *late* if its next run has not started in time.
 
 use serde::{Deserialize, Serialize};
 
@@ -203,8 +205,8 @@ impl OnceRun {
         if self.start_ms.is_some() != self.end_ms.is_some() || (self.start_ms.is_some() && self.offset_s.is_none()) {
             return wrong("has \"start_ms\" and \"end_ms\" only together, and with \"offset_s\"");
         }
-        // `None` is less than any `Some`, so this checks whichever of the two are given.
-        if self.every_ms.max(self.late_after_ms) > Some(ONCE_TIME_MS_MAX) {
+        let is_too_long = |time: Option<u64>| time.is_some_and(|ms| ms > ONCE_TIME_MS_MAX);
+        if is_too_long(self.every_ms) || is_too_long(self.late_after_ms) {
             return wrong(&format!("has an \"every_ms\" or \"late_after_ms\" of at most {ONCE_TIME_MS_MAX}"));
         }
         if self.late_after_ms == Some(0) || (self.late_after_ms.is_some() && self.never_late) {
