@@ -1,139 +1,177 @@
-//! The limits of the wire, each with its reason. Clients find them in docs/reference/protocol.md,
-//! chapter 7.
+//! The limits on the sizes, counts and times in messages. They are in this crate so that the daemon
+//! and its clients use the same numbers.
+//!
+//! They are grouped by *op*, the kind of request. docs/reference/protocol.md describes the ops in
+//! chapter 3, and says in chapter 7 what happens beyond each limit: usually, the request is refused
+//! as `bad_request`.
 
-/// A line, a WebSocket message or a gob message: many times the size of any request, and small
-/// enough that thousands of sessions that each send half a message do no harm.
+// Every message.
+
+/// The longest line, WebSocket message or gob message. It is many times the size of any request,
+/// and small enough that thousands of sessions that each send half a message do no harm.
 pub const FRAME_BYTES_MAX: usize = 64 * 1024;
 
 /// The largest number as a request's `id`: 2^53-1, which every JSON library can represent (RFC
 /// 8259, section 6).
 pub const ID_NUMBER_MAX: u64 = (1 << 53) - 1;
 
-/// The longest text as a request's `id`: a UUID with its punctuation and a prefix.
+/// The longest text as a request's `id`. It has room for a UUID and a prefix.
 pub const ID_BYTES_MAX: usize = 64;
 
-/// The longest `name` of a hello.
+// The ops `hello`, `host_names`, `timing`, `job` and `background`, in which a client describes
+// itself.
+
+/// The longest `name` in a `hello`, such as `backup@db1`.
 pub const HELLO_NAME_BYTES_MAX: usize = 128;
 
-/// The longest `note` of a hello.
+/// The longest `note` in a `hello`, which says what the session does.
 pub const HELLO_NOTE_BYTES_MAX: usize = 256;
 
-/// The longest `host` of a hello: Linux allows a host name of 64 bytes (gethostname(2)).
+/// The longest `host` in a `hello`. Linux allows a host name of 64 bytes (gethostname(2)).
 pub const HELLO_HOST_BYTES_MAX: usize = 64;
 
-/// The most names in `host_names`: a host has one for each domain that it is in.
-pub const HOST_NAMES_MAX: usize = 16;
-
-/// The longest name in `host_names`: a domain name has 255 bytes at most (RFC 1035, 2.3.4).
-pub const HOST_NAME_BYTES_MAX: usize = 255;
-
-/// The longest `command` of a hello: enough to tell one job from another. The client shortens a
-/// longer one.
+/// The longest `command` in a `hello`. It is enough to tell one job from another. The client
+/// shortens a longer one.
 pub const HELLO_COMMAND_BYTES_MAX: usize = 256;
 
-/// The longest `user` of a hello: useradd(8) accepts up to 32 bytes, user directories accept more.
+/// The longest `user` in a `hello`. useradd(8) accepts up to 32 bytes, and directory services
+/// accept more.
 pub const HELLO_USER_BYTES_MAX: usize = 64;
 
-/// The longest token of a hello: 32 random bytes take 43 characters, signed tokens some hundred.
+/// The longest `token` in a `hello`. 32 random bytes take 43 characters, and signed tokens take
+/// more than a hundred.
 pub const TOKEN_BYTES_MAX: usize = 256;
 
-/// The longest reason of a `kick`: a sentence.
-pub const KICK_REASON_BYTES_MAX: usize = 256;
+/// The most names that a client can give for its own host in `host_names`. A host has one for each
+/// domain that it is in.
+pub const HOST_NAMES_MAX: usize = 16;
 
-/// How long a kicked session has to stop its work if the `kick` does not say, in milliseconds:
-/// `distrilock run` needs 5 s to end a command that ignores SIGTERM.
-pub const KICK_AFTER_MS: u32 = 10_000;
+/// The longest name in `host_names`. A domain name has 255 bytes at most (RFC 1035, section 2.3.4).
+pub const HOST_NAME_BYTES_MAX: usize = 255;
 
-/// The longest such time: a day. To give a session longer, kick it later.
-pub const KICK_AFTER_MS_MAX: u32 = 24 * 60 * 60 * 1000;
-
-/// Locks in one reply to `list`.
-pub const LIST_LOCKS_MAX: usize = 256;
-
-/// Patterns in `runs_of`. The daemon compares each with the names of all records.
-pub const LIST_PATTERNS_MAX: usize = 16;
-
-/// The length of one pattern in `runs_of`.
-pub const LIST_PATTERN_BYTES_MAX: usize = 255;
-
-/// Holders, or waiters, of a lock in one reply to `list` or `peek`.
-pub const LIST_SESSIONS_MAX: usize = 64;
-
-/// Slots that a name may have: more than anyone counts licences or machines in, and a reply that
-/// lists them all stays short.
-pub const SLOTS_MAX: u16 = 1024;
-
-/// Locks that one request may ask for: as many as people list by hand. Even the longest names fit
-/// into a message.
-pub const LOCKS_PER_REQUEST_MAX: usize = 64;
-
-/// Priorities range from minus this to this. By [`PRIORITY_STEP_MS`], the highest goes before
-/// requests of priority 0 that have waited for up to 16 hours.
-pub const PRIORITY_MAX: i8 = 100;
-
-/// A waiting request rises by one priority in this time, in milliseconds, so that nobody waits for
-/// ever behind a stream of others.
-pub const PRIORITY_STEP_MS: i64 = 10 * 60 * 1000;
-
-/// How many sessions can enclose one: far more runs than scripts nest.
-pub const ENCLOSING_MAX: usize = 32;
-
-/// The longest `address` of a `timing`: two IPv6 addresses with their ports, and to spare.
+/// The longest `address` in a `timing`. It may name both ends of the client's connection, so it has
+/// room for two IPv6 addresses with their ports.
 pub const TIMING_ADDRESS_BYTES_MAX: usize = 128;
 
-/// The highest sequence number: JSON's readers keep whole numbers exact up to here.
+/// The most keys in the `within` of a `job`. There is one for each `distrilock run` around the
+/// client, and scripts nest far fewer.
+pub const ENCLOSING_MAX: usize = 32;
+
+/// The most processes in a `background`, which reports those that a command has left running. A few
+/// are enough to recognize what they are.
+pub const BACKGROUND_PROCESSES_MAX: usize = 8;
+
+/// The longest name of a process in a `background`. Linux keeps 15 bytes of it (proc_pid_comm(5)).
+pub const BACKGROUND_NAME_BYTES_MAX: usize = 64;
+
+// The op `acquire`.
+
+/// The most slots that a lock can have. It is plenty for counting licences or machines, and a reply
+/// that lists all slots stays short.
+pub const SLOTS_MAX: u16 = 1024;
+
+/// The most locks in one request. People list no more by hand, and this many of the longest names
+/// fit into one message.
+pub const LOCKS_PER_REQUEST_MAX: usize = 64;
+
+/// The highest priority of a request; the lowest is its negative. A request with this priority
+/// overtakes those of priority 0 that have waited for up to 16 hours (100 times
+/// [`PRIORITY_STEP_MS`]).
+pub const PRIORITY_MAX: i8 = 100;
+
+/// The time of waiting that is worth one level of priority, in milliseconds. A request of low
+/// priority thus gets its turn in the end, even if others of high priority keep coming.
+pub const PRIORITY_STEP_MS: i64 = 10 * 60 * 1000;
+
+/// The highest `sequence` of a request, the number that says how new its work is. As with
+/// [`ID_NUMBER_MAX`], every JSON library can represent it.
 pub const SEQUENCE_MAX: u64 = (1 << 53) - 1;
 
-/// The largest size of a pool: a terabyte of memory, counted in megabytes.
+// The op `kick`, which ends another session, and the time that a holder gets to stop its work.
+
+/// The longest `reason` of a `kick`. It has room for one sentence.
+pub const KICK_REASON_BYTES_MAX: usize = 256;
+
+/// How long a holder has by default to stop its work when it is kicked or replaced, in
+/// milliseconds. `distrilock run` needs 5 s to end a command that ignores SIGTERM.
+pub const KICK_AFTER_MS: u32 = 10_000;
+
+/// The longest time to stop that a request can name, in milliseconds: a day. It limits `after_ms`
+/// in a `kick`, `stop_ms` in an `acquire`, and both times in a `timing`.
+pub const KICK_AFTER_MS_MAX: u32 = 24 * 60 * 60 * 1000;
+
+// The ops `list` and `peek`, which show locks.
+
+/// The most locks in one reply to `list`. The client asks again for the next page.
+pub const LIST_LOCKS_MAX: usize = 256;
+
+/// The most holders, and the most waiters, that a reply shows for one lock. The rest are only
+/// counted.
+pub const LIST_SESSIONS_MAX: usize = 64;
+
+/// The most patterns in the `runs_of` of a `list`, which selects the jobs whose last runs are
+/// shown. The daemon compares each pattern with the names of all recorded runs.
+pub const LIST_PATTERNS_MAX: usize = 16;
+
+/// The longest pattern in `runs_of`.
+pub const LIST_PATTERN_BYTES_MAX: usize = 255;
+
+// Pools. A pool is a lock that an administrator has given either a size (a number of slots) or
+// named members, such as test rigs. A member can have labels, such as `board=rpi4`.
+
+/// The largest size of a pool. It is enough to share out a terabyte of memory in megabytes.
 pub const POOL_SIZE_MAX: u32 = 1_000_000;
 
-/// Members of one pool. Each held member is a lock on the pool's file, and the kernel walks all
-/// locks of a file in each call.
+/// The largest `take` in a request for a pool: all of the largest pool.
+pub const POOL_TAKE_MAX: u32 = POOL_SIZE_MAX;
+
+/// The most members of one pool. Each held member is a lock on the pool's file, and the kernel
+/// walks all locks of a file in each call.
 pub const MEMBERS_MAX: usize = 16_384;
 
-/// Members that one request can take: its grant lists them in one message.
+/// The most members that one request can take, since its grant lists them in one message.
 pub const MEMBERS_PER_REQUEST_MAX: u32 = 1024;
 
-/// The longest name of a member: the path of a device, or a whole name in the DNS.
+/// The longest name of a member. It has room for the path of a device, or for a full domain name.
 pub const MEMBER_BYTES_MAX: usize = 255;
 
 /// The longest name of a label.
 pub const LABEL_KEY_BYTES_MAX: usize = 64;
 
-/// The longest value of a label: a path or a URL.
+/// The longest value of a label. It has room for a path or a URL.
 pub const LABEL_VALUE_BYTES_MAX: usize = 1024;
 
-/// Entries in the list of hosts of one name. Patterns and groups stand for more.
-pub const HOSTS_MAX: usize = 256;
-
-/// The longest such entry: a whole name in the DNS (RFC 1035, section 2.3.4).
-pub const HOST_BYTES_MAX: usize = 255;
-
-/// The longest reason of a pause: a sentence.
-pub const PAUSE_REASON_BYTES_MAX: usize = 256;
-
-/// The total length of the identities that one pause allows to pass: enough for a team, and short,
-/// since each refusal and list repeats them.
-pub const ALLOW_BYTES_MAX: usize = 512;
-
-/// One member with its labels, or the hosts of one name, as JSON: each has to fit into a message.
-pub const NAME_SETTINGS_BYTES_MAX: usize = 48 * 1024;
-
-/// How many slots or members of a pool one request may take: the whole of the largest pool.
-pub const POOL_TAKE_MAX: u32 = POOL_SIZE_MAX;
-
-/// The most bytes in the keys and values of a request's `where`: every waiter keeps them, and lists
-/// show them.
+/// The most bytes in the keys and values of a request's `where`, which selects members by their
+/// labels. The daemon keeps them for every waiter, and shows them in lists.
 pub const WHERE_BYTES_MAX: usize = 2048;
 
-/// Processes in the op `background`: enough to recognize what a command has left behind.
-pub const BACKGROUND_PROCESSES_MAX: usize = 8;
+// The op `configure`. Besides defining pools, it can restrict a lock to certain hosts, or pause it,
+// so that it is not granted.
 
-/// The name of such a process. Linux keeps 15 bytes of it (proc_pid_comm(5)).
-pub const BACKGROUND_NAME_BYTES_MAX: usize = 64;
+/// The most entries in the list of hosts that may hold a lock. An entry can be a pattern such as
+/// `db*`, so the list can allow more hosts than this.
+pub const HOSTS_MAX: usize = 256;
 
-/// The key for which a job runs once: room for a commit's hash, or a scheduler's name for a run.
+/// The longest entry in a lock's list of hosts: a full domain name (RFC 1035, section 2.3.4).
+pub const HOST_BYTES_MAX: usize = 255;
+
+/// The longest reason of a pause. It has room for one sentence.
+pub const PAUSE_REASON_BYTES_MAX: usize = 256;
+
+/// The total length of a pause's `allow`: the identities that can acquire the lock despite the
+/// pause. It is enough for a team, yet short, since each refusal and each list repeats them.
+pub const ALLOW_BYTES_MAX: usize = 512;
+
+/// The longest JSON of one member with its labels, or of one lock's list of hosts. Each has to fit
+/// into one message, so this is below [`FRAME_BYTES_MAX`].
+pub const NAME_SETTINGS_BYTES_MAX: usize = 48 * 1024;
+
+// The op `once`, which decides whether a scheduled job is due.
+
+/// The longest `key` of a job that runs once for each key. It has room for the hash of a commit, or
+/// for a scheduler's name of a run.
 pub const ONCE_KEY_BYTES_MAX: usize = 128;
 
-/// A job's period, and the time after which it is late, in milliseconds: a hundred years.
+/// The longest `every_ms` (the time between a job's runs) and `late_after_ms` (the time after which
+/// a run is overdue): a hundred years.
 pub const ONCE_TIME_MS_MAX: u64 = 36_500 * 86_400_000;
