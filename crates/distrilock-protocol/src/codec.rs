@@ -82,7 +82,7 @@ pub(crate) enum Framing {
     /// JSON, one object per line. The first `searched` bytes of the current line are known to have
     /// no LF. `begun` says that a line has started with `{`.
     Lines { searched: usize, begun: bool },
-    /// The original's stream, and whether the definitions of the replies have been sent.
+    /// The original's gob stream. `defined` says whether [`gob::REPLY_DEFINITIONS`] have been sent.
     Gob { decoder: Box<gob::Decoder>, defined: bool },
     /// One message per frame, or per several frames.
     WebSocket(Box<WebSocket>),
@@ -126,24 +126,18 @@ impl Codec {
                 self.next(input, out)
             }
             Framing::Lines { searched, begun } => {
-                let Some(end) = line_end(&input[*searched..]) else {
+                let Some(offset) = line_end(&input[*searched..]) else {
+                    // The caller passes these bytes again, with more. Do not search them twice.
                     *searched = input.len();
-                    return within_limit(input.len()).map(|()| None);
+                    within_limit(input.len())?;
+                    return Ok(None);
                 };
-                let end = *searched + end;
+                let end = *searched + offset;
                 *searched = 0;
                 within_limit(end)?;
                 let line = input[..end].trim_ascii();
-                // The first line that is not empty must be an object, or the peer is not a client
-                // at all (see `Violation::NotJson`). Later bad lines are only refused.
-                if line.starts_with(b"{") {
-                    *begun = true;
-                }
-                if !*begun && line.starts_with(BYTE_ORDER_MARK) {
-                    return Err(Violation::ByteOrderMark);
-                }
-                if !*begun && !line.is_empty() {
-                    return Err(Violation::NotJson);
+                if !*begun {
+                    *begun = check_opening_line(line)?;
                 }
                 Ok(Some((end + 1, self.text(line))))
             }
@@ -202,18 +196,18 @@ impl Codec {
             Err(rejected) => rejected,
         };
         let may_be_original = self.is_websocket() && self.dialect != Dialect::JsonV1;
-        let request = if v1::has_op(text) { None } else { v0::decode_json(text) };
-        match request {
-            Some(request) if may_be_original || request != v0::Request::default() => {
-                self.dialect = Dialect::JsonV0;
-                Incoming::V0(request, Form::Json)
-            }
-            None if may_be_original && !v1::has_op(text) => Incoming::Nothing,
-            _ => {
-                self.dialect = Dialect::JsonV1;
-                Incoming::V1(Err(rejected))
+        if !v1::has_op(text) {
+            match v0::decode_json(text) {
+                Some(request) if may_be_original || request != v0::Request::default() => {
+                    self.dialect = Dialect::JsonV0;
+                    return Incoming::V0(request, Form::Json);
+                }
+                None if may_be_original => return Incoming::Nothing,
+                Some(_) | None => {}
             }
         }
+        self.dialect = Dialect::JsonV1;
+        Incoming::V1(Err(rejected))
     }
 
     /// Appends a reply of version 0.1.
@@ -280,8 +274,21 @@ impl Codec {
                 let error = if too_long { v1::ErrorWord::Limit } else { v1::ErrorWord::BadRequest };
                 self.send_v1(&v1::Reply::no(None, v1::Refusal::new(error, violation.to_string())), out);
             }
+            // A gob stream cannot carry an explanation, and a slow reader would not read one.
             _ => {}
         }
+    }
+}
+
+/// Checks a line of a connection that has not sent a JSON object yet, and returns whether this is
+/// one. Only empty lines may precede the first object: a peer that begins with anything else is not
+/// a client at all (see [`Violation::NotJson`]). Later bad lines are only refused.
+fn check_opening_line(line: &[u8]) -> Result<bool, Violation> {
+    match line {
+        [] => Ok(false),
+        [b'{', ..] => Ok(true),
+        _ if line.starts_with(BYTE_ORDER_MARK) => Err(Violation::ByteOrderMark),
+        _ => Err(Violation::NotJson),
     }
 }
 
@@ -291,20 +298,20 @@ fn write_v1(message: &impl Serialize, out: &mut Vec<u8>) {
 
 impl Framing {
     /// Chooses the framing from a connection's first bytes; `None` if there are too few to tell.
-    ///
-    /// A gob stream begins with the length of a type definition, and then the type's id. A long
-    /// length starts with a byte of 0xF8 or more. A short one looks like ASCII, but the id after it
-    /// starts with a byte beyond ASCII. Any other first byte beyond ASCII, such as that of a byte
-    /// order mark, is taken for text, and refused there.
+    /// A gob stream begins with the length of a type definition, and then the type's id.
     fn of(input: &[u8]) -> Option<Self> {
-        let gob = match input {
+        let is_gob = match input {
             [] => return None,
-            [first, ..] if *first >= 0xf8 => true,
-            [first, ..] if *first >= 0x80 => false,
+            // In gob, a length of 128 or more starts with such a byte. UTF-8 has none.
+            [0xf8..=0xff, ..] => true,
+            // No length starts like this, but a byte order mark does. It is refused as a line.
+            [0x80..=0xf7, ..] => false,
+            // A shorter length looks like ASCII, so the second byte decides: the id of a type
+            // starts with a byte beyond ASCII.
             [_] => return None,
             [_, second, ..] => *second >= 0x80,
         };
-        if gob {
+        if is_gob {
             Some(Self::Gob { decoder: Box::default(), defined: false })
         } else {
             Some(Self::Lines { searched: 0, begun: false })

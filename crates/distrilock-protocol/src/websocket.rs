@@ -114,31 +114,31 @@ impl WebSocket {
             Err(error) => return Err(self.violated(&error, out)),
         };
         let head_bytes = usize::try_from(cursor.position()).unwrap_or(usize::MAX);
-        let whole = usize::try_from(length).ok().filter(|length| *length <= FRAME_BYTES_MAX);
-        let Some(whole) = whole.map(|length| head_bytes + length) else {
+        let Ok(payload_bytes @ 0..=FRAME_BYTES_MAX) = usize::try_from(length) else {
             let violation = Violation::TooLong { bytes: length };
             self.close(CloseCode::Size, &violation.to_string(), out);
             return Err(violation);
         };
+        let frame_bytes = head_bytes + payload_bytes;
         // Wait for the whole frame. tungstenite then makes the other checks: the length of a
         // control frame, the reserved bits and the mask.
-        let Some(frame) = input.get(..whole) else { return Ok(None) };
+        let Some(frame) = input.get(..frame_bytes) else { return Ok(None) };
         self.record_fragment(&head, &frame[head_bytes..]);
         match self.context.read(&mut Exchange { frame, out: &mut *out }) {
-            Ok(Message::Text(text)) => Ok(Some((whole, Frame::Text(text)))),
-            Ok(Message::Binary(bytes)) => Ok(Some((whole, Frame::Binary(bytes)))),
+            Ok(Message::Text(text)) => Ok(Some((frame_bytes, Frame::Text(text)))),
+            Ok(Message::Binary(bytes)) => Ok(Some((frame_bytes, Frame::Binary(bytes)))),
             Ok(Message::Close(_)) | Err(tungstenite::Error::ConnectionClosed) => {
                 self.flush(out);
-                Ok(Some((whole, Frame::Closed)))
+                Ok(Some((frame_bytes, Frame::Closed)))
             }
             // A ping or a pong. The flush sends the answer to a ping.
             Ok(_) => {
                 self.flush(out);
-                Ok(Some((whole, Frame::Nothing)))
+                Ok(Some((frame_bytes, Frame::Nothing)))
             }
             // The frame was a fragment, and tungstenite has tried to read the next one.
             Err(tungstenite::Error::Io(error)) if error.kind() == io::ErrorKind::WouldBlock => {
-                Ok(Some((whole, Frame::Nothing)))
+                Ok(Some((frame_bytes, Frame::Nothing)))
             }
             Err(error) => Err(self.violated(&error, out)),
         }
@@ -155,6 +155,7 @@ impl WebSocket {
             self.partial = Some(Partial { text: data == Data::Text, payload: Vec::new() });
         }
         if let Some(partial) = &mut self.partial {
+            // A client XORs its payload with a mask of four bytes (RFC 6455, section 5.3).
             let mask = head.mask.unwrap_or_default();
             partial.payload.extend(payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask));
         }

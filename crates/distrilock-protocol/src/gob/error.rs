@@ -8,7 +8,7 @@ pub const DEFINITIONS_MAX: usize = 64;
 pub const FIELDS_MAX: usize = 128;
 /// Levels of nesting in the value of a skipped field, so that skipping cannot exhaust the stack.
 pub const DEPTH_MAX: usize = 32;
-/// Bytes kept of a value that continues in the next message (see `Decoder::message`).
+/// Bytes kept of a value that continues in the next message (see the top of `stream.rs`).
 pub const SUSPENDED_BYTES_MAX: usize = 65_536;
 
 /// Why the rest of a stream cannot be read.

@@ -4,6 +4,15 @@
 //! Most of this file skips fields that a request does not have, as Go's decoder does. They can be
 //! of any type, and gob does not say how long a value is, so each has to be walked by its
 //! definition.
+//!
+//! One rare case makes a value span messages. A field of Go's type `interface` can hold any type.
+//! If that type has not been sent before, its definition comes in the middle of the value, and ends
+//! the message:
+//!
+//! ```text
+//! message 1   A  definition     the decoder adds the type, and keeps A in `suspended`
+//! message 2   B                 the decoder reads the value again from its start, as A B
+//! ```
 
 use std::mem;
 
@@ -17,7 +26,7 @@ use crate::v0::Request;
 /// What a message is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decoded {
-    /// A type definition, or part of a value: a later message completes the request.
+    /// A type definition, or the start of a value that ends in one. There is no request yet.
     Definition,
     /// A request.
     Request(Request),
@@ -36,11 +45,7 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Reads one message, without its length prefix.
-    ///
-    /// A message is one definition or one value, with one exception: where an interface holds a
-    /// type that was not sent before, Go's encoder ends the message in the middle of the value with
-    /// that definition, and continues in the next message.
+    /// Reads one message, without its length prefix: a definition, a value, or the rest of a value.
     ///
     /// # Errors
     ///
@@ -122,9 +127,8 @@ enum Stop {
     /// It is not a request, or its bytes do not match its type.
     Refused,
     /// The next message contains the rest, which is joined to the first `at` bytes.
-    Suspended {
-        at: usize,
-    },
+    Suspended { at: usize },
+    /// A definition inside it is corrupt or exceeds a limit, which ends the stream.
     Malformed(GobError),
 }
 
@@ -214,12 +218,13 @@ impl Value<'_> {
         }
     }
 
-    /// Skips `count` elements, each of which has one value for each type in `ids`. At the end of
-    /// the message a struct is skipped without consuming a byte, so a huge `count` would loop for
-    /// long unless the end is refused.
+    /// Skips the `count` elements of an array, a slice or a map. `ids` has the types that make up
+    /// one element: one type, or two for the key and the value of a map.
     fn skip_elements(&mut self, count: u64, ids: &[i32], depth: usize) -> Result<(), Stop> {
         for _ in 0..count {
             for &id in ids {
+                // At the end of the message, skipping a struct succeeds without consuming a byte.
+                // Without this check, a huge `count` would keep the loop running.
                 if self.reader.is_empty() {
                     return Err(Stop::Refused);
                 }
@@ -238,37 +243,45 @@ impl Value<'_> {
         Ok(())
     }
 
-    /// Skips an interface: the name of the type in it (empty if it is nil), definitions that were
-    /// not sent before, the type's id, the length of the value, and the value. The length is not
-    /// used, since it does not count definitions inside the value.
+    /// Skips an interface. It has the name of the type in it, definitions that were not sent
+    /// before, the type's id, the length of the value, and the value.
     fn skip_interface(&mut self, depth: usize) -> Result<(), Stop> {
-        if self.reader.bytes()?.is_empty() {
+        let type_name = self.reader.bytes()?;
+        if type_name.is_empty() {
+            // The interface is nil, and nothing follows.
             return Ok(());
         }
-        let id = loop {
-            let at = self.reader.position;
-            let id = self.reader.int()?;
-            if id >= 0 {
-                break i32::try_from(id).map_err(|_| Stop::Refused)?;
-            }
-            let definition = Type::read(&mut self.reader)?;
-            if at >= self.replayed && !self.decoder.define(id, definition)? {
-                return Err(Stop::Refused);
-            }
-            if self.reader.is_empty() {
-                // The value goes on in the next message. Keep only the bytes before this
-                // definition, which has been added.
-                return Err(Stop::Suspended { at });
-            }
-            // Skip the length of what follows the definition.
-            self.reader.uint()?;
-        };
-        self.reader.uint()?;
-        // That was the length of the value. Gob puts a 0 before any value that is not a struct.
+        let id = self.read_definitions_and_type_id()?;
+        // The length is no help in skipping, since it does not count definitions inside the value.
+        let _value_length = self.reader.uint()?;
+        // Gob puts a 0 before any value that is not a struct.
         let is_struct = matches!(self.decoder.type_of(id), Some(Type::Struct { .. }));
         if !is_struct && self.reader.uint()? != 0 {
             return Err(Stop::Refused);
         }
         self.skip(id, depth + 1)
+    }
+
+    /// Adds the definitions in an interface to the decoder, and returns the type id after them.
+    fn read_definitions_and_type_id(&mut self) -> Result<i32, Stop> {
+        loop {
+            let start = self.reader.position;
+            // As at the start of a message, a negative id announces a definition.
+            let id = self.reader.int()?;
+            if id >= 0 {
+                return i32::try_from(id).map_err(|_| Stop::Refused);
+            }
+            let definition = Type::read(&mut self.reader)?;
+            let is_new = start >= self.replayed;
+            if is_new && !self.decoder.define(id, definition)? {
+                return Err(Stop::Refused);
+            }
+            if self.reader.is_empty() {
+                // The value goes on in the next message. Keep only the bytes before this
+                // definition, which has been added.
+                return Err(Stop::Suspended { at: start });
+            }
+            let _length_of_next_part = self.reader.uint()?;
+        }
     }
 }

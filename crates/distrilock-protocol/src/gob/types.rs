@@ -119,26 +119,26 @@ impl Type {
     /// which are not needed.
     fn read_composite(kind: usize, reader: &mut Reader<'_>) -> Result<Self, GobError> {
         let mut next = 0;
-        // The type ids in fields 1 and 2; see the table at the top.
-        let mut first = 0;
-        let mut second = 0;
+        // Gob leaves out fields that are zero. The table at the top says which field is which.
+        let mut key = 0;
+        let mut element = 0;
         let mut length = 0;
         let mut fields = Box::default();
         while let Some(index) = reader.field(&mut next)? {
             match (kind, index) {
                 (_, 0) => drop(read_name_and_id(reader)?),
-                (ARRAY | SLICE | MAP, 1) => first = reader.type_id()?,
+                (ARRAY | SLICE, 1) | (MAP, 2) => element = reader.type_id()?,
                 (ARRAY, 2) => length = reader.int()?.cast_unsigned(),
-                (MAP, 2) => second = reader.type_id()?,
+                (MAP, 1) => key = reader.type_id()?,
                 (STRUCT, 1) => fields = read_fields(reader)?,
                 _ => return Err(GobError::Definition),
             }
         }
         Ok(match kind {
-            ARRAY => Self::Array { element: first, length },
-            SLICE => Self::Slice { element: first },
+            ARRAY => Self::Array { element, length },
+            SLICE => Self::Slice { element },
             STRUCT => Self::Struct { is_request: is_request(&fields), fields },
-            MAP => Self::Map { key: first, element: second },
+            MAP => Self::Map { key, element },
             _ => Self::Opaque,
         })
     }

@@ -121,20 +121,26 @@ pub fn decode_json(text: &[u8]) -> Option<Request> {
 /// Whether a string in the first value of `text` has an unescaped control character (RFC 8259,
 /// section 7). serde_json does not check this for strings that are read as bytes.
 fn has_raw_control(text: &[u8]) -> bool {
+    #[derive(Clone, Copy)]
+    enum Position {
+        Outside,
+        InString,
+        AfterBackslash,
+    }
+    let mut position = Position::Outside;
     let mut depth = 0_usize;
-    let mut in_string = false;
-    let mut in_escape = false;
-    for byte in text {
-        match byte {
-            _ if in_escape => in_escape = false,
-            b'\\' => in_escape = in_string,
-            b'"' => in_string = !in_string,
-            0..0x20 if in_string => return true,
-            b'{' | b'[' if !in_string => depth += 1,
+    for &byte in text {
+        match (position, byte) {
+            (Position::Outside, b'"') => position = Position::InString,
+            (Position::Outside, b'{' | b'[') => depth += 1,
             // The first value ends here, and what follows is never read.
-            b'}' | b']' if !in_string && depth <= 1 => return false,
-            b'}' | b']' if !in_string => depth -= 1,
-            _ => (),
+            (Position::Outside, b'}' | b']') if depth <= 1 => return false,
+            (Position::Outside, b'}' | b']') => depth -= 1,
+            (Position::InString, b'"') => position = Position::Outside,
+            (Position::InString, b'\\') => position = Position::AfterBackslash,
+            (Position::InString, 0..0x20) => return true,
+            (Position::AfterBackslash, _) => position = Position::InString,
+            (Position::Outside | Position::InString, _) => {}
         }
     }
     false
