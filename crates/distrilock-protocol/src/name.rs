@@ -33,8 +33,9 @@ impl Ord for LockName {
     fn cmp(&self, other: &Self) -> Ordering {
         let one = self.0.as_bytes();
         let other = other.0.as_bytes();
-        // Compare the common length in words of eight bytes. `last` is where its last word begins,
-        // which may overlap the word before. Shorter names are compared byte by byte.
+        // Compare the common length in words of eight bytes. `last` is where the last word begins,
+        // which may overlap the word before: for 19 bytes, the words begin at 0, 8 and 11. If a
+        // name is shorter than one word, compare byte by byte.
         let Some(last) = one.len().min(other.len()).checked_sub(8) else { return one.iter().cmp(other) };
         let word = |bytes: &[u8], at: usize| bytes[at..].first_chunk().copied().map(u64::from_be_bytes);
         let mut at = 0;
@@ -126,22 +127,23 @@ impl LockName {
     /// The predecessor of `a-` is `a`. That of `b` is `azzz...`, padded to the longest length.
     #[must_use]
     pub fn predecessor(&self) -> Option<Self> {
-        const FIRST: u8 = b'-';
-        const LAST: &str = "z";
         let (last, rest) = self.0.as_bytes().split_last().expect("a name has at least one byte");
         // The order of the bytes is: - . 0-9 A-Z _ a-z
-        let before = match last {
-            &FIRST => rest.to_vec(),
-            b'0' => [rest, b"."].concat(),
-            b'A' => [rest, b"9"].concat(),
-            b'_' => [rest, b"Z"].concat(),
-            b'a' => [rest, b"_"].concat(),
-            other => [rest, &[other - 1]].concat(),
+        let lower = match *last {
+            // No byte is lower, so drop this one. Nothing sorts between `a` and `a-`.
+            b'-' => return Self::parse(rest).ok(),
+            b'0' => b'.',
+            b'A' => b'9',
+            b'_' => b'Z',
+            b'a' => b'_',
+            other => other - 1,
         };
-        // If the last byte was lowered, the name stays lower however it continues, so pad it with
-        // the highest byte. If that byte was dropped, any padding would make it too high.
-        let padding = if *last == FIRST { 0 } else { NAME_BYTES_MAX - before.len() };
-        Self::parse(&[&before[..], LAST.repeat(padding).as_bytes()].concat()).ok()
+        // With a lower last byte, the name stays lower however it continues. So continue it with
+        // the highest byte, for as long as possible.
+        let mut name = rest.to_vec();
+        name.push(lower);
+        name.resize(NAME_BYTES_MAX, b'z');
+        Self::parse(&name).ok()
     }
 }
 

@@ -39,17 +39,29 @@ impl Member {
 /// Compares names as people do, with `rig2` before `rig10`.
 #[must_use]
 pub fn natural_order(one: &str, other: &str) -> Ordering {
-    /// Splits a name into sort keys: one for each run of digits, and one for each other byte. A
-    /// number sorts among bytes like `0`, and among numbers by how many digits it has without
-    /// leading zeros, and then by those digits.
-    fn parts(name: &str) -> impl Iterator<Item = (u8, usize, &[u8])> {
-        name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() && b.is_ascii_digit()).map(|part| {
-            let digits = &part[part.iter().take_while(|byte| **byte == b'0').count()..];
-            (if part[0].is_ascii_digit() { b'0' } else { part[0] }, digits.len(), digits)
-        })
-    }
     // Names that differ only in leading zeros are ordered by their bytes.
-    parts(one).cmp(parts(other)).then_with(|| one.cmp(other))
+    name_parts(one).cmp(name_parts(other)).then_with(|| one.cmp(other))
+}
+
+/// The sort key of a number in a name, or of any other byte. The fields are compared in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct NamePart<'a> {
+    /// The byte itself. Every number has `0` here, so that it sorts among other bytes as a digit.
+    byte: u8,
+    /// The length of `text`: a number with fewer digits is smaller.
+    length: usize,
+    /// The part without leading zeros.
+    text: &'a [u8],
+}
+
+/// Splits a name into numbers and single bytes: `rig10` into `r`, `i`, `g` and `10`.
+fn name_parts(name: &str) -> impl Iterator<Item = NamePart<'_>> {
+    name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() && b.is_ascii_digit()).map(|part| {
+        let leading_zeros = part.iter().take_while(|byte| **byte == b'0').count();
+        let text = &part[leading_zeros..];
+        let byte = if part[0].is_ascii_digit() { b'0' } else { part[0] };
+        NamePart { byte, length: text.len(), text }
+    })
 }
 
 /// A request's `where` for people: `board=rpi4 and ram=8`.
@@ -230,6 +242,7 @@ pub fn member_hash(name: &str) -> u32 {
     for byte in name.bytes() {
         hash = (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
     }
+    // Combine the three groups of up to 29 bits, so that all 64 bits affect the result.
     let folded = (hash ^ (hash >> 29) ^ (hash >> 58)) % (1 << 29);
     u32::try_from(folded).expect("it has 29 bits")
 }

@@ -70,22 +70,8 @@ impl Selector {
     pub fn parse(take: u32, conditions: &Labels) -> Result<Vec<Self>, SelectorError> {
         // Either all keys have the number of a kind, or none has, and there is only one kind.
         let is_numbered = conditions.keys().any(|key| numbered(key).is_some());
-        let mut kinds = if is_numbered { Vec::new() } else { vec![Self::new(take)] };
-        for (key, value) in conditions {
-            let split = if is_numbered { numbered(key) } else { Some((1, key.as_str())) };
-            let (number, key) = split.filter(|it| (1..=KINDS_MAX).contains(&it.0)).ok_or(SelectorError::Kinds)?;
-            // A new kind takes 0 until its `@take` is read. If that is missing, it is refused
-            // below.
-            kinds.resize(kinds.len().max(number), Self::new(0));
-            let kind = &mut kinds[number - 1];
-            match key {
-                MEMBER => kind.members = names(key, value)?,
-                EXCEPT => kind.except = names(key, value)?,
-                TAKE if is_numbered => kind.take = value.parse().map_err(|_| SelectorError::Take)?,
-                _ if key.starts_with('@') => return Err(SelectorError::Key(key.to_owned())),
-                _ => drop(kind.labels.insert(key.to_owned(), value.clone())),
-            }
-        }
+        let kinds =
+            if is_numbered { Self::parse_numbered(conditions)? } else { vec![Self::parse_single(take, conditions)?] };
         let mut sum: u32 = 0;
         for kind in &kinds {
             if kind.take == 0 {
@@ -94,6 +80,45 @@ impl Selector {
             sum = sum.checked_add(kind.take).ok_or(SelectorError::Take)?;
         }
         if sum == take { Ok(kinds) } else { Err(SelectorError::Take) }
+    }
+
+    /// Parses a `where` for one kind, such as `{"board":"rpi4"}`.
+    fn parse_single(take: u32, conditions: &Labels) -> Result<Self, SelectorError> {
+        let mut kind = Self::new(take);
+        for (key, value) in conditions {
+            kind.add_condition(key, value)?;
+        }
+        Ok(kind)
+    }
+
+    /// Parses a `where` whose keys have numbers, such as `{"1/board":"rpi4","1/@take":"2"}`. A kind
+    /// without a `@take` takes 0, which the caller refuses.
+    fn parse_numbered(conditions: &Labels) -> Result<Vec<Self>, SelectorError> {
+        let mut kinds: Vec<Self> = Vec::new();
+        for (numbered_key, value) in conditions {
+            let Some((number @ 1..=KINDS_MAX, key)) = numbered(numbered_key) else { return Err(SelectorError::Kinds) };
+            if kinds.len() < number {
+                kinds.resize(number, Self::new(0));
+            }
+            let kind = &mut kinds[number - 1];
+            if key == TAKE {
+                kind.take = value.parse().map_err(|_| SelectorError::Take)?;
+            } else {
+                kind.add_condition(key, value)?;
+            }
+        }
+        Ok(kinds)
+    }
+
+    /// Adds one of the first three rows of the table at the top.
+    fn add_condition(&mut self, key: &str, value: &str) -> Result<(), SelectorError> {
+        match key {
+            MEMBER => self.members = names(key, value)?,
+            EXCEPT => self.except = names(key, value)?,
+            _ if key.starts_with('@') => return Err(SelectorError::Key(key.to_owned())),
+            _ => drop(self.labels.insert(key.to_owned(), value.to_owned())),
+        }
+        Ok(())
     }
 
     /// The `take` and the `where` of a request for these kinds.
@@ -153,7 +178,8 @@ pub(crate) fn describe(conditions: &Labels) -> Option<String> {
     // `parse` needs the request's `take`, which is not known here. Use one that fits: the sum of
     // the kinds, or 1 if there is only one kind.
     let takes = conditions.iter().filter(|(key, _)| key.ends_with(TAKE)).filter_map(|(_, take)| take.parse().ok());
-    match &Selector::parse(takes.fold(0, u32::saturating_add).max(1), conditions).ok()?[..] {
+    let take = takes.fold(0, u32::saturating_add).max(1);
+    match &Selector::parse(take, conditions).ok()?[..] {
         [kind] if kind.is_any() => None,
         [kind] => Some(kind.to_string()),
         kinds => Some(kinds.iter().map(|kind| format!("{kind} ({})", kind.take)).collect::<Vec<_>>().join(" plus ")),

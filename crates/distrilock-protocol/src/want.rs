@@ -1,4 +1,9 @@
-//! How a lock is held, what an acquire asks for, and what is remembered of a run.
+//! The values that the protocol, the engine and the client all use to describe a request:
+//!
+//! - [`Want`] is what an acquire asks for. Its [`Extent`] is how much of the lock ("2 of 8 slots"),
+//!   and the [`Mode`] of that is what all holders have to agree on ("a lock with 8 slots").
+//! - [`rank`] orders the requests that wait for a lock.
+//! - [`Run`] is what a scheduled job records under a lock's name, so that it runs once a period.
 
 use std::num::NonZeroI8;
 
@@ -96,8 +101,9 @@ impl From<Mode> for Extent {
     }
 }
 
-/// A run of a job that is to be remembered under a name. Two special values record no run: see
-/// [`Self::asking_for`] and [`Self::is_forgotten`].
+/// A run of a scheduled job, for the daemon to record under a lock's name. Two special values
+/// record no run: [`Self::asking_for`] only reads the record, and an `age_ms` of `u32::MAX` erases
+/// it ([`Self::is_forgotten`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Run {
     /// How long ago it began, in milliseconds.
@@ -117,7 +123,7 @@ pub struct Run {
 pub struct JobKey(pub u32);
 
 impl Run {
-    /// A run that counts, and of which nothing else is told.
+    /// A run that [counts](Self::counts), without a state or a job.
     #[must_use]
     pub fn new(age_ms: u32, period_ms: u64) -> Self {
         Self { age_ms, period_ms, state: None, counts: true, job: None }
@@ -136,8 +142,9 @@ impl Run {
     }
 }
 
-/// Whether a session that has held a lock for `held_ms` may be that of a run that began `age_ms`
-/// ago. A run begins shortly before its hold, and the two times are from different clocks.
+/// Whether a run that began `age_ms` ago can belong to a lock's present holder, which has held the
+/// lock for `held_ms`. A run that is much older than the hold belongs to an earlier holder. There
+/// is some slack, since a run begins shortly before its hold, and the times are from two clocks.
 #[must_use]
 pub fn may_have_begun(held_ms: u64, age_ms: u64) -> bool {
     const SLACK_MS: u64 = 10_000;
@@ -147,13 +154,13 @@ pub fn may_have_begun(held_ms: u64, age_ms: u64) -> bool {
 /// How a run goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RunState {
-    /// It has begun, and its end will be told. If it never is, the run was cut off.
+    /// It has begun, and the client will report its end. If it never does, the run was cut off.
     Begun,
     /// It has ended.
     Ended {
         /// How long it took, in milliseconds.
         took_ms: u32,
-        /// Its exit status, as a shell has it: 128 and the number of the signal that ended it.
+        /// Its exit status, as in a shell: after a signal, 128 plus the signal's number.
         status: u8,
     },
 }
@@ -182,19 +189,23 @@ pub struct Want {
 #[must_use]
 pub fn rank(since_ms: u64, priority: i8) -> i64 {
     // The levels above those that a client can ask for; 0 for any ordinary request.
-    let nested = i64::from(priority.saturating_sub(PRIORITY_MAX).max(0));
-    (-i64::from(priority) * PRIORITY_STEP_MS - nested * NESTED_STEP_MS).saturating_add_unsigned(since_ms)
+    let nested_levels = i64::from(priority.saturating_sub(PRIORITY_MAX).max(0));
+    let head_start_ms = i64::from(priority) * PRIORITY_STEP_MS + nested_levels * NESTED_STEP_MS;
+    (-head_start_ms).saturating_add_unsigned(since_ms)
 }
 
-/// The priority of a request that can hold a lock together with an *enclosing* session, one within
-/// whose job it runs. Other waiters may be waiting for that session, which waits for this request,
-/// so it has to go before all priorities that clients can ask for.
+/// The priority of a *nested* request, which is above any that a client can ask for.
 ///
-/// Among such requests, those for fewer slots go first, since a larger one may need the slots of
-/// the enclosing session.
+/// Suppose that `distrilock run` holds a lock shared, and its command asks for the same lock, also
+/// shared. An exclusive request may be waiting for the outer run, which waits for its command. If
+/// the command's request queued behind the exclusive one, all three would wait for ever.
+///
+/// Among nested requests, those for fewer slots go first, since a larger one may need the slots of
+/// the outer run. The result is 127 without slots, 126 for one slot, and so on down to 101.
 #[must_use]
 pub fn nested_priority(extent: Extent) -> i8 {
-    (i8::MAX - i8::try_from(extent.slots()).unwrap_or(i8::MAX)).max(PRIORITY_MAX + 1)
+    let slots = i8::try_from(extent.slots()).unwrap_or(i8::MAX);
+    (i8::MAX - slots).max(PRIORITY_MAX + 1)
 }
 
 /// Whether `of_request`, the [`rank`] of a request that came at `since_ms`, results from a
