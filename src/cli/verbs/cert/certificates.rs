@@ -1,21 +1,20 @@
-//! A small certificate authority: it makes, renews and revokes certificates. The files have the
-//! names and the modes that daemons expect (docs/operating/tls.md).
+//! A small certificate authority for `distrilock cert`: it makes and renews its own certificate and
+//! the daemon's. The files have the names and modes that daemons expect (docs/operating/tls.md).
 //!
-//! | file | contents |
-//! |---|---|
-//! | `ca.pem`, `ca.key` | the authority |
-//! | `cert.pem`, `key.pem` | the daemon's certificate and key |
-//! | `NAME.pem`, `NAME.key` | a client's certificate and key |
-//! | `NAME.replaced` | that client's earlier certificates |
-//! | `crl.pem` | the revocation lists |
+//! | files | made by | renewed by |
+//! |---|---|---|
+//! | `ca.pem`, `ca.key`: the authority | [`make_authority`] | [`renew_authority`] |
+//! | `cert.pem`, `key.pem`: the daemon | [`sign_host`] | [`renew_host`] |
+//!
+//! Making a certificate generates a new key. A renewal keeps the name and the key, and changes the
+//! dates. The modules `client_certificate` and `revocation` use this authority for clients.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
-    PKCS_ECDSA_P384_SHA384, PublicKeyData, RevokedCertParams, SanType, SerialNumber, SignatureAlgorithm,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PublicKeyData, SerialNumber,
 };
 
 use data_encoding::BASE64;
@@ -24,21 +23,21 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 
 use super::error::CertError;
-use super::files::{Readers, create_public_directory, read, typed, update_public, update_secret, write, write_public};
+use super::files::{Readers, create_public_directory, read, typed, update_public, write, write_public};
+use super::public_key::PublicKey;
 use crate::base::host::host_name;
 use crate::cli::text::output::{escaped, message};
-use crate::tls::pem::{self, Contents};
-use crate::tls::{self, Validity};
+use crate::tls::{self, Validity, pem};
 use distrilock_client::shell;
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// How long an authority is valid: ten years.
-const AUTHORITY_DAYS: u32 = 3652;
+pub(super) const AUTHORITY_DAYS: u32 = 3652;
 
 /// How long the certificates that it signs are valid: about two years, the most that every client
 /// accepts.
-const SIGNED_DAYS: u32 = 825;
+pub(super) const SIGNED_DAYS: u32 = 825;
 
 /// Clocks of hosts differ: certificates are valid from this long ago.
 const BACKDATED_BY: Duration = Duration::from_secs(3600);
@@ -46,36 +45,25 @@ const BACKDATED_BY: Duration = Duration::from_secs(3600);
 /// How the name of an authority of ours begins.
 const AUTHORITY_PREFIX: &str = "distrilock authority ";
 
-/// The public key in a certificate. A renewal needs no more of the key.
-struct PublicKey<'a> {
-    point: &'a [u8],
-    algorithm: &'static SignatureAlgorithm,
+/// The authority in a directory.
+pub(super) struct Authority {
+    /// The first certificate in `ca.pem`.
+    pub(super) certificate: CertificateDer<'static>,
+    /// Signs in that certificate's name, with the key in `ca.key`.
+    pub(super) issuer: Issuer<'static, KeyPair>,
 }
 
-impl<'a> PublicKey<'a> {
-    /// Returns `None` for other kinds of keys than those that rcgen generates.
-    fn of(certificate: &'a CertificateDer<'_>) -> Option<Self> {
-        let info = tls::public_key_of(certificate)?;
-        // The encoded key ends with the uncompressed point, whose length depends on the curve (SEC
-        // 1, 2.3.3). The right curve is the one for which encoding that point gives the same bytes
-        // again.
-        for (algorithm, point_bytes) in [(&PKCS_ECDSA_P256_SHA256, 65), (&PKCS_ECDSA_P384_SHA384, 97)] {
-            let key = Self { point: &info[info.len().saturating_sub(point_bytes)..], algorithm };
-            if key.subject_public_key_info() == info {
-                return Some(key);
-            }
-        }
-        None
-    }
-}
-
-impl PublicKeyData for PublicKey<'_> {
-    fn der_bytes(&self) -> &[u8] {
-        self.point
-    }
-
-    fn algorithm(&self) -> &'static SignatureAlgorithm {
-        self.algorithm
+impl Authority {
+    /// Reads both files. It does not check that they belong together.
+    pub(super) fn read(directory: &Path) -> Result<Self, CertError> {
+        let certificate_file = directory.join("ca.pem");
+        let key_file = directory.join("ca.key");
+        let certificate = read_certificate(&certificate_file)?;
+        let key = pem::key(&read(&key_file)?).map_err(|error| CertError::Pem { path: key_file, error })?;
+        let name = tls::name_of(&certificate).ok_or(CertError::Authority(certificate_file))?.text;
+        // rcgen signs with parameters instead of a certificate, so they are rebuilt from its name.
+        let issuer = Issuer::new(valid_for(AUTHORITY_DAYS, &name), KeyPair::try_from(&key)?);
+        Ok(Self { certificate, issuer })
     }
 }
 
@@ -108,14 +96,14 @@ fn params_of_authority(name: &str) -> CertificateParams {
 pub(super) fn renew_authority(directory: &Path) -> Result<Validity, CertError> {
     let path = directory.join("ca.pem");
     let not_ours = || CertError::Authority(path.clone());
-    let (old, issuer) = authority(directory)?;
+    let Authority { certificate: old, issuer } = Authority::read(directory)?;
     let name = tls::name_of(&old).ok_or_else(not_ours)?.text;
-    let has_key = tls::public_key_of(&old) == Some(&issuer.key().subject_public_key_info()[..]);
-    if !name.starts_with(AUTHORITY_PREFIX) || !has_key {
+    let key_matches = tls::public_key_of(&old) == Some(&issuer.key().subject_public_key_info()[..]);
+    if !name.starts_with(AUTHORITY_PREFIX) || !key_matches {
         return Err(not_ours());
     }
     let signed = params_of_authority(&name).self_signed(issuer.key())?;
-    // The file may have other authorities as well, and comments.
+    // Replace only the old certificate: the file may have other authorities as well, and comments.
     let text = String::from_utf8_lossy(&read(&path)?).replace("\r\n", "\n");
     let old_block = pem_of("CERTIFICATE", &old);
     let (before, after) = text.split_once(old_block.trim_end()).ok_or_else(not_ours)?;
@@ -123,7 +111,8 @@ pub(super) fn renew_authority(directory: &Path) -> Result<Validity, CertError> {
     Validity::of(signed.der()).ok_or_else(not_ours)
 }
 
-/// Makes the daemon's certificate. Returns until when it is valid.
+/// Makes the daemon's key, and its certificate for these host names. Warns of names that only the
+/// previous certificate had. Returns until when it is valid.
 pub(super) fn sign_host(directory: &Path, names: &[String]) -> Result<Validity, CertError> {
     let params = params_of_host(names)?;
     let certificate = directory.join("cert.pem");
@@ -150,7 +139,7 @@ fn hosts_in(certificate: &Path) -> Vec<String> {
 }
 
 /// Gives the daemon a new certificate for the key and the names of its `old` one. Returns until
-/// when it is valid, or `None` if this command has not made the old one.
+/// when it is valid, or `None` if the old one is not as [`sign_host`] makes them.
 pub(super) fn renew_host(directory: &Path, old: &CertificateDer<'_>) -> Result<Option<Validity>, CertError> {
     let Some(key) = PublicKey::of(old) else { return Ok(None) };
     let names = tls::hosts_of(old);
@@ -212,156 +201,15 @@ fn check_host_names(names: &[String]) -> Result<(), CertError> {
     Ok(())
 }
 
-/// The file with the certificates that renewals have replaced. They stay valid, so `revoke` needs
-/// them.
-fn replaced_file(certificate: &Path) -> PathBuf {
-    certificate.with_extension("replaced")
-}
-
-fn replaced_certificates(certificate: &Path) -> Result<Vec<CertificateDer<'static>>, CertError> {
-    let path = replaced_file(certificate);
-    if !path.exists() {
-        return Ok(Vec::new());
-    }
-    pem::certificates(&read(&path)?).map_err(|error| CertError::Pem { path, error })
-}
-
-/// The files of a client's certificate and its key.
-pub(super) fn files_of_client(directory: &Path, name: &str) -> Result<(PathBuf, PathBuf), CertError> {
-    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_' | '@');
-    let is_taken = ["ca", "cert", "crl", "key"].contains(&name);
-    if is_taken || name.is_empty() || name.starts_with('.') || !name.chars().all(fits) {
-        let why = "letters, digits and -._@, and none of ca, cert, crl and key";
-        return Err(CertError::Name(format!("{} cannot be a client's name: it takes {why}", escaped(name))));
-    }
-    Ok((directory.join(format!("{name}.pem")), directory.join(format!("{name}.key"))))
-}
-
-/// Makes a client's certificate. Returns until when it is valid.
-pub(super) fn sign_client(directory: &Path, name: &str) -> Result<Validity, CertError> {
-    let (certificate, key_file) = files_of_client(directory, name)?;
-    let key = KeyPair::generate()?;
-    let (signed, until) = sign(directory, params_of_client(name)?, &key)?;
-    keep_replaced(&certificate)?;
-    update_secret(&key_file, key.serialize_pem(), 0o600)?;
-    update_public(&certificate, signed)?;
-    Ok(until)
-}
-
-/// Gives a client a new certificate for the key of its `old` one. Returns until when it is valid,
-/// or `None` if this command has not made the old one.
-pub(super) fn renew_client(
-    directory: &Path,
-    name: &str,
-    old: &CertificateDer<'_>,
-) -> Result<Option<Validity>, CertError> {
-    let Ok((certificate, _)) = files_of_client(directory, name) else { return Ok(None) };
-    let Some(key) = PublicKey::of(old) else { return Ok(None) };
-    // The new certificate is issued to `name`, the name of its file. If the old one was issued to
-    // another name, the client would get another identity in the access rules.
-    if !tls::name_of(old).is_some_and(|owner| owner.text.eq_ignore_ascii_case(name)) {
-        return Ok(None);
-    }
-    let (signed, until) = sign(directory, params_of_client(name)?, &key)?;
-    keep_replaced(&certificate)?;
-    update_public(&certificate, signed)?;
-    Ok(Some(until))
-}
-
-fn params_of_client(name: &str) -> Result<CertificateParams, CertError> {
-    let mut params = valid_for(SIGNED_DAYS, name);
-    let text = || name.try_into();
-    params.subject_alt_names =
-        vec![if name.contains('@') { SanType::Rfc822Name(text()?) } else { SanType::DnsName(text()?) }];
-    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    Ok(params)
-}
-
-/// Adds a certificate that is about to be replaced to its [`replaced_file`].
-fn keep_replaced(certificate: &Path) -> Result<(), CertError> {
-    let Ok(previous) = read_certificate(certificate) else { return Ok(()) };
-    let all = replaced_certificates(certificate)?.into_iter().chain([previous]);
-    update_public(&replaced_file(certificate), all.map(|it| pem_of("CERTIFICATE", &it)).collect::<String>())
-}
-
-/// Adds a client's certificates, including those that renewals have replaced, to `crl.pem`.
-pub(super) fn revoke(directory: &Path, name: &str) -> Result<(), CertError> {
-    let (certificate, _) = files_of_client(directory, name)?;
-    let list = directory.join("crl.pem");
-    let (own, issuer) = authority(directory)?;
-    let serial = tls::serial_of(&read_certificate(&certificate)?);
-    let serial = serial.ok_or_else(|| CertError::Authority(certificate.clone()))?;
-    let RevocationFile { mut revoked, other_lists } = RevocationFile::read(&list, &own)?;
-    let now = SystemTime::now();
-    for serial in replaced_certificates(&certificate)?.iter().filter_map(tls::serial_of).chain([serial]) {
-        if !revoked.iter().any(|(known, _)| *known == serial) {
-            revoked.push((serial, now));
-        }
-    }
-    let params = CertificateRevocationListParams {
-        this_update: now.into(),
-        next_update: (now + AUTHORITY_DAYS * DAY).into(),
-        // A list's number must never fall. The count of entries serves, since none is removed.
-        crl_number: (revoked.len() as u64).into(),
-        issuing_distribution_point: None,
-        revoked_certs: revoked.into_iter().map(revoked_since).collect(),
-        key_identifier_method: KeyIdMethod::Sha256,
-    };
-    update_public(&list, params.signed_by(&issuer)?.pem()? + &other_lists)
-}
-
-/// What `crl.pem` has.
-#[derive(Default)]
-struct RevocationFile {
-    /// The serial numbers that our authority has revoked, each with the time of its revocation.
-    revoked: Vec<(Vec<u8>, SystemTime)>,
-    /// Damaged lists and those of other authorities, as PEM. They are written back unchanged.
-    other_lists: String,
-}
-
-impl RevocationFile {
-    /// Reads the file, which need not exist. `authority` is our authority's certificate.
-    fn read(path: &Path, authority: &CertificateDer<'_>) -> Result<Self, CertError> {
-        let mut file = Self::default();
-        if !path.exists() {
-            return Ok(file);
-        }
-        let bytes = read(path)?;
-        let invalid = |error| CertError::Pem { path: path.to_owned(), error };
-        let found = Contents::read(&bytes, "revocation list").map_err(invalid)?;
-        if found.revocation_lists.is_empty() {
-            return Err(invalid(found.without("revocation list", &bytes)));
-        }
-        for list in &found.revocation_lists {
-            match tls::revoked_by(authority, list) {
-                Some(entries) => file.revoked.extend(entries),
-                None => file.other_lists.push_str(&pem_of("X509 CRL", list)),
-            }
-        }
-        // Of several entries for one serial number, the earliest stays.
-        file.revoked.sort();
-        file.revoked.dedup_by(|(later_serial, _), (earlier_serial, _)| later_serial == earlier_serial);
-        Ok(file)
-    }
-}
-
-fn pem_of(label: &str, der: &[u8]) -> String {
+/// Encodes a certificate or a revocation list as a block of PEM (RFC 7468).
+pub(super) fn pem_of(label: &str, der: &[u8]) -> String {
     let text = BASE64.encode(der);
     let lines: Vec<&str> = text.as_bytes().chunks(64).filter_map(|line| str::from_utf8(line).ok()).collect();
     format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
 }
 
-fn revoked_since((serial, since): (Vec<u8>, SystemTime)) -> RevokedCertParams {
-    RevokedCertParams {
-        serial_number: serial.into(),
-        revocation_time: since.into(),
-        reason_code: None,
-        invalidity_date: None,
-    }
-}
-
 /// The parameters that all certificates have: a name, a serial number and dates.
-fn valid_for(days: u32, name: &str) -> CertificateParams {
+pub(super) fn valid_for(days: u32, name: &str) -> CertificateParams {
     let now = SystemTime::now();
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
@@ -379,21 +227,22 @@ fn valid_for(days: u32, name: &str) -> CertificateParams {
 
 /// Signs a certificate for a key. Returns it as PEM, and until when it is valid: never for longer
 /// than the authority, without which most TLS libraries refuse it.
-fn sign(
+pub(super) fn sign(
     directory: &Path,
     mut params: CertificateParams,
     key: &impl PublicKeyData,
 ) -> Result<(String, Validity), CertError> {
     let not_ours = || CertError::Authority(directory.join("ca.pem"));
-    let (own, issuer) = authority(directory)?;
-    let end = check_authority(directory, &own)?;
+    let authority = Authority::read(directory)?;
+    let end = check_authority(directory, &authority.certificate)?;
     let is_shortened = end.end() < SystemTime::from(params.not_after);
     if is_shortened {
         params.not_after = end.end().into();
     }
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    let signed = params.signed_by(key, &issuer)?;
-    if !tls::is_signed_by(signed.der(), own) {
+    let signed = params.signed_by(key, &authority.issuer)?;
+    // This fails if `ca.key` is not the key of `ca.pem`, for example.
+    if !tls::is_signed_by(signed.der(), authority.certificate) {
         return Err(not_ours());
     }
     if is_shortened {
@@ -407,25 +256,15 @@ fn sign(
 }
 
 /// Returns until when the authority with this certificate is valid, or fails if it has expired.
-pub(super) fn check_authority(directory: &Path, own: &CertificateDer<'_>) -> Result<Validity, CertError> {
-    let validity = Validity::of(own).ok_or_else(|| CertError::Authority(directory.join("ca.pem")))?;
+pub(super) fn check_authority(directory: &Path, certificate: &CertificateDer<'_>) -> Result<Validity, CertError> {
+    let validity = Validity::of(certificate).ok_or_else(|| CertError::Authority(directory.join("ca.pem")))?;
     match validity.left() {
         Some(_) => Ok(validity),
         None => Err(CertError::AuthorityExpired { directory: typed(directory), end: validity.to_string() }),
     }
 }
 
-/// The authority in a directory: its own certificate, and what signs others.
-fn authority(directory: &Path) -> Result<(CertificateDer<'static>, Issuer<'static, KeyPair>), CertError> {
-    let certificate = directory.join("ca.pem");
-    let key_file = directory.join("ca.key");
-    let own = read_certificate(&certificate)?;
-    let key = pem::key(&read(&key_file)?).map_err(|error| CertError::Pem { path: key_file, error })?;
-    let name = tls::name_of(&own).ok_or(CertError::Authority(certificate))?.text;
-    // rcgen signs with parameters instead of a certificate, so they are rebuilt from its name.
-    Ok((own, Issuer::new(valid_for(AUTHORITY_DAYS, &name), KeyPair::try_from(&key)?)))
-}
-
+/// The first certificate in a file.
 pub(super) fn read_certificate(path: &Path) -> Result<CertificateDer<'static>, CertError> {
     let found = pem::certificates(&read(path)?).map_err(|error| CertError::Pem { path: path.into(), error })?;
     Ok(found.into_iter().next().expect("there is no empty list"))

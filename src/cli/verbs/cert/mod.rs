@@ -5,10 +5,13 @@
 //!   find in the authority's directory.
 //! - `next_steps` is what it tells the user to do, and `service` what it knows of the daemon.
 //! - `rules_file` adds clients to the access rules.
-//! - `certificates` is the authority, and what it signs. `damaged_list` checks `crl.pem`.
+//! - `certificates` is the authority with the daemon's certificate, and `client_certificate` makes
+//!   those of clients. Both renew one from its `public_key`.
+//! - `revocation` writes `crl.pem`, and `damaged_list` checks it.
 //! - `files` writes secrets, and `error` says why nothing is made.
 
 mod certificates;
+mod client_certificate;
 mod damaged_list;
 mod error;
 mod files;
@@ -16,8 +19,10 @@ mod inventory;
 mod list;
 mod new_client;
 mod next_steps;
+mod public_key;
 mod renewal;
 mod retirement;
+mod revocation;
 mod rules_file;
 mod service;
 
@@ -64,8 +69,8 @@ pub(super) fn main(options: &CertOptions) -> Result<u8, CommandError> {
             print(&new_client::set_up(directory, name, daemon, Credential::Certificate)?)?;
         }
         CertVerb::Client { directory, name, daemon: None } => {
-            let (certificate, key) = certificates::files_of_client(directory, name)?;
-            let until = certificates::sign_client(directory, name)?;
+            let (certificate, key) = client_certificate::files_of_client(directory, name)?;
+            let until = client_certificate::sign_client(directory, name)?;
             message(&format!(
                 "made {} and {}, valid until {until}; the client's host needs both, and {}",
                 shown(&certificate),
@@ -74,11 +79,11 @@ pub(super) fn main(options: &CertOptions) -> Result<u8, CommandError> {
             ));
         }
         CertVerb::Revoke { directory, name } => {
-            let (certificate, _) = certificates::files_of_client(directory, name)?;
+            let (certificate, _) = client_certificate::files_of_client(directory, name)?;
             if !certificate.exists() && retirement::has_token(directory, name) {
                 return Err(CertError::OnlyToken { directory: files::typed(directory), name: name.clone() }.into());
             }
-            certificates::revoke(directory, name)?;
+            revocation::revoke(directory, name)?;
             message(&format!(
                 "added {} to {}; systemctl reload distrilock (or SIGHUP) puts it in force, and sessions that are \
                  connected continue",

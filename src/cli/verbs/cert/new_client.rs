@@ -11,6 +11,7 @@ use nix::unistd::Uid;
 use rustls::pki_types::ServerName;
 
 use super::certificates;
+use super::client_certificate;
 use super::error::CertError;
 use super::files::{self, CLIENTS, TOKEN_FILE, shown};
 use super::inventory;
@@ -72,7 +73,7 @@ pub(super) fn set_up(
         return Err(CertError::Name(format!("{name:?} is no host: with --daemon, NAME is the client's host name")));
     }
     let directory = &files::absolute(directory)?;
-    let (certificate, _) = certificates::files_of_client(directory, name)?;
+    let (certificate, _) = client_certificate::files_of_client(directory, name)?;
     let clients = directory.join(CLIENTS);
     files::create_public_directory(directory)?;
     // Runs for several hosts at once would otherwise make two authorities, or lose a token.
@@ -203,8 +204,8 @@ fn write_client_files(
     let mut settings = format!("server = \"{server}\"\nca = \"ca.pem\"\n");
     let report = match credential {
         Credential::Certificate => {
-            let until = certificates::sign_client(directory, name)?;
-            let (certificate, key) = certificates::files_of_client(directory, name)?;
+            let until = client_certificate::sign_client(directory, name)?;
+            let (certificate, key) = client_certificate::files_of_client(directory, name)?;
             files::update_public(&client_directory.join("client.pem"), files::read(&certificate)?)?;
             files::update_secret(&secret, files::read(&key)?, secret_mode)?;
             settings += "cert = \"client.pem\"\nkey = \"client.key\"\n";

@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use super::certificates::{self, read_certificate};
+use super::client_certificate;
 use super::damaged_list;
 use super::error::CertError;
 use super::files::{self, shown};
@@ -79,7 +80,7 @@ impl Renewal<'_> {
     fn renew_client(&mut self, old: &Issued) -> Result<(), CertError> {
         let name = &old.name;
         if old.standing == Standing::Ours
-            && let Some(until) = certificates::renew_client(self.directory, name, &old.certificate)?
+            && let Some(until) = client_certificate::renew_client(self.directory, name, &old.certificate)?
         {
             self.report += &format!("Renewed the certificate of {}, valid until {until}.\n", escaped(name));
         } else {

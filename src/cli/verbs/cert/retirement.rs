@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use super::certificates;
 use super::error::CertError;
 use super::files::{self, CLIENTS, shown};
 use super::inventory::{self, Inventory, Issued, Standing};
 use super::next_steps;
+use super::revocation;
 use super::rules_file::RulesFile;
 use crate::cli::text::output::escaped;
 
@@ -35,7 +35,7 @@ pub(super) fn retire(directory: &Path, name: &str) -> Result<String, CertError> 
 
     let mut report = String::new();
     for client in &own {
-        certificates::revoke(directory, &client.name)?;
+        revocation::revoke(directory, &client.name)?;
         files::remove(&directory.join(CLIENTS).join(&client.name))?;
         let list = shown(&directory.join("crl.pem"));
         report += &format!("Revoked the certificates of {} in {list}.\n", escaped(&client.name));

@@ -1,0 +1,94 @@
+//! Makes and renews the certificate of a client, for `cert client` and `cert renew`. The client
+//! `web1` has these files in the authority's directory:
+//!
+//! | file | contents |
+//! |---|---|
+//! | `web1.pem`, `web1.key` | its certificate and its key |
+//! | `web1.replaced` | its earlier certificates, which stay valid until they expire or are revoked |
+
+use std::path::{Path, PathBuf};
+
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair, SanType};
+use rustls::pki_types::CertificateDer;
+
+use super::certificates::{SIGNED_DAYS, pem_of, read_certificate, sign, valid_for};
+use super::error::CertError;
+use super::files::{read, update_public, update_secret};
+use super::public_key::PublicKey;
+use crate::cli::text::output::escaped;
+use crate::tls::{self, Validity, pem};
+
+/// The files of a client's certificate and its key. Fails for a name that is unfit for a file, or
+/// that would collide with the authority's or the daemon's files.
+pub(super) fn files_of_client(directory: &Path, name: &str) -> Result<(PathBuf, PathBuf), CertError> {
+    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_' | '@');
+    let is_taken = ["ca", "cert", "crl", "key"].contains(&name);
+    if is_taken || name.is_empty() || name.starts_with('.') || !name.chars().all(fits) {
+        let why = "letters, digits and -._@, and none of ca, cert, crl and key";
+        return Err(CertError::Name(format!("{} cannot be a client's name: it takes {why}", escaped(name))));
+    }
+    Ok((directory.join(format!("{name}.pem")), directory.join(format!("{name}.key"))))
+}
+
+/// Makes a new key for a client, and a certificate for it. Returns until when it is valid.
+pub(super) fn sign_client(directory: &Path, name: &str) -> Result<Validity, CertError> {
+    let (certificate, key_file) = files_of_client(directory, name)?;
+    let key = KeyPair::generate()?;
+    let (signed, until) = sign(directory, params_of_client(name)?, &key)?;
+    keep_replaced(&certificate)?;
+    update_secret(&key_file, key.serialize_pem(), 0o600)?;
+    update_public(&certificate, signed)?;
+    Ok(until)
+}
+
+/// Gives a client a new certificate for the key of its `old` one. Returns until when it is valid,
+/// or `None` if the old one is not as [`sign_client`] makes them.
+pub(super) fn renew_client(
+    directory: &Path,
+    name: &str,
+    old: &CertificateDer<'_>,
+) -> Result<Option<Validity>, CertError> {
+    let Ok((certificate, _)) = files_of_client(directory, name) else { return Ok(None) };
+    let Some(key) = PublicKey::of(old) else { return Ok(None) };
+    // The new certificate is issued to `name`, the name of its file. If the old one was issued to
+    // another name, the client would get another identity in the access rules.
+    if !tls::name_of(old).is_some_and(|owner| owner.text.eq_ignore_ascii_case(name)) {
+        return Ok(None);
+    }
+    let (signed, until) = sign(directory, params_of_client(name)?, &key)?;
+    keep_replaced(&certificate)?;
+    update_public(&certificate, signed)?;
+    Ok(Some(until))
+}
+
+/// A name with `@` is certified as a mail address, and any other as a host name.
+fn params_of_client(name: &str) -> Result<CertificateParams, CertError> {
+    let mut params = valid_for(SIGNED_DAYS, name);
+    let text = || name.try_into();
+    params.subject_alt_names =
+        vec![if name.contains('@') { SanType::Rfc822Name(text()?) } else { SanType::DnsName(text()?) }];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    Ok(params)
+}
+
+/// Adds a certificate that is about to be replaced to its [`replaced_file`]. A new client has none.
+fn keep_replaced(certificate: &Path) -> Result<(), CertError> {
+    let Ok(previous) = read_certificate(certificate) else { return Ok(()) };
+    let all = replaced_certificates(certificate)?.into_iter().chain([previous]);
+    update_public(&replaced_file(certificate), all.map(|it| pem_of("CERTIFICATE", &it)).collect::<String>())
+}
+
+/// The file with the certificates that renewals have replaced. They stay valid, so `revoke` needs
+/// them.
+fn replaced_file(certificate: &Path) -> PathBuf {
+    certificate.with_extension("replaced")
+}
+
+/// The earlier certificates of the client whose present one is in the file `certificate`.
+pub(super) fn replaced_certificates(certificate: &Path) -> Result<Vec<CertificateDer<'static>>, CertError> {
+    let path = replaced_file(certificate);
+    if !path.exists() {
+        return Ok(Vec::new());
+    }
+    pem::certificates(&read(&path)?).map_err(|error| CertError::Pem { path, error })
+}
