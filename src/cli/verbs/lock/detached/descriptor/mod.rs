@@ -15,9 +15,21 @@
 //!
 //! A "line" is one call of `lock --fd` in a script. Several lines may use the same descriptor, and
 //! each has its own holder and marker. The "command" is the line's own process, our parent.
+//! `holders` talks to the holders of other lines.
+//!
+//! The holder calls the methods of [`DescriptorWork`] in this order:
+//!
+//! | when | method |
+//! |---|---|
+//! | at its start | `find` |
+//! | while it waits for the lock | `until_held_by_another_line` |
+//! | at the grant | `begin` |
+//! | while it holds the lock | `until_ended` |
+//! | after a loss | `signal` or `notify`, and `has_ended` |
 
 mod error;
 mod file;
+mod holders;
 mod marker;
 mod sharers;
 
@@ -30,8 +42,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::error::HolderError;
-use super::holder_socket::{Answer, HolderAddress, Query};
+use super::holder_socket::HolderAddress;
 use crate::base::duty_cycle::DutyCycle;
 use crate::cli::error::CommandError;
 use crate::cli::options::names::Names;
@@ -45,8 +56,8 @@ use error::{DescriptorError, Unfit};
 use marker::Marker;
 use sharers::Sharers;
 
-/// How often the marker is checked. A blocking request would need a file that is open for writing,
-/// which a directory cannot be.
+/// How often the marker is polled. To block until it is gone, we would have to ask for a write
+/// lock. That needs a file that is open for writing, which a directory cannot be.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How often a waiter checks whether another line has got the lock for the same descriptor.
@@ -64,13 +75,14 @@ const REPORT_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// A descriptor for which a lock is asked for, or held.
 pub(super) struct DescriptorWork {
+    /// The descriptor's number in the script: the 9 of `--fd 9`.
     number: RawFd,
     marker: Marker,
     /// Our copy of the descriptor. It is closed at the grant, or the marker would never go away.
     copy: Option<File>,
     /// The same file, opened again, through which we check whether the marker is still there.
     reopened: File,
-    /// The outermost process above the command that has the descriptor.
+    /// The outermost process above the command that has the descriptor. `who` shows this one.
     pid: Pid,
     sharers: Sharers,
     /// The processes that were told to stop after a loss, in the order of their signals.
@@ -83,7 +95,8 @@ pub(super) struct DescriptorWork {
 
 impl DescriptorWork {
     /// Marks the descriptor, and names the lock after its file if it has no name. Returns `None` if
-    /// the descriptor has the lock already.
+    /// the descriptor has the lock already. Fails if the descriptor cannot carry a marker, or if
+    /// the script could not be stopped after a loss.
     pub(super) fn find(
         number: RawFd,
         copy: OwnedFd,
@@ -98,7 +111,7 @@ impl DescriptorWork {
             options.acquire.names = Names::of_path(&path).map_err(UsageError::from)?;
             options.acquire.check()?;
         }
-        if holds_already(number, &copy, Marker::all_on(copy.as_raw_fd()), options, servers)? {
+        if holders::holds_already(number, &copy, Marker::all_on(copy.as_raw_fd()), options, servers)? {
             return Ok(None);
         }
 
@@ -136,7 +149,8 @@ impl DescriptorWork {
                 None => return Some("a process outside this container has the descriptor"),
             }
         }
-        // It only matters that we may inspect the parent, not whether it has the descriptor.
+        // A process that we may not inspect is never found among the sharers, and so never killed.
+        // Test that on the command's parent. Whether it has the descriptor does not matter.
         if command.parent().is_some_and(|parent| self.marker.is_open_in(parent).is_ok()) {
             return None;
         }
@@ -163,7 +177,7 @@ impl DescriptorWork {
             sleep(OTHER_LINE_INTERVAL).await;
             let mut others = Marker::all_on(copy.as_raw_fd());
             others.retain(|marker| *marker != self.marker);
-            if holds_already(self.number, copy, others, options, servers)? {
+            if holders::holds_already(self.number, copy, others, options, servers)? {
                 return Ok(());
             }
         }
@@ -207,7 +221,8 @@ impl DescriptorWork {
         self.stopping.extend(more);
     }
 
-    /// Signals the processes that have the descriptor, without adding them to `stopping`.
+    /// Sends the signal of `--on-lost` to the processes that have the descriptor. It does not add
+    /// them to `stopping`.
     pub(super) fn notify(&mut self, signal: Signal) {
         self.sharers.signal(signal, &[]);
     }
@@ -269,65 +284,8 @@ pub(super) fn unlock(number: RawFd, acquire: &AcquireOptions, servers: &ServerOp
     let copy = File::from(descriptor_passing::copy_of(number).map_err(CommandError::system("copy the descriptor"))?);
     let markers = Marker::all_on(number);
     if acquire.names.0.is_empty() {
-        for marker in markers {
-            for address in HolderAddress::all_for(&marker.name()) {
-                release(number, &copy, marker, &address)?;
-            }
-        }
-        return Ok(());
+        holders::release_all(number, &copy, &markers)
+    } else {
+        holders::release_named(number, &copy, &markers, acquire, servers)
     }
-    for marker in &markers {
-        if release(number, &copy, *marker, &HolderAddress::new(acquire, servers, &marker.name()))? {
-            return Ok(());
-        }
-    }
-    // No holder has these names. If the descriptor has other holders, one may hold this lock under
-    // another spelling or at another server, so do not report success.
-    if markers.iter().any(|marker| !HolderAddress::all_for(&marker.name()).is_empty()) {
-        return Err(DescriptorError::NotHeld { number, names: acquire.names.typed() }.into());
-    }
-    Ok(())
-}
-
-/// Has a holder release its lock, and returns false if none listens at this address. The marker
-/// stays then: its line is still waiting, or needs it to stop the work after a loss.
-fn release(number: RawFd, copy: &File, marker: Marker, address: &HolderAddress) -> Result<bool, CommandError> {
-    match address.ask(Query::Unlock).map_err(HolderError::NoAnswer)? {
-        Some(Answer::Released) => {
-            // A marker without a holder does no harm, but a loop would pile them up.
-            let _ = marker.remove(copy);
-            Ok(true)
-        }
-        Some(Answer::Denied | Answer::Untrusted) => Err(DescriptorError::OfOtherUser(number).into()),
-        Some(Answer::Held(_)) | None => Ok(false),
-    }
-}
-
-/// Whether one of these markers of the descriptor stands for the lock that the options ask for. A
-/// lock that is held in the other mode is released, which is how flock(2) converts one.
-fn holds_already(
-    number: RawFd,
-    copy: &File,
-    markers: Vec<Marker>,
-    options: &LockOptions,
-    servers: &ServerOptions,
-) -> Result<bool, CommandError> {
-    let mut other_mode = options.acquire.clone();
-    other_mode.shared = !other_mode.shared;
-    for marker in markers {
-        let address = HolderAddress::new(&options.acquire, servers, &marker.name());
-        let earlier = match address.ask(Query::Status).map_err(HolderError::NoAnswer)? {
-            Some(Answer::Held(earlier)) => earlier,
-            // Our request would wait for a lock that we keep ourselves.
-            Some(Answer::Denied | Answer::Untrusted) => return Err(DescriptorError::OfOtherUser(number).into()),
-            Some(Answer::Released) | None => continue,
-        };
-        if earlier.is_for(&other_mode) {
-            release(number, copy, marker, &address)?;
-            continue;
-        }
-        earlier.accept(options, format!("--fd {number}"))?;
-        return Ok(true);
-    }
-    Ok(false)
 }
