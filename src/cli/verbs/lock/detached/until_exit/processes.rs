@@ -13,6 +13,10 @@
 //! | one that was seen as such earlier | yes | yes |
 //! | a new orphan in the shell's group, if the shell leads that group | yes | yes |
 //! | a new orphan in the shell's group, otherwise | yes | no: it may be another script's |
+//!
+//! For example, a script takes the lock, starts `rsync ... &`, and exits. rsync is now an orphan in
+//! the shell's group, so the lock lasts until rsync ends. A job that the script had started before
+//! it asked for the lock does not count: it is older than [`Script::line`].
 
 use nix::sys::signal::Signal;
 
@@ -25,7 +29,8 @@ const WAITING_VERBS: [&str; 5] = ["run", "lock", "try", "elect", "wait"];
 /// The processes of a script.
 pub(super) struct Processes {
     script: Script,
-    /// The processes that are certainly the script's, as they were last seen, parents first.
+    /// The processes besides the shell that are certainly the script's, parents first. They are
+    /// remembered from one search to the next, since they may become orphans in between.
     known: Vec<ProcessHandle>,
 }
 
@@ -48,7 +53,7 @@ impl Processes {
     fn is_nothing_left(&mut self) -> bool {
         // Whatever cannot be read may still be working.
         let Ok(all) = ProcessHandle::try_all() else { return false };
-        self.known = self.known_among(&all);
+        self.update_known(&all);
         self.known.is_empty() && self.orphans_among(&all).is_empty()
     }
 
@@ -56,10 +61,11 @@ impl Processes {
     /// does not go on to its next command.
     pub(super) fn signal(&mut self, signal: Signal) {
         let all = ProcessHandle::all();
+        // A group that the shell leads was made for this script, so its orphans are the script's.
         if self.script.shell.leads_its_group() {
             self.known.extend(self.orphans_among(&all));
         }
-        self.known = self.known_among(&all);
+        self.update_known(&all);
         // One that we may not signal keeps the lock until it ends by itself.
         let _ = self.script.shell.signal(signal);
         for process in &self.known {
@@ -67,21 +73,25 @@ impl Processes {
         }
     }
 
-    /// The shell's children since the lock, those that were known before, and their descendants.
-    fn known_among(&self, all: &[ProcessHandle]) -> Vec<ProcessHandle> {
+    /// Adds the shell's new children and all descendants to `known`, and drops what has ended.
+    /// `all` is a fresh list of the processes in /proc.
+    fn update_known(&mut self, all: &[ProcessHandle]) {
         let Script { shell, line } = self.script;
         // Look for new children only while the shell lives, since its process ID may be reused.
         let is_shell_alive = all.contains(&shell);
         let is_new_child =
             |process: &ProcessHandle| is_shell_alive && process.is_child_of(shell) && !process.is_older_than(line);
         let roots = all.iter().copied().filter(|process| is_new_child(process) || self.known.contains(process));
-        let mut known = with_descendants(roots.collect(), all);
-        // A process that /proc no longer shows may be hidden, as it is after sudo under `hidepid`.
-        known.extend(self.known.iter().filter(|process| !all.contains(process) && process.is_alive()));
-        known
+        let mut found = with_descendants(roots.collect(), all);
+        // Keep a process that is missing from the list but still alive. If /proc is mounted with
+        // `hidepid`, it hides one that has become another user's, as sudo does.
+        let hidden = self.known.iter().filter(|process| !all.contains(process) && process.is_alive());
+        found.extend(hidden);
+        self.known = found;
     }
 
-    /// The orphans in the shell's process group that have started since the lock.
+    /// The orphans in the shell's process group that have started since the request. A process
+    /// counts as an orphan if its parent is not in that group.
     fn orphans_among(&self, all: &[ProcessHandle]) -> Vec<ProcessHandle> {
         let Script { shell, line } = self.script;
         let group: Vec<ProcessHandle> =
@@ -106,6 +116,7 @@ impl Processes {
 /// are left out, since they wait for the script's end. They are among the descendants if the shell
 /// is process 1, which adopts all orphans.
 fn with_descendants(mut found: Vec<ProcessHandle>, all: &[ProcessHandle]) -> Vec<ProcessHandle> {
+    // A breadth-first search, with `found[next..]` as its queue.
     let mut next = 0;
     while let Some(parent) = found.get(next).copied() {
         for process in all {
@@ -119,6 +130,7 @@ fn with_descendants(mut found: Vec<ProcessHandle>, all: &[ProcessHandle]) -> Vec
     found
 }
 
+/// Whether a process is a `distrilock` with one of the [`WAITING_VERBS`] among its arguments.
 fn asks_for_lock(process: ProcessHandle) -> bool {
     process.is_called("distrilock") && process.arguments().iter().any(|word| WAITING_VERBS.contains(&word.as_str()))
 }

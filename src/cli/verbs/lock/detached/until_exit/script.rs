@@ -1,14 +1,24 @@
-//! Finds the shell that a lock is for. `$$` would not do, since a subshell has its parent's. The
-//! shell is the command's parent, but two kinds of short-lived process are skipped on the way up:
+//! Finds the shell for which `lock --until-exit` takes a lock, or `lock --unlock` releases it. `$$`
+//! would not do, since a subshell has its parent's. The shell is usually the parent of our command,
+//! but two kinds of short-lived process are skipped on the way up:
 //!
 //! - a wrapper that has the command in its arguments, as in `timeout 10 distrilock lock ...` or
 //!   behind sudo(8);
 //! - the subshell of a command substitution, as in `error=$(distrilock lock ... 2>&1)`.
 //!
-//! A lock for such a process would be released while the script believes that it holds it.
+//! A lock for such a process would be released while the script believes that it holds it. For
+//! `error=$(timeout 10 distrilock lock --until-exit db 2>&1)`, the processes may be:
 //!
-//! The line is refused (status 64) if the parent is in another session or is `lock-guard`. No
-//! script follows then, as in `ssh HOST distrilock lock --until-exit NAME`.
+//! ```text
+//! bash job.sh              Script::shell
+//!   bash job.sh            the subshell of $(...): skipped, and Script::line
+//!     timeout 10 ...       a wrapper: skipped
+//!       distrilock lock    the command, where the search begins
+//! ```
+//!
+//! The command is refused (status 64) if the process above the wrappers is in another session, as
+//! in `ssh HOST distrilock lock --until-exit NAME`, or is the *guard*, the process that an
+//! enclosing `distrilock run` puts above its CMD. No script follows the command then.
 //!
 //! Two shells differ. ksh93 runs `( ... )` without a process of its own, so a lock in there lasts
 //! until the script ends, or until `--unlock`. yash makes a subshell of a redirected command in a
@@ -75,27 +85,37 @@ impl Script {
             let shell = ProcessHandle::of(pid).ok_or(UsageError::NoProcess(pid))?;
             return Ok(Self { shell, line: command });
         }
-        let mut line = command;
-        let mut shell = line.parent().ok_or(NoScriptError::Hidden)?;
-        // Skip the wrappers. The guard process of an enclosing `run` may have our command among its
-        // arguments too, but the search has to end there.
-        while is_wrapper(shell, options) && !shell.is_called(GUARD_NAME) {
-            line = shell;
-            shell = line.parent().ok_or(NoScriptError::Hidden)?;
-        }
+        let found = Self::parent_of(command)?.skip_wrappers(options)?;
         // The shell has died, or has replaced itself with this command, its last one. Our parent is
         // then cron, sshd, init or a guard, and a lock for one of those might never end.
-        if shell.is_called(GUARD_NAME) || !shell.shares_session_with(line) {
+        if found.shell.is_called(GUARD_NAME) || !found.shell.shares_session_with(found.line) {
             return Err(NoScriptError::Alone.into());
         }
-        // Skip the subshells of command substitutions.
-        while let Some(parent) = shell.parent()
-            && is_substitution(shell, parent)
-        {
-            line = shell;
-            shell = parent;
+        Ok(found.skip_substitutions())
+    }
+
+    /// Takes the parent of `line` for the shell.
+    fn parent_of(line: ProcessHandle) -> Result<Self, NoScriptError> {
+        Ok(Self { shell: line.parent().ok_or(NoScriptError::Hidden)?, line })
+    }
+
+    /// Goes up while the supposed shell is only a wrapper. A guard may have our command among its
+    /// arguments too, but the search has to end there.
+    fn skip_wrappers(mut self, options: &[&str]) -> Result<Self, NoScriptError> {
+        while is_wrapper(self.shell, options) && !self.shell.is_called(GUARD_NAME) {
+            self = Self::parent_of(self.shell)?;
         }
-        Ok(Self { shell, line })
+        Ok(self)
+    }
+
+    /// Goes up while the supposed shell is only the subshell of a command substitution.
+    fn skip_substitutions(mut self) -> Self {
+        while let Some(parent) = self.shell.parent()
+            && is_substitution(self.shell, parent)
+        {
+            self = Self { shell: parent, line: self.shell };
+        }
+        self
     }
 }
 
@@ -106,23 +126,30 @@ pub(super) fn is_wrapper(process: ProcessHandle, options: &[&str]) -> bool {
     after_verb.any(|word| options.contains(&word.as_str()))
 }
 
-/// Whether a process is a subshell whose output its parent collects.
+/// Whether a process is the subshell of a `$(...)`: a copy of its parent that writes to a pipe,
+/// which the parent only reads.
 fn is_substitution(process: ProcessHandle, parent: ProcessHandle) -> bool {
     if !process.is_forked() || pipes_between(process, parent).is_empty() {
         return false;
     }
-    // A shell that is starting a pipeline also has the reading end, but closes it before it waits.
-    // So let the parent fall asleep, and then check its pipes again.
-    for _ in 0..SETTLE_PAUSES_MAX {
-        if parent.sleep_number().is_some() {
-            break;
-        }
-        thread::sleep(SETTLE_PAUSE);
-    }
+    // A shell that is starting `(...) | tee log` also has the reading end, but closes it before it
+    // waits. So let the parent fall asleep, and then check its pipes again.
+    wait_until_asleep(parent);
     // A pipe that the parent can write to as well, such as that of make(1) for its jobs, is no
     // subshell's output.
     let written_by_parent = pipes(parent, Access::Write);
     pipes_between(process, parent).iter().any(|pipe| !written_by_parent.contains(pipe))
+}
+
+/// Waits until a process is blocked in the kernel, or for about a second.
+fn wait_until_asleep(process: ProcessHandle) {
+    for _ in 0..SETTLE_PAUSES_MAX {
+        let is_asleep = process.sleep_number().is_some();
+        if is_asleep {
+            return;
+        }
+        thread::sleep(SETTLE_PAUSE);
+    }
 }
 
 /// The pipes that lead from one process to the other.
