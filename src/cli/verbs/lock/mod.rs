@@ -1,7 +1,8 @@
 //! `distrilock lock` and `try`: a lock without a command, for scripts that use our input and
 //! output.
 //!
-//! - `hold_end` and `end_signals` say when a hold is over. `outcome` and `json` report on it.
+//! - `hold_end` and `end_signals` say when a hold is over, and `events` waits for them and for our
+//!   input. `outcome` and `json` report on the hold.
 //! - `detached` has the forms that return, and leave the lock to a descriptor or a script.
 //! - `stuck_wait` notices a script that waits for our end while we wait for its end. A
 //!   `cleanup_holder` then keeps the lock.
@@ -14,19 +15,18 @@
 mod cleanup_holder;
 mod detached;
 mod end_signals;
+mod events;
 mod hold_end;
 mod json;
 mod outcome;
 mod stuck_wait;
 
 use std::ffi::OsString;
-use std::io::{self, BufRead, IsTerminal, Read};
+use std::io::{self, IsTerminal};
 use std::sync::Arc;
 
 use nix::unistd::{getpgid, getpgrp, tcgetpgrp};
 use serde_json::Value;
-use tokio::sync::mpsc;
-use tokio::time::sleep;
 
 use crate::cli::error::CommandError;
 use crate::cli::lock::acquire::AcquiredLock;
@@ -44,12 +44,10 @@ use crate::cli::status;
 use crate::cli::text::output::{self, escaped};
 use distrilock_client::{Client, LostError, RequestError};
 use end_signals::EndSignals;
+use events::{Event, Events};
 use hold_end::{GivenProcess, HoldEnd, OutputWatch, is_file_or_null, why_input_ends_at_once};
 use outcome::{print, report, time_to_stop};
 use stuck_wait::StuckWait;
-
-/// How much of an input line is kept: more than the longest command has.
-const LINE_BYTES_MAX: u64 = 64;
 
 /// If the arguments are those of a process that `lock` starts internally (a holder or the witness),
 /// runs that and returns its exit status. Returns `None` for any other command line.
@@ -124,7 +122,7 @@ fn typed(options: &LockOptions) -> String {
 /// | none | our input ends |
 /// | `--pid` | that process ends |
 /// | `--until-closed` | nobody reads our output any more |
-/// | `--until-signal` | nothing else |
+/// | `--until-signal` alone | never |
 async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     let mut signals = EndSignals::new().map_err(CommandError::system("wait for signals"))?;
     // If the request may be repeated, it is withdrawn while the job is stopped (Ctrl-Z).
@@ -137,32 +135,63 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
         Some(pid) => Some(Arc::new(GivenProcess::open(pid)?)),
         None => None,
     };
-    let reads_input = !options.until_signal && !options.until_closed && process.is_none();
     let mut hold_end = HoldEnd::of(process.clone(), OutputWatch::from_flag(options.until_closed))
         .map_err(CommandError::system("start a thread that waits"))?;
 
-    // Wait for the lock.
     let plan = LockPlan::new(&options.acquire, servers, Client::builder(), None);
-    let wait = async || plan.obtain().await;
-    let acquired = async {
-        match stop_signals {
-            Some(stop_signals) => stop_signals.around(wait).await,
-            None => wait().await,
-        }
-    };
     let lock = tokio::select! {
         biased;
         number = signals.next() => return Ok(status::SIGNALLED + number),
         // Nobody needs the lock any more.
         () = hold_end.wait() => return Ok(status::DONE),
-        acquired = acquired => acquired?,
+        acquired = obtain(&plan, stop_signals) => acquired?,
     };
     // The process of `--pid` may have ended just now, and its end may even be what freed the lock.
     if process.as_deref().is_some_and(GivenProcess::has_ended) {
         return release(lock).await;
     }
+    let stuck_wait = begin_hold(&lock, options, &mut signals)?;
+
+    let mut events = Events::new(&signals, &mut hold_end, stuck_wait);
+    if reads_input(options) {
+        events.read_input().map_err(CommandError::system("start a thread that reads stdin"))?;
+    }
+    loop {
+        let event = events.next(&lock).await;
+        match event {
+            Event::Line(line) => answer_line(&lock, &line).await?,
+            Event::Over => return release(lock).await,
+            Event::Lost(lost) => {
+                announce_loss(&lock, options, process.as_deref(), &lost);
+                // Keep the connection open until the work has stopped or its time is over, so that
+                // nobody else gets the lock before that.
+                let has_former = options.acquire.names.all_former().next().is_some();
+                events.until_over_within(time_to_stop(&lock, has_former, &lost)).await;
+                return Err(CommandError::Lost { server: lock.client.server().clone(), lost });
+            }
+            Event::ScriptWaitsForUs => return pass_on(lock, options).await,
+        }
+    }
+}
+
+/// Whether the hold lasts as long as our input, because no option says otherwise.
+fn reads_input(options: &LockOptions) -> bool {
+    !options.until_signal && !options.until_closed && options.pid.is_none()
+}
+
+/// Waits for the lock. With `stop_signals`, the request is withdrawn while the job is stopped.
+async fn obtain(plan: &LockPlan<'_>, stop_signals: Option<StopSignals>) -> Result<AcquiredLock, CommandError> {
+    match stop_signals {
+        Some(stop_signals) => stop_signals.around(async || plan.obtain().await).await,
+        None => plan.obtain().await,
+    }
+}
+
+/// Prints the grant, and at most one hint about how the hold will end. If the lock is for our own
+/// job, this first leaves the job's process group, and starts the [`StuckWait`] that it returns.
+fn begin_hold(lock: &AcquiredLock, options: &LockOptions, signals: &mut EndSignals) -> Result<StuckWait, CommandError> {
     // Check the input before printing the grant, whose reader may close the input in response.
-    let early_end = if reads_input { why_input_ends_at_once() } else { None };
+    let early_end = if reads_input(options) { why_input_ends_at_once() } else { None };
     // Check the terminal before we may leave its foreground process group, below.
     let is_typed = is_typed();
     // If a signal ends the job that works under the lock, keep the lock through its clean-up.
@@ -173,7 +202,7 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
         stuck_wait = StuckWait::watch();
         signals.outlast_job();
     }
-    print(&json::held(&lock, &options.acquire))?;
+    print(&json::held(lock, &options.acquire))?;
     if let Some(why) = early_end {
         warn_of_early_end(why, options);
     } else if has_nothing_to_be_closed(options) {
@@ -181,48 +210,19 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
             "warning: --until-closed needs a pipe as its output, so the lock is held until a signal arrives",
         );
     } else if is_typed {
-        output::message(&escaped(&how_to_release(&lock, options, outlasts_job)));
+        output::message(&escaped(&how_to_release(lock, options, outlasts_job)));
     }
+    Ok(stuck_wait)
+}
 
-    // Hold the lock. Each `break` leads to its release.
-    let (sender, mut lines) = mpsc::channel(1);
-    if reads_input {
-        read_input(sender).map_err(CommandError::system("start a thread that reads stdin"))?;
+/// Leaves the lock to a [`cleanup_holder`], so that this process can end.
+async fn pass_on(lock: AcquiredLock, options: &LockOptions) -> Result<u8, CommandError> {
+    if cleanup_holder::start(&lock.client, options).is_ok() {
+        // Dropping the lock would end the session, which the clean-up holder has now.
+        std::mem::forget(lock);
+        return Ok(status::DONE);
     }
-    loop {
-        tokio::select! {
-            biased;
-            lost = lock.held.lost() => {
-                announce_loss(&lock, options, process.as_deref(), &lost);
-                // Keep the connection open until the work has stopped or its time is over, so that
-                // nobody else gets the lock before that.
-                let has_former = options.acquire.names.all_former().next().is_some();
-                tokio::select! {
-                    () = sleep(time_to_stop(&lock, has_former, &lost)) => {}
-                    _ = signals.next() => {}
-                    () = hold_end.wait() => {}
-                    () = until_input_ends(&mut lines), if reads_input => {}
-                }
-                return Err(CommandError::Lost { server: lock.client.server().clone(), lost });
-            }
-            _ = signals.next() => break,
-            () = hold_end.wait() => break,
-            () = stuck_wait.happens(&lock.client) => {
-                // The script waits for our end. Pass the lock to another process, and end.
-                if cleanup_holder::start(&lock.client, options).is_ok() {
-                    // Dropping the lock would end the session, which the clean-up holder has now.
-                    std::mem::forget(lock);
-                    return Ok(status::DONE);
-                }
-                // No holder could be started. Release anyway, or the script would wait for ever.
-                break;
-            }
-            line = lines.recv(), if reads_input => match line {
-                Some(line) => answer_line(&lock, &line).await?,
-                None => break,
-            },
-        }
-    }
+    // No holder could be started. Release anyway, or the script would wait for ever.
     release(lock).await
 }
 
@@ -265,11 +265,6 @@ async fn answer_line(lock: &AcquiredLock, line: &str) -> Result<(), CommandError
     }
 }
 
-/// Discards the lines of our input until it ends.
-async fn until_input_ends(lines: &mut mpsc::Receiver<String>) {
-    while lines.recv().await.is_some() {}
-}
-
 async fn release(AcquiredLock { client, held }: AcquiredLock) -> Result<u8, CommandError> {
     held.release().await.map_err(CommandError::request(&client))?;
     Ok(status::DONE)
@@ -308,30 +303,4 @@ async fn verify(AcquiredLock { held, .. }: &AcquiredLock) -> Option<Value> {
         Err(RequestError::Lost(_)) => None,
         Err(error) => Some(json::not_verified(&error, held.valid_until().is_some())),
     }
-}
-
-/// Sends the lines of stdin. A thread reads them, since a read from a terminal cannot be cancelled.
-fn read_input(sender: mpsc::Sender<String>) -> io::Result<()> {
-    let read = move || {
-        let mut input = io::stdin().lock();
-        while let Ok(Some(line)) = next_line(&mut input) {
-            if sender.blocking_send(line).is_err() {
-                return;
-            }
-        }
-    };
-    std::thread::Builder::new().spawn(read).map(drop)
-}
-
-/// Reads a line, and returns the beginning of one that is too long for any command: an endless line
-/// takes no more memory. `None` means that the input has ended.
-fn next_line(input: &mut impl BufRead) -> io::Result<Option<String>> {
-    let mut line = Vec::new();
-    if input.take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? == 0 {
-        return Ok(None);
-    }
-    if !line.ends_with(b"\n") {
-        input.skip_until(b'\n')?;
-    }
-    Ok(Some(String::from_utf8_lossy(&line).trim().to_owned()))
 }
