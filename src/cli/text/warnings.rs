@@ -276,7 +276,8 @@ impl<'a> RunLine<'a> {
     }
 
     /// `run $LOCK -- sh deploy.sh` with an empty variable. `run -- NAME CMD` is valid, as with
-    /// flock(1), so only the name can show the mistake.
+    /// flock(1), so only the name can show the mistake. A `--` after the name shows that it is
+    /// meant, and silences this check like most others.
     fn missing_name(&self) -> Option<String> {
         if self.is_delimited() || self.options.acquire.name_is_pool() {
             return None;
@@ -321,7 +322,8 @@ impl<'a> RunLine<'a> {
         Some(warning)
     }
 
-    /// `run db cache -- CMD`, or a pattern that the shell has expanded.
+    /// `run db cache -- CMD`, where `cache` is taken as the command. `run *.lock -- CMD` gives the
+    /// same, once the shell has expanded it.
     fn second_name(&self) -> Option<String> {
         if self.is_delimited() || self.options.acquire.name_is_pool() {
             return None;
@@ -340,7 +342,8 @@ impl<'a> RunLine<'a> {
         if self.is_delimited() {
             return None;
         }
-        // Options after an inner `run` or `elect` are meant for that one.
+        // Options after an inner `run` or `elect` are meant for that one. The first word, which is
+        // skipped, is the program.
         let outer = self.command.iter().take_while(|word| !word.ends_with("run") && *word != "elect");
         let mut options = outer.skip(1).filter_map(|word| word.split('=').next());
         let option = options.find(|word| DISTINCTIVE_OPTIONS.contains(word))?;
