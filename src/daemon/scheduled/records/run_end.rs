@@ -17,7 +17,7 @@ use std::io;
 use super::by_job::ByJob;
 use super::end_text::{Content, ENDS, EndFile, RunEnd, content};
 use super::keys::{KEYS, KeyFile};
-pub(crate) use super::run_files::{JobRun, RunFiles, Runner};
+use super::run_files::{RunFiles, Runner};
 use super::stamp_text::{self, STAMPS};
 use crate::daemon::storage::daemon_dir;
 use crate::daemon::storage::daemon_dir::name_file::{NameFile, NameFileKind};

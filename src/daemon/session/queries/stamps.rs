@@ -5,7 +5,7 @@ use crate::access::Right;
 use crate::base::clock;
 use crate::daemon::scheduled::records::by_job::job_key;
 use crate::daemon::scheduled::records::once::OnceCall;
-use crate::daemon::scheduled::records::run_end::{JobRun, RunFiles, Runner};
+use crate::daemon::scheduled::records::run_files::{JobRun, RunFiles, Runner};
 use crate::daemon::scheduled::runs::{RunsOf, RunsQuestion};
 use crate::daemon::session::caller::Caller;
 use crate::daemon::session::refused::Refused;
