@@ -1,0 +1,101 @@
+//! Decides when an [`Exchange`] has to read the queue file, and when it has to write a heartbeat.
+//! Nothing here touches the file. Calls to a file server are costly, so a daemon makes the fewer
+//! the further back its waiters are:
+//!
+//! | this daemon | reads at least every | writes a heartbeat |
+//! |---|---|---|
+//! | *leads*: it is first, and others wait behind it | second | every 300 ms |
+//! | is *next* otherwise: nobody is in its way | second | no |
+//! | has one daemon ahead | 300 ms, and when that one's heartbeat is overdue | no |
+//! | has more daemons ahead | 1 to 5 s | no |
+//! | has no waiters | second if [`Exchange::must_keep_up`], and otherwise never | no |
+//!
+//! A *heartbeat* is a write of an unchanged page, which shows that the daemon does not hang. Each
+//! write promises how soon the next one will come, once the daemon is first. The intervals
+//! themselves are in `backoff`.
+
+use super::{Exchange, Host, WOKEN_MAX};
+use crate::daemon::queue::backoff::{HEARTBEAT_MS, KEEP_UP_MS, longest_read_interval_ms, read_interval_ms};
+use crate::daemon::queue::queue_file::PageFile;
+use crate::daemon::queue::state::Round;
+
+impl<H: Host, F: PageFile> Exchange<H, F> {
+    /// Whether the round that began at `begun_ms` has to read the file.
+    pub(super) fn must_read(&self, round: &Round, begun_ms: u64) -> bool {
+        let must_find_whom_to_wake = !round.freed.is_empty() && self.release_needs_reading(begun_ms);
+        let is_due = self.next_read_ms().is_some_and(|due_ms| begun_ms >= due_ms);
+        let have_heads_changed = !round.heads.is_empty() || !self.changed_since_read.is_empty();
+        round.is_asked || have_heads_changed || must_find_whom_to_wake || is_due
+    }
+
+    /// Whether a release is worth a reading, to find waiters that are not known yet. On a network
+    /// file system on which no page has changed lately, that is so only once a second.
+    fn release_needs_reading(&self, now_ms: u64) -> bool {
+        let has_recent_activity = now_ms < self.saw_activity_ms + KEEP_UP_MS;
+        let is_reading_old = now_ms >= self.last_read.begun_ms + KEEP_UP_MS;
+        has_recent_activity || is_reading_old || self.table.file.is_local()
+    }
+
+    /// How many daemons are ahead, for the name that has the fewest. Only names for which this
+    /// daemon is behind others count, and without any the result is 0.
+    pub(super) fn daemons_ahead(&self) -> usize {
+        self.standing.behind.first().map_or(0, |(ahead, _)| *ahead)
+    }
+
+    /// Whether this daemon has to read every [`KEEP_UP_MS`], however far back its waiters are.
+    fn must_keep_up(&self) -> bool {
+        // It tries a lock, or exchanges news with the others, or has to read a log again.
+        if self.standing.is_next || self.page.has_news() || self.host.is_replaceable() || self.others.is_incomplete() {
+            return true;
+        }
+        // Nobody waits here, but another daemon has a page. If that daemon was killed, its page
+        // keeps locks off the fast path. In a local directory it costs nothing to watch for that.
+        self.table.file.is_local() && self.daemons_ahead() == 0 && self.others.pages().next().is_some()
+    }
+
+    /// The longest time between two readings, or `None` if there is no need for any.
+    fn read_interval_ms_max(&self) -> Option<u64> {
+        let ahead = self.daemons_ahead();
+        if self.must_keep_up() {
+            Some(longest_read_interval_ms(ahead).min(KEEP_UP_MS))
+        } else if ahead > 0 {
+            Some(longest_read_interval_ms(ahead))
+        } else {
+            None
+        }
+    }
+
+    /// When the next reading is due, if any is.
+    pub(super) fn next_read_ms(&self) -> Option<u64> {
+        let ahead = self.daemons_ahead();
+        let is_local = self.table.file.is_local();
+        // The longer the queue has stood still, the less often it is read. In a local directory a
+        // daemon is woken when it comes near the front, so it always reads as seldom as it may.
+        let still_ms = if is_local { u64::MAX } else { self.last_read.begun_ms - self.moved_ms };
+        let interval_ms = read_interval_ms(ahead, still_ms).min(self.read_interval_ms_max()?);
+        let due_ms = self.last_read.begun_ms + interval_ms;
+
+        // The daemon right behind the next one watches its heartbeat, and in a local directory the
+        // first few do. The others learn of a hung daemon at their usual readings.
+        let watches_heartbeat = ahead == 1 || (is_local && ahead <= WOKEN_MAX);
+        if watches_heartbeat && let Some(deadline_ms) = self.others.earliest_deadline_ms() {
+            return Some(due_ms.min(deadline_ms));
+        }
+        Some(due_ms)
+    }
+
+    /// How long others may have to wait for a heartbeat, once this daemon is next. Unless it leads
+    /// already, it first has to notice that it has moved up. That takes until its next reading, but
+    /// in a local directory it is woken at once.
+    pub(super) fn heartbeat_interval_ms(&self) -> u64 {
+        let is_prompt = self.standing.leads || self.table.file.is_local();
+        if is_prompt { HEARTBEAT_MS } else { self.read_interval_ms_max().unwrap_or_default() }
+    }
+
+    /// When the page has to be written although the waiters are the same: as a heartbeat, or to
+    /// promise another interval.
+    pub(super) fn next_heartbeat_ms(&self) -> Option<u64> {
+        let is_needed = self.standing.leads || self.heartbeat_interval_ms() != self.last_write.promised_interval_ms;
+        if is_needed && !self.page.heads.is_empty() { Some(self.last_write.begun_ms + HEARTBEAT_MS) } else { None }
+    }
+}
