@@ -9,7 +9,7 @@ use super::storage_threads::{StorageThreads, Task};
 use super::{LockInput, Locks, Source};
 use crate::base::clock;
 use crate::base::spawn;
-use crate::daemon::scheduled::records::once::LockedStep;
+use crate::daemon::scheduled::records::once::locked_step::LockedStep;
 use crate::daemon::scheduled::records::run_end::keep_end;
 use crate::daemon::scheduled::records::run_files::Runner;
 use crate::daemon::storage::roster;

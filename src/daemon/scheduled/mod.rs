@@ -9,7 +9,7 @@
 //! | `records/by_job` | **format**, within the end file: when each job last ran |
 //! | `records/keys` | **format that other releases read**: `keys/NAME.key`, the periods and keys served |
 //! | `records/run_files` | reads what the three files say of a name, or of one job |
-//! | `records/once` | the steps of the op `once` on those files; `crate::due` decides |
+//! | `records/once/` | the steps of the op `once` on those files; `crate::due` decides |
 //! | `record_kinds` | lists these files and that of the sequence number |
 //! | `runs` | reads the records on threads, for clients that do not hold the lock |
 //! | `runs_read` | what `runs` has read |
