@@ -79,8 +79,15 @@ impl Base {
         if let Scope::Pauses(members) = scope
             && let Some(Abridged { names, notes, omitted }) = Abridged::for_pauses(content, known, members)
         {
-            let needs_repair = copies.bad.is_some();
-            return Some(Self { notes, omitted, needs_repair, ..Self::from_memory(content.revision, names) });
+            return Some(Self {
+                revision: content.revision,
+                names,
+                notes,
+                unknown: Unknown::default(),
+                omitted,
+                needs_repair: copies.bad.is_some(),
+                is_of_earlier_release: false,
+            });
         }
         let (names, notes) = parse(content)?;
         if content.revision == 0 {

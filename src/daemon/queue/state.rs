@@ -4,6 +4,8 @@
 //!
 //! **From the engine to the file.** [`State::set_head`] records a new first waiter, and when it is
 //! to be published. At that moment [`State::begin_round`] hands it to a round, and it is *shown*.
+//! In a local directory, a waiter that arrives at 1000 is to be published at 1010. If it is served
+//! at 1005, no other daemon hears of it. Once a head is shown, its changes are published at once.
 //!
 //! **From the file to the engine.** [`State::learn`] records the *remote waiters* that a reading
 //! has found. One is *announced* once the engine has been told of it. That happens at once if there

@@ -10,7 +10,14 @@
 //! | [`preserve_run_of_unknown_job`] | a job is about to overwrite the stamp |
 //!
 //! The end file has two parts: the latest run, and in `jobs` the time at which each job of the name
-//! last ran (`by_job`). A new run replaces the first, and only adds to the second.
+//! last ran (`by_job`). A new run replaces the first, and only adds to the second. What
+//! becomes of the latest run depends on the report:
+//!
+//! | the report | the recorded run | the latest run afterwards |
+//! |---|---|---|
+//! | has no state, only a stamp | any | the recorded one |
+//! | is an end that writes no stamp | has begun, and has no end | the recorded one, with that end |
+//! | any other | any | the reported one |
 
 use std::io;
 

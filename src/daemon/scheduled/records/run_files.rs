@@ -141,6 +141,7 @@ impl RunFiles {
     }
 
     /// Returns the distance between a time on the file system's clock and the reading of the files.
+    /// If that clock was set back, a time may lie in the future, and its distance counts too.
     fn age_ms(&self, time_ms: i64) -> u64 {
         self.now_ms.abs_diff(time_ms)
     }

@@ -6,7 +6,7 @@
 //! is the file server's where hosts share the directory. So all hosts compare times of one clock;
 //! the daemon gives clients only the age. The line also has the intended time between runs, for
 //! display. docs/internals/decisions/0023 has the reasons. How a run went is in a file of its own
-//! (`run_end`), because earlier releases accept nothing else in a stamp.
+//! (`end_text`), because earlier releases accept nothing else in a stamp.
 //!
 //! If that clock jumps, one run may be early or late by the same amount. A power failure can lose
 //! the stamp of a run that started seconds before it.
