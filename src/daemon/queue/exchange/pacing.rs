@@ -1,6 +1,6 @@
 //! Decides when an [`Exchange`] has to read the queue file, and when it has to write a heartbeat.
-//! Nothing here touches the file. Calls to a file server are costly, so a daemon makes the fewer
-//! the further back its waiters are:
+//! Nothing here touches the file. Calls to a file server are costly, so a daemon makes fewer of
+//! them the further back its waiters are:
 //!
 //! | this daemon | reads at least every | writes a heartbeat |
 //! |---|---|---|

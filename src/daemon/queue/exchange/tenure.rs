@@ -7,7 +7,7 @@
 //! | needs a page, and has none | has a free page | takes it |
 //! | needs a page, and has none | is full | tries again after 5 s |
 //! | has a page that it does not need | has fewer than 64 pages | keeps it for its next waiter |
-//! | has a page that it does not need | has more | gives it back |
+//! | has a page that it does not need | has 64 or more | gives it back |
 //! | has had its page for a tenure | is full | gives it back, and takes none for 10 s |
 
 use std::io;

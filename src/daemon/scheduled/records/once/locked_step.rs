@@ -19,7 +19,7 @@
 //! Two rules for times keep earlier releases working, which know no keys:
 //!
 //! - They decide by the stamp. So a daily run at 9:00 *backdates* it to just before midnight, as
-//!   they do, and only the end file says 9:00. A `check` that skips a calendar run may move the
+//!   they do, while the end file says 9:00. A `check` that skips a calendar run may move the
 //!   stamp too ([`LockedStep::advance_stamp`]).
 //! - Every release *shows* the end file's run in lists only if it has the stamp's own time, or is
 //!   later. So a start that would be hidden is recorded as 1 ms after the stamp.
