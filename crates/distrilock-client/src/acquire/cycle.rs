@@ -45,7 +45,7 @@ impl Cycle {
             return false;
         }
         // Forget the grants that have been released meanwhile.
-        handle.shared.with(|session, _| self.grants.retain(|(key, _)| session.watch(*key).is_some()));
+        handle.shared.with(|session, _| self.grants.retain(|(key, _)| session.subscribe(*key).is_some()));
         for (_, names) in &self.grants {
             for name in names {
                 // If the daemon does not say, assume that there are waiters.

@@ -73,7 +73,7 @@ enum DaemonStop {
 
 impl Held {
     pub(crate) fn new(grant: GrantGuard, handle: Arc<Handle>, resources: Vec<LockName>) -> Result<Self, AcquireError> {
-        let standing = handle.shared.with(|session, _| session.watch(grant.key));
+        let standing = handle.shared.with(|session, _| session.subscribe(grant.key));
         let dropped = AcquireError::Disconnected(DisconnectedError::Dropped);
         let standing = standing.ok_or(dropped)?;
         if let Standing::Lost(lost) = &*standing.borrow() {
@@ -531,7 +531,7 @@ impl Held {
                 answer?;
                 // The release has succeeded, so it was sent before any `revoke` came on this
                 // connection. If one has come since, the shutdown concerns these locks too.
-                match self.handle.shared.with(|session, _| session.stop()) {
+                match self.handle.shared.with(|session, _| session.revoked_by_shutdown()) {
                     Some(lost) => Err(lost.into()),
                     None => Ok(()),
                 }

@@ -1,4 +1,18 @@
-//! What a session knows about the locks that were granted to it.
+//! [`HeldGrant`]: what a session knows about the locks of one acquire, and whether they are lost.
+//!
+//! A grant is lost for one of five causes. Each also sets `stop_by`, the time by which the work has
+//! to have stopped. `stop_within` is how long the program needs for that.
+//!
+//! | cause | found in | `stop_by` at the latest |
+//! |---|---|---|
+//! | no reply comes before the session's deadline | `deadlines.rs` | that + `stop_within` |
+//! | the storage's deadline passes | `deadlines.rs` | that + `stop_within` |
+//! | the connection ends, or the program says bye | `ending.rs` | now + `stop_within` |
+//! | the daemon says that one lock is lost | `receive.rs` | now + `stop_within` |
+//! | the daemon revokes the session (a kick, its shutdown) | `receive.rs` | see `Revocation` |
+//!
+//! The *storage* is the lock directory. If it is on a file server, it keeps locks only for a lease,
+//! which the daemon has to renew. Only then does a grant have a deadline of its own.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -43,6 +57,7 @@ pub(super) struct HeldGrant {
     pub(super) proven_until: Option<BootTime>,
     /// Names that the daemon doubts, and until when they are certain to be held.
     pub(super) suspects: BTreeMap<LockName, BootTime>,
+    /// The program's [`Held`](crate::Held) subscribes to this.
     pub(super) standing: watch::Sender<Standing>,
     /// Once they are lost: when the work has to have stopped.
     pub(super) stop_by: Cell<Option<BootTime>>,

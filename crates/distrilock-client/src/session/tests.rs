@@ -89,7 +89,7 @@ fn a_loss_has_a_reason() {
         let key = play.granted().unwrap();
         play.hear(2, event);
         play.session.check(at(if valid.is_empty() { 20_000 } else { 9000 }));
-        assert_eq!(*play.session.watch(key).unwrap().borrow(), Standing::Lost(lost));
+        assert_eq!(*play.session.subscribe(key).unwrap().borrow(), Standing::Lost(lost));
     }
 }
 
