@@ -4,7 +4,7 @@
 //!
 //! | case | what the future does | where |
 //! |---|---|---|
-//! | the request has gone out with the hello ("pipelined") | waits for that reply | `adopt` |
+//! | the request has gone out with the hello ("pipelined") | waits for that reply | `pipelined.rs` |
 //! | independent tasks of one client form a cycle | repeats the request | `outwait_cycle` |
 //! | the daemon is frozen | ends a limited wait by itself | `give_up` |
 //! | a `distrilock run` around this program holds the lock | ends an endless wait | `give_up` |
@@ -15,6 +15,7 @@ pub(crate) mod held;
 #[doc(hidden)]
 pub mod job;
 pub(crate) mod outer_run;
+mod pipelined;
 mod wait_limit;
 pub(crate) mod wanted;
 
@@ -23,7 +24,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use crate::driver::shared::{Handle, Pipelined, Shared};
+use crate::driver::shared::{Handle, Shared};
 use crate::error::{AcquireError, DisconnectedError};
 use crate::session::StartError;
 use crate::time::boottime::BootTime;
@@ -34,10 +35,6 @@ use wanted::{AcquireRequest, Wanted, wait_of};
 
 use distrilock_protocol::limits::KICK_AFTER_MS_MAX;
 use distrilock_protocol::v1::{Replace, Replacing, Wait, is_about_job, is_held_around};
-
-/// By how much a pipelined wait may outlast its limit. The daemon counts from when it reads the
-/// request, which is late if it was starting or stalled.
-const OVERRUN_MAX: Duration = Duration::from_millis(300);
 
 /// The builder of an acquire. [`Client::lock`](crate::Client::lock) begins one for a name,
 /// [`Client::locks`](crate::Client::locks) one for several.
@@ -433,36 +430,6 @@ impl Acquire {
 
     fn limit(&self) -> Option<Duration> {
         if let Wait::Millis(millis) = self.wait { Some(Duration::from_millis(millis)) } else { None }
-    }
-
-    /// Takes over the acquire that went out with the hello, and waits for its answer. Returns
-    /// `None` if a new request has to be sent; dropping `_waiting` then withdraws the pipelined
-    /// one.
-    async fn adopt(&self, asked: &AcquireRequest, pipelined: Pipelined) -> Option<Result<Held, AcquireError>> {
-        let shared = &self.handle.shared;
-        let _waiting = Waiting { shared: Arc::clone(shared), id: pipelined.id };
-        if !pipelined.asked.is_like(asked) {
-            return None;
-        }
-        let own_limit = self.own_limit(pipelined.sent);
-        tokio::select! {
-            biased;
-            answer = self.await_grant(asked, pipelined.answer) => match answer {
-                // The daemon is too old for pipelining, or has not agreed to this client's times.
-                Err(AcquireError::BadRequest { .. }) => None,
-                answer => Some(answer),
-            },
-            () = shared.sleep(own_limit.unwrap_or_default()), if own_limit.is_some() => None,
-        }
-    }
-
-    /// After how long the client itself ends a pipelined wait that was `sent` then; `None` if it
-    /// can leave that to the daemon. The daemon counts the limit from when it reads the request. If
-    /// connecting was slow, it may have read it late, and would let the wait last too long.
-    fn own_limit(&self, sent: BootTime) -> Option<Duration> {
-        let limit = self.limit()?;
-        let was_slow = BootTime::now().saturating_since(sent) > OVERRUN_MAX;
-        if was_slow { Some(limit.max(OVERRUN_MAX)) } else { None }
     }
 
     /// Waits for the answer to a request that has been sent.
