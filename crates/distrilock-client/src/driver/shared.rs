@@ -1,5 +1,9 @@
 //! What a client's handles and the task that drives its connection share: the session in a mutex,
 //! and what wakes its users.
+//!
+//! A connection goes away in two steps. First its session *ends*, and its locks count as lost. The
+//! session is *over* once the program has also released them, or has said bye. [`Shared::with`]
+//! then closes the connection, which lets the daemon grant the locks to others.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::panic::AssertUnwindSafe;
@@ -38,11 +42,11 @@ pub(crate) struct Shared {
     /// The process that has connected.
     process: u32,
     timers: Mutex<Timers>,
-    /// There is something to send, or the session has ended.
+    /// Wakes the driver: there is something to send or a new timer, or the session has ended.
     pub(crate) wake: Notify,
-    /// A name can be asked for again, or the session has ended.
+    /// Wakes acquires: a name can be asked for again, or the session has ended.
     pub(crate) freed: Notify,
-    /// What is watched has changed, or the session has ended.
+    /// Wakes watches: the locks have changed, or the session has ended.
     pub(crate) changed: Notify,
 }
 
@@ -72,16 +76,17 @@ impl Shared {
         session.check(now);
         let result = act(&mut session, now);
         let effects = std::mem::take(&mut session.effects);
-        let wake = !session.outbox.is_empty() || (session.ended().is_some() && !was_ended);
-        let is_over_now = session.is_over() && !was_over;
-        let final_bye = if is_over_now { session.final_bye() } else { None };
+        let has_output = !session.outbox.is_empty();
+        let has_just_ended = session.ended().is_some() && !was_ended;
+        let is_just_over = session.is_over() && !was_over;
+        let final_bye = if is_just_over { session.final_bye() } else { None };
         drop(session);
         // Only the process that connected may close. A forked child shares the socket, and would
         // end its parent's session.
-        if is_over_now && self.process == id() {
+        if is_just_over && self.process == id() {
             self.close(final_bye);
         }
-        if wake || is_over_now {
+        if has_output || has_just_ended || is_just_over {
             self.wake.notify_one();
         }
         effects.into_iter().for_each(|effect| self.run_effect(effect));
@@ -115,6 +120,7 @@ impl Shared {
         let (to, fired) = oneshot::channel();
         let (key, is_first) = locked(&self.timers).set(BootTime::now() + time, to);
         let _timer = Timer { timers: &self.timers, key };
+        // The driver has to set its alarm earlier for this timer.
         if is_first {
             self.wake.notify_one();
         }

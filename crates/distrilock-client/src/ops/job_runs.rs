@@ -135,7 +135,9 @@ impl JobRuns {
         let mut stamp =
             PeekedStamp { lock: name.to_string(), age_ms: lock.run.map(|run| run.age_ms), ..PeekedStamp::default() };
         let Some(attempt) = &lock.attempt else { return Ok(stamp) };
-        // A run without an end is under way only if the lock's present holder can have begun it.
+        // A run without an end may have been cut off. It is under way only if the lock's present
+        // holder can have begun it: an exclusive holder on the same host, which has had the lock
+        // since about the run's start, or longer. A holder whose lock is delayed has lost it.
         if attempt.status.is_none()
             && lock.delay.is_none()
             && let Some(holder) = lock.holders.first()

@@ -5,7 +5,7 @@
 //!   [predecessor](LockName::predecessor).
 //! - **Gaps.** A daemon knows the locks of other daemons only from what they publish in the lock
 //!   directory. A page says if that could not be read (`incomplete`), or has only some of their
-//!   locks (`unlisted`). The call then fails with [`RequestError::IncompleteList`], which has the
+//!   locks (`unlisted`). Most calls then fail with [`RequestError::IncompleteList`], which has the
 //!   locks that are known.
 //! - **Older daemons.** They refuse an option that they do not know as `bad_request`, and most
 //!   calls then fall back to a simpler request.
