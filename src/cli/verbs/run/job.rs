@@ -3,6 +3,18 @@
 //! CMD runs in its own process group, which the user's shell does not know. The shell knows only
 //! the [`UserJob`]. So the guard does for CMD what a shell does for a job, and makes the user's job
 //! stop and continue with CMD, so that Ctrl-Z, `fg` and `bg` work as they would without distrilock.
+//!
+//! | at a terminal | method | effect |
+//! |---|---|---|
+//! | CMD starts | [`Job::open_gate`] | CMD's group gets the terminal |
+//! | Ctrl-Z stops CMD | [`Job::stopped`] | the user's job gets the terminal back, and stops |
+//! | `fg` continues the user's job | [`Job::resume`] | CMD gets the terminal, and continues |
+//! | somebody continues CMD directly | [`Job::continue_user_job`] | the user's job continues |
+//! | CMD ends | [`Job::ended`] | the user's job gets the terminal back |
+//!
+//! `Job` also remembers which processes have been asked to end ([`Reached`]), since many programs
+//! abort their clean-up at a second signal. If the lock is lost just after a Ctrl-C, for example,
+//! [`Job::terminate`] signals only the processes outside CMD's group, which the key did not reach.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
@@ -34,7 +46,7 @@ pub(super) struct UserJob {
     pub(super) group: Pid,
 }
 
-/// Which of CMD's processes have had a signal.
+/// Which of CMD's processes have had a signal. Each variant includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reached {
     Nobody,
@@ -51,7 +63,7 @@ struct EndRequest {
     at: Instant,
 }
 
-/// What has stopped only because CMD has, and so has to continue with it.
+/// What we have stopped because CMD stopped, and have to continue if CMD continues without it.
 #[derive(Clone, Copy, Debug)]
 enum StoppedAlong {
     Launcher,
@@ -63,7 +75,7 @@ pub(super) struct Job {
     pid: Pid,
     user_job: UserJob,
     terminal: Option<Terminal>,
-    /// Where CMD is, or was when it stopped.
+    /// Whether CMD has the terminal, or had it when it stopped.
     placement: Placement,
     stopped_along: Option<StoppedAlong>,
     /// Whether CMD itself has been reaped. Until then, no other process has its number.

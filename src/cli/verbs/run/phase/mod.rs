@@ -178,6 +178,7 @@ impl Phase {
         let stay = |actions| (self, actions);
         match (self, event) {
             (Self::Running | Self::Confirming(_) | Self::Kept, Event::Lost(lost)) => self.on_loss(lost, options),
+            // Somebody has killed the run, so the job dies as if SIGKILL had been sent to it.
             (Self::Running | Self::Lost(..), LauncherDied) => {
                 Outcome { record: Some(Ending::Signal(SIGKILL).status()), report: None }.kill()
             }
@@ -194,6 +195,7 @@ impl Phase {
             (Self::Recording(end), Progress) if facts.holds_lock && options.min_hold.is_some() => {
                 (Self::MinHold(end), vec![])
             }
+            // These do not ask the run to end, so `--min-hold` goes on.
             (Self::MinHold(_), Progress | Event::Signal(ArrivedSignal { signal: SIGCONT | SIGWINCH, .. })) => {
                 stay(vec![])
             }
@@ -221,6 +223,7 @@ impl Phase {
                 (Self::Stopping(outcome), vec![Action::Terminate])
             }
 
+            // Nothing is left to kill, but `kill` also returns the terminal and records the end.
             (Self::Stopping(outcome), _) if !facts.has_processes => outcome.kill(),
             (Self::Stopping(outcome), LauncherDied | Elapsed(Timer::Grace)) => outcome.kill(),
             // Under --max-hold, the lock is still held, and somebody may take it away sooner.
@@ -237,14 +240,17 @@ impl Phase {
             (Self::Survivors, _) if !facts.has_processes => (Self::Released, vec![Action::Release]),
             (Self::Survivors, Event::Lost(lost)) => stay(vec![Action::StartStopTime(lost)]),
 
+            // These two concern the guard's own use of the terminal, and are not meant for CMD.
             (_, Event::Signal(ArrivedSignal { signal: SIGTTIN | SIGTTOU, .. })) => stay(vec![]),
             (Self::Running | Self::Lost(..), Event::Signal(arrived)) => stay(vec![Action::Forward(arrived)]),
             (Self::Running | Self::Lost(..), Elapsed(Timer::Echo)) => stay(vec![Action::ForwardDue]),
+            // The launcher has ended, so no echo can come.
             (Self::Kept, Event::Signal(arrived)) => stay(vec![Action::ForwardNow(arrived.signal)]),
             _ => stay(vec![]),
         }
     }
 
+    /// The step after a loss in Running, Confirming or Kept.
     fn on_loss(self, lost: LostError, options: &RunOptions) -> (Self, Vec<Action>) {
         if options.on_lost() != OnLost::Kill {
             return (self, vec![Action::AnnounceLoss(lost)]);
@@ -255,15 +261,21 @@ impl Phase {
             LostError::Revoked { .. } | LostError::Replaced { .. } => Awaited::Echoes,
             _ => Awaited::Nothing,
         };
+        // In Kept, the run's end has been recorded and reported already.
         let outcome = if self == Self::Kept { Outcome::default() } else { Outcome::of(options.lost_status(&lost)) };
         (Self::Lost(outcome, awaited), vec![Action::AnnounceLoss(lost.clone()), Action::StartStopTime(lost)])
     }
 }
 
 impl Awaited {
+    /// Whether `--term-signal` still has to wait. A job without processes has nothing to wait for.
     fn is_pending(self, facts: Facts) -> bool {
-        let awaits_shutdown = self == Self::Shutdown && !facts.is_stopping;
-        self != Self::Nothing && facts.has_processes && (facts.awaits_echo || awaits_shutdown)
+        match self {
+            Self::Nothing => false,
+            Self::Echoes => facts.has_processes && facts.awaits_echo,
+            // The shutdown's SIGTERM has come once the job is stopping.
+            Self::Shutdown => facts.has_processes && (facts.awaits_echo || !facts.is_stopping),
+        }
     }
 }
 
@@ -275,6 +287,7 @@ impl Outcome {
         Self { record, report: Some(status) }
     }
 
+    /// The step to Killed: kills the job, and records its end before the lock is released.
     fn kill(self) -> (Phase, Vec<Action>) {
         let mut actions = vec![Action::KillAndReap];
         if self.report.is_some() {
