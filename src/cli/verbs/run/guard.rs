@@ -1,23 +1,43 @@
-//! The guard: acquires the lock, has CMD supervised, and reports to the launcher. It is in its own
-//! process group and a subreaper, so that no descendant of CMD can leave it.
-//!
-//! Its process is called `lock-guard`. If it stays for processes in the background, it gives up its
-//! caller's descriptors, working directory, terminal and session. So an outer `flock 9` ends when
-//! the processes that use descriptor 9 do, a pipe or a terminal can be read to its end, and a file
-//! system can be unmounted. It then has no standard streams, so it ends processes silently; the
-//! daemon logs the loss. It stays in its caller's cgroup, so a service manager or a container that
-//! ends all processes of a job ends it, too.
+//! The guard is the process of a run that holds the lock. The launcher starts it; it acquires the
+//! lock, starts CMD, and then leaves the rest to the [`Supervisor`]. Its process is called
+//! `lock-guard`. It has its own process group, and is a subreaper (prctl(2)), so that it inherits
+//! CMD's orphans and can still end them.
 //!
 //! [`Guard::run`] takes these steps:
 //!
-//! 1. Acquire the lock, and handle the user's signals meanwhile.
-//! 2. Start the exec shim, which will become CMD. It waits at its *gate*, a pipe that we close.
-//! 3. Confirm that the user still wants CMD, and that the lock is still held.
-//! 4. Open the gate, and hand over to the [`Supervisor`].
+//! 1. [`Guard::acquire`] gets the lock, while [`Guard::handle_signals_during`] watches for Ctrl-C
+//!    and Ctrl-Z.
+//! 2. [`Guard::prepare_job`] starts the exec shim, the process that will become CMD. The shim waits
+//!    at its *gate*, a pipe that we close.
+//! 3. [`Guard::confirm_start`] checks that the user still wants CMD, and that the lock is held.
+//! 4. The gate opens, and CMD runs.
 //!
-//! The user's signals go to the launcher, which passes them on. So at any moment one may be on its
-//! way here. To rule that out, the guard *catches up* ([`LauncherLink::catch_up`]): it sends the
-//! launcher a question, which the launcher answers after it has passed on all earlier signals.
+//! # Catching up with the launcher
+//!
+//! The user's signals go to the launcher, which passes them on. Suppose that the user presses
+//! Ctrl-C just as the lock is granted. CMD must not start, but the signal is still on its way. So
+//! the guard *catches up* ([`LauncherLink::catch_up`]): it sends the launcher a question, which the
+//! launcher answers only after it has passed on all earlier signals.
+//!
+//! ```text
+//! user       launcher             guard
+//! Ctrl-C --> SIGINT is pending    has the lock
+//!            <------------------- the question
+//!            SIGINT ------------> gives the lock up; CMD never starts
+//!            the answer --------> (would have opened the gate)
+//! ```
+//!
+//! The same question shows whether the user has suspended the run with Ctrl-Z. The guard itself is
+//! not stopped then, and must not keep a lock for a run that cannot use it (`suspension`).
+//!
+//! # Outliving the launcher
+//!
+//! The guard stays for as long as CMD's background processes run. So it keeps nothing of its
+//! caller's: it gives up descriptors and working directory as soon as CMD has them, and the
+//! supervisor gives up the terminal and the standard streams. An outer `flock 9` thus ends with the
+//! processes that use descriptor 9, and a file system can be unmounted. Without streams, the guard
+//! ends processes silently after a loss; the daemon logs it. The guard stays in its caller's
+//! cgroup, so a service manager or a container that ends all processes of a job ends it, too.
 
 use std::cell::Cell;
 use std::ffi::OsString;
@@ -157,10 +177,10 @@ struct Guard<'a> {
     inherited: &'a [RawFd],
     /// Where the launcher takes a copy of the connection.
     copy_sender: RawFd,
-    /// How long CMD's start still has to be put off after the grant. Under `--ci`, a runner may
-    /// hide a cancel for this long; any other run has no delay. A scheduled job waits in
-    /// [`Self::rule_out_cancel`], which sets this to zero. Other jobs wait in
-    /// [`Self::confirm_start`].
+    /// How long CMD's start has to be put off after the grant. It is zero except under `--ci`,
+    /// where a cancel may take this long to reach us. [`Self::confirm_start`] waits for it. But a
+    /// scheduled job has to wait before it records its start, in [`Self::rule_out_cancel`], which
+    /// then sets this to zero.
     start_delay: Cell<Duration>,
     link: LauncherLink,
     /// Tells the request for the lock whether the user's job is suspended, as by Ctrl-Z.
@@ -252,9 +272,9 @@ impl Guard<'_> {
         // This caches the value while it can be read: CMD may unmount /proc.
         children::pid_max();
         // Only a test build can omit the copy, to show that the tests notice.
-        let lock = lock.filter(|lock| lock.job_inherits_connection && !is_omitted("copy"));
-        // The job inherits this copy of the connection. Ours is closed when we return.
-        let _inherited = lock.and_then(|lock| connection_copy::for_job(&lock.acquired.client));
+        let lock_to_share = lock.filter(|lock| lock.job_inherits_connection && !is_omitted("copy"));
+        // The shim inherits this copy of the connection. Our descriptor is closed when we return.
+        let _connection_for_job = lock_to_share.and_then(|lock| connection_copy::for_job(&lock.acquired.client));
         Job::prepare(self.link.user_job(), &self.plan, self.given_signals, environment).await
     }
 
@@ -289,7 +309,7 @@ impl Guard<'_> {
             None if options.skip_if_busy => (skip::obtain(locks, options).await?, None),
             None => (locks.obtain().await?, None),
         };
-        let job_inherits_connection = self.restrict(&lock).await?;
+        let job_inherits_connection = self.restrict_for_job(&lock).await?;
         // This is the last request before CMD starts: once the connection has ended, a recorded
         // start cannot be taken back.
         if let Some(due_run) = &mut due_run {
@@ -326,7 +346,7 @@ impl Guard<'_> {
     /// - if the daemon refuses to restrict the session.
     ///
     /// Fails if the connection has ended meanwhile.
-    async fn restrict(&self, lock: &AcquiredLock) -> Result<bool, CommandError> {
+    async fn restrict_for_job(&self, lock: &AcquiredLock) -> Result<bool, CommandError> {
         if self.plan.options.close || lock.client.lock_delay().is_none() {
             return Ok(false);
         }
@@ -335,18 +355,20 @@ impl Guard<'_> {
     }
 
     /// Makes sure, at the last moment, that the user still wants CMD and that the lock is held.
-    /// Signals that do not prevent the start are left for the supervisor.
+    ///
+    /// It waits for the rest of the start delay, if there is one, and then asks the launcher to
+    /// catch up. The answer lets CMD start. A loss or an ending signal before that is an error.
     async fn confirm_start(&self, lock: Option<&GuardedLock>) -> Result<(), NotStarted> {
         let lost = async {
             let Some(lock) = lock else { return std::future::pending().await };
             lock.acquired.lost().await
         };
         let mut lost = std::pin::pin!(lost);
-        let mut for_later = Vec::new();
+        let mut for_supervisor = Vec::new();
         let start_at = Instant::now() + self.start_delay.get();
-        let mut is_delayed = !self.start_delay.get().is_zero();
-        // The launcher answers only after it has passed on all earlier signals, such as a Ctrl-C.
-        if !is_delayed {
+        let mut is_in_start_delay = !self.start_delay.get().is_zero();
+        // Without a delay, ask at once. Otherwise the timer below asks when the delay is over.
+        if !is_in_start_delay {
             self.link.catch_up();
         }
         loop {
@@ -354,31 +376,34 @@ impl Guard<'_> {
                 biased;
                 error = &mut lost => return Err(NotStarted::Error(error)),
                 received = self.link.next_signal() => received.map_err(cannot_read_signals)?,
-                () = sleep_until(start_at), if is_delayed => {
-                    is_delayed = false;
+                () = sleep_until(start_at), if is_in_start_delay => {
+                    is_in_start_delay = false;
                     self.link.catch_up();
                     continue;
                 }
             };
             // An answer during the delay is to an earlier question, and proves nothing yet.
-            if received.is_caught_up() && !is_delayed {
-                self.link.put_back(for_later);
+            if received.is_caught_up() && !is_in_start_delay {
+                self.link.put_back(for_supervisor);
                 // This process may have been frozen past the session's deadline without `lost`
                 // having noticed yet. `standing` reads the clock now.
                 let is_lost = lock.is_some_and(|lock| matches!(lock.held().standing(), Standing::Lost(_)));
                 return if is_lost { Err(NotStarted::Error(lost.await)) } else { Ok(()) };
             }
             self.check_start_allowed(received)?;
+            // The shim may have ended, or the user may have pressed Ctrl-Z. The supervisor handles
+            // these signals as if they had come after the start.
             if matches!(received.signal, Signal::SIGCHLD | Signal::SIGTSTP | Signal::SIGCONT) {
-                for_later.push(received);
+                for_supervisor.push(received);
             }
         }
     }
 
-    /// Does `work` before CMD runs, and drops it if a signal means that CMD must not start.
+    /// Does `work`, the wait for the lock, and drops it if a signal means that CMD must not start.
     ///
-    /// Meanwhile it keeps the [`Suspension`] up to date. To learn the state of the user's job,
-    /// `work` sets it to [`JobState::Asked`], and waits until this function sets another one:
+    /// Only this function reads signals meanwhile, so it also answers `work`'s question whether the
+    /// user has suspended the run. They share the [`Suspension`]: `work` asks by setting it to
+    /// [`JobState::Asked`], and this function answers by setting `Running` or `Suspended`.
     ///
     /// | event | what this function does |
     /// |---|---|
@@ -386,14 +411,14 @@ impl Guard<'_> {
     /// | the launcher answers | sets the state that the last SIGTSTP or SIGCONT implies |
     /// | no answer, and /proc shows the launcher as stopped | sets `Suspended` |
     /// | SIGTSTP | sets `Suspended`, and stops the launcher |
-    /// | SIGCONT | turns `Suspended` into `Asked`, since a SIGTERM may have come with it |
+    /// | SIGCONT | turns `Suspended` into `Asked`, since `kill %1` sends SIGTERM and then SIGCONT |
     async fn handle_signals_during<T>(
         &self,
         work: impl Future<Output = Result<T, CommandError>>,
     ) -> Result<T, NotStarted> {
         let mut work = std::pin::pin!(work);
         // What the last SIGTSTP or SIGCONT has made of the user's job.
-        let mut state_by_signals = JobState::Running;
+        let mut state_by_last_signal = JobState::Running;
         // Whether we have asked the launcher to catch up, and have no answer yet.
         let mut awaits_launcher = false;
         loop {
@@ -417,13 +442,13 @@ impl Guard<'_> {
             self.check_start_allowed(received)?;
             if received.is_caught_up() {
                 awaits_launcher = false;
-                self.suspension.set(state_by_signals);
+                self.suspension.set(state_by_last_signal);
             } else if received.signal == Signal::SIGTSTP {
-                state_by_signals = JobState::Suspended;
-                self.suspension.set(state_by_signals);
+                state_by_last_signal = JobState::Suspended;
+                self.suspension.set(state_by_last_signal);
                 self.link.stop_launcher();
             } else if received.signal == Signal::SIGCONT {
-                state_by_signals = JobState::Running;
+                state_by_last_signal = JobState::Running;
                 self.suspension.continued();
             }
         }
@@ -431,8 +456,8 @@ impl Guard<'_> {
 
     /// Returns an error if this signal means that CMD must not start.
     fn check_start_allowed(&self, received: ArrivedSignal) -> Result<(), NotStarted> {
-        // HUP, USR1 and USR2 have an echo time unless the kernel has sent them (`EchoTime::of`).
-        // The kernel sends HUP when the terminal is gone.
+        // The launcher's pipe does not carry a signal's sender. But HUP, USR1 and USR2 have no echo
+        // time only if the kernel has sent them (`EchoTime::of`), as when the terminal is gone.
         let by_kernel = received.echo_time == EchoTime::None;
         match received.signal {
             LAUNCHER_DIED if self.link.launcher_died() => Err(NotStarted::LauncherDied),

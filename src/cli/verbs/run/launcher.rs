@@ -1,11 +1,27 @@
-//! The launcher: the process that the user started. It starts the guard, passes on the signals that
-//! it gets, stops and continues when CMD does, and ends as CMD ended. Whatever ends it, the guard
-//! notices.
+//! The launcher is the process that the user has started. To the user's shell it stands for CMD: it
+//! takes CMD's signals, stops and continues with CMD, and ends as CMD ended. It starts the guard,
+//! which holds the lock and runs CMD, and then waits in [`Launcher::wait_for_report`].
 //!
-//! If the guard is killed, the launcher kills the job, and exits when all of it has ended, even
-//! another user's processes. If both are killed, CMD dies with them (see `connection_copy`).
+//! | what happens | what the launcher does |
+//! |---|---|
+//! | somebody sends it a signal | writes the signal into a pipe to the guard |
+//! | the guard sends SIGTSTP, because CMD has stopped | stops itself, so that the shell shows a stopped job; after `fg`, passes SIGCONT on ([`Launcher::stop_until_continued`]) |
+//! | the guard sends [`CATCH_UP`], to ask whether a signal is on its way | writes that into the same pipe, behind all earlier signals |
+//! | the guard sends a copy of its connection | keeps it, so that the lock outlasts a killed guard |
+//! | the guard sends its [`Report`] | ends with that status or signal ([`end_as`]) |
+//! | the guard dies without a report | kills the job, waits until all of it has ended, and only then closes the connection ([`Launcher::clean_up_after_guard`]) |
 //!
-//! SIGSTOP for the launcher itself does not stop CMD. As process 1, the launcher reaps orphans.
+//! If the launcher dies, the guard notices and kills the job. If both are killed, CMD dies with
+//! them (see `connection_copy`). SIGSTOP for the launcher itself does not stop CMD.
+//!
+//! There are three kinds of launcher:
+//!
+//! - [`main`] is that of a plain `run`.
+//! - [`elect`] starts a new guard whenever the last one has reported, until a signal ends it. A HUP
+//!   is meant for CMD there, unless it shows that the terminal is gone.
+//! - [`detached`] is that of `run --ci`. The CI runner knows only another process, the *step*
+//!   (`ci`). The step's end cancels the job, so the launcher passes [`CATCH_UP`] to the step first,
+//!   and answers the guard only once the step has answered or ended.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -69,8 +85,6 @@ impl VerbError for NoProcError {
 
 /// Runs the guard with these arguments of `distrilock run`, and ends as it reports.
 pub(super) fn main(arguments: &[OsString]) -> Result<ExitCode, CommandError> {
-    // Unlike `elect`, a single run need not know whether a signal asked it to end: it ends with
-    // CMD.
     let (_, ending) = run_guard(arguments, None, None)?;
     Ok(end_as(ending))
 }
@@ -93,6 +107,7 @@ pub(super) fn elect(arguments: &[OsString]) -> Result<ExitCode, CommandError> {
     loop {
         let began = Instant::now();
         let (mut launcher, ending) = run_guard(arguments, shells, None)?;
+        // The guard reports a signal only if it was sent to the run or came from a key.
         let Ending::Status(status) = ending else { return Ok(end_as(ending)) };
         if launcher.asked_to_end {
             return Ok(end_as(ending));
@@ -101,7 +116,7 @@ pub(super) fn elect(arguments: &[OsString]) -> Result<ExitCode, CommandError> {
             pause = ELECT_PAUSE_MIN;
         }
         output::message(&format!("ended with status {status}; waiting for the lock again in {} s", pause.as_secs()));
-        if let Some(signal) = launcher.sleep(pause).map_err(CommandError::system("wait for signals"))? {
+        if let Some(signal) = launcher.pause_between_rounds(pause).map_err(CommandError::system("wait for signals"))? {
             return Ok(end_as(Ending::Signal(signal)));
         }
         pause = ELECT_PAUSE_MAX.min(2 * pause);
@@ -115,7 +130,7 @@ fn shells() -> Option<[Pid; 2]> {
     Terminal::open().map(|_| [parent, getsid(None).unwrap_or(parent)])
 }
 
-/// Whether a signal means the end of `elect`, and not something to CMD alone.
+/// Whether a signal asks the whole run to end. Others, such as USR1, are only messages for CMD.
 fn asks_to_end(received: ReceivedSignal) -> bool {
     match received.signal {
         Signal::SIGTERM | Signal::SIGINT | Signal::SIGQUIT => true,
@@ -142,12 +157,13 @@ fn run_guard(
     step: Option<StepArguments>,
 ) -> Result<(Launcher, Ending), CommandError> {
     check_system()?;
-    let (mut launcher, copies) = Launcher::start(arguments, shells, step)
+    let (mut launcher, copy_receiver) = Launcher::start(arguments, shells, step)
         .map_err(CommandError::system("start the process that holds the lock"))?;
-    let report =
-        launcher.wait_for_report(&copies).map_err(CommandError::system("attend to the process that holds the lock"))?;
+    let report = launcher
+        .wait_for_report(&copy_receiver)
+        .map_err(CommandError::system("attend to the process that holds the lock"))?;
     if report.guard == GuardAfterwards::Ends {
-        // None of our processes is left when the user continues.
+        // Wait, so that no process of the run is left when the user's next command starts.
         launcher.wait_for_guard();
     }
     Ok((launcher, report.ending))
@@ -158,18 +174,18 @@ struct Launcher {
     guard: Pid,
     /// What descended from this process before the guard did, as after `sidecar & exec distrilock
     /// run ...`. It is not CMD's.
-    others: Vec<Descendant>,
+    earlier_descendants: Vec<Descendant>,
     /// How the guard has ended, once it is reaped: its number may be another process's then.
-    guard_reaped: Option<Ending>,
+    guard_ending: Option<Ending>,
     signals: SignalReader,
     /// The pipe through which the guard gets our signals, each as a byte. kill(2) would not do: the
     /// kernel merges a signal with an equal one that is pending, and the guard has to see both.
-    passed_on: File,
+    signals_to_guard: File,
     /// The pipe for the guard's [`Report`]. Its end without a report shows that the guard has died.
     reports: File,
     /// The shells whose HUP may mean that the terminal is gone.
     shells: Option<[Pid; 2]>,
-    /// Whether a signal came that means the end, and not something to CMD alone.
+    /// Whether a signal has come for which [`asks_to_end`] is true.
     asked_to_end: bool,
     step: CiStep,
 }
@@ -195,37 +211,37 @@ impl Launcher {
         };
         // If the guard is killed, its children become ours, and we end them.
         set_child_subreaper(true)?;
-        let others = if children::none_left_after_reaping()? { Vec::new() } else { descendants() };
+        let earlier_descendants = if children::none_left_after_reaping()? { Vec::new() } else { descendants() };
         let signals = SignalReader::block(&[Signal::SIGCHLD, CATCH_UP])?;
         let (reports, report_writer) = pipe2(OFlag::O_CLOEXEC)?;
-        let (signal_reader, passed_on) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
-        let (copies, copy_sender) = UnixDatagram::pair()?;
+        let (signal_reader, signals_to_guard) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
+        let (copy_receiver, copy_sender) = UnixDatagram::pair()?;
         let guard = start_guard(arguments, &[report_writer, signal_reader, copy_sender.into()], start_delay)?;
         let launcher = Self {
             guard,
-            others,
-            guard_reaped: None,
+            earlier_descendants,
+            guard_ending: None,
             signals,
-            passed_on: passed_on.into(),
+            signals_to_guard: signals_to_guard.into(),
             reports: reports.into(),
             shells,
             asked_to_end: false,
             step,
         };
-        Ok((launcher, copies))
+        Ok((launcher, copy_receiver))
     }
 
     /// Waits for the guard's report, and does meanwhile what signals ask for.
-    fn wait_for_report(&mut self, copies: &UnixDatagram) -> io::Result<Report> {
+    fn wait_for_report(&mut self, copy_receiver: &UnixDatagram) -> io::Result<Report> {
         let mut connection = None;
         loop {
             // `readable` takes a fixed number of descriptors. Without a step, the signals fill its
             // place, and `read_step` does nothing.
             let step = if let CiStep::Running(step) = &self.step { step.as_fd() } else { self.signals.as_fd() };
-            let watched = [self.signals.as_fd(), self.reports.as_fd(), copies.as_fd(), step];
+            let watched = [self.signals.as_fd(), self.reports.as_fd(), copy_receiver.as_fd(), step];
             let [has_signal, has_report, has_copy, has_answer] = readable(watched, PollTimeout::NONE)?;
             if has_copy {
-                connection = connection_copy::receive(copies);
+                connection = connection_copy::receive(copy_receiver);
             }
             if has_report {
                 let mut report = [0; Report::BYTES];
@@ -241,7 +257,7 @@ impl Launcher {
                 return Ok(report);
             }
             while has_signal && let Some(received) = self.next_signal()? {
-                self.handle(received)?;
+                self.handle_signal(received)?;
             }
             if has_answer {
                 self.read_step();
@@ -263,8 +279,11 @@ impl Launcher {
         self.step = CiStep::Cancelled;
     }
 
-    /// The next signal that has arrived, if there is one. When the terminal closes, the kernel
-    /// sends HUP to the shell alone, which sends it to its jobs: that counts as the kernel's.
+    /// The next signal that has arrived, if there is one.
+    ///
+    /// `elect` has to end when its terminal closes. But the kernel sends that HUP only to the
+    /// shell, which passes it to its jobs. So a HUP from one of the [`shells`] is marked as the
+    /// kernel's if the terminal is gone.
     fn next_signal(&self) -> Result<Option<ReceivedSignal>, Errno> {
         let Some(mut received) = self.signals.next()? else { return Ok(None) };
         let from_shell = self.shells.is_some_and(|shells| shells.contains(&received.sender));
@@ -274,15 +293,15 @@ impl Launcher {
         Ok(Some(received))
     }
 
-    fn handle(&mut self, received: ReceivedSignal) -> Result<(), Errno> {
+    fn handle_signal(&mut self, received: ReceivedSignal) -> Result<(), Errno> {
         match received.signal {
             // As process 1 of a container, we also inherit unrelated orphans.
             Signal::SIGCHLD => self.reap()?,
             // CMD has stopped.
-            Signal::SIGTSTP if received.sender == self.guard => self.stop()?,
-            // The guard asks whether we have passed on all signals so far. We have, as far as they
-            // matter: pending signals are read in the order of their numbers, and those that ask a
-            // job to end come before this one. Under `--ci`, the step has to answer first.
+            Signal::SIGTSTP if received.sender == self.guard => self.stop_until_continued()?,
+            // The guard asks whether we have passed on all signals so far. We can answer at once:
+            // pending signals are read in the order of their numbers, and those that end a job have
+            // lower numbers than this one. Under `--ci`, `read_step` answers after the step has.
             CATCH_UP => match &self.step {
                 CiStep::Running(step) => step.ask(),
                 CiStep::Absent | CiStep::Cancelled => self.pass_on(CATCH_UP, EchoTime::None),
@@ -305,7 +324,7 @@ impl Launcher {
     /// Pauses between two rounds of `elect`. Returns early with a signal that ends `elect`. No
     /// signal is passed on: the last guard has ended, or only keeps the lock for what CMD has left
     /// behind.
-    fn sleep(&mut self, time: Duration) -> io::Result<Option<Signal>> {
+    fn pause_between_rounds(&mut self, time: Duration) -> io::Result<Option<Signal>> {
         let end = Instant::now() + time;
         loop {
             while let Some(received) = self.next_signal()? {
@@ -324,11 +343,12 @@ impl Launcher {
         }
     }
 
-    /// Reaps whatever has ended. The guard's end shows at the pipe.
+    /// Reaps all children that have ended. If the guard is among them, this only notes how it
+    /// ended: [`Self::wait_for_report`] acts on the end of the `reports` pipe.
     fn reap(&mut self) -> Result<(), Errno> {
         loop {
             match children::next_event()? {
-                ChildEvent::Ended(pid, ending) if pid == self.guard => self.guard_reaped = Some(ending),
+                ChildEvent::Ended(pid, ending) if pid == self.guard => self.guard_ending = Some(ending),
                 ChildEvent::Ended(..) | ChildEvent::Stopped(..) | ChildEvent::Continued(_) => {}
                 ChildEvent::Nothing | ChildEvent::NoChildren => return Ok(()),
             }
@@ -337,15 +357,15 @@ impl Launcher {
 
     /// Waits until the guard has ended. Returns `None` if nobody knows how.
     fn wait_for_guard(&mut self) -> Option<Ending> {
-        if self.guard_reaped.is_none() {
-            self.guard_reaped = children::wait_for(self.guard);
+        if self.guard_ending.is_none() {
+            self.guard_ending = children::wait_for(self.guard);
         }
-        self.guard_reaped
+        self.guard_ending
     }
 
     /// Stops until somebody continues us, and passes on the signals that came meanwhile. Of the
     /// guard's own signals, only its question ([`CATCH_UP`]) goes back to it, as the answer.
-    fn stop(&mut self) -> Result<(), Errno> {
+    fn stop_until_continued(&mut self) -> Result<(), Errno> {
         raise_unblocked(Signal::SIGTSTP)?;
         let mut continued = false;
         while let Some(received) = self.next_signal()? {
@@ -369,15 +389,16 @@ impl Launcher {
     fn pass_on(&self, signal: Signal, time: EchoTime) {
         // Errors are ignored: if the guard has ended, `reports` shows it, and nobody sends enough
         // signals to fill the pipe.
-        let _ = (&self.passed_on).write(&[time.to_byte(signal)]);
+        let _ = (&self.signals_to_guard).write(&[time.to_byte(signal)]);
         // The guard itself may have been stopped.
-        if signal == Signal::SIGCONT && self.guard_reaped.is_none() {
+        if signal == Signal::SIGCONT && self.guard_ending.is_none() {
             let _ = kill(self.guard, signal);
         }
     }
 
-    /// The guard ended without a report. Everything that it guarded is now ours, and is ended.
-    /// That includes new orphans of `others`, which cannot be told from those of CMD.
+    /// Kills the job after the guard has ended without a report, and returns a report in its place.
+    /// The guard's children have become ours, so this kills all our descendants that are new.
+    /// That includes new orphans of `earlier_descendants`, which cannot be told from CMD's.
     fn clean_up_after_guard(&mut self) -> io::Result<Report> {
         let status = match self.wait_for_guard() {
             // It could not begin, and has said why.
@@ -390,7 +411,7 @@ impl Launcher {
                 status::LOST
             }
         };
-        let mut kill_all = KillAll::without(std::mem::take(&mut self.others));
+        let mut kill_all = KillAll::without(std::mem::take(&mut self.earlier_descendants));
         while let Some(pause) = kill_all.attempt()? {
             thread::sleep(pause);
         }
