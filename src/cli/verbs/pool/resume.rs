@@ -1,18 +1,26 @@
 //! `distrilock resume`: ends pauses, and names those that still apply afterwards.
 //!
-//! One word can mean both a lock and a pool's member: `pause rig2` pauses both, and `resume rig2`
-//! has to undo just that. So it may act on more than the *named* target on its command line:
+//! A [`Target`] can have several pauses, one for each reason. In the protocol, [`Change::resume`]
+//! ends all of them, and [`Change::lift`] the one with a given reason, as `--reason` needs.
 //!
-//! | earlier commands | command | what else ends |
+//! One word can mean both a lock and a pool's member. If the pool `rig` has a member rig2, then
+//! `pause rig2` gives the lock and the member a *joint* pause, and `pause rig rig2` gives the
+//! member a *separate* one. So `resume` may act on more than the target that its command line
+//! names:
+//!
+//! | earlier commands | command | besides the named target |
 //! |---|---|---|
-//! | `pause rig2` | `resume rig2` | the pause of the member, which is *implied* |
-//! | `pause rig2` | `resume rig rig2` | the pause of the lock rig2, which is implied |
-//! | `pause rig rig2` | `resume rig2` | the pause of the member, which is implied |
-//! | `pause rig2`, and `pause rig rig2` for another reason | `resume rig2` | only the first pause of the member, which is a *namesake* |
+//! | `pause rig2` | `resume rig2` | the member is resumed |
+//! | `pause rig2` | `resume rig rig2` | the lock is resumed |
+//! | `pause rig rig2` | `resume rig2` | the member is resumed, since nothing else can be meant |
+//! | both, for different reasons | `resume rig2` | the member loses only the joint pause |
 //!
-//! An implied target is resumed like a named one. A namesake loses only the pauses that it got
-//! together with the lock. In the protocol, [`Change::resume`] ends all pauses of a target, and
-//! [`Change::lift`] the one with a given reason.
+//! [`implied`] finds the further target of the first three rows, and [`partly_resumed_members`]
+//! that of the last. [`main`] then sends one request, prints what has ended, and reads the pauses
+//! again. If one still applies, such as that of a pattern, it says how to end that. If nothing was
+//! paused at all, it suggests pauses with similar names.
+//!
+//! Throughout, `all` or `before` is the settings before the request, and `left` the pauses after.
 
 use std::collections::BTreeSet;
 
@@ -37,11 +45,11 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &ResumeOptions
     let reason = options.reason.as_deref();
     let before = client.settings().await.map_err(failure(client))?;
     let named = Target::named(&options.what, &before)?;
-    let namesakes = namesakes(&options.what, named[0], reason, &before);
-    let targets = named_and_implied(&options.what, &named, &namesakes, &before);
+    let partly_resumed = partly_resumed_members(&options.what, named[0], reason, &before);
+    let targets = named_and_implied(&options.what, &named, &partly_resumed, &before);
 
     let mut text = describe_ended(&targets, reason, &before);
-    let lifts = lift_joint_pauses(&namesakes, named[0], reason, &before, &mut text);
+    let lifts = lift_joint_pauses(&partly_resumed, named[0], reason, &before, &mut text);
     let done = send(client, &targets, reason, lifts, &before).await?;
     let status = report(&done, options.what.reply, text)?;
 
@@ -56,10 +64,10 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &ResumeOptions
             warn_of_unknown_member(*target, &before);
         }
     }
-    // A remaining pause makes the status "busy", except after a whole pattern was resumed: that
-    // user does not ask whether some lock is still paused.
-    let is_busy = is_paused && (reason.is_some() || !is_pattern(named[0].name));
-    Ok(if is_busy { status.max(status::BUSY) } else { status })
+    // A remaining pause makes the status "busy". But somebody who resumes a whole pattern does not
+    // ask whether some lock is still paused.
+    let resumes_whole_pattern = reason.is_none() && is_pattern(named[0].name);
+    Ok(if is_paused && !resumes_whole_pattern { status.max(status::BUSY) } else { status })
 }
 
 /// Whether `--reason` selects this pause. Without that option, every pause matches.
@@ -72,9 +80,9 @@ fn each_pause(all: &[NameSettings]) -> impl Iterator<Item = (Target<'_>, &Pause)
     all.iter().flat_map(|it| it.pauses.iter().map(|pause| (Target::new(&it.name, pause.member.as_deref()), pause)))
 }
 
-/// The paused members that are called like `lock`, and may have pauses that must outlast its own.
-/// There are none unless the lock has a pause to end.
-fn namesakes<'a>(
+/// The paused members that are called like `lock`, and lose only the pauses that they got jointly
+/// with it. There are none unless the lock has a pause to end.
+fn partly_resumed_members<'a>(
     what: &'a PausedOptions,
     lock: Target<'a>,
     reason: Option<&str>,
@@ -86,27 +94,27 @@ fn namesakes<'a>(
     }
     let mut members: Vec<_> = all.iter().map(|pool| Target::new(&pool.name, Some(name))).collect();
     members.retain(|member| !member.pauses(all).is_empty());
-    // If several pools have such a paused member, the name implies none of them.
+    // If several pools have such a paused member, the word is ambiguous, so none is fully resumed.
     if members.len() > 1 {
         return members;
     }
-    // A single member is a namesake only if resuming it would end a pause that it got separately.
+    // A single member is left to `implied`, unless a full resume would end a separate pause.
     let is_separate = |pause: &Pause| matches_reason(pause, reason) && !lock.shares(pause, all);
     members.retain(|member| member.pauses(all).iter().any(is_separate));
     members
 }
 
-/// Returns the changes that end the pauses which the `namesakes` got together with `lock`. Adds an
+/// Returns the changes that end the pauses which the `members` got jointly with `lock`. Adds an
 /// escaped line to `text` for each of their pauses, which says whether it ends or stays.
 fn lift_joint_pauses(
-    namesakes: &[Target<'_>],
+    members: &[Target<'_>],
     lock: Target<'_>,
     reason: Option<&str>,
     all: &[NameSettings],
     text: &mut String,
 ) -> Vec<Change> {
     let mut lifts = Vec::new();
-    for member in namesakes {
+    for member in members {
         for pause in member.pauses(all) {
             let ends = lock.shares(pause, all) && matches_reason(pause, reason);
             if ends {
@@ -120,17 +128,17 @@ fn lift_joint_pauses(
     lifts
 }
 
-/// The targets to resume, each once: the named ones, and then those that they imply.
+/// The targets to resume fully, each once: the named ones, and then those that they imply.
 fn named_and_implied<'a>(
     what: &'a PausedOptions,
     named: &[Target<'a>],
-    namesakes: &[Target<'a>],
+    partly_resumed: &[Target<'a>],
     all: &'a [NameSettings],
 ) -> Vec<Target<'a>> {
     let mut targets = named.to_vec();
     for target in named {
         if let Some(implied) = implied(what, *target, all)
-            && !namesakes.contains(&implied)
+            && !partly_resumed.contains(&implied)
         {
             targets.push(implied);
         }
@@ -171,7 +179,10 @@ fn lock_paused_with<'a>(member: Target<'_>, all: &'a [NameSettings]) -> Option<T
 }
 
 /// Ends the pauses of the `targets`, or only those with this `reason`, and makes the changes in
-/// `lifts`. A daemon of 0.4 cannot end single pauses, and is not allowed to end too many instead.
+/// `lifts`.
+///
+/// A daemon of 0.4 refuses a request that has a lift. If a plain resume would end the same pauses,
+/// it gets that instead. Otherwise this fails, and no pause ends.
 async fn send(
     client: &Client,
     targets: &[Target<'_>],
@@ -186,8 +197,8 @@ async fn send(
         targets.retain(|target| target.member.is_some() || !target.pauses(all).is_empty());
     }
     if let Some(reason) = reason {
-        let own = targets.iter().map(|target| Change::lift(target.name, target.member, reason));
-        match client.configure(own.chain(lifts.clone())).await {
+        let lifts_of_targets = targets.iter().map(|target| Change::lift(target.name, target.member, reason));
+        match client.configure(lifts_of_targets.chain(lifts.clone())).await {
             Err(error) if is_unknown_change(&error) => {}
             done => return done.map_err(failure(client)),
         }
@@ -208,7 +219,8 @@ async fn send(
 
 /// A line for each pause that has ended. Escaped.
 fn describe_ended(targets: &[Target<'_>], reason: Option<&str>, all: &[NameSettings]) -> String {
-    // A member that has moved between pools has a pause which ends only if its reason is given.
+    // The daemon pauses a member that has moved between pools while a job may still have it
+    // (`former_pool`). That pause ends only if `--reason` names it.
     let ends = |pause: &Pause| match reason {
         Some(reason) => reason == pause.reason,
         None => former_pool(pause).is_none(),
@@ -246,6 +258,7 @@ async fn report_remaining_pauses(client: &Client, targets: &[Target<'_>], left: 
 /// Prints each pause in `left` that applies to one of the targets. Returns whether there is any.
 fn report_listed_pauses(targets: &[Target<'_>], left: &[NameSettings]) -> bool {
     let target_set = BTreeSet::from_iter(targets.iter().copied());
+    // `resume rig a,b,c` has three targets, but only one name to compare with each pause's.
     let mut one_per_name = targets.to_vec();
     one_per_name.dedup_by_key(|target| target.name);
     let mut is_paused = false;
@@ -310,6 +323,7 @@ fn is_related(named: Target<'_>, paused: Target<'_>) -> bool {
     if let Some(member) = named.member {
         return is_near(member, paused.member.unwrap_or(paused.name));
     }
+    // As in `resume db`, when `db.main` is paused.
     let is_prefix = paused.name.strip_prefix(named.name).is_some_and(|rest| rest.starts_with(['.', '-', '_', '?']));
     let is_meant = |name: &str| is_near(named.name, name) || matches(named.name, name);
     is_prefix || is_meant(paused.name) || paused.member.is_some_and(is_meant)
