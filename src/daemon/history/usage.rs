@@ -9,6 +9,14 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 use std::ops::RangeInclusive;
 
+/// The time of a hold, of a pause, or of a member's absence from its pool.
+#[derive(Clone, Copy)]
+pub(super) struct Interval {
+    pub(super) from_ms: u64,
+    /// `u64::MAX` for a pause or an absence that goes on.
+    pub(super) until_ms: u64,
+}
+
 /// Something that lasts for a while. Members have numbers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Span {
