@@ -1,5 +1,18 @@
-//! Keeps the history within `--history-bytes`. Every daemon that writes deletes the oldest
-//! segments, whoever has written them, so that the bound holds however many daemons come and go.
+//! Keeps the history within `--history-bytes`, its [`Bound`]. The `appender` of every daemon calls
+//! [`prune`], which deletes the oldest segments (the files of the history), whoever has written
+//! them. So the bound holds however many daemons come and go.
+//!
+//! With the default of 64 MiB, a daemon checks the size whenever it has written 64 KiB or begins a
+//! segment. It then goes through the segments twice, the oldest first:
+//!
+//! | pass | deletes | until the history takes at most |
+//! |---|---|---|
+//! | 1 | segments that are no longer written | 56 MiB, or less on a file system that is nearly full |
+//! | 2 | also those that other daemons still write, and keep locked | 56 MiB |
+//!
+//! The second pass normally finds nothing to do. Locked segments go last, and never for the sake of
+//! a full file system, because they have the holds that go on. Both passes also keep the number of
+//! segments below [`HISTORY_SEGMENTS_MAX`].
 
 use std::io;
 
@@ -35,7 +48,8 @@ impl Bound {
     }
 
     /// The target size if the history has `used` bytes and the file system has `free` ones. The
-    /// history takes at most half of their sum, since fences and stamps need room there too.
+    /// history takes at most half of their sum, since fences and stamps need room there too. With
+    /// 1 MiB used and 3 MiB free, it may grow to 2 MiB.
     fn target_bytes_beside(self, used: u64, free: Option<u64>) -> u64 {
         let Some(free) = free else { return self.target_bytes() };
         let half_of_room = used.saturating_add(free) / 2;
@@ -54,8 +68,25 @@ struct Pass {
     spares_locked: bool,
 }
 
-/// Deletes segments other than `own` until there is room for `needed` bytes. Sets `pruned_ms` to
-/// the time up to which the history is incomplete from then on.
+impl Pass {
+    /// Deletes a segment, and returns up to when the history is incomplete without it. Returns
+    /// `None` if the segment stays, because this pass spares it or it cannot be deleted.
+    fn delete(&self, history: &HistoryDirectory, segment: &ListedSegment, now_ms: u64) -> Option<u64> {
+        let is_locked = history.open(&segment.name).is_ok_and(|open| open.is_locked);
+        if is_locked && self.spares_locked {
+            return None;
+        }
+        let is_removed = history.remove(&segment.name);
+        if !is_removed {
+            return None;
+        }
+        // A locked segment has the holds that go on, so the loss reaches up to now.
+        Some(if is_locked { now_ms } else { segment.written_ms.min(now_ms) })
+    }
+}
+
+/// Deletes segments other than the caller's `own` until there is room for `needed` bytes. Raises
+/// `pruned_ms` to the time up to which the history is then incomplete, even if it fails.
 ///
 /// # Errors
 /// If the directory cannot be read, or not enough can be deleted.
@@ -71,9 +102,9 @@ pub(super) fn prune(
     let size = |segment: &ListedSegment| segment.bytes.max(HISTORY_SEGMENT_BYTES_MIN);
     let mut listed = history.list()?;
     let used = listed.iter().map(size).fold(0, u64::saturating_add);
+    // What the history will take after the caller's write.
     let mut bytes = used.saturating_add(needed);
     let mut count = listed.len();
-    // Segments in use have what is held now. They go last, and only to keep the bound itself.
     let passes = [
         Pass { target_bytes: bound.target_bytes_beside(used, history.free_bytes()), spares_locked: true },
         Pass { target_bytes: bound.target_bytes(), spares_locked: false },
@@ -86,20 +117,12 @@ pub(super) fn prune(
                 kept.push(segment);
                 continue;
             }
-            let is_locked = history.open(&segment.name).is_ok_and(|open| open.is_locked);
-            if is_locked && pass.spares_locked {
+            let Some(lost_until_ms) = pass.delete(history, &segment, now_ms) else {
                 kept.push(segment);
                 continue;
-            }
-            let is_removed = history.remove(&segment.name);
-            if !is_removed {
-                kept.push(segment);
-                continue;
-            }
+            };
             bytes = bytes.saturating_sub(size(&segment));
             count -= 1;
-            // A locked segment has the holds that go on, so the loss reaches up to now.
-            let lost_until_ms = if is_locked { now_ms } else { segment.written_ms.min(now_ms) };
             *pruned_ms = (*pruned_ms).max(lost_until_ms);
         }
         listed = kept;

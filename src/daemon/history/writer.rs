@@ -6,8 +6,20 @@
 //! 3. Take the changes of settings from the backlog, as far as there is room.
 //! 4. Append all that the segment lacks, in one write.
 //!
-//! A round stops early if there is nothing new. If its write fails, the next round repeats it. What
-//! exceeds the size of one write is dropped, and a gap is recorded instead.
+//! If the write fails, the next round repeats it. What exceeds the size of one write is dropped,
+//! and a gap is recorded instead. A round writes nothing if there is nothing new, with two
+//! exceptions: the last round closes an open segment, and if there is no segment, the holds and
+//! waits that go on need a new one.
+//!
+//! For example, a session waits for a lock for 5 s, and then holds it for 5 s:
+//!
+//! | the round finds | and writes |
+//! |---|---|
+//! | in its scan, a wait that is a second old | `Open` for the wait |
+//! | the same again | nothing |
+//! | in its scan, a hold and no wait | `Over` for the wait, `Open` for the hold |
+//! | in the backlog, the job's exit status | nothing, but it keeps the status |
+//! | in the backlog, the end of the hold | `End` for the hold, with that status |
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -118,58 +130,68 @@ impl<'a> Writer<'a> {
     /// # Errors
     /// If it cannot be written. The next round tries again.
     pub(super) fn round(&mut self, closing: Option<Closing>) -> io::Result<bool> {
-        let Sources { locks, history, peers, node, started_ms } = self.sources;
-        let backlog = &history.backlog;
-        let lock_dir = &locks.storage.lock_dir;
+        let Sources { locks, history, node, .. } = self.sources;
         let is_last = closing.is_some();
         self.notice_ended_pauses();
         let now_ms = now_ms();
-        let has_segment = self.appender.has_segment(lock_dir);
+        let has_segment = self.appender.has_segment(&locks.storage.lock_dir);
         if self.is_off && has_segment && !is_last {
             // The segment's first line says all that there is to say.
-            backlog.take();
-            while backlog.next_of_settings().is_some() {}
+            self.discard_backlog();
             return Ok(false);
         }
-        // Even without news, the last round has to close an open segment. And without a segment,
-        // the holds and waits that go on need a new one.
-        let must_write = if has_segment { is_last } else { !self.ongoing.is_empty() };
+        let must_close_segment = has_segment && is_last;
+        let must_begin_segment = !has_segment && !self.ongoing.is_empty();
+        let must_write = must_close_segment || must_begin_segment;
 
         // The scan comes before the backlog is taken, so that what ends in between is in both.
         let scan = if is_last { None } else { self.ongoing.scan(locks, history, node, now_ms) };
-        let is_scan_same = scan.as_ref().is_none_or(|scan| self.ongoing.agrees_with(scan));
-        if !must_write && !self.is_behind() && backlog.is_empty() && is_scan_same {
+        if !must_write && !self.may_have_news(scan.as_ref()) {
             self.last_round_ms = now_ms;
             return Ok(false);
         }
 
-        let ahead_ms = match peers.server_clock.rough_ahead_ms(lock_dir) {
-            Ok(ahead_ms) => ahead_ms,
-            Err(error) => {
-                // This round's scan is lost.
-                self.ongoing.force_next_scan();
-                return Err(error);
-            }
-        };
+        let ahead_ms = self.directory_clock_ahead_ms()?;
         let settings = locks.name_settings.current();
         let encoder = Encoder { node, ahead_ms, settings: &settings };
         self.collect(&encoder, scan);
-        if is_last && backlog.next_of_settings().is_some() {
+        if is_last && history.backlog.next_of_settings().is_some() {
             // There is no next round for the changes that had no room.
             self.note_missed();
         }
         self.last_round_ms = now_ms;
+
         // The backlog may have had nothing that makes a record, such as only exit statuses.
-        if !must_write && !self.is_behind() && !self.ongoing.has_unwritten_events() {
+        let has_records = self.is_behind() || self.ongoing.has_unwritten_events();
+        if !must_write && !has_records {
             return Ok(false);
         }
-
-        let lines = if self.is_off { Vec::new() } else { self.unwritten_lines(&encoder, now_ms) };
-        let batch = Batch { lines: &lines, started_ms: encoder.at(started_ms), now_ms: encoder.at(now_ms), closing };
-        self.appender.append(lock_dir, &batch)?;
-        self.ongoing.mark_written();
-        self.pending = Pending::default();
+        self.append(&encoder, now_ms, closing)?;
         Ok(true)
+    }
+
+    fn discard_backlog(&self) {
+        let backlog = &self.sources.history.backlog;
+        backlog.take();
+        while backlog.next_of_settings().is_some() {}
+    }
+
+    /// Whether a failed write, the backlog or this round's `scan` has anything for the segment.
+    /// This makes no file call, so an idle daemon leaves the storage alone.
+    fn may_have_news(&self, scan: Option<&Scan>) -> bool {
+        let scan_differs = scan.is_some_and(|scan| !self.ongoing.agrees_with(scan));
+        self.is_behind() || !self.sources.history.backlog.is_empty() || scan_differs
+    }
+
+    /// Returns how far the lock directory's clock is ahead of this process's. An error ends the
+    /// round and loses its scan, so the next round has to scan again.
+    fn directory_clock_ahead_ms(&mut self) -> io::Result<i64> {
+        let Sources { locks, peers, .. } = self.sources;
+        let ahead_ms = peers.server_clock.rough_ahead_ms(&locks.storage.lock_dir);
+        if ahead_ms.is_err() {
+            self.ongoing.force_next_scan();
+        }
+        ahead_ms
     }
 
     /// Turns the backlog into pending lines, and updates [`Ongoing`] by this round's `scan`.
@@ -180,6 +202,17 @@ impl<'a> Writer<'a> {
             self.reconcile(encoder, scan, &ended);
         }
         self.add_settings(encoder);
+    }
+
+    /// Writes all that the segment lacks. After an error, all of it is still pending.
+    fn append(&mut self, encoder: &Encoder<'_>, now_ms: u64, closing: Option<Closing>) -> io::Result<()> {
+        let Sources { locks, started_ms, .. } = self.sources;
+        let lines = if self.is_off { Vec::new() } else { self.unwritten_lines(encoder, now_ms) };
+        let batch = Batch { lines: &lines, started_ms: encoder.at(started_ms), now_ms: encoder.at(now_ms), closing };
+        self.appender.append(&locks.storage.lock_dir, &batch)?;
+        self.ongoing.mark_written();
+        self.pending = Pending::default();
+        Ok(())
     }
 
     /// Whether there are ends, changes or gaps that the segment lacks.
