@@ -1,12 +1,24 @@
-//! [`Graph`]: who waits for whom at all daemons, as far as they show it. Every daemon that has read
-//! the same boards finds the same cycles and the same request to refuse.
+//! [`Graph`]: who waits for whom at all daemons, as far as their boards show it. `suspicions`
+//! builds one for each review, and asks it for the deadlocks.
+//!
+//! The engine's search for deadlocks takes the queues of one daemon. So this file numbers the
+//! sessions of all daemons, and merges their holds and waits into one queue for each lock:
+//!
+//! | daemon | session | holds | waits for | its number here |
+//! |---|---|---|---|---|
+//! | 17 | 5 | `a` | `b` | 0 |
+//! | 42 | 5 | `b` | `a` | 1 |
+//!
+//! The queue of `a` then has the holder 0 and the waiter 1, and that of `b` the reverse, which is a
+//! cycle. Every daemon that has read the same boards gets the same numbers, and so the same request
+//! to refuse, the *victim*. Only the victim's daemon acts, so a cycle costs one request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cycles::{Enclosed, nesting, victims};
 use super::ties::{Lane, may_continue};
 use crate::daemon::locks::jobs::{Enclosing, Fingerprint};
-use crate::daemon::views::waits::{Party, RemoteWaits, Waits};
+use crate::daemon::views::waits::{Party, RemoteWaits, Wait, Waits};
 use crate::limits::ORDER_DOUBT_MS;
 use distrilock_engine::deadlock::{Deadlock, Holder, Queue, Waiting};
 use distrilock_engine::pool::Pools;
@@ -19,8 +31,31 @@ use distrilock_protocol::pool::Share;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Node<'a> {
     pub(super) daemon: u64,
+    /// What it holds and waits for.
     pub(super) party: &'a Party,
     pub(super) board: Option<&'a RemoteWaits>,
+}
+
+impl Node<'_> {
+    /// Converts one of its waits to the form that the search takes. `session` is its number.
+    fn waiter(&self, session: SessionId, wait: &Wait) -> Waiting {
+        // The search refuses the youngest request of a cycle, but daemons would not agree on real
+        // times. So `since` is 1 for a session that others may wait for, and 0 for the rest. The
+        // victim is then one of the former, whose daemon is sure to be searching too.
+        let since = Moment(u64::from(self.party.is_entangled()));
+        // Convert the rank to this daemon's clock.
+        let rank = wait.rank.saturating_add(self.board.map_or(0, |board| board.behind_ms));
+        Waiting {
+            session,
+            request: wait.request,
+            mode: wait.mode,
+            take: wait.take,
+            room: wait.room,
+            wanted: wait.labels().map(|labels| Share::wanted(wait.take, labels.clone()).into()),
+            since,
+            rank,
+        }
+    }
 }
 
 /// The sessions of all daemons. Their own ids are unique only within a daemon, so in this type's
@@ -28,11 +63,13 @@ pub(super) struct Node<'a> {
 #[derive(Debug)]
 pub(super) struct Graph<'a> {
     nodes: Vec<Node<'a>>,
-    /// The session that has each job key, by which other sessions say that they are within it.
+    /// The session that has each *job key*. A session that runs within the job of another, as when
+    /// one `distrilock run` starts another, names that outer session by its key.
     by_key: BTreeMap<Fingerprint, SessionId>,
 }
 
 impl<'a> Graph<'a> {
+    /// Joins this daemon's `own` sessions with those on the `boards` of the others.
     pub(super) fn new(own: &'a Waits, boards: &'a [RemoteWaits]) -> Self {
         let others = boards.iter().filter(|board| board.waits.daemon != own.daemon);
         let mut nodes = Vec::new();
@@ -61,7 +98,7 @@ impl<'a> Graph<'a> {
         self.nodes[usize::try_from(at.0).expect("it is an index of the list")]
     }
 
-    /// The sessions that enclose this one.
+    /// The sessions within whose jobs this one runs, at any daemon.
     pub(super) fn enclosing(&self, at: SessionId) -> Vec<Enclosing> {
         let Some(inner) = &self.node(at).party.job else { return Vec::new() };
         let mut enclosing = Vec::new();
@@ -85,13 +122,28 @@ impl<'a> Graph<'a> {
     /// Finds the deadlocks. A cycle is not one if it may end by itself: through a wait with a time
     /// limit, or a session that may release its locks before those within it have ended.
     pub(super) fn deadlocks(&self, pools: &Pools) -> Vec<Deadlock> {
-        let waiting = self.nodes().filter(|(_, node)| !node.party.waits.is_empty());
-        let certain = |at| self.enclosing(at).into_iter().filter(|outer| outer.is_certain).collect();
-        let enclosed: Enclosed = waiting.map(|(at, _)| (at, certain(at))).collect();
-        let limited: BTreeSet<_> = self.nodes().filter(|(_, node)| node.party.has_deadline).map(|(at, _)| at).collect();
+        let enclosed = self.certainly_enclosed();
+        let with_time_limit: BTreeSet<_> =
+            self.nodes().filter(|(_, node)| node.party.has_deadline).map(|(at, _)| at).collect();
         let queues = self.queues();
-        let moving = may_continue(&queues, pools, &nesting(&enclosed, |_| true), &limited, |waiter| self.lane(waiter));
-        victims(queues, pools, &enclosed, &moving)
+        let all_nesting = nesting(&enclosed, |_| true);
+        // A session is not stuck either if an unknown order of equal ranks may let it go first.
+        let not_stuck = may_continue(&queues, pools, &all_nesting, &with_time_limit, |waiter| self.lane(waiter));
+        victims(queues, pools, &enclosed, &not_stuck)
+    }
+
+    /// For each session that waits: the enclosing sessions that are certain to keep their locks
+    /// until it has ended.
+    fn certainly_enclosed(&self) -> Enclosed {
+        let mut enclosed = Enclosed::new();
+        for (at, node) in self.nodes() {
+            if !node.party.waits.is_empty() {
+                let mut enclosing = self.enclosing(at);
+                enclosing.retain(|outer| outer.is_certain);
+                enclosed.insert(at, enclosing);
+            }
+        }
+        enclosed
     }
 
     /// Returns what orders a waiter among those of the same rank, if its board says so: the number
@@ -101,6 +153,7 @@ impl<'a> Graph<'a> {
         waits.iter().find(|wait| wait.request == waiter.request)?.tie_break
     }
 
+    /// Whether a waiter's order among those of the same rank is known.
     fn lane(&self, waiter: &Waiting) -> Lane {
         match self.tie_break(waiter) {
             Some(_) => Lane::Ordered,
@@ -112,26 +165,10 @@ impl<'a> Graph<'a> {
     /// for.
     fn queues(&self) -> Vec<Queue> {
         let mut queues: BTreeMap<&LockName, Queue> = BTreeMap::new();
-        for (session, Node { party, board, .. }) in self.nodes() {
-            // The search refuses the youngest request of a cycle, but daemons would not agree on
-            // real times. So `since` is only 1 for an entangled session, and 0 for others. The
-            // victim is then an entangled one, whose daemon is sure to be searching too.
-            let since = Moment(u64::from(party.is_entangled()));
-            for wait in &party.waits {
-                // Convert the rank to this daemon's clock.
-                let rank = wait.rank.saturating_add(board.map_or(0, |board| board.behind_ms));
-                let waiter = Waiting {
-                    session,
-                    request: wait.request,
-                    mode: wait.mode,
-                    take: wait.take,
-                    room: wait.room,
-                    wanted: wait.labels().map(|labels| Share::wanted(wait.take, labels.clone()).into()),
-                    since,
-                    rank,
-                };
+        for (session, node) in self.nodes() {
+            for wait in &node.party.waits {
                 let new = || Queue { name: wait.lock.clone(), holders: Vec::new(), waiters: Vec::new() };
-                queues.entry(&wait.lock).or_insert_with(new).waiters.push(waiter);
+                queues.entry(&wait.lock).or_insert_with(new).waiters.push(node.waiter(session, wait));
             }
         }
         for (session, node) in self.nodes() {
@@ -142,14 +179,21 @@ impl<'a> Graph<'a> {
             }
         }
         for queue in queues.values_mut() {
-            // Ranks from boards may be off by `ORDER_DOUBT_MS`. A reader that still waits while the
-            // lock is shared must be behind a writer, so readers are moved back by that much.
-            let is_shared = queue.holders.iter().any(|holder| holder.mode == Mode::Shared);
-            let doubt = |waiter: &Waiting| if is_shared && waiter.mode == Mode::Shared { ORDER_DOUBT_MS } else { 0 };
-            queue.waiters.sort_by_cached_key(|waiter| {
-                (waiter.rank.saturating_add(doubt(waiter)), waiter.rank, self.lane(waiter), self.tie_break(waiter))
-            });
+            self.sort_waiters(queue);
         }
         queues.into_values().collect()
+    }
+
+    /// Puts the waiters of a queue in the order in which they are served, the lowest rank first.
+    ///
+    /// Ranks from boards may be off by [`ORDER_DOUBT_MS`], so a reader may seem to be just ahead of
+    /// a writer. But if it were, and the lock is held shared, it would have been granted. So such
+    /// readers are moved back by that much.
+    fn sort_waiters(&self, queue: &mut Queue) {
+        let is_shared = queue.holders.iter().any(|holder| holder.mode == Mode::Shared);
+        let doubt = |waiter: &Waiting| if is_shared && waiter.mode == Mode::Shared { ORDER_DOUBT_MS } else { 0 };
+        queue.waiters.sort_by_cached_key(|waiter| {
+            (waiter.rank.saturating_add(doubt(waiter)), waiter.rank, self.lane(waiter), self.tie_break(waiter))
+        });
     }
 }
