@@ -1,13 +1,24 @@
-//! [`Abridged`]: stored settings without the lists of members that this daemon knows already.
+//! Makes a pause cheap in a pool of thousands of members, by not parsing lists of members that this
+//! daemon knows already.
 //!
-//! Each change writes all settings, and nearly all of a large text is members. A list that is byte
-//! for byte the known one is replaced by a placeholder before the text is parsed, and pasted in
-//! again before it is written. Only a text that this release would write in the same way is
-//! abridged; any other is parsed in full.
+//! All settings are one JSON text, which each change rewrites and each daemon then reads. Nearly
+//! all of a large text is members. So a list that is byte for byte the known one is cut out before
+//! the text is parsed:
 //!
-//! For example, `{"name":"gpu","members":[...]}` is parsed as
-//! `{"name":"gpu","members":[{"name":""}]}`. A *copy* is the content of one of the two files that
-//! hold the settings.
+//! ```text
+//! stored:    {"name":"gpu","members":[{"name":"a"},{"name":"b"},...],"pauses":[...]}
+//! abridged:  {"name":"gpu","members":[{"name":""}],"pauses":[...]}
+//! ```
+//!
+//! | caller | function | what takes the place of the placeholder |
+//! |---|---|---|
+//! | `reader`, to put settings in force | [`parse_whole`] | all members, from memory |
+//! | `write`, before a change of pauses | [`Abridged::for_pauses`] | the few members that the change can look up |
+//! | `write`, after that change | [`whole_text`] | the text that was cut out |
+//!
+//! Only a text that this release would write in the same way is abridged; any other is parsed in
+//! full. Below, `known` is the table that is in force, and a *copy* is the content of one of the
+//! two files that hold the settings.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,7 +43,7 @@ const PLACEHOLDER: &str = r#"[{"name":""}]"#;
 pub(super) struct Abridged {
     pub(super) names: Names,
     pub(super) notes: Notes,
-    /// The lists of those pools.
+    /// The lists that were cut out, by their pools.
     pub(super) omitted: ListsByPool,
 }
 
@@ -61,24 +72,13 @@ impl Abridged {
     }
 
     /// Parses a copy for a change of the pauses of the `named` members. An abridged pool has only
-    /// the members that such a change can look up: those, the ones that the settings mention
-    /// elsewhere, and its first one.
+    /// its [needed members](Self::needed_members). Returns `None` if the copy cannot be abridged.
     pub(super) fn for_pauses(content: &Content, known: &SettingsTable, named: &BTreeSet<String>) -> Option<Self> {
         let mut abridged = Self::parse(content, known)?;
-        let departed = abridged.notes.departures.iter().flat_map(|departure| &departure.members);
-        // Pairs of a pool and a member to put back into it.
-        let mut needed = BTreeSet::new();
-        for member in named.iter().chain(departed) {
-            needed.extend(known.pools_of_member(member).iter().map(|pool| (pool.clone(), member.clone())));
-        }
-        for name in abridged.omitted.keys() {
-            let pool = abridged.names.get_mut(name)?;
-            // The first member keeps the list from being empty, so that the pool stays a pool.
-            let first = &known.get(name)?.members.first()?.name;
-            let paused = pool.pauses.iter().filter_map(|pause| pause.member.as_ref());
-            let mentioned = paused.chain(pool.failures.keys()).chain([first]);
-            needed.extend(mentioned.map(|member| (name.clone(), member.clone())));
-            pool.members.clear();
+        let needed = abridged.needed_members(known, named)?;
+        // Remove the placeholders.
+        for pool in abridged.omitted.keys() {
+            abridged.names.get_mut(pool)?.members.clear();
         }
         for (pool, member) in needed {
             if abridged.omitted.contains_key(&pool)
@@ -89,10 +89,32 @@ impl Abridged {
         }
         Some(abridged)
     }
+
+    /// Returns the members that a change of pauses can look up, as pairs of a pool and a member:
+    ///
+    /// - those that the change has `named`, and those that are moving, in each pool that has them;
+    /// - those that have a pause or a count of failures;
+    /// - the first of each pool, so that the list is not empty and the pool stays a pool.
+    fn needed_members(&self, known: &SettingsTable, named: &BTreeSet<String>) -> Option<BTreeSet<(String, String)>> {
+        let mut needed = BTreeSet::new();
+        let departed = self.notes.departures.iter().flat_map(|departure| &departure.members);
+        for member in named.iter().chain(departed) {
+            needed.extend(known.pools_of_member(member).iter().map(|pool| (pool.clone(), member.clone())));
+        }
+        for name in self.omitted.keys() {
+            let pool = self.names.get(name)?;
+            let first = &known.get(name)?.members.first()?.name;
+            let paused = pool.pauses.iter().filter_map(|pause| pause.member.as_ref());
+            let mentioned = paused.chain(pool.failures.keys()).chain([first]);
+            needed.extend(mentioned.map(|member| (name.clone(), member.clone())));
+        }
+        Some(needed)
+    }
 }
 
-/// Parses a copy with all its members. Returns the lists that are as in `known` as well. Their
-/// members are moved out of the `spare` table if that has the same, and are copied otherwise.
+/// Parses a copy with all its members, or returns `None` if it is damaged. The third result has the
+/// lists that are as in `known`. `spare` is an older table that nobody uses any more: members are
+/// moved out of it if it has the same ones, and are copied from `known` otherwise.
 pub(super) fn parse_whole(
     content: &Content,
     known: &SettingsTable,
@@ -112,8 +134,8 @@ pub(super) fn parse_whole(
     Some((names, notes, omitted))
 }
 
-/// Returns the text to store for settings, with the `omitted` lists in place of what their pools
-/// have. Returns `None` if a list has lost its place, which no change of pauses brings about.
+/// Returns the text to store: it puts placeholders into `names`, serializes those, and pastes the
+/// `omitted` lists in. Returns `None` if a list finds no pool, which only a bug can cause.
 pub(super) fn whole_text(
     names: &mut Names,
     notes: &Notes,
@@ -134,8 +156,11 @@ pub(super) fn whole_text(
     if pasted == omitted.len() { Some(text) } else { None }
 }
 
-/// Copies a text, or returns `None` if it is not UTF-8. `replace` gets each pool's name, and the
-/// text from its list of members on. It may return another list, and the text after the old one.
+/// Copies a text, and lets `replace` exchange each pool's list of members. Returns `None` if the
+/// text is not UTF-8.
+///
+/// `replace` gets the pool's name, and the rest of the text from the `[` of its list on. It returns
+/// the new list and the text after the old one, or `None` to keep the list.
 fn replace_lists<'a>(
     text: &'a [u8],
     mut replace: impl FnMut(&str, &'a str) -> Option<(&'a str, &'a str)>,

@@ -1,9 +1,18 @@
 //! Moves the pauses and reservations of a member with it to another pool, since a broken device is
 //! still broken there. `write` calls [`carry`] and then [`of_removed_pools()`] for each change.
 //!
-//! The exception is a member whose whole pool was removed by an earlier change: a later pool may
-//! use the same names for other things. Its pauses stay under the removed pool's name, and apply
-//! again if that pool returns.
+//! For example, `phone-7` is paused in the pool `lab`, and a change adds it to the pool `ci`:
+//!
+//! | `lab` | the pause |
+//! |---|---|
+//! | loses `phone-7`, or is removed as a whole, in the same change | moves to `ci` |
+//! | has lost `phone-7` in an earlier change, and kept its pause | moves to `ci` |
+//! | still lists `phone-7` | stays in `lab`, with a warning |
+//! | was removed as a whole in an earlier change ([`OfRemovedPools`]) | stays under the name `lab`, and applies again if that pool returns |
+//!
+//! The last row is there because a later pool may use the same names for other things. A pause of
+//! all of `lab` never moves. [`is_move`] decides whether a name such as `gpu0` means the same
+//! device in both pools.
 
 use std::collections::BTreeSet;
 
@@ -23,8 +32,36 @@ pub(super) type OfRemovedPools = BTreeSet<(String, String)>;
 struct Additions<'a> {
     old: &'a Names,
     new: &'a Names,
+    /// For each member, the pools that list it in `new` but not in `old`.
     gains: Gains<'a>,
     of_removed_pools: &'a OfRemovedPools,
+}
+
+/// The pauses in force that a change moves.
+#[derive(Default)]
+struct MovingPauses {
+    /// The pools and members that lose their pauses.
+    leaving: BTreeSet<(String, Option<String>)>,
+    /// Each of those pauses, with a pool that gets it.
+    arriving: Vec<(String, Pause)>,
+}
+
+impl MovingPauses {
+    fn apply(self, names: &mut Names, by_author: &EndedByAuthor) {
+        for from in names.values_mut() {
+            from.pauses.retain(|pause| !self.leaving.contains(&(from.name.clone(), pause.member.clone())));
+        }
+        for (to, pause) in self.arriving {
+            // The same change may have resumed the member in its new pool.
+            if let Some(settings) = names.get_mut(&to)
+                && !by_author.ends(&to, &pause)
+            {
+                add(settings, pause);
+            }
+        }
+        // A removed pool may have had nothing left but these pauses.
+        names.retain(|_, settings| settings.is_defined() || !settings.pauses.is_empty());
+    }
 }
 
 impl Additions<'_> {
@@ -42,6 +79,32 @@ impl Additions<'_> {
         }
         let former_hosts = self.old.get(pool).map(|former| former.hosts.as_slice()).unwrap_or_default();
         gaining.iter().filter(|to| is_move(member, former_hosts, &to.hosts)).map(|to| to.name.clone()).collect()
+    }
+
+    /// Finds the pauses in force that have a destination.
+    fn moving_pauses(&self) -> MovingPauses {
+        let mut moving = MovingPauses::default();
+        for from in self.new.values() {
+            for pause in &from.pauses {
+                for to in self.destinations(&from.name, pause) {
+                    moving.leaving.insert((from.name.clone(), pause.member.clone()));
+                    moving.arriving.push((to, pause.clone()));
+                }
+            }
+        }
+        moving
+    }
+
+    /// Moves the pauses whose time is over too, since the clock that ended them may be wrong.
+    fn move_ended(&self, ended: &mut EndedPauses) {
+        for (pool, pause) in std::mem::take(&mut ended.0) {
+            let destinations = self.destinations(&pool, &pause);
+            if destinations.is_empty() {
+                ended.0.push((pool, pause));
+            } else {
+                ended.0.extend(destinations.into_iter().map(|to| (to, pause.clone())));
+            }
+        }
     }
 
     /// Returns a warning for each member that a pool gains, and whose pause cannot follow it from
@@ -79,40 +142,9 @@ pub(super) fn carry(
         return Vec::new();
     }
     let warnings = additions.warnings();
-
-    // Ended pauses move too, since the clock that ended them may be wrong.
-    for (pool, pause) in std::mem::take(&mut ended.0) {
-        let destinations = additions.destinations(&pool, &pause);
-        if destinations.is_empty() {
-            ended.0.push((pool, pause));
-        } else {
-            ended.0.extend(destinations.into_iter().map(|to| (to, pause.clone())));
-        }
-    }
-
-    // Now the pauses in force: find those that move, remove them, and add them to their new pools.
-    let mut leaving = BTreeSet::new();
-    let mut arriving = Vec::new();
-    for from in additions.new.values() {
-        for pause in &from.pauses {
-            for to in additions.destinations(&from.name, pause) {
-                leaving.insert((from.name.clone(), pause.member.clone()));
-                arriving.push((to, pause.clone()));
-            }
-        }
-    }
-    for from in new.values_mut() {
-        from.pauses.retain(|pause| !leaving.contains(&(from.name.clone(), pause.member.clone())));
-    }
-    for (to, pause) in arriving {
-        // The same change may have resumed the member in its new pool.
-        if let Some(settings) = new.get_mut(&to)
-            && !by_author.ends(&to, &pause)
-        {
-            add(settings, pause);
-        }
-    }
-    new.retain(|_, settings| settings.is_defined() || !settings.pauses.is_empty());
+    additions.move_ended(ended);
+    let moving = additions.moving_pauses();
+    moving.apply(new, by_author);
     warnings
 }
 
