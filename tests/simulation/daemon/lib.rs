@@ -57,7 +57,7 @@ mod base;
 mod due;
 #[path = "../../../src/explain/mod.rs"]
 mod explain;
-#[path = "../../../src/limits.rs"]
+#[path = "../../../src/limits/mod.rs"]
 mod limits;
 #[path = "../../../src/pool_rules/mod.rs"]
 mod pool_rules;

@@ -1,0 +1,58 @@
+//! Limits on calls in the lock directory, which can hang if it is on a file server.
+//!
+//! A *fence* is the number that a grant carries, and that only increases for its name. The *mark*
+//! is one file for all names, which keeps fences increasing when lock files are deleted.
+
+/// Entries of `.distrilock/` that are looked at: anyone who can write the directory can fill it.
+pub(crate) const FOLDER_ENTRIES_MAX: usize = 16_384;
+
+/// Threads that make file calls which may take long: all on a network file system, and those that
+/// take a fence on a local one. When the server or the disk hangs, each requested name takes one,
+/// and the others wait in a queue, which has one entry for each name at most. More threads would
+/// only hang as well. Fences that wait for the mark share one raise, however many threads ask.
+pub(crate) const STORAGE_THREADS_MAX: usize = 32;
+
+/// How many of these threads delete released files at once. A deletion on a network file system
+/// takes a dozen calls and a process, and thousands can become due at the same time.
+pub(crate) const RETIRING_THREADS_MAX: usize = STORAGE_THREADS_MAX / 2;
+
+/// How long a deletion on NFS may take before its process is killed, in milliseconds: measured to
+/// be safe with leases of 10 s and more. A third of the tolerated silence applies if that is less.
+pub(crate) const UNLINK_MS_MAX: u64 = 3000;
+
+/// How often to check whether a call that may take long takes too long, in milliseconds: the
+/// precision of `--storage-timeout`.
+pub(crate) const STORAGE_CHECK_MS: u64 = 250;
+
+/// How long a daemon waits for others that bind or remove a Unix socket in the same directory, in
+/// milliseconds: each takes far less than one. If it takes longer, it is no daemon that has locked
+/// the directory.
+pub(crate) const SOCKET_FOLDER_WAIT_MS_MAX: u64 = 1000;
+
+/// How long the lock directory may fail to say on which file system it is, in milliseconds, before
+/// the daemon ends: a file server that restarts may refuse it for a while. A lack of resources does
+/// not count.
+pub(crate) const MOUNT_UNKNOWN_MS_MAX: u64 = if cfg!(test) { 100 } else { 60_000 };
+
+/// How many held locks are probed in the background per second, to check that the file server still
+/// has them: with 10 s between rounds, 1000 locks in each.
+pub(crate) const PROBES_PER_SECOND_MAX: u64 = 100;
+
+/// A lock that was held for this long on a local file system, in milliseconds, has its file checked
+/// when it is released: if the file was deleted meanwhile, that is logged.
+pub(crate) const CHECK_FILE_AFTER_MS: u64 = 1000;
+
+/// How long taking a fence may wait for other processes that take one, in milliseconds, before a
+/// request that does not wait is refused. Each of them needs a write or two to the disk, and a busy
+/// disk may take hundreds of milliseconds for one. A request for slots keeps its turn meanwhile:
+/// the engine's `DISTURBED_MS_MAX` is longer than this.
+pub(crate) const FENCE_WAIT_MS_MAX: u64 = 2000;
+
+/// How long raising the mark of the fences may wait for another process that raises it, in
+/// milliseconds. It concerns the fences of all names, and few fences in a hundred need it, so it is
+/// shorter: threads that wait cannot serve others.
+pub(crate) const MARK_WAIT_MS_MAX: u64 = 500;
+
+/// The wait for the mark right after one that timed out. Waiting requests keep trying, and must not
+/// keep the threads from others for as long as that process is paused.
+pub(crate) const MARK_WAIT_MS_MIN: u64 = 10;
