@@ -4,6 +4,10 @@
 //! A request asks for one or more *kinds* of member. Each kind is a [`Selector`] with a count, such
 //! as two members with `gpu=a100` and one with `disk=ssd`. One member may fit several kinds, but
 //! serves only one of them.
+//!
+//! A pause takes a member out of service, except for the identities that the pause allows. If a
+//! member has one pause that allows Ann and Bob, and another that allows only Ann, it is *reserved*
+//! for Ann.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

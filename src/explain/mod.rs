@@ -10,12 +10,17 @@
 mod job;
 mod members;
 mod obstacle;
+mod pool;
+mod request;
 pub(crate) mod session_label;
 #[cfg(test)]
 mod tests;
 mod view;
+mod waiters_ahead;
 mod wire;
 
 pub(crate) use job::{JobHealth, JobStatus, LockUse};
-pub(crate) use obstacle::{LockRequest, disagreement, paused_members};
+pub(crate) use obstacle::disagreement;
+pub(crate) use pool::paused_members;
+pub(crate) use request::LockRequest;
 pub(crate) use view::{Claimant, LockView, PoolShare, Reserved};

@@ -1,0 +1,77 @@
+//! The requests that `obstacle` explains. There are two kinds: a waiter that a lock lists, and a
+//! *try*, which is the request of an imagined newcomer that would not wait. A [`Requester`] is
+//! either of them, in one form.
+
+use super::view::Claimant;
+use distrilock_protocol::pool::Labels;
+use distrilock_protocol::selector::Selector;
+use distrilock_protocol::v1::ModeWord;
+use distrilock_protocol::want::Mode;
+
+/// What a request wants of one lock.
+#[derive(Clone, Debug)]
+pub(crate) struct LockRequest {
+    pub(crate) mode: Mode,
+    /// How many slots or members.
+    pub(crate) take: u32,
+    /// Its `where`, as on the wire.
+    pub(crate) labels: Labels,
+    pub(crate) sequence: Option<u64>,
+}
+
+impl LockRequest {
+    /// A request for the lock, or for one of its slots or members.
+    pub(crate) fn new(mode: Mode) -> Self {
+        Self { mode, take: 1, labels: Labels::new(), sequence: None }
+    }
+}
+
+/// A try or a waiter, and who has sent it.
+pub(super) struct Requester<'a> {
+    pub(super) request: LockRequest,
+    /// The kinds of member that it wants of a pool. It is empty for other locks, and if they are
+    /// not known, as when the reply had no room for the details of this waiter.
+    pub(super) kinds: Vec<Selector>,
+    pub(super) identity: Option<&'a str>,
+    /// Whether it is a waiter rather than a try.
+    pub(super) waits: bool,
+}
+
+impl<'a> Requester<'a> {
+    pub(super) fn new(request: LockRequest, identity: Option<&'a str>) -> Self {
+        let mut kinds = Vec::new();
+        if request.mode == Mode::POOL {
+            kinds = Selector::parse(request.take, &request.labels).unwrap_or_default();
+        }
+        Self { request, kinds, identity, waits: false }
+    }
+
+    pub(super) fn of_waiter(waiter: &'a Claimant) -> Self {
+        let mut requester = Self { waits: true, ..Self::new(waiter.request(), waiter.identity.as_deref()) };
+        if waiter.share.is_none() {
+            // The list does not say what it wants, so nothing is assumed.
+            requester.kinds.clear();
+        }
+        requester
+    }
+}
+
+impl Claimant {
+    /// How it holds or wants the lock.
+    pub(crate) fn lock_mode(&self) -> Mode {
+        match (&self.mode, self.slots) {
+            (ModeWord::Slots, Some(of)) => Mode::Slots(of),
+            (ModeWord::Shared, _) => Mode::Shared,
+            (word, _) if *word == ModeWord::POOL => Mode::POOL,
+            _ => Mode::Exclusive,
+        }
+    }
+
+    fn request(&self) -> LockRequest {
+        let plain = LockRequest::new(self.lock_mode());
+        match &self.share {
+            Some(share) => LockRequest { take: share.take, labels: share.labels.clone(), ..plain },
+            None => LockRequest { take: self.take.map_or(1, u32::from), ..plain },
+        }
+    }
+}
