@@ -26,10 +26,11 @@ use crate::daemon::membership::live_daemons;
 use crate::daemon::queue::peer_state::PeerState;
 use crate::daemon::storage::keeper_file::kept_locks;
 use crate::daemon::views::conditions::Conditions;
+use crate::daemon::views::own_waits::ShownWaits;
 use crate::daemon::views::remote::RemoteLocks;
 use crate::daemon::views::shard_cache::{CachedLock, ShownShards};
 use crate::daemon::views::snapshot::Snapshot;
-use crate::daemon::views::waits::{ShownWaits, Waits};
+use crate::daemon::views::waits::Waits;
 use crate::explain::LockView;
 use crate::limits::{
     BOARD_EVERY_MS, BOARD_LOCKS_PER_SHARD_MAX, BOARD_PAUSE_FACTOR, BOARD_PAUSE_MS_MAX, BOARD_RENEWED_MS,

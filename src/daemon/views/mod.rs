@@ -3,6 +3,7 @@
 
 pub(crate) mod conditions;
 pub(crate) mod listing;
+pub(crate) mod own_waits;
 pub(crate) mod queue_position;
 pub(crate) mod remote;
 pub(crate) mod shard_cache;

@@ -1,21 +1,27 @@
-//! [`Waits`]: a daemon's part of the graph of who waits for whom. Its board shows it, so that
-//! daemons find the deadlocks that none of them sees alone.
+//! [`Waits`]: a daemon's part of the graph of who waits for whom. Its board (the file that other
+//! daemons read) shows it, so that daemons find the deadlocks that none of them sees alone.
+//! `own_waits` reads this daemon's part, and `monitors::deadlocks` searches the whole graph.
 //!
-//! Leaving a session or a hold out can only hide a deadlock. Leaving a wait out could make one up,
-//! since a session is stuck only if all of its waits are: a session is shown with all or none.
+//! For example, these two boards together show a deadlock:
 //!
-//! A session can also wait without being in a queue: one `distrilock run` *encloses* another that
-//! its command starts, and keeps its locks until that inner one has ended. [`Member`] records this.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! | daemon | [`Party`] | its [`Hold`] | its [`Wait`] |
+//! |---|---|---|---|
+//! | on host 1 | the session of a backup | `db` | `tape` |
+//! | on host 2 | the session of a restore | `tape` | `db` |
+//!
+//! Both sessions are [entangled](Party::is_entangled): each waits while it holds something. A
+//! session can also wait without being in a queue: one `distrilock run` *encloses* another that its
+//! command starts, and keeps its locks until that inner one has ended. [`Member`] records this.
+//!
+//! A board leaves out what has only just begun, and what it has no room for. Leaving a session or a
+//! hold out can only hide a deadlock. Leaving a wait out could make one up, since a session is
+//! stuck only if all of its waits are. So a session is shown with all of its waits, or not at all.
 
 use distrilock_engine::time::Moment;
 use serde::{Deserialize, Serialize};
 
-use crate::base::clock::now_ms;
 use crate::daemon::locks::jobs::Member;
-use crate::daemon::locks::{Locks, Shards};
-use crate::limits::{BOARD_AFTER_MS, BOARD_WAITS_MAX, DEADLOCK_BEAT_MS};
+use crate::limits::{BOARD_AFTER_MS, BOARD_WAITS_MAX};
 use distrilock_engine::deadlock::{HeldMembers, Holder};
 use distrilock_engine::{Extent, Mode, RequestId, SessionId};
 use distrilock_protocol::name::LockName;
@@ -56,7 +62,7 @@ pub(crate) struct Hold {
     pub(crate) slots: u32,
     /// In a pool: which members it holds, by their places. Boards of release 0.4 lack this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    places: Vec<u32>,
+    pub(super) places: Vec<u32>,
     pub(crate) since_ms: u64,
 }
 
@@ -72,13 +78,14 @@ pub(crate) struct Wait {
     pub(crate) room: Option<u32>,
     /// The labels that it asks of a pool's members. Boards of release 0.4 lack this.
     #[serde(default, rename = "where", skip_serializing_if = "Option::is_none")]
-    labels: Option<Labels>,
+    pub(super) labels: Option<Labels>,
     pub(crate) since_ms: u64,
     pub(crate) request: RequestId,
     /// Its moment of arrival, shifted by its priority. The lowest rank goes first.
     pub(crate) rank: i64,
-    /// What orders requests with the same rank: its daemon's page in the queue, and then its place
-    /// among those of that daemon. Boards of releases up to 0.5 lack this.
+    /// Orders requests with the same rank: first by the number of its daemon's page in the file
+    /// through which all daemons queue, and then by its place among that daemon's requests of this
+    /// rank. Boards of releases up to 0.5 lack this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) tie_break: Option<(usize, u32)>,
 }
@@ -95,6 +102,7 @@ pub(crate) struct RemoteWaits {
 }
 
 impl Hold {
+    /// Converts it into the form that the engine's search for deadlocks takes.
     pub(crate) fn holder(&self, session: SessionId) -> Holder {
         let members = Some(HeldMembers::Places(self.places.clone()));
         Holder { session, mode: self.mode, slots: self.slots, members, since: Moment(self.since_ms) }
@@ -153,89 +161,15 @@ impl Party {
     }
 }
 
-/// The holds and waits of one session, while they are collected.
-#[derive(Default)]
-struct Claims {
-    holds: Vec<Hold>,
-    waits: Vec<Wait>,
-}
-
-/// Sorts sessions so that a full board drops those that matter least. Entangled ones come first,
-/// then those whose jobs enclose an entangled one, and then the other holders.
-fn sort_by_relevance(sessions: &mut [Party]) {
-    let entangled_jobs = sessions.iter().filter(|party| party.is_entangled()).flat_map(|party| &party.job);
-    // An inner session names the sessions around it by their keys.
-    let enclosing_keys: BTreeSet<_> = entangled_jobs.flat_map(|job| &job.within).copied().collect();
-    let encloses_entangled =
-        |party: &Party| party.job.iter().flat_map(|job| job.key).any(|(key, _)| enclosing_keys.contains(&key));
-    // `false` sorts before `true`.
-    sessions.sort_by_cached_key(|party| (!party.is_entangled(), !encloses_entangled(party), party.holds.is_empty()));
-}
-
-/// Returns the waits of each session that is in a queue. `page` is as in [`Waits::read`].
-fn read_waits(locks: &Locks, page: Option<usize>) -> BTreeMap<SessionId, Claims> {
-    let mut claims: BTreeMap<SessionId, Claims> = BTreeMap::new();
-    for queue in locks.shards.queues(|_| {}) {
-        // `turn` numbers the waiters that have the same rank, for their `tie_break`.
-        for tied in queue.waiters.chunk_by(|one, other| one.rank == other.rank) {
-            for (turn, waiter) in (0..).zip(tied) {
-                let wait = Wait {
-                    lock: queue.name.clone(),
-                    mode: waiter.mode,
-                    take: waiter.take,
-                    room: waiter.room,
-                    labels: waiter.labels().cloned(),
-                    since_ms: waiter.since.0,
-                    request: waiter.request,
-                    rank: waiter.rank,
-                    tie_break: page.map(|page| (page, turn)),
-                };
-                claims.entry(waiter.session).or_default().waits.push(wait);
-            }
-        }
-    }
-    claims
-}
-
-/// Adds the holds that can be part of a cycle: those of sessions that wait, either in a queue (they
-/// are in `claims` already) or for an inner session.
-fn add_holds(locks: &Locks, claims: &mut BTreeMap<SessionId, Claims>) {
-    let waiting: BTreeSet<SessionId> = claims.keys().copied().chain(locks.jobs.enclosing_any()).collect();
-    for (lock, holder) in locks.shards.holds_of(&waiting) {
-        let hold =
-            Hold { lock, mode: holder.mode, slots: holder.slots, places: holder.places(), since_ms: holder.since.0 };
-        claims.entry(holder.session).or_default().holds.push(hold);
-    }
-}
-
 impl Waits {
-    /// Reads them from the engine. `page` is the number of this daemon's page in the file through
-    /// which all daemons queue, if it has one.
-    pub(crate) fn read(locks: &Locks, page: Option<usize>) -> Self {
-        let mut claims = read_waits(locks, page);
-        add_holds(locks, &mut claims);
-        let mut sessions = Vec::new();
-        for (session, Claims { holds, waits }) in claims {
-            let description = locks.mailboxes.description(session);
-            let job = locks.jobs.member(session).as_deref().cloned();
-            let has_deadline = locks.mailboxes.has_deadline(session);
-            // A session that was told to stop releases its locks in any case, so it is left out.
-            if description.revocation.is_none() {
-                let name = description.name().map(str::to_owned);
-                sessions.push(Party { session, name, job, holds, waits, has_deadline });
-            }
-        }
-        sort_by_relevance(&mut sessions);
-        Self { daemon: locks.jobs.daemon, sessions }
-    }
-
     /// What a board shows of them: what has lasted for a while, as far as there is room.
     pub(crate) fn shown(&self, now_ms: u64) -> Self {
         let until_ms = now_ms.saturating_sub(BOARD_AFTER_MS);
         Self::bounded(self.daemon, self.sessions.iter().filter_map(|party| party.older_part(until_ms)))
     }
 
-    /// Those of these sessions for which a board has room.
+    /// Keeps the sessions for which a board has room, in their order. One that is too large is
+    /// skipped.
     pub(crate) fn bounded(daemon: u64, sessions: impl IntoIterator<Item = Party>) -> Self {
         let mut room = BOARD_WAITS_MAX;
         let mut fitting = Vec::new();
@@ -250,7 +184,7 @@ impl Waits {
     }
 
     /// Whether any session is entangled. Such sessions are sorted first.
-    fn has_entangled(&self) -> bool {
+    pub(super) fn has_entangled(&self) -> bool {
         self.sessions.first().is_some_and(Party::is_entangled)
     }
 
@@ -259,51 +193,8 @@ impl Waits {
     }
 
     /// When the latest hold or wait began.
-    fn latest_ms(&self) -> Option<u64> {
+    pub(super) fn latest_ms(&self) -> Option<u64> {
         let holds = self.sessions.iter().flat_map(|party| &party.holds).map(|hold| hold.since_ms);
         holds.chain(self.sessions.iter().flat_map(|party| &party.waits).map(|wait| wait.since_ms)).max()
-    }
-}
-
-/// The [`Waits`] on this daemon's board.
-#[derive(Debug, Default)]
-pub(crate) struct ShownWaits {
-    pub(crate) waits: Waits,
-    /// How often locks and jobs had changed before they were read. `None` forces another reading:
-    /// some holds or waits were too young to be shown, and they come of age without any change.
-    changes: Option<u64>,
-    /// The daemon's page in the queue at that time.
-    page: Option<usize>,
-    /// When they last made a write of the board necessary.
-    written_ms: u64,
-}
-
-impl ShownWaits {
-    /// Reads them again if they may have changed; `may_differ` says that the board's locks have.
-    /// Returns whether the board has to be written. While a session is entangled, that is so every
-    /// [`DEADLOCK_BEAT_MS`], since other daemons believe that it is stuck only while the board
-    /// keeps confirming it.
-    pub(crate) fn collect(&mut self, locks: &Locks, page: Option<usize>, may_differ: bool) -> bool {
-        let begun_ms = now_ms();
-        let changes = Shards::all().map(|shard| locks.shards.changes(shard)).sum::<u64>() + locks.jobs.changes();
-        let mut differs = false;
-        // While a session is entangled, always read again. It may have been revoked, which takes it
-        // out of the graph but changes no shard.
-        let had_entangled = self.waits.has_entangled();
-        if may_differ || had_entangled || self.changes != Some(changes) || self.page != page {
-            self.page = page;
-            let all = Waits::read(locks, page);
-            let are_all_old = all.latest_ms().is_none_or(|latest_ms| latest_ms + BOARD_AFTER_MS <= begun_ms);
-            self.changes = if are_all_old { Some(changes) } else { None };
-            let shown = all.shown(begun_ms);
-            differs = shown != self.waits;
-            self.waits = shown;
-        }
-        let needs_confirmation = self.waits.has_entangled() && begun_ms >= self.written_ms + DEADLOCK_BEAT_MS;
-        let is_due = differs || needs_confirmation;
-        if is_due {
-            self.written_ms = begun_ms;
-        }
-        is_due
     }
 }
