@@ -1,10 +1,13 @@
-//! The daemon's certificate: where it is, whether it can be used, and what TLS connections are made
-//! with. The connections themselves are those of the daemon's `server`.
+//! [`Tls`]: the daemon's certificate, and the configuration with which its `server` accepts TLS
+//! connections. The doctor and `distrilock cert` use the free functions to examine certificates.
 //!
-//! Certificates are read at start and whenever the daemon is told to reload. One that cannot be
-//! used never replaces one that can.
-//!
-//! `expiry` announces the ends of certificates, and `seen_clients` remembers those of clients.
+//! | when | the daemon calls | which |
+//! |---|---|---|
+//! | at the start | [`Tls::load`] | finds the files (`paths`), reads them, and builds the verifier of clients (`clients`) |
+//! | for each connection | [`Tls::for_streams`] or [`Tls::for_websockets`] | returns the current configuration |
+//! | after a handshake | [`Tls::note_client`] | remembers the client's certificate (`seen_clients`) |
+//! | when it is told to reload | [`Tls::reload`] | reads the files again, and keeps the old ones if the new ones cannot be used |
+//! | for its health | [`Tls::renewal_notice`] | says which certificates expire soon (`expiry`) |
 
 mod certificate;
 mod clients;
