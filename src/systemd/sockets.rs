@@ -12,8 +12,8 @@
 //! |---|---|---|
 //! | `tcp`, `ws`, `tls`, `wss` | any | a listener; an error unless it is a listening stream socket (TCP for TLS) |
 //! | `wake` | any | the socket of `--wake-ups`; an error unless it is the only one, and UDP |
-//! | `store...` | an end of the daemon's socket pair | kept for `store.rs` |
-//! | `store...` | anything else | closed |
+//! | `store...`, `distrilock-store...` | an end of the daemon's socket pair | kept for `store.rs` |
+//! | the same | anything else | closed |
 //! | none, `unknown`, `connection` | a connection | an error: the unit has `Accept=yes` |
 //! | any other | one that only the store can have passed, such as a file | closed |
 //! | none, `unknown`, `*.socket` | the only one from a unit | as for `tcp` |
