@@ -16,7 +16,8 @@ use tokio::time::sleep;
 use super::guarded_lock::GuardedLock;
 use crate::base::spawn;
 use crate::cli::options::RunOptions;
-use crate::cli::process::process_list::{ProcessHandle, descendants};
+use crate::cli::process::descendants::descendants;
+use crate::cli::process::process_list::ProcessHandle;
 use distrilock_client::{BackgroundProcess, Client};
 use distrilock_protocol::limits::BACKGROUND_PROCESSES_MAX;
 

@@ -34,9 +34,9 @@ use super::process_tree;
 use super::terminal::{Placement, Terminal};
 use super::witness::{Sweep, Witness};
 use crate::cli::lock::environment::LockEnvironment;
+use crate::cli::process::descendants::{Descendant, descendants};
 use crate::cli::process::exec::make_inheritable;
 use crate::cli::process::given_signals::GivenSignals;
-use crate::cli::process::process_list::{Descendant, descendants};
 use crate::cli::process::signals::catch_child_ends;
 
 /// The job that the user's shell knows: the launcher, and the process group that it is in.

@@ -13,7 +13,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpgid};
 
 use super::children;
-use crate::cli::process::process_list::{Descendant, GUARD_NAME, descendants, descendants_without, has_ended};
+use crate::cli::process::descendants::{Descendant, descendants, descendants_without};
+use crate::cli::process::process_list::{GUARD_NAME, has_ended};
 use crate::cli::text::output;
 
 /// Sends a signal to those of these descendants that are not in this process group.
