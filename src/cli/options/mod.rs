@@ -3,6 +3,7 @@
 //!
 //! - Verbs with few options have them here, and the others in a module.
 //! - `values`, `names`, `paths`, `hosts`, `lease`, `period` and `selection` parse values.
+//! - `name_list` splits a list of names, and `name_display` shows a name as people wrote it.
 //! - `usage_error` has the errors of options that make no sense together.
 //! - `short_help`, `verb_groups` and `headings` lay out the help.
 
@@ -16,6 +17,8 @@ mod inspect;
 pub(super) mod invocation;
 pub(super) mod lease;
 mod lock;
+mod name_display;
+mod name_list;
 pub(super) mod names;
 pub(super) mod paths;
 pub(super) mod period;

@@ -1,4 +1,5 @@
-//! Converts between lock names and what people type and read. The command line has three forms:
+//! Turns what people type into lock names ([`Names`]), or into patterns of them ([`NamePattern`]).
+//! The command line has three forms:
 //!
 //! | form | example | lock name |
 //! |---|---|---|
@@ -19,22 +20,24 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+pub(crate) use super::name_display::{as_argument, member_named, shown, with_paths};
+use super::name_list::{NameList, unescaped};
 use super::paths::{looks_like_a_name, patterns_of, resolve, resolve_lexically};
 use super::values::ValueError;
 use crate::base::name_pattern;
-use distrilock_client::{TEXT_PREFIX, escaped, text_of_name};
-use distrilock_client::{name_of_text, shell, shown_name};
+use distrilock_client::{TEXT_PREFIX, escaped, name_of_text, shell};
 use distrilock_protocol::limits::LOCKS_PER_REQUEST_MAX;
 use distrilock_protocol::name::LockName;
 
-/// The lock names in `NAME[,NAME...]`, and what is known of how they were written.
+/// The value of `NAME[,NAME...]`. The public field has the present lock names, in the order of the
+/// command line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Names(pub(crate) Vec<LockName>, Origins);
 
 /// What the command line shows beyond the lock names themselves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Origins {
-    /// The former name of each name that has one.
+    /// Maps a present name to its former one, if it has one.
     former: BTreeMap<LockName, LockName>,
     /// The first path that was probably meant as a name.
     doubtful_path: Option<String>,
@@ -42,51 +45,17 @@ struct Origins {
     spelling: Option<String>,
 }
 
-/// Splits `NAME[,NAME...]` into the names and paths at its beginning, if there are any, and the
-/// texts. A text may contain commas, so it ends only where the next one begins:
-/// `a,/b,name:c,d,name:e` has `a,/b` and the texts `c,d` and `e`.
-fn split_texts(list: &[u8]) -> Result<(Option<&[u8]>, Vec<&str>), ValueError> {
-    let begins_text =
-        |at: &usize| (*at == 0 || list[at - 1] == b',') && list[*at..].starts_with(TEXT_PREFIX.as_bytes());
-    let Some(at) = (0..list.len()).find(begins_text) else { return Ok((Some(list), Vec::new())) };
-    let texts = std::str::from_utf8(&list[at + TEXT_PREFIX.len()..]).map_err(|_| ValueError::NoUnicode)?;
-    // A comma stands between the two parts.
-    let others = if at == 0 { None } else { Some(&list[..at - 1]) };
-    Ok((others, texts.split(&format!(",{TEXT_PREFIX}")).collect()))
-}
-
-/// The text with the escapes of systemd-escape(1) undone, as in `web\x2dleader`: names of units may
-/// have them, and a lock name cannot contain a backslash. A path can.
-fn unescaped(text: &[u8]) -> Vec<u8> {
-    let mut parts = text.split(|byte| *byte == b'\\');
-    let mut plain = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        // Each part follows a backslash, and is an escape if it begins with `x` and two hex digits.
-        let digits = part.strip_prefix(b"x").and_then(|rest| std::str::from_utf8(rest.get(..2)?).ok());
-        match digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            Some(byte) => {
-                plain.push(byte);
-                plain.extend_from_slice(&part[3..]);
-            }
-            None => {
-                plain.push(b'\\');
-                plain.extend_from_slice(part);
-            }
-        }
-    }
-    plain
-}
-
 impl Names {
     /// Parses `NAME[,NAME...]`, where each is a name, a path or a text.
     pub(crate) fn parse(text: &OsStr) -> Result<Self, ValueError> {
         let mut names = Self::default();
-        let (others, texts) = split_texts(text.as_bytes())?;
-        if let Some(others) = others {
+        let NameList { before_texts, texts } = NameList::split(text.as_bytes())?;
+        if let Some(written) = before_texts {
             // A path may contain a backslash, so a list with a path keeps its escapes.
-            let has_path = others.contains(&b'/');
-            let others = if has_path { others.to_owned() } else { unescaped(others) };
-            for part in others.split(|byte| *byte == b',') {
+            let has_path = written.contains(&b'/');
+            let list = if has_path { written.to_owned() } else { unescaped(written) };
+            for part in list.split(|byte| *byte == b',') {
+                // A slash that comes from an escape does not make a path.
                 if has_path && part.contains(&b'/') {
                     names.append(Self::of_path(Path::new(OsStr::from_bytes(part)))?)?;
                 } else {
@@ -104,31 +73,36 @@ impl Names {
     }
 
     /// Adds further names, and refuses one that is there already.
-    fn append(&mut self, Self(names, origins): Self) -> Result<(), ValueError> {
-        if let Some(twice) = names.iter().find(|name| self.0.contains(name)) {
+    fn append(&mut self, Self(added, added_origins): Self) -> Result<(), ValueError> {
+        let Self(names, origins) = self;
+        if let Some(twice) = added.iter().find(|name| names.contains(name)) {
             return Err(ValueError::Twice(twice.clone()));
         }
-        self.0.extend(names);
-        self.1.former.extend(origins.former);
-        if self.1.doubtful_path.is_none() {
-            self.1.doubtful_path = origins.doubtful_path;
+        names.extend(added);
+        origins.former.extend(added_origins.former);
+        if origins.doubtful_path.is_none() {
+            origins.doubtful_path = added_origins.doubtful_path;
         }
         Ok(())
+    }
+
+    fn origins(&self) -> &Origins {
+        &self.1
     }
 
     /// Parses names, and keeps the spelling of a single one. A pool may have a member of exactly
     /// that name, whereas a lock's name has its path resolved and a long text cut.
     pub(crate) fn parse_with_spelling(text: &OsStr) -> Result<Self, ValueError> {
-        let mut names = Self::parse(text)?;
-        if names.0.len() == 1 {
-            names.1.spelling = text.to_str().map(str::to_owned);
+        let Self(names, mut origins) = Self::parse(text)?;
+        if names.len() == 1 {
+            origins.spelling = text.to_str().map(str::to_owned);
         }
-        Ok(names)
+        Ok(Self(names, origins))
     }
 
     /// The word on the command line, if [`Self::parse_with_spelling`] has kept it.
     pub(crate) fn spelling(&self) -> Option<&str> {
-        self.1.spelling.as_deref()
+        self.origins().spelling.as_deref()
     }
 
     /// The members of pools that the user may have meant by the lock `name`. A member's name is not
@@ -159,7 +133,7 @@ impl Names {
 
     /// A path among these that was probably meant as a name.
     pub(crate) fn doubtful_path(&self) -> Option<&str> {
-        self.1.doubtful_path.as_deref()
+        self.origins().doubtful_path.as_deref()
     }
 
     /// The name of a path, and its former one if a link leads to the file.
@@ -196,12 +170,12 @@ impl Names {
 
     /// The former name of one of these.
     pub(crate) fn former(&self, name: &LockName) -> Option<&LockName> {
-        self.1.former.get(name)
+        self.origins().former.get(name)
     }
 
-    /// All former names that are no present ones.
+    /// All former names, except those that the list also has as present names.
     pub(crate) fn all_former(&self) -> impl Iterator<Item = &LockName> {
-        self.1.former.values().filter(|former| !self.0.contains(former))
+        self.origins().former.values().filter(|former| !self.0.contains(former))
     }
 
     /// One of these under each of its names, the present one first.
@@ -214,7 +188,7 @@ impl Names {
         if self.0.contains(name) {
             return name;
         }
-        match self.1.former.iter().find(|(_, former)| *former == name) {
+        match self.origins().former.iter().find(|(_, former)| *former == name) {
             Some((present, _)) => present,
             None => name,
         }
@@ -250,9 +224,18 @@ impl Whom {
 pub(crate) struct NamePattern(Vec<String>);
 
 impl NamePattern {
+    /// Parses a PATTERN:
+    ///
+    /// | typed | stands for |
+    /// |---|---|
+    /// | `name:shop/main` | the lock name of that text |
+    /// | `name:shop/*` | `shop/*`, and the lock name of that very text |
+    /// | `a,b*` | `a`, `b*` and `a,b*` |
+    /// | `/run/*` | what [`patterns_of`] makes of it |
+    /// | `/run/job` | the present and the former name of that path |
     pub(crate) fn parse(text: &str) -> Result<Self, ValueError> {
         if let Some(text) = text.strip_prefix(TEXT_PREFIX) {
-            // The name of a long text does not contain all of it.
+            // Match by name, since the name of a long text cannot be decoded to all of it.
             let name = name_of_text(text)?.to_string();
             return Ok(Self(if text.contains(['*', '?']) { vec![text.to_owned(), name] } else { vec![name] }));
         }
@@ -296,12 +279,6 @@ pub(crate) fn exact_names(patterns: &[NamePattern]) -> Option<Vec<LockName>> {
     Some(names)
 }
 
-/// The member that somebody may have meant by a lock's name, which encodes a path or a text.
-pub(crate) fn member_named(name: &str) -> String {
-    let shown = shown(name);
-    shown.strip_prefix(TEXT_PREFIX).unwrap_or(&shown).to_owned()
-}
-
 /// Whether a name matches one of these patterns, or there are none.
 pub(crate) fn is_chosen(patterns: &[NamePattern], name: &str) -> bool {
     patterns.is_empty() || patterns.iter().any(|pattern| pattern.matches(name))
@@ -315,37 +292,6 @@ pub(crate) fn name_of_path(path: &Path) -> Result<LockName, ValueError> {
     let resolved = resolve(path).map_err(|error| ValueError::Path { shown: shown(), why: error.to_string() })?;
     let name = escaped(resolved.as_os_str().as_bytes());
     LockName::parse(name.as_bytes()).map_err(|_| ValueError::LongPath { shown: shown(), bytes: name.len() })
-}
-
-/// A lock name for people: the path or the text that it was made from. Not escaped.
-pub(crate) fn shown(name: &str) -> String {
-    shown_name(name).into_owned()
-}
-
-/// A lock name as a command line has it. A text that cannot be typed as it is stays encoded.
-pub(crate) fn as_argument(name: &str) -> String {
-    // It would be taken for an option.
-    if name.starts_with('-') {
-        return format!("{TEXT_PREFIX}{name}");
-    }
-    let Some(text) = text_of_name(name) else { return shown(name) };
-    // The name of a long text holds only a part of it, and typing that would give another name.
-    let is_whole = name_of_text(&text).is_ok_and(|again| again.as_str() == name);
-    // `escape_debug` puts a backslash before quotes, backslashes and unprintable characters.
-    let is_typable = text.escape_debug().all(|c| c != '\\') && !text.contains(&format!(",{TEXT_PREFIX}"));
-    if is_whole && is_typable { format!("{TEXT_PREFIX}{text}") } else { name.to_owned() }
-}
-
-/// A sentence for people in which a daemon names locks, with each as it is [`shown`].
-pub(crate) fn with_paths(text: &str) -> String {
-    let ends_name = |c: char| !(c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'));
-    // Each part is a word and the character that ends it. `shown` leaves ordinary words unchanged.
-    text.split_inclusive(ends_name)
-        .map(|part| match part.strip_suffix(ends_name) {
-            Some(name) => shown(name) + &part[name.len()..],
-            None => shown(part),
-        })
-        .collect()
 }
 
 #[cfg(test)]
