@@ -1,4 +1,6 @@
-//! Lists of which a part may be missing. What is known is shown, and never as if it were all.
+//! Completes a daemon's list of locks for the verbs that show one. [`restricted`] adds the names
+//! that nobody uses but that have pauses or hosts. [`known`] accepts a list of which a part is
+//! missing: what is known is shown, and never as if it were all.
 //!
 //! A part may be missing if the lock directory fails or hangs, or if another daemon has more than
 //! about 4,000 locks to show; `ls --here` at that daemon lists them all. `ls` then says why on
@@ -32,26 +34,29 @@ pub(crate) fn known(
 pub(crate) async fn restricted(client: &Client) -> Result<Vec<LockView>, RequestError> {
     let all = client.settings().await?;
     let patterns: Vec<_> = all.iter().filter(|own| is_pattern(&own.name)).collect();
-    let idle = |own: &NameSettings| {
-        let mut lock = LockView::free(own.name.clone());
-        lock.settings.pauses = own.pauses.clone();
-        lock.settings.hosts = own.hosts.clone();
-        // A name also has the pauses of the patterns that match it.
-        for pattern in patterns.iter().filter(|it| !is_pattern(&own.name) && matches(&it.name, &own.name)) {
+    let restricted = all.iter().filter(|own| !own.pauses.is_empty() || !own.hosts.is_empty());
+    Ok(restricted.map(|own| as_idle_lock(own, &patterns)).collect())
+}
+
+/// The row for the settings `own`. `patterns` are all settings that are stored under a pattern.
+fn as_idle_lock(own: &NameSettings, patterns: &[&NameSettings]) -> LockView {
+    let mut lock = LockView::free(own.name.clone());
+    lock.settings.pauses = own.pauses.clone();
+    lock.settings.hosts = own.hosts.clone();
+    // A name also has the pauses of the patterns that match it.
+    if !is_pattern(&own.name) {
+        for pattern in patterns.iter().filter(|pattern| matches(&pattern.name, &own.name)) {
             for mut pause in pattern.pauses.iter().cloned() {
                 pause.pattern = Some(pattern.name.clone());
                 lock.settings.pauses.push(pause);
             }
         }
-        // Pauses of the whole lock come first, then those of each member; the latest end first.
-        lock.settings
-            .pauses
-            .sort_by_key(|pause| (pause.member.clone(), Reverse(pause.until_unix_ms.unwrap_or(u64::MAX))));
-        lock.set_pool_size(own);
-        lock.explain(Some(own), None);
-        lock
-    };
-    Ok(all.iter().filter(|own| !own.pauses.is_empty() || !own.hosts.is_empty()).map(idle).collect())
+    }
+    // Pauses of the whole lock come first, then those of each member; the latest end first.
+    lock.settings.pauses.sort_by_key(|pause| (pause.member.clone(), Reverse(pause.until_unix_ms.unwrap_or(u64::MAX))));
+    lock.set_pool_size(own);
+    lock.explain(Some(own), None);
+    lock
 }
 
 /// Why the daemon's view of this lock at other daemons may be incomplete, if it is. A peek does not

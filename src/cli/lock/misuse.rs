@@ -1,5 +1,5 @@
 //! Catches requests that are valid, but probably do not do what the user meant. `acquire` calls
-//! [`check_exceptions`] before its request, and [`warn`] beside it.
+//! [`check_exceptions`] before its request, and [`warn()`] beside it.
 //!
 //! With a pool `rig` whose members are `rig1` and `rig2`:
 //!

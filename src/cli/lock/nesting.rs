@@ -1,11 +1,17 @@
-//! A `distrilock run` in another one, for the same lock. The outer run waits for its command to
-//! end, and so would the inner one, for ever: the daemon refuses it, or it runs under the lock
-//! of the outer one (`--reenter`).
+//! Deals with a `distrilock run` inside another one for the same lock, as in `run a -- run a CMD`.
+//! The outer run waits for the inner one to end, so the inner one must not wait for the lock.
 //!
-//! That an outer run holds a name, and which session it is, is in the environment. But an
-//! environment is inherited by processes that the outer run does not wait for, and the same name
-//! may be another lock at another daemon. So what counts is what the daemon says: that the lock is
-//! held by that session, of a process that is an ancestor of this one.
+//! | the inner run has | outcome | functions |
+//! |---|---|---|
+//! | `--reenter` | CMD runs under the outer run's lock | [`may_reenter`], [`reenter`] |
+//! | a very short `-w` | the daemon's refusal counts as a timeout | [`expired_if_limited`] |
+//! | neither | the daemon's refusal becomes an error that names the lock | [`own_lock`] |
+//!
+//! The environment says which names an outer run holds, and its session ([`OuterRun`]). That is no
+//! proof: processes that the outer run does not wait for inherit it too, and the same name may be
+//! another lock at another daemon. So [`is_of`] checks it against the holders that a daemon lists.
+//!
+//! # What users see
 //!
 //! The refusal comes at once, or within a few seconds if the outer run has `-o` or `-F`, or uses
 //! another daemon. With `-n`, or a `-w` of half a second or less, the lock merely counts as busy.

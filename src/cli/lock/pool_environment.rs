@@ -50,23 +50,7 @@ impl PoolEnvironment {
     /// Describes the pools among these locks, and warns of what the variables cannot express.
     pub(super) fn of(held: &Held) -> Self {
         let pools: Vec<_> = held.locks().iter().filter_map(|it| Some((it.name.as_str(), it.share.as_ref()?))).collect();
-        let first_with_members = pools.iter().position(|(_, share)| !share.members.is_empty());
-        for (index, (name, Share { members, .. })) in pools.iter().enumerate() {
-            let own = prefix(name);
-            let stem = if first_with_members == Some(index) { MEMBER.to_owned() } else { format!("{own}_MEMBER") };
-            // Each pool gets at most one warning.
-            let collision = match pools[..index].iter().find(|(other, _)| prefix(other) == own) {
-                Some((other, _)) => Some(format!(
-                    "the pools {} and {} share the variables ${own}_*; rename one",
-                    shown(other),
-                    shown(name)
-                )),
-                None => members.iter().find_map(|member| collision(&stem, member, members.len())),
-            };
-            if let Some(collision) = collision {
-                message(&escaped(&format!("warning: {collision}")));
-            }
-        }
+        warn_of_ambiguities(&pools);
         Self::of_shares(&pools)
     }
 
@@ -152,7 +136,28 @@ fn prefix(pool: &str) -> String {
     format!("{POOL}_{}", word(&shown(pool)))
 }
 
-/// Why a job with `member_count` members would misread a label of this one.
+/// Prints at most one warning for each pool whose variables a job could misread.
+fn warn_of_ambiguities(pools: &[(&str, &Share)]) {
+    let first_with_members = pools.iter().position(|(_, share)| !share.members.is_empty());
+    for (index, (name, Share { members, .. })) in pools.iter().enumerate() {
+        let own = prefix(name);
+        // The warning names the shortest variable that describes this pool's members.
+        let stem = if first_with_members == Some(index) { MEMBER.to_owned() } else { format!("{own}_MEMBER") };
+        // The pools `a-b` and `a.b` both have the prefix `DISTRILOCK_POOL_A_B`.
+        let warning = match pools[..index].iter().find(|(other, _)| prefix(other) == own) {
+            Some((other, _)) => {
+                Some(format!("the pools {} and {} share the variables ${own}_*; rename one", shown(other), shown(name)))
+            }
+            None => members.iter().find_map(|member| collision(&stem, member, members.len())),
+        };
+        if let Some(warning) = warning {
+            message(&escaped(&format!("warning: {warning}")));
+        }
+    }
+}
+
+/// Why a job with `member_count` members would misread a label of this one: two keys, such as `a-b`
+/// and `a.b`, make the same variable, or a comma in a value looks like the next member.
 fn collision(stem: &str, member: &Member, member_count: usize) -> Option<String> {
     let name = &member.name;
     for (key, value) in &member.labels {

@@ -1,5 +1,16 @@
-//! How long it takes to end the work once the lock is lost: `--kill-after`, and a margin. The
-//! client gives the lock up by so much earlier than others can get it.
+//! The *stop time*: how long `run`, `hold` and `lock` need to end their work once the lock is lost.
+//! It is `--kill-after` plus [`STOP_MARGIN`], by default 5 s + 2 s. The client reports a loss that
+//! much earlier than others can get the lock. A verb uses this file in four steps:
+//!
+//! 1. Before it connects, it tells the client its stop time ([`declare`]).
+//! 2. While it holds the lock, a [`StopClock`] notices if this process is paused.
+//! 3. After a loss, it signals the work. It sends SIGKILL after [`kill_after`], or sooner if the
+//!    [`StopTime`] from that clock is over.
+//! 4. If the work survives even that, [`MoreTime`] tells the daemon that it is still stopping.
+//!
+//! Pauses matter because a revocation says only "stop within 10 s". If this process was paused from
+//! second 100 to 108 and then reads that, the message may have been sent at second 100. So the time
+//! ends at second 110, not 118, and the work is killed a margin before that: at once.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -139,7 +150,8 @@ impl StopTime {
         self.left_before(held.stop_by())
     }
 
-    /// The same, if the client has this deadline.
+    /// The time until the client's `deadline` or the end of a revocation, whichever comes first,
+    /// less the margin.
     fn left_before(self, deadline: Option<BootTime>) -> Duration {
         let stop_by = deadline.into_iter().chain(self.revoked_until).min();
         // Without a deadline, nothing proves that the lock is still ours.
@@ -159,8 +171,9 @@ impl StopTime {
     }
 }
 
-/// When this process was running.
+/// Detects pauses of this process as gaps between the calls of [`Awake::note`].
 struct Awake {
+    /// The time of the latest call.
     last: BootTime,
     /// The latest pause.
     pause: Option<Pause>,
@@ -185,7 +198,8 @@ impl Awake {
         self.unread_since(now)
     }
 
-    /// Since when a message may have waited that was read at this time.
+    /// The earliest time at which a message may have arrived that is read at `read_at`: the start
+    /// of a pause that has just ended, and otherwise `read_at` itself.
     fn unread_since(&self, read_at: BootTime) -> BootTime {
         match self.pause {
             Some(pause) if read_at.saturating_since(pause.ended) <= PAUSE_MIN => pause.began,
