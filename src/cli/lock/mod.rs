@@ -2,8 +2,9 @@
 //! or with the guard of an outer `distrilock run`.
 //!
 //! - `connect` finds the daemon, and `acquire` turns a `plan` into a held lock, within a
-//!   `time_limit`. `request` builds its requests, `any` takes one of several names, and `waiting`
-//!   shows the wait. `suspension` deals with Ctrl-Z during it, and `stop_monitor` with SIGSTOP.
+//!   `time_limit`. `request` builds its requests, and `any` takes one of several names.
+//! - `waiting` shows the wait, with facts from `wait_query` in a `wait_line`. `suspension` and
+//!   `stop_signals` deal with Ctrl-Z during it, and `stop_monitor` with SIGSTOP.
 //! - `details` gathers what is known of a name. `refusal` explains a busy lock with it, and
 //!   `misuse` warns of a pool or a member that is taken as a plain lock.
 //!   `reservation` says why somebody does not pass their own reservation.
@@ -43,7 +44,10 @@ mod request;
 pub(super) mod reservation;
 mod silence;
 pub(super) mod stop_monitor;
+pub(super) mod stop_signals;
 pub(super) mod stop_time;
 pub(super) mod suspension;
 pub(super) mod time_limit;
+mod wait_line;
+mod wait_query;
 pub(super) mod waiting;

@@ -32,7 +32,7 @@ use crate::cli::error::CommandError;
 use crate::cli::lock::acquire::AcquiredLock;
 use crate::cli::lock::connect::block_on;
 use crate::cli::lock::plan::LockPlan;
-use crate::cli::lock::suspension::StopSignals;
+use crate::cli::lock::stop_signals::StopSignals;
 use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::shown;
 use crate::cli::options::usage_error::UsageError;

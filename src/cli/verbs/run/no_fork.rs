@@ -21,7 +21,7 @@ use crate::cli::error::CommandError;
 use crate::cli::lock::acquire::AcquiredLock;
 use crate::cli::lock::connect::block_on;
 use crate::cli::lock::environment::{DESCRIPTOR, LockEnvironment};
-use crate::cli::lock::suspension::StopSignals;
+use crate::cli::lock::stop_signals::StopSignals;
 use crate::cli::options::RunOptions;
 use crate::cli::process::exec::{become_program, make_blocking, make_inheritable, report_not_run};
 use crate::cli::process::given_signals::GivenSignals;
