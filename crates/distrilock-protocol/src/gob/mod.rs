@@ -37,7 +37,9 @@
 mod error;
 mod primitive;
 mod stream;
+mod type_table;
 mod types;
+mod value;
 
 use std::mem;
 

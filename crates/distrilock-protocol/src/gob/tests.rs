@@ -618,7 +618,7 @@ fn read_anything(stream: &[u8]) {
         }
         rest = &rest[header + body..];
     }
-    assert!(decoder.types.len() <= DEFINITIONS_MAX);
+    assert!(decoder.types.0.len() <= DEFINITIONS_MAX);
     assert!(decoder.suspended.len() <= SUSPENDED_BYTES_MAX);
     decode_message(stream, BODY_BYTES_MAX);
     decode_reply(stream);
