@@ -32,6 +32,7 @@ pub mod gob;
 #[cfg(feature = "websocket")]
 mod hand_over;
 pub mod ids;
+mod job_run;
 pub mod limits;
 pub mod name;
 pub mod pool;

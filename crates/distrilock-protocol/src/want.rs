@@ -3,19 +3,16 @@
 //! - [`Want`] is what an acquire asks for. Its [`Extent`] is how much of the lock ("2 of 8 slots"),
 //!   and the [`Mode`] of that is what all holders have to agree on ("a lock with 8 slots").
 //! - [`rank`] orders the requests that wait for a lock.
-//! - [`Run`] is what a scheduled job records under a lock's name, so that it runs once a period.
+//!
+//! It also exports [`Run`], the record of a scheduled job, from `job_run.rs`.
 
 use std::num::NonZeroI8;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::job_run::{JobKey, Run, RunState, may_have_begun};
 use crate::limits::{PRIORITY_MAX, PRIORITY_STEP_MS};
 use crate::pool::Take;
-
-/// The head start in [`rank`] for each priority above [`PRIORITY_MAX`], in milliseconds. Only
-/// [`nested_priority`] is that high. It is about half a year, so no time of waiting makes up for
-/// it.
-const NESTED_STEP_MS: i64 = 1 << 34;
 
 /// How a lock is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -101,70 +98,6 @@ impl From<Mode> for Extent {
     }
 }
 
-/// A run of a scheduled job, for the daemon to record under a lock's name. Two special values
-/// record no run: [`Self::asking_for`] only reads the record, and an `age_ms` of `u32::MAX` erases
-/// it ([`Self::is_forgotten`]).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Run {
-    /// How long ago it began, in milliseconds.
-    pub age_ms: u32,
-    /// The time between runs, in milliseconds; 0 if unknown.
-    pub period_ms: u64,
-    /// Whether it has begun or ended, if the client reports that for others to see.
-    pub state: Option<RunState>,
-    /// Whether the next run is due only a period after this one. Otherwise it is only shown.
-    pub counts: bool,
-    /// Whose run it is, if that is known: several jobs may have a name in common.
-    pub job: Option<JobKey>,
-}
-
-/// Tells apart the jobs that have a name in common: a checksum of all names of one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct JobKey(pub u32);
-
-impl Run {
-    /// A run that [counts](Self::counts), without a state or a job.
-    #[must_use]
-    pub fn new(age_ms: u32, period_ms: u64) -> Self {
-        Self { age_ms, period_ms, state: None, counts: true, job: None }
-    }
-
-    /// A value that records nothing, and only asks for the last run of a job.
-    #[must_use]
-    pub fn asking_for(job: JobKey) -> Self {
-        Self { counts: false, job: Some(job), ..Self::new(0, 0) }
-    }
-
-    /// Whether this is the special value that erases the record of the last run: the largest age.
-    #[must_use]
-    pub fn is_forgotten(&self) -> bool {
-        self.age_ms == u32::MAX
-    }
-}
-
-/// Whether a run that began `age_ms` ago can belong to a lock's present holder, which has held the
-/// lock for `held_ms`. A run that is much older than the hold belongs to an earlier holder. There
-/// is some slack, since a run begins shortly before its hold, and the times are from two clocks.
-#[must_use]
-pub fn may_have_begun(held_ms: u64, age_ms: u64) -> bool {
-    const SLACK_MS: u64 = 10_000;
-    age_ms <= held_ms.saturating_add(SLACK_MS)
-}
-
-/// How a run goes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum RunState {
-    /// It has begun, and the client will report its end. If it never does, the run was cut off.
-    Begun,
-    /// It has ended.
-    Ended {
-        /// How long it took, in milliseconds.
-        took_ms: u32,
-        /// Its exit status, as in a shell: after a signal, 128 plus the signal's number.
-        status: u8,
-    },
-}
-
 /// What an acquire asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(from = "Written", into = "Written")]
@@ -180,39 +113,6 @@ pub struct Want {
     pub reserves: bool,
     /// Whether a request for several locks tries this one first, and never waits for it.
     pub no_wait: bool,
-}
-
-/// The position in the queue of a request that came at `since_ms`; the lowest goes first. Each
-/// level of priority counts as having come [`PRIORITY_STEP_MS`] earlier, so priority 3 goes before
-/// requests of priority 0 that have waited for less than 30 minutes. A rank does not change while
-/// its request waits.
-#[must_use]
-pub fn rank(since_ms: u64, priority: i8) -> i64 {
-    // The levels above those that a client can ask for; 0 for any ordinary request.
-    let nested_levels = i64::from(priority.saturating_sub(PRIORITY_MAX).max(0));
-    let head_start_ms = i64::from(priority) * PRIORITY_STEP_MS + nested_levels * NESTED_STEP_MS;
-    (-head_start_ms).saturating_add_unsigned(since_ms)
-}
-
-/// The priority of a *nested* request, which is above any that a client can ask for.
-///
-/// Suppose that `distrilock run` holds a lock shared, and its command asks for the same lock, also
-/// shared. An exclusive request may be waiting for the outer run, which waits for its command. If
-/// the command's request queued behind the exclusive one, all three would wait for ever.
-///
-/// Among nested requests, those for fewer slots go first, since a larger one may need the slots of
-/// the outer run. The result is 127 without slots, 126 for one slot, and so on down to 101.
-#[must_use]
-pub fn nested_priority(extent: Extent) -> i8 {
-    let slots = i8::try_from(extent.slots()).unwrap_or(i8::MAX);
-    (i8::MAX - slots).max(PRIORITY_MAX + 1)
-}
-
-/// Whether `of_request`, the [`rank`] of a request that came at `since_ms`, results from a
-/// [`nested_priority`].
-#[must_use]
-pub fn is_nested_rank(of_request: i64, since_ms: u64) -> bool {
-    of_request <= rank(since_ms, PRIORITY_MAX + 1)
 }
 
 impl Want {
@@ -263,6 +163,53 @@ impl From<Written> for Want {
             ..Self::PLAIN
         }
     }
+}
+
+/// The head start in [`rank`] for each priority above [`PRIORITY_MAX`], in milliseconds. Only
+/// [`nested_priority`] is that high. It is about half a year, so no time of waiting makes up for
+/// it.
+const NESTED_STEP_MS: i64 = 1 << 34;
+
+/// The position in the queue of a request that came at `since_ms`; the lowest goes first. It is
+/// the time at which the request came, minus a head start for its priority:
+///
+/// | priority | head start |
+/// |---|---|
+/// | -3 | minus 30 minutes |
+/// | 0 | none |
+/// | 3 | 30 minutes: 3 times [`PRIORITY_STEP_MS`] |
+/// | 100, the most that a client can ask for | 1,000 minutes |
+/// | 101 to 127, from [`nested_priority`] | also half a year for each level above 100 |
+///
+/// So priority 3 goes before requests of priority 0 that have waited for less than 30 minutes. A
+/// rank does not change while its request waits.
+#[must_use]
+pub fn rank(since_ms: u64, priority: i8) -> i64 {
+    // The levels above those that a client can ask for; 0 for any ordinary request.
+    let nested_levels = i64::from(priority.saturating_sub(PRIORITY_MAX).max(0));
+    let head_start_ms = i64::from(priority) * PRIORITY_STEP_MS + nested_levels * NESTED_STEP_MS;
+    (-head_start_ms).saturating_add_unsigned(since_ms)
+}
+
+/// The priority of a *nested* request, which is above any that a client can ask for.
+///
+/// Suppose that `distrilock run` holds a lock shared, and its command asks for the same lock, also
+/// shared. An exclusive request may be waiting for the outer run, which waits for its command. If
+/// the command's request queued behind the exclusive one, all three would wait for ever.
+///
+/// Among nested requests, those for fewer slots go first, since a larger one may need the slots of
+/// the outer run. The result is 127 without slots, 126 for one slot, and so on down to 101.
+#[must_use]
+pub fn nested_priority(extent: Extent) -> i8 {
+    let slots = i8::try_from(extent.slots()).unwrap_or(i8::MAX);
+    (i8::MAX - slots).max(PRIORITY_MAX + 1)
+}
+
+/// Whether a request has a [`nested_priority`], judging by its [`rank`] (`of_request`) and by when
+/// it came. That is so if its head start is at least that of the lowest nested priority.
+#[must_use]
+pub fn is_nested_rank(of_request: i64, since_ms: u64) -> bool {
+    of_request <= rank(since_ms, PRIORITY_MAX + 1)
 }
 
 #[cfg(test)]
