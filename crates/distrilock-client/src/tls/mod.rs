@@ -11,6 +11,7 @@ pub mod handshake;
 mod own_authority;
 #[doc(hidden)]
 pub mod pem;
+mod pem_blocks;
 mod pem_comments;
 
 use std::env;

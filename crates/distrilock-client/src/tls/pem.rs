@@ -1,13 +1,19 @@
-//! Reads certificates, keys and revocation lists from files in PEM form (RFC 7468) or in DER.
+//! Reads certificates, keys and revocation lists from files in PEM form (RFC 7468) or in DER, for
+//! the client and the daemon. `pem_blocks` splits a PEM file into *blocks*, and this file decides
+//! by the label of each block what becomes of it:
 //!
-//! A PEM file is a series of *blocks*: base64 between the markers `-----BEGIN LABEL-----` and
-//! `-----END LABEL-----`. A block that is commented out or indented is skipped, as by OpenSSL (see
-//! `pem_comments`). Any other block is either used, or the whole file is refused. Skipping it
-//! silently would do harm: a lost revocation list lets a revoked client in, and a lost authority
-//! shuts its clients out. Only blocks of unrelated kinds, such as parameters, are ignored.
+//! | label | the block is |
+//! |---|---|
+//! | `CERTIFICATE`, `X509 CRL`, a private key | decoded, and added to [`Contents`] |
+//! | a key with a passphrase, a certificate request | noted, to explain a file that has nothing better |
+//! | anything else that may hold certificates or revocation lists | a reason to refuse the file |
+//! | anything else, such as `EC PARAMETERS` | ignored |
 //!
-//! The reader tolerates what `cat` and editors do to a file: an END and a BEGIN on one line, byte
-//! order marks, UTF-16, spaces, line ends of any kind, and text around the blocks.
+//! A damaged block also makes the whole file unusable. Skipping it silently would do harm: a lost
+//! revocation list lets a revoked client in, and a lost authority shuts its clients out. Only a
+//! block that is commented out or indented is skipped, as by OpenSSL (see `pem_comments`).
+//!
+//! A DER file has no labels, so `binary` derives them from its structure.
 
 use std::path::Path;
 
@@ -16,19 +22,9 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKey
 
 use super::binary::{Form, form_of};
 use super::der::Elements;
+use super::pem_blocks::{Block, Flaw, decoded, decoded_element, line_of, next_block};
 use super::pem_comments::without_disabled_blocks;
 use crate::text::shell;
-
-const BEGIN: &[u8] = b"-----BEGIN ";
-const END: &[u8] = b"-----END ";
-const DASHES: &[u8] = b"-----";
-
-/// The base64 of every certificate begins with these letters, which encode the start of a DER
-/// sequence of more than 127 bytes. So does that of most keys and revocation lists.
-const BASE64_OF_DER: &[u8] = b"MI";
-
-/// A line of base64 is at least this long; a word of a text is shorter.
-const LINE_BYTES_MIN: usize = 24;
 
 const PASSPHRASE: &str = "a key with a passphrase, which nobody can type in here; openssl pkey -in FILE -out NEW writes \
                           it without one";
@@ -77,21 +73,6 @@ pub struct Contents {
     pub keys: Vec<PrivateKeyDer<'static>>,
     /// Descriptions of blocks that are recognised but of no use, for error messages.
     others: Vec<&'static str>,
-}
-
-/// One block between BEGIN and END.
-struct Block<'a> {
-    /// In upper case, without spaces around it.
-    label: String,
-    body: &'a [u8],
-    /// Where the body begins.
-    at: usize,
-}
-
-/// What is wrong in a text, and at which byte.
-struct Flaw {
-    at: usize,
-    why: String,
 }
 
 /// The certificates in a file.
@@ -220,9 +201,7 @@ impl Contents {
                 self.add("CERTIFICATE", decoded_element(block, SectionKind::Certificate)?)
             }
             "X509 CRL" => self.add("X509 CRL", decoded_element(block, SectionKind::Crl)?),
-            // OpenSSL's older form of a key with a passphrase has the usual label, and the header
-            // "Proc-Type: 4,ENCRYPTED" in its body (RFC 1421, section 4.6.1.1).
-            "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" if find(block.body, b"ENCRYPTED").is_some() => {
+            "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" if block.is_encrypted() => {
                 self.others.push(PASSPHRASE);
             }
             label @ ("PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY") => {
@@ -250,117 +229,6 @@ impl Contents {
         }
         Ok(())
     }
-}
-
-/// Returns the next block from `at` on, and moves `at` behind it.
-fn next_block<'a>(text: &'a [u8], at: &mut usize) -> Result<Option<Block<'a>>, Flaw> {
-    let Some(begin) = find(&text[*at..], BEGIN).map(|found| *at + found) else {
-        check_between_blocks(text, *at, text.len())?;
-        return Ok(None);
-    };
-    check_between_blocks(text, *at, begin)?;
-    let unterminated = |why: &str| Flaw { at: begin, why: format!("what begins here {why}; copy the file anew") };
-    let (label, body_at) =
-        read_label(text, begin + BEGIN.len()).ok_or_else(|| unterminated("has no ----- at the end of its line"))?;
-    // Base64 has no dashes, so the next five must be those of the END marker.
-    let body_bytes = find(&text[body_at..], DASHES).ok_or_else(|| unterminated("has no -----END"))?;
-    let end = body_at + body_bytes;
-    let body = &text[body_at..end];
-    if !text[end..].starts_with(END) {
-        return Err(unterminated("has no -----END"));
-    }
-    match read_label(text, end + END.len()) {
-        Some((end_label, after)) if end_label == label => *at = after,
-        _ => return Err(unterminated("has no -----END of its own")),
-    }
-    Ok(Some(Block { label, body, at: body_at }))
-}
-
-/// Reads the label of a marker from `at` on. Returns it in upper case, with the offset after the
-/// closing dashes; `None` if these are not on the same line.
-fn read_label(text: &[u8], at: usize) -> Option<(String, usize)> {
-    let bytes = find(&text[at..], DASHES)?;
-    let label = str::from_utf8(&text[at..at + bytes]).ok().filter(|label| !label.contains(['\r', '\n']))?;
-    Some((label.trim().to_ascii_uppercase(), at + bytes + DASHES.len()))
-}
-
-/// Refuses base64 between blocks: it belongs to a block whose markers are damaged. Any other text
-/// there is ignored.
-fn check_between_blocks(text: &[u8], from: usize, to: usize) -> Result<(), Flaw> {
-    let mut at = from;
-    for line in text[from..to].split(|byte| matches!(byte, b'\r' | b'\n')) {
-        let bare = line.trim_ascii();
-        if bare.len() >= LINE_BYTES_MIN && bare.starts_with(BASE64_OF_DER) && bare.iter().all(|byte| is_base64(*byte)) {
-            let why =
-                "this line belongs to nothing, since no line before it is -----BEGIN ...----- with five dashes each";
-            return Err(Flaw { at, why: why.to_owned() });
-        }
-        at += line.len() + 1;
-    }
-    Ok(())
-}
-
-/// Decodes a block, and checks that its DER is exactly one element. Lost lines of base64 can still
-/// decode, but then the length is wrong.
-fn decoded_element(block: &Block<'_>, kind: SectionKind) -> Result<Vec<u8>, Flaw> {
-    let der = decoded(block, kind)?;
-    if Elements(&der).next().is_none_or(|element| element.whole.len() != der.len()) {
-        return Err(Flaw {
-            at: block.at,
-            why: "what begins here is damaged: its length is wrong; copy the file anew".to_owned(),
-        });
-    }
-    Ok(der)
-}
-
-/// Decodes the base64 of a block.
-fn decoded(block: &Block<'_>, kind: SectionKind) -> Result<Vec<u8>, Flaw> {
-    let mut body = Vec::with_capacity(block.body.len());
-    let mut rest = block.body;
-    while let [byte, after @ ..] = rest {
-        rest = after;
-        match byte {
-            // Text from a variable or from YAML may have a backslash and `n` or `r` for a line end.
-            b'\\' if matches!(after, [b'n' | b'r', ..]) => rest = &after[1..],
-            _ if is_base64(*byte) => body.push(*byte),
-            _ if byte.is_ascii_whitespace() => {}
-            _ => {
-                let at = block.at + block.body.len() - after.len() - 1;
-                let shown = char::from(*byte).escape_debug();
-                return Err(Flaw { at, why: format!("\"{shown}\" is no character of base64; copy the file anew") });
-            }
-        }
-    }
-    // rustls decodes keys in constant time, but only from PEM. So wrap the cleaned base64 in
-    // markers again.
-    let label: &[u8] = match kind {
-        SectionKind::Certificate => b"CERTIFICATE",
-        SectionKind::Crl => b"X509 CRL",
-        _ => b"PRIVATE KEY",
-    };
-    let clean = [BEGIN, label, DASHES, b"\n", &body, b"\n", END, label, DASHES, b"\n"].concat();
-    match <(SectionKind, Vec<u8>)>::from_pem_slice(&clean) {
-        Ok((_, der)) if !der.is_empty() => Ok(der),
-        _ => {
-            Err(Flaw { at: block.at, why: "what begins here is incomplete or damaged; copy the file anew".to_owned() })
-        }
-    }
-}
-
-fn is_base64(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/' | b'=')
-}
-
-fn find(text: &[u8], what: &[u8]) -> Option<usize> {
-    text.windows(what.len()).position(|window| window == what)
-}
-
-/// The number of the line that has the byte at this offset, from 1. LF, CRLF and CR each end one.
-fn line_of(text: &[u8], at: usize) -> usize {
-    let before = &text[..at];
-    let line_feeds = before.iter().filter(|byte| **byte == b'\n').count();
-    let lone_returns = before.windows(2).filter(|pair| pair[0] == b'\r' && pair[1] != b'\n').count();
-    1 + line_feeds + lone_returns
 }
 
 #[cfg(test)]

@@ -39,7 +39,8 @@ impl Lead {
         if lead.is_empty() {
             Self::Nothing
         } else if line.starts_with(END) || (!in_disabled_block && has_end(lead)) {
-            // In a disabled block, text before END may be a `#`, which also disables the next one.
+            // END may follow other text on its line, but not in a disabled block. There the line
+            // may be `# -----END X----------BEGIN X-----`, whose `#` disables both blocks.
             Self::PreviousEnd
         } else if lead.starts_with(b">") && next_line.is_some_and(|next| next.starts_with(b">")) {
             Self::MailQuote
