@@ -19,7 +19,16 @@
 //!
 //! Each identity or group that the file mentions is a *subject* and gets a number, as does each
 //! pattern of names. The parser notes which rules mention each, so that a request is checked
-//! without a walk through all rules.
+//! without a walk through all rules. For the file above:
+//!
+//! | number | subject | members | rules | limit |
+//! |---|---|---|---|---|
+//! | 0 | `unix:root` | | | |
+//! | 1 | `cert:*.ops.example.com` | | | |
+//! | 2 | `group:ops` | 0, 1 | 0 | |
+//! | 3 | `token:ci` | | 0 | 0 |
+//!
+//! The only pattern, `ci-*`, is number 0, and rule 0 mentions it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -38,6 +47,7 @@ use super::rules::{Right, Rule, Rules, RulesId};
 use super::subjects::{SubjectTable, Subjects};
 use super::tables::{FileLimit, FileRule, is_every_name};
 use super::token::TokenHash;
+use super::toml_errors::{copy_and_paste_hint, without_value};
 use crate::base::human_values;
 use crate::limits::ACCESS_RULES_MAX;
 use distrilock_protocol::limits::PRIORITY_MAX;
@@ -117,46 +127,6 @@ impl LineStarts {
     /// The line of a byte offset, counted from 1.
     fn line_of(&self, offset: usize) -> usize {
         self.0.partition_point(|begin| *begin <= offset)
-    }
-}
-
-/// Rewrites an error of deserialization as "KEY: expected ...". serde's own message quotes the
-/// wrong value before ", expected", and that value may be a secret. A message about an unknown
-/// field quotes only keys, and is kept whole.
-fn without_value(mut error: toml::de::Error) -> String {
-    let what = match error.message().rsplit_once(", expected ") {
-        Some((start, expected)) if !start.starts_with("unknown field") => format!("expected {}", plain(expected)),
-        _ => error.message().to_owned(),
-    };
-    // Without its input, the error does not quote the line. It ends with a line "in KEY".
-    error.set_input(None);
-    match error.to_string().trim_end().rsplit_once("\nin ") {
-        Some((_, member)) => format!("{member}: {what}"),
-        None => what,
-    }
-}
-
-/// Translates serde's name of a type into words for an administrator.
-fn plain(expected: &str) -> &str {
-    match expected {
-        "usize" | "u16" | "u32" | "i64" => "a whole number, without quotes",
-        "a string" => "a text in quotes, as in \"2h\"",
-        "a sequence" => "a list, as in [\"a\", \"b\"]",
-        other => other,
-    }
-}
-
-/// Explains a line that looks right but is not TOML, because it was copied from a page or a mail.
-fn copy_and_paste_hint(line: &str) -> Option<&'static str> {
-    let has = |some: &[char]| line.contains(some);
-    if line.trim_start().starts_with("```") {
-        Some("this line is of Markdown: delete it")
-    } else if has(&['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}', '\u{ab}', '\u{bb}']) {
-        Some("it has typographic quotation marks: type them anew")
-    } else if line.chars().any(|c| c.is_whitespace() && !c.is_ascii() || matches!(c, '\u{200b}' | '\u{feff}')) {
-        Some("it has a space of another kind, as on web pages: type the line anew")
-    } else {
-        None
     }
 }
 

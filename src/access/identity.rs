@@ -10,7 +10,12 @@
 //! | `name_on_all_hosts` | whose requests replace each other | uid | `anyone` |
 //! | `name` | whom a reservation allows | name, once that is known | none |
 //!
-//! Looking up a user's name can block, so it is a step of its own, and the result is cached.
+//! The kernel reports only a uid. Looking up the user's name can block, so it is a step of its own,
+//! and all sessions share the result in [`USERS`]:
+//!
+//! 1. For the first session of a uid, [`Identity::is_first_of_user`] marks the name as pending.
+//! 2. Its caller runs [`Identity::look_up_user`], which stores the name.
+//! 3. In between, [`Identity::awaits_name`] says whether the name is still worth waiting for.
 
 use std::collections::BTreeMap;
 use std::fmt;

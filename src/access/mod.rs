@@ -8,7 +8,7 @@
 //! | file | job |
 //! |---|---|
 //! | `identity`, `token` | who a session is |
-//! | `file`, `tables`, `lint` | parse the rules, and warn of those that have no effect |
+//! | `file`, `tables`, `toml_errors`, `lint` | parse the rules, and warn of those that have no effect |
 //! | `rules` | decides whether the rules allow a request |
 //! | `pattern`, `subjects`, `globs`, `rule_set` | the indexes that find the rules of an identity and of a name |
 //! | `quota` | what all sessions of one identity may have together |
@@ -24,6 +24,7 @@ mod rules;
 mod subjects;
 mod tables;
 mod token;
+mod toml_errors;
 
 use std::collections::HashMap;
 use std::io;
