@@ -1,8 +1,8 @@
 //! [`Budget`]: a limited resource that many users share, such as sessions or other daemons.
 //!
 //! A user may take more only if its total would not exceed what is free now. Of a budget of 110,
-//! one greedy user thus gets 55, and 55 stay free. Ten greedy ones get 10 each, and 10 stay free
-//! for newcomers. So no user can starve the others.
+//! a greedy user who takes one at a time thus gets 55, and 55 stay free. Ten who take turns get 10
+//! each, and 10 stay free for newcomers. So no user can starve the others.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
