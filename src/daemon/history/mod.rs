@@ -81,6 +81,7 @@ use std::io;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::access::Allowed;
@@ -95,7 +96,6 @@ use crate::limits::{HISTORY_ANSWER_MS_MAX, HISTORY_QUERIES_MAX, HISTORY_READ_KEP
 use crate::settings::Settings;
 use distrilock_protocol::v1::{HistoryPage, HistoryQuery};
 pub(crate) use record::Closing;
-use writer_thread::WriterState;
 
 /// Why a question about the history has no answer.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -134,6 +134,22 @@ pub(crate) struct DirectoryHistory {
     state: Mutex<WriterState>,
     /// Signals a change of `state`.
     changed: Condvar,
+}
+
+/// How the reader's thread asks the writer's for a round, and learns that it is over. The reader
+/// sets `awaited` to the next round, and waits until `finished` has reached it.
+#[derive(Debug, Default)]
+struct WriterState {
+    /// How many rounds the writer has begun.
+    begun: u64,
+    /// How many it has finished.
+    finished: u64,
+    /// The round whose end the reader waits for.
+    awaited: u64,
+    /// Since when the writer fails, if it does.
+    fails_since_ms: Option<u64>,
+    /// The request for the writer's last round. Dropping the sender reports that it is over.
+    closing: Option<(Closing, oneshot::Sender<()>)>,
 }
 
 impl DirectoryHistory {

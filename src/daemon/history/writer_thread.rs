@@ -14,27 +14,11 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::writer::{Sources, Writer};
-use super::{Closing, DirectoryHistory};
+use super::{Closing, DirectoryHistory, WriterState};
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
 use crate::base::timeout_scale::stretched_ms;
 use crate::limits::{BOARD_PAUSE_FACTOR, BOARD_WAIT_MS_MAX, HISTORY_EVERY_MS, HISTORY_RETRY_MS};
-
-/// How the reader's thread asks the writer's for a round, and learns that it is over. The reader
-/// sets `awaited` to the next round, and waits until `finished` has reached it.
-#[derive(Debug, Default)]
-pub(super) struct WriterState {
-    /// How many rounds the writer has begun.
-    begun: u64,
-    /// How many it has finished.
-    finished: u64,
-    /// The round whose end the reader waits for.
-    awaited: u64,
-    /// Since when the writer fails, if it does.
-    fails_since_ms: Option<u64>,
-    /// The request for the writer's last round. Dropping the sender reports that it is over.
-    closing: Option<(Closing, oneshot::Sender<()>)>,
-}
 
 impl DirectoryHistory {
     /// Writes what is left when the daemon ends. Gives up if the storage is slow.
