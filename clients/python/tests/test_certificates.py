@@ -32,7 +32,7 @@ def read(data: bytes) -> Union[_certificates.Contents, str]:
 class CertificatesTest(unittest.TestCase):
     def test_a_file_counts_whole_or_is_refused(self) -> None:
         """Whatever editors and `cat` do to a file, all of it counts, or it is refused. The daemon and
-        the other clients have the same cases (src/pem.rs)."""
+        the other clients have the same cases (crates/distrilock-client/src/tls/pem.rs)."""
         self.check("forms.json")
 
     def test_der_is_read_and_other_forms_are_refused(self) -> None:
