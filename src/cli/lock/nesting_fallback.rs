@@ -37,7 +37,9 @@ pub(crate) async fn pass_waiters(
         return None;
     }
     // Any try passes the waiters at other daemons. One with the highest priority also passes those
-    // at this daemon.
+    // at this daemon, but the access rules may deny it (`priority_max`), so the plain try comes
+    // first. Errors are dropped: the caller then makes its usual request, and reports how that
+    // ends.
     for priority in [0, PRIORITY_MAX] {
         match try_with(priority).await {
             Err(AcquireError::Busy { .. }) => {}
@@ -58,6 +60,7 @@ fn needs_to_pass_waiters(client: &Client, plan: &LockPlan<'_>) -> bool {
     if !may_reenter(options) {
         return false;
     }
+    // The daemon has the op `job`, and can recognize every run that the environment names.
     let daemon_knows_all_runs = client.knows_outer_runs() && job::runs_known_everywhere() >= OuterRun::all().len();
     if !daemon_knows_all_runs {
         return true;
@@ -77,6 +80,10 @@ struct OwnLock<'a> {
 
 /// Waits until it is certain that a lock of an outer run is in the way of the plan's request, and
 /// returns its name. If none is, this never ends.
+///
+/// Nor does it end if the daemon and all outer runs have the op `job` (`knows_outer_runs`). The
+/// refusal is then left to the daemon, even for an outer run at another daemon. If that one has no
+/// board, neither our daemon nor a peek sees the run, and the request keeps waiting.
 pub(crate) async fn own_lock_in_the_way(client: &Client, plan: &LockPlan<'_>) -> LockName {
     // A wait with a limit ignores runs that were found behind a cleared environment, and simply
     // expires (see `cleared_environment`).

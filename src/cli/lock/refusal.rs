@@ -6,7 +6,7 @@
 //! | cause | error |
 //! |---|---|
 //! | a pause, or the lock delay after a holder has lost the lock | [`CommandError::Closed`], which is always reported |
-//! | no room, waiters ahead, or a request that does not fit | [`CommandError::Acquire`], with the cause appended to the daemon's message |
+//! | no room, waiters ahead, or a request that does not fit (mainly found for pools) | [`CommandError::Acquire`], with the cause appended to the daemon's message |
 //! | anything else, or the cause is not found in time | [`CommandError::Acquire`], with the daemon's message |
 
 use std::time::Duration;
@@ -55,6 +55,7 @@ pub(crate) async fn explained(client: &Client, plan: &LockPlan<'_>, mut error: A
         let search = blocked_locks(client, plan.options, &names);
         let blocked = timeout(stretched(EXPLAINED_WITHIN), search).await.unwrap_or_default();
         let (mut closed_locks, busy_locks): (Vec<_>, Vec<_>) = blocked.into_iter().partition(BlockedLock::is_closed);
+        // The error has room for one closed lock. Of several, it names the last.
         closed = closed_locks.pop().or_else(|| delay_named_in(message, &names));
         append_causes(message, refused.as_ref(), &busy_locks);
     }
@@ -100,7 +101,8 @@ fn names_to_examine(plan: &LockPlan<'_>, refused: Option<&LockName>) -> Vec<Lock
         None => plan.options.names.0.clone(),
     };
     // Examine the pools too, so that a busy NAME does not hide a paused member. That is needless
-    // with `--skip-if-busy`: if its NAME is busy, the job is skipped whatever the pools do.
+    // with `--skip-if-busy`: if its NAME is busy, the job is skipped whatever the pools do. Only
+    // that option fills `plan.tried`.
     let skips_if_busy = !plan.tried.is_empty();
     if !skips_if_busy {
         let pools: Vec<_> = plan.options.pool.names().filter(|pool| !names.contains(pool)).cloned().collect();
@@ -134,6 +136,9 @@ async fn obstacle(client: &Client, options: &AcquireOptions, name: &LockName) ->
         // A pool's answer depends on its members, which a peek does not list.
         LockDetails::of(client, lock).await.obstacle(&options.pool.request(name))?
     } else {
+        // Any other name is examined for an exclusive request, even with `-s` or `-N`. That finds a
+        // pause or a lock delay. But any holder then counts as `Held`, so the message does not say
+        // that the slots are full, or that a shared request is behind a waiter.
         lock.obstacle_for(&LockRequest::new(Mode::Exclusive), None)?
     };
     if obstacle.cause == CauseWord::Delay {

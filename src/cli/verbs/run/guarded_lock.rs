@@ -39,7 +39,8 @@ pub(super) struct GuardedLock {
     verify_socket: Option<VerifySocket>,
     /// Says after a loss how much time the job has to stop.
     pub(super) clock: StopClock,
-    /// Whether CMD gets a copy of the connection. If so, the session has given up its other rights.
+    /// Whether CMD gets a copy of the connection. If so, the session has given up every right but
+    /// to keep, verify and release what it holds.
     pub(super) job_inherits_connection: bool,
     /// The run of a scheduled job, whose end has to be recorded.
     pub(super) due_run: Option<DueRun>,
@@ -48,7 +49,7 @@ pub(super) struct GuardedLock {
 /// What a release does to the lock delay that follows a broken connection.
 #[derive(Clone, Copy)]
 pub(super) enum OwnDelay {
-    /// Let it run: some of the job may still be working.
+    /// Let it run. This is always safe, and necessary if some of the job may still be working.
     Keep,
     /// End it early: nothing of the job is left.
     End,
@@ -77,8 +78,12 @@ impl GuardedLock {
         &self.acquired.held
     }
 
-    /// Asks the daemon whether the session has lasted until now: a revocation may be on its way,
-    /// and its time over. The session's deadline ends the wait.
+    /// Pings the daemon to learn whether the session has lasted until now. The supervisor calls
+    /// this when CMD has exited with 0, before it reports a success: the daemon may already have
+    /// revoked and ended the session, and the news may not have arrived yet.
+    ///
+    /// If the daemon is silent, the lock counts as lost at the session's deadline, which ends the
+    /// wait.
     ///
     /// # Errors
     /// If others may have had the lock.
@@ -87,15 +92,18 @@ impl GuardedLock {
         let answer = tokio::select! {
             biased;
             answer = &mut answer => answer,
-            // What CMD has left behind has to end in time, so this cannot take long.
+            // After a loss, wait only briefly: processes that CMD has left behind must be stopped
+            // before others get the lock.
             lost = self.held().lost() => timeout(ANSWER_AFTER_LOSS, answer).await.map_err(|_| lost)?,
         };
         match (answer, self.held().standing()) {
             // A revoked or replaced session keeps its locks until the daemon ends it. The answer
-            // shows that it has not ended, so nobody else has had the lock.
+            // shows that it has not ended, so the daemon has given nobody else the lock. The
+            // standing keeps only the first reason for a loss, so a later one is not seen here.
             (Ok(()), Standing::Lost(LostError::Revoked { .. } | LostError::Replaced { .. })) => Ok(()),
             (_, Standing::Lost(lost)) => Err(lost),
-            // Even a refusal of the ping shows that the session lives.
+            // When the connection ends, the client marks the lock as lost before it fails the ping.
+            // So an error here is the daemon's refusal, which shows that the session lives.
             (_, Standing::Held | Standing::Suspect(_)) => Ok(()),
         }
     }
@@ -113,6 +121,9 @@ impl GuardedLock {
     }
 
     /// Releases the lock although CMD has not started. A scheduled job stays due.
+    ///
+    /// It makes no attempt to end a lock delay. So if the connection has broken, others wait for
+    /// the whole delay, although nothing works under the lock.
     pub(super) async fn release_unused(self) {
         if let Some(due_run) = &self.due_run {
             due_run.record_not_started(&self.acquired.client).await;
