@@ -189,7 +189,7 @@ impl Access {
         Some(Allowed { rules, picked })
     }
 
-    /// The name under which somebody's requests replace each other, at whichever daemon.
+    /// The name by which `--replace` and the op `job` recognize the same client at any daemon.
     #[must_use]
     pub(crate) fn name_on_all_hosts(&self, who: &Identity) -> String {
         self.rules().map_or_else(|| who.name_on_all_hosts(), |rules| rules.known(who).name_on_all_hosts())

@@ -3,7 +3,8 @@
 //!
 //! The daemon's listings and refusals, and the command's verbs, all go through it. It only
 //! explains: the engine decides, and `tests/cli/account.rs` checks that the two agree. What other
-//! daemons hold is as old as their boards (docs/internals/decisions/0044).
+//! daemons hold is as old as their boards, the files in which they show it
+//! (docs/internals/decisions/0044).
 //!
 //! `job` does the same for the state of a scheduled job.
 

@@ -38,9 +38,9 @@ pub(crate) const WAITS_MAX: usize = 2048;
 /// Requests of every session that may wait, whatever others do: a job waits for one or two locks.
 pub(crate) const WAITS_ALWAYS: usize = if cfg!(test) { 1 } else { 16 };
 
-/// Requests of all sessions that do not wait for other sessions and have no answer, beyond
-/// [`UNANSWERED_ALWAYS`] each. They wait for the storage. A session that would have more is not
-/// read until it has fewer.
+/// How many unanswered requests may wait for the storage, in all sessions together. The first
+/// [`UNANSWERED_ALWAYS`] of each session do not count, nor do requests that wait for other
+/// sessions. A session that would have more is not read until it has fewer.
 pub(crate) const UNANSWERED_MAX: usize = 65_536;
 
 /// Each session's guaranteed share of [`UNANSWERED_MAX`]: more than a client usually has in flight.

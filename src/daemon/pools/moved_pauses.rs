@@ -1,5 +1,6 @@
-//! Moves the pauses and reservations of a member with it to another pool, since a broken device is
-//! still broken there. `write` calls [`carry`] and then [`of_removed_pools()`] for each change.
+//! Moves the pauses of a member (a reservation is a pause too) with it to another pool, since a
+//! broken device is still broken there. `write` calls [`carry`] and then [`of_removed_pools()`] for
+//! each change.
 //!
 //! For example, `phone-7` is paused in the pool `lab`, and a change adds it to the pool `ci`:
 //!

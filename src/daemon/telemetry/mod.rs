@@ -26,7 +26,7 @@ pub(crate) struct Telemetry {
     pub log: ThrottledLog,
     /// How often things have happened.
     pub counts: Counts,
-    /// How long sessions keep their threads.
+    /// How long a connection's task runs without yielding, while others on its thread wait.
     pub stalls: Stalls,
     /// Who held what.
     pub(crate) history: History,

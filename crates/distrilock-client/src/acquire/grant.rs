@@ -32,7 +32,7 @@ use distrilock_protocol::v1::{self, Grants, ModeWord};
 pub struct HeldLock {
     /// Its name.
     pub name: LockName,
-    /// The slots that are held, counted from 0. None unless slots were asked for.
+    /// The slots that are held, counted from 0. Empty unless slots were asked for.
     pub slots: Vec<u16>,
     /// The [fence](crate::Acquire::fence), if one was asked for.
     pub fence: Option<u64>,

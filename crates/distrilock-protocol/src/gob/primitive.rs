@@ -46,7 +46,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// An integer of the original's 8-bit fields.
+    /// An integer for a field that has 8 bits in version 0.1.
     pub(super) fn byte(&mut self) -> Result<u8, CutError> {
         u8::try_from(self.uint()?).map_err(|_| CutError)
     }

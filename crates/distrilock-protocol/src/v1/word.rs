@@ -219,6 +219,7 @@ impl From<Mode> for ModeWord {
         match mode {
             Mode::Exclusive => Self::Exclusive,
             Mode::Shared => Self::Shared,
+            // `Mode::POOL` is a case of `Mode::Slots`, so this arm has to come first.
             Mode::POOL => Self::from(Self::POOL),
             Mode::Slots(_) => Self::Slots,
         }

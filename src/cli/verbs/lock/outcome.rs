@@ -37,7 +37,8 @@ pub(super) fn time_to_stop(lock: &AcquiredLock, has_former: bool, lost: &LostErr
         LostError::Revoked { after, .. } | LostError::Replaced { after, .. } => *after,
         // Only our own clock reports this loss, so the daemon may still be holding the lock for us.
         LostError::Unproven | LostError::Disconnected(DisconnectedError::Silent { .. }) => lock.client.stop_within(),
-        // The daemon, or its keeper, takes the end of the connection for the end of the work.
+        // A daemon with a lock delay keeps the lock closed for a time after a connection has
+        // broken.
         LostError::Disconnected(_) if lock.client.lock_delay().is_some() => lock.client.stop_within(),
         // One lock is lost, but the session's other locks are still held.
         LostError::Told { .. } if has_former || lock.held.locks().len() > 1 => lock.client.stop_within(),

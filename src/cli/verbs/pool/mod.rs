@@ -96,7 +96,8 @@ pub(super) fn main(options: &PoolOptions, servers: &ServerOptions) -> Result<u8,
 /// The settings of the names that match. Warns of an exact name that has none.
 async fn chosen_settings(client: &Client, patterns: &[NamePattern]) -> Result<Vec<NameSettings>, CommandError> {
     let answer = match exact_names(patterns).as_deref() {
-        // For a single name, the daemon need not send everything.
+        // For a single name, the daemon need not send everything. `exact_names` can list a name
+        // twice: once encoded as a text, and once as it is.
         Some([first, rest @ ..]) if rest.iter().all(|name| name == first) => {
             client.settings_of(first.as_str()).await.map(Vec::from_iter)
         }

@@ -39,7 +39,8 @@ pub(super) fn main(arguments: &[std::ffi::OsString]) -> u8 {
     status::SYSTEM
 }
 
-/// What the process table calls a witness of this signal. `pkill lock-` must not look like a sweep.
+/// What the process table calls a witness of this signal. The witness of TERM has a name that
+/// `pkill lock-` does not match, since its death would be taken for a [`Sweep`].
 fn name_for(signal: Signal) -> &'static CStr {
     if signal == Signal::SIGTERM { c"ci-witness" } else { c"lock-witness" }
 }
@@ -80,8 +81,9 @@ impl Witness {
 /// goes from the highest process number to the lowest, and waits up to 6 s for each. When it comes
 /// to the guard, CMD has long had its signal, and a second one would cut its clean-up short.
 ///
-/// A signal to the guard does not tell a sweep from `kill` with the number that `ls` shows. Nobody
-/// singles out the witness, and it starts right after CMD, so a sweep reaches the two together.
+/// A signal to the guard does not tell a sweep from `kill` with the number that `distrilock ls`
+/// shows. Nobody singles out the witness, and it starts right after CMD, so a sweep reaches the two
+/// together.
 pub(super) enum Sweep {
     Unwatched,
     Watched(Witness),

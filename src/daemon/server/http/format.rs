@@ -1,7 +1,7 @@
 //! Chooses the text format of `/metrics` from the `Accept` header.
 //!
 //! The bound of a histogram is `le="60"` for Prometheus, and `le="60.0"` in OpenMetrics. A reader
-//! that names neither format gets both.
+//! that names neither format gets both spellings.
 
 use hyper::header::{ACCEPT, HeaderMap};
 use prometheus_client::encoding::prometheus_text;

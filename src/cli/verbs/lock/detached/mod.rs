@@ -52,6 +52,7 @@ pub(super) fn lock(options: &LockOptions, arguments: &[OsString]) -> Result<u8, 
     let start = || {
         let (link, holders_end) = UnixStream::pair()?;
         if let Some(number) = options.fd {
+            // The 0 is the byte that carries the descriptor. The holder ignores it.
             descriptor_passing::send(link.as_raw_fd(), number, 0)?;
         }
         let mut command = Command::new(OWN_PROGRAM);
