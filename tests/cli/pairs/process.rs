@@ -6,10 +6,12 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::Child;
 use std::sync::LazyLock;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use distrilock_testing::{PATIENCE, command, default_for_children, number_of};
+
+use crate::pages::zone_at_noon;
 
 /// What the command prints, followed by `$DISTRILOCK_HELD`.
 pub(super) const WORKS: &str = "works: ";
@@ -21,10 +23,7 @@ pub(super) const BRIEF: [&str; 3] = ["sh", "-c", "echo works: $DISTRILOCK_HELD"]
 pub(super) const STAYING: [&str; 4] = ["sh", "-c", r#"echo holds; read -r _; exec "$@""#, "sh"];
 
 /// A value of `TZ` in which the tests begin around noon, so that no day ends within a case.
-static ZONE: LazyLock<String> = LazyLock::new(|| {
-    let utc_hour = UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs() / 3600 % 24;
-    format!("NOON{}", utc_hour.cast_signed() - 12)
-});
+static ZONE: LazyLock<String> = LazyLock::new(zone_at_noon);
 
 pub(super) struct Process {
     child: Child,
