@@ -107,6 +107,7 @@ impl<'a> Queue<'a> {
             Mode::POOL => demand.matching.and(&self.pool.members.in_service(waiter.identity)),
             _ => self.pool.members.all.clone(),
         };
+        // A waiter for a pool has no `kinds` if it is not known which members it wants.
         if request.mode == Mode::POOL && waiter.kinds.is_empty() {
             self.ahead.has_unknown = true;
         }
@@ -119,7 +120,8 @@ impl<'a> Queue<'a> {
     fn obstacle_of_try(&mut self, waiters: &'a [Requester<'a>], newcomer: &'a Requester<'a>) -> Option<Obstacle> {
         let lock = self.lock;
         for (waiter, listed) in waiters.iter().zip(&lock.waiters) {
-            // Only in a pool does a try queue behind the waiters of other daemons.
+            // This follows the engine: a try passes the waiters of other daemons, except in a pool,
+            // where it queues behind them for a moment (`defer_try`).
             if listed.node.is_none() || newcomer.request.mode == Mode::POOL {
                 self.push(waiter, &self.pool.members.demand(&waiter.kinds));
             }
@@ -220,7 +222,8 @@ impl<'a> Queue<'a> {
     /// Why a request does not fit the pool, or the mode in which the lock is held.
     fn mismatch(&self, Requester { request, waits, .. }: &Requester<'_>, demand: &Demand<'_>) -> Option<String> {
         let too_small = self.pool.too_small(request, demand);
-        // A pool can change under a waiter, which is then not refused at once.
+        // A waiter for a pool is not refused at once if the pool has become too small. Nor is it
+        // refused for a holder's mode: the engine lets it wait until that holder has gone.
         if *waits && request.mode == Mode::POOL {
             return too_small.map(|why| why + "; it is refused unless that changes soon");
         }

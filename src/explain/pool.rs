@@ -95,6 +95,7 @@ impl<'a> Pool<'a> {
         demand: &Demand<'_>,
     ) -> Option<String> {
         let short = demand.shortage(available, 0)?;
+        // For the cause `MemberPaused`, `available` includes members that are held.
         let free_count = short.matching.and(available).without(&self.in_use).count();
         let lack = match (free_count, &short.which) {
             (0, None) => "no member is free".to_owned(),
@@ -149,7 +150,8 @@ impl<'a> Pool<'a> {
         })
     }
 
-    /// Why the waiters ahead leave a request too few of the `free` members, or why that is unknown.
+    /// Why the waiters ahead leave a request too few of the `free` members. If the view shows too
+    /// little to tell, it says so, with the cause `Elsewhere`.
     fn lack_behind_waiters(
         &self,
         free: &MemberSet,

@@ -5,7 +5,8 @@
 //! |---|---|---|
 //! | `--reenter` | CMD runs under the outer run's lock | [`may_reenter`], [`reenter`] |
 //! | a very short `-w` | the daemon's refusal counts as a timeout | [`expired_if_limited`] |
-//! | neither | the daemon's refusal becomes an error that names the lock | [`own_lock`] |
+//! | any `-w`, and a cleared environment | the same | [`expired_if_limited`] |
+//! | none of these | the daemon's refusal becomes an error that names the lock | [`own_lock`] |
 //!
 //! The environment says which names an outer run holds, and its session ([`OuterRun`]). That is no
 //! proof: processes that the outer run does not wait for inherit it too, and the same name may be
@@ -23,8 +24,9 @@
 //! - Parallel inner runs, as under `make -j`, take turns like any others.
 //! - If two jobs wait for each other, such as `run a -- run b` and `run b -- run a`, one request is
 //!   refused (status 65), and the message shows the cycle. Across daemons that takes 5 to 20 s, and
-//!   needs their boards. Nobody is refused if the cycle may end by itself: if a wait in it has a
-//!   limit (`-w`, or that of `--once-per`), or an outer run in it has `-o` or `-F`.
+//!   needs their boards, the files in which they show their holders and waiters. Nobody is refused
+//!   if the cycle may end by itself: if a wait in it has a limit (`-w`, or that of `--once-per`),
+//!   or an outer run in it has `-o` or `-F`.
 //! - A process that the outer run does not wait for is not part of its job: a service that systemd
 //!   starts, or, with `-o`, a command that was started with `setsid`. With `-o`, `&` has the same
 //!   effect unless the outer run itself ignores SIGINT, as it does after `&` in a script.
@@ -49,7 +51,7 @@ use distrilock_protocol::v1::is_held_around;
 /// - `-w` is at most [`ASK_INTERVAL`]. Scripts use such a wait like `-n`, and at a daemon that
 ///   knows no outer runs it expires before `nesting_fallback` finds the cause.
 /// - There is any `-w`, and the outer run was found behind a cleared environment (see
-///   `cleared_environment`).
+///   `cleared_environment`). Scripts rely on the status with which such a wait expires.
 pub(crate) fn expired_if_limited(error: AcquireError, plan: &LockPlan<'_>) -> AcquireError {
     let Some(time) = plan.wait else { return error };
     match error {

@@ -102,7 +102,8 @@ pub(crate) fn patterns_of(pattern: &str) -> Vec<String> {
         path.extend(parts(Path::new(rest)));
         patterns.push(path.to_string_lossy().into_owned());
     }
-    // Keep the pattern as written too, unless it is the same, or begins with dots and was resolved.
+    // If nothing was resolved, only the pattern as written counts. Otherwise it is added, unless it
+    // equals the resolved one or begins with `./` or `../`.
     if patterns.first().is_none_or(|first| first != pattern && !is_dotted) {
         patterns.push(pattern.to_owned());
     }

@@ -249,7 +249,8 @@ fn for_verb_without_command(words: &[&str], at: usize, verb: &str) -> Option<Str
     if let Some(hint) = suggest_run(&[&words[..verb_at], equivalent_run, &words[verb_at + 1..]]) {
         return Some(hint);
     }
-    // The last guess, that the words are several names, is made only for a line without options.
+    // The last guess is that the extra words are a command or further names. A line with any option
+    // gets no such hint. That includes every line whose refused word is an unknown option.
     if words.iter().any(|word| word.starts_with('-')) {
         return None;
     }

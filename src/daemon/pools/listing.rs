@@ -79,6 +79,7 @@ pub(super) fn pieces(names: &mut Names, lists: &MemberLists) -> Arc<Pieces> {
 /// its pauses.
 fn cut(mut first: NameSettings, member_bytes: &[usize]) -> Vec<Piece> {
     let pauses = std::mem::take(&mut first.pauses);
+    // Daemons store the members' counts of failures, but do not send them.
     first.failures.clear();
     let mut filled = bytes(&first);
     let mut pieces = vec![Piece { members: 0, other_settings: first }];

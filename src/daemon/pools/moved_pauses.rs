@@ -96,7 +96,8 @@ impl Additions<'_> {
         moving
     }
 
-    /// Moves the pauses whose time is over too, since the clock that ended them may be wrong.
+    /// Moves the pauses whose time is over too. The clock that ended them may be wrong, and they
+    /// are in force again for a daemon by whose clock they have not ended.
     fn move_ended(&self, ended: &mut EndedPauses) {
         for (pool, pause) in std::mem::take(&mut ended.0) {
             let destinations = self.destinations(&pool, &pause);

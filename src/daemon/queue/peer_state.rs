@@ -60,6 +60,7 @@ impl Peers for PeerState {
     }
 
     fn contended(&self, name: LockName) {
+        // Turn on the watch for closed lock files: a close may mean that the name is free.
         self.closes.want();
         let asks_for_holder = self.queue.contended(&name);
         if asks_for_holder {

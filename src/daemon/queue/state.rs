@@ -116,8 +116,10 @@ pub(super) struct State {
     pub(super) due_ms: Option<u64>,
     /// When the round began that is under way.
     round_begun_ms: Option<u64>,
-    /// When the last reading began. While the file is closed, it is 0, or after a failure the
-    /// moment of the retry (`forget_remote_waiters`).
+    /// The moment as of which `remote_waiters` counts as known. A grant that needs a fresh reading
+    /// asks for one if this is more than [`QUEUE_FRESH_MS`] ago. It is when the last reading began.
+    /// While the file is closed, `forget_remote_waiters` sets it: to 0, so that such a grant asks,
+    /// or after a failure to the moment of the retry, so that none asks before then.
     pub(super) read_ms: u64,
     /// The page that this daemon had then.
     pub(super) own_page: Option<usize>,
@@ -137,6 +139,7 @@ impl State {
     /// all others, so they wait longer for it. That is not done while all requests here have only
     /// just come: their locks may be free.
     pub(super) fn reading_awaited_until_ms(&self, now_ms: u64) -> u64 {
+        // Quiet: the last reading has been outdated for longer than a reading may be late.
         let is_first_after_quiet = now_ms > self.read_ms + QUEUE_FRESH_MS + QUEUE_LATE_MS_MAX;
         let has_waited = |(_, head): &(LockName, QueueHead)| head.since.0 + WAITER_FROM_MS <= now_ms;
         if is_first_after_quiet && self.heads.values().any(has_waited) {
@@ -340,9 +343,9 @@ impl State {
     /// Returns the remote waiter that the engine is to believe in, and notes that it does.
     fn announce(&mut self, key: u64, name: &LockName) -> Option<RemoteWaiter> {
         // For a key without a head here, the engine gets no further news. It must therefore forget
-        // what it knows, and ask again before its next grant. Otherwise a request for members,
-        // which can defer in a queue where it has no head, would go on deferring after the remote
-        // waiter has left.
+        // what it knows, and ask again before its next grant. Otherwise a request for members
+        // would go on deferring after the remote waiter has left: `MemberOrder::is_first` compares
+        // it with a member's remote waiter, whether or not that member's queue has a head here.
         if !self.heads.contains_key(&key) {
             return None;
         }

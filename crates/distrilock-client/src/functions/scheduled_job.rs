@@ -61,8 +61,8 @@ impl ScheduledJob {
         self
     }
 
-    /// Waits for a run that is under way, and takes over if that fails. This implies
-    /// [`success`](Self::success).
+    /// Waits for a run that is under way, and takes over if that fails. The run then counts only
+    /// if it succeeds, whether or not [`success`](Self::success) is called.
     pub fn join(mut self) -> Self {
         self.run.join = true;
         self

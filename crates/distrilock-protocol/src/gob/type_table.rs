@@ -13,7 +13,8 @@ pub(super) struct TypeTable(pub(super) Vec<(i32, Type)>);
 
 impl TypeTable {
     /// Adds a type. Gob announces the definition of type 65 by the `negative_id` -65. Returns false
-    /// if Go refuses that id, because it is built in or already in use.
+    /// if Go refuses that id, because it is built in or already in use. An error means that the id
+    /// does not fit 32 bits, or that the table is full.
     pub(super) fn define(&mut self, negative_id: i64, definition: Type) -> Result<bool, GobError> {
         let id = i32::try_from(negative_id).ok().and_then(i32::checked_neg);
         let id = id.ok_or(GobError::TypeId)?;

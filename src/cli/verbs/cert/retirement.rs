@@ -63,7 +63,8 @@ pub(super) fn revoke_token(directory: &Path, access: Option<&Path>, name: &str) 
         }
         return Ok(report + &next_steps::for_reload(directory));
     };
-    // The path of a file is never the service's directory, so this gives the general advice.
+    // `for_reload` looks for a service that uses a directory. Given a file it finds none, and
+    // returns its general advice: send SIGHUP, or reload the unit.
     Ok(revoke_in(RulesFile::at(path.to_owned())?, name)? + &next_steps::for_reload(path))
 }
 
@@ -85,7 +86,8 @@ fn belongs_to_host(client: &Issued, name: &str) -> bool {
     client.name == name || (!name.contains('@') && client.name.eq_ignore_ascii_case(name))
 }
 
-/// Removes what `--daemon` has made for a host, so that no renewal copies anything to it.
+/// Removes the directory that `cert client --daemon` has made for a host, so that no renewal copies
+/// anything to it.
 fn remove_directory_with_token(directory: &Path, name: &str) -> Result<(), CertError> {
     // A token's name may be any text, so it becomes a path only if the listing has it.
     if inventory::hosts_with_token(directory)?.iter().any(|host| host == name) {

@@ -53,6 +53,7 @@ fn table(jobs: &[SurveyedJob]) -> String {
     let mut rows = vec![["JOB", "STATE", "HOST", "LAST RUN", "NOTE"].map(str::to_owned)];
     for job in jobs {
         let Some(described) = Job::of(&job.lock, job.is_held()) else { continue };
+        // The row's `state` fills the column LAST RUN. The column STATE comes from `job.state`.
         let Row { state: last_run, host, note } = described.row();
         let cells = [shown(&job.lock.lock), job.state.word().to_owned(), host, last_run, note];
         rows.push(cells.map(|cell| escaped(&cell)));

@@ -57,8 +57,8 @@ impl PeerSockets {
 
     /// Tries up to [`ATTEMPTS_MAX`] times to create this daemon's socket, and reports only the last
     /// error. The attempts use the same name and follow each other at once. So they overcome only a
-    /// momentary failure, as when somebody removes the temporary socket before it is renamed. After
-    /// a full disk or a shortage of resources, `WakeUpService` tries again later.
+    /// momentary failure, as when another program removes the temporary socket before it is
+    /// renamed. After a full disk or a shortage of resources, `WakeUpService` tries again later.
     fn listen_with_retries(&self, temporary_name: &str) -> io::Result<UnixListener> {
         for _ in 1..ATTEMPTS_MAX {
             if let Ok(listener) = self.listen(temporary_name) {

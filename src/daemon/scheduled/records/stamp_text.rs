@@ -82,8 +82,9 @@ fn parse_whole(bytes: &[u8], numbers: &[u8]) -> Option<Content> {
     if is_whole { Some(Content::Run { began_ms, period_ms }) } else { None }
 }
 
-/// Returns what may depend on a recorded run, which decides how long its file is kept. It assumes
-/// that the run's job is the only one of its name.
+/// Returns what may depend on a recorded run, which decides how long its file is kept. It goes by
+/// this run's period alone. If several jobs share the name, the others may have longer periods, so
+/// `end_text` does not call this for the end file of such a name.
 pub(super) fn relevance_of_run(began_ms: i64, period_ms: u64) -> Relevance {
     // A forgotten run has the time 0.
     if began_ms <= 0 {

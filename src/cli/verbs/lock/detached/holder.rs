@@ -7,6 +7,7 @@
 //!
 //! Its process is called `lock-holder`. Once it has the lock, it leaves the script's session. It
 //! keeps none of the script's descriptors but stderr, and that only while the script has it too.
+//! The modules that wait for the work's end close it: `hold`, `until_exit` and `descriptor`.
 //! `who` and `ls` show the process ID of the script.
 
 use std::ffi::OsString;
