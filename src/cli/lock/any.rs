@@ -7,7 +7,8 @@
 //!    then queues for all names again.
 //! 3. It waits until one of the queued requests is granted.
 //!
-//! A run exits with status 1 if the settings of all its names list only other hosts.
+//! If the settings of all names list only other hosts, the error is `WrongHost`. A run then exits
+//! with the status for a busy lock, 1 by default (`no_fork::report_not_acquired`).
 
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -138,6 +138,8 @@ impl AcquireOptions {
 
     /// Whether adding `--reenter` to the command line could help.
     pub(crate) fn reentry(&self) -> Reentry {
+        // clap refuses `--reenter` with `--any`, `--lease` and `--sequence`. And an outer run's
+        // exclusive lock does not stand in for a slot (`nesting::is_enough`).
         let takes_a_part = self.slots.is_some() || !self.pool.is_empty() || !self.leases.is_empty();
         match self.reentry_of_verb {
             Reentry::Possible if takes_a_part || self.any || self.sequence.is_some() => Reentry::Impossible,

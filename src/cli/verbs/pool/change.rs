@@ -74,6 +74,7 @@ pub(super) fn failure_of_pools(client: &Client) -> impl Fn(RequestError) -> Comm
     |error| {
         // Such a daemon has no error word for these cases, so only its text shows what it lacks.
         let mentions = |part: &str| is_unknown_change(&error) && error.to_string().contains(part);
+        // "'s name" matches both "is not a member's name" and "is not a label's name".
         let lacks = if mentions("'s name") {
             "knows only plain names of members and labels"
         } else if mentions("policy") {
