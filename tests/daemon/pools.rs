@@ -400,27 +400,49 @@ fn members_take_turns() {
     ["a2", "a2"].into_iter().for_each(job);
 }
 
+/// Two daemons, and a pool with this many members, from `a0` on.
+fn two_with_members(size: usize) -> [Daemon; 2] {
+    let daemons = two();
+    let names: Vec<String> = (0..size).map(|number| format!("a{number}")).collect();
+    add_members(&daemons[0].tcp(), &names.iter().map(String::as_str).collect::<Vec<_>>());
+    daemons
+}
+
+/// Makes a request willing to wait. In a test of the members' order, only the last request may be:
+/// if its grant takes 10 ms, other daemons learn of it as a waiter. They then forget it one queue
+/// after another, and their next job gets a member of the first queue that is clear.
+fn patient(mut request: Value) -> Value {
+    request["wait_ms"] = Value::Null;
+    request
+}
+
 /// Each job comes to another daemon as soon as the last one has ended, in a small pool and in a
-/// large one. A long job's member goes last, although it was granted first.
+/// large one.
 #[test]
 fn members_take_turns_across_daemons() {
     for size in [3, 300] {
-        let daemons = two();
-        let servers = daemons.each_ref().map(Daemon::tcp);
-        let names: Vec<String> = (0..size).map(|number| format!("a{number}")).collect();
-        add_members(&servers[0], &names.iter().map(String::as_str).collect::<Vec<_>>());
-        let mut patient = want(1, "");
-        patient["wait_ms"] = Value::Null;
-        for job in 0..6 {
-            tries(&servers[job % 2], patient.clone(), &names[job % size]).release(POOL);
+        for last_job in [4, 5] {
+            let daemons = two_with_members(size);
+            for job in 0..=last_job {
+                let request = if job == last_job { patient(want(1, "")) } else { want(1, "") };
+                tries(&daemons[job % 2].tcp(), request, &format!("a{}", job % size)).release(POOL);
+            }
         }
+    }
+}
 
-        patient["where"] = json!({"@member": "a0,a1"});
-        let mut long = tries(&servers[0], patient.clone(), "a0");
-        tries(&servers[0], patient.clone(), "a1").release(POOL);
+/// A long job's member goes last although it was granted first, even at a daemon that starts later.
+#[test]
+fn members_take_turns_by_the_ends_of_their_jobs() {
+    for size in [3, 300] {
+        let [daemon, _other] = two_with_members(size);
+        let mut request = want(1, "");
+        request["where"] = json!({"@member": "a0,a1"});
+        let mut long = tries(&daemon.tcp(), request.clone(), "a0");
+        tries(&daemon.tcp(), request.clone(), "a1").release(POOL);
         long.release(POOL);
-        let newcomer = setup().directory(daemons[0].directory()).start();
-        tries(&newcomer.tcp(), patient, "a1");
+        let newcomer = setup().directory(daemon.directory()).start();
+        tries(&newcomer.tcp(), patient(request), "a1");
     }
 }
 
