@@ -4,7 +4,7 @@
 
 use std::process::Command;
 use std::sync::LazyLock;
-use std::thread;
+use std::{fs, thread};
 
 use distrilock_testing::container::{Container, said};
 use distrilock_testing::eventually;
@@ -17,7 +17,7 @@ const PAGE: &str = include_str!("../../docs/one-daemon.md");
 
 const NAMES: [&str; 3] = ["host1", "host2", "host3"];
 
-/// The hosts have the same host key, since they boot from one tree. It serves as root's key too.
+/// The host key that all hosts share serves as root's key too.
 const PREPARE: &str = r#"set -e
 for n in 1 2 3; do echo "192.0.2.$n host$n"; done >>/etc/hosts
 install -D -m 600 /etc/ssh/ssh_host_ed25519_key ~root/.ssh/id_ed25519
@@ -46,6 +46,7 @@ pub(crate) fn by_the_guide(report: &Report) {
     let booted = plain_hosts(NAMES, "one-daemon", report);
     let lab = Lab { hosts: booted.each_ref().map(|host| &host.container), report };
     lab.connect();
+    lab.share_host_key();
     lab.on_each(PREPARE);
     lab.without_root();
     let round = |first_step: &str| {
@@ -88,6 +89,16 @@ impl Lab<'_> {
             assert_eq!(status, Some(0), "{text}");
             first.must(&format!("ip addr add 192.0.2.1 peer 192.0.2.{n} dev to{n} && ip link set to{n} up"));
             other.must(&format!("ip addr add 192.0.2.{n} peer 192.0.2.1 dev to1 && ip link set to1 up"));
+        }
+    }
+
+    /// Gives host1's key for ssh to the others, whose own differs if they are of another suite.
+    fn share_host_key(&self) {
+        let [first, others @ ..] = self.hosts;
+        for other in others {
+            for key in ["/etc/ssh/ssh_host_ed25519_key", "/etc/ssh/ssh_host_ed25519_key.pub"] {
+                fs::copy(first.path(key), other.path(key)).expect("both hosts have this key");
+            }
         }
     }
 
