@@ -7,7 +7,7 @@
 //! | pattern | index | key | candidate for names that |
 //! |---|---|---|---|
 //! | `backup` | `by_ends` | prefix `backup`, empty suffix | begin with `backup` |
-//! | `ci-*.lock` | `by_ends` | prefix `ci-`, suffix `.lock` | begin with `ci-` and end with `.lock` |
+//! | `ci-*.lock` | `by_ends` | prefix `ci-`, suffix `.lock` | have that prefix and that suffix |
 //! | `*-web-*` | `by_inner` | `-web-` | contain `-web-` |
 //!
 //! A search collects the candidates from both indexes, and compares only those with the name.

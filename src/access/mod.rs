@@ -8,9 +8,9 @@
 //! | file | job |
 //! |---|---|
 //! | `identity`, `token` | who a session is |
-//! | `file`, `tables`, `toml_errors`, `lint` | parse the rules, and warn of those that have no effect |
+//! | `file`, `tables`, `toml_errors`, `lint` | parse the rules, and warn of those with no effect |
 //! | `rules` | decides whether the rules allow a request |
-//! | `pattern`, `subjects`, `globs`, `rule_set` | the indexes that find the rules of an identity and of a name |
+//! | `pattern`, `subjects`, `globs`, `rule_set` | index the rules by identity and by name |
 //! | `quota` | what all sessions of one identity may have together |
 
 mod file;

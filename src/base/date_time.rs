@@ -5,11 +5,12 @@
 //! | with an offset | `2027-01-05T08:00Z`, `2027-01-05T08:00+01:00[Europe/Paris]` |
 //! | relative | `now`, `2h`, `+2h`, `in 2h`, `2h left`, `-2h`, `2h ago` |
 //! | seconds since 1970 | `@1798772400` |
-//! | civil: by calendar and wall clock | `8:00`, `tomorrow 08:00`, `2027-01-05`, `Tue 2027-01-05 08:00` |
+//! | civil | `8:00`, `tomorrow 08:00`, `2027-01-05`, `Tue 2027-01-05 08:00` |
 //! | civil, with a zone | `08:00 UTC`, `08:00-05:00`, `today 8:00 Europe/Paris` |
 //!
-//! A time zone is either honoured or refused. jiff's parsers of civil times would silently ignore
-//! one, so they are given only digits and separators.
+//! A *civil* time is given by calendar and wall clock. A time zone is either honoured or refused.
+//! jiff's parsers of civil times would silently ignore one, so they are given only digits and
+//! separators.
 
 use std::time::Duration;
 

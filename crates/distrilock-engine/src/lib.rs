@@ -10,7 +10,9 @@
 //! | module | job |
 //! |---|---|
 //! | `message` | the inputs, effects, answers and file operations |
-//! | `dispatch` | passes each input to `requests`, `wake` (timers, other daemons) or `outage` (a failing storage) |
+//! | `dispatch` | passes each input to `requests`, `wake` or `outage` |
+//! | `wake` | handles timers and other daemons |
+//! | `outage` | handles a failing storage |
 //! | `engine` | the shard, settling a name, and closing idle files |
 //! | `record` | the facts of one name, with `file`, `query`, `state` and `waiters` |
 //! | `next` | decides which file operation comes next |

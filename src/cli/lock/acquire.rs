@@ -1,11 +1,10 @@
 //! Turns a verb's [`LockPlan`] into an [`AcquiredLock`]. Each of these functions calls the next:
 //!
-//! | function | what it does |
-//! |---|---|
-//! | [`LockPlan::obtain`] | repeats attempts: after an outage (`--retry`), and after the user's job was suspended |
-//! | [`LockPlan::attempt`] | connects to a daemon |
-//! | [`acquire`] | waits on that connection, shows the wait, and explains a refusal |
-//! | [`all_or_any`] | sends the requests, which the module `request` builds |
+//! - [`LockPlan::obtain`] repeats attempts after an outage (`--retry`), and after the user's job
+//!   was suspended.
+//! - [`LockPlan::attempt`] connects to a daemon.
+//! - [`acquire`] waits on that connection, shows the wait, and explains a refusal.
+//! - [`all_or_any`] sends the requests, which the module `request` builds.
 
 use std::time::{Duration, Instant};
 

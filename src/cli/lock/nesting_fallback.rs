@@ -1,10 +1,11 @@
 //! Keeps an inner `distrilock run` from waiting for ever for the outer run that has started it,
-//! where the daemon cannot do that (see `nesting`). `acquire` calls both functions:
+//! where the daemon cannot do that (see `nesting`). There are two such deadlocks, each with a
+//! function that `acquire` calls:
 //!
-//! | command line | deadlock | remedy |
-//! |---|---|---|
-//! | `run -s a -- run -s a CMD` | The inner run queues behind an exclusive waiter, which waits for the outer run. | [`pass_waiters`] takes the lock ahead of the queue. |
-//! | `run a -- run a CMD` | The inner run waits for the outer one's own lock. | [`own_lock_in_the_way`] ends the wait with an error. |
+//! - In `run -s a -- run -s a CMD`, the inner run queues behind an exclusive waiter, which waits
+//!   for the outer run. [`pass_waiters`] takes the lock ahead of the queue.
+//! - In `run a -- run a CMD`, the inner run waits for the outer one's own lock.
+//!   [`own_lock_in_the_way`] ends the wait with an error.
 //!
 //! A daemon normally knows which runs are around a request, and solves both cases itself. It does
 //! not know them if:

@@ -6,15 +6,18 @@
 //! whose daemon stalls does not start after the newer one. A run that is refused at once replaces
 //! nobody. A replaced run exits with status 79, even with `--retry` or `--run-anyway`.
 //!
-//! | `--sequence` with | effect |
-//! |---|---|
-//! | no `--replace` | runs keep their order of arrival; lower numbers stop waiting only once a higher one has the lock |
-//! | `--replace` | the higher number replaces the lower one, whichever came first; of equal numbers, the later one remains. A run with a number and one without do not replace each other |
-//! | several NAMEs | each has its own record, and the number must not be below any of them |
-//! | `--lease` | the resource has no record |
-//! | `--shared`, `--slots` | a lower number cannot join after a higher one, but keeps a lock that it already holds |
-//! | `--once-per` | the number is recorded if the run gets the lock, even if CMD is not due |
-//! | `--run-anyway` | CMD also runs if the number could not be checked |
+//! The effect of `--sequence` depends on the rest of the command line:
+//!
+//! - Without `--replace`, runs keep their order of arrival. Lower numbers stop waiting only once a
+//!   higher one has the lock.
+//! - With `--replace`, the higher number replaces the lower one, whichever came first. Of equal
+//!   numbers, the later one remains. A run with a number and one without do not replace each other.
+//! - With several NAMEs, each has its own record, and the number must not be below any of them.
+//! - With `--lease`, the resource has no record.
+//! - With `--shared` or `--slots`, a lower number cannot join after a higher one, but keeps a lock
+//!   that it already holds.
+//! - With `--once-per`, the number is recorded if the run gets the lock, even if CMD is not due.
+//! - With `--run-anyway`, CMD also runs if the number could not be checked.
 
 use std::time::Duration;
 

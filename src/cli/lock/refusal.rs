@@ -3,11 +3,12 @@
 //! The daemon says "busy" or "timeout" whether or not somebody works under the lock. But a job may
 //! be skipped silently only if somebody does. So [`explained`] peeks at the locks for the cause:
 //!
-//! | cause | error |
-//! |---|---|
-//! | a pause, or the lock delay after a holder has lost the lock | [`CommandError::Closed`], which is always reported |
-//! | no room, waiters ahead, or a request that does not fit (mainly found for pools) | [`CommandError::Acquire`], with the cause appended to the daemon's message |
-//! | anything else, or the cause is not found in time | [`CommandError::Acquire`], with the daemon's message |
+//! - A pause, or the lock delay after a holder has lost the lock, gives [`CommandError::Closed`],
+//!   which is always reported.
+//! - A lack of room, waiters ahead, or a request that does not fit gives [`CommandError::Acquire`],
+//!   with the cause appended to the daemon's message. These causes are mainly found for pools.
+//! - Any other cause, or one that is not found in time, gives [`CommandError::Acquire`] with the
+//!   daemon's message.
 
 use std::time::Duration;
 

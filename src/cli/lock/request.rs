@@ -6,7 +6,9 @@
 //! | the NAMEs | the command line | yes |
 //! | the job's resources | each `--lease`, and each `--pool` that is no NAME | yes |
 //! | markers | `--skip-if-busy`; see [`LockPlan::markers`] | no |
-//! | former names | each path with a link in it, which release 0.2 named differently; see `options::names` | no |
+//! | former names | each path with a link in it | no |
+//!
+//! Release 0.2 named such paths differently; see `options::names`.
 
 use super::nesting;
 use super::plan::LockPlan;

@@ -10,7 +10,7 @@
 //!
 //! | setting | frees the lock | advice in the example |
 //! |---|---|---|
-//! | the daemon's `--dead-after` | when the client has been silent for that long | `3m`, to cover 141.5 s |
+//! | the daemon's `--dead-after` | after that much client silence | `3m`, to cover 141.5 s |
 //! | the daemon's `--lock-delay` | that long after the connection broke | `3m`, likewise |
 //! | the file server's lease time | when the daemon has been silent for that long | 360 s |
 

@@ -2,10 +2,11 @@
 //! not granted a lock that it cannot use. Such a verb is a single process; for `run` with its
 //! guard, see `suspension`.
 //!
-//! | signal | what happens |
-//! |---|---|
-//! | SIGTSTP (Ctrl-Z) | [`StopSignals`] holds it back, closes the connection, and only then lets it stop the process. After SIGCONT, the process queues again. |
-//! | SIGSTOP | It cannot be held back. After 50 ms of waiting, the process has a child (`stop_monitor`), which takes it out of the queue, at the latest when its turn comes. It later queues again. Its `--sequence` may be recorded. `hold` does this too. |
+//! - On SIGTSTP (Ctrl-Z), [`StopSignals`] holds the signal back, closes the connection, and only
+//!   then lets the signal stop the process. After SIGCONT, the process queues again.
+//! - SIGSTOP cannot be held back. After 50 ms of waiting, the process has a child (`stop_monitor`),
+//!   which takes it out of the queue, at the latest when its turn comes. The process later queues
+//!   again. Its `--sequence` may be recorded. `hold` does this too.
 //!
 //! Neither applies with `--replace`, unless that is `waiting` with `--sequence`: such a request
 //! cannot be made again. The process then keeps a lock that it is granted, like a frozen holder.

@@ -4,11 +4,15 @@
 //! the *guard*, waits for the lock and is not stopped. The guard records the job's state in a
 //! [`Suspension`] (see `verbs::run::guard`), and `acquire` acts on it:
 //!
-//! | the suspended run has | what happens | by |
-//! |---|---|---|
-//! | neither `--sequence` nor `--replace` | It keeps its place. If its turn comes, it hands the lock on and later queues again, and its `-w` starts over. | [`Suspension::is_suspended`] |
-//! | `--sequence`, alone or with `--replace=waiting` | It leaves the queue, since a grant would record the number. Later it queues again as the latest run of that number. | [`Suspension::unless_suspended`] |
-//! | any other `--replace` | If its turn comes, it keeps the lock until somebody waits for it, and then ends with status 79, so that it cannot follow a newer run. Its `--sequence` is recorded. | [`Suspension::keep_while_unwanted`] |
+//! - A suspended run with neither `--sequence` nor `--replace` keeps its place. If its turn comes,
+//!   it hands the lock on and later queues again, and its `-w` starts over. See
+//!   [`Suspension::is_suspended`].
+//! - With `--sequence`, alone or with `--replace=waiting`, it leaves the queue, since a grant would
+//!   record the number. Later it queues again as the latest run of that number. See
+//!   [`Suspension::unless_suspended`].
+//! - With any other `--replace`, if its turn comes, it keeps the lock until somebody waits for it.
+//!   It then ends with status 79, so that it cannot follow a newer run. Its `--sequence` is
+//!   recorded. See [`Suspension::keep_while_unwanted`].
 //!
 //! A guard that gets SIGSTOP itself keeps a lock that it is granted, like a frozen holder. For
 //! verbs without a guard, see `stop_signals`.

@@ -5,9 +5,11 @@
 //! |---|---|---|---|
 //! | a terminal, while the job is in the foreground | a line that erases itself | 1 s | second |
 //! | a dumb terminal | ordinary lines | 1 s | minute |
-//! | a log, in a CI job or with `--verbose` | ordinary lines, so that nobody suspects a hang | 1 to 4 s | minute |
+//! | a log, in a CI job or with `--verbose` | ordinary lines | 1 to 4 s | minute |
 //! | any other log | nothing, since cron(8) mails whatever a job prints | | |
 //! | the service manager | the status of the unit | 1 s | 5 s |
+//!
+//! The lines in a log are there so that nobody suspects a hang.
 
 use std::convert::Infallible;
 use std::env;

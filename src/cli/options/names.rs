@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | a name | `backup` | itself |
 //! | a path, as flock(1) takes it: any word with a slash | `/run/job` | `__run__job` |
-//! | a *text*: anything after `name:` | `name:shop/main` | an encoding of the text; see [`name_of_text`] |
+//! | a *text*: anything after `name:` | `name:shop/main` | the text, encoded by [`name_of_text`] |
 //!
 //! Commands of release 0.2 did not follow links: they made the name from the path as it was
 //! written. So a path with a link in it has two names, a present one and a *former* one. Whoever

@@ -1,9 +1,11 @@
 //! The two background threads behind [`Boards`], which the daemon starts once with [`start`].
 //!
-//! | thread | what it does in a round | what brings the next round forward |
-//! |---|---|---|
-//! | `boards` ([`BoardThread`]) | writes this daemon's board if its locks have changed, and reads the other daemons' boards if somebody needs them | somebody waits for a reading |
-//! | `snapshots` ([`take_snapshots`]) | joins this daemon's locks and the latest reading into a [`Snapshot`], for the sessions that watch all locks | a session begins to watch |
+//! - In each round, `boards` ([`BoardThread`]) writes this daemon's board if its locks have
+//!   changed, and reads the other daemons' boards if somebody needs them. Its next round is brought
+//!   forward when somebody waits for a reading.
+//! - In each round, `snapshots` ([`take_snapshots`]) joins this daemon's locks and the latest
+//!   reading into a [`Snapshot`], for the sessions that watch all locks. Its next round is brought
+//!   forward when a session begins to watch.
 //!
 //! A round is due every [`BOARD_EVERY_MS`]. After a slow one, a thread first takes the pause that
 //! [`DUTY_CYCLE`] prescribes.

@@ -9,7 +9,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `recorder/` | turns what the engine reports into events, for the journal, memory and the backlog |
+//! | `recorder/` | turns the engine's reports into events for the journal, memory and the backlog |
 //! | `writer_thread`, `reader_thread` | decide when to write, and when to read again |
 //! | `writer`, `event` | turn holds, waits and changes of settings into records |
 //! | `ongoing` | scans the locks for the holds and waits that go on |

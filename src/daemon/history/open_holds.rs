@@ -4,11 +4,12 @@
 //!
 //! For example, a daemon is killed during a long hold, which leaves three records with one id:
 //!
-//! | segment | record | what it says | [`Rank`] |
-//! |---|---|---|---|
-//! | the daemon's first, closed when it was full | `Open` | who holds the lock, and since when | `Over` |
-//! | its second, in use until the kill | `Open`, repeated | the same | `Over`, with a later time |
-//! | that of the next daemon, which found the dead one's board | `Late` | when the hold ended, but not the client's address | `Late` |
+//! - The daemon's first segment, closed when it was full, has an `Open` record, which says who
+//!   holds the lock, and since when. Its [`Rank`] is `Over`.
+//! - The second segment, in use until the kill, repeats that `Open` record. Its rank is `Over`,
+//!   with a later time.
+//! - The segment of the next daemon, which found the dead one's board, has a `Late` record. It says
+//!   when the hold ended, but lacks the client's address. Its rank is `Late`.
 //!
 //! The event takes its end from the third record, and everything else from the second.
 //!

@@ -7,7 +7,7 @@
 //!
 //! | pass | deletes | until the history takes at most |
 //! |---|---|---|
-//! | 1 | segments that are no longer written | 56 MiB, or less on a file system that is nearly full |
+//! | 1 | segments that are no longer written | 56 MiB, or less on a nearly full file system |
 //! | 2 | also those that other daemons still write, and keep locked | 56 MiB |
 //!
 //! The second pass normally finds nothing to do. Locked segments go last, and never for the sake of

@@ -1,11 +1,11 @@
 //! The thread `history-reader`, which answers the questions about the history in batches. It keeps
 //! its last [`Reading`], and decides for each batch whether to read the segments again:
 //!
-//! | the batch asks for | the thread |
-//! |---|---|
-//! | only further pages, of a period that the last reading covers | uses that reading |
-//! | the last hour, shortly after somebody asked for the last week | reads the week again, since that client may still be paging |
-//! | anything else | reads back to the earliest time that the batch asks for |
+//! - If the batch asks only for further pages, of a period that the last reading covers, the thread
+//!   uses that reading.
+//! - If it asks for the last hour, shortly after somebody asked for the last week, the thread reads
+//!   the week again, since that client may still be paging.
+//! - Otherwise the thread reads back to the earliest time that the batch asks for.
 
 use std::io;
 use std::sync::Arc;

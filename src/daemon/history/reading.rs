@@ -9,7 +9,9 @@
 //! | plain | holds and waits | the latest request first | `TIME-ID` |
 //! | `settings` | pauses and changes of settings | the latest first | `TIME-ID` |
 //! | `summary` | a summary of each name | by name | `NAME` |
-//! | `by_member` | a summary of each member of a pool | by pool, then member | `POOL.MEMBER`, the member in hexadecimal |
+//! | `by_member` | a summary of each member of a pool | by pool, then member | `POOL.MEMBER` |
+//!
+//! In the cursor, `MEMBER` is written in hexadecimal.
 //!
 //! Each page finds its start by a binary search, so all pages together cost as much as one pass.
 

@@ -4,7 +4,7 @@
 //!
 //! | case | what the future does | where |
 //! |---|---|---|
-//! | the request has gone out with the hello ("pipelined") | waits for that reply | `pipelined.rs` |
+//! | the request was sent with the hello ("pipelined") | waits for that reply | `pipelined.rs` |
 //! | independent tasks of one client form a cycle | repeats the request | `outwait_cycle` |
 //! | the daemon is frozen | ends a limited wait by itself | `give_up` |
 //! | a `distrilock run` around this program holds the lock | ends an endless wait | `give_up` |

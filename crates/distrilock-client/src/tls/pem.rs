@@ -5,7 +5,7 @@
 //! | label | the block is |
 //! |---|---|
 //! | `CERTIFICATE`, `X509 CRL`, a private key | decoded, and added to [`Contents`] |
-//! | a key with a passphrase, a certificate request | noted, to explain a file that has nothing better |
+//! | an encrypted key, a certificate request | noted, to explain a file with nothing better |
 //! | anything else that may hold certificates or revocation lists | a reason to refuse the file |
 //! | anything else, such as `EC PARAMETERS` | ignored |
 //!

@@ -7,9 +7,12 @@
 //! |---|---|
 //! | nothing, or a byte order mark | is kept |
 //! | the END marker of the previous block, after `cat` | is kept |
-//! | indentation, `NAME="` or `\n`, as in pasted text | is kept, unless another block of its kind begins a line; a revocation list is always kept |
+//! | indentation, `NAME="` or `\n`, as in pasted text | is kept, with one exception (see below) |
 //! | `>`, also on the next line, as in a mail | is kept, and `pem` then refuses the file |
 //! | anything else, such as `#` | is removed |
+//!
+//! A block that looks pasted is removed if another block of its kind begins a line, unless it is a
+//! revocation list, which is always kept.
 
 use std::collections::HashSet;
 

@@ -4,10 +4,12 @@
 //! | element | encoding | example |
 //! |---|---|---|
 //! | unsigned, below 128 | one byte | 7 is `07` |
-//! | other unsigned | minus the number of bytes, then the bytes, highest first | 256 is `fe 01 00` |
-//! | signed | as unsigned: shifted left by one, and inverted if negative | 65 is `ff 82`, -65 is `ff 81` |
+//! | other unsigned | minus the byte count, then the bytes, highest first | 256 is `fe 01 00` |
+//! | signed | as unsigned, after a shift (see below) | 65 is `ff 82`, -65 is `ff 81` |
 //! | bytes | their number as unsigned, then the bytes | "a" is `01 61` |
 //! | field number | as unsigned, the *delta* from the previous field; 0 ends the struct | |
+//!
+//! A signed integer is shifted left by one, and inverted if it is negative.
 
 /// The bytes do not match the type, or end too early.
 pub(super) struct CutError;

@@ -1,12 +1,11 @@
 //! Version 1 of the protocol: JSON objects (docs/reference/protocol.md, chapters 2 to 7), written
 //! once for both ends.
 //!
-//! | file | what it has |
-//! |---|---|
-//! | [`op`] | the table of ops: what each asks ([`Op`]), how it is read and written ([`RequestObject`]), the bodies of the replies |
-//! | [`reply`] | the envelope of replies, refusals ([`Refusal`]), events ([`Event`]) |
-//! | [`word`] | the words for errors and modes |
-//! | [`id`] | ids, and text borrowed from a message |
+//! - [`op`] has the table of ops: what each asks ([`Op`]), how it is read and written
+//!   ([`RequestObject`]), and the bodies of the replies.
+//! - [`reply`] has the envelope of replies, refusals ([`Refusal`]) and events ([`Event`]).
+//! - [`word`] has the words for errors and modes.
+//! - [`id`] has ids, and text borrowed from a message.
 //!
 //! The daemon reads strictly: [`decode`] makes a [`Request`] of an object, or a [`Rejected`] that
 //! names what is wrong with it. It reads each object once, into [`RequestObject`], whose text stays

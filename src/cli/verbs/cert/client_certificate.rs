@@ -4,7 +4,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `web1.pem`, `web1.key` | its certificate and its key |
-//! | `web1.replaced` | its earlier certificates, which stay valid until they expire or are revoked |
+//! | `web1.replaced` | its earlier certificates, still valid until they expire or are revoked |
 
 use std::path::{Path, PathBuf};
 

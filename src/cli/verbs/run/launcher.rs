@@ -2,14 +2,17 @@
 //! takes CMD's signals, stops and continues with CMD, and ends as CMD ended. It starts the guard,
 //! which holds the lock and runs CMD, and then waits in [`Launcher::wait_for_report`].
 //!
-//! | what happens | what the launcher does |
-//! |---|---|
-//! | somebody sends it a signal | writes the signal into a pipe to the guard |
-//! | the guard sends SIGTSTP, because CMD has stopped | stops itself, so that the shell shows a stopped job; after `fg`, passes SIGCONT on ([`Launcher::stop_until_continued`]) |
-//! | the guard sends [`CATCH_UP`], to ask whether a signal is on its way | writes that into the same pipe, behind all earlier signals |
-//! | the guard sends a copy of its connection | keeps it, so that the lock outlasts a killed guard |
-//! | the guard sends its [`Report`] | ends with that status or signal ([`end_as`]) |
-//! | the guard dies without a report | kills the job, waits until all of it has ended, and only then closes the connection ([`Launcher::clean_up_after_guard`]) |
+//! - If somebody sends the launcher a signal, it writes the signal into a pipe to the guard.
+//! - If the guard sends SIGTSTP, because CMD has stopped, the launcher stops itself, so that the
+//!   shell shows a stopped job. After `fg`, it passes SIGCONT on
+//!   ([`Launcher::stop_until_continued`]).
+//! - If the guard sends [`CATCH_UP`], to ask whether a signal is on its way, the launcher writes
+//!   that into the same pipe, behind all earlier signals.
+//! - If the guard sends a copy of its connection, the launcher keeps it, so that the lock outlasts
+//!   a killed guard.
+//! - If the guard sends its [`Report`], the launcher ends with that status or signal ([`end_as`]).
+//! - If the guard dies without a report, the launcher kills the job, waits until all of it has
+//!   ended, and only then closes the connection ([`Launcher::clean_up_after_guard`]).
 //!
 //! If the launcher dies, the guard notices and kills the job. If both are killed, CMD dies with
 //! them (see `connection_copy`). SIGSTOP for the launcher itself does not stop CMD.

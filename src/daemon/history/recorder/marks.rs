@@ -2,11 +2,12 @@
 //! not know. The daemon sets a [`Mark`] when it learns such a fact. The recorder takes the mark
 //! when the engine reports the end of that hold or wait, and corrects the event by it.
 //!
-//! | set by | fact | correction |
-//! |---|---|---|
-//! | [`Marks::failed`] | the holder's job exited with a status other than 0 | the hold is recorded even if it was short |
-//! | [`Marks::replaced`] | a newer request has replaced this one | the wait ends as "replaced", and is recorded even if it was short |
-//! | [`Marks::inherits`] | this request has taken the place in the queue of one that it replaced | the wait is shortened |
+//! - [`Marks::failed`] notes that the holder's job exited with a status other than 0. The hold is
+//!   then recorded even if it was short.
+//! - [`Marks::replaced`] notes that a newer request has replaced this one. The wait then ends as
+//!   "replaced", and is recorded even if it was short.
+//! - [`Marks::inherits`] notes that this request has taken the place in the queue of one that it
+//!   replaced. The wait is then shortened.
 //!
 //! For example, A asks at 10:00. B replaces A at 10:05, and is granted the lock at 10:07. To give B
 //! the place of A, the engine dates B's request back to 10:00, so it reports a wait of 7 minutes.

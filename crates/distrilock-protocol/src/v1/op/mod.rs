@@ -357,7 +357,7 @@ pub struct Pong {
 /// |---|---|
 /// | `hello` | `version`, `name`, `note`, `host`, `pid`, `command`, `user`, `token` |
 /// | `host_names` | `names` |
-/// | `acquire` | `lock`, `slots`, `take` and `where`, or else `locks`; `mode`, `fence`, `wait_ms`, `priority`, `replace`, `stop_ms`, `sequence`, `if_agreed` |
+/// | `acquire` | `lock`, `slots`, `take` and `where`, or else `locks`; and more (see below) |
 /// | `release` | `lock` or `locks` |
 /// | `verify`, `check_host` | `lock` |
 /// | `stamp` | `lock`, `locks`, `all`, `age_ms`, `period_ms`, `status`, `took_ms`, `counts` |
@@ -368,7 +368,7 @@ pub struct Pong {
 /// | `peek` | `lock`, `all` |
 /// | `cancel` | `request` |
 /// | `list` | `after`, `all`, `runs`, `jobs`, `runs_of`, `lock` |
-/// | `history` | `lock`, `since_ms`, `age_ms`, `until_ms`, `after`, `summary`, `by_member`, `settings` |
+/// | `history` | `lock`, and more (see below) |
 /// | `watch` | `all` |
 /// | `kick` | `session`, or `lock` and `member`; `reason`, `after_ms` |
 /// | `drain` | `end` |
@@ -378,6 +378,10 @@ pub struct Pong {
 /// | `alias` | `lock`, `name` |
 /// | `settings` | `lock`, `after`, `paused`, `part` |
 /// | `configure` | `changes`, `part`, `more` |
+///
+/// In either form, `acquire` also has `mode`, `fence`, `wait_ms`, `priority`, `replace`, `stop_ms`,
+/// `sequence` and `if_agreed`. `history` also has `since_ms`, `age_ms`, `until_ms`, `after`,
+/// `summary`, `by_member` and `settings`.
 ///
 /// Whole numbers may also be written as `5000.0`.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -7,8 +7,11 @@
 //! |---|---|---|
 //! | `--once-per` | the start counts, so a host that dies causes no second run | the end is shown |
 //! | `--once-per-success` | the start is shown | a success counts; a failure is shown |
-//! | CMD is expected not to start (`may_start`) | nothing, so no other host is misled | as above if it did start, and `--once-per` then counts the start late |
 //! | CMD has not started | as above | a start that counts is taken back; the failure is shown |
+//!
+//! If CMD is expected not to start (`may_start`), nothing is written beforehand, so that no other
+//! host is misled. If it does start, the writes afterwards are as above, and `--once-per` then
+//! counts the start late.
 //!
 //! Each write has two forms: an [`OnceStep`] for a daemon that knows the op `once`, and a
 //! [`RunRecord`] for an older one. [`Schedule::step`] returns `None` if the second is needed.

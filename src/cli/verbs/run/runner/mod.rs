@@ -2,11 +2,13 @@
 //! leftover processes, and where they name the build (`note`). labs/recipes/README.md describes
 //! each runner, with the sources.
 //!
-//! | variables | use |
-//! |---|---|
-//! | `GITLAB_CI`, `RUNNER_TRACKING_ID`, `VSTS_PROCESS_LOOKUP_ID`, `BUILDKITE_JOB_ID`, `CI_STEP_URL`, `ACT` | identify GitLab, GitHub, Azure Pipelines, Buildkite, Woodpecker and act |
-//! | `KUBERNETES_SERVICE_HOST`, `CI_PROJECT_ID`, `CI_JOB_ID` | lead to the job's shell in a pod of GitLab |
-//! | `RUNNER_TRACKING_ID`, `VSTS_PROCESS_LOOKUP_ID`, `JENKINS_SERVER_COOKIE`, `JENKINS_NODE_COOKIE`, `HUDSON_COOKIE` | are removed from CMD's environment |
+//! - The variables `GITLAB_CI`, `RUNNER_TRACKING_ID`, `VSTS_PROCESS_LOOKUP_ID`, `BUILDKITE_JOB_ID`,
+//!   `CI_STEP_URL` and `ACT` identify GitLab, GitHub, Azure Pipelines, Buildkite, Woodpecker and
+//!   act.
+//! - `KUBERNETES_SERVICE_HOST`, `CI_PROJECT_ID` and `CI_JOB_ID` lead to the job's shell in a pod of
+//!   GitLab.
+//! - `RUNNER_TRACKING_ID`, `VSTS_PROCESS_LOOKUP_ID`, `JENKINS_SERVER_COOKIE`, `JENKINS_NODE_COOKIE`
+//!   and `HUDSON_COOKIE` are removed from CMD's environment.
 
 pub(super) mod cancel;
 mod environment;
