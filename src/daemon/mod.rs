@@ -34,15 +34,19 @@
 //!
 //! Each has one directory, with the format of its files. None of them can grant a lock.
 //!
-//! | directory | what it does | what a mistake in it can do |
-//! |---|---|---|
-//! | `boards` | shows the other daemons who holds and who waits | a listing is wrong, or a deadlock is missed |
-//! | `history` | records who held and who waited | the history is wrong |
-//! | `membership` | finds out which daemons are alive, and of which release | a change of the settings is confirmed too early |
-//! | `pools` | keeps the settings of names: pools, hosts and pauses | a pool is resized, or a holder is revoked |
-//! | `queue` | orders the waiters of all daemons, and wakes them | a request waits longer, goes first, or is replaced |
-//! | `scheduled` | remembers when jobs last ran | a scheduled job runs again, or is skipped |
-//! | `sequence` | refuses a request if a newer one has been granted | an old request outlasts a newer one |
+//! - `boards` shows the other daemons who holds and who waits. A mistake in it can make a listing
+//!   wrong, or let a deadlock go unnoticed.
+//! - `history` records who held and who waited. A mistake in it can make the history wrong.
+//! - `membership` finds out which daemons are alive, and of which release. A mistake in it can
+//!   confirm a change of the settings too early.
+//! - `pools` keeps the settings of names: pools, hosts and pauses. A mistake in it can resize a
+//!   pool, or revoke a holder.
+//! - `queue` orders the waiters of all daemons, and wakes them. A mistake in it can make a request
+//!   wait longer, go first, or be replaced.
+//! - `scheduled` remembers when jobs last ran. A mistake in it can make a scheduled job run again,
+//!   or be skipped.
+//! - `sequence` refuses a request if a newer one has been granted. A mistake in it can let an old
+//!   request outlast a newer one.
 //!
 //! `server_clock` estimates the file server's clock, the only one that hosts have in common.
 //!

@@ -1,11 +1,11 @@
 //! The doctor's checks of the file system under the lock directory. Which checks run depends on its
 //! kind:
 //!
-//! | kind | checks after `file system` |
-//! |---|---|
-//! | local | `reboots` |
-//! | NFSv4 | `version`, `mount options`, `network errors`, `delegations`, `recover_lost_locks`, `restarts`, `timing`, `client identifier`, `NFS servers`, `owners` |
-//! | CephFS, or unknown | `timing`, `owners` |
+//! - On a local file system, `reboots` runs after `file system`.
+//! - On NFSv4, these checks run after `file system`: `version`, `mount options`, `network errors`,
+//!   `delegations`, `recover_lost_locks`, `restarts`, `timing`, `client identifier`, `NFS servers`
+//!   and `owners`.
+//! - On CephFS or an unknown file system, `timing` and `owners` run after `file system`.
 //!
 //! Some of them yield a finding only if they have something to report.
 

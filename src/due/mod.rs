@@ -5,11 +5,12 @@
 //! A run is due unless another run has *served* it, which means that it has covered the same period
 //! or key. What that takes depends on how the job is scheduled ([`Serves`]):
 //!
-//! | schedule | key | without a recorded key, it is served by a [`Stamp`] that |
-//! |---|---|---|
-//! | `--once-per 1h` | none | is younger than nine tenths of the hour |
-//! | `--once-per day` | the date, as in `2027-03-01` | lies in this day, or at the start of the same date in a zone further east |
-//! | a key that the user states | that key | (no stamp serves it) |
+//! - With `--once-per 1h`, a run has no key. It is served by a [`Stamp`] that is younger than nine
+//!   tenths of the hour.
+//! - With `--once-per day`, the key is the date, as in `2027-03-01`. Without a recorded key, the
+//!   run is served by a stamp that lies in this day, or at the start of the same date in a zone
+//!   further east.
+//! - If the user states a key, the run has that key, and no stamp serves it.
 //!
 //! The caller looks the key up in the job's record. This module judges what is left: the stamp of a
 //! run that has recorded no key, such as one of an earlier release ([`Serves::is_served_by`]), and

@@ -8,7 +8,7 @@
 //! | cause, in this order | when | found by |
 //! |---|---|---|
 //! | `Paused` | a pause of the whole lock stops the requester | `LockView::pause_for` |
-//! | `Mismatch` | the pool is too small, or the lock is held in a mode that disagrees | `mismatch` |
+//! | `Mismatch` | the pool is too small, or the lock is held in a conflicting mode | `mismatch` |
 //! | `Outdated` | a higher sequence number has been granted | `outdated` |
 //! | `MemberPaused` | it could be served only with paused members | `Pool::needs_paused_members` |
 //! | `Held`, `Reserved` | it cannot share the lock with a holder | `holder_in_the_way` |

@@ -10,7 +10,8 @@
 //!
 //! | name | descriptor | result |
 //! |---|---|---|
-//! | `tcp`, `ws`, `tls`, `wss` | any | a listener; an error unless it is a listening stream socket (TCP for TLS) |
+//! | `tcp`, `ws`, `tls`, `wss` | a listening stream socket (TCP for TLS) | a listener |
+//! | the same | anything else | an error |
 //! | `wake` | any | the socket of `--wake-ups`; an error unless it is the only one, and UDP |
 //! | `store...`, `distrilock-store...` | an end of the daemon's socket pair | kept for `store.rs` |
 //! | the same | anything else | closed |

@@ -7,13 +7,14 @@
 //! pair. This takes only two entries of the store, which matters because the manager's work grows
 //! with the square of the number of entries.
 //!
-//! | step | by | queued at one end afterwards | queued at the other |
-//! |---|---|---|---|
-//! | [`Store::new`] | a process that starts | nothing | nothing |
-//! | [`StoreWriter::leave`] | the old process | `BEGIN`, `MORE` with sockets, `MORE` with lock files, `END` | nothing |
-//! | [`Store::copy`] | the new process | the same, since it only peeks | nothing |
-//! | [`Store::hang_up`] | a process that ends the sessions instead | `MORE` with lock files, `END` | `UNTIL`, `MORE` with the rest |
-//! | [`Store::clear`] | a process that has taken over or given up | nothing | nothing |
+//! - A process that starts calls [`Store::new`]. Afterwards, nothing is queued at either end.
+//! - The old process calls [`StoreWriter::leave`]. One end then has `BEGIN`, `MORE` with sockets,
+//!   `MORE` with lock files, and `END` queued. The other end has nothing.
+//! - The new process calls [`Store::copy`]. Both ends stay as they are, since it only peeks.
+//! - A process that ends the sessions instead calls [`Store::hang_up`]. The first end then has
+//!   `MORE` with lock files, and `END`. The other end has `UNTIL`, and `MORE` with the rest.
+//! - A process that has taken over or given up calls [`Store::clear`]. Afterwards, nothing is
+//!   queued at either end.
 //!
 //! `BEGIN` carries a memory file with the bytes that describe the descriptors. `MORE` is repeated
 //! as often as needed. The manager may pass the two ends in any order.

@@ -1,13 +1,16 @@
 //! [`Tls`]: the daemon's certificate, and the configuration with which its `server` accepts TLS
 //! connections. The doctor and `distrilock cert` use the free functions to examine certificates.
 //!
-//! | when | the daemon calls | which |
-//! |---|---|---|
-//! | at the start | [`Tls::load`] | finds the files (`paths`), reads them, and builds the verifier of clients (`clients`) |
-//! | for each connection | [`Tls::for_streams`] or [`Tls::for_websockets`] | returns the current configuration |
-//! | after a handshake | [`Tls::note_client`] | remembers the client's certificate (`seen_clients`) |
-//! | when it is told to reload | [`Tls::reload`] | reads the files again, and keeps the old ones if the new ones cannot be used |
-//! | for its health | [`Tls::renewal_notice`] | says which certificates expire soon (`expiry`) |
+//! - At the start, the daemon calls [`Tls::load`], which finds the files (`paths`), reads them, and
+//!   builds the verifier of clients (`clients`).
+//! - For each connection, it calls [`Tls::for_streams`] or [`Tls::for_websockets`], which returns
+//!   the current configuration.
+//! - After a handshake, it calls [`Tls::note_client`], which remembers the client's certificate
+//!   (`seen_clients`).
+//! - When it is told to reload, it calls [`Tls::reload`], which reads the files again, and keeps
+//!   the old ones if the new ones cannot be used.
+//! - For its health, it calls [`Tls::renewal_notice`], which says which certificates expire soon
+//!   (`expiry`).
 
 mod certificate;
 mod clients;

@@ -9,9 +9,11 @@
 //!
 //! | summary | size | spans that its `Usage` gets | minutes used, paused, free |
 //! |---|---|---|---|
-//! | of the pool | 2 | `MemberPaused` for the hour; `Slots(1)` and `MemberTaken` for 20 minutes | 20, 40, 60 |
-//! | of `a` | 1 | `Pause` for the hour; `Whole` for 20 minutes | 20, 40, 0 |
+//! | of the pool | 2 | `MemberPaused`, `Slots(1)` and `MemberTaken` | 20, 40, 60 |
+//! | of `a` | 1 | `Pause` and `Whole` | 20, 40, 0 |
 //! | of `b` | 1 | none | 0, 0, 60 |
+//!
+//! `MemberPaused` and `Pause` last for the hour, and the other spans for 20 minutes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;

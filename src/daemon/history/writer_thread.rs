@@ -1,10 +1,10 @@
 //! The thread `history`, which decides when the [`Writer`] runs a round.
 //!
-//! | a round begins | but not before |
-//! |---|---|
-//! | a second after the last one | the pause after the last round is over |
-//! | when the reader's thread needs the latest events ([`DirectoryHistory::await_round`]) | the same |
-//! | when the daemon ends ([`DirectoryHistory::close`]); this is the last round | the round under way is over |
+//! - A round begins a second after the last one, or when the reader's thread needs the latest
+//!   events ([`DirectoryHistory::await_round`]). In both cases, the pause after the last round must
+//!   be over first.
+//! - The final round begins when the daemon ends ([`DirectoryHistory::close`]), as soon as the
+//!   round under way is over.
 
 use std::io;
 use std::sync::{MutexGuard, PoisonError};

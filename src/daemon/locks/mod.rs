@@ -93,26 +93,30 @@ pub(crate) enum Source<'a> {
 ///
 /// Its methods are in these modules:
 ///
-/// | module | job | methods |
-/// |---|---|---|
-/// | this one | passing inputs to the engine | `submit`, `submit_to_all`, `consult_peers` |
-/// | `fast_path` | uncontended requests | `try_fast_grant`, `try_fast_release` |
-/// | `effects` | running the engine's effects | `run_effects`, `record_event`, `on_main_thread`, `effects_done` |
-/// | `file_operations` | making the file calls | `start_storage`, `run_or_enqueue`, `run_file_operation`, `wake_remote_waiters` |
-/// | `stalled` | file calls that do not return | `watch_local_calls`, `refuse_stalled` |
-/// | `evict` | closing released files to make room | `shed`, `shed_for`, `with_room` |
-/// | `polls` | telling polls from changes | `kind_of` |
-/// | `draining` | granting nothing new | `set_draining`, `is_draining`, `drain`, `is_ending`, `await_deletions` |
-/// | `hand_over` | a restart | `hand_over`, `take_over` |
-/// | `keeper_file` | the keeper file | `create_keeper_file`, `renew_keeper_file`, `lacks_keeper_file` |
-/// | `lock_delay` | how long others wait after a crash | `raise_lock_delay`, `promise_until` |
-/// | `revocation` | telling holders to stop | `revoke`, `revoke_by_rules` |
-/// | `replacing` | `replace` | `replace_by`, `replace_older`, `keep_replaceable`, `inherit` |
-/// | `verdicts` | `sequence` | `tell_verdict`, `mode_in_use`, `log_fault` |
-/// | `name_settings` | new settings of names | `set_name_settings`, `settings_checked` |
-/// | `name_settings::hosts` | lists of hosts | `enforce_hosts`, `wrong_host` |
-/// | `name_settings::pools` | pools | `set_pools`, `has_pools`, `lock_of_queue` |
-/// | `name_settings::reservations` | who may pass a pause | `with_pass`, `renew_passes`, `identity_for`, `identities_changed` |
+/// - This module passes inputs to the engine: `submit`, `submit_to_all`, `consult_peers`.
+/// - `fast_path` serves uncontended requests: `try_fast_grant`, `try_fast_release`.
+/// - `effects` runs the engine's effects: `run_effects`, `record_event`, `on_main_thread`,
+///   `effects_done`.
+/// - `file_operations` makes the file calls: `start_storage`, `run_or_enqueue`,
+///   `run_file_operation`, `wake_remote_waiters`.
+/// - `stalled` deals with file calls that do not return: `watch_local_calls`, `refuse_stalled`.
+/// - `evict` closes released files to make room: `shed`, `shed_for`, `with_room`.
+/// - `polls` distinguishes polls from changes: `kind_of`.
+/// - `draining` stops new grants: `set_draining`, `is_draining`, `drain`, `is_ending`,
+///   `await_deletions`.
+/// - `hand_over` handles a restart: `hand_over`, `take_over`.
+/// - `keeper_file` maintains the keeper file: `create_keeper_file`, `renew_keeper_file`,
+///   `lacks_keeper_file`.
+/// - `lock_delay` sets how long others wait after a crash: `raise_lock_delay`, `promise_until`.
+/// - `revocation` tells holders to stop: `revoke`, `revoke_by_rules`.
+/// - `replacing` implements `replace`: `replace_by`, `replace_older`, `keep_replaceable`,
+///   `inherit`.
+/// - `verdicts` implements `sequence`: `tell_verdict`, `mode_in_use`, `log_fault`.
+/// - `name_settings` applies new settings of names: `set_name_settings`, `settings_checked`.
+/// - `name_settings::hosts` enforces lists of hosts: `enforce_hosts`, `wrong_host`.
+/// - `name_settings::pools` handles pools: `set_pools`, `has_pools`, `lock_of_queue`.
+/// - `name_settings::reservations` decides who may pass a pause: `with_pass`, `renew_passes`,
+///   `identity_for`, `identities_changed`.
 #[derive(Debug)]
 pub(crate) struct Locks {
     /// The engine.

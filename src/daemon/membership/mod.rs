@@ -9,12 +9,16 @@
 //! Daemons do not ask each other. Each keeps a file locked, or a socket open, in `.distrilock/`,
 //! and the kernel undoes that when the process ends:
 //!
-//! | what is examined | which daemons have it | the daemon is alive if | what else it shows |
-//! |---|---|---|---|
-//! | keeper file, `keeper-UUID` | those from release 0.4 on, unless they cannot create it | it is locked | host, process, release, and the confirmed revision |
-//! | presence file, `node-UUID` | those on a network file system | it is locked | host, process and release |
-//! | socket, `PID-NUMBER.sock` | those on a local file system | it accepts a connection | the process |
-//! | board, `board-UUID` | those that have had locks to show | it is locked | host, process and release |
+//! | what is examined | which daemons have it |
+//! |---|---|
+//! | keeper file, `keeper-UUID` | those from release 0.4 on, unless they cannot create it |
+//! | presence file, `node-UUID` | those on a network file system |
+//! | socket, `PID-NUMBER.sock` | those on a local file system |
+//! | board, `board-UUID` | those that have had locks to show |
+//!
+//! A daemon is alive if its file is locked, or if its socket accepts a connection. The socket also
+//! shows the process. Each of the three files shows the host, the process and the release, and the
+//! keeper file shows the confirmed revision as well.
 //!
 //! The keeper file is the normal source. The others cover the exceptions:
 //!

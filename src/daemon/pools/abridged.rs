@@ -10,11 +10,12 @@
 //! abridged:  {"name":"gpu","members":[{"name":""}],"pauses":[...]}
 //! ```
 //!
-//! | caller | function | what takes the place of the placeholder |
-//! |---|---|---|
-//! | `reader`, to put settings in force | [`parse_whole`] | all members, from memory |
-//! | `write`, before a change of pauses | [`Abridged::for_pauses`] | the few members that the change can look up |
-//! | `write`, after that change | [`whole_text`] | the text that was cut out |
+//! What takes the place of the placeholder depends on the caller:
+//!
+//! - `reader` calls [`parse_whole`] to put settings in force, and gets all members, from memory.
+//! - `write` calls [`Abridged::for_pauses`] before a change of pauses, and gets the few members
+//!   that the change can look up.
+//! - `write` calls [`whole_text`] after that change, and gets back the text that was cut out.
 //!
 //! Only a text that this release would write in the same way is abridged; any other is parsed in
 //! full. Below, `known` is the table that is in force, and a *copy* is the content of one of the

@@ -7,7 +7,9 @@
 //! | succeeds, or the member is paused, reserved or gone | is removed |
 //! | fails, below `pause_after` | rises by one |
 //! | fails, and reaches `pause_after` | is removed, and the member is paused |
-//! | the same, but it is the last one in service, of the pool or of a kind that the job needs | stays at `pause_after` |
+//!
+//! The last member in service, of the pool or of a kind that the job needs, is not paused. Its
+//! count stays at `pause_after`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,7 +4,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `settings_file` | **format that other releases read**: the two copies, their lock, and the note |
+//! | `settings_file` | **format that other releases read**: both copies, their lock, the note |
 //! | `stored` | **format that other releases read and write**: the text of the settings |
 //! | `unknown`, `policies` | keep what a later release has stored, and put back what 0.4 drops |
 //! | `reader` | keeps this daemon's settings up to date |
@@ -13,7 +13,7 @@
 //! | `write` | writes one change, and waits until the other daemons confirm it |
 //! | `edit`, `draft`, `names` | apply a change to the settings |
 //! | `author`, `refused` | who may change what, and why a change is refused |
-//! | `moves`, `departures` | pause a member that has changed its pool until it is found free in the former one |
+//! | `moves`, `departures` | pause a moved member until it is found free in its former pool |
 //! | `moved_pauses` | moves a member's pauses with it |
 //! | `ended` | keeps pauses whose time is over for a while |
 //! | `failures` | counts the outcomes of jobs in batches, and pauses failing members |

@@ -4,16 +4,16 @@
 //!
 //! For example, `phone-7` is paused in the pool `lab`, and a change adds it to the pool `ci`:
 //!
-//! | `lab` | the pause |
-//! |---|---|
-//! | loses `phone-7`, or is removed as a whole, in the same change | moves to `ci` |
-//! | has lost `phone-7` in an earlier change, and kept its pause | moves to `ci` |
-//! | still lists `phone-7` | stays in `lab`, with a warning |
-//! | was removed as a whole in an earlier change ([`OfRemovedPools`]) | stays under the name `lab`, and applies again if that pool returns |
+//! - If `lab` loses `phone-7` in the same change, or is removed as a whole in it, the pause moves
+//!   to `ci`.
+//! - If `lab` lost `phone-7` in an earlier change and kept its pause, the pause moves to `ci`.
+//! - If `lab` still lists `phone-7`, the pause stays in `lab`, with a warning.
+//! - If `lab` was removed as a whole in an earlier change ([`OfRemovedPools`]), the pause stays
+//!   under the name `lab`, and applies again if that pool returns. The reason is that a later pool
+//!   may use the same names for other things.
 //!
-//! The last row is there because a later pool may use the same names for other things. A pause of
-//! all of `lab` never moves. [`is_move`] decides whether a name such as `gpu0` means the same
-//! device in both pools.
+//! A pause of all of `lab` never moves. [`is_move`] decides whether a name such as `gpu0` means the
+//! same device in both pools.
 
 use std::collections::BTreeSet;
 

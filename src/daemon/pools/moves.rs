@@ -7,10 +7,12 @@
 //! For example, the member `a` is removed from the pool `old`. That makes a [`Departure`], which a
 //! daemon checks until it has a [`Finding`] that no job holds `a` through `old`:
 //!
-//! | the pool `new` | at the change | `a` is found in use | `a` is found free |
-//! |---|---|---|---|
-//! | gains `a` now, or while the departure lasts | an [`Arrival`] pauses `a` in `new` | the pause stays | the departure and the arrival go |
-//! | has listed `a` all along | `new` is noted in [`Departure::also_in`], and goes on granting | an arrival pauses `a` in `new` | the departure goes |
+//! - If the pool `new` gains `a` now, or while the departure lasts, an [`Arrival`] pauses `a` in
+//!   `new` at that change. If `a` is found in use, the pause stays. If it is found free, the
+//!   departure and the arrival are removed.
+//! - If `new` has listed `a` all along, the change notes `new` in [`Departure::also_in`], and `new`
+//!   goes on granting. If `a` is found in use, an arrival pauses it in `new`. If it is found free,
+//!   the departure is removed.
 //!
 //! For each change, `write` takes the moves out of the settings ([`Moves::take_from`]), updates
 //! them, and puts them back ([`Moves::put_into`]).

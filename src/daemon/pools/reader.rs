@@ -7,16 +7,18 @@
 //! *note*, shows that settings were written at some time (see `settings_file`).
 //!
 //! A daemon that does not know the settings must assume that any lock is paused, so it then
-//! [refuses all grants](Reader::refuse_all):
+//! [refuses all grants](Reader::refuse_all). What the daemon does depends on what a round finds:
 //!
-//! | a round finds | the daemon |
-//! |---|---|
-//! | the revision that it has | keeps its settings |
-//! | another revision, in at least one whole copy | puts that in force |
-//! | an error | keeps its settings for [`SETTINGS_FAULT_AFTER_MS`], and then refuses all grants |
-//! | two damaged copies | refuses all grants, until somebody runs `pool apply` or deletes both |
-//! | no settings | drops its pools and hosts, but keeps the pauses that it knows, and writes those again |
-//! | no settings but a note, if it has read none and another daemon has | refuses all grants, until that daemon has noticed the loss |
+//! - If it finds the revision that it has, it keeps its settings.
+//! - If it finds another revision in at least one whole copy, it puts that in force.
+//! - On an error, it keeps its settings for [`SETTINGS_FAULT_AFTER_MS`], and then refuses all
+//!   grants.
+//! - If both copies are damaged, it refuses all grants until somebody runs `pool apply` or deletes
+//!   both.
+//! - If it finds no settings, it drops its pools and hosts. It keeps the pauses that it knows, and
+//!   writes those again.
+//! - If it finds a note but no settings, and has read none while another daemon has, it refuses all
+//!   grants until that daemon has noticed the loss.
 
 use std::io;
 use std::sync::{Arc, Mutex};

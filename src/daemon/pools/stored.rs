@@ -1,12 +1,13 @@
 //! Converts the settings to and from their stored text, a JSON array with one object for each name.
 //! Earlier releases read and write that text as well, which explains its other parts. In order:
 //!
-//! | part | what it is | why |
-//! |---|---|---|
-//! | `{"name":"",...}` | the [`Notes`], if there are any | releases up to 0.5 skip a name without settings, and drop it when they write |
-//! | *twins* | each pattern of paths, such as `/srv/*`, again, encoded as lock names are | daemons of 0.4 do not match a pattern with paths otherwise |
-//! | `{"name":"db",...}` | the settings of each name or pattern | |
-//! | a line break after the array | shows that no fields were dropped | daemons of 0.4 drop the fields that they do not know, and write no line break |
+//! - `{"name":"",...}` holds the [`Notes`], if there are any. Releases up to 0.5 skip a name
+//!   without settings, and drop it when they write.
+//! - The *twins* repeat each pattern of paths, such as `/srv/*`, encoded as lock names are. Without
+//!   them, daemons of 0.4 do not match a pattern with paths.
+//! - Objects such as `{"name":"db",...}` hold the settings of each name or pattern.
+//! - A line break after the array shows that no fields were dropped. Daemons of 0.4 drop the fields
+//!   that they do not know, and write no line break.
 //!
 //! The pauses of a twin name the original in `pattern`, and this release skips them.
 

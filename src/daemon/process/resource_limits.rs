@@ -3,11 +3,12 @@
 //! The daemon divides its limit of descriptors into three shares, so that idle connections cannot
 //! starve active sessions:
 //!
-//! | share | for |
-//! |---|---|
-//! | an eighth | lock files and the daemon itself: once only these are left, new connections wait, and are served when others end. Up to eight more are kept for health checks, which are answered then as well |
-//! | a quarter, at most 4,096 | the files of released locks (`--linger`; see `locks::evict`) |
-//! | the rest | sessions and everything else, whichever comes first |
+//! - An eighth is for lock files and the daemon itself. Once only these descriptors are left, new
+//!   connections wait, and are served when others end. Up to eight more are kept for health checks,
+//!   which are answered even then.
+//! - A quarter, but at most 4,096, is for the files of released locks (`--linger`; see
+//!   `locks::evict`).
+//! - The rest is for sessions and everything else, whichever comes first.
 //!
 //! The files and sockets with which the daemon reports to systemd, watches the mounts and hands
 //! over its sessions are open from the start. A daemon that cannot open 22 descriptors at start, or

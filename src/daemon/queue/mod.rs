@@ -20,8 +20,9 @@
 //! | file | job |
 //! |---|---|
 //! | `page` | **format that other releases read**: what a daemon says on its page |
-//! | `overflow`, `news_log` | **formats**: the first waiters and the replacements that do not fit on a page |
-//! | `page_table`, `queue_file` | **formats**: the division into pages; the files and the locks of page owners |
+//! | `overflow`, `news_log` | **formats**: first waiters and replacements that overflow a page |
+//! | `page_table` | **format**: the division into pages |
+//! | `queue_file` | **format**: the files and the locks of page owners |
 //! | `exchange/`, `host` | one round, and what it needs from the daemon |
 //! | `backoff` | how often the file is read and written |
 //! | `state`, `shared` | where the engine's threads and the rounds meet |

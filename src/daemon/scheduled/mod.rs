@@ -3,17 +3,19 @@
 //! | file | job |
 //! |---|---|
 //! | `records/stamp` | reads and writes when the last run under a name began |
-//! | `records/stamp_text` | **format that other releases read**: `stamps/NAME.run` |
+//! | `records/stamp_text` | **format**: `stamps/NAME.run` |
 //! | `records/run_end` | writes the end file and the key file |
-//! | `records/end_text` | **format that other releases read**: `ends/NAME.end`, how the latest run went |
+//! | `records/end_text` | **format**: `ends/NAME.end`, how the latest run went |
 //! | `records/by_job` | **format**, within the end file: when each job last ran |
-//! | `records/keys` | **format that other releases read**: `keys/NAME.key`, the periods and keys served |
+//! | `records/keys` | **format**: `keys/NAME.key`, the periods and keys served |
 //! | `records/run_files` | reads what the three files say of a name, or of one job |
 //! | `records/once/` | the steps of the op `once` on those files; `crate::due` decides |
 //! | `record_kinds` | lists these files and that of the sequence number |
 //! | `runs` | reads the records on threads, for clients that do not hold the lock |
 //! | `runs_read` | what `runs` has read |
 //! | `pattern_readings` | keeps what it has read for patterns, for the next pages of their lists |
+//!
+//! Other releases read the formats of all three files: the stamp, the end file and the key file.
 //!
 //! **Callers.** The executors in `storage` read and write a stamp while the name is locked, and
 //! `locks` then writes the end file. `boards` owns the reader in `runs`; sessions and

@@ -4,10 +4,12 @@
 //! ([`Age`]). It is refused if a newer one has been granted. Two daemons may disagree slightly
 //! about the time, so an arrival is compared with a tolerance while the request is young.
 //!
-//! | request | [`Checker::arrival`], before it waits | [`Checker::grant`], under the lock |
-//! |---|---|---|
-//! | with a number | refuses it if the recorded number is higher | the same, and otherwise records its number |
-//! | without one | notes the recorded arrivals that lie in the future, to ignore them later | refuses it if the recorded arrival is later, and otherwise records its own |
+//! - [`Checker::arrival`] runs before the request waits. It refuses a request with a number if the
+//!   recorded number is higher. For a request without one, it notes the recorded arrivals that lie
+//!   in the future, to ignore them later.
+//! - [`Checker::grant`] runs under the lock. It refuses a request with a number if the recorded
+//!   number is higher, and otherwise records the request's number. It refuses a request without one
+//!   if the recorded arrival is later, and otherwise records the request's arrival.
 
 use serde::{Deserialize, Serialize};
 

@@ -4,9 +4,11 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `mod.rs` | runs checks on threads, which exist only while there is work, because file calls may block; polls the numbers that waiters depend on |
+//! | `mod.rs` | runs checks on threads, and polls the numbers that waiters depend on |
 //! | `check` | compares a request with the records, and decides the verdict |
 //! | `records` | **the format that other releases read**: `sequences/NAME.seq` and `arrivals` |
+//!
+//! Checks run on threads because file calls may block. The threads exist only while there is work.
 //!
 //! **Callers.** `shared` owns [`Newest`]. `session::acquire` has requests checked and watched, and
 //! `session::v1` passes on the op `sequence`. A [`Candidate`] is also serialized in a hand-over.

@@ -74,28 +74,35 @@ use work::Work;
 
 /// The state of one client's connection: the locks that it holds, and its unanswered requests.
 ///
-/// Its methods are in these modules:
+/// Its main methods are in these modules:
 ///
-/// | module | job | main methods |
-/// |---|---|---|
-/// | `turn` | one run on its thread | `turn`, `waits_for` |
-/// | `v0`, `v1` | requests and replies of each protocol | `request_v0`, `reply_v0`, `request_v1`, `reply_v1`, `reply`, `refuse`, `send_refused` |
-/// | `fast_path` | uncontended requests | `try_fast_answer`, `try_fast_acquire`, `try_fast_release`, `is_quiet` |
-/// | `notices` | the answers of the engine | `read_notices`, `handle` |
-/// | `work` | whatever takes more than a turn | `begin`, `run_work`, `step`, `refuse_waits` |
-/// | `acquire::admission` | what may be acquired | `admit`, `refusal_by_settings`, `pause_in_the_way` |
-/// | `acquire::driver` | running an acquire | `acquire`, `start_acquire`, `drive`, `part_gone` |
-/// | `acquire::replace` | `replace` and `sequence` | `newest_check`, `on_replaced`, `remove_preemptible` |
-/// | `acquire::reply` | wording grants and refusals | `reply_granted`, `reply_refused`, `word_refusal` |
-/// | `answers` | when a query is answered | `list`, `history`, `health`, `configure`, `drain`, `answer_now`, `answer` |
-/// | `budgets` | limits and quotas | `charge`, `discharge`, `refusal_by_limits`, `refusal_by_quota` |
-/// | `rights` | the access rules | `caller`, `present`, `restrict`, `refresh_rights`, `denial_of_lock`, `sees` |
-/// | `job` | sessions that run within others | `job`, `member`, `is_held_around`, `is_blocked_by_job` |
-/// | `once` | the op `once` | `once`, `reply_to_once` |
-/// | `watch` | the op `watch` | `watch`, `on_new_snapshot`, `show` |
-/// | `delay` | revocations and lock delays | `timing`, `revoke`, `stop`, `disconnected`, `keep_locks`, `tell_loss` |
-/// | `bye` | its end | `bye`, `leave`, `finish_bye_if_done` |
-/// | `hand_over` | a restart | `hand_over`, `taken_over`, `is_at_rest`, `close` |
+/// - `turn` runs the session once on its thread: `turn`, `waits_for`.
+/// - `v0` and `v1` handle the requests and replies of each protocol: `request_v0`, `reply_v0`,
+///   `request_v1`, `reply_v1`, `reply`, `refuse`, `send_refused`.
+/// - `fast_path` serves uncontended requests: `try_fast_answer`, `try_fast_acquire`,
+///   `try_fast_release`, `is_quiet`.
+/// - `notices` handles the answers of the engine: `read_notices`, `handle`.
+/// - `work` does whatever takes more than a turn: `begin`, `run_work`, `step`, `refuse_waits`.
+/// - `acquire::admission` decides what may be acquired: `admit`, `refusal_by_settings`,
+///   `pause_in_the_way`.
+/// - `acquire::driver` runs an acquire: `acquire`, `start_acquire`, `drive`, `part_gone`.
+/// - `acquire::replace` implements `replace` and `sequence`: `newest_check`, `on_replaced`,
+///   `remove_preemptible`.
+/// - `acquire::reply` words grants and refusals: `reply_granted`, `reply_refused`, `word_refusal`.
+/// - `answers` decides when a query is answered: `list`, `history`, `health`, `configure`, `drain`,
+///   `answer_now`, `answer`.
+/// - `budgets` enforces limits and quotas: `charge`, `discharge`, `refusal_by_limits`,
+///   `refusal_by_quota`.
+/// - `rights` applies the access rules: `caller`, `present`, `restrict`, `refresh_rights`,
+///   `denial_of_lock`, `sees`.
+/// - `job` handles sessions that run within others: `job`, `member`, `is_held_around`,
+///   `is_blocked_by_job`.
+/// - `once` implements the op `once`: `once`, `reply_to_once`.
+/// - `watch` implements the op `watch`: `watch`, `on_new_snapshot`, `show`.
+/// - `delay` handles revocations and lock delays: `timing`, `revoke`, `stop`, `disconnected`,
+///   `keep_locks`, `tell_loss`.
+/// - `bye` ends the session: `bye`, `leave`, `finish_bye_if_done`.
+/// - `hand_over` handles a restart: `hand_over`, `taken_over`, `is_at_rest`, `close`.
 #[derive(Debug)]
 pub(crate) struct Session {
     id: SessionId,

@@ -10,33 +10,36 @@
 //!               └──▶ roster, withheld: may a dead daemon's holder still work under the name?
 //! ```
 //!
-//! | job | modules |
-//! |---|---|
-//! | finding the lock directory, and refusing one in which locks cannot be trusted | [`directory`], [`mount`], `system_calls` |
-//! | naming the lock files, and holding the state that all of them share | [`lock_directory`] |
-//! | carrying out an operation | `perform`, `local`, [`network`] |
-//! | the calls on an open lock file | `lock_file`, `slots`, `pool`, `fence`, `ofd_lock` |
-//! | the meaning of each byte of a lock file, and the identity of a file | [`ranges`], `file_id` |
-//! | delaying the names of a daemon that has died | `roster`, [`keeper_file`], [`kept_file`], `withheld`, `kick_marker` |
-//! | letting the members of pools take turns across daemons | `last_used` |
-//! | passing locked files to the daemon's next process | `hand_over` |
-//! | telling the keeper which descriptors to hold if the daemon dies | [`keeper_tag`] |
-//! | deleting unused lock files, and protecting used ones from systemd-tmpfiles | `collect`, `cleaners` |
-//! | answering questions of the pools, the health checks and the doctor | `lock_query`, `members_in_use`, `probes`, [`trial_lock`] |
+//! - [`directory`], [`mount`] and `system_calls` find the lock directory, and refuse one in which
+//!   locks cannot be trusted.
+//! - [`lock_directory`] names the lock files, and holds the state that all of them share.
+//! - `perform`, `local` and [`network`] carry out an operation.
+//! - `lock_file`, `slots`, `pool`, `fence` and `ofd_lock` make the calls on an open lock file.
+//! - [`ranges`] defines the meaning of each byte of a lock file, and `file_id` the identity of a
+//!   file.
+//! - `roster`, [`keeper_file`], [`kept_file`], `withheld` and `kick_marker` delay the names of a
+//!   daemon that has died.
+//! - `last_used` lets the members of pools take turns across daemons.
+//! - `hand_over` passes locked files to the daemon's next process.
+//! - [`keeper_tag`] tells the keeper which descriptors to hold if the daemon dies.
+//! - `collect` deletes unused lock files, and `cleaners` protects used ones from systemd-tmpfiles.
+//! - `lock_query`, `members_in_use`, `probes` and [`trial_lock`] answer questions of the pools, the
+//!   health checks and the doctor.
 //!
 //! [`network`] also has the times on which exclusion over a network rests, and tracks the lease and
 //! the server's restarts.
 //!
 //! These terms are used throughout:
 //!
-//! | term | meaning | see |
-//! |---|---|---|
-//! | keeper | the process that keeps a dead daemon's files locked until its holders have stopped | [`keeper_tag`] |
-//! | roster | the shared table that shows which daemons live, and which names they use | `roster` |
-//! | mark | the directory's upper bound of all granted fences (fencing tokens) | `fence` |
-//! | turn | the byte that lets one process at a time take slots | [`ranges`] |
-//! | gate | the file whose locks keep openings and deletions of a name apart | [`network`] |
-//! | anchor | the shared lock that keeps an open file from being deleted | [`network`] |
+//! - The *keeper* is the process that keeps a dead daemon's files locked until its holders have
+//!   stopped (see [`keeper_tag`]).
+//! - The *roster* is the shared table that shows which daemons live, and which names they use (see
+//!   `roster`).
+//! - The *mark* is the directory's upper bound of all granted fences (fencing tokens; see `fence`).
+//! - The *turn* is the byte that lets one process at a time take slots (see [`ranges`]).
+//! - The *gate* is the file whose locks keep openings and deletions of a name apart (see
+//!   [`network`]).
+//! - The *anchor* is the shared lock that keeps an open file from being deleted (see [`network`]).
 //!
 //! The daemons keep their own files in `.distrilock/`, through one file layer, [`daemon_dir`]. The
 //! format of a feature's files, such as boards, queues or stamps, is in that feature's module.

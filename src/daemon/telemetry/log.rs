@@ -2,11 +2,12 @@
 //! can cause as often as they like. Each cause has a budget of lines a minute; the others are
 //! counted, and a later line has their number. One cause never uses up the budget of another.
 //!
-//! | lines a minute | for |
-//! |--:|---|
-//! | 100 | lost locks; files that were deleted while they were held |
-//! | 10 | each way of breaking the protocol; not reading; hosts that clash; failed TLS connections; sessions that could not be handed over |
-//! | 1 | each cause of a storage error; connections that wait or are turned away; a listening socket that fails; long turns; an unknown mount |
+//! - The budget is 100 lines a minute for lost locks, and for files that were deleted while they
+//!   were held.
+//! - It is 10 for each way of breaking the protocol, for clients that do not read, for hosts that
+//!   clash, for failed TLS connections, and for sessions that could not be handed over.
+//! - It is 1 for each cause of a storage error, for connections that wait or are turned away, for a
+//!   listening socket that fails, for long turns, and for an unknown mount.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;

@@ -9,10 +9,15 @@
 //! A new waiter at another daemon may take three seconds to count, and those of a daemon with
 //! `--no-board` never do.
 //!
-//! | a waiter has | when |
-//! |---|---|
-//! | a range, as in `place 3 to 5 of 7` | sessions came to different daemons within 50 ms; or another daemon has more waiters than the 64 that it shows (8 if its board is full) |
-//! | no place, or only that at its own daemon | with `--here`; behind the 64th waiter of its daemon; the lock directory does not answer; or another daemon has more locks than it shows |
+//! A waiter has a range, as in `place 3 to 5 of 7`, if sessions came to different daemons within
+//! 50 ms, or if another daemon has more waiters than the 64 that it shows (8 if its board is full).
+//!
+//! A waiter has no place, or only its place at its own daemon, in these cases:
+//!
+//! - `--here` is given.
+//! - It is behind the 64th waiter of its daemon.
+//! - The lock directory does not answer.
+//! - Another daemon has more locks than it shows.
 
 use crate::explain::LockView;
 use crate::limits::PLACE_DOUBT_MS;

@@ -2,11 +2,10 @@
 //! read) and for the snapshots of watchers. The engine keeps its locks in shards, and a shard is
 //! scanned again only if what is shown of it may have changed:
 //!
-//! | what has happened | how it is noticed |
-//! |---|---|
-//! | the shard has changed, as by a grant or a release | its count of `changes` differs |
-//! | a hold or wait was too young to show, a lock is reserved, or a crash delay runs | the previous scan has set `needs_rescan` |
-//! | the lock delay of a holder has begun or changed | it differs from the one in `delays` |
+//! - The shard has changed, as by a grant or a release. Its count of `changes` then differs.
+//! - A hold or wait was too young to show, a lock is reserved, or a crash delay runs. The previous
+//!   scan has then set `needs_rescan`.
+//! - The lock delay of a holder has begun or changed. It then differs from the one in `delays`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,11 +2,15 @@
 //! [`Suspicions::review`] periodically with what all daemons show, and carries out the returned
 //! [`Remedy`]s. This file does no I/O and reads no clock.
 //!
-//! | what is suspected | what confirms it |
-//! |---|---|
-//! | a request waits for a lock that its own job holds, at this daemon | nothing more if the job is certain to keep the lock; otherwise [`RELEASE_GRACE_MS`] |
-//! | the same, held at another daemon | one further reading of the boards; and [`DEADLOCK_CONFIRM_MS`] unless the job is certain to keep the lock |
-//! | a cycle of waiting sessions | [`DEADLOCK_CONFIRM_MS`]; and two further readings if other daemons are involved |
+//! There are three kinds of suspicion:
+//!
+//! - A request waits for a lock that its own job holds at this daemon. This needs no confirmation
+//!   if the job is certain to keep the lock. Otherwise it must last for [`RELEASE_GRACE_MS`].
+//! - A request waits for a lock that its own job holds at another daemon. One further reading of
+//!   the boards must confirm this. It must also last for [`DEADLOCK_CONFIRM_MS`], unless the job is
+//!   certain to keep the lock.
+//! - Waiting sessions form a cycle. This must last for [`DEADLOCK_CONFIRM_MS`]. If other daemons
+//!   are involved, two further readings must confirm it as well.
 //!
 //! Boards are late, so each other daemon with an [entangled](Party::is_entangled) session in the
 //! suspicion must also write its board twice more. It keeps rewriting it while it has such a

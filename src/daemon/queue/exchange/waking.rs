@@ -1,15 +1,16 @@
 //! Decides which other daemons an [`Exchange`] wakes, so that they need not wait for their next
 //! reading of the queue file. The *line* for a name lists the other daemons that wait for it.
 //!
-//! | what has happened here | who is woken | to do what |
-//! |---|---|---|
-//! | a name was released | the first three in its line, and all that want it shared | try the lock |
-//! | a name has another first waiter (*head*), or none | the first three in its line | read the file |
-//! | the same, if [`Exchange::concerns_all`] | all daemons of a local directory | read the file |
-//! | the page has changed and has news, or was damaged | all daemons of a local directory | read the file |
+//! - When a name is released here, the first three in its line, and all that want it shared, are
+//!   woken to try the lock.
+//! - When a name has another first waiter (*head*) here, or none, the first three in its line are
+//!   woken to read the file.
+//! - All daemons of a local directory are woken to read the file if [`Exchange::concerns_all`] is
+//!   true for such a change of the head, if this daemon's page has changed and has news, or if the
+//!   page was damaged.
 //!
-//! There is no broadcast between hosts. On a network file system, the second row therefore stands
-//! in for the last two.
+//! There is no broadcast between hosts. On a network file system, the second rule therefore stands
+//! in for the third.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;

@@ -9,14 +9,13 @@
 //! A mark that vanished, or is lower than it was, must not make fences start over (decision 38). So
 //! fences are refused as `storage`, with the remedy:
 //!
-//! | what happens to the files | what the daemon does |
-//! |---|---|
-//! | the mark is deleted or emptied while the daemon runs | refuses at the next raise |
-//! | the mark is replaced by another file, or set below what the daemon knows, while it runs | refuses at the next raise |
-//! | the mark is missing or empty when the daemon starts | refuses if `.distrilock/fence-note` or a lock file with a fence is there |
-//! | a lock file has a fence above the mark, or a forged one | refuses for that name |
-//! | the mark, or a lock file, has one of the highest numbers | refuses |
-//! | the mark has foreign content | refuses |
+//! - If the mark is deleted or emptied while the daemon runs, the daemon refuses at the next raise.
+//!   It does the same if the mark is replaced by another file, or set below what the daemon knows.
+//! - If the mark is missing or empty when the daemon starts, the daemon refuses if
+//!   `.distrilock/fence-note` or a lock file with a fence is there.
+//! - If a lock file has a fence above the mark, or a forged one, the daemon refuses for that name.
+//! - If the mark or a lock file has one of the highest numbers, the daemon refuses.
+//! - If the mark has foreign content, the daemon refuses.
 //!
 //! Locks without a fence are still granted. So are fences whose numbers an earlier raise has
 //! secured, such as the rest of a reserved block. docs/internals/mechanisms.md, "Fences", lists

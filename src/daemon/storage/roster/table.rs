@@ -4,7 +4,9 @@
 //! | bytes | content |
 //! |---|---|
 //! | 16 for each index | its [`Record`], or zeros |
-//! | then 128 rows, with a byte for each index | a bit for each [`Bucket`] of which that daemon has a name in use |
+//! | then 128 rows, with a byte for each index | a bit for each [`Bucket`] |
+//!
+//! A daemon sets the bit of each bucket in which it has a name in use.
 //!
 //! Two bytes of each record are locked: the first by whoever may write it, and the second by its
 //! daemon alone, as a **liveness lock**. These are process-associated locks (fcntl_locking(2)),

@@ -6,12 +6,14 @@
 //! is *keyless*, and may have served a period too. So a job's [`KeyList`] records the stamp that it
 //! was written with, and saves the keyless run whose stamp that has replaced. For a daily job:
 //!
-//! | event | the stamp afterwards | the job's list afterwards | the keyless run |
-//! |---|---|---|---|
-//! | an earlier release runs it on Monday | Monday | none | Monday's, from the stamp |
-//! | this release runs it on Tuesday | Tuesday | Tuesday's key and stamp; Monday's run | Monday's, from the list |
-//! | an earlier release runs it on Wednesday | Wednesday | the same | Wednesday's, from the stamp |
-//! | somebody clears the stamp | 0 | the same, but *void* | none |
+//! 1. An earlier release runs it on Monday. The stamp is then Monday's, and the job has no list.
+//!    The keyless run is Monday's, from the stamp.
+//! 2. This release runs it on Tuesday. The stamp is then Tuesday's, and the list has Tuesday's key
+//!    and stamp, and Monday's run. The keyless run is Monday's, from the list.
+//! 3. An earlier release runs it on Wednesday. The stamp is then Wednesday's, and the list is
+//!    unchanged. The keyless run is Wednesday's, from the stamp.
+//! 4. Somebody clears the stamp, which is then 0. The list is unchanged, but *void*. There is no
+//!    keyless run.
 
 use super::OnceCall;
 use crate::daemon::scheduled::records::keys::{KeyFile, KeyList, KeylessRun};
