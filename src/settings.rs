@@ -429,8 +429,8 @@ impl Settings {
         Self { directory, ..Self::parse_from(["distrilockd"]) }
     }
 
-    /// How many threads serve sessions. By default half as many as processors: one thread is enough
-    /// for most hosts, and a host has other work to do.
+    /// How many threads serve sessions. By default half as many as CPUs: one thread is enough for
+    /// most hosts, and a host has other work to do.
     #[must_use]
     pub fn threads(&self) -> usize {
         let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);

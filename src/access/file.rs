@@ -214,7 +214,8 @@ impl<'a> Reader<'a> {
             None => None,
         };
         let line = self.lines.line_of(rule.span().start);
-        // If the rule gives an administrative right, refusals name a few of those who have it.
+        // If the rule gives an administrative right, refusals name a few of the identities that
+        // have it.
         let mut administrators = Vec::new();
         if may.iter().any(|right| !matches!(right, Right::Look | Right::Lock)) {
             // Never show an unknown token: its "name" may be the secret, written there by mistake.

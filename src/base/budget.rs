@@ -71,7 +71,7 @@ mod tests {
         assert!(budget.admits(100, budget.room(100)) && !budget.admits(100, budget.room(100) + 1));
     }
 
-    /// Those who want the same at the same time end up with the same.
+    /// Users who want the same amount at the same time end up with equal parts.
     #[test]
     fn equals_have_equal_parts() {
         let budget = Budget::new(1100);

@@ -1,4 +1,4 @@
-//! [`DutyCycle`]: the pause that keeps repeated background work to a small share of a processor.
+//! [`DutyCycle`]: the pause that keeps repeated background work to a small share of a CPU.
 
 use std::time::Duration;
 

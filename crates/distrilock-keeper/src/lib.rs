@@ -32,7 +32,7 @@ const DESCRIPTORS_MAX: usize = 1 << 24;
 /// The keeper's stack. It neither recurses nor keeps large values there.
 const STACK_BYTES: usize = 512 << 10;
 
-/// The inaccessible memory below the stack: whole pages, on every processor.
+/// The inaccessible memory below the stack: whole pages, on every CPU architecture.
 const GUARD_BYTES: usize = 256 << 10;
 
 /// The tag of a descriptor that has none.

@@ -2,7 +2,7 @@
 //! and its clients use the same numbers.
 //!
 //! They are grouped by *op*, the kind of request. docs/reference/protocol.md describes the ops in
-//! chapter 3, and says in chapter 7 what happens beyond each limit: usually, the request is refused
+//! section 3, and says in section 7 what happens beyond each limit: usually, the request is refused
 //! as `bad_request`.
 
 // Every message.

@@ -340,7 +340,8 @@ impl BoardThread {
         self.state.server_clock.common_ahead_ms(lock_dir, lock_dir.network().is_none()).ok()
     }
 
-    /// Takes one reading of the other daemons' boards, and hands it to those who wait for it.
+    /// Takes one reading of the other daemons' boards, and hands it to the callers that wait for
+    /// it.
     fn read_others(&mut self) {
         self.boards.remote.start();
         let begun_ms = now_ms();

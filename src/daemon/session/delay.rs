@@ -36,7 +36,7 @@ use distrilock_protocol::v1::{Done, ErrorWord, Event, Id, KeyedTimingReply, Repl
 /// What clients are told when the daemon stops.
 const STOPS: &str = distrilock_protocol::v1::DAEMON_STOPS;
 
-/// A session whose time is running out.
+/// A session that loses its locks at a deadline.
 #[derive(Clone, Debug)]
 pub(super) struct Revoked {
     pub(super) why: Arc<Revocation>,

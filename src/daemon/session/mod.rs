@@ -127,7 +127,7 @@ pub(crate) struct Session {
     /// Whether the daemon is restarting, and its next process will continue the session.
     hands_over: bool,
     reading: Reading,
-    /// Whether the last reading of notices ran out of time and left some in the mailbox.
+    /// Whether the last reading of notices reached its time limit and left some in the mailbox.
     unread: bool,
     /// How much of the daemon's budgets the session uses.
     charged: Charged,

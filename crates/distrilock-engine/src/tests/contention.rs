@@ -120,7 +120,7 @@ fn a_deletion_gives_no_word() {
 struct Clockwork {
     engine: Engine<u32>,
     now_ms: u64,
-    /// Timers that are armed, by the time at which they run out.
+    /// Timers that are armed, by the time at which they expire.
     timers: BTreeMap<u64, Vec<Timer>>,
     tries: u64,
 }

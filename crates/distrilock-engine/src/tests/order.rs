@@ -57,7 +57,8 @@ fn a_waiter_advances() {
     }
 }
 
-/// A newcomer finds the file free, but somebody else is next. It tries again when that has run out.
+/// A newcomer finds the file free, but somebody else is next. It tries again when that turn
+/// expires.
 #[test]
 fn a_newcomer_defers() {
     let mut n = Scenario::new();

@@ -1,4 +1,4 @@
-//! Version 0.1 of the protocol (docs/reference/protocol.md, chapter 8): its messages, and their
+//! Version 0.1 of the protocol (docs/reference/protocol.md, section 8): its messages, and their
 //! JSON form.
 //!
 //! It is the protocol of *the original*, the distrilock that was written in Go. Its clients must

@@ -1,4 +1,4 @@
-//! Version 1 of the protocol: JSON objects (docs/reference/protocol.md, chapters 2 to 7), written
+//! Version 1 of the protocol: JSON objects (docs/reference/protocol.md, sections 2 to 7), written
 //! once for both ends.
 //!
 //! - [`op`] has the table of ops: what each asks ([`Op`]), how it is read and written
@@ -18,7 +18,7 @@
 //! In the protocol, add it to the table in [`op`] (or to a file of its own there, if it is large):
 //! the variant of [`Op`], its row, an arm in `op/read.rs` and in `op/write.rs`, and its reply.
 //! In the daemon, answer it in `src/daemon/session/v1.rs`: the compiler points to the `match`.
-//! Describe it in docs/reference/protocol.md, chapter 3, with a test vector.
+//! Describe it in docs/reference/protocol.md, section 3, with a test vector.
 
 mod defaults;
 pub mod id;

@@ -1,4 +1,4 @@
-//! What goes back to a client: replies and events (docs/reference/protocol.md, chapters 3 to 5).
+//! What goes back to a client: replies and events (docs/reference/protocol.md, sections 3 to 5).
 //! The bodies of the replies stand with their ops, in [`op`](super::op).
 //!
 //! A daemon writes a [`Reply`] or an [`Event`]. A client reads the [`Head`] of a message, which
@@ -85,7 +85,7 @@ fn word_or_none<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ErrorWord,
     Ok(Option::deserialize(deserializer)?.unwrap_or_else(no_word))
 }
 
-/// What is pushed to a session (docs/reference/protocol.md, chapter 4).
+/// What is pushed to a session (docs/reference/protocol.md, section 4).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum Event<'a> {

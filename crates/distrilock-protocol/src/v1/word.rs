@@ -161,7 +161,7 @@ words! {
 }
 
 words! {
-    /// Why a request was refused, for programs (docs/reference/protocol.md, chapter 5).
+    /// Why a request was refused, for programs (docs/reference/protocol.md, section 5).
     ErrorWord {
         /// Another session or another process holds the lock, or others wait for it.
         Busy = "busy",
@@ -177,7 +177,7 @@ words! {
         BadRequest = "bad_request",
         /// The daemon does not know the op.
         UnknownOp = "unknown_op",
-        /// A limit of docs/reference/protocol.md, chapter 7.
+        /// A limit of docs/reference/protocol.md, section 7.
         Limit = "limit",
         /// The lock is held in another mode, or with another number of slots.
         Mismatch = "mismatch",

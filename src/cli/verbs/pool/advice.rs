@@ -77,7 +77,7 @@ pub(super) fn is_typo(typed: &str, known: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Slips of the finger are typos; neighbours in a series are not.
+    /// Swapped, extra or wrong letters are typos; neighbours in a series are not.
     #[test]
     fn neighbours_in_a_series_are_not_typos() {
         for (typed, known) in [("deplyo", "deploy"), ("rigs", "rig"), ("license", "licence"), ("GPU", "gpu")] {

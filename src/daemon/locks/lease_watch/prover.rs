@@ -114,7 +114,7 @@ impl Prover {
             match self.presence.prove_lock(network) {
                 Ok(PresenceLock::Known) => {}
                 Ok(PresenceLock::Forgotten) => self.recover_from_lost_lease(network),
-                // The lease records no answer, so lasting errors count as silence.
+                // The lease records no answer, so persistent errors count as silence.
                 Err(error) => tracing::debug!("the lock directory's server: {error}"),
             }
             network.recheck_ceph_timeout();

@@ -32,7 +32,8 @@
 //! - [`SEQUENCES`]`/NAME.seq`: the highest sequence number with which a name was granted, and
 //!   [`ARRIVALS`]: when the last granted requests that replace others came (`sequence`).
 //! - [`CERTIFICATES`]: the certificate with which each client last connected (`tls`).
-//! - `FOLDER`[`TALLY_SUFFIX`]: how many files one of those directories has, if many (`tally`).
+//! - `SUBDIRECTORY`[`TALLY_SUFFIX`]: how many files one of those directories has, if many
+//!   (`tally`).
 //! - [`CLOCK_PREFIX`]`UUID`: exists for a moment, to read the file server's clock
 //!   ([`DaemonDir::time`]).
 //! - [`DELEGATION_PREFIX`]`UUID-N`: exists for a moment, to find out whether an NFS server grants

@@ -27,10 +27,10 @@ pub(crate) struct OwnedFile {
 }
 
 impl OwnedFile {
-    /// Creates and locks an empty file in `.distrilock/`, or in its `subfolder`. Its name is
-    /// `prefix` followed by a random UUID. `epoch` is the current value of a counter that rises
-    /// whenever a file server may have dropped this host's locks, so that the owner can notice that
-    /// later.
+    /// Creates and locks an empty file in `.distrilock/`, or in its subdirectory `subfolder`. Its
+    /// name is `prefix` followed by a random UUID. `epoch` is the current value of a counter that
+    /// rises whenever a file server may have dropped this host's locks, so that the owner can
+    /// notice that later.
     ///
     /// An unlocked file means that its owner has died. That is why the file is locked before
     /// anything is written to it: nobody takes an empty file for that of a dead daemon.

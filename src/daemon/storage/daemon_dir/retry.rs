@@ -9,7 +9,7 @@ use distrilock_engine::time::Millis;
 
 /// Waits for another daemon, usually for a file lock that it holds briefly while it updates a
 /// shared file. It calls `try_lock` until that returns true or fails, for as long as `wait`, with a
-/// random pause from `pauses` between the tries. Returns false if the time runs out.
+/// random pause from `pauses` between the tries. Returns false if the wait times out.
 ///
 /// We poll because a lock that waits in the kernel could not be given up, and NFS polls such a lock
 /// slowly.

@@ -1,9 +1,9 @@
 //! [`Tally`]: how many files a large directory of `name_file` has, so that creating a file need not
 //! count them.
 //!
-//! The tally is in `.distrilock/FOLDER.count`, which all daemons share. It is trusted only while
-//! the directory has the change time that it records. So anything that an earlier release or a
-//! person adds or deletes leads to a new count. Two changes within one tick of the clock can look
+//! The tally is in `.distrilock/SUBDIRECTORY.count`, which all daemons share. It is trusted only
+//! while the directory has the change time that it records. So anything that an earlier release or
+//! a person adds or deletes leads to a new count. Two changes within one tick of the clock can look
 //! like one; the files are therefore counted now and then anyway, and more often the closer they
 //! are to their limit.
 

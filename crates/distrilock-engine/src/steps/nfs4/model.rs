@@ -1,5 +1,5 @@
 //! A model of [`Steps`]: hosts take them for one name, on a server with its inodes, locks and
-//! leases. Every interleaving is visited, with processes killed and leases running out anywhere.
+//! leases. Every interleaving is visited, with processes killed and leases expiring anywhere.
 //!
 //! - **N1** No two hosts hold the name at once, unless both share it. A host that has been silent
 //!   for so long that the server may give its locks away does not hold the name (the watch has told

@@ -1,5 +1,5 @@
 //! The ops of version 1, which are the things that a request can ask (docs/reference/protocol.md,
-//! chapter 3). A request has two forms, and this file defines both:
+//! section 3). A request has two forms, and this file defines both:
 //!
 //! ```text
 //! on the wire    {"id":7,"op":"peek","lock":"backup"}
