@@ -1,8 +1,8 @@
 //! Limits on what protects the holders of a daemon that was killed. They may still be working, so
 //! other daemons must not grant their locks yet.
 //!
-//! The *keeper* is a process that keeps a daemon's lock files open after its death. The *roster* is
-//! a file in the lock directory in which the daemons record the names that they hold.
+//! They concern the [keeper](distrilock_keeper) and the roster. The *roster* is a file in the lock
+//! directory in which the daemons record the names that they hold.
 
 /// How many names are read from a keeper's file, whatever it says: sixteen times `LOCKS_MAX`.
 pub(crate) const KEPT_NAMES_MAX: usize = 1 << 22;

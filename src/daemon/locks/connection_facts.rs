@@ -1,6 +1,5 @@
-//! [`ConnectionFacts`]: what is known of a session's connection. The keeper, the process that keeps
-//! the lock files locked if the daemon dies, learns from here which sockets belong to holders and
-//! how long to wait for each.
+//! [`ConnectionFacts`]: what is known of a session's connection. The [keeper](distrilock_keeper)
+//! learns from here which sockets belong to holders and how long to wait for each.
 
 use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, AtomicU32, AtomicU64, Ordering};

@@ -13,9 +13,9 @@ use crate::daemon::telemetry::problem::Problem;
 
 impl Locks {
     /// Creates the *keeper file* when the daemon starts. It tells other daemons how long to wait
-    /// for this one's holders, should it be killed together with the process that keeps its locks
-    /// after a crash. `delay` is the lock delay that holders need by default. A failure is reported
-    /// as a problem, and the daemon starts nevertheless.
+    /// for this one's holders, should it be killed together with its [keeper](distrilock_keeper).
+    /// `delay` is the lock delay that holders need by default. A failure is reported as a problem,
+    /// and the daemon starts nevertheless.
     pub(crate) fn create_keeper_file(&self, delay: Millis) {
         let own = Arc::new(KeeperFile::new(&self.storage.lock_dir, delay));
         let created = own.create(&self.storage.lock_dir);

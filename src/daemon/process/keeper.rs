@@ -64,8 +64,7 @@ pub(super) struct Keeper {
 }
 
 impl Keeper {
-    /// Starts the keeper, unless lock delays are off. That process shares the daemon's descriptors,
-    /// and keeps its locks after a crash until their holders have stopped. The process must have
+    /// Starts the [keeper](distrilock_keeper), unless lock delays are off. This process must have
     /// one thread. If the system refuses, the daemon runs without a keeper, and
     /// [`watch`](Self::watch) reports that.
     pub(super) fn start(settings: &Settings, descriptors_max: u64) -> Self {

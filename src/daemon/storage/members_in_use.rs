@@ -24,8 +24,8 @@ const GATE_PAUSE: Duration = Duration::from_millis(10);
 
 impl LockDirectory {
     /// Returns those of `members`, such as named devices, that a job may be holding in `pool`:
-    /// through any daemon, or through the keeper that holds a dead daemon's locks. It errs towards
-    /// "in use". This may wait for a file server.
+    /// through any daemon, or through a dead daemon's keeper. It errs towards "in use". This may
+    /// wait for a file server.
     ///
     /// A member that was removed from a pool stays on record in the pool's settings until this
     /// finds it free, because a job may still be working on it.

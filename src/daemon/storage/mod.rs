@@ -21,7 +21,8 @@
 //!   daemon that has died.
 //! - `last_used` lets the members of pools take turns across daemons.
 //! - `hand_over` passes locked files to the daemon's next process.
-//! - [`keeper_tag`] tells the keeper which descriptors to hold if the daemon dies.
+//! - [`keeper_tag`] tells the [keeper](distrilock_keeper) which descriptors to hold if the daemon
+//!   dies.
 //! - `collect` deletes unused lock files, and `cleaners` protects used ones from systemd-tmpfiles.
 //! - `lock_query`, `members_in_use`, `probes` and [`trial_lock`] answer questions of the pools, the
 //!   health checks and the doctor.
@@ -31,8 +32,6 @@
 //!
 //! These terms are used throughout:
 //!
-//! - The *keeper* is the process that keeps a dead daemon's files locked until its holders have
-//!   stopped (see [`keeper_tag`]).
 //! - The *roster* is the shared table that shows which daemons live, and which names they use (see
 //!   `roster`).
 //! - The *mark* is the directory's upper bound of all granted fences (fencing tokens; see `fence`).

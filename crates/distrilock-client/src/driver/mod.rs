@@ -38,9 +38,9 @@ pub(crate) async fn drive(shared: Arc<Shared>, mut alarm: Alarm) {
 
 /// Closes the connection of an ended session once the program's time to stop is over.
 ///
-/// If the daemon has died, its keeper (the process that outlives it to protect holders) holds the
-/// locks until the client closes its end. That normally happens when the program releases its lost
-/// locks. This sets a limit for a program that never does.
+/// If the daemon has died, its keeper holds the locks until the client closes its end. That
+/// normally happens when the program releases its lost locks. This sets a limit for a program that
+/// never does.
 async fn close_after_stop_time(shared: &Arc<Shared>, alarm: &mut Alarm) {
     let over = shared.with(|session, _| session.closes_at(BootTime::now()));
     while shared.with(|session, _| session.is_waited_for()) {

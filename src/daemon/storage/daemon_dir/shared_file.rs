@@ -97,9 +97,9 @@ impl SharedFile {
     }
 
     /// Returns when the daemon that wrote this file died, in milliseconds since 1970 on the file
-    /// system's clock, so that listings and the history can date the end of its holds. The process
-    /// that outlives a daemon [notes](note_death) the death by setting a mode bit, which also sets
-    /// the change time. Returns `None` without that bit, or if stat(2) fails.
+    /// system's clock, so that listings and the history can date the end of its holds. The
+    /// [keeper](distrilock_keeper) [notes](note_death) the death by setting a mode bit, which also
+    /// sets the change time. Returns `None` without that bit, or if stat(2) fails.
     pub(crate) fn noted_death_ms(&self) -> Option<i64> {
         let metadata = self.metadata().ok()?;
         if metadata.mode() & DIED_MODE == 0 {
