@@ -97,22 +97,22 @@ pub(super) struct JobStates<'a> {
 impl<'a> JobStates<'a> {
     /// Finds out what has become of the runs that have no end.
     pub(super) async fn new(shared: &'a Shared, rechecks: &Rechecks, runs: &'a RunsRead) -> Self {
-        let mut unended = runs_without_end(runs);
+        let mut open_runs = runs_without_end(runs);
         // The other daemons' boards show which of those runs still hold their locks.
-        if !unended.is_empty() {
+        if !open_runs.is_empty() {
             shared.boards.read_soon().await;
         }
         let mut states = Self { shared, runs, elsewhere: shared.boards.last_read(), rechecked: BTreeMap::new() };
 
-        unended.retain(|(lock, _)| !states.has_known_holder(lock));
+        open_runs.retain(|(lock, _)| !states.has_known_holder(lock));
         // The youngest are the likeliest to be running, or to have ended since the reading.
-        unended.sort_by_key(|(_, attempt)| attempt.age_ms);
-        unended.truncate(RECHECKS_MAX);
+        open_runs.sort_by_key(|(_, attempt)| attempt.age_ms);
+        open_runs.truncate(RECHECKS_MAX);
         let rechecking = async {
             let mut recent = rechecks.recent.lock().await;
             // An earlier recheck is reused only if it is newer than `runs`, and still fresh.
             recent.retain(|_, it| it.reading.at > runs.at && it.reading.age_ms() < BOARD_FRESH_MS);
-            for (lock, attempt) in unended {
+            for (lock, attempt) in open_runs {
                 if !recent.contains_key(lock) {
                     let Some(recheck) = rechecks.check(shared, lock, &attempt).await else { continue };
                     recent.insert(lock.clone(), recheck);
@@ -165,15 +165,15 @@ impl<'a> JobStates<'a> {
 
 /// Returns the names whose latest run has no recorded end, each with that run.
 fn runs_without_end(runs: &RunsRead) -> Vec<(&LockName, Attempt)> {
-    let mut unended = Vec::new();
+    let mut open_runs = Vec::new();
     for (lock, known) in &runs.known {
         if known.latest.as_ref().is_some_and(|latest| latest.end.is_none())
             && let (_, Some(attempt)) = runs.shown(known)
         {
-            unended.push((lock, attempt));
+            open_runs.push((lock, attempt));
         }
     }
-    unended
+    open_runs
 }
 
 fn judge(reading: &RunsRead, known: &KnownRun, lock_use: impl FnOnce() -> LockUse) -> JudgedJob {

@@ -48,7 +48,7 @@ macro_rules! script {
             include_str!("script/dialog.js"),
             include_str!("script/actions.js"),
             include_str!("script/kick.js"),
-            include_str!("script/account.js"),
+            include_str!("script/explanation.js"),
             include_str!("script/timeline.js"),
             include_str!("script/usage.js"),
             include_str!("script/address.js"),

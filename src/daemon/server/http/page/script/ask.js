@@ -76,7 +76,7 @@ async function readSessions() {
  * `about` is what a reading depends on.
  */
 const readings = () => [
-  { read: readAccount, every: [SETTINGS_MS, SETTINGS_MS] },
+  { read: readExplanation, every: [SETTINGS_MS, SETTINGS_MS] },
   { read: readSettings, every: [SETTINGS_MS, SETTINGS_MS] },
   { read: readJobs, view: "jobs", every: [JOBS_MS, 6 * JOBS_MS] },
   { read: readUsage, view: "history", every: [USAGE_MS, null], about: state.period },

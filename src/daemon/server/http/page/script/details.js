@@ -145,7 +145,7 @@ function showDetail() {
   const view = views[state.view];
   const item = view.item(cursor.key);
   const missing = link.known ? view.gone : "Connecting to the daemon.";
-  const besides = [missing, accountVersion(), memberUsage.version, node?.socket, state.period, incomplete, settings.failure, failureOf(cursor.key)?.status, ...crowded].join();
+  const besides = [missing, explanationVersion(), memberUsage.version, node?.socket, state.period, incomplete, settings.failure, failureOf(cursor.key)?.status, ...crowded].join();
   if (detailed && !detailed.isOld && detailed.item === item && detailed.key === cursor.key && detailed.besides === besides && detailed.named === settings.byName) {
     for (const [time, text] of ages) put(time, text());
     return;
@@ -160,8 +160,8 @@ function showDetail() {
   const idOf = (element) => element.dataset.focus ?? element.ariaLabel ?? element.href;
   const focused = at("detail-body").contains(document.activeElement) && idOf(document.activeElement);
   const content = item ? view.about(item) : aboutUnlisted(cursor.key, missing);
-  // The account comes late, and must not move the buttons.
-  at("detail-body").replaceChildren(...content.toSpliced(content[0]?.matches(".actions") ? 1 : 0, 0, ...aboutAccount(cursor.key)));
+  // The explanation comes late, and must not move the buttons.
+  at("detail-body").replaceChildren(...content.toSpliced(content[0]?.matches(".actions") ? 1 : 0, 0, ...drawExplanation(cursor.key)));
   if (focused) [...at("detail-body").querySelectorAll("a, button, summary")].find((one) => idOf(one) === focused)?.focus({ preventScroll: true });
   const [name, member] = state.view === "members" ? splitMemberKey(cursor.key) : [cursor.key];
   showPast(view.hasPast && isName(name) ? name : null, member);

@@ -1,10 +1,10 @@
 // What the daemon says of the name that is open, even if nobody uses it.
 
-let account = { key: null, why: "", pools: [] };
+let explanation = { key: null, why: "", pools: [] };
 
-async function readAccount() {
+async function readExplanation() {
   const key = state.open && ["locks", "jobs"].includes(state.view) && isName(cursor.key ?? "") ? cursor.key : null;
-  if (key !== account.key) account = { key, why: "", pools: [] };
+  if (key !== explanation.key) explanation = { key, why: "", pools: [] };
   if (key == null) return;
   let found;
   try {
@@ -13,8 +13,8 @@ async function readAccount() {
   } catch {
     found = { why: "The daemon does not say whether it would be granted now.", pools: [] };
   }
-  if (key !== account.key) return;
-  account = { key, ...found };
+  if (key !== explanation.key) return;
+  explanation = { key, ...found };
   soon();
 }
 
@@ -27,15 +27,15 @@ function memberState(pool, member) {
   return [use, ...pauses.map(pauseText)].filter(Boolean).map((text) => `, ${text}`).join("");
 }
 
-/** Changes whenever `aboutAccount` would draw something else. */
-const accountVersion = () => [account.key, account.why, ...account.pools.map((pool) => pool + memberState(pool, account.key))].join();
+/** Changes whenever `drawExplanation` would draw something else. */
+const explanationVersion = () => [explanation.key, explanation.why, ...explanation.pools.map((pool) => pool + memberState(pool, explanation.key))].join();
 
-function aboutAccount(key) {
-  if (account.key !== key) {
-    readAccount();
+function drawExplanation(key) {
+  if (explanation.key !== key) {
+    readExplanation();
     return [];
   }
-  const membership = (pool) => make("p", "account", "It is a member of the pool ", leadsTo(shownName(pool), "locks", pool), make("bdi", "", memberState(pool, key)), ". ",
+  const membership = (pool) => make("p", "explanation", "It is a member of the pool ", leadsTo(shownName(pool), "locks", pool), make("bdi", "", memberState(pool, key)), ". ",
     leadsTo("Show the member", "members", memberKey(pool, key)));
-  return [...account.pools.map(membership), ...(account.why ? [make("p", "hint account", make("bdi", "", account.why))] : [])];
+  return [...explanation.pools.map(membership), ...(explanation.why ? [make("p", "hint explanation", make("bdi", "", explanation.why))] : [])];
 }
