@@ -1,5 +1,6 @@
-"""A call of `distrilock.lock`, `aio.lock` or FileLock, whose lock gets a connection of its own.
-That may be one which an earlier call has left: see `_idle`.
+"""The only implementation of `distrilock.lock`, `aio.lock` and FileLock, not an optional fast path:
+it gives each lock a connection of its own, so that a program's threads and tasks exclude each other
+as separate programs do. The connection may be one that an earlier call has left: see `_idle`.
 
 Calls that compete for a name ask the daemon one at a time, so that any number of them need a few
 connections. There are three kinds of queue, since a call must not wait for what it would not wait
@@ -7,7 +8,7 @@ for at the daemon:
 
 - Waits. The next one asks when the first is granted, so shared locks and slots fill up, and other
   programs get their turns in between.
-- Tries. The next one asks when the first has its answer. The last tries of waits that have run out
+- Tries. The next one asks when the first has its answer. The last tries of waits that have expired
   queue apart, since a silent daemon must not hold them up.
 - Requests with `replace` or `no_wait`. The next one asks when the daemon has queued the first, and
   the daemon does the replacing.
