@@ -21,7 +21,7 @@ PATIENCE = float(os.environ.get("PATIENCE", "30"))
 
 LINE_BYTES_MAX = 65_536
 
-#: The members of each request besides `id` and `op` (docs/reference/protocol.md, chapter 3).
+#: The members of each request besides `id` and `op` (docs/reference/protocol.md, section 3).
 MEMBERS = {
     "hello": "version name note host command user pid token",
     "acquire": "lock locks mode slots take where fence wait_ms priority replace stop_ms sequence if_agreed",

@@ -166,7 +166,7 @@ def served(stage: Stage, daemon: Serving, name: str) -> List[int]:
     daemon.free(name)
     stage.client.tell("join_tasks")
     try:
-        # The patience is for each grant. This daemon shares its process with the other scenarios,
+        # The timeout is for each grant. This daemon shares its process with the other scenarios,
         # and on a busy machine a hundred grants take many seconds.
         grants = daemon.grants
         while not stage.client.has_said_more(PATIENCE):

@@ -1,5 +1,5 @@
 // Compiles src into dist as ES modules, and into dist/cjs as CommonJS. In a fresh clone it installs
-// the compiler first, which `npm pack` and `npm install FOLDER` do not.
+// the compiler first, which `npm pack` and `npm install DIRECTORY` do not.
 import { execFileSync, execSync } from "node:child_process";
 import { cpSync, existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { basename } from "node:path";

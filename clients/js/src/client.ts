@@ -79,7 +79,7 @@ export class Client implements AsyncDisposable {
     return this.#connection.session.ended;
   }
 
-  /** Acquires the locks, all or none. Rejects with a BusyError if `waitMs` runs out. */
+  /** Acquires the locks, all or none. Rejects with a BusyError if `waitMs` expires. */
   async lock(names: Names, options: LockOptions = {}): Promise<Lock> {
     // biome-ignore lint/complexity/noArguments: a rest parameter would be part of the type
     refuseWork(arguments);

@@ -17,7 +17,7 @@ test("a frozen daemon ends limited waits, but neither tries nor other locks", as
   const held = await client.lock("held");
   await freeze(child);
   const tries = [client.lock("y", { waitMs: 0 }), ...[1, 2].map(() => lock("z", { server, waitMs: 0, shared: true }))];
-  // Their time runs out behind the tries.
+  // They time out behind the tries.
   const shortcuts = [100, 100].map((waitMs) => lock("z", { server, waitMs, shared: true }));
   await Promise.all([
     assert.rejects(client.lock("x", { waitMs: 100 }), { code: "timeout" }),

@@ -151,7 +151,7 @@ class BaseClient:
     def _start(self, opened: Opened) -> None:
         #: The server that answered.
         self.server = str(opened.server)
-        #: What the daemon said of itself and of this session (docs/reference/protocol.md, chapter
+        #: What the daemon said of itself and of this session (docs/reference/protocol.md, section
         #: 3).
         self.welcome: Dict[str, Any] = opened.welcome
         #: For how many seconds the program may go on with its work after a lock is lost by the

@@ -123,8 +123,8 @@ def _of_file(path: str) -> Optional[Config]:
         try:
             mode = os.stat(path).st_mode
         except PermissionError:
-            # In a folder that this user may not search, there is no file for it: sudo and cron may
-            # keep the HOME of another user.
+            # In a directory that this user may not search, there is no file for it: sudo and cron
+            # may keep the HOME of another user.
             return None
         # Opening a FIFO would wait for a writer.
         if not stat.S_ISREG(mode):
@@ -155,7 +155,7 @@ def _setting(path: str, name: str, value: object) -> Any:
         return address
     if re.search(r"[\x00-\x1f\x7f-\x9f]", value):
         raise ValueError(f"{name} has a control character; write Windows paths in single quotes")
-    # Paths are relative to the file's folder, wherever the program is started.
+    # Paths are relative to the file's directory, wherever the program is started.
     return os.path.join(os.path.dirname(path), os.path.expanduser(value)) if value else None
 
 

@@ -111,8 +111,8 @@ def split(servers: str) -> List[str]:
 
 
 def _own_socket() -> Optional[str]:
-    """The socket of a daemon that this user has started by hand, if its folder belongs to this user
-    alone: in /tmp, anybody can create anything."""
+    """The socket of a daemon that this user has started by hand, if its directory belongs to this
+    user alone: in /tmp, anybody can create anything."""
     if not hasattr(os, "geteuid"):
         return None
     user, runtime = os.geteuid(), os.environ.get("XDG_RUNTIME_DIR", "")
@@ -131,8 +131,8 @@ def _own_socket() -> Optional[str]:
 
 
 def _own_socket_name() -> str:
-    """Its name has the network namespace: a container that shares the folder may have a daemon of
-    its own."""
+    """Its name has the network namespace: a container that shares the directory may have a daemon
+    of its own."""
     try:
         network = os.stat("/proc/self/ns/net").st_ino
     except OSError:

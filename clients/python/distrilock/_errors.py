@@ -15,7 +15,7 @@ TEXT_CHARS_MAX = 1000
 class DistrilockError(Exception):
     """The base of all errors of this package."""
 
-    #: The protocol's word for it (docs/reference/protocol.md, chapter 5).
+    #: The protocol's word for it (docs/reference/protocol.md, section 5).
     word: Optional[str] = None
     #: What to do about it. It is part of the message.
     remedy: str = ""

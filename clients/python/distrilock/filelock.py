@@ -9,7 +9,8 @@ host that uses it.
 No file is locked, opened or created. The path becomes a lock name, the same as with `distrilock run
 PATH`: see `name_of_path`. The other differences from filelock 4 are:
 
-- The path may be a directory. A missing folder is created, and the file only for `on_acquired`.
+- The path may be a directory. A missing parent directory is created, and the file only for
+  `on_acquired`.
 - Programs that use flock(2) or filelock itself on the same file are not excluded. Change all of
   them at the same time.
 - Symbolic links are followed, even by singletons, whereas filelock refuses to lock a path that is a
@@ -72,7 +73,7 @@ _logger = logging.getLogger("filelock")
 #: What Client takes.
 _CLIENT_OPTIONS = _keywords.options_of(Client.__init__)
 
-#: A singleton keeps its own, whatever a later call says. Functions are made anew for each call, and
+#: A singleton keeps its own, whatever a later call says. Each call makes new functions, and
 #: the others do not change who waits for whom.
 _NOT_COMPARED = {"on_lost", "mode", "fallback_to_soft", "preserve_lock_file"}
 
@@ -401,7 +402,7 @@ class BaseFileLock(ReleasedByBlock, contextlib.ContextDecorator, metaclass=_Sing
         try:
             if state.held is None:
                 _logger.debug("Attempting to acquire lock %s on %s", id(self), self._lock_file)
-                # A wait that has run out stays a wait: a silent daemon would hold up a try.
+                # A wait that has expired stays a wait: a silent daemon would hold up a try.
                 left = max(wait - (time.monotonic() - began), 0.001) if wait else wait
                 state.held = self._acquire(left, interval, cancel_check)
                 state.counter = 1

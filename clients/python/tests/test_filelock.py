@@ -142,7 +142,7 @@ class Behaviour:
             self.assertRaises(kind, self.lock, **wrong)
 
     def test_a_path_has_one_singleton(self: Any) -> None:
-        """There is one for a path. It is refused to those who ask for it with other arguments,
+        """There is one for a path. It is refused to callers that ask for it with other arguments,
         which would have no effect."""
         lock = self.lock(2, is_singleton=True)
         self.assertIs(self.lock(timeout=2, is_singleton=True), lock)

@@ -151,7 +151,7 @@ class LibrariesTest(unittest.TestCase):
         self.check("TypeScript", names, {name for name in names[""] if name.endswith("Error")})
 
     def test_each_error_of_the_protocol_has_a_row(self) -> None:
-        """They are those of its chapter 5."""
+        """They are those of its section 5."""
         words = found(r"^\| `(\w+)`", read("docs/reference/protocol.md").split("## 5. Errors")[1].split("## 6.")[0])
         self.assertIn("busy", words)
         self.assertEqual(words, found(r"^`(\w+)`", "\n".join(column(""))))

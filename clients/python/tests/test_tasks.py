@@ -102,7 +102,7 @@ class QueueTest(WithDaemon):
         self.assertEqual(self.order, list(range(10)))
 
     async def test_limits_and_cancellation_count_in_the_queue(self) -> None:
-        """Those who give up hold nobody up, wherever they stand."""
+        """Tasks that give up hold nobody up, wherever they stand."""
         with self.other.lock("a"):
             first, second, third = (asyncio.create_task(self.job(index)) for index in range(3))
             await self.waiters("a", 1)

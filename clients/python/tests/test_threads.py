@@ -105,7 +105,7 @@ class ThreadsTest(unittest.IsolatedAsyncioTestCase):
         self.assertTrue(task.cancelled())
 
     async def test_a_timeout_waits_for_the_work(self) -> None:
-        """The time for the block runs out: the timeout is raised after the thread has ended."""
+        """The time for the block expires: the timeout is raised after the thread has ended."""
         holding = asyncio.create_task(self.hold())
         await self.until(self.begun)
         task = asyncio.create_task(asyncio.wait_for(holding, 0))

@@ -33,7 +33,7 @@ class WatchTest(unittest.TestCase):
             self.assertRaises(DisconnectedError, watch.next, PATIENCE)
 
     def test_a_loop_ends(self) -> None:
-        """Another thread closes the watch, watches anew, or closes the client."""
+        """Another thread closes the watch, watches again, or closes the client."""
         with ThreadPoolExecutor(1) as pool, Client(self.daemon.server) as client:
             for end in None, client.watch, client.close:
                 watch = client.watch()

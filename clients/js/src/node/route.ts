@@ -122,7 +122,7 @@ export function ofThisHost(env: Variables): Server[] {
   return [...existing.map((path) => `unix:${path}`), "tcp://127.0.0.1:40800"].map(parseServer);
 }
 
-/** The socket of a daemon that this user started by hand, if nobody else can write its folder. */
+/** The socket of a daemon that this user started by hand, if only they can write its directory. */
 function ownSocket(runtime: string): string | undefined {
   const user = process.geteuid?.();
   // After su, the variable may still be that of the previous user.
