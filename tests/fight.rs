@@ -669,7 +669,7 @@ impl Fighter {
     }
 
     /// A try gives up on its fence if the other daemon takes long to write one, as on a busy disk
-    /// (protocol.md, chapter 7). The same request must then be granted if it waits.
+    /// (protocol.md, section 7). The same request must then be granted if it waits.
     fn acquire(&self, session: &mut V1, mut request: Value) -> io::Result<Value> {
         let mut reply = session.try_request(request.clone())?;
         let message = reply["message"].as_str().unwrap_or_default();

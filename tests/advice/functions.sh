@@ -119,7 +119,7 @@ relay() {
     eventually test -s proxy
 }
 
-# library NAME OPTION...: compiles NAME.c of this folder to ./NAME.so, for $LD_PRELOAD.
+# library NAME OPTION...: compiles NAME.c of this directory to ./NAME.so, for $LD_PRELOAD.
 library() { cc -shared -fPIC "${@:2}" -o "$1.so" "$ROOT/tests/advice/$1.c"; }
 
 # failing CALL ERROR OPTION...: makes ./CALL.so. Where that is preloaded, the system call fails.

@@ -11,7 +11,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 
-# Each part has its own folder of scenarios.
+# Each part has its own directory of scenarios.
 SOURCES = {
     "programs": ["src/**/*.rs", "crates/*/src/**/*.rs"],
     "python": ["clients/python/distrilock/*.py"],

@@ -1,4 +1,4 @@
-//! The JavaScript client of docs/reference/protocol.md, chapter 9, in a browser: a page contains it
+//! The JavaScript client of docs/reference/protocol.md, section 9, in a browser: a page contains it
 //! unchanged, and reports the results to this test. (tests/docs/clients.rs runs it in node and
 //! tests more failures.)
 

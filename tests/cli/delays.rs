@@ -67,7 +67,7 @@ fn ends(daemon: &Daemon) -> Value {
     serde_json::from_str::<Value>(body).expect("it is JSON")["ends"].clone()
 }
 
-/// The holder's connection is reset. Those who watch already are told as well.
+/// The holder's connection is reset. Existing watchers are told as well.
 #[test]
 fn a_broken_connection_is_shown() {
     const REASON: &str = "its holder's connection broke";

@@ -177,7 +177,7 @@ fn a_dry_run() {
     assert_eq!(run.out, "1 deleted, 1 in use or young\n", "{}", run.err);
 }
 
-/// The names in a directory and in the daemons' folder in it, with their times.
+/// The names in a directory and in its `.distrilock/`, with their times.
 fn contents(directory: &Path) -> Vec<(std::path::PathBuf, std::time::SystemTime)> {
     let list = |folder: std::path::PathBuf| {
         let entries = std::fs::read_dir(folder).expect("it can be read").map(|entry| entry.expect("an entry").path());
@@ -194,7 +194,7 @@ fn contents(directory: &Path) -> Vec<(std::path::PathBuf, std::time::SystemTime)
     paths.into_iter().map(with_time).collect()
 }
 
-/// A folder that no daemon uses is refused, and nothing in it is touched. An empty one may be a
+/// A directory that no daemon uses is refused, and nothing in it is touched. An empty one may be a
 /// lock directory that no daemon has needed yet.
 #[test]
 fn a_folder_of_somebody_else() {

@@ -136,7 +136,7 @@ fn the_limit_covers_everything() {
     daemon.signal(Signal::SIGCONT);
     assert_eq!((run.code(), run.out.as_str()), (68, ""), "{}", run.err);
     assert!(run.err.contains("did not answer within") && run.err.contains("systemctl status"), "{}", run.err);
-    // The client's own patience with a silent daemon is 20 s.
+    // The client's own timeout for a silent daemon is 20 s.
     assert!(began.elapsed() < Duration::from_secs(18), "{:?}", began.elapsed());
 }
 

@@ -28,7 +28,8 @@ in_each_shell!(
     the_lock_follows_the_descriptor_as_under_flock,
 );
 
-/// Runs a script with each twin, in a folder of its own. `inner` is a second script for it to call.
+/// Runs a script with each twin, in a directory of its own. `inner` is a second script for it to
+/// call.
 fn assert_twins(place: &Place, script: &str, inner: &str, expected: &str) {
     for [run, lock, fd] in TWINS {
         let written = |text: &str| {

@@ -98,7 +98,7 @@ fn all_or_nothing() {
     }
 }
 
-/// A folder with a journalctl that keeps its arguments in `args` and then does this.
+/// A directory with a journalctl that keeps its arguments in `args` and then does this.
 pub(super) fn journalctl(script: &str) -> TempDir {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("journalctl");

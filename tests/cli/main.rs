@@ -1,6 +1,5 @@
 //! The command `distrilock`, against real daemons and ones that follow a script.
 
-mod account;
 mod advice;
 mod ci;
 mod ci_steps;
@@ -8,6 +7,7 @@ mod completions;
 mod delays;
 mod descriptor;
 mod doctor;
+mod explain;
 mod faults;
 mod first_steps;
 mod flock_twins;
@@ -41,7 +41,6 @@ mod scripts;
 mod short_help;
 mod signals;
 mod silence;
-mod slips;
 mod step_in;
 mod stopping;
 mod strangers;
@@ -50,4 +49,5 @@ mod surroundings;
 mod suspended;
 mod terminal;
 mod until_exit;
+mod usage_errors;
 mod verify;

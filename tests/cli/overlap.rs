@@ -13,7 +13,8 @@ use tempfile::TempDir;
 /// Works until the file `go` exists, whatever signal it gets, and says so for each SIGTERM.
 const WORKS: &str = "trap 'echo term' TERM; echo ready; until test -e go; do sleep 0.02; done 2>/dev/null";
 
-/// A daemon behind a proxy, with a Unix socket for its administrator, and a folder for jobs.
+/// A daemon behind a proxy, with a Unix socket for its administrator, and a working directory for
+/// jobs.
 struct Place {
     daemon: Daemon,
     proxy: Proxy,

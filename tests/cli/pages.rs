@@ -186,7 +186,7 @@ fn each_line_of_coming_from_works() {
     let blocks = blocks(&page("guides/coming-from.md"));
     assert_eq!(blocks.len(), 12);
     for block in blocks {
-        // A file in that folder may be another user's.
+        // A file in that directory may be another user's.
         let block = block.replace("9>/var/lock/", "9>");
         let mut shell = Command::new("bash");
         shell.args(["-e", "-c", &block]).current_dir(folder.path()).env("PATH", &path).stdin(Stdio::null());

@@ -9,7 +9,7 @@ use distrilock_testing::{DISTRILOCK, Daemon, Running, V1, command, ended, eventu
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// A folder, and a link that leads to it.
+/// A directory, and a link that leads to it.
 struct Linked {
     base: PathBuf,
     _folder: TempDir,

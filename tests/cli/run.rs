@@ -326,8 +326,8 @@ fn a_long_run_is_recorded_by_its_beginning() {
     assert!(began_ms + 500 < ended_ms, "{began_ms} {ended_ms}");
 }
 
-/// One file is one lock and one fence, whichever way leads to it; a path through a folder that does
-/// not exist is refused.
+/// One file is one lock and one fence, whichever way leads to it; a path through a directory that
+/// does not exist is refused.
 #[test]
 fn one_file_by_two_paths() {
     let daemon = Daemon::start();

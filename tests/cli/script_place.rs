@@ -17,7 +17,7 @@ until_exists() { until [ -e \"$1\" ]; do sleep 0.02; done; }
 /// Runs the command that follows as process 1 of a container.
 pub(crate) const IN_CONTAINER: &str = "unshare --map-root-user --pid --fork --mount-proc";
 
-/// A daemon, and a folder in which scripts of one shell run.
+/// A daemon, and a working directory for the scripts of one shell.
 pub(crate) struct Place {
     pub(crate) shell: &'static str,
     pub(crate) daemon: Daemon,

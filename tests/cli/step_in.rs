@@ -1,4 +1,4 @@
-//! An administrator steps in: kick and drain, and what the commands of those who are kicked do.
+//! An administrator steps in: kick and drain, and what the commands of kicked sessions do.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

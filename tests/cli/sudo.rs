@@ -24,7 +24,7 @@ setsid --wait sh -c '
 exit
 ";
 
-/// A folder for the user nobody, who may do anything through sudo.
+/// A directory for the user nobody, who may do anything through sudo.
 struct Place {
     folder: TempDir,
     daemon: Daemon,
@@ -85,7 +85,7 @@ impl Place {
     }
 }
 
-/// `--max-hold` runs out. `run` says which process it may not kill, and exits.
+/// `--max-hold` expires. `run` says which process it may not kill, and exits.
 #[test]
 #[ignore = "needs root and sudo"]
 fn the_lock_outlasts_max_hold() {

@@ -124,7 +124,7 @@ fn a_list_with_much_that_is_hidden() {
     }
 }
 
-/// The rules are read anew: new requests follow the new ones, and what is held is kept. Bad rules
+/// The rules are reloaded: new requests follow the new ones, and what is held is kept. Bad rules
 /// are refused, and the old ones stay.
 #[test]
 fn new_rules_apply_to_new_requests_only() {
@@ -259,8 +259,8 @@ fn held_for_too_long() {
     assert_eq!(other.request(json!({"op": "verify", "lock": "long"}))["ok"], true);
 }
 
-/// A reservation names the lock that it waits for only to those who may see that lock, and the runs
-/// of a job are no more visible than its lock.
+/// A reservation names the lock that it waits for only to clients that may see that lock, and the
+/// runs of a job are no more visible than its lock.
 #[test]
 fn a_reservation_hides_what_is_not_seen() {
     let place = Ruled::start(&rules().replace("\"ci-*\"", "\"*\""));

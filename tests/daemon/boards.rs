@@ -57,7 +57,7 @@ fn peek(session: &mut V1, lock: &str, all: bool) -> Value {
 }
 
 /// The holder is named by who, peek, ls, a refused try and a refused request, at the other daemon.
-/// Those who ask as before get the answer that they got before.
+/// Clients that ask as before get the answer that they got before.
 #[test]
 fn the_holder_is_named_elsewhere() {
     let (one, other) = two();

@@ -214,7 +214,7 @@ fn one_wait_of_two_can_end() {
     is_granted(&mut a, "y");
 }
 
-/// The same, but the wait that could have ended runs out of time.
+/// The same, but the wait that could have ended times out.
 #[test]
 fn the_other_wait_times_out() {
     let daemon = Daemon::start();

@@ -276,8 +276,8 @@ fn numbers_at_the_edge() {
     }
 }
 
-/// The mark is deleted while a daemon runs, and again before another one starts: no fence begins
-/// anew. Put back, all goes on, above all that was granted.
+/// The mark is deleted while a daemon runs, and again before another one starts: no fence
+/// restarts. Put back, all goes on, above all that was granted.
 #[test]
 fn a_deleted_mark_is_missed() {
     let directory = tempfile::TempDir::new().expect("a lock directory");

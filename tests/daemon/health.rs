@@ -223,7 +223,7 @@ fn a_damaged_fence_mark_is_shown() {
     watched.becomes_healthy();
 }
 
-/// A reload finds bad rules and a bad certificate. Only those who may look learn the details.
+/// A reload finds bad rules and a bad certificate. Only clients that may look learn the details.
 #[test]
 fn a_failed_reload_is_shown() {
     let folder = TempDir::new().expect("a directory");

@@ -194,7 +194,7 @@ fn a_program_closes_its_files() {
     assert!(heard > 400, "{heard}");
 }
 
-/// The holder's socket is removed by hand, or a file is in the place of the sockets' folder: the
+/// The holder's socket is removed by hand, or a file is in the place of `.distrilock/`: the
 /// lock still changes hands.
 #[test]
 fn a_lock_passes_on_without_a_wake_up() {

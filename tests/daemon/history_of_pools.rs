@@ -51,8 +51,8 @@ fn changes(daemon: &Daemon, lock: Option<&str>) -> Vec<String> {
     lines
 }
 
-/// Pauses begin at one daemon, and end at another or by themselves. Each has one row, for those who
-/// may see its name.
+/// Pauses begin at one daemon, and end at another or by themselves. Each has one row, for clients
+/// that may see its name.
 #[test]
 fn pauses_and_changes_have_their_authors() {
     let folder = tempfile::tempdir().expect("a folder");

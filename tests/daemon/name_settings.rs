@@ -138,7 +138,7 @@ fn no_way_leads_to_a_paused_lock() {
     assert!(warm.gets("deploy.web"));
 }
 
-/// The holder finishes, those who were queued stay out, and go on in their order.
+/// The holder finishes, the waiters stay out, and go on in their order.
 #[test]
 fn waiters_keep_their_places() {
     let site = Site::new(ALL);
@@ -260,7 +260,7 @@ fn a_pause_of_one_lock_counts_for_the_request() {
     waiter.send(&json!({"op": "acquire", "locks": ["a", "b"], "wait_ms": 2000}));
     waiter.ping();
     change(&daemon, pause("b"));
-    // On a busy machine, the wait may have run out before the pause.
+    // On a busy machine, the wait may have timed out before the pause.
     let waits = peek(&daemon, "a")["waiters"] == 1;
     let newer = json!({"op": "acquire", "locks": ["a", "b"], "replace": "all", "wait_ms": 100});
     assert_refused(&session(&daemon).request(newer), "timeout", "paused by ");

@@ -1,5 +1,5 @@
-//! Resources run out: descriptors, inodes, the size of files, and the patience of a journal. What
-//! a stranger uses up costs those who hold locks nothing, and each error is told for what it is.
+//! Resources run out: descriptors, inodes, the size of files, and a journal's capacity. What
+//! a stranger uses up costs lock holders nothing, and each error is told for what it is.
 
 use std::fs::{self, Permissions};
 use std::net::TcpStream;
@@ -301,7 +301,7 @@ fn an_alarm_where_it_is_true() {
     }
 }
 
-/// A stranger fills the folder of the daemons with what is no socket of a daemon, and one link
+/// A stranger fills `.distrilock/` with what is no socket of a daemon, and one link
 /// leads to a socket elsewhere: nobody connects to that, and locks change hands as before.
 #[test]
 fn foreign_things_in_the_daemons_folder() {

@@ -152,7 +152,7 @@ fn who_may_step_in() {
     assert_eq!(nobody["error"], "not_held", "{nobody}");
 }
 
-/// A daemon that is drained grants nothing new and refuses those who wait; what is held stays held.
+/// A daemon that is drained grants nothing new and refuses its waiters; what is held stays held.
 /// Then it grants again.
 #[test]
 fn a_drained_daemon() {

@@ -97,7 +97,7 @@ fn pages_without_tls() {
 }
 
 /// A client without a certificate, one with a certificate of another authority and one whose
-/// certificate has run out are refused, and learn why. Where certificates are optional, only the
+/// certificate has expired are refused, and learn why. Where certificates are optional, only the
 /// first one gets a session.
 #[test]
 fn certificates_of_clients() {
@@ -157,7 +157,7 @@ fn names_in_access_rules() {
     }
 }
 
-/// The doctor says until when a certificate is valid, and that one has run out.
+/// The doctor says until when a certificate is valid, and that one has expired.
 #[test]
 fn the_doctor_looks_at_certificates() {
     let authority = Authority::new();
@@ -359,7 +359,7 @@ fn a_dropped_client_says_bye() {
 }
 
 /// The commands of docs/operating/tls.md make two hosts speak TLS, exactly as written there;
-/// folders stand in for the hosts, and the test for systemd.
+/// directories stand in for the hosts, and the test for systemd.
 #[test]
 fn the_commands_of_the_manual_set_up_tls() {
     const MANUAL: &str = include_str!("../../docs/operating/tls.md");
@@ -389,7 +389,7 @@ fn the_commands_of_the_manual_set_up_tls() {
     }
     let mode = |file: &str| fs::metadata(db1.join(file)).unwrap().permissions().mode() & 0o777;
     assert_eq!((mode("ca.key"), mode("backup.key"), mode("ca.pem")), (0o600, 0o600, 0o644));
-    // The daemon, which is another user, looks for its access rules in the folder above.
+    // The daemon, which is another user, looks for its access rules in the parent directory.
     assert_eq!((mode("."), mode("..")), (0o755, 0o755));
     // Variables name the files as well.
     let server = tls_of(served.as_ref().unwrap()).replace("127.0.0.1", "localhost");
@@ -481,7 +481,7 @@ fn memory(daemon: &Daemon) -> u64 {
     line.trim().trim_end_matches(" kB").parse().expect("a number")
 }
 
-/// Has a daemon read its files anew.
+/// Has a daemon reload its files.
 fn reload(daemon: &Daemon) {
     let ready = || daemon.notices().iter().filter(|notice| *notice == "READY=1").count();
     let before = ready();
@@ -491,7 +491,7 @@ fn reload(daemon: &Daemon) {
 }
 
 /// The certificate is replaced again and again while clients connect: none is refused. One that
-/// cannot be used, or has run out, does not replace the old one.
+/// cannot be used, or has expired, does not replace the old one.
 #[test]
 fn certificates_are_renewed() {
     let authority = Authority::new();

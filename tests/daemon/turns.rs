@@ -304,7 +304,7 @@ fn others_are_served_and_nothing_stays() {
 }
 
 /// Mixes with longer turns are changed a little and tried again. A turn is also long if the kernel
-/// gave its processor to somebody else meanwhile: the limit grows with the daemon's wait for one.
+/// gave its CPU to somebody else meanwhile: the limit grows with the daemon's wait for one.
 #[test]
 #[ignore = "needs a quiet machine"]
 fn no_turn_is_long() {

@@ -1,4 +1,4 @@
-//! The clients of docs/reference/protocol.md, chapter 9, exactly as printed there: each against the
+//! The clients of docs/reference/protocol.md, section 9, exactly as printed there: each against the
 //! real daemon, and against one that says that the lock is lost, or falls silent.
 
 use std::fs;

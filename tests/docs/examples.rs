@@ -13,7 +13,7 @@ fn run(example: &str, server: &str) -> Output {
     output(example, Path::new("/nonexistent"), server)
 }
 
-/// Runs an example of a user with this folder of configurations.
+/// Runs an example of a user with this directory of configurations.
 fn output(example: &str, folder: &Path, server: &str) -> Output {
     let test = std::env::current_exe().expect("a test has a path");
     // target/PROFILE/deps/TEST and target/PROFILE/examples/EXAMPLE

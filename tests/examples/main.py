@@ -17,7 +17,7 @@ from stage import HERE, PROGRAMS, WrongError, play
 
 TAKES_LOCK = re.compile(r"distrilock (?:run|elect|lock|try) (?!--help)")
 MAY_GIVE_UP = re.compile(r" (?:-e?n|-w 0\.\d+|--skip-if-busy|try|--once-per\S*(?!.* --join)) ")
-# The machine's own folders, another daemon, or a daemon at the default ports.
+# The machine's own directories, another daemon, or a daemon at the default ports.
 LEAVES_STAGE = re.compile(
     r"""(?<!\w)/(?:etc|home|mnt|opt|run|srv|usr|var/lib)/ | >\ */(?!dev/null)
       | --(?:peer|unit|daemon)\b | --server(?!\ "\$DISTRILOCK_SERVER") | DISTRILOCK_SERVER=

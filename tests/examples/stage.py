@@ -1,4 +1,4 @@
-"""Plays one script in a folder and with a daemon of its own, and watches its work."""
+"""Plays one script in a working directory and with a daemon of its own, and watches its work."""
 
 import json
 import os
@@ -43,7 +43,7 @@ class Stage(ExitStack):
         """Runs the script, while a competitor holds the lock `contested`."""
         self.folder = folder
         folder.mkdir()
-        # The daemon's keeper may still be writing, so the folder is only moved out of the way.
+        # The daemon's keeper may still be writing, so the directory is only moved out of the way.
         self.callback(folder.rename, f"{folder}-{time.monotonic_ns()}")
         self.witnesses = self.enter_context(socket.create_server(("127.0.0.1", 0)))
         self.furnish(setup + script)

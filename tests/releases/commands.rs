@@ -29,7 +29,7 @@ const CHANGED: [(&str, &str); 7] = [
     ("e94881a", "distrilock run --fence free sh -c 'env | grep ^DISTRILOCK_ | cut -d= -f1 | sort'"),
 ];
 
-/// A daemon with some locks, and a folder in which the command lines run.
+/// A daemon with some locks, and a working directory for the command lines.
 struct Stage {
     daemon: Daemon,
     _sessions: Vec<V1>,

@@ -17,7 +17,7 @@ const FILE: &str = "directory.json";
 /// So many zeros between two texts of a file are left out.
 const GAP: usize = 16;
 
-/// The regular files below a folder, by their paths.
+/// The regular files below a directory, by their paths.
 fn files(folder: &Path, below: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder.join(below)).expect("a folder") {
@@ -79,8 +79,8 @@ fn restore(directory: &Path, record: &Value) {
     }
 }
 
-/// Fences go on rising, jobs are remembered, and so are those who held locks through a daemon that
-/// was killed.
+/// Fences go on rising, jobs are remembered, and so are the clients that held locks through a
+/// daemon that was killed.
 #[test]
 fn directories_of_each_release() {
     for release in releases() {

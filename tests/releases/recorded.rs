@@ -7,10 +7,10 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// The folders beside the releases that have programs of the tests.
+/// The directories beside the releases that have programs of the tests.
 const TOOLS: [&str; 4] = ["calls", "compare", "libraries", "outcomes"];
 
-/// The folders of all releases.
+/// The directories of all releases.
 pub(crate) fn releases() -> Vec<PathBuf> {
     let entries = fs::read_dir(place()).expect("it is there").map(|entry| entry.expect("an entry").path());
     let is_release = |path: &PathBuf| path.is_dir() && !TOOLS.iter().any(|tool| path.ends_with(tool));

@@ -21,7 +21,7 @@ fn two_hundred_seeds_pass_and_reach_every_case() {
     let (passed, printed) = simulate("0 --count 200 --jobs 2", "");
     assert!(passed, "{printed}");
     let refusals = ["busy", "cancelled", "closing", "deadlock", "mismatch", "replaced", "storage", "timeout"];
-    let accounts = ["checks of the holders", "checks of the obstacle", "checks of the history"];
+    let explanations = ["checks of the holders", "checks of the obstacle", "checks of the history"];
     let waits = [
         "checks of the order",
         "order within a pool",
@@ -36,7 +36,7 @@ fn two_hundred_seeds_pass_and_reach_every_case() {
     let pools = ["by name", "several kinds", "several pools", "large pools", "a reservation", "the policy", "reports"];
     let delays = ["ten seconds to stop", "a minute to stop", "promised times that are used", "different stop times"];
     let moves = ["a moved member", "checks of an idle move", "checks of a paused member", "operator StepClock"];
-    for counted in [&refusals[..], &accounts, &waits, &faults, &others, &pools, &delays, &moves].concat() {
+    for counted in [&refusals[..], &explanations, &waits, &faults, &others, &pools, &delays, &moves].concat() {
         assert!(printed.contains(&format!("{counted}: ")), "no {counted} in {printed}");
     }
 }

@@ -18,7 +18,7 @@ use crate::order::{Client, Plan};
 use crate::witness::{Job, Outcome, Refusal, locked};
 use crate::work::{AS_JOB, AS_PROGRAM};
 
-/// The file of a client in the folder that tests/campaign/run fills.
+/// The file of a client in the directory that tests/campaign/run fills.
 pub(crate) fn program(client: Client, folder: Option<&Path>) -> Option<PathBuf> {
     let name = match client {
         Client::Run | Client::Rust => return env::current_exe().ok(),

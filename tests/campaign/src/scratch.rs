@@ -1,4 +1,4 @@
-//! The folder of a campaign, with its sockets, logs and lock directory.
+//! The scratch directory of a campaign, with its sockets, logs and lock directory.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};

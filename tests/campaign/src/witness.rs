@@ -173,7 +173,7 @@ pub(crate) struct History {
     pub(crate) keepers_killed: Vec<(Micros, usize)>,
     /// From the kill of a daemon and its keeper until its successor serves.
     pub(crate) crashes: Vec<Outage>,
-    /// How many threads wanted each processor, a few times a second.
+    /// How many threads wanted each CPU, a few times a second.
     pub(crate) loads: Vec<(Micros, u64)>,
     /// What is worth a line in the history's file.
     pub(crate) notes: Vec<(Micros, String)>,

@@ -12,7 +12,7 @@ use super::support::{output, run};
 const PAGE: &str = include_str!("../../../docs/operating/backup.md");
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/configure.toml");
 
-/// Runs the commands under a heading, in a folder that has the lock directories.
+/// Runs the commands under a heading, in the parent of the lock directories.
 fn follow(heading: &str, folder: &Path, directory: &str) {
     let (_, section) = PAGE.split_once(&format!("## {heading}\n")).expect("the page has it");
     let block = section.split("```").nth(1).and_then(|block| block.strip_prefix("sh")).expect("it has commands");

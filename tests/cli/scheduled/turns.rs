@@ -88,8 +88,8 @@ fn a_calendar_day_has_one_run() {
     for (number, spelling) in ["hour", "Daily", "@weekly", "month@UTC"].iter().enumerate() {
         assert_eq!(output(&daemon, &format!("run --once-per {spelling} job{number} echo ran")), "ran\n");
     }
-    for (slip, remedy) in [("nightly", "hour, day, week or month"), ("day@Paris", "Europe/Paris"), ("day@", "UTC")] {
-        let refused = run(&daemon, &format!("run --once-per {slip} job true"));
+    for (mistake, remedy) in [("nightly", "hour, day, week or month"), ("day@Paris", "Europe/Paris"), ("day@", "UTC")] {
+        let refused = run(&daemon, &format!("run --once-per {mistake} job true"));
         assert!(refused.code() == 64 && refused.err.contains(remedy), "{}", refused.err);
     }
 }

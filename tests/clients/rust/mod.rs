@@ -2,7 +2,7 @@
 //! a script.
 
 mod functions;
-mod slips;
+mod usage_errors;
 mod waits;
 
 use std::fs;
@@ -470,7 +470,8 @@ async fn acquires_are_dropped_at_any_moment() -> Outcome {
         let (holders, granted) = (Arc::clone(&holders), Arc::clone(&granted));
         tasks.push(tokio::spawn(async move {
             let mut dice = Dice::new(task as u64 + 1);
-            // On a slow machine, they go on with more and more patience until some were granted.
+            // On a slow machine, they go on with longer and longer timeouts until some were
+            // granted.
             let goes_on = |round: &u64| *round < ROUNDS || granted.load(Ordering::SeqCst) < GRANTS_MIN;
             for round in (0..).take_while(goes_on) {
                 let name = usize::try_from(dice.below(NAMES as u64)).expect("it is small");

@@ -143,7 +143,7 @@ fn nothing_is_kept_without_holders() {
     }
 }
 
-/// Those who kill the daemon by its name do not find the keeper. If it is killed all the same, the
+/// Killing the daemon by its name does not hit the keeper. If it is killed all the same, the
 /// daemon says so.
 #[test]
 fn the_keeper_has_a_name_of_its_own() {

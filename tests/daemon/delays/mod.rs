@@ -1,7 +1,7 @@
 //! Lock delays: a lock stays closed while its holder may still work, and no longer.
 //!
 //! No test here fails on a slow machine. A wait is shown by the least time that it takes. That
-//! nobody waits is shown with a holder that would have far longer than a test's patience.
+//! nobody waits is shown with a holder that would have far longer than a test's timeout.
 
 mod connection;
 mod container;

@@ -103,7 +103,7 @@ fn health_without_descriptors() {
     slow.set_read_timeout(patience).expect("a socket");
     slow.write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("the daemon reads");
     assert!(read_to_string(slow).expect("a response").starts_with("HTTP/1.1 200"));
-    // What was kept for those who asked is not used for locks.
+    // What was kept for HTTP clients is not used for locks.
     for n in 100..600 {
         let reply = holder.request(json!({"op": "acquire", "lock": format!("n{n}")}));
         assert_eq!(reply["error"], "storage", "{reply}");

@@ -63,7 +63,7 @@ impl Reader {
         reader
     }
 
-    /// Puts a shell script into the reader's folder, which is first in their `PATH`.
+    /// Puts a shell script into the reader's directory, which is first in their `PATH`.
     pub(super) fn install(&self, name: &str, script: &str) {
         write_program(&self.home.path().join(name), &format!("#!/bin/sh\n{script}\n"));
     }

@@ -99,7 +99,7 @@ class Language:
 
 PYTHON = Language(PROJECT / "clients/python/tests/adapter.py", build_python)
 
-#: Each library's language, and the command that starts its adapter in the folder {}.
+#: Each library's language, and the command that starts its adapter in the directory {}.
 LIBRARIES = {
     "python": (PYTHON, [sys.executable, "-S", "{}/tests/adapter.py"]),
     "asyncio": (PYTHON, [sys.executable, "-S", "{}/tests/adapter.py", "aio"]),

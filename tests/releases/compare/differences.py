@@ -149,7 +149,7 @@ class Correction:
     #: A pattern for the release's line of JSON, if only the way in which that is shown has changed.
     row: str = ""
     #: The directories differ afterwards, even if only a warning shows that.
-    is_lasting: bool = False
+    is_persistent: bool = False
     #: The function of situations.py that has to hold, if patterns cannot say when the entry applies.
     situation: str = ""
     #: The release's result was right, but a later release has the other one, which therefore stays.
@@ -186,7 +186,7 @@ def first(steps: list[Step], old: list[Outcome], new: list[Outcome], known: list
                 return found
             if all(entry.row for entry in covering):
                 continue
-            if not text.startswith("stderr") or any(entry.is_lasting for entry in covering):
+            if not text.startswith("stderr") or any(entry.is_persistent for entry in covering):
                 directories_differ = True
         if directories_differ:
             break

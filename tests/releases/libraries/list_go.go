@@ -1,4 +1,4 @@
-// Prints the surface of the package in the current folder.
+// Prints the surface of the package in the current directory.
 package main
 
 import (

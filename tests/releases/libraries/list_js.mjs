@@ -1,5 +1,5 @@
-// Prints the surface of the package distrilock, as it is installed in the current folder, from its
-// declarations. The argument is a folder node_modules that has TypeScript.
+// Prints the surface of the package distrilock, as it is installed in the current directory, from
+// its declarations. The argument is a directory node_modules that has TypeScript.
 
 import { writeFileSync } from "node:fs";
 import { createRequire } from "node:module";

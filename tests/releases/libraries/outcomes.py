@@ -33,7 +33,7 @@ STYLES = {
 #: A scenario that takes this many seconds hangs. The longest ones wait for 10 s.
 PATIENCE = 60
 
-#: Most scenarios wait for something other than a processor.
+#: Most scenarios wait for something other than a CPU.
 AT_ONCE = 6
 
 

@@ -30,7 +30,7 @@ def breaks(recorded: set[str], today: set[str]) -> list[str]:
 
 @cache
 def of_rust(tree: Tree) -> set[str]:
-    # Only rustdoc gets RUSTC_BOOTSTRAP: if cargo saw it, it would build the dependencies anew.
+    # Only rustdoc gets RUSTC_BOOTSTRAP: if cargo saw it, it would build the dependencies again.
     rustdoc = tree.scratch / "rustdoc"
     rustdoc.write_text(f'#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec "{shutil.which("rustdoc")}" "$@"\n')
     rustdoc.chmod(0o755)

@@ -45,7 +45,7 @@ class Tree:
         return Path(output(self.root / "clients/js/pack", self.scratch).strip())
 
     def install(self, folder: Path) -> Path:
-        """Makes a project in this folder that has the npm package installed."""
+        """Makes a project in this directory that has the npm package installed."""
         folder.mkdir()
         (folder / "package.json").write_text("{}")
         output("npm", "install", "--offline", "--no-audit", self.tarball, cwd=folder)
@@ -87,7 +87,7 @@ class Release(Tree):
 
 
 def go_module(folder: Path, today: Tree) -> Path:
-    """Makes a module in this folder that depends on today's."""
+    """Makes a module in this directory that depends on today's."""
     folder.mkdir(exist_ok=True)
     name, place = "example.com/distrilock/clients/go", today.root / "clients/go"
     (folder / "go.mod").write_text(f'module user\n\ngo 1.19\n\nrequire {name} v0.0.0\n\nreplace {name} => "{place}"\n')

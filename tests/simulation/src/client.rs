@@ -1,4 +1,4 @@
-//! One session, which follows chapter 10 of docs/reference/protocol.md.
+//! One session, which follows section 10 of docs/reference/protocol.md.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

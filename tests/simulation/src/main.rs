@@ -1,20 +1,20 @@
 //! Runs whole daemons, clients, an operator and faults in one thread, from a seed. README.md says
 //! what is real, what is simulated, and what is checked.
 
-mod account;
 mod client;
 mod clocks;
 mod cluster;
 mod delays;
 mod excuses;
+mod explain;
 mod faults;
 mod hand_over;
 mod job;
-mod lasting;
 mod link;
 mod members;
 mod moves;
 mod operator;
+mod persistent_fault;
 mod plan;
 mod policy;
 mod replace;

@@ -9,7 +9,8 @@ use kernel::{process, random};
 
 use crate::plan::{Action, Feature, plan, uses};
 use crate::{
-    account, cluster, delays, excuses, faults, job, lasting, link, moves, operator, policy, replace, trace, witness,
+    cluster, delays, excuses, explain, faults, job, link, moves, operator, persistent_fault, policy, replace, trace,
+    witness,
 };
 
 /// A deadlock across daemons is refused within this time (docs/reference/protocol.md, "Cycles").
@@ -40,7 +41,7 @@ fn play() -> u8 {
 
     let duration_us = DURATION_US.get();
     let mut clients = vec![Actors::start(plan().clients, duration_us, job::run_one)];
-    let mut others = vec![Actors::start(1, duration_us, account::observe)];
+    let mut others = vec![Actors::start(1, duration_us, explain::observe)];
     if !plan().actions.is_empty() {
         others.push(Actors::start(2, duration_us, operator::act));
     }
@@ -48,8 +49,8 @@ fn play() -> u8 {
         others.push(Actors::start(2, duration_us, faults::inject));
     }
     if let Some(fault) = plan().lasting_fault {
-        clients.push(Actors::start(3, lasting::duration_us(), job::run_one));
-        lasting::play(fault);
+        clients.push(Actors::start(3, persistent_fault::duration_us(), job::run_one));
+        persistent_fault::play(fault);
     }
     let deadline_us = now_us() + duration_us + RECOVERY_US_MAX;
     while !(others.iter().all(Actors::have_ended) && excuses::is_calm_since(now_us())) {
@@ -65,7 +66,7 @@ fn play() -> u8 {
 
 /// The checks that need a cluster without jobs and faults.
 fn check_at_rest() {
-    account::check_nothing_is_left();
+    explain::check_nothing_is_left();
     witness::history::check();
     // That a name could be taken at one daemon says nothing about this delay at the others.
     sleep(witness::lease_delays_end_us().saturating_sub(now_us()));
@@ -86,7 +87,7 @@ fn check_at_rest() {
     if random::one_in(8) {
         delays::check();
     }
-    account::check_obstacles();
+    explain::check_obstacles();
 }
 
 /// No fault and no pause is left. Unless a lock delay runs, some request must end within the time
@@ -98,7 +99,7 @@ fn await_jobs(clients: &[Actors]) {
     while link::is_any_open() || !clients.iter().all(Actors::have_ended) {
         let free_us = changed_us.max(witness::delays_end_us());
         if now_us() >= free_us + DEADLOCK_US_MAX + 2 * plan().work_us_max + 15 * SECOND {
-            account::trace_locks();
+            explain::trace_locks();
             panic!("liveness: these never end: {}", left.join(", "));
         }
         sleep(SECOND);

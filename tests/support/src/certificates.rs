@@ -25,7 +25,7 @@ use tempfile::TempDir;
 /// How long a client waits for an answer.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Who signs certificates. Its folder has them as files.
+/// Who signs certificates. Its directory has them as files.
 pub struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
     folder: TempDir,

@@ -401,7 +401,7 @@ impl Daemon {
         kib * 1024
     }
 
-    /// Processor time used so far: fields 14 and 15 of proc_pid_stat(5), in ticks of 10 ms.
+    /// CPU time used so far: fields 14 and 15 of proc_pid_stat(5), in ticks of 10 ms.
     pub fn cpu(&self) -> Duration {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid())).expect("it lives");
         let (_, fields) = stat.rsplit_once(')').expect("the name ends in a parenthesis");

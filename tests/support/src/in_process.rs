@@ -40,7 +40,7 @@ impl InProcess {
 
 impl Drop for InProcess {
     fn drop(&mut self) {
-        // Nothing can be done about a folder that cannot be deleted.
+        // Nothing can be done about a directory that cannot be deleted.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }

@@ -120,7 +120,7 @@ pub fn hold_file(path: &Path) -> File {
     held.expect("it is locked")
 }
 
-/// The names in a lock directory, sorted, without the daemons' own folder.
+/// The names in a lock directory, sorted, without `.distrilock/`.
 pub fn files(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).expect("the lock directory can be read");
     let mut names: Vec<String> = entries

@@ -1,5 +1,5 @@
-//! Programs that a test puts into a folder, and runs. Another process writes them: a file that is
-//! open for writing cannot be run (ETXTBSY), and a child that another test forks at that moment
+//! Programs that a test puts into a directory, and runs. Another process writes them: a file that
+//! is open for writing cannot be run (ETXTBSY), and a child that another test forks at that moment
 //! would keep it open until its exec.
 
 use std::path::Path;

@@ -50,11 +50,11 @@ pub(super) fn check(history: &History, bounds: Bounds, verdict: &mut Verdict) {
     }
 }
 
-/// Up to this many threads for each processor, the usual patience is enough. With 17, Node.js was
+/// Up to this many threads for each CPU, the usual timeout is enough. With 17, Node.js was
 /// seen to take 4 seconds for a program's first lock.
 const LOAD_USUAL: u64 = 5;
 
-/// By how much the machine's load at that time stretches the patience.
+/// By how much the machine's load at that time stretches the timeout.
 fn slowness(history: &History, from: Micros, until: Micros) -> u64 {
     let during = history.loads.iter().filter(|(at, _)| (from..until).contains(at));
     let (sum, count) = during.fold((0, 0), |(sum, count), (_, load)| (sum + load, count + 1));

@@ -27,9 +27,9 @@ use std::fmt;
 use kernel::thread::{NEVER, now_us};
 use serde_json::Value;
 
-use crate::account::BOARD_LAG_US;
 use crate::client::Client;
 use crate::cluster::Node;
+use crate::explain::BOARD_LAG_US;
 use crate::members::MEMBERS;
 use crate::request::{Mode, Part, Request};
 use crate::settings::{Key, may_be, reservations};

@@ -40,18 +40,18 @@ impl Record {
     /// The earliest arrival that it may count with. It takes the place of those that it replaces
     /// for any of its names, and they may have taken that of others.
     fn earliest_place_us(&self, all: &[Self]) -> u64 {
-        let mut heirs: Vec<&Self> = self.id.parts(all).collect();
+        let mut chain: Vec<&Self> = self.id.parts(all).collect();
         let mut done = 0;
-        while let Some(heir) = heirs.get(done).copied() {
+        while let Some(record) = chain.get(done).copied() {
             done += 1;
-            let since_us = heir.asked_us.saturating_sub(INHERITED_US_MAX);
-            for other in heir.others(all).filter(|other| heir.may_replace(other)) {
-                if other.may_be_there_since(since_us) && heirs.iter().all(|known| known.id != other.id) {
-                    heirs.extend(other.id.parts(all));
+            let since_us = record.asked_us.saturating_sub(INHERITED_US_MAX);
+            for other in record.others(all).filter(|other| record.may_replace(other)) {
+                if other.may_be_there_since(since_us) && chain.iter().all(|known| known.id != other.id) {
+                    chain.extend(other.id.parts(all));
                 }
             }
         }
-        heirs.iter().map(|heir| heir.asked_us).min().unwrap_or(self.asked_us)
+        chain.iter().map(|record| record.asked_us).min().unwrap_or(self.asked_us)
     }
 
     /// A request for several names queues for each one only once it has those before it.

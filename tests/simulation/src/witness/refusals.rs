@@ -1,5 +1,5 @@
 //! Each refusal and each revocation needs a reason. The reasons are those of
-//! docs/reference/protocol.md, chapter 5.
+//! docs/reference/protocol.md, section 5.
 
 use kernel::thread::{MS, SECOND, now_us};
 use serde_json::Value;
@@ -60,7 +60,7 @@ pub(super) fn check_other_request(session: &Tap, request: &Value, asked_us: u64,
             node.may_lack_storage_since(asked_us)
                 || (request["op"] == "report" && node.another_may_hang_since(asked_us))
         }
-        // docs/reference/protocol.md, chapter 3: a release overtakes the questions about its lock.
+        // docs/reference/protocol.md, section 3: a release overtakes the questions about its lock.
         Some("not_held") if request["op"] != "release" && session.is_releasing(&request["lock"]) => true,
         Some("lost" | "not_held") => session.has_lost || node.may_lose_locks_since(asked_us),
         Some("closing") => session.has_said_bye || session.revoked_for_us.is_some() || node.may_restart_since(asked_us),

@@ -7,7 +7,7 @@ use crate::cluster::REPLY_US_MAX;
 use crate::plan::plan;
 use crate::request::Mode;
 use crate::trace::count;
-use crate::{account, excuses};
+use crate::{excuses, explain};
 
 /// How long it may take to grant a free lock. A new daemon on NFS waits for 250 ms first.
 pub(super) const FIRST_TRY_US_MAX: u64 = 500 * MS;
@@ -40,7 +40,7 @@ pub(crate) fn watch() {
         records(|all| waiting(all).for_each(|record| record.check_time_limit(all)));
         let idle = records(|all| waiting(all).find(|record| record.is_idle(all)).map(ToString::to_string));
         if let Some(idle) = idle {
-            account::trace_locks();
+            explain::trace_locks();
             panic!("liveness: {idle} waits, although nothing is in its way");
         }
     }

@@ -1,4 +1,4 @@
-//! Slips with `pool`, `pause` and `resume`.
+//! Usage errors with `pool`, `pause` and `resume`.
 
 use super::harness::{Row, advice, check, typed};
 
@@ -47,7 +47,7 @@ fn no_pause_ends_another() {
     ]);
 }
 
-/// A pattern of paths matches in every verb, however its folder is spelled.
+/// A pattern of paths matches in every verb, however its directory is spelled.
 #[test]
 fn patterns_of_paths() {
     check(["\"$PWD/my_jobs/*\"", "\"$PWD/link/?_?.lock\"", "'./link/*'", "'my_jobs/*'", "'*/my_jobs/*'"].map(
@@ -219,7 +219,7 @@ fn a_useless_reservation_gets_a_warning() {
         .then(runs("--pool rig"))]);
 }
 
-/// Slips with the names and labels of a lab's devices.
+/// Usage errors with the names and labels of a lab's devices.
 #[test]
 fn devices_of_a_lab() {
     let lab = |line: &str| typed(line).given("distrilock pool set lab 'Pixel 7' arm=true 'Pixel 10'");

@@ -1,4 +1,4 @@
-//! The account of a name is true: for random states of two daemons and random requests, it says
+//! The explanation of a name is true: for random states of two daemons and random requests, it says
 //! "would be granted" exactly when a try is granted, and every view names the same cause.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -245,7 +245,7 @@ fn play(seed: u64) -> BTreeSet<String> {
     world.settle();
     world.daemons.iter().for_each(|daemon| views_agree(daemon, &names));
 
-    // All accounts come first: a try that is granted may stay on a board for a second.
+    // All explanations come first: a try that is granted may stay on a board for a second.
     let mut predictions = Vec::new();
     for name in names.iter().flat_map(|name| [name; REQUESTS_PER_NAME]) {
         let (server, (mut request, mut options)) = (world.server(), world.request(name));
@@ -253,22 +253,22 @@ fn play(seed: u64) -> BTreeSet<String> {
             request["sequence"] = json!(world.pick(&[4, 5]));
             options += &format!(" --sequence {}", request["sequence"]);
         }
-        let account =
+        let explanation =
             printed(&server, &format!("peek {options} {}", name.name)).remove(&name.name).expect("it is printed");
-        predictions.push((server, request, account));
+        predictions.push((server, request, explanation));
     }
-    for (server, request, account) in &predictions {
+    for (server, request, explanation) in &predictions {
         let mut session = V1::connect(server);
         let reply = session.request(request.clone());
-        assert!(predicts(cause(account), &reply), "seed {seed}\n{request}\n{reply}\n{account}");
+        assert!(predicts(cause(explanation), &reply), "seed {seed}\n{request}\n{reply}\n{explanation}");
         session.request(json!({"op": "bye"}));
     }
-    predictions.iter().map(|(.., account)| cause(account).to_owned()).collect()
+    predictions.iter().map(|(.., explanation)| cause(explanation).to_owned()).collect()
 }
 
 /// One seed, or as many as `DISTRILOCK_SEEDS` says.
 #[test]
-fn the_account_predicts_every_try() {
+fn the_explanation_predicts_every_try() {
     let seeds = std::env::var("DISTRILOCK_SEEDS").map_or(1, |count| count.parse().unwrap());
     let met: BTreeSet<String> = (1..=seeds).flat_map(play).collect();
     let expected = "delay full held member_paused mismatch none outdated paused queue reserved wrong_host";

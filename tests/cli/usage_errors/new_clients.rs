@@ -1,5 +1,5 @@
-//! `cert client --daemon` and `token --daemon`, in a folder of the test. The scenario `one-daemon`
-//! of labs/systemd has /etc, the package and scp.
+//! `cert client --daemon` and `token --daemon`, in a directory of the test. The scenario
+//! `one-daemon` of labs/systemd has /etc, the package and scp.
 
 use std::env;
 

@@ -179,7 +179,7 @@ fn a_refusal_says_who_may() {
         )]);
 }
 
-/// The file has an ACL of its own, or none, while its folder would give each new file another.
+/// The file has an ACL of its own, or none, while its directory would give each new file another.
 #[test]
 fn a_rewritten_file_keeps_its_acl() {
     // The version, and entries of a tag, permissions and an id (linux/posix_acl_xattr.h).

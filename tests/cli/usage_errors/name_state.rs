@@ -1,4 +1,4 @@
-//! Slips that depend on the state of a name: members, pauses, hosts and lock delays.
+//! Usage errors that depend on the state of a name: members, pauses, hosts and lock delays.
 
 use super::harness::{Row, advice, check, typed};
 

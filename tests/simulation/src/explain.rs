@@ -109,7 +109,7 @@ pub(crate) fn check_obstacles() {
         let request = Request::of(Part::plain(name), 0);
         let mut shown = peek(&mut client, name).unwrap_or_default();
         for _ in 0..=HOLDERS_MAX {
-            // The time of a revoked holder must not run out between the peek and the try.
+            // The time of a revoked holder must not expire between the peek and the try.
             let is_about_to_change = shown["delay"]["left_ms"].as_u64().is_some_and(|left_ms| left_ms < 1000);
             // The last daemon may have written its board during its own try, and what daemons show
             // is about a second old (docs/reference/protocol.md).

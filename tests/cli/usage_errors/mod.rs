@@ -2,7 +2,6 @@
 //! message works, and correct use stays silent. `harness` describes a row; every other file has the
 //! rows of one area.
 
-mod account;
 mod correct_use;
 mod daemon;
 mod empty_variables;
@@ -10,6 +9,7 @@ mod harness;
 mod hints;
 mod later_years;
 mod mistaken_locks;
+mod name_state;
 mod new_clients;
 mod options;
 mod settings;

@@ -1,4 +1,4 @@
-//! Slips of administrators: the daemon's options, its access rules and certificates, and the verbs
+//! Administrators' mistakes: the daemon's options, its access rules and certificates, and the verbs
 //! that look after it.
 
 use super::harness::{Row, advice, check, typed};

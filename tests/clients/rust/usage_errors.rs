@@ -10,7 +10,7 @@ use super::{Outcome, server};
 
 /// Each acquire with an empty value or a forgotten option is refused, and its error says why.
 #[tokio::test]
-async fn slips_are_refused() -> Outcome {
+async fn usage_errors_are_refused() -> Outcome {
     let daemon = Daemon::start();
     let client = Client::connect(&[server(&daemon.tcp())]).await?;
     for (acquire, advice) in [
