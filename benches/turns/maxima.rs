@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use distrilock_testing::{Daemon, connect};
 use nix::sys::signal::Signal;
 
-use super::{Client, SHARED, Size, WAITING, acquire, heavy_waiters, holder, holders_of_many, names, waiters};
+use crate::clients::{Client, SHARED, Size, WAITING, acquire, heavy_waiters, holder, holders_of_many, names, waiters};
 
 /// Access rules: the most that the daemon takes.
 pub(super) const RULES: usize = 32_768;

@@ -12,7 +12,8 @@ use crate::emulated::succeed;
 use crate::heads::Heads;
 use crate::host::sh;
 use crate::hosts::{CLUSTER, Way};
-use crate::{PROGRAMS, emulated, remote_shell};
+use crate::programs::PROGRAMS;
+use crate::{emulated, remote_shell};
 
 /// The variable with the number of grants that hosts fight for.
 pub(crate) const GRANTS: &str = "DISTRILOCK_CEPH_GRANTS";

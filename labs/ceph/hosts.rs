@@ -29,6 +29,9 @@ pub(crate) fn timing() -> Timing {
     Timing::of(Duration::from_secs(LEASE_SECONDS), None, None, Duration::from_secs(45))
 }
 
+/// The word for the way that needs no emulated machine.
+pub(crate) const FUSE: &str = "ceph-fuse";
+
 /// How hosts mount the file system.
 pub(crate) enum Way {
     /// With ceph-fuse from this tree, beside the cluster.

@@ -16,6 +16,7 @@ mod common;
 mod emulated_hosts;
 mod heads;
 mod hosts;
+mod programs;
 mod recovery;
 mod scenarios;
 mod unlink;
@@ -27,20 +28,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Instant;
 
-use common::{booted, delay, emulated, fighters, host, jobs, order, partition, remote_shell, report, witness};
-use hosts::{Server, Way};
+use common::{
+    booted, delay, emulated, fighters, host, jobs, order, partition, pools, records, remote_shell, report, witness,
+};
+use hosts::{FUSE, Server, Way};
+use programs::PROGRAMS;
 use report::Read;
 use scenarios::{BY_NAME_WITH_FUSE, SCENARIOS, Scenario};
 use tempfile::TempDir;
-
-/// Where the programs under test are, in the lab's own /run.
-const PROGRAMS: &str = "/run/lab/programs";
-
-/// With what every daemon is started: how long the cluster waits for a silent host.
-const FLAGS: &[&str] = &["--storage-lease", "30"];
-
-/// The way that needs no emulated machine.
-pub(crate) const FUSE: &str = "ceph-fuse";
 
 fn main() -> ExitCode {
     let mut words: Vec<String> = env::args().skip(1).filter(|word| !word.starts_with('-')).collect();

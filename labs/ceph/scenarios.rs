@@ -10,13 +10,12 @@ use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc::{F_RDLCK, flock};
 use serde_json::{Value, json};
 
-use crate::FUSE;
 use crate::booted::Booted;
 use crate::cluster::EVICT;
 use crate::emulated_hosts::{CEPHFS, HEADS, KERNEL, commands};
 use crate::fighters::fighters;
 use crate::heads;
-use crate::hosts::{Host, Node, Server, Way, answered, sh, timing};
+use crate::hosts::{FUSE, Host, Node, Server, Way, answered, sh, timing};
 use crate::partition::{Rival, Watch, server_restart, works_again};
 use crate::recovery;
 use crate::report::Report;
@@ -39,7 +38,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario { name: "order", ways: ALL, run: crate::order::of_all_hosts },
     Scenario { name: "work", ways: ALL, run: crate::delay::jobs_take_turns },
     Scenario { name: "crash", ways: ALL, run: crate::delay::killed_with_keeper },
-    Scenario { name: "pools", ways: &[FUSE], run: crate::common::pools::follow },
+    Scenario { name: "pools", ways: &[FUSE], run: crate::pools::follow },
     Scenario { name: "race", ways: ITSELF, run: crate::delay::killed_under_a_rival },
     Scenario { name: "deletion", ways: ALL, run: deletion },
     Scenario { name: "records", ways: &[FUSE], run: records },
@@ -170,7 +169,7 @@ fn deletion(server: &Server, report: &Report) {
 }
 
 fn records(server: &Server, report: &Report) {
-    crate::common::records::old_ones_go(server, report, &server.folder("records"));
+    crate::records::old_ones_go(server, report, &server.folder("records"));
 }
 
 /// A daemon of an earlier release locks other ranges. As long as one has the gate open, no daemon

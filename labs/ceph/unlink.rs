@@ -10,9 +10,9 @@ use std::thread;
 use distrilock_testing::{V1, comes_true, eventually};
 use serde_json::json;
 
-use crate::PROGRAMS;
 use crate::hosts::{Host, Node, Server, Way, answered};
 use crate::partition::Rival;
+use crate::programs::PROGRAMS;
 use crate::report::Report;
 
 const LOCK: &str = "late";

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use distrilock_testing::{comes_true, eventually};
 use serde_json::json;
 
-use crate::PROGRAMS;
 use crate::fighters::waits;
 use crate::host::{SCRATCH, declare_timing};
 use crate::hosts::{Host, Node, Server, answered, sh};
 use crate::jobs::Jobs;
+use crate::programs::PROGRAMS;
 use crate::report::Report;
 
 /// The jobs never work at once, and neither daemon nor keeper leaves its keeper file behind.

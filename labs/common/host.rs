@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use distrilock_testing::{PATIENCE, V1, eventually};
 use serde_json::{Value, json};
 
+use crate::programs::{FLAGS, PROGRAMS};
 use crate::report::Report;
-use crate::{FLAGS, PROGRAMS};
 
 /// IFF_MULTICAST and IFF_BROADCAST (netdevice(7)), without and with IFF_UP.
 const LINK_DOWN: &str = "0x1002";

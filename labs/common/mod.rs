@@ -1,5 +1,5 @@
 //! What the labs with several hosts share. It is no crate: each lab compiles it against its own
-//! `hosts`, `PROGRAMS` and `FLAGS`.
+//! `hosts` and `programs`.
 
 pub(crate) mod booted;
 pub(crate) mod delay;

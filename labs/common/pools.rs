@@ -10,9 +10,9 @@ use std::process::Child;
 use distrilock_testing::write_program;
 use serde_json::{Value, json};
 
-use crate::PROGRAMS;
 use crate::host::{SCRATCH, answered};
 use crate::hosts::{Host, Node, Server};
+use crate::programs::PROGRAMS;
 use crate::report::Report;
 
 const PAGE: &str = include_str!("../../docs/guides/pools.md");

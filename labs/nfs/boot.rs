@@ -17,7 +17,8 @@ use tempfile::TempDir;
 use crate::emulated::{connected, images, payload, qemu};
 use crate::machine::{Machine, SUITES, Suite, Version, on};
 use crate::report::{self, Read};
-use crate::{campaign, chosen, three_hosts};
+use crate::scenarios::{MATRIX, chosen};
+use crate::{campaign, three_hosts};
 
 /// Machines at the same time; each mostly waits for leases to expire.
 const MACHINES_MAX: usize = 2;
@@ -35,9 +36,6 @@ const MACHINES: &[Machine] = &[
     on(Suite::Bookworm, Version::V40),
     on(Suite::Trixie, Version::V41),
 ];
-
-/// The word for every kernel, and for the oldest and the newest as each other's server.
-pub(crate) const MATRIX: &str = "matrix";
 
 fn matrix() -> Vec<Machine> {
     let alike = SUITES.into_iter().flat_map(|suite| [Version::V40, Version::V42].map(|version| on(suite, version)));

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread;
 
-use crate::PROGRAMS;
 use crate::emulated::succeed;
 use crate::hosts::{Host, Server};
 use crate::machine::option;
+use crate::programs::PROGRAMS;
 use crate::report::Report;
 
 pub(crate) const NAME: &str = "campaign";

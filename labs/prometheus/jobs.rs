@@ -8,7 +8,7 @@ use distrilock_testing::{Daemon, V1, connect};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::{promtool, rules};
+use crate::promtool::{promtool, rules};
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;

@@ -2,31 +2,21 @@
 //! promtool checks the rules, the expressions of the dashboard, and when alerts fire.
 
 mod jobs;
+mod promtool;
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read, Write};
-use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use distrilock_testing::{Daemon, connect, eventually};
+use promtool::{promtool, rules};
 use serde_json::Value;
 use tempfile::TempDir;
 
 const RULES: &str = include_str!("../../packaging/prometheus/distrilock.rules.yml");
 const DASHBOARD: &str = include_str!("../../packaging/grafana/distrilock.json");
 const ALERTS: &str = include_str!("alerts.yml");
-
-fn rules() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/prometheus/distrilock.rules.yml")
-}
-
-#[track_caller]
-fn promtool(arguments: &[&str], file: &Path) {
-    let run = Command::new("promtool").args(arguments).arg(file).output().expect("promtool is there (prometheus)");
-    let said = [run.stdout, run.stderr].concat();
-    assert!(run.status.success(), "promtool {arguments:?}: {}", String::from_utf8_lossy(&said));
-}
 
 /// The names of our metrics in a text, without what histograms add to theirs.
 fn metrics(text: &str) -> BTreeSet<&str> {

@@ -14,7 +14,9 @@ use tempfile::TempDir;
 
 use crate::report;
 use crate::tally::{Run, Tally};
-use crate::{OUTSIDE, SCENARIOS, SUITES, chosen};
+
+/// The suites of Debian, the slowest first.
+pub(crate) const SUITES: [&str; 2] = ["trixie", "bookworm"];
 
 /// After this time a container is ended, whatever it does; its service has ended by itself before.
 const CONTAINER_SECONDS_MAX: u32 = 600;
@@ -29,8 +31,9 @@ const NEXT_SUFFIX: &str = "+next1";
 const IN_GROUPS: &str =
     r#"while [ "$1" != -- ]; do echo $$ > "$1/cgroup.procs" || exit 1; shift; done; shift; exec "$@""#;
 
-/// Runs the scenarios selected by words; returns whether everything holds.
-pub(crate) fn run(words: &[String]) -> bool {
+/// Runs the scenarios with these names on the suites that words select; returns whether everything
+/// holds.
+pub(crate) fn run(words: &[String], in_container: &[&'static str], on_host: &[&'static str]) -> bool {
     assert!(Uid::effective().is_root(), "containers need root: run this test as root");
     let start = Instant::now();
     let suites: Vec<&str> = SUITES.into_iter().filter(|suite| words.iter().any(|word| word == suite)).collect();
@@ -39,18 +42,16 @@ pub(crate) fn run(words: &[String]) -> bool {
     let scratch = TempDir::with_prefix_in("containers-", env!("CARGO_TARGET_TMPDIR")).expect("a place for containers");
     payload(&scratch.path().join("lab"));
     let prepared = start.elapsed();
-    let inside = chosen(SCENARIOS, words);
-    let inside = inside.iter().flat_map(|scenario| suites.iter().map(|suite| (*suite, scenario.name)));
+    let inside = in_container.iter().flat_map(|scenario| suites.iter().map(|suite| (*suite, *scenario)));
     // One of these has a container of every suite.
-    let runs: Vec<Run> =
-        chosen(OUTSIDE, words).iter().map(|scenario| (suites[0], scenario.name)).chain(inside).collect();
+    let runs: Vec<Run> = on_host.iter().map(|scenario| (suites[0], *scenario)).chain(inside).collect();
     let tally = Tally::new(&runs);
     let next = AtomicUsize::new(0);
     thread::scope(|scope| {
         for _ in 0..CONTAINERS_MAX.min(runs.len()) {
             scope.spawn(|| {
                 while let Some(run) = runs.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    if OUTSIDE.iter().any(|scenario| scenario.name == run.1) {
+                    if on_host.contains(&run.1) {
                         outside(*run, &trees, scratch.path(), &tally);
                         continue;
                     }

@@ -44,10 +44,8 @@ use std::process::ExitCode;
 use std::thread;
 
 use common::{jobs, report};
+use machine::SUITES;
 use report::Report;
-
-/// The suites of Debian, the slowest first.
-const SUITES: [&str; 2] = ["trixie", "bookworm"];
 
 /// What a scenario shows.
 struct Scenario {
@@ -95,11 +93,11 @@ const OUTSIDE: &[Scenario] = &[
     Scenario { name: "one-daemon", run: one_daemon::by_the_guide },
 ];
 
-/// The scenarios of a list that words select; all without words, or with suites only.
-fn chosen(scenarios: &'static [Scenario], words: &[String]) -> Vec<&'static Scenario> {
+/// The names of the scenarios of a list that words select; all without words, or with suites only.
+fn chosen(scenarios: &'static [Scenario], words: &[String]) -> Vec<&'static str> {
     let names: Vec<&String> = words.iter().filter(|word| !SUITES.contains(&word.as_str())).collect();
     let matches = |name: &str| names.is_empty() || names.iter().any(|word| name.contains(word.as_str()));
-    scenarios.iter().filter(|scenario| matches(scenario.name)).collect()
+    scenarios.iter().filter(|scenario| matches(scenario.name)).map(|scenario| scenario.name).collect()
 }
 
 fn main() -> ExitCode {
@@ -112,7 +110,7 @@ fn main() -> ExitCode {
         Some("leave") => leave::in_the_store(),
         Some("guest") => perform(SCENARIOS, &guest::scenario()),
         Some("outside") => perform(OUTSIDE, &words[1]),
-        _ => machine::run(&words),
+        _ => machine::run(&words, &chosen(SCENARIOS, &words), &chosen(OUTSIDE, &words)),
     };
     if holds { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
