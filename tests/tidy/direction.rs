@@ -1,7 +1,7 @@
 //! Everything points down: no crate, module or file knows what stands above it.
 
 use crate::graph::Graph;
-use crate::sources::{Source, mentions, none, sources, text};
+use crate::sources::{Source, mentions, none, program_sources, sources, text};
 
 /// The modules of `src` and `src/daemon` from the bottom. One may use those below, and on the
 /// lowest rung also its neighbours.
@@ -74,6 +74,18 @@ const NOT_FOR_ADVISERS: [&str; 7] =
 /// Where no file may use another one that uses it, directly or not.
 const WITHOUT_CIRCLES: [&str; 4] =
     ["crates/distrilock-protocol/src", "crates/distrilock-engine/src", "crates/distrilock-client/src", "src"];
+
+/// The same for the programs of several files in `labs` and `benches`, each with the directory from
+/// which it includes more.
+const PROGRAMS_WITHOUT_CIRCLES: [(&str, Option<&str>); 7] = [
+    ("benches/load", None),
+    ("benches/pools", Some("benches/turns")),
+    ("benches/turns", Some("benches/pools")),
+    ("labs/ceph", Some("labs/common")),
+    ("labs/nfs", Some("labs/common")),
+    ("labs/prometheus", None),
+    ("labs/systemd", Some("labs/common")),
+];
 
 /// Files that define a type whose methods or variants are spread over their children. They use
 /// those children and are used by them; the children must not form circles among themselves.
@@ -334,14 +346,25 @@ fn no_circle_of_files() {
     for place in WITHOUT_CIRCLES {
         let root = sources.iter().map(|source| source.root).find(|root| place.starts_with(root)).expect("a crate");
         let graph = Graph::new(sources.iter().filter(|source| source.root == root));
-        let circles = graph.circles(|path| path.starts_with(place) && !HUBS.contains(&path));
-        let edges = graph.edges(true);
-        for circle in circles {
-            let within = edges.iter().filter(|(from, to)| circle.contains(from) && circle.contains(to));
-            offences.extend(within.map(|(from, to)| format!("{from} uses {to}")));
-        }
+        offences.extend(uses_in_circles(&graph, |path| path.starts_with(place) && !HUBS.contains(&path)));
+    }
+    for (own, shared) in PROGRAMS_WITHOUT_CIRCLES {
+        let graph = Graph::new(program_sources(own, shared).iter());
+        assert!(!graph.edges(false).is_empty(), "this test finds no uses in {own}");
+        offences.extend(uses_in_circles(&graph, |_| true));
     }
     none(&offences, "circles of files");
+}
+
+/// The uses that form circles among the files that `counts` accepts.
+fn uses_in_circles(graph: &Graph, counts: impl Fn(&str) -> bool) -> Vec<String> {
+    let edges = graph.edges(true);
+    let mut uses = Vec::new();
+    for circle in graph.circles(counts) {
+        let within = edges.iter().filter(|(from, to)| circle.contains(from) && circle.contains(to));
+        uses.extend(within.map(|(from, to)| format!("{from} uses {to}")));
+    }
+    uses
 }
 
 /// A module mentions what it must not know.

@@ -26,7 +26,7 @@ const GENERATED: [&str; 3] = ["clients/js/build", "clients/js/dist", "clients/js
 pub(crate) struct Source {
     /// Its place in the project.
     pub(crate) path: String,
-    /// The folder of its crate's sources, one of [`CRATES`].
+    /// The directory below which its modules are named: one of [`CRATES`], or one of a program.
     pub(crate) root: &'static str,
     /// Its lines before the tests.
     pub(crate) lines: Vec<String>,
@@ -44,7 +44,7 @@ impl Source {
     pub(crate) fn module(&self) -> Vec<String> {
         let below = self.path[self.root.len() + 1..].strip_suffix(".rs").expect("sources end in .rs");
         let mut module: Vec<String> = below.split('/').map(str::to_owned).collect();
-        if matches!(module.last().map(String::as_str), Some("mod" | "lib")) {
+        if matches!(module.last().map(String::as_str), Some("mod" | "lib" | "main")) {
             module.pop();
         }
         module
@@ -72,6 +72,22 @@ pub(crate) fn sources() -> Vec<Source> {
         }
         let least = if crate_root.contains("keeper") { 1 } else { 9 };
         assert!(sources.iter().filter(|source| source.root == crate_root).count() >= least, "{crate_root} has moved");
+    }
+    sources
+}
+
+/// The sources of a program in `labs` or `benches`. The files of `shared`, which it can include by
+/// `#[path]`, count as modules of its root, unless it has a module of that name itself.
+pub(crate) fn program_sources(own: &'static str, shared: Option<&'static str>) -> Vec<Source> {
+    let mut sources: Vec<Source> = Vec::new();
+    for directory in [own].into_iter().chain(shared) {
+        for path in files_under(directory).into_iter().filter(|path| path.ends_with(".rs")) {
+            let lines = text(&path).lines().map(str::to_owned).collect();
+            let source = Source { path, root: directory, lines };
+            if sources.iter().all(|known| known.module() != source.module()) {
+                sources.push(source);
+            }
+        }
     }
     sources
 }
