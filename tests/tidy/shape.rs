@@ -64,9 +64,8 @@ fn comments_wrap_at_100_columns() {
             };
             let comment = comment.trim_start_matches(['/', '!']).trim();
             in_example ^= comment.starts_with("```");
-            // A row of a table is one line, and a comment without a space, such as an address, is
-            // one word.
-            let wraps = !comment.starts_with('|') && comment.contains(' ');
+            // A comment without a space, such as an address, is one word.
+            let wraps = comment.contains(' ');
             let columns_max = if in_example { CODE_COLUMNS_MAX } else { COMMENT_COLUMNS_MAX };
             if wraps && line.chars().count() > columns_max {
                 offences.push(format!("{path}:{n}"));
