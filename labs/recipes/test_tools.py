@@ -68,16 +68,16 @@ class OpenTofu(Recipe):
         self.assertNotIn("Two interrupts", self.log())
         self.assertEqual(self.log().count("terraform_data.quick: Creating"), 1)
 
-    def test_cancelled(self) -> None:
+    def test_a_cancelled_apply_saves_its_state_for_the_next(self) -> None:
         self.signal_holder(signal.SIGINT)
         self.assert_the_next_completes(1)
         self.assert_state_was_saved()
 
-    def test_killed(self) -> None:
+    def test_the_next_apply_completes_after_a_killed_one(self) -> None:
         self.signal_holder(signal.SIGKILL)
         self.assert_the_next_completes(137)
 
-    def test_lost(self) -> None:
+    def test_an_apply_that_loses_the_lock_saves_its_state_for_the_next(self) -> None:
         self.kick()
         self.assert_the_next_completes(LOST)
         self.assert_state_was_saved()
