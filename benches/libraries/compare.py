@@ -19,7 +19,7 @@ FOLDER = Path(__file__).resolve().parent
 PROJECT = FOLDER.parents[1]
 TARGET = PROJECT / os.environ.get("CARGO_TARGET_DIR", "target")
 
-#: The folder of each library's program, and its further arguments.
+#: The directory of each library's program, and its further arguments.
 LIBRARIES = {"python": ["python"], "asyncio": ["python", "asyncio"], "node": ["node"], "go": ["go"], "rust": ["rust"]}
 
 CASES = {"one": "a client, one name", "new": "a client, a new name each time", "module": "the module's own function"}

@@ -63,7 +63,7 @@ fn reload(daemon: &Daemon) {
     until("the rules are read", || count() > before);
 }
 
-/// The rules are read anew while many sessions hold a lock: all are asked whether they still may.
+/// The rules are read again while many sessions hold a lock: all are asked whether they still may.
 pub(super) fn new_rules(daemon: &Daemon, size: Size) {
     let mut holders: Vec<Client> = names("h", size.many).map(|name| holder(daemon, [name])).collect();
     reload(daemon);
@@ -98,7 +98,7 @@ fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 
 /// 262,144 locks are held, and sessions wait: two as often as they may, and thousands for one lock.
 /// Then sessions begin to watch, others ask for what other daemons show, as many HTTP connections
-/// as there may be ask for a page, the lock becomes free, and the rules are read anew. At last,
+/// as there may be ask for a page, the lock becomes free, and the rules are read again. At last,
 /// everybody disconnects.
 pub(super) fn everything(daemon: &Daemon, size: Size) {
     let shares = |_| {

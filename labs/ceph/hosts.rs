@@ -64,7 +64,7 @@ impl Server {
         Self { way, grants, cluster, observer, hosts: AtomicU32::new(2) }
     }
 
-    /// A folder, with a host for each name that mounts it at /mnt.
+    /// A subdirectory of the CephFS, with a host for each name that mounts it at /mnt.
     pub(crate) fn hosts<const N: usize>(&self, folder: &str, names: [impl AsRef<str>; N]) -> [Host; N] {
         fs::create_dir(self.folder(folder)).expect("a fresh folder");
         names.map(|name| {
@@ -81,7 +81,7 @@ impl Server {
         host
     }
 
-    /// Mounts a folder on a host that could not use it any more.
+    /// Mounts a subdirectory on a host that could not use it any more.
     pub(crate) fn mount_again(&self, host: &Host, folder: &str) {
         if let Way::Fuse(tree) = &self.way {
             host.run(&format!("umount -l /mnt {}/mnt/ceph", tree.display()));
@@ -109,12 +109,12 @@ impl Server {
         answer.unwrap_or_else(|| panic!("the cluster cannot {line}"))
     }
 
-    /// A folder, as the observer sees it.
+    /// A subdirectory, as the observer sees it.
     pub(crate) fn folder(&self, name: &str) -> PathBuf {
         self.observer.path(&format!("/mnt/{name}"))
     }
 
-    /// The lock files in a folder.
+    /// The lock files in a subdirectory.
     pub(crate) fn lock_files(&self, folder: &str) -> Vec<String> {
         distrilock_testing::files(&self.folder(folder))
     }
@@ -145,7 +145,7 @@ fn route(host: &Host) {
     host.output(&format!("ip route replace default via {router}"));
 }
 
-/// Mounts a folder of the CephFS at /mnt.
+/// Mounts a subdirectory of the CephFS at /mnt.
 fn mount(way: &Way, host: &Host, folder: &str) {
     route(host);
     let line = match way {

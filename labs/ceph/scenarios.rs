@@ -1,4 +1,4 @@
-//! What the lab shows. Each scenario has a folder of its own.
+//! What the lab shows. Each scenario has a directory of its own.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;

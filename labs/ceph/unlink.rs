@@ -40,7 +40,7 @@ pub(crate) fn in_flight(server: &Server, report: &Report) {
     });
 }
 
-/// Plays it in a fresh folder; returns false if the cut missed the unlink.
+/// Plays it in a fresh directory; returns false if the cut missed the unlink.
 fn cut_during(server: &Server, report: &Report, who: Unlinker, folder: &str) -> bool {
     let [a, b, c] = server.hosts(folder, ["ua", "ub", "uc"].map(|name| format!("{name}-{folder}")));
     let (left, right, third) = (a.daemon(report, &["--linger", "0.2"]), b.daemon(report, &[]), c.daemon(report, &[]));

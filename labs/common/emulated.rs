@@ -10,7 +10,7 @@ const MACHINE_SECONDS_MAX: u32 = 3600;
 
 const MEMORY_MIB: u32 = 768;
 
-/// The variable with the folder of the programs to test, if they are others than cargo has built
+/// The variable with the directory of the programs to test, if they are others than cargo has built
 /// for this test. On an emulated processor, optimized ones save half an hour.
 const PROGRAMS: &str = "DISTRILOCK_PROGRAMS";
 
@@ -22,13 +22,13 @@ pub(crate) fn images(suites: &[String]) -> Vec<PathBuf> {
     String::from_utf8(output.stdout).expect("paths are text").lines().map(PathBuf::from).collect()
 }
 
-/// The folder with the programs under test.
+/// The directory with the programs under test.
 pub(crate) fn programs() -> PathBuf {
     let built = Path::new(env!("CARGO_BIN_EXE_distrilockd")).parent().expect("it is in a folder").to_owned();
     env::var_os(PROGRAMS).map_or(built, PathBuf::from).canonicalize().expect("the folder of the programs exists")
 }
 
-/// A disk that is a tar archive. `add` puts more files into its folder.
+/// A disk that is a tar archive. `add` puts more files into the directory that is packed.
 pub(crate) fn payload(scratch: &Path, add: impl FnOnce(&Path)) {
     let folder = scratch.join("payload");
     fs::create_dir(&folder).expect("a fresh folder");

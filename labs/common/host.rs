@@ -20,7 +20,7 @@ use crate::report::Report;
 const LINK_DOWN: &str = "0x1002";
 const LINK_UP: &str = "0x1003";
 
-/// A folder that all hosts see.
+/// A directory that all hosts see.
 pub(crate) const SCRATCH: &str = "/run/lab";
 
 /// How long a daemon that stops, or its keeper, waits for a holder that has not said what it needs.

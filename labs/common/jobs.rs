@@ -29,7 +29,7 @@ const IN_TURN: [&str; 5] = ["begins", "mishap", "term", "ends", "next"];
 pub(crate) struct Jobs {
     lock: String,
     events: PathBuf,
-    /// The folder, as the hosts see it.
+    /// The directory of the script and the events, as the hosts see it.
     on_hosts: String,
 }
 

@@ -149,7 +149,7 @@ fn page(daemon: &Daemon, path: &str) -> String {
 }
 
 /// The disk under the lock directory does not answer: health checks and metrics say so in time, and
-/// sessions do not wait for those who ask.
+/// sessions do not wait for the scrapers.
 #[test]
 fn a_scrape_while_the_disk_hangs() {
     let folder = TempDir::new().expect("a directory");
@@ -330,8 +330,8 @@ fn a_daemon_by_hand() {
 
         let refused = Daemon::setup().by_hand(runtime.path()).start_refused();
         assert!(refused.contains("is another daemon running"), "{refused}");
-        // Where the network is another one, as in a container that shares the folder, there is
-        // another daemon.
+        // Where the network is another one, as in a container that shares the runtime directory,
+        // there is another daemon.
         let second = hosts[1].run(start);
         let other = second.directory().to_str().expect("a path").to_owned();
         assert!(hosts[1].run(|| ended(asks(&["status"]))).out.contains(&other), "{}", second.said());

@@ -207,7 +207,7 @@ def publish(service: str) -> None:
 
 
 def volume(claim: str, access: str = "ReadWriteOnce") -> Path:
-    """Makes a local volume for a claim, and returns its folder."""
+    """Makes a local volume for a claim, and returns its directory."""
     folder = LAB / "volumes" / claim
     folder.mkdir(parents=True)
     here = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [NODE]}]}

@@ -45,7 +45,7 @@ pub(crate) fn grants(machine: &Machine) -> bool {
 }
 
 /// Our files for which the server has granted a delegation. On 4.0, hosts cannot ask for none:
-/// there, only those to write count, under which locks would stay on the host. A folder may have
+/// there, only those to write count, under which locks would stay on the host. A directory may have
 /// one.
 fn delegated(server: &Server, folder: &str) -> Vec<String> {
     let mut files =
@@ -92,10 +92,10 @@ impl std::fmt::Display for Tries {
     }
 }
 
-/// Tries to lock a file on a host that is cut off: before its lease has run out, and again when
+/// Tries to lock a file on a host that is cut off: before its lease has expired, and again when
 /// another host holds the lock.
 fn cut_off(a: &Host, b: &Host, lock: &str, opened: Opened) -> Tries {
-    // It shows when the lease has run out: until then, the server refuses it to everybody else.
+    // It shows when the lease has expired: until then, the server refuses it to everybody else.
     let mut trap = Locker::start(a, "trap", Opened::AsDaemonsDo);
     trap.eventually_locks();
     let [mut first, mut second] = [(); 2].map(|()| Locker::start(a, lock, opened));
@@ -222,8 +222,8 @@ fn daemons(server: &Server, report: &Report) {
     tries_of_a_daemon(report, (&a, &node), &b.daemon(report, &[]), &warm);
 }
 
-/// The daemon's tries for warm names while its host is cut off: for two before the lease has run
-/// out, for the others while another host's daemon holds them.
+/// The daemon's tries for warm names while its host is cut off: for two before the lease has
+/// expired, for the others while another host's daemon holds them.
 fn tries_of_a_daemon(report: &Report, (host, node): (&Host, &Node), other: &Node, warm: &[&str; 4]) {
     let rival = Rival::start(&other.address, "held", true);
     host.cut();

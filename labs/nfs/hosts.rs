@@ -117,7 +117,7 @@ impl Server {
         on_server("echo 0 > /proc/sys/fs/leases-enable");
     }
 
-    /// A folder of the export, with a host for each name that mounts it at /mnt.
+    /// A subdirectory of the export, with a host for each name that mounts it at /mnt.
     pub(crate) fn hosts<const N: usize>(&self, folder: &str, names: [impl AsRef<str>; N]) -> [Host; N] {
         self.folder(folder, "");
         names.map(|name| {
@@ -127,7 +127,7 @@ impl Server {
         })
     }
 
-    /// A folder of the export; if it has options, it is exported separately.
+    /// A subdirectory of the export; if it has options, it is exported separately.
     pub(crate) fn folder(&self, name: &str, options: &str) {
         let path = PathBuf::from(format!("/export/{name}"));
         fs::create_dir(&path).expect("a fresh folder");
@@ -163,13 +163,13 @@ impl Server {
         ours.map(|words| (words[3].to_owned(), words[6].parse().unwrap_or(0), words[7].parse().ok())).collect()
     }
 
-    /// The files of a folder of the export that a host has open according to the server, as paths
-    /// in that folder.
+    /// The files of a subdirectory of the export that a host has open according to the server, as
+    /// paths in that subdirectory.
     pub(crate) fn opened(&self, folder: &str) -> Vec<String> {
         states(folder, "type: open,")
     }
 
-    /// The files of a folder of the export for which the server has granted a delegation.
+    /// The files of a subdirectory of the export for which the server has granted a delegation.
     pub(crate) fn delegated(&self, folder: &str) -> Vec<String> {
         states(folder, "type: deleg,")
     }
@@ -197,8 +197,8 @@ fn on_server(line: &str) -> String {
     remote_shell::ask(machine, line).unwrap_or_else(|| panic!("on the server: {line}"))
 }
 
-/// The files of a folder that have a state of this kind in the server's lists. It has one list for
-/// each client, with lines such as
+/// The files of a subdirectory that have a state of this kind in the server's lists. It has one
+/// list for each client, with lines such as
 /// `- 0x...: { type: deleg, access: w, superblock: "fe:00:2885", filename: ".distrilock/gate" }`.
 /// The path is shortened, so the inode says which file it is.
 fn states(folder: &str, kind: &str) -> Vec<String> {
@@ -221,7 +221,7 @@ fn states(folder: &str, kind: &str) -> Vec<String> {
 
 /// What only an NFS client has.
 impl Host {
-    /// Mounts a folder of the export at /mnt.
+    /// Mounts a subdirectory of the export at /mnt.
     pub(crate) fn mount(&self, folder: &str, version: Version, options: &str) -> Result<(), String> {
         let options = format!("vers={version},{options}");
         self.mount_with(&format!("/export/{folder}"), &options)
@@ -263,12 +263,12 @@ impl Host {
     }
 }
 
-/// The names of the lock files in a folder of the export.
+/// The names of the lock files in a subdirectory of the export.
 pub(crate) fn lock_files(folder: &str) -> Vec<String> {
     distrilock_testing::files(Path::new(&format!("/export/{folder}")))
 }
 
-/// Waits until a folder of the export has no lock file.
+/// Waits until a subdirectory of the export has no lock file.
 #[track_caller]
 pub(crate) fn eventually_clean(folder: &str) {
     eventually(&format!("{folder} is clean: {:?}", lock_files(folder)), || lock_files(folder).is_empty());

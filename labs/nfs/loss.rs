@@ -122,7 +122,7 @@ impl Load {
 const HTTP: &str = "unix:/run/lab/hung-http.socket";
 
 /// The server does not answer a daemon under load for longer than its lease: requests without
-/// storage are served, there and in another daemon with a local directory, and those who look see
+/// storage are served, there and in another daemon with a local directory, and observers see
 /// what happens; when the server is back, so is everything else.
 pub(crate) fn hung_server(server: &Server, report: &Report) {
     const HUNG: Duration = Duration::from_secs(LEASE_SECONDS + 4);

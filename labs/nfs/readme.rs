@@ -25,7 +25,7 @@ fn lines_of_the_manual() -> ([&'static str; 3], &'static str) {
 }
 
 /// A line with the lab's addresses in place of the manual's names: the server, whose export is one
-/// folder, and the other host.
+/// directory, and the other host.
 fn fit(line: &str, host: &Host, other: &Host) -> String {
     let server = format!("{}.1:/export/readme", network(host));
     let other = format!("{}.2", network(other));

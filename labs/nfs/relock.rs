@@ -15,8 +15,8 @@ use crate::witness::{spin, try_lock, unlock};
 /// How long after a grant the table is read.
 const LATER: Duration = Duration::from_millis(1);
 
-/// Warm names, then names whose file is opened anew for each grant; and how often the defect occurs
-/// without an anchor.
+/// Warm names, then names whose file is opened again for each grant; and how often the defect
+/// occurs without an anchor.
 pub(crate) fn tight(server: &Server, report: &Report) {
     // Without sessions (4.0) nothing is freed late. With them, the end of each fresh file needs a
     // process of its own.

@@ -84,7 +84,7 @@ pub(crate) fn three_hosts(server: &Server, report: &Report) {
     sh("rm /etc/exports.d/distrilock.exports && exportfs -ra");
 }
 
-/// The last block of commands in a chapter of the manual. The lab has done what earlier ones do.
+/// The last block of commands in a section of the manual. The lab has done what earlier ones do.
 fn commands(heading: &str) -> String {
     let page = MANUAL.map(|page| fs::read_to_string(page).expect("it is installed")).concat();
     let chapter = page.split("\n## ").find(|chapter| chapter.starts_with(heading)).expect("the page has the chapter");
@@ -100,7 +100,7 @@ fn commands(heading: &str) -> String {
     format!("set -ex\n{commands}")
 }
 
-/// Follows a chapter on one host; returns whether that went well.
+/// Follows a section on one host; returns whether that went well.
 fn follow(booted: &Booted, heading: &str, report: &Report) -> bool {
     let (status, text) =
         booted.run("sh", &["-c", &commands(heading).replace("192.0.2.7", &booted.host.addresses()[0])]);
@@ -309,7 +309,7 @@ fn woken(hosts: &[Booted; 3], report: &Report) {
         let pages = fs::read("/srv/locks/.distrilock/queue").unwrap_or_default();
         String::from_utf8_lossy(&pages).contains(r#":40800","heads":[["#)
     });
-    // A daemon reads that file before it adds a waiter, and then wakes those who wait already.
+    // A daemon reads that file before it adds a waiter, and then wakes the earlier waiters.
     let before = received();
     let behind = enqueue(session(a), "woken", json!({}));
     report.check("a wake-up reaches the other host", comes_true(|| received() != before), "");

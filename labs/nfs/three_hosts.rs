@@ -30,7 +30,7 @@ const DOWNLOADS: &str = "/lab/downloads";
 /// The least time between two runs with `--once-per 1m`: the period less a tenth.
 const RUNS_APART_MIN: Duration = Duration::from_secs(54);
 
-/// Cron needs minutes, so the usual patience is too short.
+/// Cron needs minutes, so the usual timeout is too short.
 const PATIENCE: Duration = Duration::from_secs(600);
 
 /// Outside the machine: adds the Debian package to its disk, with the programs in `folder`.

@@ -44,7 +44,7 @@ def passes(container: Container, probe: Json) -> bool:
 
 
 class Node:
-    """Runs pods from the unpacked images. All containers also share the folder /witness."""
+    """Runs pods from the unpacked images. All containers also share the directory /witness."""
 
     def __init__(self, test: TestCase, scratch: Path, images: dict[str, Path]) -> None:
         self.test, self.scratch, self.images = test, scratch, images
@@ -70,7 +70,7 @@ class Node:
                     raise AssertionError(f"the test cannot follow this command: {line}")
 
     def projected(self, files: dict[str, str], mode: int, group: int) -> Path:
-        """Files of root, behind symbolic links, in a folder with a mode as wide as the kubelet's."""
+        """Files of root, behind symbolic links, in a directory as permissive as the kubelet's."""
         volume = folder(self.scratch, 0o2777, group=group)
         (volume / "..data").symlink_to(folder(volume, 0o2755, group=group).name)
         for name, text in files.items():

@@ -28,7 +28,7 @@ def eventually(what: str, condition: Callable[[], object]) -> None:
 
 
 def folder(parent: Path, mode: int, user: int = 0, group: int = 0) -> Path:
-    """A new folder, for a volume."""
+    """A new directory, for a volume."""
     path = Path(tempfile.mkdtemp(dir=parent))
     os.chown(path, user, group)
     path.chmod(mode)

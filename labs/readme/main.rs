@@ -1,5 +1,5 @@
 //! The README's first screen, run as a user runs it: the first command builds both programs and
-//! starts the daemon, whose state folder and ports are the defaults, and the second one takes a
+//! starts the daemon, whose state directory and ports are the defaults, and the second one takes a
 //! lock. Then the lines with which docs/reference/distrilock.md begins.
 
 use std::fs;
@@ -46,7 +46,7 @@ impl Drop for Running {
 /// Runs the first command, and waits until the daemon says that it serves.
 fn serve(command: &str, state: &Path) -> Running {
     let mut shell = Command::new("bash");
-    // A user's shell lacks what cargo tells its tests, and ring is built anew if that changes.
+    // A user's shell lacks what cargo tells its tests, and ring is rebuilt if that changes.
     let is_for_tests = |name: &str| ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"].iter().any(|it| name.starts_with(it));
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_for_tests)) {
         shell.env_remove(name);

@@ -1,4 +1,4 @@
-"""What every test has: a folder, a daemon, and stand-ins for the user's programs."""
+"""What every test has: a directory, a daemon, and stand-ins for the user's programs."""
 
 import json
 import os

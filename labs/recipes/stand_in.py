@@ -1,7 +1,7 @@
-"""The user's program in a recipe: `stand_in.py FOLDER NAME`.
+"""The user's program in a recipe: `stand_in.py DIRECTORY NAME`.
 
-It notes its start, signals and end in FOLDER, and ends only when the test gives it a status. After a
-signal, it is thus a program that is still cleaning up.
+It notes its start, signals and end in DIRECTORY, and ends only when the test gives it a status.
+After a signal, it is thus a program that is still cleaning up.
 """
 
 import os

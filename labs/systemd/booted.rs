@@ -12,7 +12,7 @@ use distrilock_testing::container::Container;
 use crate::machine::{Groups, nspawn};
 use crate::report::Report;
 
-/// Where the hosts have a folder that they share with the scenario.
+/// Where the hosts have a directory that they share with the scenario.
 pub(crate) const WITNESS: &str = "/srv/witness";
 
 /// A host, and its control groups, which are removed after it.
@@ -33,8 +33,8 @@ impl Drop for BootedHost {
     }
 }
 
-/// Boots two hosts with the package and one lock directory. Also returns the folder that they have
-/// at [`WITNESS`].
+/// Boots two hosts with the package and one lock directory. Also returns the other directory that
+/// they share, at [`WITNESS`].
 pub(crate) fn two_hosts(scenario: &str, report: &Report) -> ([BootedHost; 2], PathBuf) {
     let hosts = plain_hosts(["web1", "web2"], scenario, report);
     thread::scope(|scope| {

@@ -25,7 +25,7 @@ pub(crate) fn that_fail_at_once(report: &Report) {
     sh("chmod 755 /sbin/mount.nfs4");
     sh(&format!("install -m 0644 {EXAMPLES}/{MOUNT} /etc/systemd/system/"));
     sh(&format!("install -D -m 0644 {EXAMPLES}/on-nfs.conf /etc/systemd/system/{SERVICE}.d/on-nfs.conf"));
-    // The daemon could write to the folder below the mount, and its locks would exclude nobody.
+    // The daemon could write to the directory below the mount, and its locks would exclude nobody.
     sh("install -d -o distrilock /srv/locks && systemctl daemon-reload");
     let waiting = V1::connect(TCP);
     let restarts = || guest::property(SERVICE, "NRestarts").parse::<u32>().expect("systemd says a number");

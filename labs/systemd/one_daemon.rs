@@ -153,7 +153,7 @@ impl Lab<'_> {
         }
     }
 
-    /// A user keeps the files in a folder of their own, and has no ~/.config on host2 yet.
+    /// A user keeps the files in a directory of their own, and has no ~/.config on host2 yet.
     fn without_root(&self) {
         self.on_each("useradd -m anna && cp -rp ~root/.ssh ~anna && chown -R anna ~anna");
         let as_user = |line: &str| must(self.hosts[0], &format!("runuser -l anna -c '{line}'"));

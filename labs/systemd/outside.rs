@@ -18,7 +18,7 @@ use crate::guest::DIRECTORY;
 /// The maximum of findings in words; the rest is counted.
 const WORDS_MAX: usize = 20;
 
-/// The pause between two rounds, so that the prober leaves the processor to the others.
+/// The pause between two rounds, so that the prober leaves CPU time to the others.
 const ROUND_PAUSE: Duration = Duration::from_micros(500);
 
 /// Who has which lock.

@@ -1,4 +1,4 @@
-//! The manual's chapters on installing packages, from a clone and from a release, unchanged.
+//! The manual's sections on installing packages, from a clone and from a release, unchanged.
 
 use std::fs;
 
@@ -24,7 +24,7 @@ chmod +x packaging/deb /usr/local/bin/sudo"#;
 const WITHOUT_SYSTEMD: &str = "unshare --mount --pid --fork --mount-proc --net env -i HOME=~root PATH=$PATH \
     sh -c 'mount -t tmpfs tmpfs /run && ip link set lo up && exec bash lines'";
 
-/// The chapter of docs/operating/install.md with this heading.
+/// The section of docs/operating/install.md with this heading.
 fn section(heading: &str) -> String {
     let text = fs::read_to_string("/lab/install.md").expect("the host has copied it");
     let after = text.split(&format!("\n## {heading}\n")).nth(1).expect("the manual has the chapter");

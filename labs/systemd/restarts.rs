@@ -48,7 +48,7 @@ fn disturbed(report: &Report, load: &Load, name: &str, line: &str, replaces: boo
     let (pid, before) = (main_pid(SERVICE), load.faults());
     load.longest_pause();
     let start = Instant::now();
-    // A thousand clients want the processor, too.
+    // A thousand clients want CPU time, too.
     sh(&format!("nice -n -15 {line}"));
     eventually("a process serves", || {
         let now = main_pid(SERVICE);

@@ -1,4 +1,4 @@
-//! The folders of `src/cli` point down, as its `mod.rs` says, and verbs do not use each other.
+//! The directories of `src/cli` point down, as its `mod.rs` says, and verbs do not use each other.
 
 use crate::graph::Graph;
 use crate::sources::{none, sources};
@@ -6,7 +6,7 @@ use crate::sources::{none, sources};
 /// What stands in `src/cli`, from the bottom.
 const FOLDERS: [&str; 7] = ["status", "options", "error", "text", "process", "lock", "verbs"];
 
-/// The number of the folder of one of the command's files, and the file or folder in it.
+/// The number of the directory of one of the command's files, and the file or directory in it.
 fn place(path: &str) -> Option<(usize, &str)> {
     let below = path.strip_prefix("src/cli/").filter(|below| *below != "mod.rs")?;
     let mut parts = below.split('/').map(|part| part.trim_end_matches(".rs"));

@@ -64,7 +64,7 @@ fn the_changelog_is_at_the_version() {
 }
 
 /// A unit, an example or a page is written, and no package contains it; or it is gone, and packages
-/// still list it. Decision records are for those who change the code.
+/// still list it. Decision records are for contributors.
 #[test]
 fn everything_is_installed() {
     let list = text("packaging/files");

@@ -32,7 +32,7 @@ const FORMATS: &str = "the formats";
 /// The settings of names, as `locks` reads them.
 const SETTINGS_TABLE: &str = "the table of settings";
 
-/// The parts of features that stand lower than their folder, each with the module that it counts
+/// The parts of features that stand lower than their directory, each with the module that it counts
 /// as.
 const LOWER_PARTS: [(&str, &str); 12] = [
     ("src/daemon/boards/board_file", FORMATS),
@@ -91,7 +91,7 @@ const PROGRAMS_WITHOUT_CIRCLES: [(&str, Option<&str>); 7] = [
 /// those children and are used by them; the children must not form circles among themselves.
 const HUBS: [&str; 2] = ["src/daemon/session/mod.rs", "crates/distrilock-protocol/src/v1/op/mod.rs"];
 
-/// What a place must not mention, and why. A place is a file or a folder of the project.
+/// What a place must not mention, and why. A place is a file or a directory of the project.
 const FORBIDDEN: [(&str, &[&str], &str); 16] = [
     (
         "crates/distrilock-engine/src",
@@ -196,7 +196,7 @@ const FORBIDDEN: [(&str, &[&str], &str); 16] = [
 /// move a request up in its queue or refuse it.
 pub(crate) const ADVISORY_INPUTS: [&str; 6] = ["ExpectHint", "Hint", "HintAll", "Promote", "RemoteWaiter", "Withdraw"];
 
-/// Words of those who carry out the engine's file operations, and so can grant a lock twice.
+/// Words of the modules that carry out the engine's file operations, and so can grant a lock twice.
 const GRANT_WORDS: [&str; 4] = ["OpenFile", "FileOp", "Input::Done", "LockInput::Done"];
 
 /// Where these belong, apart from the engine and the modules called `hand_over`. The doctor tries

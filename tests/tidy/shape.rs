@@ -8,7 +8,7 @@ use crate::sources::{none, other_files, root, rust_files, sources, text};
 const COMMENT_COLUMNS_MAX: usize = 100;
 const CODE_COLUMNS_MAX: usize = 120;
 
-/// A module is a file beside its own folder, or a test of several files is.
+/// A module is a file beside its own directory, or a test of several files is.
 #[test]
 fn a_folder_has_its_module_inside() {
     let beside = |path: &String| root().join(Path::new(path).with_extension("")).is_dir();

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The crates of the workspace that are published, by the folders of their sources.
+/// The crates of the workspace that are published, by the directories of their sources.
 const CRATES: [&str; 5] = [
     "src",
     "crates/distrilock-keeper/src",
@@ -19,7 +19,7 @@ const RUST_FOLDERS: [&str; 7] = ["src", "crates", "tests", "labs", "benches", "e
 const OTHER_FOLDERS: [&str; 7] =
     ["clients", "debian", "labs", "packaging", "src/cli/verbs/complete", "systemd", "tests"];
 
-/// Folders that tools fill. They hold no sources of the project.
+/// Directories that tools fill. They hold no sources of the project.
 const GENERATED: [&str; 3] = ["clients/js/build", "clients/js/dist", "clients/js/node_modules"];
 
 /// A source of a crate, up to its tests.
@@ -50,7 +50,7 @@ impl Source {
         module
     }
 
-    /// Whether it is this file, or in this folder, of the project.
+    /// Whether it is this file, or in this directory, of the project.
     pub(crate) fn is_in(&self, place: &str) -> bool {
         self.path == format!("{place}.rs") || self.path.starts_with(&format!("{place}/"))
     }
@@ -132,7 +132,7 @@ pub(crate) fn text(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// All files below a folder of the project, as paths in the project, sorted.
+/// All files below a directory of the project, as paths in the project, sorted.
 pub(crate) fn files_under(folder: &str) -> Vec<String> {
     let entries = fs::read_dir(root().join(folder)).unwrap_or_else(|error| panic!("{folder}: {error}"));
     let mut found = Vec::new();
