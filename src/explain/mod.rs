@@ -2,7 +2,7 @@
 //! a request would be granted now, and if not, why ([`LockView::obstacle_for`]).
 //!
 //! The daemon's listings and refusals, and the command's verbs, all go through it. It only
-//! explains: the engine decides, and `tests/cli/account.rs` checks that the two agree. What other
+//! explains: the engine decides, and `tests/cli/explain.rs` checks that the two agree. What other
 //! daemons hold is as old as their boards, the files in which they show it
 //! (docs/internals/decisions/0044).
 //!
