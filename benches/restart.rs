@@ -12,7 +12,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 const ROUNDS: usize = 5;
 const SESSIONS: usize = 9000;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn say(session: &mut TcpStream, line: &str) {
     session.write_all(line.as_bytes()).and_then(|()| session.write_all(b"\n")).expect("the session lives");
@@ -42,7 +42,7 @@ fn main() {
     let mut sessions: Vec<TcpStream> = Vec::new();
     for number in 0..count {
         let mut session = TcpStream::connect(&address).expect("the daemon listens");
-        session.set_read_timeout(Some(PATIENCE)).and_then(|()| session.set_nodelay(true)).expect("it is a socket");
+        session.set_read_timeout(Some(TIMEOUT)).and_then(|()| session.set_nodelay(true)).expect("it is a socket");
         say(&mut session, &format!(r#"{{"op":"acquire","lock":"lock{number}"}}"#));
         assert!(hear(&mut session).contains(r#""ok":true"#), "lock{number} is free");
         sessions.push(session);

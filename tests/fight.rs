@@ -29,7 +29,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use distrilock_testing::{self as testing, Daemon, Dice, PATIENCE, Selection, V1, eventually, files};
+use distrilock_testing::{self as testing, Daemon, Dice, Selection, TIMEOUT, V1, eventually, files};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -294,7 +294,7 @@ impl Arena {
             if now != last {
                 (last, since) = (now, Instant::now());
             }
-            assert!(since.elapsed() < PATIENCE, "{}: no more grants\n{}", self.name, self.said());
+            assert!(since.elapsed() < TIMEOUT, "{}: no more grants\n{}", self.name, self.said());
             thread::sleep(Duration::from_millis(1));
         }
     }
@@ -676,7 +676,7 @@ impl Fighter {
         let is_fence_busy = message.contains("/.distrilock/fence: device or resource busy")
             || message.starts_with("wait for the fence of ");
         if is_fence_busy && reply["error"] == "storage" && request["fence"] == true && request["wait_ms"] == 0 {
-            request["wait_ms"] = (PATIENCE.as_secs() * 1000 / 2).into();
+            request["wait_ms"] = (TIMEOUT.as_secs() * 1000 / 2).into();
             reply = session.try_request(request)?;
             assert!(reply["fence"].is_u64(), "{self:?} has waited for its fence: {reply}");
         }

@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
-use distrilock_testing::{PATIENCE, connect};
+use distrilock_testing::{TIMEOUT, connect};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use serde_json::Value;
 
@@ -49,7 +49,7 @@ impl Crowd {
 
     /// The next reply to any session, which must not be a refusal.
     pub(crate) fn receive(&self) -> (usize, Value) {
-        let (session, reply) = self.messages.recv_timeout(PATIENCE).expect("a daemon answers");
+        let (session, reply) = self.messages.recv_timeout(TIMEOUT).expect("a daemon answers");
         assert!(reply["ok"] == true, "session {session} got {reply}");
         (session, reply)
     }

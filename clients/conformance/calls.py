@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 
-from scripted import PATIENCE, Message, line, reply
+from scripted import TIMEOUT, Message, line, reply
 from stage import LATE, Stage
 
 LOST = {"event": "lost", "lock": "a", "reason": "deleted by hand"}
@@ -90,7 +90,7 @@ def one_of_several_is_lost_during_a_release(stage: Stage) -> None:
     release(first)
     with stage.answering(release):
         stage.client.answer("lost")
-        assert freed.wait(PATIENCE), "the client keeps the lock b"
+        assert freed.wait(TIMEOUT), "the client keeps the lock b"
 
 
 def lost_before_the_program_has_it(stage: Stage) -> None:

@@ -8,7 +8,7 @@ import socket
 import tempfile
 from typing import List
 
-from scripted import PATIENCE, Message
+from scripted import TIMEOUT, Message
 from stage import DEAD_AFTER_MS, LATE, QUIET, Stage
 
 DELAY_MS = 45_000
@@ -200,7 +200,7 @@ def bye_at_the_end_of_the_program(stage: Stage) -> None:
     stage.hold(lock_delay_ms=DELAY_MS)
     stage.client.tell("exit")
     _ends_in_order(stage)
-    assert stage.client.process.wait(PATIENCE) == 0, "the program fails"
+    assert stage.client.process.wait(TIMEOUT) == 0, "the program fails"
 
 
 SCENARIOS = [

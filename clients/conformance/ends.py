@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 
-from scripted import PATIENCE, line, reply
+from scripted import TIMEOUT, line, reply
 from stage import DEAD_AFTER_MS, LATE, Stage
 
 #: How many seconds pass between two processes of the daemon.
@@ -59,7 +59,7 @@ def a_restart_ends_the_session(stage: Stage) -> None:
 
 
 def _await_exit(stage: Stage) -> None:
-    status = stage.client.process.wait(PATIENCE)
+    status = stage.client.process.wait(TIMEOUT)
     assert status == 0, f"the program ends with status {status}"
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import List
 
-from scripted import PATIENCE, Message
+from scripted import TIMEOUT, Message
 from stage import Stage
 
 NAMES = [f"n{number}" for number in range(2000)]
@@ -36,7 +36,7 @@ def _hold_all(stage: Stage) -> None:
 
 def _await_loss(stage: Stage, names: List[str]) -> None:
     """Waits until the client sees exactly these locks as lost."""
-    until, expected = time.monotonic() + PATIENCE, set(names)
+    until, expected = time.monotonic() + TIMEOUT, set(names)
     while (lost := set(stage.client.do("check_each", "checked")["lost"] or [])) != expected:
         assert lost <= expected, f"the client gives up {min(lost - expected)}, and has no reason to"
         assert time.monotonic() < until, f"the client still counts {min(expected - lost)} as held"

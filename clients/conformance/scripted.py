@@ -17,7 +17,7 @@ from typing import Any, Dict, List, Optional
 
 #: How many seconds a script waits for what has to come. It is generous, since a loaded machine must
 #: not fail a test.
-PATIENCE = float(os.environ.get("PATIENCE", "30"))
+TIMEOUT = float(os.environ.get("PATIENCE", "30"))
 
 LINE_BYTES_MAX = 65_536
 
@@ -61,7 +61,7 @@ class Daemon:
         else:
             self._listener = socket.create_server(("127.0.0.1", 0))
             self.server = f"{'tls' if context else 'tcp'}://127.0.0.1:{self._listener.getsockname()[1]}"
-        self._listener.settimeout(PATIENCE)
+        self._listener.settimeout(TIMEOUT)
         self._context, self._welcome = context, {**WELCOME, **welcome}
         self._streams: List[socket.socket] = []
 
@@ -72,7 +72,7 @@ class Daemon:
     def accept(self) -> Peer:
         """The next client."""
         stream, _ = self._listener.accept()
-        stream.settimeout(PATIENCE)
+        stream.settimeout(TIMEOUT)
         self._streams.append(stream)
         if self._context:
             stream = self._context.wrap_socket(stream, server_side=True)
@@ -100,10 +100,10 @@ class Peer:
         self.answered = time.monotonic()
         self._came = self.answered
 
-    def request(self, within: float = PATIENCE) -> Optional[Message]:
+    def request(self, within: float = TIMEOUT) -> Optional[Message]:
         """The next request; None at the end of the connection. Raises TimeoutError if neither
         comes."""
-        until = time.monotonic() + min(within, PATIENCE)
+        until = time.monotonic() + min(within, TIMEOUT)
         while b"\n" not in self._input:
             assert len(self._input) <= LINE_BYTES_MAX, "a request of more than 65,536 bytes"
             self.stream.settimeout(max(until - time.monotonic(), 0.001))
@@ -133,7 +133,7 @@ class Peer:
         """Whether another whole request has been read already."""
         return b"\n" in self._input
 
-    def expect(self, op: str, within: float = PATIENCE) -> Message:
+    def expect(self, op: str, within: float = TIMEOUT) -> Message:
         """The next request that asks for `op`. A hello and heartbeats that come before it are
         answered."""
         until = time.monotonic() + within
@@ -158,7 +158,7 @@ class Peer:
             members["timing"]["agreed"] = True
         self.yes(request, **members.get(request["op"], {}))
 
-    def end(self, within: float = PATIENCE, but: str = "") -> List[Message]:
+    def end(self, within: float = TIMEOUT, but: str = "") -> List[Message]:
         """Waits until the client closes the connection, and returns what it has sent meanwhile. All
         is answered."""
         until = time.monotonic() + within
@@ -176,7 +176,7 @@ class Peer:
         if self._refusals and b'"ok"' in data and data.endswith(b"\n"):
             data, self._refusals = data + self._refusals, b""
         try:
-            self.stream.settimeout(PATIENCE)
+            self.stream.settimeout(TIMEOUT)
             self.stream.sendall(data)
         except ConnectionError:
             pass  # The client may be gone. The scenario judges that.

@@ -8,7 +8,7 @@ import threading
 from contextlib import suppress
 from typing import Callable, Dict, List, Optional, Set, Tuple
 
-from scripted import PATIENCE, Daemon, Message, Peer
+from scripted import TIMEOUT, Daemon, Message, Peer
 from stage import Stage
 
 
@@ -45,7 +45,7 @@ class Serving(Daemon):
     def until(self, what: str, holds: Callable[[], object]) -> None:
         """Waits for a condition."""
         with self.changed:
-            happened = self.changed.wait_for(lambda: self._failure or holds(), PATIENCE)
+            happened = self.changed.wait_for(lambda: self._failure or holds(), TIMEOUT)
         self.check()
         assert happened, f"it does not happen: {what}"
 
@@ -169,8 +169,8 @@ def served(stage: Stage, daemon: Serving, name: str) -> List[int]:
         # The timeout is for each grant. This daemon shares its process with the other scenarios,
         # and on a busy machine a hundred grants take many seconds.
         grants = daemon.grants
-        while not stage.client.has_said_more(PATIENCE):
-            assert daemon.grants > grants, f"nothing is granted for {PATIENCE:g} s, and the tasks have not ended"
+        while not stage.client.has_said_more(TIMEOUT):
+            assert daemon.grants > grants, f"nothing is granted for {TIMEOUT:g} s, and the tasks have not ended"
             grants = daemon.grants
         return list(stage.client.answer("joined")["order"])
     finally:

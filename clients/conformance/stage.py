@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Callable, Iterator, List, Optional, Set
 
-from scripted import PATIENCE, Daemon, Message, Peer, line
+from scripted import TIMEOUT, Daemon, Message, Peer, line
 
 #: How long nothing may come where nothing is to come.
 QUIET = 0.3
@@ -65,7 +65,7 @@ class Client:
         """Waits until the adapter says what the client can do. Many of them begin at the same
         time."""
         try:
-            self.can = set(self._next(10 * PATIENCE)["can"])
+            self.can = set(self._next(10 * TIMEOUT)["can"])
         except (queue.Empty, KeyError, TypeError):
             raise AssertionError("the adapter does not begin with what the client can do") from None
         unknown = self.can - set(ABILITIES)
@@ -103,9 +103,9 @@ class Client:
         with self._said.not_empty:
             return self._said.not_empty.wait_for(lambda: bool(self._said.queue), within)
 
-    def answer(self, *expected: str, within: float = PATIENCE) -> Message:
+    def answer(self, *expected: str, within: float = TIMEOUT) -> Message:
         """The next answer, which has to be one of these."""
-        until = time.monotonic() + min(within, PATIENCE)
+        until = time.monotonic() + min(within, TIMEOUT)
         while True:
             try:
                 said = self._next(until - time.monotonic())
@@ -122,10 +122,10 @@ class Client:
         self.tell(do, **members)
         return self.answer(*expected)
 
-    def lost(self, within: float = PATIENCE, **members: object) -> None:
+    def lost(self, within: float = TIMEOUT, **members: object) -> None:
         """Waits until the client reports by itself that the lock is lost."""
         try:
-            said = self._events.pop(0) if self._events else self._next(min(within, PATIENCE))
+            said = self._events.pop(0) if self._events else self._next(min(within, TIMEOUT))
         except queue.Empty:
             raise AssertionError(f"the client does not report within {within:.1f} s that the lock is lost") from None
         assert said == {"event": "lost", **members}, f"the client says {said}; it was to report that the lock is lost"

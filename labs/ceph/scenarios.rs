@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use distrilock_testing::{Dice, PATIENCE, V1, comes_true, eventually};
+use distrilock_testing::{Dice, TIMEOUT, V1, comes_true, eventually};
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc::{F_RDLCK, flock};
 use serde_json::{Value, json};
@@ -72,10 +72,10 @@ fn contention(server: &Server, report: &Report) {
     let hosts = server.hosts("contention", ["ca", "cb", "cc"]);
     let nodes = hosts.each_ref().map(|host| host.daemon(report, &[]));
     let (witness, start) = (Witness::default(), Instant::now());
-    let patience = Duration::from_secs(1800);
+    let time_limit = Duration::from_secs(1800);
     let moved_min = grants / 3;
     let enough = || witness.grants() >= grants && witness.changes() >= moved_min;
-    let stop = || enough() || !witness.overlaps().is_empty() || start.elapsed() > patience;
+    let stop = || enough() || !witness.overlaps().is_empty() || start.elapsed() > time_limit;
     thread::scope(|scope| {
         for fighter in fighters(&hosts, &nodes, &["one", "two", "three"], 2) {
             let (witness, stop) = (&witness, &stop);
@@ -199,7 +199,7 @@ fn told(mut holder: V1) -> JoinHandle<Option<Instant>> {
     thread::spawn(move || {
         holder.stream().set_read_timeout(Some(Duration::from_millis(50))).expect("it is a socket");
         let start = Instant::now();
-        while start.elapsed() < 3 * PATIENCE {
+        while start.elapsed() < 3 * TIMEOUT {
             match holder.try_receive() {
                 Ok(event) if event["event"] == "lost" => return Some(Instant::now()),
                 Err(error) if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {

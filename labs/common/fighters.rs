@@ -4,7 +4,7 @@ use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use distrilock_testing::{Dice, PATIENCE, V1};
+use distrilock_testing::{Dice, TIMEOUT, V1};
 use serde_json::{Value, json};
 
 use crate::host::{Host, Node};
@@ -70,7 +70,7 @@ pub(crate) fn fighters<'a>(hosts: &'a [Host], nodes: &[Node], names: &'a [&'a st
 /// Waits until a daemon has a waiter for a name, or has granted the name.
 pub(crate) fn waits(address: &str, lock: &str, granted: impl Fn() -> bool) {
     let mut session = V1::connect(address);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let reply = session.request(json!({"op": "peek", "lock": lock}));
         if reply["waiters"] == 1 || granted() {

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use distrilock_testing::{PATIENCE, V1, eventually};
+use distrilock_testing::{TIMEOUT, V1, eventually};
 use serde_json::{Value, json};
 
 use crate::programs::{FLAGS, PROGRAMS};
@@ -189,7 +189,7 @@ impl Host {
     #[track_caller]
     pub(crate) fn daemon_as(&self, report: &Report, uid: Option<u32>, directory: &str, flags: &[&str]) -> Node {
         let mut node = self.spawn(report, uid, directory, flags);
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while V1::try_connect(&node.address).is_err() {
             let ended = node.child.try_wait().expect("it is our child");
             assert!(ended.is_none(), "{}: the daemon ended: {ended:?}: {}", self.name, node.said());
@@ -211,7 +211,7 @@ impl Host {
         directory: &str,
     ) -> Result<String, String> {
         let mut node = self.spawn(report, uid, directory, &[]);
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             match node.child.try_wait().expect("it is our child") {
                 Some(status) if status.code().is_some_and(|code| code != 0) => return Ok(node.said()),
@@ -355,7 +355,7 @@ pub(crate) fn answered(session: &mut V1, request: &Value) -> Value {
     let begun = Instant::now();
     loop {
         let reply = session.request(request.clone());
-        if reply["error"] != "storage" || begun.elapsed() > PATIENCE {
+        if reply["error"] != "storage" || begun.elapsed() > TIMEOUT {
             return reply;
         }
     }

@@ -57,7 +57,7 @@ impl Watch {
         let told_to = stop.clone();
         let thread = thread::spawn(move || {
             let mut seen = Seen { events: Vec::new(), valid_until: None, slowest_ping: Duration::ZERO, pings: 0 };
-            let patience = session.stream().read_timeout().expect("it has one");
+            let time_limit = session.stream().read_timeout().expect("it has one");
             session.stream().set_read_timeout(Some(Duration::from_millis(50))).expect("it is a socket");
             let mut sent: Option<Instant> = None;
             while !told_to.load(Ordering::Relaxed) || sent.is_some() {
@@ -83,7 +83,7 @@ impl Watch {
                 }
                 thread::sleep(Duration::from_millis(20));
             }
-            session.stream().set_read_timeout(patience).expect("it is a socket");
+            session.stream().set_read_timeout(time_limit).expect("it is a socket");
             (session, seen)
         });
         Self { stop, thread }

@@ -13,7 +13,7 @@ from typing import Any
 
 Json = dict[str, Any]
 LAB = Path(os.environ["LAB"])
-PATIENCE_S = 300
+TIMEOUT_S = 300
 NAMESPACE = "lab"
 NODE = "localhost"
 BRIDGE = "10.85.0.1"
@@ -24,9 +24,7 @@ servers: dict[str, subprocess.Popen[bytes]] = {}
 
 
 def attempt(*command: str | Path, stdin: str = "") -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        command, input=stdin, capture_output=True, text=True, timeout=PATIENCE_S, cwd=LAB, check=False
-    )
+    return subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=TIMEOUT_S, cwd=LAB, check=False)
 
 
 def output(*command: str | Path, stdin: str = "") -> str:
@@ -48,7 +46,7 @@ def get(*what: str) -> Json:
 
 
 def eventually(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     while not condition():
         for name, server in servers.items():
             assert server.poll() is None, f"{name} has ended:\n{(LOGS / name).read_text()[-3000:]}"

@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use distrilock_testing::{PATIENCE, V1, comes_true, eventually};
+use distrilock_testing::{TIMEOUT, V1, comes_true, eventually};
 use serde_json::{Value, json};
 
 use crate::host::declare_timing;
@@ -18,7 +18,7 @@ const FOLDER: &str = "board";
 
 /// A lock takes up to three seconds to be shown; with every process of the lab on two emulated
 /// processors, longer.
-const SHOWN_WITHIN: Duration = PATIENCE;
+const SHOWN_WITHIN: Duration = TIMEOUT;
 
 /// The lease, counted from the last renewal, and the interval at which the server checks it.
 const LEASE_ENDS_WITHIN: Duration = Duration::from_secs(3 * LEASE_SECONDS).saturating_add(SHOWN_WITHIN);
@@ -84,11 +84,11 @@ fn peek(session: &mut V1, lock: &str) -> Value {
 }
 
 /// Peeks until the answer is right or it takes too long; returns the last answer.
-fn comes(session: &mut V1, lock: &str, patience: Duration, is_right: impl Fn(&Value) -> bool) -> Value {
+fn comes(session: &mut V1, lock: &str, time_limit: Duration, is_right: impl Fn(&Value) -> bool) -> Value {
     let start = Instant::now();
     loop {
         let peeked = peek(session, lock);
-        if is_right(&peeked) || start.elapsed() > patience {
+        if is_right(&peeked) || start.elapsed() > time_limit {
             return peeked;
         }
         std::thread::sleep(Duration::from_millis(50));

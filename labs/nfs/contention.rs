@@ -30,13 +30,13 @@ pub(crate) fn many_sessions(server: &Server, report: &Report) {
     let hosts = server.hosts("contention", ["ca", "cb", "cc"]);
     let nodes = hosts.each_ref().map(|host| host.daemon(report, &[]));
     let (witness, start) = (Witness::default(), Instant::now());
-    let patience = Duration::from_secs(1800);
+    let time_limit = Duration::from_secs(1800);
     let is_main_machine = server.machine.suite == Suite::Bookworm && server.version != Version::V40;
     let usual = if is_main_machine { 1000 } else { 500 };
     let grants = option("grants").map_or(usual, |number| number.parse().expect("grants= takes a number"));
     // A host may keep a name for long, since its own waiters are quicker.
     let enough = || witness.grants() >= grants && witness.changes() > CHANGES_MIN;
-    let stop = || enough() || !witness.overlaps().is_empty() || start.elapsed() > patience;
+    let stop = || enough() || !witness.overlaps().is_empty() || start.elapsed() > time_limit;
     thread::scope(|scope| {
         for fighter in fighters(&hosts, &nodes, &NAMES, 6) {
             let (witness, stop) = (&witness, &stop);
@@ -254,8 +254,8 @@ pub(crate) fn collector(server: &Server, report: &Report) {
     let hosts = server.hosts("collector", ["ga", "gb", "gc"]);
     let mut nodes = hosts.each_ref().map(|host| host.daemon(report, &["--linger", "0.05"]));
     let (witness, start) = (Witness::default(), Instant::now());
-    let patience = Duration::from_secs(1200);
-    let stop = || witness.grants() >= grants || !witness.overlaps().is_empty() || start.elapsed() > patience;
+    let time_limit = Duration::from_secs(1200);
+    let stop = || witness.grants() >= grants || !witness.overlaps().is_empty() || start.elapsed() > time_limit;
     let done = AtomicBool::new(false);
     let counts = thread::scope(|scope| {
         let fought = Done(&done);

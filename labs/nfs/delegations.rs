@@ -10,7 +10,7 @@ use std::fs;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use distrilock_testing::{PATIENCE, eventually};
+use distrilock_testing::{TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 use crate::hosts::{Host, Node, Server, answered};
@@ -110,7 +110,7 @@ fn cut_off(a: &Host, b: &Host, lock: &str, opened: Opened) -> Tries {
     let late = second.tries(HANGS);
     a.heal();
     let hung = [(&early, &first), (&late, &second)].into_iter().filter(|(word, _)| word.is_none());
-    let healed = hung.map(|(_, locker)| locker.hears(2 * PATIENCE).unwrap_or_else(|| "hangs".to_owned()));
+    let healed = hung.map(|(_, locker)| locker.hears(2 * TIMEOUT).unwrap_or_else(|| "hangs".to_owned()));
     Tries { healed: healed.collect(), early, late }
 }
 

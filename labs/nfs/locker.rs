@@ -12,7 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use distrilock::internals::NO_DELEGATION;
-use distrilock_testing::PATIENCE;
+use distrilock_testing::TIMEOUT;
 
 use crate::hosts::Host;
 use crate::witness::{ANCHOR, anchor, try_lock, unlock};
@@ -83,33 +83,33 @@ impl Locker {
         let (sender, words) = channel();
         thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|word| sender.send(word)));
         let locker = Self { child, input, words };
-        let word = locker.hears(PATIENCE);
+        let word = locker.hears(TIMEOUT);
         assert_eq!(word.as_deref(), Some("open"), "{lock} on {}", host.name);
         locker
     }
 
     /// Tells it to try the lock, and waits at most this long for its answer.
-    pub(crate) fn tries(&mut self, patience: Duration) -> Option<String> {
+    pub(crate) fn tries(&mut self, time_limit: Duration) -> Option<String> {
         self.tell("lock");
-        self.hears(patience)
+        self.hears(time_limit)
     }
 
     /// The answer to what it was told before, if it comes within this time.
-    pub(crate) fn hears(&self, patience: Duration) -> Option<String> {
-        self.words.recv_timeout(patience).ok()
+    pub(crate) fn hears(&self, time_limit: Duration) -> Option<String> {
+        self.words.recv_timeout(time_limit).ok()
     }
 
     pub(crate) fn unlocks(&mut self) {
         self.tell("unlock");
-        assert_eq!(self.hears(PATIENCE).as_deref(), Some("unlocked"));
+        assert_eq!(self.hears(TIMEOUT).as_deref(), Some("unlocked"));
     }
 
     /// Tries until the lock is granted.
     #[track_caller]
     pub(crate) fn eventually_locks(&mut self) {
-        let deadline = Instant::now() + 2 * PATIENCE;
+        let deadline = Instant::now() + 2 * TIMEOUT;
         loop {
-            let word = self.tries(2 * PATIENCE);
+            let word = self.tries(2 * TIMEOUT);
             if word.as_deref() == Some("granted") {
                 return;
             }

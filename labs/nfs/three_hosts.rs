@@ -31,7 +31,7 @@ const DOWNLOADS: &str = "/lab/downloads";
 const RUNS_APART_MIN: Duration = Duration::from_secs(54);
 
 /// Cron needs minutes, so the usual timeout is too short.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Outside the machine: adds the Debian package to its disk, with the programs in `folder`.
 pub(crate) fn add_package(folder: &Path) {
@@ -105,7 +105,7 @@ fn on_each(hosts: &[Booted; 3], block: &str) -> [String; 3] {
 fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < PATIENCE, "never came true: {what}");
+        assert!(start.elapsed() < TIMEOUT, "never came true: {what}");
         thread::sleep(Duration::from_secs(2));
     }
 }

@@ -8,7 +8,7 @@ use std::process::{Child, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use distrilock_testing::{PATIENCE, eventually};
+use distrilock_testing::{TIMEOUT, eventually};
 use serde_json::json;
 
 use crate::hosts::{Host, Server};
@@ -166,7 +166,7 @@ impl Caught {
 /// Whether a process, or a child of it, is in unlink(2) within a moment while the file is ready;
 /// false if the file is gone.
 fn eventually_in_flight(process: u32, ready: impl Fn() -> Option<bool>) -> bool {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while Instant::now() < end {
         match ready() {
             Some(true) if is_unlinking(process) => return true,

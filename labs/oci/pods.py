@@ -11,7 +11,7 @@ from pathlib import Path
 from unittest import TestCase
 
 import yaml
-from runtime import PATIENCE_S, Container, Json, folder
+from runtime import TIMEOUT_S, Container, Json, folder
 
 PAGE = (Path(__file__).parents[2] / "docs/guides/containers.md").read_text()
 
@@ -30,7 +30,7 @@ def manifest(kind: str) -> Json:
 
 def http_status(port: int, path: str) -> int | None:
     try:
-        with closing(HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)) as connection:
+        with closing(HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_S)) as connection:
             connection.request("GET", path)
             return connection.getresponse().status
     except ConnectionError:

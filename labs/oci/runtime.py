@@ -12,16 +12,16 @@ from typing import Any
 from unittest import TestCase
 
 Json = dict[str, Any]
-PATIENCE_S = 120
+TIMEOUT_S = 120
 
 
 def output(*command: str | Path) -> str:
     """What a command prints. It has to succeed."""
-    return subprocess.check_output(command, text=True, timeout=PATIENCE_S)
+    return subprocess.check_output(command, text=True, timeout=TIMEOUT_S)
 
 
 def eventually(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     while not condition():
         assert time.monotonic() < deadline, f"never happened: {what}"
         time.sleep(0.05)
@@ -89,7 +89,7 @@ class Container:
         """Runs another process in the container."""
         self.pid()
         whole = [*self.runc, "exec", self.name, *command]
-        return subprocess.run(whole, input="", capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+        return subprocess.run(whole, input="", capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
 
     def stop(self, signal: str | None = None) -> int:
         """Sends a signal, by default the image's stop signal, and returns the exit status."""
@@ -97,4 +97,4 @@ class Container:
         return self.wait()
 
     def wait(self) -> int:
-        return self.process.wait(PATIENCE_S)
+        return self.process.wait(TIMEOUT_S)

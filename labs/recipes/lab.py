@@ -15,7 +15,7 @@ from typing import Any
 import page
 
 HERE = Path(__file__).parent
-PATIENCE_S = 45
+TIMEOUT_S = 45
 LOST = 74
 Process = subprocess.Popen[bytes]
 
@@ -23,11 +23,11 @@ if HERE != Path("/lab/labs/recipes"):
     raise SystemExit("these tests write to /etc: start them with labs/recipes/run, which boots a container")
 
 
-def until(condition: Callable[[], object], patience_s: float = PATIENCE_S) -> None:
-    deadline = time.monotonic() + patience_s
+def until(condition: Callable[[], object], timeout_s: float = TIMEOUT_S) -> None:
+    deadline = time.monotonic() + timeout_s
     while not condition():
         if time.monotonic() > deadline:
-            raise TimeoutError(f"the condition did not hold within {patience_s} s")
+            raise TimeoutError(f"the condition did not hold within {timeout_s} s")
         time.sleep(0.03)
 
 
@@ -108,7 +108,7 @@ class Recipe(unittest.TestCase):
         return self.spawn("sh", "-c", self.blocks[self.block])
 
     def output(self, *command: str) -> str:
-        return subprocess.check_output(command, cwd=self.folder, env=self.env, text=True, timeout=PATIENCE_S)
+        return subprocess.check_output(command, cwd=self.folder, env=self.env, text=True, timeout=TIMEOUT_S)
 
     def log(self) -> str:
         return (self.folder / "log").read_text()
@@ -150,7 +150,7 @@ class Recipe(unittest.TestCase):
         self.spawn("distrilock", "kick", "--reason", "test", "--after", "1m", self.listed("holders")[0]["session"])
 
     def assert_status(self, process: Process, status: int) -> None:
-        self.assertEqual(process.wait(PATIENCE_S), status, self.log())
+        self.assertEqual(process.wait(TIMEOUT_S), status, self.log())
 
     def cancel(self, job: Job) -> None:
         """Cancels the holder, whose job then ends with status 3."""

@@ -15,7 +15,7 @@ from typing import Any
 
 import page
 import yaml
-from lab import HERE, PATIENCE_S, until
+from lab import HERE, TIMEOUT_S, until
 from runners import Step
 
 
@@ -51,10 +51,10 @@ class Act(Step):
     def cancel(self) -> None:
         # Ctrl-C.
         self.signal("INT")
-        self.process.wait(PATIENCE_S)
+        self.process.wait(TIMEOUT_S)
 
     def status(self) -> int:
-        failed = self.process.wait(PATIENCE_S)
+        failed = self.process.wait(TIMEOUT_S)
         log = (self.own / "log").read_text()
         self.add_to_log(log)
         # act's own status is 1 after any failure.
@@ -109,18 +109,18 @@ class Master:
                 return False
 
         # All other modules start at the same time.
-        until(is_ready, 4 * PATIENCE_S)
+        until(is_ready, 4 * TIMEOUT_S)
 
     @classmethod
     def get(cls, path: str) -> Any:
-        with urllib.request.urlopen(f"{cls.URL}api/v2/{path}", timeout=PATIENCE_S) as reply:
+        with urllib.request.urlopen(f"{cls.URL}api/v2/{path}", timeout=TIMEOUT_S) as reply:
             return json.load(reply)
 
     @classmethod
     def call(cls, path: str, method: str, **parameters: object) -> Any:
         body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": parameters}).encode()
         request = urllib.request.Request(f"{cls.URL}api/v2/{path}", body, {"Content-Type": "application/json"})
-        with urllib.request.urlopen(request, timeout=PATIENCE_S) as reply:
+        with urllib.request.urlopen(request, timeout=TIMEOUT_S) as reply:
             return json.load(reply)["result"]
 
 

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from lab import PATIENCE_S, until, words
+from lab import TIMEOUT_S, until, words
 
 
 def within(seconds: float, condition: Callable[[], object]) -> bool:
@@ -111,8 +111,8 @@ class PipedStep(Step):
             self.process.stdin.write(stdin.encode())
 
     def status(self) -> int:
-        self.reader.wait(PATIENCE_S)
-        return self.process.wait(PATIENCE_S)
+        self.reader.wait(TIMEOUT_S)
+        return self.process.wait(TIMEOUT_S)
 
     def close(self) -> None:
         for process in self.process, self.reader:
@@ -139,7 +139,7 @@ class GitLab(PipedStep):
             until(lambda: self.process.poll() is not None or awaits_sigterm(self.process.pid))
         # helpers/process/killer_unix.go. The SIGKILL after ten minutes would find the group empty.
         os.killpg(self.process.pid, signal.SIGTERM)
-        self.process.wait(PATIENCE_S)
+        self.process.wait(TIMEOUT_S)
 
 
 class GitLabWithoutSu(GitLab):
@@ -168,7 +168,7 @@ class GitHub(PipedStep):
 
     def cancel(self) -> None:
         # src/Runner.Sdk/ProcessInvoker.cs, lines 32-33, 443-465 and 829-869.
-        for number, seconds in (signal.SIGINT, 7.5), (signal.SIGTERM, 2.5), (signal.SIGKILL, PATIENCE_S):
+        for number, seconds in (signal.SIGINT, 7.5), (signal.SIGTERM, 2.5), (signal.SIGKILL, TIMEOUT_S):
             self.process.send_signal(number)
             if self.ends_within(seconds):
                 break
@@ -234,7 +234,7 @@ class GitLabDocker(PipedStep):
             if pid != self.process.pid:
                 send(pid, signal.SIGTERM)
                 within(6, functools.partial(has_ended, pid))
-        self.process.wait(PATIENCE_S)
+        self.process.wait(TIMEOUT_S)
 
 
 class GitLabKubernetes(PipedStep):
@@ -312,8 +312,8 @@ class Buildkite(Step):
         self.close()
 
     def status(self) -> int:
-        self.reader.wait(PATIENCE_S)
-        return self.process.wait(PATIENCE_S)
+        self.reader.wait(TIMEOUT_S)
+        return self.process.wait(TIMEOUT_S)
 
     def close(self) -> None:
         for process in self.process, self.reader:

@@ -11,7 +11,7 @@ use std::thread;
 
 use command_fds::{CommandFdExt, FdMapping};
 use data_encoding::BASE64;
-use distrilock_testing::PATIENCE;
+use distrilock_testing::TIMEOUT;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, Uid};
 use serde_json::{Value, json};
@@ -91,7 +91,7 @@ impl Browser {
         }
         self.requests.borrow_mut().write_all(format!("{request}\0").as_bytes()).expect("the browser reads");
         loop {
-            let said = self.answers.recv_timeout(PATIENCE);
+            let said = self.answers.recv_timeout(TIMEOUT);
             let said = said.unwrap_or_else(|error| panic!("{method}: the browser says nothing: {error}"));
             if said["id"] == id {
                 return if said["error"].is_null() { Ok(said["result"].clone()) } else { Err(said["error"].clone()) };

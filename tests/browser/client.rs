@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use crate::chromium::Browser;
-use distrilock_testing::{Daemon, PATIENCE, V1, client_of_the_manual, eventually};
+use distrilock_testing::{Daemon, TIMEOUT, V1, client_of_the_manual, eventually};
 use serde_json::json;
 
 /// What the page does with the client.
@@ -60,7 +60,7 @@ impl Site {
 
     #[track_caller]
     fn hears(&self, expected: &str) {
-        let said = self.said.recv_timeout(PATIENCE);
+        let said = self.said.recv_timeout(TIMEOUT);
         let said = said.unwrap_or_else(|_| panic!("the page does not say {expected:?}"));
         assert!(said.starts_with(expected), "expected {expected:?}, the page says {said:?}");
     }
@@ -86,7 +86,7 @@ fn answer(
     let body = match request.split(' ').take(2).collect::<Vec<_>>()[..] {
         ["GET", "/"] => page.lock().expect("no panic").clone(),
         ["GET", "/go"] => {
-            let _ = go.lock().expect("no panic").recv_timeout(PATIENCE);
+            let _ = go.lock().expect("no panic").recv_timeout(TIMEOUT);
             String::new()
         }
         ["POST", "/said"] => {

@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
 
-use distrilock_testing::{Daemon, PATIENCE, Proxy, Running, V1, command, ended, eventually, write_program};
+use distrilock_testing::{Daemon, Proxy, Running, TIMEOUT, V1, command, ended, eventually, write_program};
 use nix::sys::signal::Signal;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use tempfile::TempDir;
@@ -57,7 +57,7 @@ impl Unit {
         write_program(&program, SYSTEMCTL);
         fs::write(folder.path().join("bound"), "BoundBy=web.service\nRequiredBy=\n").expect("it is ours");
         let socket = UnixDatagram::bind(&notify).expect("it is ours");
-        socket.set_read_timeout(Some(PATIENCE)).expect("it is a socket");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("it is a socket");
         let mut hold = command(server, &[&["hold", "--unit", "hold.service"], options, &["web\\x2dleader"]].concat());
         let path = std::env::var("PATH").expect("there is one");
         hold.env("PATH", format!("{}:{path}", folder.path().display())).env("NOTIFY_SOCKET", &notify);

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use distrilock_testing::queue::enqueue;
-use distrilock_testing::{Daemon, PATIENCE, Running, Scripted, V1, command, ended, eventually};
+use distrilock_testing::{Daemon, Running, Scripted, TIMEOUT, V1, command, ended, eventually};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
@@ -190,6 +190,6 @@ fn a_program_is_replaced() {
     for wrong in [new.lock("x").replace(Replace::All), new.lock("x").priority(-101)] {
         assert!(matches!(wrong.acquire(), Err(AcquireError::BadRequest { .. })));
     }
-    let _next = new.lock("x").priority(1).replace(Replace::All).wait_at_most(PATIENCE).acquire().unwrap();
-    assert!(matches!(held.lost_within(PATIENCE), Some(LostError::Replaced { after, .. }) if after.as_millis() <= 50));
+    let _next = new.lock("x").priority(1).replace(Replace::All).wait_at_most(TIMEOUT).acquire().unwrap();
+    assert!(matches!(held.lost_within(TIMEOUT), Some(LostError::Replaced { after, .. }) if after.as_millis() <= 50));
 }

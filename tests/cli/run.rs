@@ -6,8 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use distrilock_testing::{
-    DISTRILOCK, Daemon, PATIENCE, Running, V1, command, ended, eventually, files, in_real_time, lacks_namespace,
-    not_run,
+    DISTRILOCK, Daemon, Running, TIMEOUT, V1, command, ended, eventually, files, in_real_time, lacks_namespace, not_run,
 };
 use nix::sys::signal::{Signal, kill};
 
@@ -626,7 +625,7 @@ fn a_wait_ends_when_the_lock_is_free() {
     let began = Instant::now();
     let run = waiting.end();
     assert_eq!((run.code(), run.out.as_str()), (0, "ran\n"));
-    assert!(run.err.contains("granted after") && began.elapsed() < PATIENCE, "{}", run.err);
+    assert!(run.err.contains("granted after") && began.elapsed() < TIMEOUT, "{}", run.err);
 }
 
 /// `ls` shows who a holder is, where it runs, and what it runs; `--watch` shows changes.

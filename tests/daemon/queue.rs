@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use distrilock_testing::queue::{enqueue, granted, serve};
-use distrilock_testing::{Daemon, Dice, PATIENCE, V1, eventually};
+use distrilock_testing::{Daemon, Dice, TIMEOUT, V1, eventually};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
@@ -71,7 +71,7 @@ fn is_served_in(order: &[usize], daemons: &[Daemon], holder: V1, waiters: Vec<(u
                 is_behind(&daemons[daemon], ahead);
             }
             drop(holder);
-            let (number, session) = grants.recv_timeout(PATIENCE).expect("a free lock is granted");
+            let (number, session) = grants.recv_timeout(TIMEOUT).expect("a free lock is granted");
             assert_eq!(number, *expected, "after {:?}", &order[..served]);
             holder = session;
         }

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use distrilock_testing::{Daemon, Dice, Manager, PATIENCE, V1, connect, eventually, files, lacks_namespace, not_run};
+use distrilock_testing::{Daemon, Dice, Manager, TIMEOUT, V1, connect, eventually, files, lacks_namespace, not_run};
 use nix::unistd::Uid;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -260,7 +260,7 @@ fn no_false_alarm() {
     let (mut dice, end) = (Dice::new(11), Instant::now() + Duration::from_secs(5));
     let mut granted = [0, 0];
     // A busy machine takes longer for enough grants.
-    while Instant::now() < end || (granted.iter().any(|count| *count <= 100) && Instant::now() < end + PATIENCE) {
+    while Instant::now() < end || (granted.iter().any(|count| *count <= 100) && Instant::now() < end + TIMEOUT) {
         let (at, lock) = (usize::from(dice.below(2) == 1), format!("n{}", dice.below(40)));
         if clients[at].gets(&lock) {
             granted[at] += 1;

@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use distrilock_client::Server;
-use distrilock_testing::{Daemon, PATIENCE, V1, client_of_the_manual, eventually, lacks_program, not_run, play};
+use distrilock_testing::{Daemon, TIMEOUT, V1, client_of_the_manual, eventually, lacks_program, not_run, play};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
@@ -34,7 +34,7 @@ impl Running {
 
     #[track_caller]
     fn says(&mut self, expected: &str) {
-        let line = self.lines.recv_timeout(PATIENCE).unwrap_or_else(|_| panic!("it does not say {expected:?}"));
+        let line = self.lines.recv_timeout(TIMEOUT).unwrap_or_else(|_| panic!("it does not say {expected:?}"));
         assert!(line.contains(expected), "expected {expected:?}, it says {line:?}");
     }
 

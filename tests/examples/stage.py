@@ -18,7 +18,7 @@ from collect import ROOT
 
 HERE = Path(__file__).resolve().parent
 PROGRAMS = Path(os.environ.get("DISTRILOCK_PROGRAMS", ROOT / "target/debug")).resolve()
-PATIENCE_S = 60
+TIMEOUT_S = 60
 
 # No other program is on the path, so an example cannot install, mount or restart anything.
 TOOLS = ["awk", "chmod", "date", "env", "grep", "hostname", "jq", "mkfifo", "seq", "sleep", "uname"]
@@ -95,11 +95,11 @@ class Stage(ExitStack):
     def start_daemon(self) -> None:
         command = ["distrilockd", "-d", f"{self.folder}/locks", "--tcp", f"unix:{self.folder}/socket"]
         daemon = self.start(command, subprocess.PIPE, subprocess.DEVNULL)
-        self.callback(daemon.wait, PATIENCE_S)
+        self.callback(daemon.wait, TIMEOUT_S)
         self.callback(daemon.terminate)
         assert daemon.stdout and daemon.stdout.readline(), "the daemon does not start"
         connection = self.enter_context(socket.socket(socket.AF_UNIX))
-        connection.settimeout(PATIENCE_S)
+        connection.settimeout(TIMEOUT_S)
         connection.connect(f"{self.folder}/socket")
         self.session = self.enter_context(connection.makefile("rw"))
         self.ask(op="hello", name="competitor")
@@ -117,7 +117,7 @@ class Stage(ExitStack):
     def watch(self, shell: subprocess.Popen[bytes], contested: str | None) -> list[set[str]]:
         works = []
         is_ready = False
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TIMEOUT_S
         while shell.poll() is None:
             if time.monotonic() > deadline:
                 raise WrongError("it does not end")

@@ -13,7 +13,7 @@ import { fileURLToPath } from "node:url";
 import { orNothing } from "../dist/node/files.js";
 import { type Client, connect } from "../dist/node/index.js";
 
-const PATIENCE_MS = 60_000;
+const TIMEOUT_MS = 60_000;
 
 export const PACKAGE = fileURLToPath(new URL("..", import.meta.url));
 export const TLS = join(PACKAGE, "../python/tests/tls");
@@ -31,7 +31,7 @@ process.env.XDG_CONFIG_HOME = root;
 process.umask(0o077);
 
 export async function eventually(holds: () => unknown): Promise<void> {
-  const until = performance.now() + PATIENCE_MS;
+  const until = performance.now() + TIMEOUT_MS;
   while (!(await holds())) {
     assert(performance.now() < until, `it does not happen: ${holds}`);
     await sleep(20);

@@ -26,7 +26,7 @@ sys.path[:0] = [str(CLIENT), str(CONFORMANCE)]
 
 #: How long something may take that has to happen. It is generous, since a loaded machine must not
 #: fail a test.
-PATIENCE = 30.0
+TIMEOUT = 30.0
 
 
 def program(name: str) -> str:
@@ -83,7 +83,7 @@ class Daemon:
 
 def eventually(what: str, holds: Callable[[], object]) -> None:
     """Waits until something holds."""
-    until = time.monotonic() + PATIENCE
+    until = time.monotonic() + TIMEOUT
     while not holds():
         assert time.monotonic() < until, f"it does not happen: {what}"
         time.sleep(0.005)

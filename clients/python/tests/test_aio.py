@@ -9,7 +9,7 @@ import unittest
 from functools import partial
 from typing import List
 
-from support import PATIENCE, Daemon, eventually
+from support import TIMEOUT, Daemon, eventually
 
 import distrilock
 import scripted
@@ -68,7 +68,7 @@ class AioTest(unittest.IsolatedAsyncioTestCase):
             async with aio.lock("b", server=self.server, on_lost=reported.append) as held:
                 (self.daemon.directory / "b.lck").unlink()
                 verifying = asyncio.create_task(held.verify())
-                await asyncio.sleep(PATIENCE)
+                await asyncio.sleep(TIMEOUT)
         with self.assertRaises(distrilock.LostError):
             await verifying
         self.assertEqual(len(reported), 1)
@@ -80,7 +80,7 @@ class AioTest(unittest.IsolatedAsyncioTestCase):
         async def hold() -> None:
             async with aio.lock("c", server=self.server):
                 begun.set()
-                await asyncio.sleep(PATIENCE)
+                await asyncio.sleep(TIMEOUT)
 
         begun = asyncio.Event()
         task = asyncio.create_task(hold())
@@ -88,7 +88,7 @@ class AioTest(unittest.IsolatedAsyncioTestCase):
         task.cancel()
         with self.assertRaises(asyncio.CancelledError):
             await task
-        async with aio.lock("c", server=self.server, wait=PATIENCE):
+        async with aio.lock("c", server=self.server, wait=TIMEOUT):
             pass
 
     async def test_a_block_ends_without_a_loop(self) -> None:
@@ -118,7 +118,7 @@ class AioTest(unittest.IsolatedAsyncioTestCase):
     async def test_a_blocked_loop_keeps_its_locks(self) -> None:
         """The loop is blocked for longer than the client tolerates silence: heartbeats are sent all
         the same."""
-        asyncio.get_running_loop().slow_callback_duration = PATIENCE
+        asyncio.get_running_loop().slow_callback_duration = TIMEOUT
         async with aio.lock("d", server=self.server, silence_max=3) as held:
             time.sleep(4)
             held.check()
@@ -163,7 +163,7 @@ class ScriptedTest(unittest.IsolatedAsyncioTestCase):
         server = self.serve({"event": "revoke", "after_ms": 60_000})
         with self.assertRaises(distrilock.RevokedError):
             async with aio.lock("a", server=server):
-                await asyncio.sleep(PATIENCE)
+                await asyncio.sleep(TIMEOUT)
 
     async def test_the_lock_is_lost_before_the_block(self) -> None:
         """The lock is lost before the block begins, and the block never waits: LostError is raised

@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import List
 
-from support import CLIENT, PATIENCE, Daemon, eventually
+from support import CLIENT, TIMEOUT, Daemon, eventually
 
 import distrilock
 import scripted
@@ -60,9 +60,9 @@ class DelayTest(unittest.TestCase):
         lock = f"held = distrilock.lock('a', server={server!r}, stop_within={STOP_WITHIN})"
         command = [sys.executable, "-c", textwrap.dedent(program).replace("LOCK", f"import distrilock; {lock}")]
         environment = {**os.environ, "PYTHONPATH": str(CLIENT), "DISTRILOCK_SERVER": daemon.server}
-        ended = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=PATIENCE, check=False)
+        ended = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=TIMEOUT, check=False)
         self.assertEqual((ended.returncode, ended.stderr), (0, ""))
-        proxy.join(PATIENCE)
+        proxy.join(TIMEOUT)
         return ended.stdout
 
     def test_the_daemon_stops(self) -> None:
@@ -77,8 +77,8 @@ class DelayTest(unittest.TestCase):
             eventually("on_lost is called", lambda: reported)
             self.assertIsInstance(reported[0], distrilock.RevokedError)
             self.assertRaises(distrilock.BusyError, rival.lock, name_of_path(path), wait=0)
-        self.assertEqual(daemon.process.wait(PATIENCE), 0)
-        rival.lock(name_of_path(path), wait=PATIENCE).release()
+        self.assertEqual(daemon.process.wait(TIMEOUT), 0)
+        rival.lock(name_of_path(path), wait=TIMEOUT).release()
 
     def test_the_daemon_stops_under_a_task(self) -> None:
         """The block is cancelled, and cleans up under the lock."""
@@ -89,12 +89,12 @@ class DelayTest(unittest.TestCase):
             async with aio.lock("a", server=daemon.server, stop_within=STOP_WITHIN):
                 try:
                     daemon.process.terminate()
-                    await asyncio.sleep(PATIENCE)
+                    await asyncio.sleep(TIMEOUT)
                 finally:
                     self.assertRaises(distrilock.BusyError, rival.lock, "a", wait=0)
 
         self.assertRaises(distrilock.RevokedError, asyncio.run, work())
-        self.assertEqual(daemon.process.wait(PATIENCE), 0)
+        self.assertEqual(daemon.process.wait(TIMEOUT), 0)
 
     def test_the_daemon_is_killed(self) -> None:
         """The lock stays closed until the holder has stopped, and no longer."""
@@ -104,10 +104,10 @@ class DelayTest(unittest.TestCase):
                 rival, server = self.rival(daemon), f"unix:{folder}/socket" if is_unix else daemon.server
                 held = distrilock.lock("a", server=server, stop_within=STOP_WITHIN)
                 daemon.process.kill()
-                self.assertIsNotNone(held.wait_lost(PATIENCE))
+                self.assertIsNotNone(held.wait_lost(TIMEOUT))
                 self.assertRaises(distrilock.LockTimeoutError, rival.lock, "a", wait=0.3)
                 self.assertRaises(distrilock.LostError, held.release)
-                rival.lock("a", wait=PATIENCE).release()
+                rival.lock("a", wait=TIMEOUT).release()
 
     def test_a_program_ends_behind_a_proxy(self) -> None:
         """Its exit handlers and destructors still have the lock. After them it is free at once."""
@@ -122,7 +122,7 @@ class DelayTest(unittest.TestCase):
             watcher, last = distrilock.Client(), Last()
             """
         self.assertEqual(self.behind_a_proxy(daemon, program), "1\n1\n")
-        distrilock.lock("a", server=daemon.server, wait=PATIENCE).release()
+        distrilock.lock("a", server=daemon.server, wait=TIMEOUT).release()
 
     def test_a_program_vanishes_behind_a_proxy(self) -> None:
         """The daemon cannot know that it is dead, and shows the delay."""
@@ -171,7 +171,7 @@ class LossTest(unittest.TestCase):
         """The program sees a revocation only after the time to stop."""
         held = self.hold()
         self.peer.say({"event": "revoke", "after_ms": 50})
-        held.wait_lost(PATIENCE)
+        held.wait_lost(TIMEOUT)
         time.sleep(0.05)
         with self.assertRaises(distrilock.RevokedError) as raised:
             held.check()

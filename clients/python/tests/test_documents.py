@@ -9,7 +9,7 @@ import subprocess
 import sys
 import unittest
 
-from support import CLIENT, PATIENCE, PROJECT, Daemon, examples
+from support import CLIENT, TIMEOUT, PROJECT, Daemon, examples
 
 import distrilock
 from distrilock._keywords import options_of
@@ -33,7 +33,7 @@ class DocumentsTest(unittest.TestCase):
                 self.assertEqual(running.stdout.readline(), "begun\n")
                 daemon.stop()
                 # The output ends when nobody is left who could write to it.
-                self.assertIn("are lost", running.communicate(timeout=PATIENCE)[0])
+                self.assertIn("are lost", running.communicate(timeout=TIMEOUT)[0])
                 self.assertEqual(running.returncode, -signal.SIGKILL)
 
     def test_every_argument_and_error_is_documented(self) -> None:

@@ -13,7 +13,7 @@ import unittest
 from pathlib import Path
 from typing import Dict, Tuple
 
-from support import CLIENT, PATIENCE, Daemon, eventually
+from support import CLIENT, TIMEOUT, Daemon, eventually
 
 import distrilock
 import scripted
@@ -262,7 +262,7 @@ class EndsTest(unittest.TestCase):
                     with distrilock.lock("inner", wait=30): pass
                 """
             process = self.begin("outer", program)
-            self.assertEqual((process.communicate(timeout=PATIENCE), process.returncode), (("None\nNone\n", ""), 0))
+            self.assertEqual((process.communicate(timeout=TIMEOUT), process.returncode), (("None\nNone\n", ""), 0))
 
     def test_the_daemon_is_silent(self) -> None:
         """The daemon answers nothing any more, or the thread that talks to it is busy: the program
@@ -283,7 +283,7 @@ class EndsTest(unittest.TestCase):
             process = self.begin("silent", f"{textwrap.dedent(release)}\n{more}", daemon.server)
             peer = daemon.accept()
             peer.yes(peer.expect("acquire"), lock="a")
-            self.assertEqual((process.communicate(timeout=PATIENCE), process.returncode), (("lost\n", ""), 0))
+            self.assertEqual((process.communicate(timeout=TIMEOUT), process.returncode), (("lost\n", ""), 0))
             self.assertEqual([each["op"] for each in peer.end()], [] if more else ["release"])
 
     def test_a_signal_ends_a_wait(self) -> None:
@@ -294,7 +294,7 @@ class EndsTest(unittest.TestCase):
                 process = self.begin("waits", "with distrilock.lock('wanted'): pass")
                 eventually("it waits", lambda: client.peek("wanted")["waiters"] == 1)
                 process.send_signal(number)
-                process.communicate(timeout=PATIENCE)
+                process.communicate(timeout=TIMEOUT)
                 self.assertEqual(process.returncode, -number)
                 eventually("its request ends", lambda: client.peek("wanted")["waiters"] == 0)
 
@@ -303,7 +303,7 @@ class EndsTest(unittest.TestCase):
         running = {name: self.begin(name, program) for name, (program, _) in PROGRAMS.items()}
         for name, process in running.items():
             with self.subTest(name):
-                said, errors = process.communicate(timeout=PATIENCE)
+                said, errors = process.communicate(timeout=TIMEOUT)
                 self.assertEqual((said.strip(), errors, process.returncode), (PROGRAMS[name][1], "", 0))
         with distrilock.Client(self.daemon.server) as client:
             eventually("all is free", lambda: not client.ls())

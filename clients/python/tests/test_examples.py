@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager
 from typing import Iterator, NamedTuple, Optional, Union
 from unittest import mock
 
-from support import CLIENT, PATIENCE, Daemon, eventually, examples
+from support import CLIENT, TIMEOUT, Daemon, eventually, examples
 
 import distrilock
 from distrilock import Change, Pool, filelock
@@ -78,7 +78,7 @@ class ExamplesTest(unittest.TestCase):
         return running
 
     def prints(self, running: subprocess.Popen[str], pattern: str) -> None:
-        output, errors = running.communicate(timeout=PATIENCE)
+        output, errors = running.communicate(timeout=TIMEOUT)
         self.assertEqual((running.returncode, errors), (0, ""))
         self.assertRegex(output, pattern)
 
@@ -117,7 +117,7 @@ class ExamplesTest(unittest.TestCase):
     def wait_until_watched(self, competitor: distrilock.Client) -> None:
         """A watch leaves out a lock until it has lasted a second."""
         with competitor.watch() as watch:
-            eventually("a watch shows the lock", lambda: (changes := watch.next(PATIENCE)) and changes.locks)
+            eventually("a watch shows the lock", lambda: (changes := watch.next(TIMEOUT)) and changes.locks)
 
     def test_work_that_is_done_is_not_repeated(self) -> None:
         """A second host runs the daily job and the migration. It is about noon in their time zone."""

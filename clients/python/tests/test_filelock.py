@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, List
 from unittest import mock
 
-from support import PATIENCE, Daemon, eventually, program
+from support import TIMEOUT, Daemon, eventually, program
 
 import distrilock.filelock
 
@@ -268,7 +268,7 @@ class OursTest(Behaviour, unittest.TestCase):
             process = multiprocessing.get_context("fork").Process
             child = process(target=self.lock, kwargs={"is_singleton": True}, daemon=True)
             child.start()
-            child.join(PATIENCE)
+            child.join(TIMEOUT)
         self.assertEqual(child.exitcode, 0)
 
     def test_an_inherited_lock_is_like_a_new_one(self) -> None:
@@ -283,13 +283,13 @@ class OursTest(Behaviour, unittest.TestCase):
                 said.put("acquired beside the parent")
             except TimeoutError:
                 said.put("held" if was_locked else "busy")
-            lock.acquire(timeout=PATIENCE)
+            lock.acquire(timeout=TIMEOUT)
 
         with self.lock() as lock:
             child = context.Process(target=in_child, daemon=True)
             child.start()
             self.assertEqual(said.get(), "busy")
-        child.join(PATIENCE)
+        child.join(TIMEOUT)
         self.assertEqual(child.exitcode, 0)
 
     def test_our_own_arguments_are_checked_too(self) -> None:
@@ -303,10 +303,10 @@ class OursTest(Behaviour, unittest.TestCase):
     def test_settings_made_afterwards(self) -> None:
         """The thread that has made the lock sets it up for the others."""
         for name, value in ("timeout", 0.01), ("blocking", False):
-            lock = self.lock(10 * PATIENCE)
+            lock = self.lock(10 * TIMEOUT)
             setattr(lock, name, value)
             with ThreadPoolExecutor(1) as thread, self.lock():
-                self.assertIsInstance(thread.submit(lock.acquire).exception(PATIENCE), distrilock.filelock.Timeout)
+                self.assertIsInstance(thread.submit(lock.acquire).exception(TIMEOUT), distrilock.filelock.Timeout)
 
     def test_a_subclass_sets_attributes_early(self) -> None:
         """Its constructor does so before it calls that of FileLock."""
@@ -363,7 +363,7 @@ class OursTest(Behaviour, unittest.TestCase):
         lock = self.lock(thread_local=False, poll_interval=0.01)
         with lock._shared_state.mutex, ThreadPoolExecutor() as threads:
             waits = threads.submit(lock.acquire, cancel_check=lambda: True)
-            self.assertIsInstance(waits.exception(PATIENCE), distrilock.filelock.Timeout)
+            self.assertIsInstance(waits.exception(TIMEOUT), distrilock.filelock.Timeout)
 
     def test_the_file_cannot_be_written(self) -> None:
         """Closing the file of `on_acquired` reports that. The lock is free all the same."""

@@ -16,7 +16,7 @@ from datetime import datetime, timedelta, timezone
 from typing import List, Optional
 from unittest import mock
 
-from support import CLIENT, PATIENCE, Daemon, eventually, program
+from support import CLIENT, TIMEOUT, Daemon, eventually, program
 
 import distrilock
 from distrilock import Change, aio
@@ -43,7 +43,7 @@ class FunctionsTest(unittest.TestCase):
         return bool(self.admin.peek(name)["locked"])
 
     def command(self, *arguments: str) -> str:
-        return subprocess.check_output([program("distrilock"), *arguments], text=True, timeout=PATIENCE)
+        return subprocess.check_output([program("distrilock"), *arguments], text=True, timeout=TIMEOUT)
 
     def test_a_decorated_function_locks_when_it_is_called(self) -> None:
         """Another holder does not hold up the definition. Each call has the lock, and frees it."""
@@ -143,7 +143,7 @@ class FunctionsTest(unittest.TestCase):
                 raise KeyError
 
             self.assertRaises(KeyError, job.run, fail)
-            self.assertTrue(second[0].result(PATIENCE))
+            self.assertTrue(second[0].result(TIMEOUT))
 
     def test_a_job_that_is_due_and_cannot_run_fails(self) -> None:
         """Its lock is held by something else, or paused."""
@@ -159,7 +159,7 @@ class FunctionsTest(unittest.TestCase):
         def work(held: distrilock.Held) -> int:
             terms.append(held)
             if len(terms) == 1:
-                held.wait_lost(PATIENCE)
+                held.wait_lost(TIMEOUT)
             return len(terms)
 
         with ThreadPoolExecutor(1) as thread, self.assertLogs("distrilock") as logs:
@@ -168,9 +168,9 @@ class FunctionsTest(unittest.TestCase):
             try:
                 eventually("it leads", lambda: terms)
                 self.daemon.process.terminate()
-                self.daemon.process.wait(PATIENCE)
+                self.daemon.process.wait(TIMEOUT)
                 self.start_daemon()
-                self.assertEqual(leading.result(PATIENCE), 2)
+                self.assertEqual(leading.result(TIMEOUT), 2)
             finally:
                 until.set()
         self.assertIn("waiting for the lock a again", logs.output[0])
@@ -182,7 +182,7 @@ class FunctionsTest(unittest.TestCase):
             leading = thread.submit(distrilock.lead, "a", self.fail, until=until)
             eventually("it waits", lambda: self.admin.peek("a").get("waiters"))
             until.set()
-            self.assertIsNone(leading.result(PATIENCE))
+            self.assertIsNone(leading.result(TIMEOUT))
             eventually("it has left", lambda: not self.admin.peek("a").get("waiters"))
 
     def test_a_leader_that_was_ended_does_not_begin(self) -> None:
@@ -193,7 +193,7 @@ class FunctionsTest(unittest.TestCase):
                 leading = thread.submit(distrilock.lead, "a", self.fail, until=until)
                 eventually("it waits", lambda: self.admin.peek("a").get("waiters"))
                 until.set()
-            self.assertIsNone(leading.result(PATIENCE))
+            self.assertIsNone(leading.result(TIMEOUT))
         eventually("it is free", lambda: not self.is_locked("a"))
 
     def test_a_loss_does_not_hide_the_end_of_a_leader(self) -> None:
@@ -201,23 +201,23 @@ class FunctionsTest(unittest.TestCase):
 
         def exits(held: distrilock.Held) -> None:
             self.daemon.process.terminate()
-            held.wait_lost(PATIENCE)
+            held.wait_lost(TIMEOUT)
             sys.exit(0)
 
         async def cancelled() -> None:
             async def work(_: aio.Held) -> None:
                 self.daemon.process.terminate()
                 try:
-                    await asyncio.sleep(PATIENCE)
+                    await asyncio.sleep(TIMEOUT)
                 finally:
                     leading.cancel()
 
             leading = asyncio.ensure_future(aio.lead("a", work))
-            await asyncio.wait([leading], timeout=PATIENCE)
+            await asyncio.wait([leading], timeout=TIMEOUT)
             self.assertTrue(leading.cancelled())
 
         self.assertRaises(SystemExit, distrilock.lead, "a", exits)
-        self.daemon.process.wait(PATIENCE)
+        self.daemon.process.wait(TIMEOUT)
         self.daemon = self.start_daemon()
         asyncio.run(cancelled())
 
@@ -228,14 +228,14 @@ class FunctionsTest(unittest.TestCase):
             async def work(held):
                 os.kill({self.daemon.process.pid}, signal.SIGTERM)
                 try:
-                    await asyncio.sleep({PATIENCE})
+                    await asyncio.sleep({TIMEOUT})
                 finally:
                     print("lost" if held.lost else "held")
                     sys.exit(0)
             asyncio.run(aio.lead("a", work))"""
         environment = {**os.environ, "PYTHONPATH": str(CLIENT)}
         command = [sys.executable, "-S", "-c", code]
-        ended = subprocess.run(command, env=environment, capture_output=True, text=True, check=True, timeout=PATIENCE)
+        ended = subprocess.run(command, env=environment, capture_output=True, text=True, check=True, timeout=TIMEOUT)
         self.assertEqual(ended.stdout, "lost\n", ended.stderr)
 
     def test_a_fork_ends_with_its_own_status(self) -> None:
@@ -248,7 +248,7 @@ class FunctionsTest(unittest.TestCase):
                 import distrilock, os, signal, sys
                 def work(held):
                     if os.fork() == 0:
-                        signal.alarm({int(PATIENCE)})
+                        signal.alarm({int(TIMEOUT)})
                         {end}
                     print(os.waitstatus_to_exitcode(os.wait()[1]))
                 distrilock.{call}"""
@@ -263,7 +263,7 @@ class FunctionsTest(unittest.TestCase):
         with distrilock.lock("a", connect_timeout=minute, silence_max=minute, stop_within=short) as held:
             self.assertRaisesRegex(TimeoutError, "0.02 s", distrilock.lock, "a", wait=short)
             held.record(age=minute, period=minute)
-            self.assertAlmostEqual(held.stamp() or 0, 60, delta=PATIENCE)
+            self.assertAlmostEqual(held.stamp() or 0, 60, delta=TIMEOUT)
             began = time.monotonic()
             self.assertIsNone(held.wait_lost(short))
             self.assertGreater(time.monotonic() - began, 0.01)

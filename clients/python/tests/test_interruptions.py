@@ -16,7 +16,7 @@ from types import FrameType
 from typing import Any, Callable, List
 from unittest import mock
 
-from support import PATIENCE, Daemon, eventually
+from support import TIMEOUT, Daemon, eventually
 
 import distrilock
 import scripted
@@ -56,8 +56,8 @@ class WithoutTimers(unittest.IsolatedAsyncioTestCase):
         patch = mock.patch.object(_reuse, "AGE_MAX", HOUR)
         patch.start()
         self.addCleanup(patch.stop)
-        _idle.close_all(PATIENCE)
-        self.addCleanup(_idle.close_all, PATIENCE)
+        _idle.close_all(TIMEOUT)
+        self.addCleanup(_idle.close_all, TIMEOUT)
         gc.freeze()  # so that collections are quick
         self.addCleanup(gc.unfreeze)
         self.threads = ThreadPoolExecutor()
@@ -100,7 +100,7 @@ class RealTest(WithoutTimers):
 
     def test_a_signal_interrupts_the_modules_lock_at_any_point(self) -> None:
         """The next call gets the lock."""
-        lock = partial(distrilock.lock, "a", server=self.daemon.server, wait=PATIENCE)
+        lock = partial(distrilock.lock, "a", server=self.daemon.server, wait=TIMEOUT)
         with warnings.catch_warnings():
             warnings.simplefilter("ignore", RuntimeWarning)
             for step in range(200):
@@ -133,7 +133,7 @@ class RealTest(WithoutTimers):
             eventually("it waits", lambda: self.other.peek("a")["waiters"])
             self.assertRaises(distrilock.AlreadyHeldError, self.client.lock, "a")
             self.client.lock("b").release()
-        waiting.result(PATIENCE).release()
+        waiting.result(TIMEOUT).release()
 
     def test_a_fork_does_not_hold_the_lock(self) -> None:
         """The parent keeps it."""
@@ -157,11 +157,11 @@ class ScriptedTest(WithoutTimers):
         hello = self.peer.request()
         assert hello
         self.peer.courtesy(hello)
-        self.client = connecting.result(PATIENCE)
+        self.client = connecting.result(TIMEOUT)
         self.losses: List[distrilock.LostError] = []
         held = self.threads.submit(self.client.lock, "a", wait=0, on_lost=self.losses.append)
         self.peer.send(reply(b'{"id":%d,"ok":true,"lock":"a"}\n' % self.peer.expect("acquire")["id"]))
-        return held.result(PATIENCE)
+        return held.result(TIMEOUT)
 
     def test_a_holder_that_computes_is_told(self) -> None:
         """The lock is lost or revoked, or the connection ends, and the holder calls nothing."""
@@ -202,4 +202,4 @@ class ScriptedTest(WithoutTimers):
             released = self.threads.submit(self.acquire().release)
             request = self.peer.expect("release")
             self.peer.no(request, "not_held") if is_refused else self.peer.close()
-            self.assertIsInstance(released.exception(PATIENCE), distrilock.LostError)
+            self.assertIsInstance(released.exception(TIMEOUT), distrilock.LostError)

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, Dict, List
 
-from support import CLIENT, PATIENCE, Daemon, eventually, program
+from support import CLIENT, TIMEOUT, Daemon, eventually, program
 
 import distrilock
 from distrilock import BadNameError, BusyError, Client, ReplacedError, Wanted, aio
@@ -52,7 +52,7 @@ class JobsTest(unittest.TestCase):
             self.waited_for("site")
             self.assertRaises(ReplacedError, self.lock, "site", wait=0, sequence=4)
             self.assertRaises(BusyError, self.lock, "site", wait=0, sequence=5)
-        waiter.result(PATIENCE).release()
+        waiter.result(TIMEOUT).release()
 
     def test_a_job_waits_for_its_resource_but_not_for_its_name(self) -> None:
         """The second call is busy while the first one waits. The resource gets no stamp."""
@@ -60,8 +60,8 @@ class JobsTest(unittest.TestCase):
         with self.other.lock("tape"):
             first = self.threads.submit(job)
             self.waited_for("tape")
-            self.assertRaises(BusyError, self.threads.submit(job).result, PATIENCE)
-        with first.result(PATIENCE) as held:
+            self.assertRaises(BusyError, self.threads.submit(job).result, TIMEOUT)
+        with first.result(TIMEOUT) as held:
             held.stamp(0)
         for name, is_stamped in ("nightly", True), ("tape", False):
             with self.other.lock(name) as held:
@@ -88,8 +88,8 @@ class JobsTest(unittest.TestCase):
             run.stdout.readline()
             waiter = self.threads.submit(self.other.lock, "a")
             self.waited_for("a")
-            self.assertIn("DeadlockError", run.communicate("\n", PATIENCE)[1])
-            waiter.result(PATIENCE).release()
+            self.assertIn("DeadlockError", run.communicate("\n", TIMEOUT)[1])
+            waiter.result(TIMEOUT).release()
 
     def test_wrong_arguments_are_refused_by_name(self) -> None:
         """Each is refused with its name."""

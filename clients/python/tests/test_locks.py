@@ -15,7 +15,7 @@ from contextlib import ExitStack, suppress
 from typing import List
 from unittest import mock
 
-from support import CLIENT, PATIENCE, Daemon, eventually
+from support import CLIENT, TIMEOUT, Daemon, eventually
 
 import distrilock
 from distrilock import Client, Wanted
@@ -73,7 +73,7 @@ class ClientTest(unittest.TestCase):
             eventually("it waits", lambda: watch.peek("waited")["waiters"] == 1)
             self.assertEqual(got, [])
             raise KeyError
-        waiter.join(PATIENCE)
+        waiter.join(TIMEOUT)
         self.assertEqual(got, ["waited"])
 
     def test_threads_exclude_each_other(self) -> None:
@@ -92,7 +92,7 @@ class ClientTest(unittest.TestCase):
         for thread in threads:
             thread.start()
         for thread in threads:
-            thread.join(PATIENCE)
+            thread.join(TIMEOUT)
         self.assertEqual(counter, [120])
 
     def test_what_a_grant_contains(self) -> None:
@@ -129,12 +129,12 @@ class ClientTest(unittest.TestCase):
         """Two clients wait for each other: one of them is refused."""
         with Client(self.server) as one, Client(self.server) as other:
             with one.lock("left"), other.lock("right"):
-                waiter = threading.Thread(target=lambda: one.lock("right", wait=PATIENCE).release())
+                waiter = threading.Thread(target=lambda: one.lock("right", wait=TIMEOUT).release())
                 waiter.start()
                 eventually("one waits", lambda: other.peek("right")["waiters"] == 1)
                 with self.assertRaises(distrilock.DeadlockError):
                     other.lock("left")
-            waiter.join(PATIENCE)
+            waiter.join(TIMEOUT)
 
     def test_stamps_outlive_their_lock(self) -> None:
         """A stamp outlives the lock, and has the age that it was given."""
@@ -142,7 +142,7 @@ class ClientTest(unittest.TestCase):
             self.assertIsNone(held.stamp())
             self.assertEqual(held.stamp(60), 60)
         with distrilock.lock("daily", server=self.server) as held:
-            self.assertTrue(60 <= (held.stamp() or 0) < 60 + PATIENCE)
+            self.assertTrue(60 <= (held.stamp() or 0) < 60 + TIMEOUT)
 
     def test_records_show_how_a_run_goes(self) -> None:
         """Others see how a run goes: that it has begun, and how it ended. The next run finds the
@@ -155,7 +155,7 @@ class ClientTest(unittest.TestCase):
             (job,) = client.ls(runs=True)
             self.assertEqual((job["attempt"]["status"], job["attempt"]["took_ms"]), (3, 12000))
             self.assertEqual(job["run"]["period_ms"], 3_600_000)
-            self.assertTrue(12 <= (held.stamp() or 0) < 12 + PATIENCE)
+            self.assertTrue(12 <= (held.stamp() or 0) < 12 + TIMEOUT)
 
     def test_a_lock_file_is_deleted(self) -> None:
         """Somebody deletes the lock file by hand. verify() finds that, on_lost is called once, and
@@ -192,8 +192,8 @@ class ClientTest(unittest.TestCase):
         waiter.start()
         eventually("it waits", lambda: client.peek("a")["waiters"] == 1)
         daemon.stop()
-        self.assertIsNotNone(held.wait_lost(PATIENCE))
-        waiter.join(PATIENCE)
+        self.assertIsNotNone(held.wait_lost(TIMEOUT))
+        waiter.join(TIMEOUT)
         self.assertIsInstance(failed[0], distrilock.DisconnectedError)
         with self.assertRaises(distrilock.LostError):
             held.release()
@@ -230,7 +230,7 @@ class ClientTest(unittest.TestCase):
         """A program keeps the errors that it gets, and with them their frames: neither a descriptor
         nor a thread stays."""
         with distrilock.lock("kept", server=self.server):
-            _idle.close_all(PATIENCE)
+            _idle.close_all(TIMEOUT)
             threads, files = threading.active_count(), len(os.listdir("/dev/fd"))
             errors: List[BaseException] = []
             for wait in (0, 0.01, None):
@@ -285,7 +285,7 @@ class ClientTest(unittest.TestCase):
         for end, status in (("", 0), ("sys.exit(3)", 3), ("os._exit(4)", 4), ("1 / 0", 1), ("os.abort()", -6)):
             command = [sys.executable, "-W", "error", "-c", f"{begin}\nsys.stdout.flush()\n{end}"]
             environment = {**os.environ, "PYTHONPATH": str(CLIENT)}
-            ended = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=PATIENCE)
+            ended = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=TIMEOUT)
             self.assertEqual((ended.returncode, ended.stdout), (status, "None\n"), ended.stderr)
             self.assertEqual(ended.stderr != "", status == 1, ended.stderr)
 

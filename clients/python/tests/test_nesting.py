@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Iterator
 from unittest import mock
 
-from support import CLIENT, PATIENCE, Daemon, eventually, program
+from support import CLIENT, TIMEOUT, Daemon, eventually, program
 
 import distrilock
 from distrilock import Client, DeadlockError, _job, _nesting, aio
@@ -34,7 +34,7 @@ class NestingTest(unittest.TestCase):
     def run_python(self, code: str, *before: str) -> "subprocess.CompletedProcess[str]":
         command = [*before, sys.executable, "-c", f"import distrilock\n{code}"]
         environment = {**os.environ, "PYTHONPATH": str(CLIENT)}
-        return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=PATIENCE, check=False)
+        return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=TIMEOUT, check=False)
 
     def test_nobody_else_could_release_it(self) -> None:
         """A program with one thread acquires a lock twice."""
@@ -117,7 +117,7 @@ class NestingTest(unittest.TestCase):
                 held.verify()
 
         with ThreadPoolExecutor() as threads:
-            threads.submit(nest).result(PATIENCE)
+            threads.submit(nest).result(TIMEOUT)
 
     def test_what_can_succeed(self) -> None:
         """Shared locks, slots that are left, waits with a limit, and other locks are not
@@ -163,7 +163,7 @@ class NestingTest(unittest.TestCase):
             waits = one.submit(distrilock.lock, "g")
             eventually("it waits", lambda: client.peek("g")["waiters"] == 1)
             other.submit(next, request, None).result()
-            waits.result(PATIENCE).release()
+            waits.result(TIMEOUT).release()
 
     def test_a_task_is_refused_only_the_lock_of_its_own_block(self) -> None:
         """A task asks for the lock whose block it is in. Another task's lock is waited for."""
@@ -181,7 +181,7 @@ class NestingTest(unittest.TestCase):
             await held.release()
             await (await waits).release()
 
-        asyncio.run(asyncio.wait_for(main(), PATIENCE))
+        asyncio.run(asyncio.wait_for(main(), TIMEOUT))
 
     def test_in_a_run(self) -> None:
         """The `distrilock run` around the program holds the lock, and waits for the program."""

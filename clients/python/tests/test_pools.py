@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 from typing import Any
 
-from support import PATIENCE, Daemon, eventually
+from support import TIMEOUT, Daemon, eventually
 
 import distrilock
 from distrilock import BusyError, Change, Client, Member, Pool, Selector, aio
@@ -45,7 +45,7 @@ class PoolsTest(unittest.TestCase):
         """One thread waits for a busy kind. Another kind is granted, even inside its own block."""
 
         def name(pool: Pool) -> str:
-            with distrilock.lock(pool, wait=PATIENCE, server=self.server) as held:
+            with distrilock.lock(pool, wait=TIMEOUT, server=self.server) as held:
                 return held.members[0].name
 
         with ThreadPoolExecutor(1) as threads:
@@ -116,7 +116,7 @@ class PoolsTest(unittest.TestCase):
     def test_a_waiter_outlasts_the_swap_of_its_member(self) -> None:
         """The only member of its kind is removed, and then another one is added."""
         with ThreadPoolExecutor(1) as threads, self.client.lock(RPI4):
-            waiter = threads.submit(distrilock.lock, RPI4, wait=PATIENCE, server=self.server)
+            waiter = threads.submit(distrilock.lock, RPI4, wait=TIMEOUT, server=self.server)
             eventually("it waits", lambda: self.client.peek("rig")["waiters"])
             self.client.configure(Change.remove_member("rig", "rig1"))
             self.client.configure(Change.members("rig", {"rig3": RIGS["rig1"]}))

@@ -8,7 +8,7 @@ import unittest
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Dict, List, Tuple, Type
 
-from support import PATIENCE, Daemon, eventually
+from support import TIMEOUT, Daemon, eventually
 
 import distrilock
 from distrilock import aio
@@ -44,7 +44,7 @@ class QueueTest(unittest.TestCase):
         with self.client.lock("a"):
             waits = [self.queue("low", priority=-100), self.queue("usual"), self.queue("high", priority=100)]
         for wait in waits:
-            wait.result(PATIENCE)
+            wait.result(TIMEOUT)
         self.assertEqual(self.served, ["high", "usual", "low"])
 
     def test_a_waiter_is_replaced(self) -> None:
@@ -54,24 +54,24 @@ class QueueTest(unittest.TestCase):
             old, plain = self.queue("old", replace="waiting"), self.queue("plain")
             new = self.queue("deploy-2", replace="waiting")
             with self.assertRaisesRegex(distrilock.ReplacedError, "deploy-2"):
-                old.result(PATIENCE)
+                old.result(TIMEOUT)
             held.verify()
         for wait in plain, new:
-            wait.result(PATIENCE)
+            wait.result(TIMEOUT)
         self.assertEqual(self.served, ["deploy-2", "plain"])
 
     def test_a_holder_is_replaced(self) -> None:
         """The holder learns who replaces it, and keeps the lock for its own time to stop."""
         with distrilock.lock("a", server=self.server, replace="waiting", stop_within=25) as held:
             new = self.queue("deploy-2", replace="all")
-            held.wait_lost(PATIENCE)
+            held.wait_lost(TIMEOUT)
             with self.assertRaises(distrilock.RevokedError) as raised:
                 held.check()
             self.assertTrue(raised.exception.replaced)
             self.assertIn("deploy-2", raised.exception.by or "")
             self.assertGreater(raised.exception.time_left, 10, "more than by default")
             self.assertEqual(self.served, [])
-        new.result(PATIENCE)
+        new.result(TIMEOUT)
 
     def test_a_task_is_replaced(self) -> None:
         """With asyncio, the holder's block is cancelled, and the newer task gets the lock."""
@@ -84,7 +84,7 @@ class QueueTest(unittest.TestCase):
             with self.assertRaises(distrilock.RevokedError) as raised:
                 async with aio.lock("a", server=self.server, replace="all"):
                     task = asyncio.create_task(newer())
-                    await asyncio.sleep(PATIENCE)
+                    await asyncio.sleep(TIMEOUT)
             self.assertTrue(raised.exception.replaced)
             self.assertEqual(await task, 3)
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, List, Tuple
 from unittest import mock
 
-from support import CLIENT, PATIENCE, Daemon, eventually
+from support import CLIENT, TIMEOUT, Daemon, eventually
 
 import distrilock
 import scripted
@@ -45,8 +45,8 @@ class WithoutAging(unittest.TestCase):
         self.threads = stack.enter_context(ThreadPoolExecutor())
         stack.enter_context(mock.patch.dict(os.environ, XDG_CONFIG_HOME=str(self.folder)))
         stack.enter_context(mock.patch.object(_reuse, "AGE_MAX", 3600))
-        stack.callback(_idle.close_all, PATIENCE)
-        _idle.close_all(PATIENCE)
+        stack.callback(_idle.close_all, TIMEOUT)
+        _idle.close_all(TIMEOUT)
 
 
 class RealTest(WithoutAging):
@@ -64,7 +64,7 @@ class RealTest(WithoutAging):
         start += "while id(first._connection) not in distrilock._idle._idle: pass\n"
         command = [sys.executable, "-W", "always", "-c", start + textwrap.dedent(program)]
         os.environ["PYTHONPATH"] = str(CLIENT)
-        ended = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+        ended = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
         return ended.returncode, ended.stderr
 
     def test_a_collected_holder_does_not_end_the_next_one(self) -> None:
@@ -246,7 +246,7 @@ class RealTest(WithoutAging):
         visit(server=servers, stop_within=40)
         self.assertEqual(self.admin._ask("drain").result()["locks"], 0)
         self.daemon.process.send_signal(signal.SIGTERM)
-        self.assertEqual(self.daemon.process.wait(PATIENCE), 0)
+        self.assertEqual(self.daemon.process.wait(TIMEOUT), 0)
         self.assertEqual(visit(server=servers, stop_within=40).server, other.server)
 
 
@@ -266,7 +266,7 @@ class ScriptedTest(WithoutAging):
     def visit(self, **options: Any) -> scripted.Peer:
         visited = self.threads.submit(visit, **options)
         peer = self.serve()
-        visited.result(PATIENCE)
+        visited.result(TIMEOUT)
         return peer
 
     def test_the_token_changes(self) -> None:
@@ -290,7 +290,7 @@ class ScriptedTest(WithoutAging):
             request = peer.expect("acquire")
             peer.no(request, refusal) if refusal else peer.close()
             peer = self.serve()
-            visited.result(PATIENCE)
+            visited.result(TIMEOUT)
 
     def test_its_host_has_died(self) -> None:
         """Nothing answers any more, and the call goes on to the next server."""
@@ -301,7 +301,7 @@ class ScriptedTest(WithoutAging):
         servers = [first.server, second.server]
         visited = self.threads.submit(visit, server=servers)
         self.serve()
-        visited.result(PATIENCE)._connect_timeout = 0.01
+        visited.result(TIMEOUT)._connect_timeout = 0.01
         first._listener.close()
         self.daemon = second
         self.visit(server=servers)
@@ -316,7 +316,7 @@ class ScriptedTest(WithoutAging):
             peer.yes(peer.expect("ping"))
             eventually("it waits", lambda: waits.called)
         peer.say({"event": "revoke", "after_ms": 1000})
-        self.assertIsInstance(visited.exception(PATIENCE), distrilock.RevokedError)
+        self.assertIsInstance(visited.exception(TIMEOUT), distrilock.RevokedError)
 
     def test_a_pipelined_wait_on_nfs_takes_one_round_trip(self) -> None:
         """A prompt grant needs no heartbeat to renew it."""
@@ -326,7 +326,7 @@ class ScriptedTest(WithoutAging):
             peer = self.daemon.accept()
             peer.yes(peer.expect("acquire"), lock="a", valid_ms=600_000)
         peer.yes(peer.expect("release"), lock="a")
-        visited.result(PATIENCE)
+        visited.result(TIMEOUT)
         self.assertEqual([each["op"] for each in peer.requests], ["hello", "timing", "acquire", "release"])
 
     def test_a_pipelined_request_is_given_up(self) -> None:
@@ -345,7 +345,7 @@ class ScriptedTest(WithoutAging):
         with mock.patch.object(_call.Call, "left", return_value=0.0):
             peer.expect("acquire")
             peer.end()
-        self.assertIsInstance(visited.exception(PATIENCE), distrilock.LockTimeoutError)
+        self.assertIsInstance(visited.exception(TIMEOUT), distrilock.LockTimeoutError)
 
     def test_sessions_are_limited(self) -> None:
         """An idle connection would keep another process out, so it is closed."""

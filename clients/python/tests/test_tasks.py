@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any, Callable, List, Set
 from unittest import mock
 
-from support import PATIENCE, Daemon, eventually
+from support import TIMEOUT, Daemon, eventually
 
 import distrilock
 import scripted
@@ -71,7 +71,7 @@ class QueueTest(WithDaemon):
             self.assertEqual(queued(), TASKS)
             stranger = asyncio.create_task(self.job(-1, name="another program"))
             await self.waiters("a", 2)
-        with mock.patch.object(_reuse, "AGE_MAX", 10 * PATIENCE):
+        with mock.patch.object(_reuse, "AGE_MAX", 10 * TIMEOUT):
             await asyncio.gather(jobs, stranger)
         self.assertEqual(self.order, [0, -1, *range(1, TASKS)])
         self.assertLess(len(self.sessions), TASKS // 10)
@@ -140,7 +140,7 @@ class QueueTest(WithDaemon):
 
     async def test_many_tries_take_few_connections(self) -> None:
         """Each is refused by the daemon, on the connection of the one before."""
-        with self.other.lock("a"), mock.patch.object(_reuse, "AGE_MAX", 10 * PATIENCE):
+        with self.other.lock("a"), mock.patch.object(_reuse, "AGE_MAX", 10 * TIMEOUT):
             errors = await asyncio.gather(*(self.job(0, wait=0) for _ in range(100)), return_exceptions=True)
         self.assertEqual({type(each) for each in errors}, {distrilock.BusyError})
         await self.job(0)
@@ -159,12 +159,12 @@ class QueueTest(WithDaemon):
         with self.other.lock("a"):
             both = asyncio.create_task(self.job(0, "b"))
             await self.waiters("a", 1)
-            await (await aio.lock("b", server=self.server, wait=PATIENCE)).release()
+            await (await aio.lock("b", server=self.server, wait=TIMEOUT)).release()
         await both
 
     async def test_a_connection_that_is_passed_on_is_the_next_holders_alone(self) -> None:
         """Releasing and dropping the earlier lock again does not touch it."""
-        with mock.patch.object(_reuse, "AGE_MAX", 10 * PATIENCE):
+        with mock.patch.object(_reuse, "AGE_MAX", 10 * TIMEOUT):
             first = await aio.lock("a", server=self.server)
             waits = [asyncio.ensure_future(aio.lock("a", server=self.server)) for _ in range(5)]
             await self.waiters("a", 1)
@@ -208,7 +208,7 @@ class CycleTest(WithDaemon):
                 later = [threads.submit(one.lock, "y"), threads.submit(self.other.lock, "x")]
                 eventually("a request is repeated", lambda: sent.call_count > 4 or any(each.done() for each in later))
             for each in later:
-                each.result(PATIENCE).release()
+                each.result(TIMEOUT).release()
 
     async def test_long_work_of_others_is_no_deadlock(self) -> None:
         """The cycle lasts, but the blocks that hold its locks only sleep."""
@@ -265,7 +265,7 @@ class CycleTest(WithDaemon):
 
         def hold(client: distrilock.Client, name: str, other: str, wait: Any, both: threading.Barrier) -> None:
             with client.lock(name), ThreadPoolExecutor() as threads:
-                both.wait(PATIENCE)
+                both.wait(TIMEOUT)
                 wait(threads.submit(visit, client, other))
 
         with mock.patch.object(_call, "CYCLE_MAX", 0.2), distrilock.Client(self.server) as third:
@@ -273,7 +273,7 @@ class CycleTest(WithDaemon):
                 both = threading.Barrier(2)
                 holders = (third, "p", "q", wait, both), (self.other, "q", "p", wait, both)
                 ends = asyncio.gather(*(asyncio.to_thread(hold, *each) for each in holders), return_exceptions=True)
-                kinds = {type(each) for each in await asyncio.wait_for(ends, PATIENCE)}
+                kinds = {type(each) for each in await asyncio.wait_for(ends, TIMEOUT)}
                 self.assertEqual(kinds, {distrilock.DeadlockError, type(None)})
 
     async def test_a_block_that_shields_its_task_is_in_a_cycle(self) -> None:
@@ -286,7 +286,7 @@ class CycleTest(WithDaemon):
 
         with mock.patch.object(_call, "CYCLE_MAX", 0.2):
             ends = asyncio.gather(hold(self.one, "x", "y"), hold(self.two, "y", "x"), return_exceptions=True)
-            kinds = {type(each) for each in await asyncio.wait_for(ends, PATIENCE)}
+            kinds = {type(each) for each in await asyncio.wait_for(ends, TIMEOUT)}
         self.assertEqual(kinds, {distrilock.DeadlockError, type(None)})
 
     async def test_a_release_may_overtake_the_refusal(self) -> None:
@@ -313,7 +313,7 @@ class CycleTest(WithDaemon):
         async def in_a_group(visit: Any) -> None:
             if sys.version_info >= (3, 11):
                 async with asyncio.TaskGroup() as group:
-                    group.create_task(refused(asyncio.wait_for(visit, PATIENCE)))
+                    group.create_task(refused(asyncio.wait_for(visit, TIMEOUT)))
             else:
                 await refused(visit)
 
@@ -325,7 +325,7 @@ class CycleTest(WithDaemon):
             refused,
             lambda visit: refused(asyncio.gather(visit)),
             lambda visit: refused(asyncio.create_task(visit)),
-            lambda visit: refused(asyncio.wait_for(visit, PATIENCE)),
+            lambda visit: refused(asyncio.wait_for(visit, TIMEOUT)),
             in_a_group,
         ]
         for way in ways:
@@ -353,13 +353,13 @@ class CycleTest(WithDaemon):
             tasks = of_tasks(self.one, x, "y"), of_tasks(self.two, y, "x")
             threads = asyncio.to_thread(of_threads, third, p, "q"), asyncio.to_thread(of_threads, self.other, q, "p")
             for both in tasks, threads:
-                ends = await asyncio.wait_for(asyncio.gather(*both, return_exceptions=True), PATIENCE)
+                ends = await asyncio.wait_for(asyncio.gather(*both, return_exceptions=True), TIMEOUT)
                 self.assertEqual({type(each) for each in ends}, {distrilock.DeadlockError, type(None)})
 
     async def test_a_real_cycle_without_a_block_is_refused(self) -> None:
         """The task has acquired its lock through wait_for()."""
         async with self.one.lock("x"):
-            held = await asyncio.wait_for(self.two.lock("y"), PATIENCE)
+            held = await asyncio.wait_for(self.two.lock("y"), TIMEOUT)
             task = asyncio.create_task(self.visit(self.one, "y"))
             await self.waiters("y", 1)
             with self.assertRaises(distrilock.DeadlockError):
@@ -426,8 +426,8 @@ class LimitTest(unittest.IsolatedAsyncioTestCase):
 
     async def test_a_failure_to_connect_ends_the_whole_queue(self) -> None:
         """Calls without a limit fail together, not one after the other."""
-        calls = [aio.lock("a", server=self.frozen, connect_timeout=0.2) for _ in range(int(5 * PATIENCE))]
-        errors = await asyncio.wait_for(asyncio.gather(*calls, return_exceptions=True), PATIENCE)
+        calls = [aio.lock("a", server=self.frozen, connect_timeout=0.2) for _ in range(int(5 * TIMEOUT))]
+        errors = await asyncio.wait_for(asyncio.gather(*calls, return_exceptions=True), TIMEOUT)
         self.assertEqual({type(each) for each in errors}, {distrilock.ConnectError})
 
     async def test_the_clock_counts_sleep(self) -> None:

@@ -11,7 +11,7 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, List
 
-from support import PATIENCE, Daemon, program
+from support import TIMEOUT, Daemon, program
 
 import distrilock
 from distrilock import _holders, aio
@@ -35,7 +35,7 @@ class ThreadsTest(unittest.IsolatedAsyncioTestCase):
     def work(self) -> None:
         """The witness: its last step is to ask whether a rival could have the lock."""
         self.begun.set()
-        self.may_end.wait(PATIENCE)
+        self.may_end.wait(TIMEOUT)
         self.seen.append("free" if self.is_free() else "held")
 
     def is_free(self) -> bool:
@@ -58,9 +58,9 @@ class ThreadsTest(unittest.IsolatedAsyncioTestCase):
             self.assertFalse(self.is_free())
         self.assertFalse(task.done())
         self.may_end.set()
-        await asyncio.wait([task], timeout=PATIENCE)
+        await asyncio.wait([task], timeout=TIMEOUT)
         self.assertEqual(self.seen, ["held"])
-        self.rival.lock("job", wait=PATIENCE).release()
+        self.rival.lock("job", wait=TIMEOUT).release()
 
     async def hold(self) -> None:
         async with aio.lock("job", server=self.server) as held:
@@ -161,7 +161,7 @@ class ThreadsTest(unittest.IsolatedAsyncioTestCase):
         release."""
         loop = asyncio.get_running_loop()
         loop.set_default_executor(ThreadPoolExecutor(1))
-        busy = loop.run_in_executor(None, self.may_end.wait, PATIENCE)
+        busy = loop.run_in_executor(None, self.may_end.wait, TIMEOUT)
         async with aio.lock("job", server=self.server) as held:
             with self.assertRaises(asyncio.TimeoutError):
                 await asyncio.wait_for(held.to_thread(self.work), 0.01)

@@ -14,32 +14,32 @@ from contextlib import suppress
 from typing import Any, Dict, List, Tuple
 from unittest import mock
 
-from support import CONFORMANCE, PATIENCE, Daemon
+from support import CONFORMANCE, TIMEOUT, Daemon
 
 import distrilock
 from distrilock import Change, _host_names, aio, filelock
 
-TOLD = "stop = threading.Event()\nwith {}, on_lost=lambda lost: stop.set()) as held:\n end(); stop.wait(PATIENCE)"
+TOLD = "stop = threading.Event()\nwith {}, on_lost=lambda lost: stop.set()) as held:\n end(); stop.wait(TIMEOUT)"
 
 #: Programs that stop their work early after `end()`, and rely on the release to say so.
 STYLES = [
     TOLD.format("lock(NAME"),
     TOLD.format("Client().lock(NAME, 'other'"),
     TOLD.format("FileLock(PATH"),
-    "held = lock(NAME); end(); held.wait_lost(PATIENCE); held.release()",
+    "held = lock(NAME); end(); held.wait_lost(TIMEOUT); held.release()",
     """async def main():
         stop = asyncio.Event()
         async def on_lost(lost): stop.set()
         held = await aio.lock(NAME, on_lost=on_lost)
-        end(); await asyncio.wait_for(stop.wait(), PATIENCE); await held.release()""",
+        end(); await asyncio.wait_for(stop.wait(), TIMEOUT); await held.release()""",
     """async def main():
         async with aio.lock(NAME):
-            with suppress(asyncio.CancelledError): end(); await asyncio.sleep(PATIENCE)""",
+            with suppress(asyncio.CancelledError): end(); await asyncio.sleep(TIMEOUT)""",
 ]
 
 #: A program, and a pattern for its warnings and its error.
 MISTAKES: List[Tuple[str, str]] = [
-    ("with lock('a', 'b', wait=PATIENCE, on_lost=print) as held: held.stamp(0)", "^$"),
+    ("with lock('a', 'b', wait=TIMEOUT, on_lost=print) as held: held.stamp(0)", "^$"),
     ("async def main():\n async with aio.lock('a'): pass", "^$"),
     ("lock('')", "BadNameError"),
     ("lock(['a', 'b'])", "BadNameError"),
@@ -117,7 +117,7 @@ class UsageTest(unittest.TestCase):
         """Runs a program, and its async `main` if it has one. Returns its warnings and its error."""
         scope: Dict[str, Any] = {name: getattr(distrilock, name) for name in distrilock.__all__}
         scope.update(more, aio=aio, asyncio=asyncio, threading=threading, time=time, suppress=suppress)
-        scope.update(FileLock=filelock.FileLock, admin=self.admin, NAME=self.name, PATH=self.path, PATIENCE=PATIENCE)
+        scope.update(FileLock=filelock.FileLock, admin=self.admin, NAME=self.name, PATH=self.path, TIMEOUT=TIMEOUT)
         errors = []
         variables = mock.patch.dict("os.environ", DISTRILOCK_SERVER=self.daemon.server)
         with variables, warnings.catch_warnings(record=True) as caught:
@@ -150,12 +150,12 @@ class UsageTest(unittest.TestCase):
 
     def test_work_that_ignores_a_kick_is_complete(self) -> None:
         """A block that never looks at its lock, and ends in time, gets no warning."""
-        program = "with lock(NAME) as held: end(); assert held._grant.reported.wait(PATIENCE)"
+        program = "with lock(NAME) as held: end(); assert held._grant.reported.wait(TIMEOUT)"
         self.assertEqual(self.outcome(program, end=self.kick), "")
 
     def test_work_that_a_stop_has_waited_for_is_complete(self) -> None:
         """A block that never looks at its lock succeeds. One that has seen the loss does not."""
-        until_revoked = "end(); assert held._grant.reported.wait(PATIENCE)"
+        until_revoked = "end(); assert held._grant.reported.wait(TIMEOUT)"
         for program, expected in [
             (f"with lock(NAME) as held: {until_revoked}", "^$"),
             (f"with Client().lock(NAME, 'other') as held: {until_revoked}", "^$"),
@@ -169,11 +169,11 @@ class UsageTest(unittest.TestCase):
     def test_work_that_watches_another_lock_is_no_success(self) -> None:
         """The inner work ends early for the outer lock's loss. The next line must not run."""
         listening = "stop = threading.Event()\nwith lock(NAME, on_lost=lambda lost: stop.set()):"
-        inner = "end(); assert inner._grant.reported.wait(PATIENCE)"
+        inner = "end(); assert inner._grant.reported.wait(TIMEOUT)"
         for program in [
-            f"c = Client()\nwith c.lock(NAME) as job:\n with c.lock('t') as inner: {inner}; job.wait_lost(PATIENCE)\n 1 / 0",
+            f"c = Client()\nwith c.lock(NAME) as job:\n with c.lock('t') as inner: {inner}; job.wait_lost(TIMEOUT)\n 1 / 0",
             f"with FileLock(PATH) as job:\n with lock('t') as inner:\n  {inner}\n  while job.is_locked: pass\n 1 / 0",
-            f"{listening}\n with lock('t') as inner: {inner}; stop.wait(PATIENCE)\n 1 / 0",
+            f"{listening}\n with lock('t') as inner: {inner}; stop.wait(TIMEOUT)\n 1 / 0",
         ]:
             with self.subTest(program):
                 self.setUp()
@@ -199,7 +199,7 @@ class UsageTest(unittest.TestCase):
     def test_a_callback_that_fails_still_cancels_the_block(self) -> None:
         """`on_lost` raises an error. The task must not go on with its work."""
         program = """async def main():
-            async with aio.lock(NAME, on_lost=lambda lost: 1 / 0): end(); await asyncio.sleep(PATIENCE)"""
+            async with aio.lock(NAME, on_lost=lambda lost: 1 / 0): end(); await asyncio.sleep(TIMEOUT)"""
         with self.assertLogs("asyncio"):
             self.assertRegex(self.outcome(program, end=self.kick), "^RevokedError")
 

@@ -7,7 +7,7 @@ import unittest
 from concurrent.futures import Future, ThreadPoolExecutor
 from unittest import mock
 
-from support import PATIENCE, Daemon, eventually
+from support import TIMEOUT, Daemon, eventually
 
 from distrilock import Changes, Client, DisconnectedError, aio
 from distrilock._session import Session
@@ -30,7 +30,7 @@ class WatchTest(unittest.TestCase):
                 self.assertEqual(next(watch).locks[0]["lock"], "a")
             self.assertEqual(next(watch).gone, ["a"])
             self.daemon.stop()
-            self.assertRaises(DisconnectedError, watch.next, PATIENCE)
+            self.assertRaises(DisconnectedError, watch.next, TIMEOUT)
 
     def test_a_loop_ends(self) -> None:
         """Another thread closes the watch, watches again, or closes the client."""
@@ -41,7 +41,7 @@ class WatchTest(unittest.TestCase):
                 rest = pool.submit(list[Changes], watch)
                 eventually("it waits", watch._watched.waiters.copy)
                 (end or watch.close)()
-                self.assertEqual(rest.result(PATIENCE), [])
+                self.assertEqual(rest.result(TIMEOUT), [])
 
     def test_a_cancelled_wait_misses_no_change(self) -> None:
         """A wait is cancelled, and the next one misses nothing."""

@@ -21,7 +21,7 @@ use crate::scratch::Scratch;
 use crate::witness::{Witness, locked};
 
 /// How long a daemon may take to start or to end, on the slowest machine.
-const PATIENCE: u64 = 90 * SECOND;
+const TIMEOUT: u64 = 90 * SECOND;
 
 /// A loopback address that no other campaign has, so that none can take a port that is free while
 /// its daemon restarts. Process ids have 22 bits.
@@ -131,7 +131,7 @@ impl Claim<'_> {
     pub(crate) fn wait(&mut self) -> Result<ExitStatus> {
         self.daemon.is_up.store(false, Ordering::Relaxed);
         let mut status = Ok(None);
-        within(PATIENCE, || {
+        within(TIMEOUT, || {
             status = self.status();
             !matches!(status, Ok(None))
         });
@@ -148,7 +148,7 @@ impl Claim<'_> {
     /// Starts a process and waits until it serves. It may refuse to start for a while, as it does
     /// on a full disk.
     pub(crate) fn start(&mut self) -> Result<()> {
-        let (daemon, deadline) = (self.daemon, now() + PATIENCE);
+        let (daemon, deadline) = (self.daemon, now() + TIMEOUT);
         loop {
             if self.process.is_none() {
                 *self.process = Some(daemon.spawn(&[])?);

@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
-use distrilock_testing::{PATIENCE, command, default_for_children, number_of};
+use distrilock_testing::{TIMEOUT, command, default_for_children, number_of};
 
 use crate::pages::zone_at_noon;
 
@@ -46,7 +46,7 @@ impl Process {
 
     /// Reads until a condition holds. It is an error if the process ends before that.
     pub(super) fn until(&mut self, what: &str, mut is_true: impl FnMut(&Self) -> bool) -> Result<()> {
-        let (deadline, mut buffer) = (Instant::now() + PATIENCE, [0; 1024]);
+        let (deadline, mut buffer) = (Instant::now() + TIMEOUT, [0; 1024]);
         while !is_true(self) {
             ensure!(!self.has_ended, "it ends before {what}: {}, {:?}", self.child.wait()?, self.output);
             ensure!(Instant::now() < deadline, "it hangs before {what}: {:?}", self.output);

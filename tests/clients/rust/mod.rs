@@ -18,7 +18,7 @@ use distrilock_client::{
     AcquireError, BootTime, Builder, Client, ConnectError, DisconnectedError, Introduction, LostError, RequestError,
     Server, ServerError, Standing, Wanted, blocking, introduction_of_this_process,
 };
-use distrilock_testing::{Daemon, Dice, PATIENCE, Proxy, VacantPort, play};
+use distrilock_testing::{Daemon, Dice, Proxy, TIMEOUT, VacantPort, play};
 use nix::sys::signal::Signal;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
@@ -45,7 +45,7 @@ fn quick() -> Builder {
 
 /// Waits for something that must happen.
 async fn due<T>(what: &str, future: impl Future<Output = T>) -> T {
-    timeout(PATIENCE, future).await.unwrap_or_else(|_| panic!("never came: {what}"))
+    timeout(TIMEOUT, future).await.unwrap_or_else(|_| panic!("never came: {what}"))
 }
 
 /// Waits for the end of a script and returns its result. The client's connection is driven
@@ -363,7 +363,7 @@ async fn endless_lists_do_not_fill_the_memory() -> Outcome {
     });
     let client = Client::connect(&[server]).await?;
     // Reading 64 MiB takes a while on a busy machine.
-    let error = timeout(4 * PATIENCE, client.list()).await.expect("the list ends").unwrap_err();
+    let error = timeout(4 * TIMEOUT, client.list()).await.expect("the list ends").unwrap_err();
     assert!(matches!(error, RequestError::EndlessList { .. }), "{error}");
     drop(client);
     assert!(end_of(script).await > 100);
@@ -403,7 +403,7 @@ async fn the_time_for_all_servers() -> Outcome {
     servers.push(server(&daemon.tcp()));
     let client = due(
         "the third server",
-        Client::builder().connect_within_in_all(PATIENCE).connect_within(Duration::from_secs(1)).connect(&servers),
+        Client::builder().connect_within_in_all(TIMEOUT).connect_within(Duration::from_secs(1)).connect(&servers),
     )
     .await?;
     assert_eq!(client.server(), &servers[2]);
@@ -477,10 +477,10 @@ async fn acquires_are_dropped_at_any_moment() -> Outcome {
                 let name = usize::try_from(dice.below(NAMES as u64)).expect("it is small");
                 let acquire = client.lock(format!("n{name}"));
                 let acquire = if dice.below(4) == 0 { acquire } else { acquire.wait() };
-                let patience = Duration::from_micros(dice.below(6000 * round.saturating_sub(ROUNDS).max(1)));
+                let time_limit = Duration::from_micros(dice.below(6000 * round.saturating_sub(ROUNDS).max(1)));
                 let result = tokio::select! {
                     biased;
-                    () = sleep(patience) => continue,
+                    () = sleep(time_limit) => continue,
                     result = acquire.acquire() => result,
                 };
                 match result {
@@ -561,12 +561,12 @@ async fn strangers_are_told_apart() -> Outcome {
         let address = stranger(bytes, endless);
         let start = Instant::now();
         // Only silence has to meet the limit. A busy machine needs longer to read a long line.
-        let limit = if silent { within } else { PATIENCE };
+        let limit = if silent { within } else { TIMEOUT };
         let error = Client::builder().connect_within(limit).connect(&[server(&address)]).await.unwrap_err();
         let ConnectError::Unreachable(attempts) = &error else { panic!("{what}: {error:?}") };
         let failure = &attempts[0].failure;
         assert!(if silent { unanswered(failure) } else { strange(failure) }, "{what}: {failure:?}");
-        assert!(start.elapsed() < PATIENCE, "{what}");
+        assert!(start.elapsed() < TIMEOUT, "{what}");
         let shown = error.to_string();
         assert!(
             shown.contains(&address) && shown.len() < 1500 && !shown.contains(char::is_control),

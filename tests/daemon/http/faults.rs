@@ -97,10 +97,10 @@ fn health_without_descriptors() {
     all_is_told();
     // A client that is slow to ask keeps the last descriptor, since nobody else wants it.
     let mut slow = connect(&daemon.ws());
-    let patience = slow.read_timeout().expect("a socket");
+    let time_limit = slow.read_timeout().expect("a socket");
     slow.set_read_timeout(Some(Duration::from_millis(500))).expect("a socket");
     assert_eq!(slow.read(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
-    slow.set_read_timeout(patience).expect("a socket");
+    slow.set_read_timeout(time_limit).expect("a socket");
     slow.write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("the daemon reads");
     assert!(read_to_string(slow).expect("a response").starts_with("HTTP/1.1 200"));
     // What was kept for HTTP clients is not used for locks.

@@ -15,7 +15,7 @@ mod pools;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use distrilock_testing::{Daemon, PATIENCE};
+use distrilock_testing::{Daemon, TIMEOUT};
 
 const KEY: &str = "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==";
 const UPGRADE: [&str; 4] = ["Connection: Upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13", KEY];
@@ -25,7 +25,7 @@ const UPGRADE: [&str; 4] = ["Connection: Upgrade", "Upgrade: websocket", "Sec-We
 #[track_caller]
 fn ask(daemon: &Daemon, first_line: &str, headers: &[&str]) -> String {
     let mut stream = TcpStream::connect(daemon.ws()).expect("the daemon listens");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a time-out");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a time-out");
     let request = format!("{first_line}\r\n{}\r\n\r\n", headers.join("\r\n"));
     stream.write_all(request.as_bytes()).expect("the daemon reads");
     let (mut response, mut byte) = (Vec::new(), [0]);

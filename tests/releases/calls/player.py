@@ -13,7 +13,7 @@ from programs import Enter, Kick, Leave, Look, Restart, Step, Stop
 from stage import Adapter, Daemon, Message, Relay, until
 
 #: A step that takes this many seconds hangs.
-PATIENCE = 30
+TIMEOUT = 30
 
 
 class Situation(Enum):
@@ -183,10 +183,10 @@ async def play(library: str, command: list[str], daemon_program: Path, steps: li
         player = Player(library, daemon, relay, adapter)
         outcomes: list[Outcome] = []
         try:
-            if (answer := await asyncio.wait_for(player.connect(), PATIENCE)) != "connected":
+            if (answer := await asyncio.wait_for(player.connect(), TIMEOUT)) != "connected":
                 raise EOFError(f"connect: {answer}")
             for step in steps:
-                outcomes.append(await asyncio.wait_for(player.play(step), PATIENCE))
+                outcomes.append(await asyncio.wait_for(player.play(step), TIMEOUT))
         except (OSError, EOFError, KeyError, ValueError) as error:
             # On a machine that stalls, the daemon may end a session that a step still needs.
             outcomes.append(Outcome(f"stuck: {error!r}", is_stuck=True))

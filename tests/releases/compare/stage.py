@@ -17,7 +17,7 @@ from typing import IO, Any
 from programs import Kind, Step
 
 #: How many seconds a command may take on a busy machine before it counts as hung.
-PATIENCE = 60
+TIMEOUT = 60
 
 #: The history has the holds of more than a second. Holders get older than that before it is read.
 HISTORY_FROM = 2.5
@@ -90,7 +90,7 @@ def _outcome(status: int | str, printed: str, errors: str) -> Outcome:
 def _end(process: subprocess.Popen[str]) -> None:
     process.terminate()
     try:
-        process.wait(PATIENCE)
+        process.wait(TIMEOUT)
     finally:
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
@@ -162,7 +162,7 @@ class Stage:
                 printed += line
             else:
                 try:
-                    printed += process.communicate(timeout=PATIENCE)[0]
+                    printed += process.communicate(timeout=TIMEOUT)[0]
                     status = process.returncode
                 except subprocess.TimeoutExpired:
                     _end(process)
@@ -184,7 +184,7 @@ class Stage:
         script = f"echo {step.label} >>order"
         process = self._start(["distrilock", *step.words(), "--", "sh", "-c", script], errors.fileno())
         self.waiters.append(Waiter(step.label, process, errors))
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + TIMEOUT
         while time.monotonic() < end:
             with suppress(subprocess.TimeoutExpired):
                 process.wait(POLL)
@@ -200,7 +200,7 @@ class Stage:
         for row in self._rows("pool", "ls"):
             for member in dict.fromkeys(pause.get("member") for pause in row.get("pauses", [])):
                 self._run(["distrilock", "resume", row["name"], *([member] if member else [])])
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + TIMEOUT
         for waiter in self.waiters:
             status: int | str
             try:

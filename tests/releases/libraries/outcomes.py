@@ -31,7 +31,7 @@ STYLES = {
 }
 
 #: A scenario that takes this many seconds hangs. The longest ones wait for 10 s.
-PATIENCE = 60
+TIMEOUT = 60
 
 #: Most scenarios wait for something other than a CPU.
 AT_ONCE = 6
@@ -77,7 +77,7 @@ def play(file: Path, scenario: str, style: str, player: Path) -> str:
             command, cwd=place, env=environment, stdin=nothing, stdout=printed, stderr=nothing, start_new_session=True
         ) as shell:
             try:
-                shell.wait(PATIENCE)
+                shell.wait(TIMEOUT)
                 printed.seek(0)
                 return " | ".join(printed.read().splitlines())
             except subprocess.TimeoutExpired:

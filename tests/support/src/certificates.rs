@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 /// How long a client waits for an answer.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Who signs certificates. Its directory has them as files.
 pub struct Authority {
@@ -128,7 +128,7 @@ pub type TlsStream = StreamOwned<ClientConnection, TcpStream>;
 pub fn connect(address: &str, name: &str, config: &ClientConfig) -> io::Result<TlsStream> {
     let mut socket = TcpStream::connect(address)?;
     socket.set_nodelay(true)?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     let name = name.to_owned().try_into().expect("a name");
     let mut connection = ClientConnection::new(Arc::new(config.clone()), name).map_err(io::Error::other)?;
     while connection.is_handshaking() {

@@ -1,4 +1,4 @@
-//! A client for each dialect. They block, wait at most [`PATIENCE`] for a reply, and panic if it
+//! A client for each dialect. They block, wait at most [`TIMEOUT`] for a reply, and panic if it
 //! does not come.
 
 use std::collections::VecDeque;
@@ -15,7 +15,7 @@ use tungstenite::handshake::HandshakeError;
 use tungstenite::http::{HeaderName, HeaderValue};
 use tungstenite::{Message, WebSocket};
 
-use crate::{PATIENCE, comes_true};
+use crate::{TIMEOUT, comes_true};
 
 /// Takes a lock that is free, or will be in a moment: the session of a client that is gone may
 /// still be ending, and a file server on a slow machine may take longer than a request waits for
@@ -46,8 +46,8 @@ fn try_connect(address: &str) -> std::io::Result<TcpStream> {
             stream
         }
     };
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
     Ok(stream)
 }
 

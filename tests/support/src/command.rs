@@ -13,7 +13,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
-use crate::{PATIENCE, REAL_TIME, STRETCH, default_for_children, eventually, stretch_time_limits};
+use crate::{REAL_TIME, STRETCH, TIMEOUT, default_for_children, eventually, stretch_time_limits};
 
 /// The binary that is tested.
 pub const DISTRILOCK: &str = concat!(env!("PROGRAMS"), "/distrilock");
@@ -228,7 +228,7 @@ impl Running {
     /// Waits for the end. The rest of the process tree can be examined afterwards.
     #[track_caller]
     pub fn end(&mut self) -> Ended {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             if let Some(status) = self.child.try_wait().expect("it is our child") {
                 return Ended { status, out: self.out(), err: self.err() };

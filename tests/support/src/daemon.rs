@@ -17,7 +17,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid};
 use tempfile::TempDir;
 
-use crate::{PATIENCE, REAL_TIME, STRETCH, copy_program, default_for_children, eventually, stretch_time_limits};
+use crate::{REAL_TIME, STRETCH, TIMEOUT, copy_program, default_for_children, eventually, stretch_time_limits};
 
 /// The binary that is tested.
 pub const BINARY: &str = concat!(env!("PROGRAMS"), "/distrilockd");
@@ -155,7 +155,7 @@ impl Setup {
     #[track_caller]
     pub fn start(self) -> Daemon {
         let mut daemon = self.spawn();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !daemon.notices().iter().any(|notice| notice == "READY=1") {
             if let Some(status) = daemon.child.try_wait().expect("the daemon is our child") {
                 panic!("the daemon ended ({status}) before it was ready\n{}", daemon.said());
@@ -377,7 +377,7 @@ impl Daemon {
     /// Waits for the end of the process.
     #[track_caller]
     pub fn wait(&mut self) -> ExitStatus {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             if let Some(status) = self.child.try_wait().expect("the daemon is our child") {
                 return status;

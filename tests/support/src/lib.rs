@@ -56,7 +56,10 @@ pub use vacant::VacantPort;
 
 /// How long a test waits for what must happen. It is generous, since a loaded machine must not fail
 /// a test; no test is right or wrong by how much of it passes.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The name by which earlier releases' tests import [`TIMEOUT`] (`tests/releases/libraries`).
+pub const PATIENCE: Duration = TIMEOUT;
 
 /// The variable that multiplies the programs' own time limits for answers (`base::timeout_scale`).
 const STRETCH: &str = "DISTRILOCK_TEST_PATIENCE";
@@ -71,15 +74,15 @@ fn stretch_time_limits(command: &mut std::process::Command) {
     }
 }
 
-/// Polls `condition` until it holds, and panics with `what` if it does not within [`PATIENCE`].
+/// Polls `condition` until it holds, and panics with `what` if it does not within [`TIMEOUT`].
 #[track_caller]
 pub fn eventually(what: &str, condition: impl FnMut() -> bool) {
     assert!(comes_true(condition), "never came true: {what}");
 }
 
-/// Polls `condition` until it holds; returns false if it does not within [`PATIENCE`].
+/// Polls `condition` until it holds; returns false if it does not within [`TIMEOUT`].
 pub fn comes_true(mut condition: impl FnMut() -> bool) -> bool {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
         if Instant::now() >= deadline {
             return false;

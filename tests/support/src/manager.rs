@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use tempfile::TempDir;
 
-use crate::{BINARY, PATIENCE, eventually, stretch_time_limits};
+use crate::{BINARY, TIMEOUT, eventually, stretch_time_limits};
 
 /// Connections that may wait to be accepted.
 const BACKLOG: i32 = 4096;
@@ -54,7 +54,7 @@ impl Manager {
         let folder = TempDir::new().expect("a place");
         fs::create_dir(folder.path().join("locks")).expect("a fresh folder");
         let socket = UnixDatagram::bind(folder.path().join("notify")).expect("a fresh socket");
-        socket.set_read_timeout(Some(PATIENCE)).expect("it is a socket");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("it is a socket");
         let listen = |name: &&'static str| {
             let listener = TcpListener::bind("127.0.0.1:0").expect("there are ports");
             rustix::net::listen(&listener, BACKLOG).expect("it listens");

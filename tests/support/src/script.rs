@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 /// How long a script waits for the next request. It is generous, since a loaded machine must not
 /// fail a test.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The daemon's end of a client's connection.
 #[derive(Debug)]
@@ -144,7 +144,7 @@ pub fn play<T: Send + 'static>(script: impl FnOnce(Peer) -> T + Send + 'static) 
     let (listener, server) = listen();
     let thread = thread::spawn(move || {
         let (stream, _) = listener.accept().expect("a client");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a time-out");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a time-out");
         script(Peer::new(stream))
     });
     (server, thread)

@@ -14,7 +14,7 @@ from urllib.request import ProxyHandler, build_opener
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))
 
-from support import CLIENT, PATIENCE, Daemon, eventually, program
+from support import CLIENT, TIMEOUT, Daemon, eventually, program
 
 JOBS = 30
 
@@ -37,7 +37,7 @@ class ApplicationsTest(unittest.TestCase):
         self.addCleanup(process.terminate)
 
     def call(self, *command):
-        subprocess.run(command, cwd=self.folder, env=self.variables, check=True, timeout=PATIENCE)
+        subprocess.run(command, cwd=self.folder, env=self.variables, check=True, timeout=TIMEOUT)
 
     def witness(self):
         return [line.split() for line in (self.folder / "witness").read_text().splitlines()]
@@ -68,7 +68,7 @@ class ApplicationsTest(unittest.TestCase):
             def submit(count, until_lost):
                 for _ in range(count):
                     address = f"{url}&until-lost" if until_lost else url
-                    replies.append(browsers.submit(build_opener(ProxyHandler({})).open, address, None, PATIENCE))
+                    replies.append(browsers.submit(build_opener(ProxyHandler({})).open, address, None, TIMEOUT))
 
             self.check(submit)
         for reply in replies:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from support import CLIENT, PATIENCE, Daemon, eventually, examples, program
+from support import CLIENT, TIMEOUT, Daemon, eventually, examples, program
 
 import distrilock
 
@@ -65,7 +65,7 @@ class SchedulersTest(unittest.TestCase):
         first.kill()
         eventually("the second polls", lambda: "polling" in log())
         daemon.process.terminate()
-        daemon.process.wait(PATIENCE)
+        daemon.process.wait(TIMEOUT)
         self.start_daemon()
         eventually("it polls again", lambda: "polling" in log().partition("waiting for the lock")[2])
 
