@@ -148,13 +148,9 @@ func (s *session) start(c *claim) {
 }
 
 func (s *session) sendAcquire(c *claim) uint64 {
-	answered := func(reply *message, validUntil instant) { s.decided(c, reply, validUntil) }
-	if c.params.isPlain && c.params.wait == nil { // lastTry adds a limit.
-		return s.sendAbout(c.params.names[0], plainAcquire, answered)
-	}
 	request := object{}
 	c.params.describe(request, s.timing.stopWithin)
-	return s.send(request, answered)
+	return s.send(request, func(reply *message, validUntil instant) { s.decided(c, reply, validUntil) })
 }
 
 func (s *session) startQueued() {
@@ -284,14 +280,14 @@ func (s *session) sendRelease(c *claim) {
 		// One of them was lost meanwhile, so the daemon has released none.
 		for _, name := range names {
 			name := name
-			s.sendAbout(name, plainRelease, func(*message, instant) { s.free(name) })
+			s.send(object{"op": "release", "lock": name}, func(*message, instant) { s.free(name) })
 		}
 	}
 	switch len(names) {
 	case 0:
 		c.released.settle(c.lost)
 	case 1:
-		s.sendAbout(names[0], plainRelease, answered)
+		s.send(object{"op": "release", "lock": names[0]}, answered)
 	default:
 		s.send(object{"op": "release", "locks": names}, answered)
 	}

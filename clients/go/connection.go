@@ -39,7 +39,6 @@ type connection struct {
 	// These belong to the goroutine that may read.
 	lines              *lineReader
 	direct             io.Reader // what lines reads during a loan; nil if there are no loans
-	received           message   // the latest; it points into lines
 	receivedAt, lentAt instant
 	loanTimer          *time.Timer
 

@@ -21,12 +21,21 @@ func encode(request object) []byte {
 	return append(line, '\n')
 }
 
+// appendRequest appends a line that is no longer than that of encode: it leaves <, > and & as they
+// are. Their escapes are six times as long, and a line that is too long would end the connection.
+func appendRequest(lines []byte, request object) []byte {
+	buffer := bytes.NewBuffer(lines)
+	encoder := json.NewEncoder(buffer)
+	encoder.SetEscapeHTML(false)
+	_ = encoder.Encode(request) // It cannot fail, as in encode.
+	return buffer.Bytes()
+}
+
 // message is a reply or an event. Members are decoded on demand, since those of an unknown event
 // may have any type.
 type message struct {
 	members map[string]json.RawMessage
-	flat    []flatMember // in place of members
-	err     error        // set once a field has failed to decode
+	err     error // set once a field has failed to decode
 }
 
 var errProtocol = errors.New("what the server sent is not the protocol of distrilock")
@@ -68,23 +77,17 @@ func (r *lineReader) next() ([]byte, error) {
 	return line, nil
 }
 
-// readMessage returns a message that stays valid.
+// readMessage quotes nothing in its error: a server may echo the token.
 func readMessage(lines *lineReader) (*message, error) {
 	line, err := messageLine(lines)
 	if err != nil {
 		return nil, err
 	}
 	m := &message{}
-	return m, m.parse(append([]byte(nil), line...))
-}
-
-// read replaces the message with the next one, which is valid until lines is read again.
-func (m *message) read(lines *lineReader) error {
-	line, err := messageLine(lines)
-	if err != nil {
-		return err
+	if json.Unmarshal(line, &m.members) != nil {
+		return nil, protocolError("a line is not a JSON object")
 	}
-	return m.parse(line)
+	return m, nil
 }
 
 // messageLine returns the next line that is not blank.
@@ -99,46 +102,17 @@ func messageLine(lines *lineReader) ([]byte, error) {
 	}
 }
 
-// parse quotes nothing in its error: a server may echo the token.
-func (m *message) parse(line []byte) error {
-	*m = message{flat: flatMembers(m.flat[:0], line)}
-	if m.flat == nil && json.Unmarshal(line, &m.members) != nil {
-		return protocolError("a line is not a JSON object")
-	}
-	return nil
-}
-
-func (m *message) raw(name string) []byte {
-	for i := len(m.flat) - 1; i >= 0; i-- {
-		if string(m.flat[i].name) == name {
-			return m.flat[i].value
-		}
-	}
-	return m.members[name]
-}
-
 func (m *message) has(name string) bool {
-	raw := m.raw(name)
+	raw := m.members[name]
 	return len(raw) > 0 && string(raw) != "null"
-}
-
-// hasOnlyLock reports whether a reply has nothing but this lock beside its id and ok.
-func (m *message) hasOnlyLock(name string) bool {
-	raw := m.raw("lock")
-	return len(m.flat) == 3 && len(raw) > 0 && raw[0] == '"' && string(raw[1:len(raw)-1]) == name
 }
 
 // member returns a member, or the zero value if it is absent.
 func member[T any](m *message, name string) (value T) {
-	raw := m.raw(name)
-	if len(raw) == 0 || string(raw) == "null" || decodePlain(raw, &value) {
-		return value
-	}
-	var decoded T // Only this one has to be on the heap.
-	if json.Unmarshal(raw, &decoded) != nil {
+	if m.has(name) && json.Unmarshal(m.members[name], &value) != nil {
 		m.err = protocolError(name + " has the wrong type")
 	}
-	return decoded
+	return value
 }
 
 // each decodes a member that is a list of objects.
@@ -165,7 +139,7 @@ func within[T any](m *message, members map[string]json.RawMessage, decode func(*
 	return value
 }
 
-func (m *message) ok() bool                { return string(m.raw("ok")) == "true" || member[bool](m, "ok") }
+func (m *message) ok() bool                { return member[bool](m, "ok") }
 func (m *message) text(name string) string { return printable(member[string](m, name)) }
 
 // exactText keeps invisible characters other than controls: a member's name may have them.

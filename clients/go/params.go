@@ -38,7 +38,6 @@ type acquireParams struct {
 	replace                       Replacing
 	shared, fence, sameConnection bool
 	ignoresWait                   bool
-	isPlain                       bool // one exclusive name, without options
 
 	// Room for one name saves two allocations.
 	firstWant [1]want
@@ -46,7 +45,7 @@ type acquireParams struct {
 }
 
 func newAcquireParams(wanted []Wanted, options []Option) (*acquireParams, error) {
-	a := &acquireParams{isPlain: len(options) == 0 && len(wanted) == 1 && wanted[0] == Wanted{Name: wanted[0].Name}}
+	a := &acquireParams{}
 	a.wanted, a.names = a.firstWant[:0], a.firstName[:0]
 	for _, option := range options {
 		if option != nil {
@@ -249,9 +248,6 @@ func (a *acquireParams) explain(refused *RefusedError, reply *message) error {
 
 // granted reads a grant. If it is not what was asked for, reply.err says so.
 func (a *acquireParams) granted(reply *message, room []grant) []grant {
-	if a.isPlain && reply.hasOnlyLock(a.names[0]) {
-		return append(room, grant{Grant: Grant{Name: a.names[0]}})
-	}
 	var grants []grant
 	if len(a.wanted) == 1 {
 		grants = append(room, a.decodeGrant(reply))

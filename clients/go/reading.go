@@ -59,8 +59,8 @@ func (c *connection) renewLoan() {
 // are expected.
 func (c *connection) receive() (isQuiet bool, err error) {
 	for more := true; more; more = c.lines.hasLine() {
-		m := &c.received
-		if err := m.read(c.lines); err != nil {
+		m, err := readMessage(c.lines)
+		if err != nil {
 			return false, err
 		}
 		c.with(func(s *session) {

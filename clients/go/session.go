@@ -44,7 +44,6 @@ type session struct {
 type pending struct {
 	sent instant
 	// answered gets the reply and until when it guarantees the locks, or nil if the session ends.
-	// It must not keep the reply, whose memory is reused.
 	answered func(reply *message, validUntil instant)
 }
 
@@ -204,16 +203,8 @@ func (s *session) bye() {
 	s.held = map[*claim]bool{}
 }
 
+// send gives the request its id, and puts it into the outbox.
 func (s *session) send(request object, answered func(*message, instant)) uint64 {
-	return s.sendEncoded(func(id uint64) { s.outbox = appendRequest(s.outbox, id, request) }, answered)
-}
-
-// sendAbout sends one of the most frequent requests, without the cost of an object.
-func (s *session) sendAbout(name string, members fixedMembers, answered func(*message, instant)) uint64 {
-	return s.sendEncoded(func(id uint64) { s.outbox = members.appendRequest(s.outbox, id, name) }, answered)
-}
-
-func (s *session) sendEncoded(encode func(id uint64), answered func(*message, instant)) uint64 {
 	if s.unusable() != nil {
 		answered(nil, never)
 		return 0
@@ -222,7 +213,8 @@ func (s *session) sendEncoded(encode func(id uint64), answered func(*message, in
 		s.deadline, s.nextPing = s.now+s.timing.silenceMax, s.now+s.timing.heartbeat
 	}
 	s.lastID++
-	encode(s.lastID)
+	request["id"] = s.lastID
+	s.outbox = appendRequest(s.outbox, request)
 	s.pending[s.lastID] = pending{s.now, answered}
 	return s.lastID
 }

@@ -40,7 +40,7 @@ func (p player) act(step *message) {
 	case step.has("event"):
 		p.receive(step)
 	case op != "":
-		step.members["id"], p.unanswered[op] = p.unanswered[op][0].raw("id"), p.unanswered[op][1:]
+		step.members["id"], p.unanswered[op] = p.unanswered[op][0].members["id"], p.unanswered[op][1:]
 		if !step.has("ok") {
 			step.members["ok"] = []byte("true")
 		}
