@@ -1,6 +1,7 @@
 package distrilock
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"io"
@@ -18,9 +19,8 @@ const (
 	byeWithin = 2 * time.Second
 )
 
-// connection drives a session: one goroutine reads, one writes, and a timer keeps the deadlines. A
-// lone caller writes and reads by itself. Nothing blocks under the mutex, so a daemon that does not
-// read cannot delay the report of a loss.
+// connection drives a session: one goroutine reads, one writes, and a timer keeps the deadlines.
+// Nothing blocks under the mutex, so a daemon that does not read cannot delay the report of a loss.
 type connection struct {
 	daemon    Daemon
 	hasJobs   bool // the daemon knows the request job
@@ -29,44 +29,30 @@ type connection struct {
 	opened    instant
 	socket    net.Conn // beneath TLS, whose own Close may block
 	stream    io.Writer
-	writeNow  func([]byte) int // writes what fits without blocking; nil where that is not possible
-	loan      chan struct{}    // whoever takes its element may read, and puts it back
-	wake      chan struct{}    // there is something to write
-	ended     result           // no more locks can be acquired
-	closed    result           // nothing more is sent, and the socket is closed or about to be
-	unread    result           // nothing more is read
-
-	// These belong to the goroutine that may read.
-	lines              *lineReader
-	direct             io.Reader // what lines reads during a loan; nil if there are no loans
-	receivedAt, lentAt instant
-	loanTimer          *time.Timer
+	wake      chan struct{} // there is something to write
+	ended     result        // no more locks can be acquired
+	closed    result        // nothing more is sent, and the socket is closed or about to be
+	unread    result        // nothing more is read
 
 	mutex     sync.Mutex
 	session   *session
 	clock     func() instant
 	timer     *time.Timer
 	timerAt   instant // when it fires
-	isWriting bool    // the writer has taken bytes from the outbox
 	broken    bool    // reading or writing has failed
 	isClosing bool    // the session is over, and the socket is being closed
 }
 
-func newConnection(socket net.Conn, stream io.Writer, lines *lineReader, daemon Daemon, t timing, stopsBefore uint64) *connection {
+func newConnection(socket net.Conn, stream io.Writer, lines *bufio.Scanner, daemon Daemon, t timing, stopsBefore uint64) *connection {
 	c := &connection{
 		daemon: daemon, socket: socket, wake: make(chan struct{}, 1),
 		stream: stream, session: newSession(daemon.Server, t), clock: newClock(),
-		lines: lines, loan: make(chan struct{}, 1),
 	}
 	c.opened = c.clock()
 	c.session.stop.daemon = daemonKey{daemon.Node, daemon.DirectoryID}
 	c.session.stop.countBefore = stopsBefore
-	// TLS may keep decrypted bytes, and may write while it reads.
-	if stream == socket && hasFastPaths() {
-		c.direct, c.writeNow = directAccess(socket)
-	}
 	c.timer = time.AfterFunc(durationMax, func() { c.with(func(*session) { c.timerAt = never }) })
-	go c.read()
+	go c.read(lines)
 	go c.write()
 	return c
 }
@@ -84,10 +70,6 @@ func (c *connection) with(act func(*session)) {
 	s.advance(now)
 	act(s)
 	s.tick()
-	// The requests of several callers are cheaper in one write.
-	if len(s.outbox) > 0 && len(s.pending) == 1 && c.writeNow != nil && !c.isWriting {
-		s.outbox = append(s.outbox[:0], s.outbox[c.writeNow(s.outbox):]...)
-	}
 	if len(s.outbox) > 0 {
 		notify(c.wake)
 	}
@@ -172,6 +154,18 @@ func (c *connection) fail(why error) {
 	})
 }
 
+func (c *connection) read(lines *bufio.Scanner) {
+	defer c.unread.settle(nil)
+	for {
+		m, err := readMessage(lines)
+		if err != nil {
+			c.fail(err)
+			return
+		}
+		c.with(func(s *session) { s.receive(m) })
+	}
+}
+
 func (c *connection) write() {
 	for {
 		select {
@@ -180,12 +174,11 @@ func (c *connection) write() {
 		case <-c.wake:
 		}
 		var lines []byte
-		c.with(func(s *session) { lines, s.outbox, c.isWriting = s.outbox, nil, true })
+		c.with(func(s *session) { lines, s.outbox = s.outbox, nil })
 		if _, err := c.stream.Write(lines); err != nil {
 			c.fail(err)
 			return
 		}
-		c.with(func(*session) { c.isWriting = false })
 	}
 }
 
@@ -219,7 +212,7 @@ func ask[T any](ctx context.Context, c *connection, about *claim, request object
 			answer.settle(err)
 		})
 	})
-	if !c.await(answer, ctx.Done()) {
+	if !answer.await(ctx.Done()) {
 		return none, ctx.Err()
 	}
 	if answer.err != nil {
@@ -240,6 +233,6 @@ func closeAll(connections ...*connection) {
 	})
 	defer patience.Stop()
 	for _, c := range connections {
-		c.await(&c.closed, nil)
+		<-c.closed.done()
 	}
 }

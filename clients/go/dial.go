@@ -1,6 +1,7 @@
 package distrilock
 
 import (
+	"bufio"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -195,7 +196,7 @@ func ownAddress(socket net.Conn, server string, bothEnds bool) string {
 	return socketFileAddress(strings.TrimPrefix(server, "unix:"))
 }
 
-func exchange(stream io.Writer, lines *lineReader, request object) (*message, error) {
+func exchange(stream io.Writer, lines *bufio.Scanner, request object) (*message, error) {
 	// A daemon that turns a client away may have said why before it closed, so reading decides.
 	_, _ = stream.Write(encode(request))
 	for {

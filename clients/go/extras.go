@@ -16,6 +16,7 @@ package distrilock
 import (
 	"context"
 	"errors"
+	"os"
 	"time"
 )
 
@@ -53,6 +54,12 @@ func (c *Client) takeIdle() *connection {
 		}
 	}
 	return nil
+}
+
+// hasFastPaths reports whether connections may be reused, and shared holders may join one.
+func hasFastPaths() bool {
+	value := os.Getenv("DISTRILOCK_NO_FAST_PATHS")
+	return value == "" || value == "0"
 }
 
 // keepIdle reports whether it has kept a connection that a request does not need any more.

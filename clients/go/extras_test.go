@@ -1,6 +1,7 @@
 package distrilock
 
 import (
+	"net"
 	"os/exec"
 	"syscall"
 	"testing"
@@ -27,14 +28,17 @@ func TestAFurtherConnectionIsUsedAgainUntilItIsOld(t *testing.T) {
 	equal(t, idle.closed.settled(), true)
 }
 
+// diesOnWrite is a connection whose end shows only with the next request.
+type diesOnWrite struct{ socket net.Conn }
+
+func (d diesOnWrite) Write(lines []byte) (int, error) {
+	d.socket.Close()
+	return d.socket.Write(lines)
+}
+
 func TestAnIdleConnectionThatHasDiedCostsNoError(t *testing.T) {
 	client, _, idle := withIdle(t, daemonFor(t))
-	idle.with(func(*session) {
-		idle.writeNow = func([]byte) int { // It learns of its end only by the request.
-			idle.socket.Close()
-			return 0
-		}
-	})
+	idle.with(func(*session) { idle.stream = diesOnWrite{idle.socket} })
 	equal(t, must(client.Lock(background, "x", Shared())).connection == idle, false)
 }
 

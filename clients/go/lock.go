@@ -72,7 +72,7 @@ func (l *Lock) cancel(cause error) {
 
 // await waits for the grant. After an error, nothing stays behind.
 func (l *Lock) await(ctx context.Context) (err error) {
-	if l.connection.await(&l.claim.acquired, ctx.Done()) {
+	if l.claim.acquired.await(ctx.Done()) {
 		if err = l.claim.acquired.err; err == nil {
 			err = l.Err()
 		}
@@ -150,11 +150,11 @@ func (l *Lock) Release() error {
 	l.unlink()
 	if released == nil {
 		released = &l.claim.released
-		l.connection.await(released, nil)
+		<-released.done()
 		l.retiring.Do(func() { l.client.retire(l.hold) })
 		l.connection.awaitBye()
 	}
-	l.connection.await(released, nil)
+	<-released.done()
 	return released.err
 }
 

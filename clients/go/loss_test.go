@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"runtime"
 	"syscall"
 	"testing"
 	"time"
@@ -117,4 +118,21 @@ func TestALossDoesNotLookLikeAShutdown(t *testing.T) {
 	says(t, err, "upload report")
 	equal(t, errors.As(err, new(*os.PathError)), true)
 	equal(t, errors.Is(err, context.Canceled), false)
+}
+
+// The work never yields the only processor, and follows many requests in a row.
+func TestWorkThatNeverYieldsLearnsOfItsLoss(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	d := startDaemon()
+	defer d.stop()
+	client := d.client(t)
+	for i := 0; i < 500; i++ {
+		check(must(client.Lock(background, "x")).Release())
+	}
+	lock := must(client.Lock(background, "x"))
+	check(syscall.Kill(d.process.Process.Pid, syscall.SIGKILL))
+	for !lock.gone.settled() {
+	}
+	is(t, lock.Err(), ErrLost, io.EOF)
+	is(t, lock.Context().Err(), context.Canceled)
 }

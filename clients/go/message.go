@@ -1,6 +1,7 @@
 package distrilock
 
 import (
+	"bufio"
 	"bytes"
 	"encoding/json"
 	"errors"
@@ -42,63 +43,38 @@ var errProtocol = errors.New("what the server sent is not the protocol of distri
 
 func protocolError(what string) error { return fmt.Errorf("%w: %s", errProtocol, what) }
 
-// lineReader splits a stream into lines. Unlike a bufio.Scanner, it goes on after a timeout.
-type lineReader struct {
-	stream io.Reader
-	buffer []byte
-	unread []byte // a part of buffer
+// newLines splits a stream into lines. What is cut off by the end of the connection is not a line.
+func newLines(stream io.Reader) *bufio.Scanner {
+	lines := bufio.NewScanner(stream)
+	lines.Buffer(nil, lineBytesMax+len("\r\n"))
+	lines.Split(func(data []byte, _ bool) (advance int, line []byte, err error) {
+		if end := bytes.IndexByte(data, '\n'); end >= 0 {
+			return end + 1, data[:end], nil
+		}
+		return 0, nil, nil
+	})
+	return lines
 }
 
-func newLines(stream io.Reader) *lineReader {
-	return &lineReader{stream: stream, buffer: make([]byte, 4096)}
-}
-
-func (r *lineReader) hasLine() bool { return bytes.IndexByte(r.unread, '\n') >= 0 }
-
-// next returns a line that is valid until the next call. What is cut off by the end of the
-// connection is not a line.
-func (r *lineReader) next() ([]byte, error) {
-	const bufferMax = lineBytesMax + len("\r\n")
-	for !r.hasLine() {
-		if len(r.unread) == bufferMax {
-			return nil, protocolError("a line has no end")
+// readMessage skips blank lines. It quotes nothing in its error: a server may echo the token.
+func readMessage(lines *bufio.Scanner) (*message, error) {
+	for lines.Scan() {
+		if len(bytes.TrimSpace(lines.Bytes())) == 0 {
+			continue
 		}
-		if len(r.unread) == len(r.buffer) {
-			r.buffer = make([]byte, bufferMax)
+		m := &message{}
+		if json.Unmarshal(lines.Bytes(), &m.members) != nil {
+			return nil, protocolError("a line is not a JSON object")
 		}
-		kept := copy(r.buffer, r.unread)
-		count, err := r.stream.Read(r.buffer[kept:])
-		if r.unread = r.buffer[:kept+count]; count == 0 && err != nil {
-			return nil, err
-		}
+		return m, nil
 	}
-	line, rest, _ := bytes.Cut(r.unread, []byte("\n"))
-	r.unread = rest
-	return line, nil
-}
-
-// readMessage quotes nothing in its error: a server may echo the token.
-func readMessage(lines *lineReader) (*message, error) {
-	line, err := messageLine(lines)
-	if err != nil {
+	switch err := lines.Err(); err {
+	case nil:
+		return nil, failf(io.EOF, "the daemon closed the connection")
+	case bufio.ErrTooLong:
+		return nil, protocolError("a line has no end")
+	default:
 		return nil, err
-	}
-	m := &message{}
-	if json.Unmarshal(line, &m.members) != nil {
-		return nil, protocolError("a line is not a JSON object")
-	}
-	return m, nil
-}
-
-// messageLine returns the next line that is not blank.
-func messageLine(lines *lineReader) ([]byte, error) {
-	for {
-		switch line, err := lines.next(); {
-		case err == io.EOF:
-			return nil, failf(io.EOF, "the daemon closed the connection")
-		case err != nil || len(bytes.TrimSpace(line)) > 0:
-			return line, err
-		}
 	}
 }
 

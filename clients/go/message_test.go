@@ -1,6 +1,7 @@
 package distrilock
 
 import (
+	"io"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -16,8 +17,13 @@ func TestTheCharactersOfHTMLDoNotLengthenARequest(t *testing.T) {
 	equal(t, string(appendRequest(nil, object{"lock": "<&>"})), `{"lock":"<&>"}`+"\n")
 }
 
-func TestALineSurvivesATimeoutInItsMiddle(t *testing.T) {
-	lines := newLines(iotest.TimeoutReader(iotest.OneByteReader(strings.NewReader(`{"ok":true}` + "\n"))))
-	is(t, errorOf(readMessage(lines)), iotest.ErrTimeout)
-	equal(t, must(readMessage(lines)).ok(), true)
+func TestOnlyWholeLinesWithinTheLimitAreMessages(t *testing.T) {
+	read := func(text string) (*message, error) { return readMessage(newLines(strings.NewReader(text))) }
+	const reply = `{"ok":true}`
+	longest := reply + strings.Repeat(" ", lineBytesMax-len(reply))
+	equal(t, must(read("\n \r\n"+longest+"\r\n")).ok(), true)
+	is(t, errorOf(read(longest+" \r\n")), errProtocol)
+	is(t, errorOf(read(reply)), io.EOF)
+	broken := io.MultiReader(strings.NewReader(reply), iotest.ErrReader(io.ErrClosedPipe))
+	is(t, errorOf(readMessage(newLines(broken))), io.ErrClosedPipe)
 }

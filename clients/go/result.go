@@ -6,7 +6,7 @@ import (
 )
 
 // result is a future: goroutines wait for it, and only the first settle counts. Its zero value is
-// ready for use. Most results are settled before anybody waits, and so never need a channel.
+// ready for use.
 type result struct {
 	err       error // valid once it is settled
 	isSettled atomic.Bool
@@ -40,4 +40,14 @@ func (r *result) done() <-chan struct{} {
 		}
 	}
 	return r.channel
+}
+
+// await waits until the result is settled or cancelled is closed. It reports whether the result is
+// there.
+func (r *result) await(cancelled <-chan struct{}) bool {
+	select {
+	case <-r.done():
+	case <-cancelled:
+	}
+	return r.settled()
 }
