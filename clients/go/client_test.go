@@ -81,7 +81,7 @@ func TestACycleOfConnectionsIsRefusedAtOnceOnlyForNestedWork(t *testing.T) {
 	forY := queue(a, "y")
 	is(t, errorOf(b.Lock(y.Context(), "x")), ErrDeadlock)
 	is(t, errorOf(b.Lock(background, "x", Wait(100*time.Millisecond))), ErrTimeout)
-	forX := askingAgain(b, func() (*Lock, error) { return b.Lock(background, "x", Wait(patience)) })
+	forX := askingAgain(b, func() (*Lock, error) { return b.Lock(background, "x", Wait(testTimeout)) })
 	check(x.Release())
 	must(forX())
 	check(y.Release())
@@ -92,7 +92,7 @@ func TestACancellationThatRacesTheGrantLeavesNothing(t *testing.T) {
 	d := daemonFor(t)
 	a, b := d.client(t), d.client(t)
 	for round := 0; round < 200; round++ {
-		lock := must(a.Lock(background, "x", Wait(patience)))
+		lock := must(a.Lock(background, "x", Wait(testTimeout)))
 		ctx, cancel := context.WithCancel(background)
 		client := []*Client{a, b}[round%2]
 		waiter := later(func() (*Lock, error) { return client.Lock(ctx, "x") })
@@ -139,7 +139,7 @@ func TestAHigherPriorityGoesFirst(t *testing.T) {
 }
 
 func TestBeingReplacedCostsNoOtherLock(t *testing.T) {
-	client := connected(t, Config{Server: daemonFor(t, "--dead-after", "120").tcp, StopWithin: patience})
+	client := connected(t, Config{Server: daemonFor(t, "--dead-after", "120").tcp, StopWithin: testTimeout})
 	other := must(client.Lock(background, "other"))
 	holder := must(client.Lock(background, "x", Replace(ReplaceWaiting)))
 	waiter := queue(client, "x", Replace(ReplaceWaiting))

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func TestAddresses(t *testing.T) {
+func TestAddressesAreNormalizedOrRefusedWithTheValidForms(t *testing.T) {
 	for text, want := range map[string]string{
 		`"TCP://DB1:1/"`:            "[tcp://db1:1]",
 		"a; tls://b\n[::1]:2,":      "[tcp://a:40800 tls://b:40802 tcp://[::1]:2]",
@@ -62,7 +62,7 @@ func TestFieldsComeBeforeVariablesBeforeTheUsersFileBeforeTheHosts(t *testing.T)
 	equal(t, settings(Config{Server: "s", Token: "t", CA: "a", Cert: "c"}), []string{"s", "t", "a", "c", ""})
 }
 
-func TestTheLocalSocketCountsOnlyInAPrivateFolder(t *testing.T) {
+func TestTheLocalSocketCountsOnlyInAPrivateDirectory(t *testing.T) {
 	t.Setenv("DISTRILOCK_SERVER", "")
 	chosen := func() string { return must(newDialer(Config{})).servers[0].address }
 	folder := filepath.Join(os.Getenv("XDG_RUNTIME_DIR"), "distrilock")

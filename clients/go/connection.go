@@ -98,8 +98,8 @@ func (c *connection) with(act func(*session)) {
 // sendBye says that the work is over. Otherwise a client behind a proxy leaves its locks delayed.
 func (c *connection) sendBye() {
 	defer c.socket.Close()
-	patience := time.AfterFunc(byeWithin, func() { c.socket.Close() })
-	defer patience.Stop()
+	timeout := time.AfterFunc(byeWithin, func() { c.socket.Close() })
+	defer timeout.Stop()
 	_, _ = c.stream.Write(encode(object{"op": "bye"})) // If it fails, the lock delay has its bound.
 	c.closed.settle(nil)
 	// Closing with unread bytes would reset the connection, which may overtake the bye.
@@ -226,12 +226,12 @@ func closeAll(connections ...*connection) {
 	for _, c := range connections {
 		c.with((*session).bye)
 	}
-	patience := time.AfterFunc(byeWithin, func() {
+	timeout := time.AfterFunc(byeWithin, func() {
 		for _, c := range connections {
 			c.end(ErrClosed)
 		}
 	})
-	defer patience.Stop()
+	defer timeout.Stop()
 	for _, c := range connections {
 		<-c.closed.done()
 	}

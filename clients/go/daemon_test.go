@@ -87,7 +87,7 @@ func (d *testDaemon) run() {
 
 // hear reads notifications up to this one. Closing a descriptor answers a barrier.
 func (d *testDaemon) hear(wanted string) {
-	check(d.notify.SetReadDeadline(time.Now().Add(patience)))
+	check(d.notify.SetReadDeadline(time.Now().Add(testTimeout)))
 	for said := ""; !strings.Contains(said, wanted); {
 		text, control := make([]byte, 4096), make([]byte, 4096)
 		n, controlN, _, _, err := d.notify.ReadMsgUnix(text, control)

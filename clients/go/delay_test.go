@@ -13,7 +13,7 @@ import (
 // With these, a lock that is delayed stays closed for longer than a test waits.
 const (
 	slowDeadAfter  = "--dead-after=600s"
-	slowStopWithin = 4 * patience
+	slowStopWithin = 4 * testTimeout
 )
 
 // rivalOf returns a client of another daemon of the same lock directory.
@@ -35,7 +35,7 @@ func TestTheDaemonStopsAfterItsHolder(t *testing.T) {
 		return ctx.Err()
 	}), ErrRevoked)
 	<-client.Done()
-	must(rival.Lock(background, "x", Wait(patience)))
+	must(rival.Lock(background, "x", Wait(testTimeout)))
 }
 
 func TestTheLockOfADeadDaemonWaitsForItsHolder(t *testing.T) {
@@ -50,7 +50,7 @@ func TestTheLockOfADeadDaemonWaitsForItsHolder(t *testing.T) {
 			<-lock.Context().Done()
 			is(t, errorOf(rival.Lock(background, "x", Wait(300*time.Millisecond))), ErrTimeout)
 			is(t, lock.Release(), ErrLost)
-			must(rival.Lock(background, "x", Wait(patience)))
+			must(rival.Lock(background, "x", Wait(testTimeout)))
 		})
 	}
 }
@@ -73,7 +73,7 @@ func TestAProxyDiesAndTheDelayIsShown(t *testing.T) {
 	listed := must(other.List(background))[0]
 	equal(t, listed.Locked, true)
 	equal(t, listed.Delay.Cause, "connection")
-	equal(t, listed.Delay.Left > patience, true)
+	equal(t, listed.Delay.Left > testTimeout, true)
 }
 
 // The process is paused, and reads a revocation that has waited for it.

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-func TestTLS(t *testing.T) {
+func TestTLSConnectsWithAClientCertificateOrSaysWhatIsWrong(t *testing.T) {
 	d := daemonFor(t)
 	ca, cert := certificate("ca.pem"), certificate("client.pem")
 	der := func(path, label string) string {
@@ -34,7 +34,7 @@ func TestTLS(t *testing.T) {
 		"Config.CA": {Cert: cert}, "Config.Cert": {CA: ca}, "no private key": {CA: ca, Cert: ca},
 		"its own key": {CA: ca, Cert: cert, Key: certificate("server.pem")}, "for this name": {TLS: otherHost},
 	} {
-		config.Server, config.ConnectTimeout = d.tls, patience
+		config.Server, config.ConnectTimeout = d.tls, testTimeout
 		says(t, errorOf(config.Connect(background)), want)
 	}
 	says(t, errorOf(Config{Server: "tcp" + d.tls[3:]}.Connect(background)), "tls://")
@@ -79,7 +79,7 @@ func readsForms(t *testing.T, file string) {
 	}
 }
 
-func TestTokens(t *testing.T) {
+func TestATokenGrantsOnlyItsRightsAndIsNotSentInClear(t *testing.T) {
 	rules := fmt.Sprintf("[tokens]\nci=['sha256:%x']\n[[rule]]\nwho=['token:ci']\nnames=['ci-*']\nmay=['lock']\n", sha256.Sum256([]byte("secret")))
 	d := daemonFor(t, "--access", written(t.TempDir()+"/access.toml", rules))
 	client := connected(t, Config{Server: d.tcp, Token: "secret"})

@@ -13,7 +13,7 @@ func withIdle(t *testing.T, d *testDaemon) (client *Client, first *Lock, idle *c
 	client = d.client(t)
 	first, second := must(client.Lock(background, "x", Shared())), must(client.Lock(background, "x", Shared()))
 	idle = second.connection
-	idle.with(func(*session) { idle.opened += 2 * patience })
+	idle.with(func(*session) { idle.opened += 2 * testTimeout })
 	check(second.Release())
 	equal(t, connections(client), 2)
 	return client, first, idle

@@ -72,7 +72,7 @@ func TestACycleThroughTheRunIsReported(t *testing.T) {
 	d := daemonFor(t)
 	other := connected(t, Config{Server: d.tcp})
 	must(other.Lock(background, "c"))
-	ctx, cancel := context.WithTimeout(background, patience)
+	ctx, cancel := context.WithTimeout(background, testTimeout)
 	defer cancel()
 	command := exec.CommandContext(ctx, program("distrilock"), "run", "--shared", "a", os.Args[0])
 	command.Env, command.Stderr = append(os.Environ(), "DISTRILOCK_SERVER="+d.tcp, underRunsVariable+"=cycle"), os.Stderr

@@ -44,7 +44,7 @@ func (config Config) Lead(ctx context.Context, name string, work func(context.Co
 				return err
 			}
 			pause, logged = leadPauseFirst, ""
-		} else if isLasting(err) {
+		} else if isPermanent(err) {
 			return err
 		}
 		if ctx.Err() != nil {
@@ -81,7 +81,7 @@ func (config Config) serveTerm(ctx context.Context, name string, work func(conte
 	return lock, lock.do(ctx, work)
 }
 
-func isLasting(err error) bool {
+func isPermanent(err error) bool {
 	for _, kind := range permanentKinds {
 		if errors.Is(err, kind) {
 			return true

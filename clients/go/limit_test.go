@@ -23,10 +23,10 @@ func (d *testDaemon) freeze() {
 	})
 }
 
-// A try outlasts them. Every other deadline of the client is longer than the test's patience.
+// A try outlasts them. Every other deadline of the client is longer than testTimeout.
 func TestCallsWithALimitEndAlthoughTheDaemonIsFrozen(t *testing.T) {
 	d := daemonFor(t, slowDeadAfter)
-	client := connected(t, Config{Server: d.tcp, SilenceMax: 4 * patience})
+	client := connected(t, Config{Server: d.tcp, SilenceMax: 4 * testTimeout})
 	held := must(client.Lock(background, "held"))
 	d.freeze()
 	began := time.Now()
@@ -46,7 +46,7 @@ func TestCallsWithALimitEndAlthoughTheDaemonIsFrozen(t *testing.T) {
 		is(t, errorOf(client.Lock(background, call.name, call.options...)), ErrTimeout)
 	})
 	is(t, errorOf(client.Lock(background, "held", Wait(limit))), ErrTimeout)
-	equal(t, time.Since(began) < patience/2, true)
+	equal(t, time.Since(began) < testTimeout/2, true)
 	check(d.process.Process.Signal(syscall.SIGCONT))
 	is(t, <-tried, nil)
 	is(t, held.Verify(background), nil)

@@ -33,7 +33,7 @@ cmp "$(clients/go/pack ../archive)" "$(clients/go/pack ../again)"
 `
 
 // A new user follows docs/clients/go.md in each of its three ways, offline.
-func TestTheManual(t *testing.T) {
+func TestTheManualsProgramWorksAfterEachWayToInstall(t *testing.T) {
 	d, scratch := daemonFor(t), t.TempDir()
 	version := regexp.MustCompile(`(?m)^version = "(.+)"`).FindSubmatch(must(os.ReadFile("../../Cargo.toml")))[1]
 	shell := func(folder, script string) string {

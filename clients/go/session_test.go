@@ -18,7 +18,7 @@ type player struct {
 	unanswered map[string][]*message
 }
 
-func TestSharedScripts(t *testing.T) {
+func TestASessionBehavesAsTheSharedScriptsSay(t *testing.T) {
 	var scripts map[string][]map[string]json.RawMessage
 	check(json.Unmarshal(must(os.ReadFile("../conformance/sessions.json")), &scripts))
 	equal(t, len(scripts) > 0, true)
@@ -138,7 +138,7 @@ func TestAfterNonsenseTheConnectionStaysForTheTimeToStop(t *testing.T) {
 	equal(t, s.over(), true)
 }
 
-func TestClocksGo(t *testing.T) {
+func TestBoottimeIsAvailableAndBothClocksAdvance(t *testing.T) {
 	equal(t, hasBoottime, true)
 	for _, clock := range []func() instant{newClock(), portableClock()} {
 		began := clock()

@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// patience is how long something may take that has to happen, on a very busy machine.
-const patience = time.Minute
+// testTimeout is how long something may take that has to happen, on a very busy machine.
+const testTimeout = time.Minute
 
 var background = context.Background()
 
@@ -60,7 +60,7 @@ func errorOf[T any](_ T, err error) error { return err }
 
 func eventually(what string, holds func() bool) {
 	for began := time.Now(); !holds(); time.Sleep(2 * time.Millisecond) {
-		if time.Since(began) > patience {
+		if time.Since(began) > testTimeout {
 			panic("it does not happen: " + what)
 		}
 	}
@@ -96,7 +96,7 @@ func written(path, text string) string {
 }
 
 func connected(t *testing.T, config Config) *Client {
-	config.ConnectTimeout = patience
+	config.ConnectTimeout = testTimeout
 	client := must(config.Connect(background))
 	t.Cleanup(func() { client.Close() })
 	return client

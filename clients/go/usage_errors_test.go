@@ -17,7 +17,7 @@ func soleAdmin(t *testing.T) *Client {
 }
 
 // Each call with an empty value, a forgotten option or a missing unit fails, and says why.
-func TestSlipsAreRefused(t *testing.T) {
+func TestUsageErrorsAreRefused(t *testing.T) {
 	c := connected(t, Config{Server: daemonFor(t).unix})
 	for advice, err := range map[string]error{
 		"lock name":      errorOf(c.Lock(background, "")),
