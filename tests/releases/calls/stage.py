@@ -127,8 +127,12 @@ class Relay:
         self.daemon = daemon
         self.socket = daemon.folder / "relay"
         self.links: list[Link] = []
+        #: asyncio has only a weak reference to a task whose connection is lost. If such a task were
+        #: collected, its link would never count as closed.
+        self.tasks: list[object] = []
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.tasks.append(asyncio.current_task())
         link = Link()
         self.links.append(link)
         try:
