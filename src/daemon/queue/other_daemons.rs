@@ -50,8 +50,18 @@ struct OtherDaemon {
     deadline_ms: Option<u64>,
     /// The earliest moment at which it is probed again.
     next_probe_ms: u64,
-    /// It has ended or hangs, so its heads are in no line.
-    is_gone: bool,
+    liveness: Liveness,
+}
+
+/// Unless a daemon is alive, it is *gone*, and its heads are in no line.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Liveness {
+    #[default]
+    Alive,
+    /// It has missed a heartbeat, and may recover.
+    Hung,
+    /// It no longer owns its page.
+    Ended,
 }
 
 /// The lines of all keys.
@@ -95,6 +105,10 @@ impl LogBudget {
 
 /// In these methods, `number` is the number of the daemon's page.
 impl OtherDaemon {
+    fn is_gone(&self) -> bool {
+        self.liveness != Liveness::Alive
+    }
+
     /// Takes in the text of the page. Returns whether it has been rewritten, and is whole.
     fn update_page(&mut self, number: usize, lines: &mut Lines, text: PageText<'_>) -> bool {
         if self.frame == text.frame() {
@@ -119,7 +133,7 @@ impl OtherDaemon {
                 Some(head) => self.heads.insert(key, head),
                 None => self.heads.remove(&key),
             };
-            if before != head && !self.is_gone {
+            if before != head && !self.is_gone() {
                 lines.set(number, key, head);
             }
         }
@@ -133,19 +147,19 @@ impl OtherDaemon {
     }
 
     /// Takes its heads out of the lines.
-    fn mark_gone(&mut self, number: usize, lines: &mut Lines) {
-        if !self.is_gone {
-            self.is_gone = true;
+    fn mark_gone(&mut self, number: usize, lines: &mut Lines, liveness: Liveness) {
+        if !self.is_gone() {
             for head in self.heads.values() {
                 lines.set(number, head.key, None);
             }
         }
+        self.liveness = liveness;
     }
 
     /// Puts its heads back into the lines.
     fn mark_alive(&mut self, number: usize, lines: &mut Lines) {
-        if self.is_gone {
-            self.is_gone = false;
+        if self.is_gone() {
+            self.liveness = Liveness::Alive;
             for head in self.heads.values() {
                 lines.set(number, head.key, Some(*head));
             }
@@ -208,17 +222,17 @@ impl OtherDaemons {
             let overflow_end = budget.admit(other.page.overflow);
             // The heads come from the overflow file if there is one, and otherwise from the page.
             let may_have_new_heads = overflow_end != other.overflow_end || (is_rewritten && overflow_end.is_none());
-            if may_have_new_heads && !other.is_gone {
+            if may_have_new_heads && !other.is_gone() {
                 other.sync_heads(number, &mut self.lines, &table.file, overflow_end);
             }
-            let news_end = if other.is_gone { None } else { budget.admit(other.page.news) };
+            let news_end = if other.is_gone() { None } else { budget.admit(other.page.news) };
             other.news.catch_up(&table.file, number, news_end);
         }
         // Forget the daemons that have given their pages back.
         self.daemons.retain(|number, other| {
             let has_page = is_used.get(*number) == Some(&true);
             if !has_page {
-                other.mark_gone(*number, &mut self.lines);
+                other.mark_gone(*number, &mut self.lines, Liveness::Ended);
             }
             has_page
         });
@@ -227,12 +241,12 @@ impl OtherDaemons {
 
     /// The pages that are not empty, of the daemons that are not gone.
     pub(super) fn pages(&self) -> impl Iterator<Item = &QueuePage> {
-        self.daemons.values().filter(|other| !other.is_gone && !other.page.is_empty()).map(|other| &other.page)
+        self.daemons.values().filter(|other| !other.is_gone() && !other.page.is_empty()).map(|other| &other.page)
     }
 
     /// The news of those daemons, from their logs and their pages.
     pub(super) fn news(&self) -> impl Iterator<Item = &QueuePage> {
-        let daemons = self.daemons.values().filter(|other| !other.is_gone);
+        let daemons = self.daemons.values().filter(|other| !other.is_gone());
         daemons.flat_map(|other| [&other.news.page, &other.page]).filter(|page| page.has_news())
     }
 
@@ -255,9 +269,14 @@ impl OtherDaemons {
         std::mem::take(&mut self.lines.changed)
     }
 
+    /// Whether a daemon has been passed over that may yet recover.
+    pub(super) fn is_any_hung(&self) -> bool {
+        self.daemons.values().any(|other| other.liveness == Liveness::Hung)
+    }
+
     /// Whether an overflow file has to be read again.
     pub(super) fn is_incomplete(&self) -> bool {
-        self.daemons.values().any(|other| other.has_overflow_failed && !other.is_gone)
+        self.daemons.values().any(|other| other.has_overflow_failed && !other.is_gone())
     }
 
     /// Checks for a few daemons whether they still own their pages. They take turns, and each is
@@ -265,7 +284,7 @@ impl OtherDaemons {
     pub(super) fn probe(&mut self, now_ms: u64, interval_ms: u64, is_owned: impl Fn(usize) -> bool) {
         let mut due = Vec::new();
         for (number, other) in &mut self.daemons {
-            if !other.is_gone && !other.page.is_empty() && other.next_probe_ms <= now_ms {
+            if other.liveness != Liveness::Ended && !other.page.is_empty() && other.next_probe_ms <= now_ms {
                 due.push((*number, other));
             }
         }
@@ -276,7 +295,7 @@ impl OtherDaemons {
             self.last_probed = number;
             other.next_probe_ms = now_ms + interval_ms;
             if !is_owned(number) {
-                other.mark_gone(number, &mut self.lines);
+                other.mark_gone(number, &mut self.lines, Liveness::Ended);
             }
         }
     }
@@ -310,7 +329,8 @@ impl OtherDaemons {
             if other.has_sign_of_life && read_ms < deadline_ms {
                 other.mark_alive(*number, &mut self.lines);
             } else {
-                other.mark_gone(*number, &mut self.lines);
+                let liveness = if other.has_sign_of_life { Liveness::Hung } else { Liveness::Ended };
+                other.mark_gone(*number, &mut self.lines, liveness);
                 is_any_gone = true;
             }
         }

@@ -12,7 +12,8 @@
 //! 4. A's session releases the lock. A's round gets the key as *freed*, and wakes B to try it.
 //!
 //! If A ends in step 2, or its heartbeat stops, B *passes it over*: it ignores A's heads until A
-//! writes again.
+//! writes again. The file does not show that, and B's session may be gone when A recovers. So if A
+//! may have been passed over, it writes its page even if nobody waits behind it.
 //!
 //! | file | decides |
 //! |---|---|
@@ -114,6 +115,8 @@ struct LastWrite {
     promised_interval_ms: u64,
     /// How long its round took.
     round_took_ms: u64,
+    /// Whether other daemons may have passed this one over since then.
+    may_be_ignored: bool,
 }
 
 /// The open queue file, and what was read and written. Moments are on this host's monotonic clock.
@@ -248,6 +251,7 @@ mod tests {
     struct FakeDaemon {
         now_ms: Cell<u64>,
         has_woken_all: Cell<bool>,
+        is_main_thread_hung: Cell<bool>,
     }
 
     impl Host for &FakeDaemon {
@@ -276,7 +280,7 @@ mod tests {
         }
 
         fn is_responsive(&self) -> bool {
-            true
+            !self.is_main_thread_hung.get()
         }
 
         fn wake(&self, page: Option<&QueuePage>, _: &[WakeUp]) {
@@ -317,5 +321,44 @@ mod tests {
         at_later.round(&Round { heads: Vec::new(), is_asked: false, freed: HashSet::new() }).unwrap();
         assert!(at_later.standing.is_next);
         assert!(later.has_woken_all.get());
+    }
+
+    /// A daemon hangs, and a waiter of another one goes first and leaves. The first daemon then has
+    /// nobody behind it, but its waiter has to count again. Only its main thread may have hung, and
+    /// after a long hang it needs no wake-up.
+    #[test]
+    fn a_daemon_counts_again_after_its_hang() {
+        for (only_main_thread, recovered_ms, is_woken) in [(false, 800, true), (true, 800, true), (false, 2000, false)]
+        {
+            let directory = tempfile::tempdir().unwrap();
+            let lock_dir = LockDirectory::new(directory.path().into());
+            let hung = FakeDaemon::default();
+            let other = FakeDaemon::default();
+            let exchange_of = |host, id| {
+                Exchange::new(host, QueueFile::open(&lock_dir).unwrap(), QueuePage { id, ..QueuePage::default() }, &[])
+            };
+            let mut at_hung = exchange_of(&hung, 1);
+            let mut at_other = exchange_of(&other, 2);
+            let set_clocks = |now_ms| [&hung, &other].iter().for_each(|daemon| daemon.now_ms.set(now_ms));
+            let round = |heads, is_asked| Round { heads, is_asked, freed: HashSet::new() };
+
+            at_hung.round(&round_with_waiter(1)).unwrap();
+            at_other.round(&round_with_waiter(2)).unwrap();
+            hung.is_main_thread_hung.set(true);
+            set_clocks(400);
+            if only_main_thread {
+                at_hung.round(&round(Vec::new(), true)).unwrap();
+            }
+            set_clocks(700);
+            at_other.round(&round(Vec::new(), false)).unwrap();
+            at_other.round(&round(vec![(7, None)], false)).unwrap();
+            assert!(at_other.others.line(7).is_empty());
+
+            hung.is_main_thread_hung.set(false);
+            set_clocks(recovered_ms);
+            at_hung.round(&round(Vec::new(), is_woken)).unwrap();
+            at_other.round(&round(Vec::new(), true)).unwrap();
+            assert_eq!(at_other.others.line(7).len(), 1, "{only_main_thread}, {recovered_ms} ms");
+        }
     }
 }

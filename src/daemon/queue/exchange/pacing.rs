@@ -5,7 +5,7 @@
 //! | this daemon | reads at least every | writes a heartbeat |
 //! |---|---|---|
 //! | *leads*: it is first, and others wait behind it | second | every 300 ms |
-//! | is *next* otherwise: nobody is in its way | second | no |
+//! | is *next* otherwise: nobody is in its way | second | once, if it may be ignored |
 //! | has one daemon ahead | 300 ms, and when that one's heartbeat is overdue | no |
 //! | has more daemons ahead | 1 to 5 s | no |
 //! | has no waiters | second if [`Exchange::must_keep_up`], and otherwise never | no |
@@ -14,8 +14,10 @@
 //! write promises how soon the next one will come, once the daemon is first. The intervals
 //! themselves are in `backoff`.
 
-use super::{Exchange, Host, WOKEN_MAX};
-use crate::daemon::queue::backoff::{HEARTBEAT_MS, KEEP_UP_MS, longest_read_interval_ms, read_interval_ms};
+use super::{Exchange, Host, ReadCause, WOKEN_MAX};
+use crate::daemon::queue::backoff::{
+    HEARTBEAT_MS, KEEP_UP_MS, LATE_MS_MAX, longest_read_interval_ms, read_interval_ms,
+};
 use crate::daemon::queue::queue_file::PageFile;
 use crate::daemon::queue::state::Round;
 
@@ -49,8 +51,11 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
             return true;
         }
         // Nobody waits here, but another daemon has a page. If that daemon was killed, its page
-        // keeps locks off the fast path. In a local directory it costs nothing to watch for that.
-        self.table.file.is_local() && self.daemons_ahead() == 0 && self.others.pages().next().is_some()
+        // keeps locks off the fast path. If it has been passed over, its waiters have to count
+        // again once it recovers. In a local directory it costs nothing to watch for either. On a
+        // network file system, a grant asks for a reading if the last one is old.
+        let is_any_shown = self.others.pages().next().is_some() || self.others.is_any_hung();
+        self.table.file.is_local() && self.daemons_ahead() == 0 && is_any_shown
     }
 
     /// The longest time between two readings, or `None` if there is no need for any.
@@ -92,10 +97,30 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         if is_prompt { HEARTBEAT_MS } else { self.read_interval_ms_max().unwrap_or_default() }
     }
 
-    /// When the page has to be written although the waiters are the same: as a heartbeat, or to
-    /// promise another interval.
+    /// Whether another daemon may have waited in vain for a heartbeat, before the reading that is
+    /// under way. The previous reading began at `previous_ms`.
+    pub(super) fn may_have_been_passed_over(&self, cause: ReadCause, previous_ms: u64) -> bool {
+        let now_ms = self.host.now_ms();
+        let silence_ms_max = self.last_write.promised_interval_ms + LATE_MS_MAX;
+        if self.table.file.is_local() {
+            // The promise is shorter than the time between two readings, so only a long hang makes
+            // a reading late. But a daemon that passes another over also wakes all of them.
+            let is_late = now_ms >= previous_ms + KEEP_UP_MS + LATE_MS_MAX;
+            let is_woken_after_silence =
+                cause == ReadCause::Asked && now_ms >= self.last_write.begun_ms + silence_ms_max;
+            is_late || is_woken_after_silence
+        } else {
+            // The promise covers the time until the next reading, which finds who waits behind.
+            now_ms >= previous_ms + silence_ms_max
+        }
+    }
+
+    /// When the page has to be written although the waiters are the same: as a heartbeat, to be
+    /// counted again after a hang, or to promise another interval.
     pub(super) fn next_heartbeat_ms(&self) -> Option<u64> {
-        let is_needed = self.standing.leads || self.heartbeat_interval_ms() != self.last_write.promised_interval_ms;
+        let must_show_recovery = self.standing.is_next && self.last_write.may_be_ignored;
+        let has_new_promise = self.heartbeat_interval_ms() != self.last_write.promised_interval_ms;
+        let is_needed = self.standing.leads || must_show_recovery || has_new_promise;
         if is_needed && !self.page.heads.is_empty() { Some(self.last_write.begun_ms + HEARTBEAT_MS) } else { None }
     }
 }

@@ -25,8 +25,12 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
     /// even if nothing has changed for them, because the engine forgets while nobody waits.
     pub(super) fn read(&mut self, heads: &[(u64, Option<QueueHead>)], cause: ReadCause) -> io::Result<()> {
         let begun_ms = self.host.now_ms();
+        let previous_ms = self.last_read.begun_ms;
         self.last_read.begun_ms = begun_ms;
         self.table.read()?;
+        if self.may_have_been_passed_over(cause, previous_ms) {
+            self.last_write.may_be_ignored = true;
+        }
         let is_any_rewritten = self.others.read(&self.table);
         if is_any_rewritten {
             self.saw_activity_ms = begun_ms;

@@ -53,6 +53,8 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
             // other daemons pass this one over.
             if self.host.is_responsive() {
                 self.write_page(own, page, begun_ms)?;
+            } else {
+                self.last_write.may_be_ignored = true;
             }
         }
         self.unwritten.clear();
@@ -136,6 +138,7 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         page.rest_ms = self.last_write.promised_interval_ms.max(2 * self.last_write.round_took_ms);
         self.table.write(own, &json(&page))?;
         self.last_write.round_took_ms = self.host.now_ms() - begun_ms;
+        self.last_write.may_be_ignored = false;
         self.page = page;
         Ok(())
     }

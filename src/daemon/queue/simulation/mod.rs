@@ -165,6 +165,25 @@ fn a_reader_beside_a_hung_daemon_keeps_its_place() {
     }
 }
 
+/// A writer's daemon hangs, and a reader goes past it. Afterwards, readers wait for it again.
+#[test]
+fn a_writer_has_its_place_back_after_a_hang() {
+    let hangs_ms = [(Medium::Local, 900), (Medium::Local, 5000), (Medium::Network, 5000), (Medium::Woken, 5000)];
+    for (medium, hang_ms) in hangs_ms {
+        for from_ms in (6000..7000).step_by(100) {
+            let mut world = World::new(1, medium, 3, 0);
+            let reader = |daemon, comes_ms| Client { mode: Mode::Shared, ..client(daemon, 0, comes_ms, FOR_EVER_MS) };
+            world.add(reader(0, 0));
+            world.add(client(1, 0, 100, 100));
+            world.add_pause(1, from_ms, hang_ms);
+            let during = world.add(reader(2, from_ms + 10));
+            let after = world.add(reader(2, 20_000));
+            world.run_until(25_000);
+            assert!(!world.waits(during) && world.waits(after), "{medium:?}, {hang_ms} ms from {from_ms}");
+        }
+    }
+}
+
 /// Standbys need all pages for ever, and a writer at one more daemon gets its turn.
 #[test]
 fn nobody_starves_for_lack_of_a_page() {
