@@ -91,6 +91,16 @@ impl Marks {
         self.set(name, session, |mark| mark.is_replaced = true);
     }
 
+    /// Records that a session asks for a name, and so has not been replaced. The time of a stale
+    /// mark does not show that if the session asks again within the same millisecond.
+    pub(crate) fn asks(&self, name: &LockName, session: SessionId) {
+        if self.may_have(name)
+            && let Some(mark) = locked(&self.marks).get_mut(&(session, name.clone()))
+        {
+            mark.is_replaced = false;
+        }
+    }
+
     /// Records that this holder's job has failed.
     pub(super) fn failed(&self, name: &LockName, session: SessionId) {
         self.set(name, session, |mark| {
@@ -162,5 +172,16 @@ mod tests {
         marks.failed(&name, session);
         let mark = locked(&marks.marks)[&(session, name)];
         assert!(mark.has_failed && !mark.is_replaced);
+    }
+
+    /// The same, and the session asks again at once.
+    #[test]
+    fn a_new_request_is_not_taken_for_replaced() {
+        let marks = Marks::default();
+        let name = LockName::parse(b"a").unwrap();
+        let session = SessionId(8);
+        marks.replaced(&name, session);
+        marks.asks(&name, session);
+        assert!(!locked(&marks.marks)[&(session, name)].is_replaced);
     }
 }

@@ -241,6 +241,7 @@ impl Session {
         let want = Want { priority: self.priority_in_job(&part.lock, want), ..want };
         let if_busy = if waits { IfBusy::Wait } else { IfBusy::Refuse };
         let input = EngineInput::acquire(acquire.asked(self.id), want, if_busy, part.labels.clone());
+        self.shared.telemetry.history.marks.asks(&part.lock, self.id);
         self.submit(&part.lock, input, out);
     }
 
