@@ -5,7 +5,7 @@ use kernel::random::within;
 use kernel::thread::{self, MS, SECOND, now_us, sleep};
 
 use crate::client::Client;
-use crate::cluster::{self, REPLY_US_MAX};
+use crate::cluster::{self, Node, REPLY_US_MAX};
 use crate::plan::Fault;
 use crate::request::{Part, Request};
 use crate::{excuses, faults, trace};
@@ -26,11 +26,14 @@ pub(crate) fn check_on_nfs() {
     }
 
     let sick = older.node;
-    let hangs_us = within(500 * MS..1500 * MS);
+    // docs/concepts/queue.md, "Limits": after slow calls, a daemon may have misread that clock.
+    let was_slow = |node: Node| node.troubles_since(0).iter().any(|episode| episode.fault == Fault::SlowCalls);
+    let clock_error_us = if was_slow(older.node) || was_slow(newer.node) { SECOND } else { 0 };
+    let hangs_us = clock_error_us + within(500 * MS..1500 * MS);
     thread::spawn(thread::pid(), "fault", move || faults::inject_for(sick, Fault::Outage, hangs_us));
     sleep(MS);
     let id = older.send(request.to_json());
-    sleep(REPLY_US_MAX);
+    sleep(clock_error_us + REPLY_US_MAX);
     let reply = newer.call(request.to_json()).unwrap_or_default();
     assert!(reply["ok"] == true, "replace: the newer request got {reply}");
     newer.call(request.release());
