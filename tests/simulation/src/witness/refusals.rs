@@ -115,7 +115,21 @@ impl Record {
             return false;
         }
         let since_us = self.asked_us.max(now_us().saturating_sub(waits::idle_us_max()));
-        wait_ms * MS < waits::FIRST_TRY_US_MAX || self.id.parts(all).any(|record| record.may_be_blocked(all, since_us))
+        let may_be_held_up = |record: &Self| record.may_be_blocked(all, since_us) || record.may_still_defer(all);
+        wait_ms * MS < waits::FIRST_TRY_US_MAX || self.id.parts(all).any(may_be_held_up)
+    }
+
+    /// Whether its daemon may not yet have passed over an earlier waiter at one that hangs. Each
+    /// daemon counts that time from when it has a waiter of its own (docs/internals/mechanisms.md,
+    /// "The order of the queue").
+    fn may_still_defer(&self, all: &[Self]) -> bool {
+        let is_ahead_and_hangs = |other: &Self| {
+            other.node != self.node
+                && other.node.may_hang_since(self.asked_us)
+                && other.may_be_shown_since(self.asked_us, 0)
+                && other.may_be_ahead_of(self, all)
+        };
+        now_us() < self.asked_us + waits::passed_over_us_max() && self.others(all).any(is_ahead_and_hangs)
     }
 
     fn may_be_refused(&self, error: &str, all: &[Self]) -> bool {
