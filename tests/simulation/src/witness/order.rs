@@ -154,20 +154,21 @@ impl Record {
         MEMBERS.into_iter().any(|(member, _)| settings::of_member(member).any(may_differ))
     }
 
-    /// Whether its daemon may still have waited for one that hangs, when that of the other request
-    /// had passed it over already (docs/concepts/queue.md, "Limits").
+    /// Whether its daemon may still have waited for one that hangs or cannot write its page, when
+    /// that of the other request had passed it over already (docs/concepts/queue.md, "Limits").
     fn may_await_hung_daemon(&self, other: &Self, all: &[Self]) -> bool {
         let is_ahead_and_hangs = |third: &Self| {
-            third.node.may_hang_since(self.asked_us)
-                && third.asked_us < self.asked_us
-                && third.may_be_shown_since(self.asked_us, 0)
+            let may_be_silent =
+                third.node.may_hang_since(self.asked_us) || third.node.calls_may_fail_since(self.asked_us);
+            let is_ahead = third.asked_us < self.asked_us || third.request.priority > self.request.priority;
+            may_be_silent && is_ahead && third.may_be_shown_since(self.asked_us, 0)
         };
         // Its daemon begins to wait when both have come, and nobody is ahead of the hung one.
         let may_be_awaited = |third: &Self| {
             let earlier = third.others(all).filter(|it| it.asked_us < third.asked_us + third.swap_us_max(it));
             let left_us = earlier.map(|it| it.answered_us).filter(|at_us| *at_us < other.taken_after_us()).max();
-            let since_us = self.asked_us.max(left_us.unwrap_or(0));
-            other.taken_after_us() < since_us + waits::passed_over_us_max()
+            let since_us = self.asked_us.max(third.asked_us).max(left_us.unwrap_or(0));
+            (third.asked_us..since_us + waits::passed_over_us_max()).contains(&other.taken_after_us())
         };
         other.node != self.node && self.others(all).any(|third| is_ahead_and_hangs(third) && may_be_awaited(third))
     }
