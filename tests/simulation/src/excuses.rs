@@ -79,6 +79,10 @@ impl Episode {
         matches!(self.fault, Fault::Stall | Fault::SlowCalls | Fault::Outage)
     }
 
+    fn fails_calls(&self) -> bool {
+        matches!(self.fault, Fault::FailingCalls | Fault::FullDisk)
+    }
+
     /// Whether the daemon's host is cut off from its file server for longer than the lease.
     pub(crate) fn loses_lease(&self) -> bool {
         plan().is_nfs && self.fault == Fault::Outage && self.ended_us() > self.began_us + LEASE_US
@@ -169,12 +173,23 @@ impl Node {
         self.has_trouble(since_us, Episode::is_hang)
     }
 
+    /// Whether one hang has lasted from then until now.
+    pub(crate) fn has_hung_ever_since(self, since_us: u64) -> bool {
+        self.has_trouble(since_us, |it| it.is_hang() && it.began_us <= since_us && it.ended_us() > now_us())
+    }
+
+    /// Whether its page of the queue may have been out of date at some time between these two. One
+    /// failed call is enough for that, since the daemon then leaves the file alone for a while.
+    pub(crate) fn may_miss_heartbeat_between(self, since_us: u64, until_us: u64) -> bool {
+        self.has_trouble(since_us, |it| (it.is_hang() || it.fails_calls()) && it.began_us <= until_us)
+    }
+
     pub(crate) fn may_restart_since(self, since_us: u64) -> bool {
         self.has_trouble(since_us, Episode::is_restart)
     }
 
     pub(crate) fn calls_may_fail_since(self, since_us: u64) -> bool {
-        self.has_trouble(since_us, |episode| matches!(episode.fault, Fault::FailingCalls | Fault::FullDisk))
+        self.has_trouble(since_us, Episode::fails_calls)
     }
 
     /// Whether it may refuse a request as `storage`.

@@ -10,6 +10,9 @@ use crate::plan::Fault;
 use crate::request::{Part, Request};
 use crate::{excuses, faults, trace};
 
+/// For how long a daemon uses one reading of the file server's clock.
+const CLOCK_READING_US: u64 = 600 * SECOND;
+
 /// Only on NFS does a daemon read a request while its file calls hang.
 pub(crate) fn check_on_nfs() {
     trace::count("checks of a brief hang");
@@ -27,7 +30,8 @@ pub(crate) fn check_on_nfs() {
 
     let sick = older.node;
     // docs/concepts/queue.md, "Limits": after slow calls, a daemon may have misread that clock.
-    let was_slow = |node: Node| node.troubles_since(0).iter().any(|episode| episode.fault == Fault::SlowCalls);
+    let read_us = now_us().saturating_sub(CLOCK_READING_US);
+    let was_slow = |node: Node| node.troubles_since(read_us).iter().any(|episode| episode.fault == Fault::SlowCalls);
     let clock_error_us = if was_slow(older.node) || was_slow(newer.node) { SECOND } else { 0 };
     let hangs_us = clock_error_us + within(500 * MS..1500 * MS);
     thread::spawn(thread::pid(), "fault", move || faults::inject_for(sick, Fault::Outage, hangs_us));

@@ -157,9 +157,10 @@ impl Record {
     /// Whether its daemon may still have waited for one that hangs or cannot write its page, when
     /// that of the other request had passed it over already (docs/concepts/queue.md, "Limits").
     fn may_await_hung_daemon(&self, other: &Self, all: &[Self]) -> bool {
+        // Only a fault that had an effect when the other request went first explains that.
+        let since_us = self.asked_us.max(other.taken_after_us().saturating_sub(waits::passed_over_us_max()));
         let is_ahead_and_hangs = |third: &Self| {
-            let may_be_silent =
-                third.node.may_hang_since(self.asked_us) || third.node.calls_may_fail_since(self.asked_us);
+            let may_be_silent = third.node.may_miss_heartbeat_between(since_us, other.granted_us);
             let is_ahead = third.asked_us < self.asked_us || third.request.priority > self.request.priority;
             may_be_silent && is_ahead && third.may_be_shown_since(self.asked_us, 0)
         };

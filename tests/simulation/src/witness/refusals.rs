@@ -119,13 +119,13 @@ impl Record {
         wait_ms * MS < waits::FIRST_TRY_US_MAX || self.id.parts(all).any(may_be_held_up)
     }
 
-    /// Whether its daemon may not yet have passed over an earlier waiter at one that hangs. Each
-    /// daemon counts that time from when it has a waiter of its own (docs/internals/mechanisms.md,
-    /// "The order of the queue").
+    /// Whether its daemon may not yet have passed over an earlier waiter at one that has hung for
+    /// its whole wait, and so knows nothing of it. Each daemon counts that time from when it has a
+    /// waiter of its own (docs/internals/mechanisms.md, "The order of the queue").
     fn may_still_defer(&self, all: &[Self]) -> bool {
         let is_ahead_and_hangs = |other: &Self| {
             other.node != self.node
-                && other.node.may_hang_since(self.asked_us)
+                && other.node.has_hung_ever_since(self.asked_us)
                 && other.may_be_shown_since(self.asked_us, 0)
                 && other.may_be_ahead_of(self, all)
         };
