@@ -34,6 +34,8 @@ pub(crate) struct Tap {
     revoked_until_us: u64,
     /// Whether it has been told that a lock is lost.
     pub(super) has_lost: bool,
+    /// Whether the daemon has sent its last message. It then no longer sees the job close.
+    is_ended_by_daemon: bool,
     is_over: bool,
 }
 
@@ -50,6 +52,7 @@ impl Tap {
             revoked_for_us: None,
             revoked_until_us: 0,
             has_lost: false,
+            is_ended_by_daemon: false,
             is_over: false,
         }
     }
@@ -108,6 +111,8 @@ impl Tap {
             records(|all| refusals::check_revocation(self, message, all));
         } else if message["event"] == "lost" {
             self.has_lost = true;
+        } else if message["error"] == "closing" {
+            self.is_ended_by_daemon = true;
         }
     }
 
@@ -164,7 +169,8 @@ impl Tap {
         self.end_session();
         // A daemon that fails to send an earlier reply does not read on.
         let reads_bye = self.has_said_bye && self.unanswered.len() <= 1;
-        if reads_bye || (closer == Closer::Job && self.is_direct) {
+        let sees_job_close = closer == Closer::Job && self.is_direct && !self.is_ended_by_daemon;
+        if reads_bye || sees_job_close {
             return self.end_records(now_us());
         }
         let delay_us = records(|all| all.iter().rfind(|record| record.job == self.job).map_or(0, |it| it.delay_us));
