@@ -31,7 +31,7 @@ const SIZE_UNITS: [(f64, &[&str]); 6] = [
 /// Why a text is not what was expected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HumanValueError {
-    /// No time, or a longer one.
+    /// The text is not a time, or the time is too long.
     #[error(
         "expected a time of at most {} d: seconds, as in 90 or 0.5, or with units, as in 500ms, 10s, 5 min, 1h30m",
         .max.as_secs() / 86_400
@@ -40,10 +40,10 @@ pub(crate) enum HumanValueError {
         /// The longest time.
         max: Duration,
     },
-    /// No size.
+    /// The text is not a whole number of bytes.
     #[error("expected a number of bytes, as in 1000000, or with a unit, as in 512KiB or 64MiB")]
     Size,
-    /// No number, or none in the range.
+    /// The text is not a whole number, or the number is out of range.
     #[error("expected a number{}", .range)]
     Number {
         /// The range, as in ` from 1 to 7`.
@@ -54,7 +54,7 @@ pub(crate) enum HumanValueError {
 /// Reads a time of at most `max`: seconds, or numbers with units.
 ///
 /// # Errors
-/// If it is none.
+/// If the text is not such a time.
 pub(crate) fn time(text: &str, max: Duration) -> Result<Duration, HumanValueError> {
     any_time(text).filter(|time| *time <= max).ok_or(HumanValueError::Time { max })
 }
@@ -89,7 +89,7 @@ fn unit_and_rest<'a>(text: &'a str, units: &[(f64, &[&str])]) -> Option<(f64, &'
 /// Reads a number of bytes.
 ///
 /// # Errors
-/// If it is none.
+/// If the text is not a size, or not a whole number of bytes.
 pub(crate) fn bytes(text: &str) -> Result<usize, HumanValueError> {
     let text = text.trim();
     if let Ok(count) = text.parse() {
@@ -117,7 +117,7 @@ fn number_and_rest(text: &str) -> Option<(f64, &str)> {
 /// Reads a whole number in this range.
 ///
 /// # Errors
-/// If it is none.
+/// If the text is not such a number.
 pub(crate) fn number<T: FromStr + PartialOrd + Display>(
     text: &str,
     range: &RangeInclusive<T>,
@@ -129,7 +129,7 @@ pub(crate) fn number<T: FromStr + PartialOrd + Display>(
 /// Reads a whole number that has no limit of its own.
 ///
 /// # Errors
-/// If it is none.
+/// If the text is not such a number.
 pub(crate) fn count(text: &str) -> Result<usize, HumanValueError> {
     text.trim().parse().map_err(|_| HumanValueError::Number { range: ", as in 1000".into() })
 }

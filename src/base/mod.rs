@@ -1,4 +1,4 @@
-//! Small tools that every module may use. None of them knows a feature of distrilock.
+//! Small tools that every module may use. Of the rest of this crate, they use only `limits`.
 //!
 //! | group | modules |
 //! |---|---|

@@ -1,5 +1,6 @@
-//! Safety steps that a test build can leave out, to show that the campaign and the simulation
-//! notice. Without the cargo feature `omit-steps`, none ever is.
+//! Lets a test build leave out a safety step, to show that the fault-injection tests notice
+//! (tests/campaign and tests/simulation). Without the cargo feature `omit-steps`, no step is ever
+//! left out.
 
 /// Whether this step is in `DISTRILOCK_OMIT`, a list with commas.
 #[inline]

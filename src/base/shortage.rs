@@ -1,8 +1,8 @@
 //! Errors that say nothing about what was asked for, but that the system has no resources for it
 //! just now.
 //!
-//! These are EMFILE, ENFILE, ENOMEM, ENOBUFS, EAGAIN and EINTR. The daemon never mistakes one for a
-//! fact about a file system or a peer: it continues, and tries again.
+//! These are EMFILE, ENFILE, ENOMEM, ENOBUFS, EAGAIN and EINTR. A caller must not take one for a
+//! fact about a file, a mount or a peer.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -10,7 +10,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use nix::errno::Errno;
 
 /// Whether the system has no resources just now, or a signal came in between: trying again later
-/// may succeed. Such an error is never mistaken for a fact about a file, a mount or a peer.
+/// may succeed.
 #[must_use]
 pub(crate) fn is_shortage(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|errno| {
@@ -19,7 +19,7 @@ pub(crate) fn is_shortage(error: &io::Error) -> bool {
     })
 }
 
-/// What to do about an error that is a shortage, at the end of a message; nothing if it is none.
+/// What to do about a shortage, for the end of a message. Empty for EINTR and for other errors.
 #[must_use]
 pub(crate) fn remedy(error: &io::Error) -> &'static str {
     match error.raw_os_error().map(Errno::from_raw) {

@@ -19,7 +19,7 @@ fn boot_offset_ms(offsets: &str) -> Option<i64> {
     for line in offsets.lines() {
         let mut words = line.split_whitespace();
         let clock = words.next();
-        // The first kernels that have the file name the clock by its number.
+        // The first kernels that have the file name the clock by its number: `CLOCK_BOOTTIME` is 7.
         if matches!(clock, Some("boottime" | "7")) {
             let seconds: i64 = words.next()?.parse().ok()?;
             let nanos: i64 = words.next()?.parse().ok()?;

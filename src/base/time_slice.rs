@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use crate::limits::SLICE_US;
 
-/// The time for a piece of work, which consists of steps. The clock is first read after the first
-/// step: a piece of one step, as most are, costs nothing.
+/// The time for a piece of work, which consists of steps. The time starts at the first call of
+/// [`Self::is_over`], so work that ends before that call never reads the clock.
 #[derive(Debug)]
 pub(crate) struct TimeSlice {
-    /// `None` until the first step is done.
+    /// `None` until the time has started.
     ends: Option<Instant>,
     /// False for [`Self::endless`], whose time is never over.
     is_bounded: bool,

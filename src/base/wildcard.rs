@@ -22,9 +22,10 @@ pub(crate) fn matches(pattern: &str, name: &str) -> bool {
         .is_match(&name)
 }
 
-/// A text that is prepared for comparison with many patterns. No pattern takes long, whatever
-/// wildcards it has: `*aaa...ab*` takes 1 µs against 255 bytes, where the crate `wildcard` takes 48
-/// µs for each rule.
+/// A text that is prepared for comparison with many patterns, such as those of the access rules.
+/// For an ASCII text of up to `POSITIONS_MAX` bytes, a comparison takes one step for each byte of
+/// the pattern. The crate `wildcard` backtracks instead: against 255 bytes, `*aaa...ab*` takes 48
+/// µs there, and 1 µs here.
 #[derive(Debug)]
 pub(crate) struct Text<'a> {
     text: &'a str,
@@ -36,7 +37,7 @@ pub(crate) struct Text<'a> {
 /// word `N / 64`.
 type Bitset = [u64; 4];
 
-/// The longest text with a bit for each of its positions. Names are no longer.
+/// The longest text with a bit for each of its positions. Every lock name fits.
 const POSITIONS_MAX: usize = 255;
 
 impl<'a> Text<'a> {

@@ -84,7 +84,8 @@ impl<A: Send + 'static, Q: Send + 'static> Worker<A, Q> {
     }
 
     /// Queues a question for a thread that answers all waiting ones at once, in their order, even
-    /// if their receivers are gone.
+    /// if their receivers are gone. A thread keeps the `answer` of the call that has started it, so
+    /// all calls must pass one that does the same.
     pub(crate) fn run_in_batch(
         self: &Arc<Self>,
         question: Q,

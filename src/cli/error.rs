@@ -31,7 +31,7 @@ pub(super) enum CommandError {
     #[error("{}; server: {server}{}", describe_acquire(.error), acquire_remedy(.error))]
     Acquire { server: Server, error: AcquireError },
     /// The daemon has said busy because of a pause or a lock delay, so nobody is known to work
-    /// under the lock. `refusal` is the error that would have been reported without that knowledge.
+    /// under the lock. `refusal` is the daemon's own answer, which `lock --json` reports.
     #[error("{} cannot be acquired now: {}; see: {}", shown(.lock.as_str()), .obstacle.why, who(Some(.lock)))]
     Closed { lock: LockName, obstacle: Obstacle, refusal: Box<Self> },
     #[error(transparent)]
@@ -43,6 +43,7 @@ pub(super) enum CommandError {
          server: {server}"
     )]
     NoRecord { server: Server },
+    /// Stdout is a closed pipe, as after `| head`. That is not a failure.
     #[error("nobody reads the output any more")]
     ReaderGone,
     #[error("{}; server: {server}", with_shown_names(.error))]
@@ -212,7 +213,8 @@ impl CommandError {
     }
 
     /// Whether the lock is paused, or the daemon cannot tell because it cannot read the settings.
-    /// Only the text of its message distinguishes that from other faults of the storage.
+    /// Only the text of its message distinguishes that from other faults of the storage: the
+    /// faults that `daemon::pools` reports all contain these words.
     pub(super) fn may_be_paused(&self) -> bool {
         self.is_paused()
             || matches!(self, Self::Acquire { error: AcquireError::Storage { message, .. }, .. } if message.contains("may be paused"))
@@ -270,8 +272,8 @@ fn status_of_failure(failure: &ServerError) -> u8 {
     }
 }
 
-/// The status for an error word (docs/reference/protocol.md, section 5) that a good request should
-/// not meet.
+/// The status for an error word (docs/reference/protocol.md, section 5). The refusals of an acquire
+/// have [`status_of_acquire`] instead.
 fn status_of_word(word: &str) -> u8 {
     match word {
         "limit" | "denied" => status::DENIED,
@@ -304,6 +306,7 @@ fn status_of_request(error: &RequestError) -> u8 {
         RequestError::Lost(_) => status::LOST,
         RequestError::IncompleteList { .. } => status::SYSTEM,
         RequestError::EndlessList { .. } => status::PROTOCOL,
+        // The name is not a lock name, or the request is too long.
         _ => status::USAGE,
     }
 }

@@ -40,7 +40,7 @@ const LAST_ATTEMPT: Duration = Duration::from_millis(100);
 const STEADY_FROM: Duration = Duration::from_secs(10);
 
 /// How long a refused request may take to find out who holds the lock: longer than other daemons
-/// need to show it.
+/// need to show it ([`holders::SHOWN_WITHIN`]).
 const HOLDERS_WITHIN: Duration = Duration::from_secs(6);
 
 /// How long to wait for the answer to a release. After that, closing the connection releases the
@@ -182,7 +182,8 @@ impl LockPlan<'_> {
         error.is_outage() && self.options.may_be_repeated() && job.was_continued()
     }
 
-    /// Whether `--retry` applies to this error.
+    /// Whether `--retry` applies to this error. It applies even with `--replace`, and the repeated
+    /// request then counts as a new one (docs/reference/distrilock.md).
     fn is_temporary(&self, error: &CommandError) -> bool {
         // `elect` retries for ever. It also does so on a host that the lock's settings do not list,
         // since the list may change.
@@ -205,7 +206,7 @@ impl LockPlan<'_> {
 
     /// Connects and acquires, without `--retry`. `last` describes the daemon of the previous
     /// attempt, and is updated for this one. It loops only if SIGSTOP has taken the wait out of the
-    /// queue.
+    /// queue, and `limit` then starts over.
     pub(crate) async fn attempt(
         &self,
         limit: &mut TimeLimit,

@@ -117,7 +117,8 @@ async fn next_ended(requests: &mut Vec<Pin<Box<impl Future<Output = Acquired>>>>
 /// free. A request that is still open after that is waiting in the queue.
 ///
 /// The protocol does not announce that, so a peek serves as a barrier: the daemon answers it only
-/// after its try of the lock file, unless its own sessions hold the name.
+/// after its try of the lock file, unless its own sessions hold the name. If the peek fails, this
+/// returns at once, so a later name may be granted although this one is free.
 async fn until_queued(client: &Client, options: &AcquireOptions, name: &LockName) {
     let Ok(peeked) = client.peek(name.as_str()).await else { return };
     let holders = peeked.holders_total.unwrap_or(peeked.holders.len());

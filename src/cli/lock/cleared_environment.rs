@@ -8,8 +8,9 @@
 //! is `env -i`.
 //!
 //! `run`, `elect` and `lock` look for the outer run, but only with `--reenter` or if their wait has
-//! no limit. A wait with a limit expires as if an unrelated process held the lock, even if a run in
-//! between has restored the variables. The libraries do not look, and `verify` needs the variables.
+//! no limit (`verbs::needs_outer_run`). A wait with a limit expires as if an unrelated process held
+//! the lock, even if a run in between has restored the variables (`nesting::expired_if_limited`).
+//! The libraries do not look, and `verify` needs the variables.
 //! An inner run still waits forever if the outer one is of release 0.5 or earlier, or if /proc
 //! hides it (`hidepid`).
 
@@ -37,7 +38,8 @@ const ANSWER_BYTES_MAX: u64 = 256 * 1024;
 /// Names and values of variables.
 pub(crate) type Variables = Vec<(String, String)>;
 
-/// Where a guard hands out its variables, as JSON. A caller only connects and reads.
+/// Where a guard hands out its variables, as JSON (`verbs::run::inner_runs`). A caller only
+/// connects and reads.
 pub(crate) fn socket_name(guard: ProcessHandle) -> String {
     format!("distrilock-job/{}", guard.unique_name())
 }

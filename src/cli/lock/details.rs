@@ -36,7 +36,7 @@ pub(crate) struct LockDetails {
 
 impl LockDetails {
     /// Completes a lock that was peeked at with the settings that a peek has no room for, or that
-    /// release 0.4 leaves out.
+    /// release 0.4 leaves out. If the daemon does not give them, the lock stays as it is.
     pub(crate) async fn of(client: &Client, mut lock: LockView) -> Self {
         let own = client.settings_of(&lock.lock).await.ok().flatten();
         if let Some(own) = &own {
@@ -140,7 +140,7 @@ pub(crate) async fn skipped_runs(client: &Client, lock: &LockView) -> Option<Str
     let page = optional("which runs were skipped", client.history(&query)).await?;
     let mut hosts = BTreeSet::new();
     let mut skips = Vec::new();
-    // Name each host once.
+    // Name each host once, with its latest skip: the latest event comes first.
     for event in page.events.iter().filter(|event| event.is_skipped()) {
         let host = event.introduction.host.as_ref().unwrap_or(&event.node);
         let is_new_host = hosts.insert(host);

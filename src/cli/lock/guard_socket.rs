@@ -1,5 +1,6 @@
 //! The socket over which the guard of `distrilock run` says whether its lock is still real: the
-//! address, and the answer. `verify` asks by connecting, and `run` answers with one line.
+//! address, and the answer. `verify` and `run --reenter` ask by connecting, and the guard answers
+//! with one line (`verbs::run::guarded_lock`).
 
 use std::io::{self, BufRead, BufReader};
 use std::os::linux::net::SocketAddrExt;
@@ -16,7 +17,8 @@ use crate::cli::status;
 /// file to clean up.
 pub(crate) const VARIABLE: &str = "DISTRILOCK_GUARD";
 
-/// How long to wait for the answer. The guard gives up on a silent daemon before that.
+/// How long to wait for the answer. By default, the guard gives up on a silent daemon before that.
+/// With a long `--silence-max` it does not, and the result is [`AskGuardError::NoAnswer`].
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Why the guard cannot be asked.

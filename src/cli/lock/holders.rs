@@ -1,5 +1,5 @@
-//! Who holds a lock. A lock may have two names (see `names`), and other daemons show what they hold
-//! only after a moment.
+//! Who holds a lock. A lock may have two names (see `former_names`), and other daemons show what
+//! they hold only after a moment (see `limits::boards`).
 //!
 //! Daemons show each other locks that are held for more than a second, so the name of a holder at
 //! another daemon may take three seconds to appear. `who` waits for it. With `--verbose`, so do
@@ -16,7 +16,8 @@ use crate::cli::options::names::Names;
 use crate::explain::{Claimant, LockView};
 use distrilock_client::{Client, LockName, RequestError, SessionInfo};
 
-/// Within this time, every daemon shows a lock that has been held for a second.
+/// Within this time, another daemon normally shows a lock that is held now. It may take longer if
+/// the storage is slow.
 pub(crate) const SHOWN_WITHIN: Duration = Duration::from_secs(4);
 
 /// How often a daemon is asked until then.

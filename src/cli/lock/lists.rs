@@ -3,12 +3,13 @@
 //! missing: what is known is shown, and never as if it were all.
 //!
 //! A part may be missing if the lock directory fails or hangs, or if another daemon has more than
-//! about 4,000 locks to show; `ls --here` at that daemon lists them all. `ls` then says why on
-//! stderr, and exits with status 71. `ls --watch`, `watch`, `peek`, `who`, `kick` and `status` say
-//! so too, and keep their exit status. Beside such a large daemon, `ls NAME` succeeds if the lock
-//! is free or its exclusive holder is shown; waiters at that daemon may be missing.
+//! about 4,000 locks to show (`BOARD_LOCKS_MAX`); `ls --here` at that daemon lists them all. `ls`
+//! then says why on stderr, and exits with status 71 (`verbs::ls`). `ls --watch`, `watch`, `peek`,
+//! `who`, `kick` and `status` say so too, and keep their exit status. Beside such a large daemon,
+//! `ls NAME` succeeds if the lock is free or its exclusive holder is shown (the client's
+//! `gap_for_name`); waiters at that daemon may be missing.
 //!
-//! A list of more than 64 MiB fails with status 76.
+//! A list of more than 64 MiB (the client's `LIST_BYTES_MAX`) fails with status 76.
 
 use std::cmp::Reverse;
 

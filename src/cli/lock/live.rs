@@ -57,7 +57,8 @@ async fn subscribe_once(servers: &ServerOptions, here: bool, to: &mpsc::Sender<N
     let client = connect_to_ask(servers).await?;
     let watch = if here { client.watch().await } else { client.watch_everywhere().await };
     let mut watch = watch.map_err(CommandError::request(&client))?;
-    // The first update also carries the settings, so that the first screen is complete.
+    // The first update also carries the settings, so that the first screen is complete. A failed
+    // reading of them, here or below, does not end the subscription: the next poll tries again.
     let mut first_restricted = lists::restricted(&client).await.ok();
     let send_changes = async {
         loop {

@@ -47,7 +47,8 @@ impl VerbError for NearMissError {
 }
 
 /// Refuses an unknown name in `--except` that differs from a member only in case or spacing: the
-/// job could get the very member that it is meant to avoid.
+/// job could get the very member that it is meant to avoid. A pool whose settings the daemon does
+/// not give is not checked.
 pub(super) async fn check_exceptions(client: &Client, options: &AcquireOptions) -> Result<(), CommandError> {
     let folded = |name: &str| name.to_lowercase().replace(char::is_whitespace, "");
     for pool in options.pool.names() {

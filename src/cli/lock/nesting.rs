@@ -14,6 +14,9 @@
 //!
 //! # What users see
 //!
+//! The daemon applies most of these rules (`daemon::locks::jobs`, `daemon::monitors::deadlocks`),
+//! with the times in `limits::deadlocks`. The client's [`job`] decides who is part of a job.
+//!
 //! The refusal comes at once, or within a few seconds if the outer run has `-o` or `-F`, or uses
 //! another daemon. With `-n`, or a `-w` of half a second or less, the lock merely counts as busy.
 //! `--reenter` needs the outer run to hold NAME in a sufficient mode.
@@ -94,7 +97,7 @@ pub(crate) fn includes_outer_run(holders: &[SessionInfo], name: &str) -> bool {
 }
 
 /// Whether `holder` of the lock `name` is the outer `run`: the session is the same, and its process
-/// is this one or an ancestor.
+/// is this one or an ancestor. If /proc does not show the ancestors, none of them counts.
 pub(super) fn is_of(run: &OuterRun, holder: &SessionInfo, name: &str) -> bool {
     let pid = holder.introduction.pid.and_then(|pid| i32::try_from(pid).ok()).map(Pid::from_raw);
     // Under run -F, the outer run may have become this very process.
@@ -165,7 +168,8 @@ fn is_enough(holder: &SessionInfo, options: &AcquireOptions) -> bool {
     match (options.slots, &holder.mode) {
         (None, ModeWord::Exclusive) => true,
         (None, ModeWord::Shared) => options.shared,
-        // A slot stands only for a slot of the same total number.
+        // A slot stands only for a slot of the same total number, and nothing else stands for a
+        // slot, not even an exclusive lock.
         (slots, _) => slots.is_some() && slots == holder.slots,
     }
 }

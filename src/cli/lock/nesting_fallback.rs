@@ -54,6 +54,7 @@ pub(crate) async fn pass_waiters(
 fn needs_to_pass_waiters(client: &Client, plan: &LockPlan<'_>) -> bool {
     let options = plan.options;
     let can_hold_beside_others = options.shared || options.slots.is_some();
+    // A try is sent without `--replace` (`request::with_flags`), so it cannot stand in for that.
     if !can_hold_beside_others || !plan.waits() || options.replace.is_some() {
         return false;
     }

@@ -2,6 +2,10 @@
 //!
 //! # Replacing and sequence numbers
 //!
+//! The module `request` only passes these options on. The daemon applies them, in
+//! `daemon::locks::replacements` and `daemon::sequence`, and `verbs::run::guard` applies
+//! `--run-anyway`.
+//!
 //! `--replace` is for `run` and `lock`. It takes about a second across daemons, and an older run
 //! whose daemon stalls does not start after the newer one. A run that is refused at once replaces
 //! nobody. A replaced run exits with status 79, even with `--retry` or `--run-anyway`.
@@ -43,7 +47,7 @@ pub(crate) struct LockPlan<'a> {
     /// Further locks to take, of which CMD is not told. `--skip-if-busy` holds such a marker to
     /// show later runs that this one is waiting (see `verbs::run::skip`).
     pub(crate) markers: &'a [LockName],
-    /// The locks that are only tried, even if the request waits.
+    /// The locks that are only tried, even if the request waits. Only `--skip-if-busy` has any.
     pub(crate) tried: &'a [LockName],
     pub(crate) servers: &'a ServerOptions,
     pub(crate) builder: Builder,
@@ -105,7 +109,7 @@ impl<'a> LockPlan<'a> {
         }
     }
 
-    /// How to ask for one of the NAMEs.
+    /// How to ask for a NAME, a former name or a marker.
     pub(crate) fn wanted(&self, name: &LockName) -> Wanted {
         let wanted = Wanted::new(name.as_str());
         let wanted = match self.options.slots {

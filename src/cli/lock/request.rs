@@ -131,7 +131,8 @@ fn former_locks(plan: &LockPlan<'_>) -> impl Iterator<Item = Wanted> {
     // A pool needs no former name, since release 0.2 had no pools.
     let names = options.names.all_former().filter(|name| !options.pool.is(options.names.present(name)));
     // A path has one sequence number, however it is written. So its former name is marked as a
-    // resource, to which the number does not apply.
+    // resource, to which the number does not apply. `Resources::Unmarked` is never used with
+    // `--sequence`: the client then reports a refused mark as `TooOld` for `sequence`.
     let locks = names.map(|name| plan.wanted(name));
     locks.map(|wanted| if options.sequence.is_some() { wanted.resource() } else { wanted })
 }

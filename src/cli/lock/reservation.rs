@@ -25,7 +25,7 @@ const ANSWERED_WITHIN: Duration = Duration::from_millis(500);
 /// A wait that ends in a refusal is explained only once.
 static IS_EXPLAINED: AtomicBool = AtomicBool::new(false);
 
-/// Explains a wait, if somebody reads along.
+/// Explains a wait, with `--verbose`, at a terminal or in a CI job.
 pub(super) async fn explain_wait(client: &Client, options: &AcquireOptions) -> Infallible {
     sleep(WAIT_EXPLAINED_AFTER).await;
     if options.verbose || has_reader() {
@@ -40,7 +40,7 @@ pub(crate) async fn explain(client: &Client, options: &AcquireOptions) {
         return;
     }
     let Ok(Some(why)) = timeout(stretched(ANSWERED_WITHIN), find_reason(client, options)).await else { return };
-    // The wait and the check for pauses can both be asking at this point.
+    // `explain_wait` and a scheduled run (`verbs::run::once`) can both be asking at this point.
     let was_explained = IS_EXPLAINED.swap(true, Ordering::Relaxed);
     if !was_explained {
         message(&escaped(&why));

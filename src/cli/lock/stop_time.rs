@@ -7,6 +7,7 @@
 //! 3. After a loss, it signals the work. It sends SIGKILL after [`kill_after`], or sooner if the
 //!    [`StopTime`] from that clock is over.
 //! 4. If the work survives even that, [`MoreTime`] tells the daemon that it is still stopping.
+//!    `hold` does not take this step.
 //!
 //! Pauses matter because a revocation says only "stop within 10 s". If this process was paused from
 //! second 100 to 108 and then reads that, the message may have been sent at second 100. So the time
@@ -37,7 +38,7 @@ const AWAKE_INTERVAL: Duration = Duration::from_millis(500);
 /// into the margin.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 
-/// How often the time that is left is polled after a loss: news can shorten it.
+/// How often the time that is left is polled after a loss: [`Held::stop_by`] can become earlier.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// `--kill-after` if it is not given and nothing requires less.
@@ -143,7 +144,7 @@ pub(crate) struct StopTime {
 impl StopTime {
     /// How long the work may go on before it has to be killed.
     pub(crate) fn left(self, held: &Held) -> Duration {
-        // Only for tests: shows that the campaign notices a job that goes on after it was frozen.
+        // Only for tests: shows that tests/campaign notices a job that goes on after it was frozen.
         if is_omitted("thaw") {
             return Duration::MAX;
         }

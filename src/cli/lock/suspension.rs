@@ -115,7 +115,8 @@ impl Suspension {
     /// # Errors
     /// If others want the lock first.
     pub(super) async fn keep_while_unwanted(&self, client: &Client, held: &Held) -> Result<(), CommandError> {
-        // Ends with the name of the first lock that somebody waits for, at any daemon.
+        // Ends with the name of the first lock that somebody waits for, at any daemon. A failed
+        // peek is repeated in the next round.
         let wanted = async {
             loop {
                 for name in held.names() {

@@ -1,7 +1,9 @@
 //! How long getting a lock may take in all, as `-n` and `-w` say: connecting, the wait, and a
 //! daemon that does not answer. A cron job that hangs instead piles up with the next ones.
 //!
-//! When `-w` expires, the command exits within another second.
+//! The daemon normally ends the wait itself when `-w` expires. If it is silent, the command gives
+//! up after `-w`, but at least `ANSWER_TIME_MIN`, plus `ANSWER_MARGIN`. Explaining a refusal
+//! afterwards has time limits of its own (see `acquire::explain_refusal`).
 
 use std::time::Duration;
 
@@ -25,7 +27,7 @@ pub(crate) struct TimeLimit {
 }
 
 impl TimeLimit {
-    /// This limit, from now on.
+    /// Starts a limit now. A `time` below `ANSWER_TIME_MIN` is raised to that.
     pub(crate) fn at_most(time: Option<Duration>) -> Self {
         Self { began: Instant::now(), time: time.map(|time| time.max(stretched(ANSWER_TIME_MIN))) }
     }

@@ -14,7 +14,8 @@ use crate::cli::text::{output, pools, sessions};
 use crate::explain::LockView;
 use distrilock_client::{CauseWord, Peeked, WithDelay};
 
-/// An answer of this age, in milliseconds, is shown with its age.
+/// An answer at least this old, in milliseconds, is shown with its age. In the first minute of a
+/// wait, answers are renewed sooner than that (see `wait_query`).
 const OLD_MS: u64 = 6000;
 
 /// Whether this session waits for a pool that cannot serve it as it is now.
