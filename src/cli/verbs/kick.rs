@@ -128,6 +128,8 @@ async fn kick_member(
         Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => return Err(KickError::TooOld.into()),
         Err(error) => return Err(CommandError::request(client)(error)),
     }
+    // A peer's refusal is not reported, whatever its reason. The error below says where the member
+    // is held, if that is known.
     for server in other_servers(client, servers)? {
         if let Some(peer) = connect_to_peer(client, server, servers).await
             && let Ok(told) = kick_at(&peer).await
@@ -191,7 +193,9 @@ async fn kick_session(
     options: &KickOptions,
     servers: &ServerOptions,
 ) -> Result<u8, CommandError> {
-    // A lock directory that hangs must not keep anybody from ending a session here.
+    // A lock directory that hangs must not keep anybody from ending a session here. After a
+    // timeout, the list counts as empty: a bare number then means the session here, even if another
+    // daemon has the same number, and a session elsewhere is not found.
     let listed = timeout(stretched(LISTED_WITHIN), client.list_everywhere()).await.unwrap_or_else(|_| Ok(Vec::new()));
     let (listed, missing) = lists::known(listed).map_err(CommandError::request(client))?;
     let seen = match locate_session(client, &listed, session, node)? {
@@ -241,7 +245,8 @@ enum Location<'a> {
 }
 
 /// Finds the session with this number, on the host `node` if that is given. Each daemon numbers its
-/// sessions from 1, so this fails if several match. It also fails if another host has none.
+/// sessions from 1, so this fails if several match, unless `node` is given and one of them is here.
+/// It also fails if `node` is another host, and the list has no such session there.
 fn locate_session<'a>(
     client: &Client,
     listed: &'a [LockView],
@@ -289,7 +294,9 @@ fn sessions_of(locks: &[LockView]) -> impl Iterator<Item = &SessionInfo> {
     locks.iter().flat_map(|lock| lock.holders.iter().chain(&lock.waiters)).map(|session| &session.info)
 }
 
-/// Whether a daemon's own session is the one that another daemon has shown.
+/// Whether a daemon's own session is the one that another daemon has shown. Several daemons of one
+/// host have the same node and may use the same session number, so the client's introduction is
+/// compared too.
 fn is_same_session(daemon: &Client, own: &SessionInfo, seen: &SessionInfo) -> bool {
     seen.node.as_ref() == Some(&daemon.welcome().node)
         && (&own.session, &own.introduction) == (&seen.session, &seen.introduction)
@@ -309,7 +316,8 @@ async fn kick_holders(
     let ends_delay = options.after == Some(Duration::ZERO) && has_crash_delay(&peeked);
     if !here.is_empty() || ends_delay {
         match client.kick_holders_with(name.as_str(), &options.reason, options.after).await {
-            // The daemon has accepted the kick but told nobody, so it is ending the delay.
+            // The daemon has accepted the kick but told nobody, so it is ending the delay. Such a
+            // kick spares the sessions that share the lock with the dead daemon's holders.
             Ok(kicked) if kicked.told.sessions.is_empty() => return confirm_end_of_delay(client, name, peeked).await,
             Ok(kicked) => print(&describe_kicked(&peeked, &kicked))?,
             // A daemon of release 0.4 cannot end a delay.

@@ -89,7 +89,8 @@ pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<
 }
 
 /// The usual case: asks a daemon for the history in the lock directory, and prints that with this
-/// host's journal. If the daemon cannot be asked, it prints the journal alone.
+/// host's journal. If the daemon cannot be asked, or a time has a form that only journalctl knows,
+/// it prints the journal alone.
 fn of_daemon_and_journal(options: &HistoryOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     // Where the daemon logs, if not to this journal. It is known even if the fetch then fails.
     let mut other_log = None;
@@ -141,8 +142,10 @@ async fn changes_for_table(
 /// A name without events may be a pool's member. If so, this tells the user of its pool.
 async fn hint_at_pools(client: &Client, options: &HistoryOptions, fetched: &Fetched) {
     let mut names = exact_names(&options.names).unwrap_or_default();
+    // `exact_names` lists a plain name twice in a row.
     names.dedup();
-    // Two names are enough for `history POOL MEMBER`.
+    // Each name costs a request. Two cover the mistake `history POOL MEMBER`, which is read as the
+    // names of two locks.
     for name in names.iter().filter(|name| fetched.unseen.contains(name.as_str())).take(2) {
         point_to_pools(client, name).await;
     }
@@ -272,7 +275,7 @@ fn report_omissions(found: &FoundRows) {
     }
 }
 
-/// The command that reads the journal. What it has to say on stderr is for the user.
+/// The command that reads the journal. It inherits our stderr unless the caller changes that.
 fn journalctl(options: &HistoryOptions) -> Command {
     let mut command = Command::new("journalctl");
     command.args(["--output=json", "--no-pager"]).arg(format!("--output-fields={}", FIELDS.join(",")));

@@ -29,12 +29,14 @@ pub(super) const ROWS_MAX: usize = 100_000;
 /// to be compared because a restarted daemon uses the same session numbers again.
 const SAME_US_MAX: u64 = 10_000_000;
 
-/// How many rows are searched for the hold of a late end: as many as a daemon logs in two minutes.
+/// How many rows are searched for the hold of a late end: as many as the ends of holds that a
+/// daemon may log in two minutes.
 const RECENT_ROWS: usize = 2 * HISTORY_PER_MINUTE_MAX as usize;
 
 /// How far the beginnings may differ, in microseconds, if a late end and an earlier row are the
-/// same hold. A late end is taken from the dead daemon's board, which shows only holds that are
-/// longer than this.
+/// same hold. A board shows only holds of a second or more (`limits::BOARD_AFTER_MS`), so two such
+/// holds of one session begin further apart than this. A very short hold just before one of them
+/// can be mistaken for it.
 const SAME_HOLD_US_MAX: u64 = 500_000;
 
 /// The units whose events are believed: a user can log anything, but not as one of them.

@@ -29,7 +29,8 @@ const COLUMNS: usize = 80;
 pub(super) fn main(options: &HistoryOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     let period = period(options)?;
     let mut fetched = block_on(async { fetch(&connect_to_ask(servers).await?, options, period).await })?;
-    // Sort the members of each pool as people count them: `gpu2` before `gpu10`.
+    // Sort the members of each pool as people count them: `gpu2` before `gpu10`. The daemon sends
+    // the summaries by name, so those of one pool are adjacent.
     for pool in fetched.all.summaries.chunk_by_mut(|one, other| one.lock == other.lock) {
         pool.sort_by(|one, other| {
             natural_order(one.member.as_deref().unwrap_or(""), other.member.as_deref().unwrap_or(""))

@@ -59,7 +59,8 @@ pub(super) async fn stop_bound(
 }
 
 /// Runs as `ExecStopPost=`, and stops the bound services if this unit's process was killed. If that
-/// process exited by itself, which systemd says in `$EXIT_CODE`, it has stopped them already.
+/// process exited by itself, which systemd says in `$EXIT_CODE`, it has already stopped them, or
+/// has given up on that ([`NotStoppedError`]).
 pub(super) async fn after_kill(options: &HoldOptions) -> Result<(), NotStoppedError> {
     if std::env::var_os("EXIT_CODE").is_some_and(|code| code == "exited") {
         return Ok(());

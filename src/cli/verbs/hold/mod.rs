@@ -98,6 +98,7 @@ impl Hold<'_> {
             biased;
             _ = stop.recv() => return Ok(status::DONE),
             lost = lock.lost() => return Err(lost),
+            // If this is cut short, the mark that it has written stays, and the next holder waits.
             succeeded = succession::begin(&lock, self.options, |text| self.status(text)) => succeeded?,
         }
         write_environment(&lock).map_err(CommandError::system("write to $RUNTIME_DIRECTORY"))?;
@@ -114,7 +115,8 @@ impl Hold<'_> {
         stored_connection::remove(&self.notifier);
         let server = lock.client.server().clone();
         if let Err(error) = stopped {
-            // The services may still run. Skip `succession::end`, so that the next holder waits.
+            // The services may still run. Skip `succession::end`, so that the next holder waits. It
+            // waits only for the stop time, whether or not they end by then.
             lock.release().await;
             let Some(lost) = lost else { return Err(error.into()) };
             message(&escaped(&error.to_string()));
@@ -134,7 +136,7 @@ impl Hold<'_> {
     }
 
     /// Waits for the lock as long as it takes: a daemon that is away, or goes away meanwhile, is
-    /// tried again.
+    /// tried again. So is one whose lock directory fails (`status::SYSTEM`).
     async fn wait(&self) -> Result<AcquiredLock, CommandError> {
         let status = |text: &str| self.status(text);
         let builder = stop_time::declare(Client::builder(), self.options.kill_after);

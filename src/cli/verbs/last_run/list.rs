@@ -14,7 +14,9 @@ use crate::cli::text::table::{Limit, columns};
 use crate::cli::text::terminal::size;
 use distrilock_client::Client;
 
-/// Prints the jobs. With names, the status is the same as without `--json`.
+/// Prints the jobs. With names, the status is chosen as in `named`, with two differences: an
+/// incomplete list comes before all else, and only the runs of scheduled jobs count as recorded
+/// (`LockView::keep_only_job_runs`).
 pub(super) async fn main(client: &Client, options: &LastRunOptions) -> Result<u8, CommandError> {
     let mut is_held = false;
     if let Some(names) = &options.names {

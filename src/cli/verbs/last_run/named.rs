@@ -1,6 +1,7 @@
 //! `distrilock last-run NAME`: reports when a job's last run began and how it went. With
-//! `--forget`, it makes the next run due at once. Only that takes the lock, for a moment, because a
-//! run that starts while the lock is held is skipped.
+//! `--forget`, it makes the next run due at once. That takes the lock for a moment, since only a
+//! holder can write the record. A mere report takes no lock: a run that started meanwhile would be
+//! skipped.
 
 use std::time::Duration;
 
@@ -103,7 +104,7 @@ async fn forget(client: &Client, names: &Names, name: &LockName) -> Result<Outco
             shown(name.as_str())
         )));
     }
-    // A run of the greatest possible age is outside of every period.
+    // `Duration::MAX` makes the daemon forget the earlier runs.
     held.record_run(Duration::MAX, None).await.map_err(CommandError::record(client))?;
     held.release().await.map_err(CommandError::request(client))?;
     Ok(Outcome { text: Some("the next run is due at once".to_owned()), is_busy: false, obstacles: String::new() })

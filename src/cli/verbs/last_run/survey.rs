@@ -110,6 +110,7 @@ async fn read(client: &Client, names: Option<&Names>) -> Result<(Vec<LockView>, 
     let mut wanted: Vec<&str> = names.iter().flat_map(|names| &names.0).map(LockName::as_str).collect();
     wanted.sort_unstable();
     let listed = match names {
+        // This is not repeated: if the runs cannot be read, it returns an incomplete list.
         Some(_) => client.list_named(&wanted).await,
         None => retry_while_storage_is_slow(async || client.list_jobs().await).await,
     };
@@ -118,7 +119,8 @@ async fn read(client: &Client, names: Option<&Names>) -> Result<(Vec<LockView>, 
     if names.is_none() {
         locks.retain(has_run);
     }
-    // A named job that the daemon does not list still gets an entry. The list is sorted by name.
+    // A named job that the daemon does not list still gets an entry. The protocol lists locks in
+    // the order of their names, and `Client::list_named` keeps that order.
     for name in wanted {
         if let Err(index) = locks.binary_search_by(|lock| lock.lock.as_str().cmp(name)) {
             locks.insert(index, LockView::free(name.to_owned()));

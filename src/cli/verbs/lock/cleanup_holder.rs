@@ -4,8 +4,9 @@
 //!
 //! It has a copy of the connection, but cannot continue the session's TLS or WebSocket. So it sends
 //! no heartbeats, and treats anything that arrives as a loss: no request is under way. It notices a
-//! loss only if the daemon reports one or closes the connection. Over TLS or WebSocket through a
-//! proxy, a lock delay follows its end.
+//! loss only if the daemon reports one or closes the connection. Over TLS or WebSocket it cannot
+//! say `bye` either. If such a connection goes through a proxy, the daemon takes its end for a
+//! break, and a lock delay follows.
 
 use std::ffi::OsString;
 use std::io;
@@ -67,7 +68,8 @@ pub(super) fn main(arguments: &[OsString]) -> Option<u8> {
     let args: HolderArgs = serde_json::from_str(arguments.first()?.to_str()?).ok()?;
     let _ = set_name(c"lock-holder");
     // `keep` fails if the process of `--pid` has already ended. Nobody needs the lock or a message
-    // then.
+    // then. If it fails for lack of a thread or a descriptor, the lock is released just as
+    // silently, although the clean-up may go on.
     let status = block_on(keep(&args)).unwrap_or(status::SYSTEM);
     if args.says_bye && status != status::LOST {
         let _ = send(io::stdin().as_raw_fd(), b"{\"op\":\"bye\"}\n", MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL);

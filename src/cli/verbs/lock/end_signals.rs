@@ -1,11 +1,11 @@
 //! The signals that end a hold of `distrilock lock`. A signal for a whole job must not release the
 //! lock while the job cleans up, but `kill PID` must.
 //!
-//! With `--until-closed`, or `--pid` of a process in the same process group, `lock` leaves the
-//! script's process group and session when it gets the lock. It then ignores INT, TERM and HUP from
-//! the terminal, from an enclosing `run`, from outside its container, and from an ancestor in
-//! another session, such as a service manager. `kill PID` from anywhere else releases the lock.
-//! With `--until-signal`, every signal counts.
+//! With `--until-closed` and a pipe as its output, or `--pid` of a process in the same process
+//! group, `lock` leaves the script's process group and session when it gets the lock, unless it
+//! leads that group. It then ignores INT, TERM and HUP from the terminal, from an enclosing `run`,
+//! from outside its container, and from an ancestor in another session, such as a service manager.
+//! `kill PID` from anywhere else releases the lock. With `--until-signal`, every signal counts.
 
 use std::io;
 
@@ -52,7 +52,8 @@ impl EndSignals {
         // setsid(2) fails for the leader of a group, so we stay in the terminal's session. With
         // `stty tostop`, SIGTTOU would then stop us when we print from the background (termios(3)).
         let _ = SigSet::from(Signal::SIGTTOU).thread_block();
-        // This fails for the leader of a session, which is a service or a job by itself.
+        // For the leader of a group, this succeeds and changes nothing. It fails for the leader of
+        // a session, which is a service or a job by itself.
         self.outlasts_job = setpgid(Pid::this(), Pid::this()).is_ok();
     }
 

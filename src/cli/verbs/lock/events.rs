@@ -1,5 +1,5 @@
 //! [`Events`]: waits for all that can happen while `distrilock lock` holds its lock in the
-//! foreground. It only reports; the loop in `lock::hold` acts.
+//! foreground. It only reports; the loop in the function `super::hold` acts.
 
 use std::io::{self, BufRead, Read};
 use std::time::Duration;
@@ -89,6 +89,7 @@ async fn until_input_ends(lines: &mut Option<mpsc::Receiver<String>>) {
 }
 
 /// Sends the lines of stdin. A thread reads them, since a read from a terminal cannot be cancelled.
+/// A read error counts as the end of the input, and so ends the hold.
 fn send_input(sender: mpsc::Sender<String>) -> io::Result<()> {
     let read = move || {
         let mut input = io::stdin().lock();

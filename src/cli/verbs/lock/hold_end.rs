@@ -50,7 +50,8 @@ impl GivenProcess {
         poll(&mut [PollFd::new(descriptor.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO).is_ok_and(|ready| ready > 0)
     }
 
-    /// Sends it a signal, unless it has ended.
+    /// Sends it a signal. Without a descriptor, the signal can reach a later process with its
+    /// number.
     pub(super) fn signal(&self, signal: Signal) {
         if let Some(descriptor) = &self.descriptor
             && let Some(signal) = process::Signal::from_named_raw(signal as i32)
@@ -100,7 +101,8 @@ impl HoldEnd {
         Ok(Self(Some(event)))
     }
 
-    /// Waits until it is over; for ever if nothing is watched.
+    /// Waits until it is over; for ever if nothing is watched. Do not call this again once it has
+    /// returned: tokio's receiver would panic.
     ///
     /// # Cancel safety
     /// Nothing is missed when the future is dropped.
@@ -112,7 +114,8 @@ impl HoldEnd {
     }
 }
 
-/// Blocks until the process has ended, or the output has no readers.
+/// Blocks until the process has ended, or the output has no readers. It also returns, and so ends
+/// the hold, if poll(2) fails with anything but EINTR.
 fn block_until_end(process: Option<&GivenProcess>, output: Option<&OwnedFd>) {
     let mut watched = Vec::new();
     let mut timeout = PollTimeout::NONE;

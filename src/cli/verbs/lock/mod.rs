@@ -7,10 +7,10 @@
 //! - `stuck_wait` notices a script that waits for our end while we wait for its end. A
 //!   `cleanup_holder` then keeps the lock.
 //!
-//! After a loss (its deadline has passed, or the daemon has stopped or died), `lock` keeps the
-//! connection open while the work may be stopping: 10 s at most, and less if its input or the
-//! process of `--pid` ends. After a kick, it keeps the lock until its input ends or its time is
-//! over.
+//! After a loss, a `lock` in the foreground keeps the connection open while the work may be
+//! stopping: until the hold would have ended anyway, but no longer than `outcome::time_to_stop`
+//! says. That is the time that a kick or a replacement has given it, and otherwise at most the
+//! client's default stop time of 10 s.
 
 mod cleanup_holder;
 mod detached;
@@ -64,8 +64,8 @@ pub(super) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
     })
 }
 
-/// Acquires the lock, prints it, and holds it until the end of the input or a signal. `arguments`
-/// are those of the whole command.
+/// Runs the form of `lock` that the options select: one of `detached`, or else [`hold`].
+/// `arguments` are those of the whole command.
 pub(super) fn main(options: &LockOptions, servers: &ServerOptions, arguments: &[OsString]) -> Result<u8, CommandError> {
     options.acquire.check()?;
     if options.unlock {
@@ -142,7 +142,7 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
     let lock = tokio::select! {
         biased;
         number = signals.next() => return Ok(status::SIGNALLED + number),
-        // Nobody needs the lock any more.
+        // Nobody needs the lock any more. The status is 0 although no grant was printed.
         () = hold_end.wait() => return Ok(status::DONE),
         acquired = obtain(&plan, stop_signals) => acquired?,
     };

@@ -47,7 +47,8 @@ impl StuckWait {
         Self(Watch::start())
     }
 
-    /// Waits until the script is stuck, and no request of the client is under way.
+    /// Waits until the script is stuck, and no request of the client is under way. The
+    /// `cleanup_holder` that takes over the connection would take a late reply for a loss.
     ///
     /// # Cancel safety
     /// Nothing is missed when the future is dropped.
@@ -108,7 +109,8 @@ fn waits_for_children(shell: ProcessHandle) -> bool {
     function.starts_with("do_wait") || function.contains("sigsuspend")
 }
 
-/// Whether all children of the shell are holds that have left its process group.
+/// Whether all children of the shell are holds that have left its process group. This is a guess:
+/// any child counts that leads a group and has `lock` or `try` among its arguments.
 fn has_only_locks(shell: ProcessHandle) -> bool {
     let is_lock = |child: ProcessHandle| {
         let has_word = |words: &[&str]| child.arguments().iter().any(|word| words.contains(&word.as_str()));

@@ -6,7 +6,8 @@ use crate::cli::options::names::{NamePattern, exact_names};
 use crate::explain::LockView;
 use distrilock_client::{Client, ErrorWord, RequestError};
 
-/// Adds such locks, in the order of the names. Returns why some may be missing.
+/// Adds such locks, and sorts the list by name. If the daemon cannot read its settings, this
+/// returns why, and leaves the list unsorted. No other failure is reported.
 pub(super) async fn add(client: &Client, patterns: &[NamePattern], locks: &mut Vec<LockView>) -> Option<String> {
     // Peek at each exact name that is not listed yet, since only the daemon knows which paused
     // patterns, pools and lock delays apply to it.
@@ -23,7 +24,8 @@ pub(super) async fn add(client: &Client, patterns: &[NamePattern], locks: &mut V
     match lists::restricted(client).await {
         Ok(restricted) => locks.extend(restricted),
         Err(RequestError::Refused { word: ErrorWord::Storage, message }) => return Some(message),
-        // Earlier releases have no settings.
+        // Earlier releases have no settings, and refuse the request. A broken connection ends up
+        // here too.
         Err(_) => {}
     }
     // The sort is stable, so of two entries for one name, the one from the original list stays.

@@ -15,6 +15,7 @@ use crate::explain::LockView;
 use distrilock_client::{Client, LockName};
 
 /// Each name is a request of its own. With more than this many, the whole list is quicker.
+/// `exact_names` lists a plain name twice, and both count.
 const NAMED_MAX: usize = 16;
 
 /// More rows of idle jobs than this would hide the holders among them.

@@ -3,8 +3,8 @@
 //! its own.
 //!
 //! The list includes what was last known of daemons that were killed in the last day. `--here` and
-//! `--watch` leave out the rows of idle jobs. The list is the same for everybody, like the page: it
-//! also counts a pause that allows the caller.
+//! `--watch` leave out the rows of idle jobs: scheduled jobs whose locks are not in use. A pause is
+//! shown even if it allows the caller (`pause --allow`).
 
 mod idle;
 mod list;

@@ -166,6 +166,7 @@ fn with_note(mut row: Row, note: String) -> Row {
 fn row(name: &str, state: String, session: &SessionInfo) -> Row {
     let text = |text: &Option<String>| escaped(text.as_deref().unwrap_or_default());
     let called = match (&session.introduction.name, &session.introduction.host) {
+        // `sessions::called` would add the host only for a session of another daemon.
         (None, Some(host)) => escaped(&format!("{}@{host}", session.session)),
         _ => escaped(&sessions::called(session)),
     };

@@ -125,6 +125,7 @@ impl<'a> Hold<'a> {
         }
         // The connection stays open until the work is gone, however long that takes.
         let more_time = MoreTime::ask_for(&self.lock);
+        // Whoever reads our stderr to its end must not have to wait that long too.
         stderr::close();
         kill_until_gone(&mut self.work).await;
         more_time.end().await;
@@ -132,7 +133,8 @@ impl<'a> Hold<'a> {
     }
 
     /// Waits for the end of work that we must not kill, but only as long as the daemon may still
-    /// keep the lock for us.
+    /// keep the lock for us. The work may outlast that, so the caller then merely drops the lock.
+    /// `release_stopped` would also end the lock delay that follows a broken connection.
     async fn let_work_stop_by_itself(&mut self, lost: &LostError) {
         let has_former = self.options.acquire.names.all_former().next().is_some();
         let _ = timeout(time_to_stop(&self.lock, has_former, lost), until_stopped(&mut self.work)).await;

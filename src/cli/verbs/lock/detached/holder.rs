@@ -108,7 +108,8 @@ async fn acquire_and_hold(
         acquired = acquired => acquired?,
     };
 
-    // Without the socket, the lock still ends with the work.
+    // Without the socket, the lock still ends with the work. But later commands cannot find this
+    // holder: a repeated line may wait for it, and `--unlock` does not release.
     let listener = address.listen().ok();
     if let Err(error) = return_to_script(&lock, options, &mut work, link) {
         lock.release().await;

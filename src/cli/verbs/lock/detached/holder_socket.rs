@@ -95,7 +95,8 @@ impl HolderAddress {
     pub(super) fn new(options: &AcquireOptions, servers: &ServerOptions, work: &str) -> Self {
         let mut names: Vec<&str> = options.names.0.iter().map(|name| name.as_str()).collect();
         names.sort_unstable();
-        // The same name may be another lock at another server.
+        // The same name may be another lock at another server. Servers are compared by the options
+        // and the variable that name them, so another spelling gives another address.
         let lock = format!("{names:?} {:?} {:?}", servers.typed(), env::var_os("DISTRILOCK_SERVER"));
         let hash: String = Sha256::digest(lock)[..16].iter().map(|byte| format!("{byte:02x}")).collect();
         let of_lock = format!("{PREFIX}{hash}/");
@@ -134,6 +135,8 @@ impl HolderAddress {
                 Ok(None)
             }
             Err(error) => Err(error),
+            // An empty answer means that the holder has closed the connection without answering.
+            // That too counts as no holder.
             Ok(_) => Ok(serde_json::from_slice(&answer).ok()),
         }
     }

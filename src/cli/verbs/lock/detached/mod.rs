@@ -71,7 +71,8 @@ pub(super) fn lock(options: &LockOptions, arguments: &[OsString]) -> Result<u8, 
     Ok(reported[0])
 }
 
-/// `--unlock`. The lock is free when this returns.
+/// `--unlock`. A holder answers only after it has released its lock. If no holder is found, that is
+/// an error for `--until-exit`, but usually none for `--fd` (see `descriptor::unlock`).
 pub(super) fn unlock(options: &LockOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     match options.fd {
         Some(number) => descriptor::unlock(number, &options.acquire, servers)?,

@@ -62,10 +62,12 @@ impl Work {
         match self {
             Self::Descriptor(work) => {
                 work.until_held_by_another_line(options, servers).await?;
+                // The descriptor has the lock, which is all that this line has asked for.
                 Ok(status::DONE)
             }
             Self::Script(work) => {
                 work.until_shell_ends().await;
+                // The shell has ended without getting the lock.
                 Ok(status::BUSY)
             }
         }
@@ -105,7 +107,8 @@ impl Work {
         }
     }
 
-    /// Sends the signal of `--on-lost`.
+    /// Sends the signal of `--on-lost`: to all that have the descriptor, or to a script's shell
+    /// alone.
     pub(super) fn notify(&mut self, signal: Signal) {
         match self {
             Self::Descriptor(work) => work.notify(signal),

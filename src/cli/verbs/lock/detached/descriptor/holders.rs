@@ -40,7 +40,8 @@ pub(super) fn holds_already(
         let address = HolderAddress::new(&options.acquire, servers, &marker.name());
         let earlier = match address.ask(Query::Status).map_err(HolderError::NoAnswer)? {
             Some(Answer::Held(earlier)) => earlier,
-            // Our request would wait for a lock that we keep ourselves.
+            // Another user's line has put this lock on the descriptor. Our own request would wait
+            // for ever, since our open descriptor keeps that hold alive.
             Some(Answer::Denied | Answer::Untrusted) => return Err(DescriptorError::OfOtherUser(number).into()),
             // This marker's line is for another lock, is still waiting, or holds no longer.
             Some(Answer::Released) | None => continue,
@@ -65,7 +66,7 @@ pub(super) fn release_all(number: RawFd, copy: &File, markers: &[Marker]) -> Res
     Ok(())
 }
 
-/// Has the one holder release its lock that has the names in `acquire`.
+/// Has the holder of the names in `acquire` release its lock.
 pub(super) fn release_named(
     number: RawFd,
     copy: &File,
@@ -96,6 +97,7 @@ fn release(number: RawFd, copy: &File, marker: Marker, address: &HolderAddress) 
             Ok(true)
         }
         Some(Answer::Denied | Answer::Untrusted) => Err(DescriptorError::OfOtherUser(number).into()),
+        // A holder never answers an unlock with `Held`.
         Some(Answer::Held(_)) | None => Ok(false),
     }
 }

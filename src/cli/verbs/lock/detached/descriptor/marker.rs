@@ -20,7 +20,8 @@ const OFFSETS: Range<i64> = (1 << 62)..(3 << 61);
 /// removes it when the last copy of the descriptor is closed (fcntl_locking(2)). Until then,
 /// /proc/PID/fdinfo shows it for exactly the processes that have such a copy (proc_pid_fdinfo(5)).
 ///
-/// A marker excludes nobody: each `lock --fd` picks a byte of its own.
+/// Markers do not exclude each other: each `lock --fd` picks a byte of its own. A marker can
+/// conflict with another program's fcntl(2) lock on the whole file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Marker {
     offset: i64,

@@ -24,7 +24,7 @@
 //! | at its start | `find` |
 //! | while it waits for the lock | `until_held_by_another_line` |
 //! | at the grant | `begin` |
-//! | while it holds the lock | `until_ended` |
+//! | while it holds the lock | `until_ended`, and `has_ended` at a query of another line |
 //! | after a loss | `signal` or `notify`, and `has_ended` |
 
 mod error;
@@ -82,7 +82,8 @@ pub(super) struct DescriptorWork {
     copy: Option<File>,
     /// The same file, opened again, through which we check whether the marker is still there.
     reopened: File,
-    /// The outermost process above the command that has the descriptor. `who` shows this one.
+    /// The outermost ancestor of the command that has the descriptor, or else the command itself.
+    /// `who` shows this one.
     pid: Pid,
     sharers: Sharers,
     /// The processes that were told to stop after a loss, in the order of their signals.
@@ -130,7 +131,7 @@ impl DescriptorWork {
             has_stderr: true,
             report_at: Instant::now(),
         };
-        // With `--on-lost`, the user has said that nothing is to be stopped.
+        // `--on-lost` accepts only `warn` or a signal here, so with it nothing has to be killed.
         if options.on_lost.is_none()
             && let Some(who) = work.unstoppable(command)
         {
@@ -166,7 +167,8 @@ impl DescriptorWork {
     }
 
     /// Waits until another line has got the same lock for this descriptor. Our own request is then
-    /// needless, and would never be granted: that hold lasts while our command has the descriptor.
+    /// needless, and might never be granted: that hold lasts while our command has the descriptor.
+    /// If the other line has the lock in the other mode, this has it released, and goes on waiting.
     pub(super) async fn until_held_by_another_line(
         &self,
         options: &LockOptions,
@@ -221,8 +223,8 @@ impl DescriptorWork {
         self.stopping.extend(more);
     }
 
-    /// Sends the signal of `--on-lost` to the processes that have the descriptor. It does not add
-    /// them to `stopping`.
+    /// Sends the signal of `--on-lost` to the processes that have the descriptor. That signal need
+    /// not end them, so they are not added to `stopping`.
     pub(super) fn notify(&mut self, signal: Signal) {
         self.sharers.signal(signal, &[]);
     }

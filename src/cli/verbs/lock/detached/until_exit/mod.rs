@@ -64,6 +64,7 @@ impl ScriptWork {
         if holds_already(script.shell, options, servers)? {
             return Ok(None);
         }
+        // A shell has no process ID here if it is outside our PID namespace.
         let pid = script.shell.pid().ok_or(NoScriptError::Alone)?;
         // The kernel drops SIGKILL for process 1 from inside its namespace (pid_namespaces(7)).
         if pid.as_raw() == 1 && options.on_lost.is_none() {
@@ -183,6 +184,8 @@ fn address_of(shell: ProcessHandle, options: &LockOptions, servers: &ServerOptio
 /// Whether an earlier line of this shell has taken the lock.
 fn holds_already(shell: ProcessHandle, options: &LockOptions, servers: &ServerOptions) -> Result<bool, CommandError> {
     let answer = address_of(shell, options, servers).ask(Query::Status).map_err(HolderError::NoAnswer)?;
+    // `Denied` and `Untrusted` count as not held. So if another user has taken the lock for this
+    // shell, as with sudo, our request competes with that hold. `--fd` refuses such a line instead.
     let Some(Answer::Held(earlier)) = answer else { return Ok(false) };
     earlier.accept(options, options.acquire.names.typed())?;
     Ok(true)

@@ -23,7 +23,7 @@ use nix::sys::signal::Signal;
 use super::script::Script;
 use crate::cli::process::process_list::{HOLDER_NAME, ProcessHandle};
 
-/// The verbs that can wait for a lock.
+/// The verbs by which a script asks for a lock, or waits until one is free.
 const WAITING_VERBS: [&str; 5] = ["run", "lock", "try", "elect", "wait"];
 
 /// The processes of a script.
@@ -102,8 +102,9 @@ impl Processes {
             if process.is_older_than(line) || has_parent_in_group() {
                 continue;
             }
-            // Ignore an orphan that runs a waiting `distrilock`. It may be waiting for this very
-            // lock, and we would wait for each other.
+            // Ignore an orphan that runs a `distrilock` that asks for a lock. It may be waiting for
+            // this very lock, and we would wait for each other. That is not checked, so one that
+            // holds another lock is ignored too, and our lock can end before it does.
             if !with_descendants(vec![*process], all).into_iter().any(asks_for_lock) {
                 orphans.push(*process);
             }
