@@ -237,8 +237,8 @@ pub enum LostError {
         /// The daemon's explanation.
         reason: String,
     },
-    /// Somebody takes away all locks of the session. They stay held until the program has released
-    /// them, or its time is over.
+    /// Somebody takes away all locks of the session, or the daemon shuts down. They stay held until
+    /// the program has released them, or its time is over.
     #[error("{by} takes the lock away: {reason}")]
     Revoked {
         /// Who.
@@ -266,7 +266,7 @@ pub enum LostError {
 }
 
 impl LostError {
-    /// Whether the cause is that the daemon stops in order.
+    /// Whether the cause is an orderly shutdown of the daemon.
     pub(crate) fn is_stop(&self) -> bool {
         matches!(self, Self::Revoked { by, .. } if by == BY_DAEMON)
     }
@@ -319,7 +319,7 @@ pub enum RequestError {
         /// The reason, for people.
         why: String,
     },
-    /// The daemon's list of locks does not end.
+    /// The daemon's list of locks, or of the settings of names, does not end.
     #[error("the server's list of locks does not end: gave up after {locks}; is it a distrilock daemon?")]
     EndlessList {
         /// How many it has listed.
@@ -366,7 +366,8 @@ pub enum AcquireError {
     /// The wait was cancelled.
     #[error("{message}")]
     Cancelled { message: String, lock: Option<LockName> },
-    /// The mode or the number of slots is not that of the other holders.
+    /// The mode or the number of slots is not that of the other holders, or the pool could never
+    /// grant the request.
     #[error("{message}")]
     Mismatch { message: String, lock: Option<LockName> },
     /// Waiting would close a cycle of sessions that wait for each other, or the `distrilock run`
@@ -385,7 +386,7 @@ pub enum AcquireError {
     /// The daemon does not allow it.
     #[error("{message}")]
     Denied { message: String, lock: Option<LockName> },
-    /// The daemon is stopping.
+    /// The daemon is stopping or draining, or somebody has ended this session.
     #[error("{message}")]
     Closing { message: String, lock: Option<LockName> },
     /// A newer acquire has [replaced](crate::Acquire::replace) this one, or has had a higher
@@ -410,7 +411,7 @@ pub enum AcquireError {
     #[error("this client holds the lock {lock} already, or is acquiring it; connect another client for another holder")]
     AlreadyHeld { lock: LockName },
     /// This program needs longer to stop its work than the file server's lease allows: the lock
-    /// could be given away before.
+    /// could be given away before the work has stopped.
     #[error(
         "this program needs {} ms to stop its work (`stop_within`), and the file server's lease allows {} ms at most; \
          lower the stop time, or raise the lease time of the server (nfsd: lease-time= in /etc/nfs.conf)",
@@ -433,7 +434,8 @@ pub enum AcquireError {
 impl AcquireError {
     /// Which error a daemon's refusal is.
     pub(crate) fn refused(Refused { word, message, lock }: Refused) -> Self {
-        // All releases refuse a member that they do not know in these words.
+        // All releases refuse a field that they do not know in these words. The other options of
+        // `TooOld` are refused in other words, which `AcquireRequest::explain` recognises.
         let is_unknown = |member: &&str| message.contains(&format!("unknown field `{member}`"));
         if word == ErrorWord::BadRequest
             && let Some(option) = ["priority", "replace", "sequence"].into_iter().find(is_unknown)
@@ -504,7 +506,7 @@ impl From<TooSlow> for AcquireError {
     }
 }
 
-/// A daemon's refusal, fit to be shown.
+/// A daemon's refusal, whose texts have passed through [`shown`].
 #[derive(Clone, Debug)]
 pub(crate) struct Refused {
     pub(crate) word: ErrorWord,

@@ -24,12 +24,13 @@
 //! - A lock never counts as held once it may have been granted to somebody else. The client sends
 //!   heartbeats. If they are not answered, it gives its locks up by its own clock, before the
 //!   daemon gives the client up. The program then has [`stop_within`](Builder::stop_within) to stop
-//!   its work, and the daemon keeps the lock closed for that long even if the connection broke.
+//!   its work. If the connection breaks, only the daemon's [lock delay](Client::lock_delay) keeps
+//!   the lock closed for that long. A kick can [allow less time](KickOutcome::may_overlap).
 //! - Dropping the future of an acquire never leaves a lock behind.
 //! - A client never reconnects on its own: a new connection is a new session, and holds nothing.
 //!
-//! WebSocket servers (`ws://HOST`) need the feature `websocket`, servers with TLS (`tls://HOST`,
-//! and with both `wss://HOST`) the feature `tls`.
+//! An address `ws://HOST` needs the feature `websocket`, `tls://HOST` needs the feature `tls`, and
+//! `wss://HOST` needs both.
 
 mod acquire;
 pub mod blocking;

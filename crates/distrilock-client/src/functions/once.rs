@@ -1,5 +1,5 @@
 //! [`Builder::once`]: one run of a scheduled job. The daemon decides whether the job is due, so
-//! this file has no calendar. It asks through the op `once`, which has four steps:
+//! this file has no calendar. It uses these steps of the op `once` ([`OnceStep`]):
 //!
 //! 1. Try the locks. If they are busy, wait for them, and now and then send `look`, a precheck that
 //!    needs no locks. If it finds that the job is not due, skip the run.
@@ -221,8 +221,8 @@ impl ScheduledRun {
                 acquired = &mut acquiring => break acquired,
                 () = client.handle.shared.sleep(pause) => {}
             }
-            // This is outside `select!` so that it is never dropped half-way: the daemon takes one
-            // step at a time.
+            // This is outside `select!`, so a grant that comes meanwhile waits for the answer. If
+            // the run is skipped, dropping `acquiring` cancels the wait, or releases that grant.
             if let Precheck::Skipped = self.precheck(client, wait_began).await {
                 return Ok(None);
             }

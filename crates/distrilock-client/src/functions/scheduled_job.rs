@@ -45,7 +45,8 @@ impl ScheduledJob {
         Self::new(names, OnceRun { per: Some(unit), zone: Some(zone.to_owned()), ..OnceRun::default() })
     }
 
-    /// A job that runs once in this time.
+    /// A job that runs once in this time. Since hosts start it at slightly different moments, it is
+    /// due again after nine tenths of the period.
     pub fn every(names: impl IntoIterator<Item = impl Into<String>>, period: Duration) -> Self {
         Self::new(names, OnceRun { every_ms: Some(millis(period)), ..OnceRun::default() })
     }
@@ -80,8 +81,9 @@ impl ScheduledJob {
         self
     }
 
-    /// How long a run that is due waits for its locks. The default is the period, but from a minute
-    /// to an hour. With [`join`](Self::join), there is no limit by default.
+    /// How long a run that is due waits for its locks. The default is the period, but at least a
+    /// minute and at most an hour; for a key, it is an hour. By default, a run does not wait for a
+    /// paused lock. With [`join`](Self::join), it waits without limit by default, even for that.
     pub fn wait_at_most(mut self, time: Duration) -> Self {
         self.wait = Some(time);
         self

@@ -63,7 +63,8 @@ impl Lines {
         let mut bytes = [MaybeUninit::uninit(); READ_BYTES_MAX];
         let mut buffer = ReadBuf::uninit(&mut bytes);
         match ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer)) {
-            // With TLS: the daemon was killed, or the kernel has ended the connection with it.
+            // This is how rustls reports an end without TLS's `close_notify`, as when the daemon
+            // was killed. It counts as the same end as over plain TCP.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Poll::Ready(Ok(LinkState::Closed)),
             #[cfg(feature = "tls")]
             Err(error) => return Poll::Ready(Err(crate::tls::disconnected(error))),

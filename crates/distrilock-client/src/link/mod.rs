@@ -152,7 +152,8 @@ async fn connect(host: &str, within: Duration) -> Result<TcpStream, ServerError>
     Ok(stream)
 }
 
-/// Tries one address after another. One that does not answer leaves time for the others.
+/// Tries one address after another. Each gets an equal share of the time that is left, so one that
+/// does not answer leaves time for the others. The error is that of the last address.
 async fn connect_to_any(addresses: &[SocketAddr], began: Instant, within: Duration) -> Result<TcpStream, ServerError> {
     let mut failure = ServerError::Io(io::Error::other("the host has no address"));
     for (tried, address) in (0_u32..).zip(addresses) {

@@ -1,6 +1,7 @@
 //! What the transports have in common.
 
-/// The longest message of a daemon: the size of its outbox by default.
+/// The longest message that the client accepts. It equals the default of the daemon's
+/// `--outbox-bytes`, which limits what the daemon buffers for one client.
 pub(super) const MESSAGE_BYTES_MAX: usize = 1024 * 1024;
 
 /// How many bytes one read takes from the socket.

@@ -115,6 +115,7 @@ fn disconnected(error: &Error) -> DisconnectedError {
         Error::ConnectionClosed | Error::AlreadyClosed => DisconnectedError::Closed,
         // The daemon is gone without a close frame, as over TCP.
         Error::Protocol(ProtocolError::ResetWithoutClosingHandshake) => DisconnectedError::Closed,
+        // Over TLS, that end comes as `UnexpectedEof`. Unlike in `lines.rs`, it counts as broken.
         Error::Io(error) => DisconnectedError::Broken { kind: error.kind(), message: error.to_string() },
         error => DisconnectedError::Garbage { what: shown(&error.to_string()) },
     }

@@ -7,7 +7,7 @@ pub struct User {
     pub name: String,
     /// The user's number.
     pub uid: u32,
-    /// The number of the user's group.
+    /// The number of the user's primary group.
     pub gid: u32,
 }
 
@@ -16,6 +16,6 @@ pub struct User {
 pub struct Group {
     /// Its number.
     pub gid: u32,
-    /// The names of its members.
+    /// The names of its listed members. Users whose primary group it is need not be among them.
     pub members: Vec<String>,
 }

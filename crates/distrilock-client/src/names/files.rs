@@ -73,6 +73,8 @@ pub(super) fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Some((address, interface)) = host.split_once('%') {
         return in_zone(address, interface, port);
     }
+    // Unlike in `find`, any failure counts as an empty file, even one that is not UTF-8. A host
+    // that the other sources do not know either is still an error.
     let file = fs::read_to_string("/etc/hosts").unwrap_or_default();
     let mut found = in_hosts(&file, host);
     if found.is_empty() {
@@ -82,6 +84,7 @@ pub(super) fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         let lines = said.lines().filter(|line| line.split_whitespace().nth(1) == Some("STREAM"));
         found = lines.filter_map(|line| line.split_whitespace().next()?.parse().ok()).collect();
     }
+    // `localhost` is the loopback address even on a system that does not say so (RFC 6761).
     if found.is_empty() && host.eq_ignore_ascii_case("localhost") {
         found.push(Ipv4Addr::LOCALHOST.into());
     }
@@ -117,7 +120,8 @@ fn in_hosts(text: &str, host: &str) -> Vec<IpAddr> {
     addresses
 }
 
-/// What getent(1) says; nothing if there is no such program.
+/// What getent(1) prints; nothing if there is no such program. Its exit status is ignored, so a
+/// lookup that fails looks like an unknown key.
 fn getent(database: &str, key: &str) -> io::Result<Vec<u8>> {
     // glibc's getent would take such a key for an option, but Alpine's takes `--` for a key.
     let end_of_options = if key.starts_with('-') { Some("--") } else { None };

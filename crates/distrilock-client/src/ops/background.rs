@@ -1,4 +1,5 @@
-//! The processes that a command has left behind, for `distrilock run`.
+//! Tells the daemon which processes keep a lock: those that the command of `distrilock run` has
+//! left behind, or those that share the descriptor of `distrilock lock`.
 
 use serde::de::IgnoredAny;
 

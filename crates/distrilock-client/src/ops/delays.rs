@@ -1,5 +1,5 @@
-//! Peeks and lists that also show lock delays. Each falls back to a simpler request if the daemon
-//! is too old for the full one.
+//! Peeks and lists that also show [lock delays](crate::LockDelay). Each falls back to a simpler
+//! request if the daemon is too old for the full one, which it then refuses as `bad_request`.
 
 use super::list::ListScope;
 use crate::client::Client;
@@ -69,7 +69,7 @@ impl Client {
     /// its reservations. See [`peek_with_delay`](Self::peek_with_delay) for an example.
     ///
     /// # Errors
-    /// As for [`list`](Self::list).
+    /// As for [`list_everywhere`](Self::list_everywhere).
     pub async fn list_everywhere_with_delays(&self) -> Result<Vec<WithDelay<Listed>>, RequestError> {
         match self.list_in(ListScope::AllDaemons).await {
             Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => self.list_in(ListScope::ThisDaemon).await,

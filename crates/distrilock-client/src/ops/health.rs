@@ -1,4 +1,4 @@
-//! The daemon's own problems, for `distrilock status` and `distrilock doctor`.
+//! The daemon's own problems, for commands such as `distrilock status` and `distrilock doctor`.
 
 use crate::client::Client;
 use crate::error::RequestError;

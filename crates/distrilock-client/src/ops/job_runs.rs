@@ -91,7 +91,8 @@ impl JobRuns {
     }
 
     /// Replaces the record of a run that has not started after all by that of the previous run,
-    /// which began `previous` ago. The runs of other jobs under the same names stay.
+    /// which began `previous` ago. The runs of other jobs under the same names stay. Unlike
+    /// `record`, it fails at a daemon up to 0.3, which knows no state of a run.
     #[doc(hidden)]
     pub async fn take_back(&self, previous: Option<Duration>, period: Duration) -> Result<(), RequestError> {
         // The age `u32::MAX` tells the daemon to forget the last run.
@@ -121,6 +122,7 @@ impl JobRuns {
         }
         // The most recent end under any of the names.
         let ended = stamps.iter().filter_map(|one| Some((Duration::from_millis(one.ended_ms?), one.status?))).min();
+        // A run is recorded under all names of its job, so it is under way only if each says so.
         Ok(JobState { last_run: oldest(&stamps), is_running: stamps.iter().all(|one| one.running), ended })
     }
 
@@ -179,6 +181,8 @@ fn oldest(stamps: &[PeekedStamp]) -> Option<Duration> {
 }
 
 /// Whether the request is too new for the daemon, which refuses unknown fields as `bad_request`.
+/// Any other `bad_request` passes for that too, such as that of a second stamp of the same name
+/// while the first is unanswered.
 fn is_too_new(error: &RequestError) -> bool {
     matches!(error, RequestError::Refused { word: ErrorWord::BadRequest, .. })
 }

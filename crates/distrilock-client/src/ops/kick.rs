@@ -14,7 +14,8 @@ pub struct KickOutcome {
     /// After how long their locks are free at the latest. A holder that cannot be reached may keep
     /// them for longer than it was told.
     pub free_within: Duration,
-    /// Whether the named time may be over while a holder that cannot be reached still works.
+    /// Whether the kick's time may be over while a holder that cannot be reached still works. The
+    /// next holder could then overlap with it.
     pub may_overlap: bool,
 }
 

@@ -113,9 +113,10 @@ impl Client {
         self.list_everywhere_with_delays().await.map(without_delays)
     }
 
-    /// The same, with the last [`run`](Listed::run) that is remembered under each name, and how the
-    /// latest one went ([`attempt`](Listed::attempt)). A name that has one is listed even if nobody
-    /// holds the lock. A daemon that is too old to keep runs lists none.
+    /// Lists like [`list_everywhere`](Self::list_everywhere), with the last [`run`](Listed::run)
+    /// that is remembered under each name, and how the latest one went
+    /// ([`attempt`](Listed::attempt)). A name that has one is listed even if nobody holds the lock.
+    /// A daemon that is too old to keep runs lists none.
     ///
     /// # Errors
     /// As for [`list_everywhere`](Self::list_everywhere).
@@ -156,7 +157,8 @@ impl Client {
 
     /// What [`list_with_runs`](Self::list_with_runs) says about one name: its last
     /// [`run`](Listed::run), and how the latest [`attempt`](Listed::attempt) went. `None` if nobody
-    /// holds the lock or waits for it, and no run is remembered.
+    /// holds the lock or waits for it, and no run is remembered. Unlike [`look`](Self::look), it
+    /// does not fail if holders at other daemons may be missing.
     ///
     /// # Errors
     /// As for [`last_run`](Self::last_run).
@@ -201,8 +203,8 @@ impl Client {
         Ok(self.look_with_details(name).await?.map(|lock| lock.inner))
     }
 
-    /// The same with all that stands beside the lock, such as the use of a pool and why each waiter
-    /// waits.
+    /// Like [`look`](Self::look), with the lock's further details, such as the use of a pool and
+    /// why each waiter waits.
     ///
     /// # Errors
     /// As for [`look`](Self::look), which has an example.
@@ -214,8 +216,9 @@ impl Client {
         Ok(fail_if_gap(page.locks, why)?.pop())
     }
 
-    /// The first locks whose names begin like this, at most a page of them: as a person looks for
-    /// one while typing its name. With `everywhere`, those of all daemons of the lock directory.
+    /// The first locks whose names begin like this, at most a page of them, for completing a name.
+    /// With `everywhere`, those of all daemons of the lock directory. It does not report whether
+    /// any may be missing.
     ///
     /// # Errors
     /// If the daemon refuses, or the connection has ended.
@@ -335,6 +338,7 @@ impl Client {
     /// As for [`list_everywhere`](Self::list_everywhere).
     #[doc(hidden)]
     pub async fn list_with_runs_of(&self, patterns: &[&str]) -> Result<Vec<WithDelay<Listed>>, RequestError> {
+        // Patterns beyond the protocol's limits cannot be sent, so they get the whole list.
         if patterns.len() <= LIST_PATTERNS_MAX && patterns.iter().all(|it| it.len() <= LIST_PATTERN_BYTES_MAX) {
             let runs_of = || Some(patterns.iter().map(|pattern| Text::from(*pattern)).collect());
             let request = || RequestObject { all: Some(true), runs_of: runs_of(), ..RequestObject::new("list") };

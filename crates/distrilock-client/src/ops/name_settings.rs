@@ -43,7 +43,7 @@ impl Client {
         self.read_settings(SettingsQuery::default()).await
     }
 
-    /// The same for one name, or for one pattern as it is written. See
+    /// Returns the settings of one name, or of one pattern as it is written. See
     /// [`configure`](Self::configure) for an example.
     ///
     /// # Errors
@@ -52,8 +52,8 @@ impl Client {
         Ok(self.read_settings(SettingsQuery { name: Some(name.into()), ..SettingsQuery::default() }).await?.1.pop())
     }
 
-    /// The same for the names and patterns that have pauses. See [`configure`](Self::configure) for
-    /// an example.
+    /// Returns the settings of the names and patterns that have pauses. See
+    /// [`configure`](Self::configure) for an example.
     ///
     /// # Errors
     /// Those of [`settings`](Self::settings).
@@ -62,6 +62,8 @@ impl Client {
     }
 
     /// Returns why the settings of a lock do not allow this session's host, if the daemon says so.
+    /// It then records a skipped job in its history. Any other failure gives `None`; an acquire is
+    /// checked for its host in any case.
     #[doc(hidden)]
     pub async fn wrong_host(&self, lock: &LockName) -> Option<String> {
         match self.ask::<IgnoredAny>(&RequestObject::from(&Op::CheckHost(lock.clone()))).await {
@@ -71,7 +73,8 @@ impl Client {
     }
 
     /// Returns the settings that apply to a lock, without a call to the lock directory. They are
-    /// empty if the daemon does not say.
+    /// empty if no name had settings when the session began, or if the request fails, as it does on
+    /// a host that they do not allow. The command uses them only for warnings.
     #[doc(hidden)]
     pub async fn lock_settings(&self, lock: &LockName) -> LockSettings {
         if !self.handle.has_settings {
@@ -216,6 +219,7 @@ fn split(change: Change, changes: &mut Vec<Change>) {
             changes.extend(chunks(members).into_iter().map(|members| Change::members(&name, members)));
             changes.push(Change::Set { name, size, members: Vec::new(), hosts });
         }
+        // Without members, `Remove` is about the name's settings as a whole, and must not be lost.
         Change::Remove { name, members } if is_large && !members.is_empty() => {
             changes.extend(chunks(members).into_iter().map(|members| Change::Remove { name: name.clone(), members }));
         }

@@ -44,8 +44,8 @@ impl RunRecord {
         Self { began_ago, period: None, state: RunState::Begun, counts: true }
     }
 
-    /// A run that began this long ago and has ended just now, with an exit status as a shell has
-    /// it: 0 if all is well, and 128 and the number of the signal that ended it.
+    /// A run that began this long ago and has ended just now, with an exit status as a shell
+    /// reports it: 0 for success, and 128 + n if the signal n ended it.
     #[must_use]
     pub fn ended(began_ago: Duration, status: u8) -> Self {
         Self { state: RunState::Ended { took_ms: millis(began_ago), status }, ..Self::begun(began_ago) }
@@ -82,8 +82,8 @@ impl RunRecord {
         Run { state: Some(self.state), counts: self.counts, ..run(self.began_ago, self.period) }
     }
 
-    /// The record for an older daemon, which knows only when a run that counts began. `None` for a
-    /// run that does not count.
+    /// The record for a daemon up to 0.3, which knows only when a run that counts began. `None` for
+    /// a run that does not count ([`not_counted`](Self::not_counted)).
     pub(crate) fn plain(&self) -> Option<Run> {
         if self.counts { Some(run(self.began_ago, self.period)) } else { None }
     }

@@ -16,6 +16,8 @@
 //! | the session is over | sends `bye` before it closes | `final_bye` |
 //! | the daemon has closed, and step 2 takes too long | closes anyway | `closes_at` |
 //! | the daemon may not have seen step 3 | sends `stopped` on a new connection | `stop_key` |
+//!
+//! Only the command does the last one, by calling `Client::end_own_delay`.
 
 use tokio::sync::oneshot;
 
@@ -35,6 +37,7 @@ impl ClientSession {
             self.held.values().for_each(|held| held.lose(LostError::Disconnected(DisconnectedError::Bye), now));
             self.send(now, &RequestObject::from(&Op::Bye), RequestKind::Bye { to });
         }
+        // Set this even if nothing was sent: it makes an ended session over.
         self.has_sent_bye = true;
         answer
     }
@@ -49,6 +52,7 @@ impl ClientSession {
         self.fail_pending(why);
         self.names.clear();
         self.outbox.clear();
+        // Wake the acquires that wait for a name, and the watches, so that they find the end.
         self.effects.extend([Effect::Freed, Effect::Changed]);
     }
 
@@ -96,7 +100,8 @@ impl ClientSession {
                     // What bye asks for has happened, and no work depends on its confirmation.
                     self.effects.push(Effect::Replied { to, reply: Ok(Vec::new()) });
                 }
-                // Without the daemon's reply, others may have had the lock before the release.
+                // Without the daemon's reply, others may have had the lock before the release, so
+                // it fails. A `revoke` that has come meanwhile is reported as the cause.
                 RequestKind::Release { to: Some(to), .. } => {
                     let error = revoked.clone().map_or(RequestError::Disconnected(why.clone()), RequestError::Lost);
                     self.reply_to(to, Err(error));
@@ -130,7 +135,9 @@ impl ClientSession {
     }
 
     /// Whether the daemon has closed its side, and keeps the locks until the client closes its own,
-    /// which the client has not done yet. Only a session with a lock delay is waited for.
+    /// which the client has not done yet. Only a session with a lock delay is waited for. Only in
+    /// this case does the driver apply `closes_at`; otherwise the connection stays open until the
+    /// session is over.
     pub(crate) fn is_waited_for(&self) -> bool {
         matches!(self.lock_delay, LockDelay::Requested)
             && self.ended == Some(DisconnectedError::Closed)
@@ -165,6 +172,7 @@ impl ClientSession {
             DisconnectedError::Broken { .. } => true,
             // Without a proxy, closing the old connection tells the daemon.
             DisconnectedError::Closed | DisconnectedError::Silent { .. } => !keyed.reply.direct,
+            // Any delay that `final_bye` does not end is left to expire.
             _ => false,
         };
         if may_be_delayed { Some(keyed.clone()) } else { None }

@@ -41,7 +41,7 @@ pub enum Standing {
     /// It is held.
     Held,
     /// It is still held, but the daemon cannot reach the storage: unless that changes, it is lost
-    /// at this moment.
+    /// at the given time, or earlier.
     Suspect(BootTime),
     /// It is lost.
     Lost(LostError),

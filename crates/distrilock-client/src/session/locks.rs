@@ -85,6 +85,7 @@ impl ClientSession {
 
     /// Releases what was granted under `key`. Without `to`, nobody waits for the answer.
     pub(crate) fn release(&mut self, now: BootTime, key: u64, mut to: Option<oneshot::Sender<ReplyResult>>) {
+        // After `Held::release`, dropping the grant calls this a second time.
         let Some(held) = self.held.get(&key) else { return };
         let standing = held.standing.borrow().clone();
         let names = held.names.clone();
@@ -98,8 +99,11 @@ impl ClientSession {
         if self.ended.is_none() && !names.is_empty() {
             self.send_release(now, &names, to);
         } else if let Some(to) = to {
+            // Only a fallback: such a grant is always lost, so `to` was answered above.
             self.reply_to(to, Ok(Vec::new()));
         }
+        // Remove it only now. Otherwise `expect_reply` might find the session idle, and restart its
+        // deadline although the daemon has answered nothing.
         self.held.remove(&key);
     }
 
@@ -171,7 +175,7 @@ impl ClientSession {
         }
     }
 
-    /// The names of all grants that are held, each with its key.
+    /// The key and the names of each grant that has not been released, even if it is lost.
     pub(crate) fn grants(&self) -> Vec<(u64, Vec<LockName>)> {
         self.held.iter().map(|(key, held)| (*key, held.names.clone())).collect()
     }

@@ -144,6 +144,8 @@ impl ClientSession {
                     held.lose(LostError::Told { lock: lock.clone(), reason }, stop_by);
                 }
                 Event::Suspect { valid_ms, .. } => {
+                    // This counts from now, although the event may have been delayed. It cannot
+                    // extend the grant's `proven_until`, since the earlier of the two applies.
                     held.suspects.insert(lock.clone(), now + self.timing.valid(*valid_ms));
                     held.update_standing();
                 }
@@ -196,6 +198,7 @@ impl ClientSession {
             }
             RequestKind::Verify { key, to } => self.verified(key, body, to),
             RequestKind::Release { names, to } => self.released(now, &names, body, to),
+            // The body is not read: the daemon answers `bye` only once all locks are free.
             RequestKind::Bye { to } => {
                 self.reply_to(to, Ok(Vec::new()));
                 self.end(&DisconnectedError::Bye);
@@ -216,13 +219,14 @@ impl ClientSession {
     fn welcomed(&mut self, sent: BootTime, hello: &HelloReply) {
         self.timing = self.timing.fit(hello.into()).unwrap_or(self.timing);
         self.next_ping = self.next_ping.min(sent + self.timing.heartbeat);
+        // A pipelined acquire has asked for a lock delay before this reply could rule it out.
         if hello.lock_delay_ms.unwrap_or_default() == 0 {
             self.lock_delay = LockDelay::Off;
         }
     }
 
-    /// A heartbeat's answer says until when the storage keeps what is held. That can only be later
-    /// than what was known.
+    /// Applies a heartbeat's answer, which says until when the storage keeps what is held. It never
+    /// shortens a grant's time: an earlier answer stays true.
     fn extend_validity(&mut self, now: BootTime, valid_until: Option<BootTime>) {
         for held in self.held.values_mut() {
             held.proven_until = held.proven_until.max(valid_until);
@@ -240,8 +244,8 @@ impl ClientSession {
         to: Option<oneshot::Sender<ReplyResult>>,
     ) {
         if body.is_err() && names.len() > 1 {
-            // One of them was lost meanwhile, so the daemon has released none. Release them one by
-            // one.
+            // If one of them was lost meanwhile, the daemon has released none. So after any
+            // refusal, release them one by one. Each reply then frees its name, whatever it says.
             names.iter().for_each(|name| self.send_release(now, slice::from_ref(name), None));
         } else {
             self.free(names);
@@ -303,6 +307,7 @@ impl ClientSession {
             self.effects.push(Effect::Granted { to, key, locks });
         }
         self.schedule_ping(now);
+        // After a slow reply to a try, the storage's deadline may have passed already.
         self.check(now);
     }
 
@@ -314,6 +319,7 @@ impl ClientSession {
             _ => return self.reply_to(to, Err(refused.into())),
         };
         // The daemon denies the lock, so the holder has to learn of the loss, not only the caller.
+        // If the refusal names no lock, the loss names the grant's first, which may be another one.
         let lock = refused.lock.or_else(|| held.names.first().cloned());
         if let Some(lock) = lock {
             held.lose(told(lock, refused.message), self.stop_by_now());

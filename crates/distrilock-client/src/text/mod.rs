@@ -28,8 +28,8 @@ pub fn decoded(bytes: Vec<u8>) -> io::Result<String> {
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
-/// A text without the white space around it, and without a pair of quotes, which files of variables
-/// may leave there.
+/// A text without the white space around it, and without a pair of quotes, which an environment
+/// file may leave in a variable's value.
 #[must_use]
 pub fn unquoted(text: &str) -> &str {
     let text = text.trim();

@@ -50,8 +50,7 @@ mod timerfd {
             let Some(at) = at else { return std::future::pending().await };
             loop {
                 // A timer that is set for an earlier time is left alone, and the loop sets it again
-                // when it fires. Each request postpones `at`, and waking early once is cheaper than
-                // a system call for each.
+                // when it fires. So postponing `at` costs no system call until then.
                 if self.armed.is_none_or(|armed| at < armed) {
                     self.arm(at)?;
                     self.armed = Some(at);

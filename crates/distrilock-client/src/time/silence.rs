@@ -1,11 +1,13 @@
 //! Computes the client's deadline from the longest network outage that a job has to outlast
-//! (`--silence-max`, and `silence_max` in `client.toml`). The deadline is about twice as long
-//! (docs/internals/decisions/0055).
+//! (`--silence-max`, and `silence_max` in `client.toml`). For an outage of up to two minutes, the
+//! deadline is about twice as long, plus 7 s (docs/internals/decisions/0055).
+//!
+//! In this file, a *silence* is such an outage. The *deadline* is what `Timing::silence_max` holds.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// The deadline of a client that is told nothing.
+/// The deadline if neither the program nor the user has set one.
 pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(20);
 
 /// The silences that a user can name. After 15 minutes, Linux gives a connection up by itself

@@ -23,7 +23,7 @@ use super::silence::{DEADLINE_DEFAULT, HEARTBEAT, deadline_to_outlast};
 use distrilock_protocol::limits::KICK_AFTER_MS_MAX;
 use distrilock_protocol::v1::{self, HelloReply, Op};
 
-/// By how much the rates of two hosts' clocks may differ: one part in this many.
+/// By how much each host's clock may run fast or slow: one part in this many.
 const CLOCK_RATE: u32 = 1000;
 
 /// A shorter silence cannot be told from a busy machine.
@@ -48,7 +48,8 @@ const HEARTBEATS: u32 = 4;
 pub(crate) enum StopTime {
     /// This long.
     Exactly(Duration),
-    /// As long as the daemon's times allow, but at least the first and at most the second.
+    /// As long as a file server's lease allows, but at least the first and at most the second.
+    /// Without a lease, it is the second: `dead_after` shortens only `silence_max`.
     Between(Duration, Duration),
 }
 
@@ -153,8 +154,8 @@ impl Timing {
         }
     }
 
-    /// Shortens these times so that they fit those of a daemon. With rho for the difference in
-    /// clock rates (1 / [`CLOCK_RATE`]), the result has
+    /// Shortens these times so that they fit those of a daemon. With rho for the error in each
+    /// clock's rate (1 / [`CLOCK_RATE`]), the result has
     ///
     /// (silence_max + stop_within)(1 + rho) < dead_after (1 - rho).
     ///
@@ -193,6 +194,7 @@ impl Timing {
         let for_stopping = stop_within.saturating_add(Duration::from_millis(1));
         let within_dead_after = despite_drift(daemon.dead_after).checked_sub(for_stopping)?;
         let silence_max = within_dead_after.min(self.silence_max);
+        // The default, or a time that the program has set itself, is not fitted to the lock delay.
         if self.outlasts.is_none() {
             return Some(silence_max);
         }
@@ -203,7 +205,8 @@ impl Timing {
         Some(silence_max.min(within_lock_delay.max(DEADLINE_DEFAULT)))
     }
 
-    /// The request that tells a daemon these times, rounded up, and the client's own address.
+    /// The request that tells a daemon these times, and the client's own address. The times are
+    /// rounded up, and capped at the longest that the protocol allows.
     pub(crate) fn request(&self, address: Option<String>) -> Op {
         let ms = |time: Duration| {
             u32::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX).min(KICK_AFTER_MS_MAX)

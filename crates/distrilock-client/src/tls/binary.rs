@@ -51,7 +51,7 @@ pub(crate) fn form_of(file: &[u8]) -> Option<Form> {
         (Some(SEQUENCE), Some(SEQUENCE), Some(BIT_STRING)) => {
             // Signed data, the algorithm, and the signature. Not counting the version and the
             // serial number, the data's third field is the validity of a certificate, or the date
-            // of a revocation list (RFC 5280, sections 4.1 and 5.1).
+            // of a revocation list (RFC 5280, sections 4.1 and 5.1). A request has no such field.
             let fields = first?.elements().filter(|field| ![VERSION, INTEGER].contains(&field.tag));
             match fields.map(|field| field.tag).nth(2) {
                 Some(SEQUENCE) => Form::Der("CERTIFICATE"),

@@ -13,7 +13,8 @@ const NEW_KEY: &str = "openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:
 /// parsed.
 #[must_use]
 pub fn unsupported_key(der: &[u8]) -> Option<&'static str> {
-    // The object identifiers in DER, each with its tag and length.
+    // The object identifiers in DER, each with its tag and length. Brainpool's lacks its last byte,
+    // which names the curve, so that it matches all of them.
     const KINDS: [(&[u8], &str); 5] = [
         (&[6, 5, 0x2b, 0x81, 4, 0, 0x23], "on the curve P-521"),
         (&[6, 5, 0x2b, 0x81, 4, 0, 0x0a], "on the curve secp256k1"),

@@ -25,7 +25,8 @@ pub struct Element<'a> {
     pub whole: &'a [u8],
 }
 
-/// An iterator over consecutive elements. It ends at the first one that is malformed.
+/// An iterator over consecutive elements. It ends at the first one that is cut short, or whose
+/// length has more than four bytes. It does not check that a length is in its shortest form.
 #[derive(Debug)]
 pub struct Elements<'a>(pub &'a [u8]);
 
@@ -38,7 +39,8 @@ impl<'a> Iterator for Elements<'a> {
         let (length, after) = if *first < 0x80 {
             (usize::from(*first), after)
         } else {
-            // In the long form, the first byte says how many bytes the length has.
+            // In the long form, the first byte says how many bytes the length has. So 0x80, which
+            // is BER's indefinite length, reads as the length 0.
             let (length_bytes, after) = after.split_at_checked(usize::from(*first - 0x80))?;
             if length_bytes.len() > 4 {
                 return None;
