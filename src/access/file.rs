@@ -17,9 +17,10 @@
 //! sessions = 100
 //! ```
 //!
-//! Each identity or group that the file mentions is a *subject* and gets a number, as does each
-//! pattern of names. The parser notes which rules mention each, so that a request is checked
-//! without a walk through all rules. For the file above:
+//! Each entry of a `who`, and each member of a group that is such an entry, is a *subject* and gets
+//! a number, as does each pattern of names. The parser notes which rules mention each, so that a
+//! request is checked without a walk through all rules. The members of an unused group are never
+//! parsed. For the file above:
 //!
 //! | number | subject | members | rules | limit |
 //! |---|---|---|---|---|

@@ -67,6 +67,8 @@ impl Globs {
             for &number in numbers {
                 let glob = &self.globs[number as usize];
                 let compare_in_full = || prepared_name.get_or_init(|| Text::new(name)).matches(glob.text());
+                // A pattern with no wildcard or a single `*` has no inner part. So it comes from
+                // `by_ends`, which has compared its ends, as `match_by_length` requires.
                 if is_wanted(number) && glob.match_by_length(name).unwrap_or_else(compare_in_full) {
                     found.push(number);
                 }

@@ -35,7 +35,7 @@ use crate::base::timeout_scale::stretched_ms;
 use crate::limits::USER_NAME_WAIT_MS;
 use distrilock_client::names::{self, User};
 
-/// Who a session verifiably is.
+/// Who a session verifiably is. It is serialized for a hand-over to the daemon's next process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
     /// Where it connects from.
@@ -63,11 +63,11 @@ pub(crate) struct Identity {
 pub(crate) enum Origin {
     /// A Unix socket: the kernel knows the process.
     Unix(UnixPeer),
-    /// An address of this host: any process of it.
+    /// A loopback address: any process of this host.
     Loopback,
     /// A reverse proxy on this host, which speaks for clients that may be anywhere.
     Proxy,
-    /// Another host.
+    /// Any other address, even one of this host's own.
     Network,
 }
 
@@ -87,7 +87,8 @@ pub(crate) struct UnixPeer {
 static LOOPBACK: LazyLock<Arc<Identity>> = LazyLock::new(|| Arc::new(Identity::of(Origin::Loopback)));
 static NETWORK: LazyLock<Arc<Identity>> = LazyLock::new(|| Arc::new(Identity::of(Origin::Network)));
 
-/// Names of users that have connected, as the system knows them.
+/// Names of users by uid, as the system knows them. A known name is not looked up again, even if
+/// the user is renamed.
 static USERS: Mutex<BTreeMap<u32, UserName>> = Mutex::new(BTreeMap::new());
 
 enum UserName {
@@ -122,8 +123,8 @@ impl Identity {
         Arc::clone(if is_local { &LOOPBACK } else { &NETWORK })
     }
 
-    /// The process at the other end of a Unix socket; an anonymous client if the kernel does not
-    /// say.
+    /// The process at the other end of a Unix socket; an anonymous client of this host if the
+    /// kernel does not say.
     #[must_use]
     pub(crate) fn of_unix_peer(socket: &impl AsFd) -> Arc<Self> {
         let Ok(peer) = getsockopt(&socket.as_fd(), sockopt::PeerCredentials) else { return Self::of_address(true) };
@@ -137,7 +138,9 @@ impl Identity {
         Self::of(Origin::Unix(UnixPeer { uid: 0, gid: 0, through_private_socket: false }))
     }
 
-    /// The client of a reverse proxy, if the proxy is at the other end.
+    /// The identity for an HTTP request whose headers say that a reverse proxy has forwarded it. A
+    /// proxy on this host loses its Unix user and no longer counts as `local`, so that its clients
+    /// do not get those rights. Any other origin stays, and so does a certificate.
     #[must_use]
     pub(crate) fn behind_proxy(self: &Arc<Self>) -> Arc<Self> {
         match self.origin {
@@ -171,7 +174,8 @@ impl Identity {
     }
 
     /// A name that means the same at every daemon. A user is a number, as on the shared file
-    /// system, and all clients that prove nothing are one, whatever their addresses.
+    /// system, so users of two hosts with the same uid count as one, unlike in [`Self::name`]. All
+    /// clients that prove nothing are one, whatever their addresses.
     pub(super) fn name_on_all_hosts(&self) -> String {
         match (&self.token, &self.certificate, &self.origin) {
             (None, None, Origin::Unix(peer)) => format!("unix:{}", peer.uid),
@@ -179,7 +183,8 @@ impl Identity {
         }
     }
 
-    /// Parses an identity as the rules write it, so that an administrator can try them out.
+    /// Parses an identity as the rules write it, for example for `distrilock access test`. A user
+    /// gets its primary group, and is not on a private socket. Looking it up can block.
     ///
     /// # Errors
     /// What may be written instead.
@@ -197,7 +202,8 @@ impl Identity {
                 user.map(unix).ok_or_else(|| format!("this host has no user {name:?}"))
             }
             Some(("cert", name)) => {
-                // What looks like the name of a host is taken for one.
+                // There is no certificate to say whether this is the name of a host, so guess by
+                // its form.
                 let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | '*');
                 let is_host = name.contains('.') && name.chars().all(fits);
                 let name = if is_host { name.to_ascii_lowercase() } else { name.to_owned() };
@@ -269,7 +275,8 @@ impl Identity {
 }
 
 /// The address of a peer without its port, since each connection has its own. Of an IPv6 address it
-/// is the network: a host may use any address there (RFC 4291, section 2.5.4; RFC 8981).
+/// is the network: a host may use any address there (RFC 4291, section 2.5.4; RFC 8981). Any other
+/// peer stays as it is, such as `unix:pid=7` for a proxy on a Unix socket.
 fn network_of(peer: &str) -> String {
     match peer.parse::<SocketAddr>().map(|peer| peer.ip().to_canonical()) {
         Ok(IpAddr::V6(address)) if !address.is_loopback() => {
@@ -282,7 +289,8 @@ fn network_of(peer: &str) -> String {
 }
 
 /// Whether connecting to this end of a connection needs to be root, the socket's owner or in its
-/// group: write permission says who may connect (unix(7)).
+/// group: write permission says who may connect (unix(7)). A socket without a file, such as an
+/// abstract one, or whose file cannot be examined, does not count as private.
 fn is_private(socket: &impl AsFd) -> bool {
     use std::os::fd::AsRawFd;
     const OTHERS_WRITE: u32 = 0o002;

@@ -45,13 +45,15 @@ fn about_rule(FileRule { who, names, may, modes, slots_max, priority_max }: &Fil
     } else if !may.contains(&Right::Lock) && (modes.is_some() || slots_max.is_some() || priority_max.is_some()) {
         Some("modes, slots_max and priority_max have no effect in a rule that does not allow lock")
     } else if any_name(|name| name.contains(',') && !name.starts_with(TEXT_PREFIX)) {
+        // A name that is explicitly marked as a text may have a comma without this warning.
         Some("a name with a comma is one name; for several, write names = [\"a\", \"b\"]")
     } else {
         None
     }
 }
 
-/// `limited` has the entries of `who` in the limits before this one.
+/// `limited` has the entries of `who` in the limits before this one. Entries are compared only as
+/// texts, so a limit that an earlier group or pattern hides gets no warning.
 fn about_limit(limit: &FileLimit, limited: &HashSet<&str>) -> Option<&'static str> {
     if limit.who.is_empty() {
         Some("this limit applies to nobody, since its who is empty")

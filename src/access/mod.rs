@@ -2,8 +2,8 @@
 //!
 //! An [`Identity`] comes from the kernel, from a certificate or from a token, never from what a
 //! session says of itself. [`Rules`] are the file that an administrator writes, and [`Access`] is
-//! what the daemon has of it. Without a file, everybody who can connect may lock, and trusted
-//! users of the Unix socket may administer.
+//! what the daemon has of it. Without a file, everybody who can connect may lock, and trusted users
+//! of the Unix socket may administer (`check_without_rules`).
 //!
 //! | file | job |
 //! |---|---|
@@ -89,7 +89,8 @@ pub(crate) struct Access {
     /// Whether an option names the file: then it has to be there.
     is_named: bool,
     rules: Mutex<Option<Arc<Rules>>>,
-    /// Increases whenever the rules are reloaded. It is never 0.
+    /// Increases whenever the rules are reloaded. It is never 0, which a session uses for rights
+    /// that it has not looked up yet.
     generation: AtomicU32,
     /// What the sessions of an identity have together, by [`Identity::quota_key`].
     quotas: Mutex<HashMap<String, Arc<Quota>>>,
@@ -103,7 +104,7 @@ impl Access {
     /// Reads the rules, if there are any.
     ///
     /// # Errors
-    /// If they cannot be read, mean nothing, or belong to others.
+    /// If they cannot be read, are invalid or too large, or others can change them.
     pub(crate) fn open(settings: &Settings) -> Result<Self, AccessError> {
         let access = Self {
             path: settings.access.clone().unwrap_or_else(|| DEFAULT_FILE.into()),
@@ -167,7 +168,8 @@ impl Access {
         if lines.is_empty() { None } else { Some(format!("{}, {}", self.path.display(), lines.join(", "))) }
     }
 
-    /// Which rules are in force. A caller may reuse an answer while this number is the same.
+    /// Which rules are in force. A caller may reuse an answer while this number is the same, if it
+    /// has read the number first: it rises only after the rules have been replaced.
     #[must_use]
     pub(crate) fn generation(&self) -> u32 {
         self.generation.load(Ordering::Relaxed)
@@ -189,7 +191,9 @@ impl Access {
         Some(Allowed { rules, picked })
     }
 
-    /// The name by which `--replace` and the op `job` recognize the same client at any daemon.
+    /// The name by which `--replace` and the op `job` recognize the same client at any daemon. A
+    /// token that the rules no longer list is ignored. Without rules, a token that was handed over
+    /// still counts here, unlike in [`Self::verified`].
     #[must_use]
     pub(crate) fn name_on_all_hosts(&self, who: &Identity) -> String {
         self.rules().map_or_else(|| who.name_on_all_hosts(), |rules| rules.known(who).name_on_all_hosts())
@@ -290,7 +294,8 @@ impl Access {
         }
     }
 
-    /// The rights that somebody has for at least one name. This is for display, and grants nothing.
+    /// The rights that any rule gives somebody, whatever its names. This is for display, and grants
+    /// nothing.
     pub(crate) fn rights(&self, who: &Identity) -> Vec<&'static str> {
         let allowed = self.allowed(who, None);
         let has = |right: Right| match &allowed {
@@ -300,7 +305,8 @@ impl Access {
         RIGHTS.iter().filter(|(_, right)| has(*right)).map(|(word, _)| *word).collect()
     }
 
-    /// Who a session is that presents a token.
+    /// Who a session is that presents a token. The daemon cannot see whether the client of a
+    /// reverse proxy has used TLS, and accepts its token; the proxy has to require that.
     ///
     /// # Errors
     /// If nobody has it, or it came over a network where others can read it.
@@ -324,7 +330,7 @@ impl Access {
     }
 
     /// Counts a session in the quota of its identity. Returns `None` if the rules have no limits
-    /// for it. Anonymous clients are told apart by `peer`, the address with its port.
+    /// for it. `peer` is as for `Identity::quota_key`, and `was_counted` as for `Share::new`.
     ///
     /// # Errors
     /// If the limit of sessions is reached, and the session was not counted before.
@@ -347,8 +353,10 @@ impl Access {
         Ok(Some(Box::new(share)))
     }
 
-    /// Finds or creates the quota for an [`Identity::quota_key`]. If a reload has changed the
-    /// limits, a new quota replaces the old one.
+    /// Finds or creates the quota for an [`Identity::quota_key`]. If the one that is there has
+    /// other limits, a new and empty quota replaces it. After a reload, each session moves to the
+    /// new one with its next request. Sessions of one key that match different `[[limit]]`s, such
+    /// as a local and a remote one, also replace each other's quota, and the counts start over.
     fn quota(&self, key: &str, limits: Limits) -> Arc<Quota> {
         let mut quotas = locked(&self.quotas);
         if let Some(quota) = quotas.get(key)
@@ -399,7 +407,7 @@ impl Allowed {
         self.allows(Demand { right: Right::Look, lock: Some(lock), want: None })
     }
 
-    /// Whether it may acquire every lock, in every way.
+    /// Whether it may acquire every lock, in every way; see [`Rules::allows_every_acquire`].
     #[must_use]
     pub(crate) fn allows_every_acquire(&self) -> bool {
         self.rules.allows_every_acquire(&self.picked, None)
@@ -441,7 +449,8 @@ fn check_without_rules(who: &Identity, right: Right, socket: Option<&Path>) -> R
     Err(format!("{who} may not {what}: {remedy}; or write access rules ({DEFAULT_FILE})"))
 }
 
-/// Reads a file of rules that only root and the daemon's user can change.
+/// Reads a file of rules that only root and this process's user can change. Only the file's own
+/// owner and mode are checked, not those of its directories.
 ///
 /// # Errors
 /// If it cannot be used.

@@ -12,9 +12,10 @@ use distrilock_client::{LockName, name_of_text};
 pub(super) enum Who {
     /// Every session.
     Anyone,
-    /// Every session from this host.
+    /// Every session on a Unix socket or from a loopback address, except through a reverse proxy.
     Local,
-    /// Every session on a Unix socket that admits only root, its owner and its group.
+    /// Every session on a Unix socket that admits only root, its owner and its group. The file
+    /// writes it as the group [`PRIVATE_SOCKET_GROUP`](super::PRIVATE_SOCKET_GROUP).
     PrivateSocket,
     /// A user of a Unix socket.
     User(u32),
@@ -41,6 +42,8 @@ pub(super) enum WhoError {
 }
 
 impl Who {
+    /// Parses an entry, and looks up its user or Unix group, which can block. `group:NAME` is
+    /// refused here: the parser in `file.rs` resolves it before.
     pub(super) fn parse(text: &str) -> Result<Self, WhoError> {
         match text.split_once(':') {
             None if text == "anyone" => Ok(Self::Anyone),
@@ -59,6 +62,8 @@ impl Who {
         }
     }
 
+    /// Looks up a Unix group and its members. A number need not be in the group database, since it
+    /// can still match the gid of a process; a name must be.
     fn group(group: &str) -> Result<Self, WhoError> {
         let unknown = |error| WhoError::Unknown(group.into(), error);
         let found = match group.parse() {
@@ -101,8 +106,9 @@ impl Glob {
         if text.contains(['*', '?']) || LockName::parse(pattern.as_bytes()).is_ok() {
             return Some(Self::new(text));
         }
-        // Any other text is stored as its encoded name. The name of a long text cannot be decoded
-        // in full, so the text itself would never match.
+        // Any other text, even a valid lock name behind `TEXT_PREFIX`, is stored as its encoded
+        // name. The name of a long text cannot be decoded in full, so the text itself would never
+        // match.
         Some(Self::new(name_of_text(text).ok()?.as_str()))
     }
 

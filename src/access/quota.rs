@@ -16,7 +16,8 @@ pub(crate) struct Limits {
     pub locks: Option<usize>,
     /// Requests that wait.
     pub waits: Option<usize>,
-    /// Requests a second that acquire or look. Those that give something back always pass.
+    /// Requests a second. Only ops that are [`Limited`](distrilock_protocol::v1::OpKind::Limited)
+    /// count; a `release`, for example, always passes.
     pub requests_per_second: Option<u32>,
     /// For how long they may hold a lock.
     pub hold_max: Option<Duration>,
@@ -127,7 +128,8 @@ impl Share {
     }
 
     /// The limit that forbids an acquire of `new_locks` more locks, as the end of a message; `None`
-    /// if it is allowed. `waits` says whether the request would wait.
+    /// if it is allowed. `waits` says whether the request would wait. It takes nothing: only
+    /// [`Self::charge`] does, so sessions on several threads that ask at once can exceed a limit.
     #[must_use]
     pub(crate) fn refusal(&self, new_locks: usize, waits: bool) -> Option<String> {
         let Limits { locks: locks_max, waits: waits_max, .. } = self.quota.limits;

@@ -1,9 +1,9 @@
 //! [`Rules`]: the file of access rules. What no rule allows is not allowed; there are no rules that
 //! forbid, so that no two of them contradict each other, and their order does not matter.
 //!
-//! A check costs the same with ten rules and with thousands. The rules whose `who` matches an
-//! identity are collected once into a bitset, [`Picked`]. The rules whose `names` match a lock are
-//! found in an index, [`Globs`]. Only rules that are in both sets are examined.
+//! A check does not walk through all rules, of which there may be thousands. The rules whose `who`
+//! matches an identity are collected once into a bitset, [`Picked`]. The rules whose `names` match
+//! a lock are found in an index, [`Globs`]. Only rules that are in both sets are examined.
 //!
 //! | rule | `who` | `names` | `may` |
 //! |---|---|---|---|
@@ -99,7 +99,8 @@ pub(super) enum ModeName {
 pub(super) struct Rule {
     /// Where it begins in the file, from 1.
     pub(super) line: usize,
-    /// The first entries of its `who`, if it allows more than to lock. A refusal names them.
+    /// The first entries of its `who`, if it gives an *administrative* right: any but `look` and
+    /// `lock`. A refusal names them.
     pub(super) administrators: Vec<String>,
     pub(super) may: Vec<Right>,
     /// `None`: all modes.
@@ -118,7 +119,7 @@ pub(crate) struct Rules {
     pub(super) contact: Option<String>,
     /// Warnings about rules that are valid, but cannot do what they seem to say.
     pub(super) warnings: Vec<String>,
-    /// The lines that name a token which the file does not have.
+    /// The first few lines that name a token which the file does not have.
     pub(super) missing_tokens: Vec<usize>,
     /// The name and the hash of each token, sorted by name. A name can have several hashes.
     pub(super) tokens: Vec<(Box<str>, TokenHash)>,
@@ -242,7 +243,8 @@ impl Rules {
         self.first_line(picked, lock, |rule| rule.gives(right) && rule.fits(want))
     }
 
-    /// Whether an identity has a right for at least one name.
+    /// Whether any rule of an identity gives a right. The rule's `names` are ignored, even if they
+    /// match nothing, or keep `admin` from having an effect.
     pub(crate) fn gives_anywhere(&self, picked: &Picked, right: Right) -> bool {
         (0..).zip(&self.rules).any(|(number, rule)| rule_set::has(&picked.rules, number) && rule.gives(right))
     }
@@ -258,7 +260,8 @@ impl Rules {
         Some(rule.administrators.join(", "))
     }
 
-    /// Whether an identity may acquire a lock in every way; `None`: every lock.
+    /// Whether one rule lets an identity acquire a lock in every way; `None`: every lock. It is
+    /// false if only several rules together do, so false is no denial: ask [`Self::allows`] then.
     #[must_use]
     pub(crate) fn allows_every_acquire(&self, picked: &Picked, lock: Option<&LockName>) -> bool {
         let in_every_way =
@@ -324,7 +327,8 @@ impl Rule {
     }
 
     /// Whether an acquire stays within the rule's `modes`, `slots_max` and `priority_max`. Any
-    /// other request (`None`) does.
+    /// other request (`None`) does. `slots_max` does not limit an exclusive acquire, although that
+    /// takes all slots; only `modes` forbids one.
     fn fits(&self, want: Option<Want>) -> bool {
         let Some(want) = want else { return true };
         let (mode, take) = match want.extent {

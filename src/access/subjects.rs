@@ -1,7 +1,8 @@
 //! [`Subjects`]: finds the entries of the access rules that match an identity.
 //!
-//! A *subject* is one distinct entry of a `who`, such as `unix:joe`, `cert:*.example.com` or
-//! `group:admins`. Subjects are numbered in the order in which the file first mentions them.
+//! A *subject* is one distinct entry of a `who` or member of a group, such as `unix:joe`,
+//! `cert:*.example.com` or `group:admins`. Subjects are numbered as the parser meets them in the
+//! rules and then in the limits, the members of a group before the group.
 //!
 //! ```toml
 //! [groups]

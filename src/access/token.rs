@@ -19,7 +19,9 @@ impl TokenHash {
         Self(Sha256::digest(token.as_bytes()).into())
     }
 
+    /// Parses the [form](Self::FORM) that `Display` writes.
     pub(super) fn parse(text: &str) -> Option<Self> {
+        // The slices below would panic inside a character of several bytes.
         let digits = text.strip_prefix("sha256:").filter(|digits| digits.len() == 64 && digits.is_ascii())?;
         let mut hash = [0; 32];
         for (byte, at) in hash.iter_mut().zip((0..64).step_by(2)) {

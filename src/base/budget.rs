@@ -1,4 +1,5 @@
-//! [`Budget`]: a limited resource that many users share, such as sessions or other daemons.
+//! [`Budget`]: a limited resource that many users share, such as the locks or the buffer bytes of
+//! all sessions. Each session is then one user.
 //!
 //! A user may take more only if its total would not exceed what is free now. Of a budget of 110,
 //! a greedy user who takes one at a time thus gets 55, and 55 stay free. Ten who take turns get 10
@@ -19,6 +20,7 @@ impl Budget {
     }
 
     /// Whether a user who has `own` may take `more`: its total must not exceed what is free now.
+    /// With 0 for `more`, it asks whether the user is still within its share.
     #[must_use]
     pub(crate) fn admits(&self, own: usize, more: usize) -> bool {
         own.saturating_add(more) <= self.most.saturating_sub(self.taken.load(Ordering::Relaxed))
@@ -30,7 +32,8 @@ impl Budget {
         self.most.saturating_sub(self.taken.load(Ordering::Relaxed)).saturating_sub(own)
     }
 
-    /// Records that one user's part has changed from `before` to `now`.
+    /// Records that one user's part has changed from `before` to `now`. It enforces nothing, so the
+    /// budget is approximate: users that were admitted at the same time can together exceed it.
     pub(crate) fn change(&self, before: usize, now: usize) {
         if now > before {
             self.taken.fetch_add(now - before, Ordering::Relaxed);

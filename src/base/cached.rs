@@ -53,7 +53,8 @@ impl<T: Clone> Cached<T> {
         if state.is_fresh(now, age_max) { Some(state.value.clone()) } else { None }
     }
 
-    /// Reads the value unless it is fresh. Returns `None` if that takes longer than `limit`.
+    /// Reads the value unless it is fresh. Returns `None` if that takes longer than `limit`. If the
+    /// reading [finishes](Self::finish) without a value, it returns the old one, however old.
     pub(crate) async fn get(&self, now: Instant, age_max: Duration, limit: Duration, wake: impl FnOnce()) -> Option<T> {
         timeout(limit, self.wait(self.refresh(now, age_max, wake))).await.ok()
     }
@@ -101,7 +102,8 @@ impl<T: Clone> Cached<T> {
         state.wanted > state.finished
     }
 
-    /// Marks the start of a reading, for [`Self::reread`].
+    /// Marks the start of a reading, for [`Self::reread`]. A thread whose value is never reread
+    /// need not call it.
     pub(crate) fn start(&self) {
         locked(&self.state).is_reading = true;
     }

@@ -1,5 +1,7 @@
 //! Checksums (FNV-1a) that detect a text which was only partly written, and a line that stores a
-//! number with such a checksum. They do not protect against deliberate changes.
+//! number with such a checksum. They do not protect against deliberate changes. They also serve as
+//! hashes of names that must be the same in all daemons and releases, so the functions must not
+//! change.
 
 /// FNV-1a with 32 bits (RFC 9923).
 #[must_use]

@@ -1,7 +1,8 @@
-//! The one place that reads a clock for locks and logs.
+//! The clock behind every [`Moment`], such as the time of a grant or the end of a lock delay.
 //!
 //! It reads CLOCK_BOOTTIME (clock_gettime(2)), which continues while the host sleeps, as the leases
-//! of an NFS server do, and which nobody sets. Wall clocks are never used.
+//! of an NFS server do, and which nobody sets. Timers and short timeouts use `Instant`, and the
+//! time of day comes from [`wall_clock`](super::wall_clock).
 
 use std::time::Duration;
 
@@ -24,8 +25,8 @@ pub(crate) fn now_ms() -> u64 {
     u64::try_from(seconds * 1000 + nanos / 1_000_000).expect("the time since a start is not negative")
 }
 
-/// The time until this clock's next full second. The main thread's periodic tasks and the engine's
-/// fallback tries all run then, since waking a thread costs more than their work.
+/// The time until this clock's next full second. The main thread's once-a-second tasks wake then,
+/// as does the engine's `Timer::Fallback`, since waking a thread costs more than their work.
 #[must_use]
 pub(crate) fn until_next_second() -> Duration {
     Duration::from_millis(1000 - now_ms() % 1000)

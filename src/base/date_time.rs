@@ -132,7 +132,8 @@ fn civil(text: &str, now: &ZonedDateTime, direction: Direction) -> Option<Timest
 }
 
 /// Converts a reading of a wall clock. When clocks go back, an hour comes twice. For the future,
-/// this chooses the second, so that something like a pause does not end too early.
+/// this chooses the second, so that something like a pause does not end too early. A time that is
+/// skipped when clocks go forward moves later by the length of the gap, in both directions.
 fn timestamp_of(at: DateTime, zone: &TimeZone, direction: Direction) -> Option<Timestamp> {
     let candidates = zone.to_ambiguous_timestamp(at);
     match direction {

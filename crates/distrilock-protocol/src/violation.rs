@@ -15,11 +15,11 @@ pub enum Violation {
     /// The framing or the definitions of the gob stream are corrupt.
     #[error("malformed gob stream: {0}")]
     Gob(#[from] gob::GobError),
-    /// RFC 6455 forbids it.
+    /// RFC 6455 forbids a frame, or the fragments of a message together exceed the limit.
     #[error("{0}")]
     WebSocket(String),
-    /// The first line is not a JSON object. The peer is not a client of the daemon, and might be a
-    /// browser that a page of another site has sent.
+    /// The first line that is not empty does not begin with `{`. The peer is not a client of the
+    /// daemon, and might be a browser that a page of another site has sent.
     #[error("a line that is no JSON object begins the connection; this port speaks JSON lines and gob, no HTTP")]
     NotJson,
     /// The first line begins with a byte order mark.

@@ -134,7 +134,8 @@ impl From<Mode> for Want {
 }
 
 /// A [`Want`] in the form in which one process of the daemon hands it to the next. `reserves` is
-/// not handed over, and reads back as false.
+/// left out, and reads back as false: the daemon sets it each time it asks the engine for a lock,
+/// and the engine's claims are handed over with their own flag.
 #[derive(Serialize, Deserialize)]
 struct Written {
     mode: Mode,
@@ -182,7 +183,7 @@ const NESTED_STEP_MS: i64 = 1 << 34;
 /// | 101 to 127, from [`nested_priority`] | also half a year for each level above 100 |
 ///
 /// So priority 3 goes before requests of priority 0 that have waited for less than 30 minutes. A
-/// rank does not change while its request waits.
+/// rank does not depend on the present time, so waiting alone never reorders a queue.
 #[must_use]
 pub fn rank(since_ms: u64, priority: i8) -> i64 {
     // The levels above those that a client can ask for; 0 for any ordinary request.

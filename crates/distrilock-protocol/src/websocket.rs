@@ -1,6 +1,6 @@
 //! WebSocket frames (RFC 6455), without a socket: bytes in, messages and answering bytes out.
 //! tungstenite applies the rules. This module hands it one whole frame at a time, so that it never
-//! buffers, and a session costs next to nothing between two messages.
+//! buffers part of one, and a session costs next to nothing between two messages.
 
 use std::io::{self, Cursor, Read, Write};
 
@@ -144,7 +144,8 @@ impl WebSocket {
         }
     }
 
-    /// Keeps what a frame adds to a message of several frames.
+    /// Keeps what a frame adds to a message of several frames. It checks nothing: if the frame is
+    /// invalid or the message grows too long, tungstenite refuses it next, and the session ends.
     fn record_fragment(&mut self, head: &FrameHeader, payload: &[u8]) {
         let OpCode::Data(data) = head.opcode else { return };
         if head.is_final {
@@ -162,7 +163,8 @@ impl WebSocket {
     }
 
     /// Appends a message that `fill` writes: a text message if `text`, otherwise a binary one. Once
-    /// the connection is closing, it appends nothing.
+    /// the connection is closing, it appends nothing. The frame is built in `out` itself, without
+    /// tungstenite's buffer.
     pub fn send(&mut self, text: bool, out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>)) {
         if !self.context.can_write() {
             return;

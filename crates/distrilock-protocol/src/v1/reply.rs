@@ -3,7 +3,9 @@
 //!
 //! A daemon writes a [`Reply`] or an [`Event`]. A client reads the [`Head`] of a message, which
 //! says what kind of message it is, and then its body, from the same bytes. Both ends use the same
-//! bodies. Reading ignores members that it does not know, since a newer daemon may send more.
+//! bodies. Reading ignores members that it does not know, since a newer daemon may send more. Most
+//! members of a refusal or an event have a default if they are absent or `null`, so that the
+//! message is still understood.
 
 use std::borrow::Cow;
 
@@ -19,8 +21,9 @@ use super::word::ErrorWord;
 /// false. Clients of all releases compare this text, so it must not change.
 pub const BY_DAEMON: &str = "the daemon";
 
-/// The `message` of a `lost` that confirms a release while the daemon stops. Like [`BY_DAEMON`], it
-/// must not change.
+/// The `message` with which a stopping daemon answers a `release` as `lost`, since the work may
+/// have been cut short. This exact text confirms that the locks were held until the release. Like
+/// [`BY_DAEMON`], it must not change.
 pub const DAEMON_STOPS: &str = "the daemon stops";
 
 /// A reply: the request's id, whether the answer is yes, and the body.
@@ -76,7 +79,7 @@ impl<'a> Refusal<'a> {
     }
 }
 
-/// The word of a refusal that has none.
+/// The word that a client reads for a refusal without `error`. The daemon never sends it.
 fn no_word() -> ErrorWord {
     ErrorWord::from("refused")
 }

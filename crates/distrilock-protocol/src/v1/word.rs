@@ -151,7 +151,8 @@ words! {
         Held = "held",
         /// A request for several locks has this one, and waits for another.
         Reserved = "reserved",
-        /// Another process holds the lock, and no daemon shows for whom.
+        /// Another process holds the lock, and no daemon shows for whom; or too little is known of
+        /// a pool's holders to tell what is free.
         Elsewhere = "elsewhere",
         /// Too few slots or members are free.
         Full = "full",
@@ -163,11 +164,12 @@ words! {
 words! {
     /// Why a request was refused, for programs (docs/reference/protocol.md, section 5).
     ErrorWord {
-        /// Another session or another process holds the lock, or others wait for it.
+        /// Another session or another process holds the lock, or others wait for it, or it is
+        /// paused. A `configure` that conflicts with another change gets this word too.
         Busy = "busy",
         /// The wait took as long as it was allowed to.
         Timeout = "timeout",
-        /// A `cancel` ended the wait.
+        /// A `cancel` ended the wait, or the session has released a lock that the request needs.
         Cancelled = "cancelled",
         /// This session does not hold the lock.
         NotHeld = "not_held",
@@ -179,7 +181,8 @@ words! {
         UnknownOp = "unknown_op",
         /// A limit of docs/reference/protocol.md, section 7.
         Limit = "limit",
-        /// The lock is held in another mode, or with another number of slots.
+        /// The lock is held in another mode, or with another number of slots; or the request does
+        /// not fit the settings of the name.
         Mismatch = "mismatch",
         /// The wait would close a cycle of sessions that wait for each other.
         Deadlock = "deadlock",
@@ -194,7 +197,8 @@ words! {
         /// The daemon is stopping, or grants nothing new, or somebody has ended the session.
         Closing = "closing",
     }
-    /// A newer request has replaced this one.
+    /// A newer request has replaced this one, or the lock has been granted with a higher sequence
+    /// number.
     REPLACED = "replaced"
     /// The settings of the lock do not list the session's host.
     WRONG_HOST = "wrong_host"

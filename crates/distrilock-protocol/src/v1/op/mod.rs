@@ -12,7 +12,8 @@
 //! client converts the other way in `write.rs`. The larger ops have files of their own, with the
 //! bodies of their replies. The small functions at the end of this file serve all of these.
 //!
-//! Each op has a variant of [`Op`], a row in `ops!`, an arm in `read.rs` and one in `write.rs`.
+//! Each op has a row in `ops!`, one or more variants of [`Op`], and arms in `read.rs` and
+//! `write.rs`.
 
 pub mod account;
 pub mod acquire;
@@ -258,9 +259,9 @@ pub enum Op {
 /// Whether an op counts against the limit `requests_per_second` of the access rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpKind {
-    /// It counts, as do acquires and queries.
+    /// It counts, and is refused as `limit` beyond that rate.
     Limited,
-    /// It is exempt, because it gives something back or costs next to nothing.
+    /// It is exempt. A client beyond its rate can thus still keep and release its locks.
     Unlimited,
 }
 
@@ -344,7 +345,8 @@ pub struct Stamped<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pong {
     /// For how long the storage is certain to keep the session's locks, from when the ping was
-    /// sent, in milliseconds.
+    /// sent, in milliseconds. It is absent where a file server's silence cannot end locks, as in a
+    /// local directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub valid_ms: Option<u64>,
 }
@@ -546,7 +548,8 @@ fn missing(member: &str) -> ParseError {
     ParseError::bad_request(format!("the member \"{member}\" is missing"))
 }
 
-/// Converts the number of a member to a smaller type, whose largest value is `max`.
+/// Converts the number of a member to a smaller type, whose largest value is `max`. The type alone
+/// sets the range; `max` is only for the message.
 fn within<T: TryFrom<u64> + Copy + Display>(member: &str, number: u64, max: T) -> Result<T, ParseError> {
     let wrong = |_| ParseError::bad_request(format!("\"{member}\" is {number}; it can be 0 to {max}"));
     T::try_from(number).map_err(wrong)

@@ -1,4 +1,5 @@
 //! The op `once`: the daemon decides whether a run of a scheduled job is due, and records it.
+//! docs/reference/protocol.md, section 3, has the details.
 //!
 //! A run asks `check` once it holds its locks. If it is due, it sends `begin`, does its work, and
 //! sends `end`. While its locks are busy, it repeats `look`, to learn whether it can stop waiting.
@@ -27,7 +28,7 @@ pub struct OnceRequest {
     pub age_ms: u64,
 }
 
-/// The steps of a run. All but the first need the lock.
+/// The steps of a run. All but the first need the lock, held exclusively.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnceStep {
     /// Ask, without holding the lock, whether the run can stop waiting because it is not due.
@@ -51,7 +52,8 @@ pub enum OnceStep {
     },
     /// Take back a `Begin` that has counted, because the work could not be started.
     Undo {
-        /// How long ago the job's previous run began, in milliseconds, if it had one.
+        /// The present age of the stamp that `Check` found, in milliseconds, if there was one. The
+        /// stamp is set back to it.
         previous_ms: Option<u64>,
     },
 }
@@ -74,7 +76,7 @@ pub enum CalendarUnit {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct OnceRun {
-    /// All names of the job. None means that the request's lock is the only one.
+    /// All names of the job. An empty list means that the request's lock is the only one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub names: Vec<String>,
     /// The job runs once in each such part of the calendar.
@@ -96,7 +98,8 @@ pub struct OnceRun {
     /// the two agree.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// With `offset_s`: when the period starts, on the clock of `at_ms`.
+    /// With `offset_s`: when the period starts, on the clock of `at_ms`. If the bounds are absent,
+    /// the daemon computes them from the zone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start_ms: Option<i64>,
     /// With `start_ms`: when it ends.
@@ -135,16 +138,17 @@ pub struct OnceReply {
     /// Why it is not, for people.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// What the user has to be told about this skip.
+    /// A sentence to pass on to the user, if the run is skipped because of one with another period.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
-    /// How long a run that is due should wait for its locks, in milliseconds.
+    /// How long a run that is due should wait for its locks, in milliseconds, unless its user has
+    /// given a time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wait_ms: Option<u64>,
     /// Whether a run that counts has served the period or key.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub served: bool,
-    /// The age of the job's stamp, in milliseconds.
+    /// The age of the job's [stamp](Op::Stamp), in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub age_ms: Option<u64>,
     /// Whether another run is under way.

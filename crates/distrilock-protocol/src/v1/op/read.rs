@@ -114,6 +114,7 @@ impl RequestObject<'_> {
         if let Some(patterns) = self.runs_of.take() {
             return Ok(Op::ListRunsOf { after, patterns: checked_patterns(patterns)? });
         }
+        // `jobs` takes precedence if a request has both.
         let runs = match (self.runs.take(), self.jobs.take()) {
             (_, Some(true)) => RunsListed::Only,
             (Some(true), _) => RunsListed::Also,
@@ -170,6 +171,8 @@ impl RequestObject<'_> {
         {
             return Some(member.to_owned());
         }
+        // This is not reached while serde writes every member that can be left. It would still
+        // refuse the request.
         Some(json)
     }
 }

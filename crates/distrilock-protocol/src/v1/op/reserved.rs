@@ -3,6 +3,8 @@
 //! A request for several locks takes them one by one. While it waits for the next, it has
 //! *reserved* those that it has. Its session is listed among their holders, since it keeps others
 //! out and older clients do not know `reserved`. This member says which holders are of that kind.
+//!
+//! This is unrelated to a [`Pause`](super::settings::Pause) that is called a reservation.
 
 use serde::{Deserialize, Serialize};
 

@@ -10,7 +10,8 @@ use super::pool_member::PoolMember;
 use super::{ParseError, RequestObject, flag, missing};
 use crate::v1::Text;
 
-/// How the message of a refusal begins if a pause is its cause.
+/// How the message of a refusal begins if a pause is its cause. Clients compare this text
+/// ([`is_paused`]), so it must not change.
 const PAUSED: &str = "paused by ";
 
 /// The settings of a name.
@@ -25,7 +26,8 @@ pub struct NameSettings {
     /// Its members as a pool, in the order of their names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<PoolMember>,
-    /// The hosts that may hold it; none means all. `@NAME` stands for the hosts of that name.
+    /// The hosts that may hold it; none means all. `@NAME` stands for the `hosts` in the settings
+    /// of the lock name NAME.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<String>,
     /// Whether the first free member is granted, in [natural order](crate::pool::natural_order),
@@ -79,7 +81,7 @@ impl NameSettings {
         &rest[..rest.partition_point(|pause| pause.member.as_deref() == member)]
     }
 
-    /// Whether it has a size, members, hosts or a policy.
+    /// Whether it has a size, members, hosts or a [policy](Self::has_policy).
     #[must_use]
     pub fn is_defined(&self) -> bool {
         self.size.is_some() || !self.members.is_empty() || !self.hosts.is_empty() || self.has_policy()
@@ -117,8 +119,8 @@ pub struct Pause {
     /// The verified identity that made the reservation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// Whether the member was out of service for this reason before anybody was allowed to pass.
-    /// It is then granted only if no other member will do.
+    /// Whether this reservation has replaced a plain pause of the member with the same reason, as
+    /// when somebody repairs a broken one. The member is then granted only if no other will do.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub repair: bool,
 }

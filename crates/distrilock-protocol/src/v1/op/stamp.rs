@@ -16,7 +16,7 @@ use crate::want::Run;
 pub struct PeekedStamp {
     /// Which lock.
     pub lock: String,
-    /// How long ago the job's last run that counts began, in milliseconds.
+    /// How long ago the job's last run that [counts](Run::counts) began, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub age_ms: Option<u64>,
     /// Whether the session that has begun a run of it still holds the lock.
@@ -48,7 +48,8 @@ impl<'a> RequestObject<'a> {
         }
         let is_peek = self.all();
         if is_peek {
-            // A peek records no run: members of one are left over, and refused.
+            // A peek records no run, so `age_ms` and the like are not taken. If the request has
+            // any, `read.rs` refuses it.
             return Ok(Op::PeekStamp { lock, names });
         }
         Ok(Op::StampOfJob { lock, names, run: self.run()? })

@@ -1,5 +1,6 @@
 //! `timing`: a client says how long its work may go on once it no longer hears the daemon, and so
-//! asks for a lock delay.
+//! asks for a *lock delay*: if its connection breaks, its locks are granted to nobody else until
+//! that time is over (docs/concepts/safety.md).
 
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +19,9 @@ pub struct Timing {
     pub stop_ms: u32,
     /// Its own end of a TCP connection, `IP:PORT`, or the Unix socket that it connected to,
     /// `unix:INODE:MTIME`. A client that says this closes its socket only when its work has
-    /// stopped. If the daemon has `both_ends`, a space and the other end may follow `IP:PORT`.
+    /// stopped. On a [direct](TimingReply::direct) connection, the daemon can then skip the lock
+    /// delay. If the reply to `hello` has `both_ends`, a space and the other end may follow
+    /// `IP:PORT`.
     pub address: Option<String>,
 }
 
@@ -30,14 +33,15 @@ impl Timing {
     }
 
     /// Whether a client would use these times unchanged at a daemon whose reply to `hello` has this
-    /// `dead_after_ms`. `lease` is that reply's `stop_ms` and `valid_ms_min`, if it has them. A
-    /// daemon agrees to a `timing` only if this holds.
+    /// `dead_after_ms`. `lease` is that reply's `stop_ms` and `valid_ms_min`, which it has if the
+    /// locks depend on a file server's lease. A daemon agrees to a `timing` only if this holds.
     #[must_use]
     pub fn fits(&self, dead_after_ms: u64, lease: Option<(u64, u64)>) -> bool {
         let stop_ms = u64::from(self.stop_ms);
         // The client must have stopped before the daemon gives it up, even if the rates of their
         // clocks differ by one part in a thousand. With a lease, the time that it needs beyond what
-        // the daemon assumes may use up at most half of `valid_ms_min`.
+        // the daemon assumes may use up at most half of `valid_ms_min`. Both conditions mirror
+        // `Timing::fit` in the client library, whose tests compare the two.
         u64::from(self.silence_ms) + stop_ms < dead_after_ms.saturating_mul(999) / 1001
             && lease.is_none_or(|(assumed_ms, valid_ms_min)| stop_ms <= assumed_ms.saturating_add(valid_ms_min / 2))
     }

@@ -106,7 +106,9 @@ impl<'a> RequestObject<'a> {
         out.push(b'\n');
     }
 
-    /// A `stamp` that records a run. Members that have their default values are left out.
+    /// A `stamp` that records a run. `period_ms` and `counts` are left out if they have their
+    /// defaults. A run that does not count must have a `state`: the daemon refuses `counts` without
+    /// `status`.
     pub(super) fn of_run(lock: &'a LockName, run: &Run) -> Self {
         let (status, took_ms) = match run.state {
             None => (None, None),
