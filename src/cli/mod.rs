@@ -1,9 +1,8 @@
-//! The command, `distrilock`: what users put before their own commands. All it knows about locks
-//! comes from [`distrilock_client`]; this module decides about processes and about what people
-//! read.
+//! The command, `distrilock`: what users put before their own commands. It talks to daemons through
+//! [`distrilock_client`]; this module decides about processes and about what people read.
 //!
 //! - `verbs` has a module for each verb.
-//! - `lock` is how they come to a lock, and what they learn about locks.
+//! - `lock` is how they acquire a lock, and what they learn about locks.
 //! - `process` deals with the kernel and the service manager.
 //! - `text` is what people read.
 //! - `error` is why the command ends early.
@@ -45,7 +44,7 @@ fn act() -> ExitCode {
         output::message(&format!("cannot block a signal: {errno}"));
         return ExitCode::from(status::SYSTEM);
     }
-    // The doctor and the collector start this program again, for one lock or one deletion.
+    // `doctor` and `gc` start this program again, for one lock or one deletion.
     if let Some(status) = crate::doctor::run_as_helper() {
         return status;
     }
@@ -64,6 +63,7 @@ fn act() -> ExitCode {
             let help = if is_long { CommandLine::with_grouped_verbs() } else { CommandLine::with_short_help() };
             print_help_or_error(help.try_get_matches_from(&arguments).err().unwrap_or(error), &arguments)
         }
+        // `who` also takes the name of a pool's member, which need not be valid as a lock's name.
         Err(error) => match verbs::who_member::reparse(&error, &arguments) {
             Some(line) => verbs::main(line, &arguments),
             None => print_help_or_error(error, &arguments),
@@ -75,7 +75,7 @@ fn act() -> ExitCode {
 /// 2.
 fn print_help_or_error(mut error: clap::Error, arguments: &[OsString]) -> ExitCode {
     let hint = hint::hint(&mut error, arguments);
-    // Nobody may be there to read it.
+    // A failed write is ignored, since the reader may be gone.
     let _ = if !is_dumb() {
         error.print()
     } else if error.use_stderr() {

@@ -17,7 +17,7 @@ pub(super) const REFUSED: u8 = 65;
 /// No daemon could be reached (EX_NOHOST).
 pub(super) const UNREACHABLE: u8 = 68;
 
-/// CMD could not be run, or journalctl, whose journal has the history (EX_UNAVAILABLE).
+/// CMD could not be run, or `history` could not run journalctl(1) (EX_UNAVAILABLE).
 pub(super) const NOT_RUN: u8 = 69;
 
 /// The system failed, here or in the daemon's lock directory (EX_OSERR).
@@ -26,13 +26,14 @@ pub(super) const SYSTEM: u8 = 71;
 /// The lock was lost (EX_IOERR).
 pub(super) const LOST: u8 = 74;
 
-/// The server does not speak the protocol, or not this version of it (EX_PROTOCOL).
+/// The server does not follow the protocol, or is too old for a request (EX_PROTOCOL).
 pub(super) const PROTOCOL: u8 = 76;
 
 /// Denied, or over a limit of the daemon (EX_NOPERM).
 pub(super) const DENIED: u8 = 77;
 
-/// A newer run has replaced this one (`--replace`): the first number after those of sysexits(3).
+/// A newer run has replaced this one (`--replace`), or a higher `--sequence` has had the lock. This
+/// is the first number after those of sysexits(3).
 pub(super) const REPLACED: u8 = 79;
 
 /// `--max-hold` expired: the same as timeout(1).

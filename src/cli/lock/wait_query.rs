@@ -75,11 +75,12 @@ fn has_delay_ended(known: Option<&WithDelay<Peeked>>, age_ms: u64) -> bool {
     delay.left_ms > 0 && delay.left_ms <= age_ms
 }
 
-/// Whether the lock has changed since the `known` answer. This is checked only if its holders and
-/// waiters are sessions of our own daemon, which can answer cheaply, without reading boards.
+/// Whether the lock has changed since the `known` answer. This is checked only if its first holder
+/// and all its waiters are sessions of our own daemon, which can answer without reading boards. A
+/// query that fails counts as no change.
 async fn has_changed_here(client: &Client, known: Option<&WithDelay<Peeked>>) -> bool {
     let Some(known) = known else { return false };
-    // Only the sessions of other daemons have a `node`.
+    // The daemon lists its own sessions first. Only those of other daemons have a `node`.
     let is_held_here = known.holders.first().is_some_and(|holder| holder.node.is_none());
     if known.waiters_elsewhere > 0 || !is_held_here {
         return false;

@@ -63,8 +63,8 @@ fn is_log_read(verbose: bool) -> bool {
     verbose || env::var_os(CI_VARIABLE).is_some_and(|value| !value.is_empty())
 }
 
-/// Tells a log when a pool has changed so that it cannot serve the request. The daemon may end such
-/// a wait before the log's next regular line.
+/// Tells a log when a pool has changed so that it cannot serve the request. The daemon refuses such
+/// a request after 30 s (docs/reference/protocol.md), which may be before the next regular line.
 pub(super) async fn log_mismatches(client: &Client, options: &AcquireOptions, audience: Audience<'_>) -> Infallible {
     if options.pool.is_empty() || !audience.is_log() || !is_log_read(options.verbose) {
         return pending().await;
@@ -120,7 +120,8 @@ pub(crate) async fn show(
 }
 
 /// Shows a wait until it is dropped. `describe` gets the time waited so far, and returns the line
-/// if there is one. The line is escaped here.
+/// if there is one. The line is escaped here, or by the function of [`Audience::ServiceManager`].
+/// Unlike [`show`], this writes to any log; `drain` calls it directly.
 pub(crate) async fn show_with(
     audience: Audience<'_>,
     mut describe: impl AsyncFnMut(Duration) -> Option<String>,

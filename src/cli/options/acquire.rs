@@ -106,14 +106,16 @@ pub(crate) struct AcquireOptions {
     pub(super) reentry_of_verb: Reentry,
 }
 
-/// Whether `--reenter` could be added to a command line. A refusal recommends it only then.
+/// Whether `run --reenter` could help a request that needs the lock of an outer run. The refusal
+/// (`CommandError::own_lock`) chooses its advice by this. `CommandLine::parse_run_first` sets it
+/// for `run` and `elect`; the other verbs start from `Possible`, and may be advised to use `run`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reentry {
     /// With that option, it would use an outer run's exclusive lock.
     Possible,
     /// It has the option.
     Given,
-    /// It would be refused with that option too.
+    /// The option would be refused, or would not let it use an outer run's exclusive lock.
     Impossible,
 }
 
@@ -138,8 +140,8 @@ impl AcquireOptions {
 
     /// Whether adding `--reenter` to the command line could help.
     pub(crate) fn reentry(&self) -> Reentry {
-        // clap refuses `--reenter` with `--any`, `--lease` and `--sequence`. And an outer run's
-        // exclusive lock does not stand in for a slot (`nesting::is_enough`).
+        // `run` refuses `--reenter` with `--any`, `--lease`, `--pool` and `--sequence`. And an
+        // outer run's exclusive lock does not stand in for a slot (`nesting::is_enough`).
         let takes_a_part = self.slots.is_some() || !self.pool.is_empty() || !self.leases.is_empty();
         match self.reentry_of_verb {
             Reentry::Possible if takes_a_part || self.any || self.sequence.is_some() => Reentry::Impossible,
@@ -169,6 +171,8 @@ impl AcquireOptions {
     }
 
     /// The names, and the options that say what to take of them, as they can be typed into a shell.
+    /// Besides advice, `lock` compares these texts to see whether an earlier hold is for the same
+    /// request (`EarlierHold::is_for`).
     pub(crate) fn typed(&self) -> String {
         let flags = [(self.shared, "-s"), (self.any, "--any"), (self.fence, "--fence")];
         let mut words: Vec<String> =

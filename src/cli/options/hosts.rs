@@ -9,7 +9,7 @@ use crate::base::host::own_names;
 use crate::pool_rules::host_list::{Host, HostMatch};
 use distrilock_client::host_names::normalized;
 
-/// Names of hosts, with `*` and `?` as wildcards; in small letters, and at least one.
+/// Names of hosts, with `*` and `?` as wildcards; in lower case, and at least one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HostList(Vec<String>);
 
@@ -54,6 +54,7 @@ pub(crate) fn is_listed(host: &Host, lists: &[HostList]) -> Result<bool, UsageEr
 }
 
 /// A warning for each entry of a list of hosts that can never match, with what to write instead.
+/// The list is that of `--only-on`, or the `--hosts` of a lock, which the verb `pool` checks here.
 pub(crate) fn never_matching<'a>(entries: impl IntoIterator<Item = &'a str>) -> Vec<String> {
     let here = Host::local();
     let aliases = own_names();
@@ -67,7 +68,8 @@ pub(crate) fn never_matching<'a>(entries: impl IntoIterator<Item = &'a str>) -> 
 /// Why an entry can match no host, if it is one of the usual mistakes. `aliases` are all names that
 /// /etc/hosts has for the host `here`.
 fn why_no_match(entry: &str, here: &Host, aliases: &[String]) -> Option<String> {
-    // `@GROUP` stands for the hosts of another name, which are not known here.
+    // Only `--hosts` can have `@GROUP`. It stands for the hosts in the settings of the lock name
+    // GROUP, which are not known here.
     if entry.starts_with('@') || here.judge([entry]) == HostMatch::Listed {
         return None;
     }

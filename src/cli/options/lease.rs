@@ -12,6 +12,7 @@ use distrilock_protocol::name::LockName;
 /// A resource that a job needs, as `--lease` asks for it: some of its slots, or all of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SlotLease {
+    /// For a path, this is the present name. Its former one (see `names`) is not taken.
     pub(crate) name: LockName,
     /// How many of the `slots` to take.
     pub(crate) take: u16,

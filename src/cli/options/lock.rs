@@ -15,8 +15,11 @@ use crate::base::human_values;
 /// The options of `lock` and `try`.
 #[derive(Args, Clone, Debug)]
 #[command(
+    // `--on-lost` acts on the processes that these options name. `--until-exit` may have `--pid`.
     group(ArgGroup::new("process").multiple(true)),
+    // With these, the verb returns and leaves the lock to a detached holder.
     group(ArgGroup::new("detached").args(["fd", "until_exit"])),
+    // With `--fd`, NAME may be left out.
     mut_arg("names", |names| {
         names.required(false).required_unless_present("fd").default_value_if("fd", ArgPredicate::IsPresent, NO_NAMES)
     })

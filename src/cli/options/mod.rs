@@ -4,7 +4,10 @@
 //! - Verbs with few options have them here, and the others in a module.
 //! - `values`, `names`, `paths`, `hosts`, `lease`, `period` and `selection` parse values.
 //! - `name_list` splits a list of names, and `name_display` shows a name as people wrote it.
-//! - `usage_error` has the errors of options that make no sense together.
+//! - `pool_choice` groups the options that follow each `--pool`.
+//! - `run_first` is where parsing begins.
+//! - `usage_error` has the mistakes of a command line, and `invocation` begins the commands that
+//!   messages recommend.
 //! - `short_help`, `verb_groups` and `headings` lay out the help.
 
 mod acquire;
@@ -57,7 +60,7 @@ use acquire::lock_names;
 use headings::{NO_HEADING, OF_CONNECTION};
 use values::ServerList;
 
-/// The place of an option that all verbs have: after their own.
+/// The position in the help of an option that all verbs have: after their own options.
 const AFTER_OTHERS: usize = 900;
 
 /// Runs commands under named locks kept by a distrilockd, and shows who holds them and who waits.
@@ -82,7 +85,7 @@ pub(super) struct CommandLineOf<V: Subcommand> {
     pub(super) verb: V,
 }
 
-/// The command line, with all verbs.
+/// The command line, with all verbs. `run_first` has a cheaper parser that knows only `run`.
 pub(super) type CommandLine = CommandLineOf<Verb>;
 
 /// Which daemon to talk to, and how long to wait for its first answer.
@@ -144,7 +147,8 @@ impl ServerOptions {
     }
 }
 
-/// The options of `run` that mean nothing in `elect`, or are refused there.
+/// The options of `run` that mean nothing in `elect`, or are refused there. This list only hides
+/// them in the help; see [`RunOptions::check_elect`] for the refusal.
 const NOT_IN_ELECT: [&str; 23] = [
     "ci",
     "replace",

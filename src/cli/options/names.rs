@@ -8,9 +8,10 @@
 //! | a *text*: anything after `name:` | `name:shop/main` | the text, encoded by [`name_of_text`] |
 //!
 //! Commands of release 0.2 did not follow links: they made the name from the path as it was
-//! written. So a path with a link in it has two names, a present one and a *former* one. Whoever
-//! acquires it takes both, and everything else looks at both, so that commands of all releases
-//! exclude each other. People see one lock, by its present name.
+//! written. So a path with a link in it has two names, a present one and a *former* one. A command
+//! that acquires it as a NAME takes both, so that commands of all releases exclude each other.
+//! Queries look at both, but `--lease`, `--pool` and the settings use only the present name. People
+//! see one lock, by its present name.
 //!
 //! Both names count against limits. The journal and `watch --json` have both, the second one with
 //! `alias_of`.
@@ -131,7 +132,7 @@ impl Names {
         Self(vec![name], Origins::default())
     }
 
-    /// A path among these that was probably meant as a name.
+    /// A path among these that was probably meant as a name. `text::warnings` warns of it.
     pub(crate) fn doubtful_path(&self) -> Option<&str> {
         self.origins().doubtful_path.as_deref()
     }
@@ -284,9 +285,9 @@ pub(crate) fn is_chosen(patterns: &[NamePattern], name: &str) -> bool {
     patterns.is_empty() || patterns.iter().any(|pattern| pattern.matches(name))
 }
 
-/// Makes a lock name from the path that is left when all links are followed. Different files have
-/// different names, and a file has the same name in every directory, by every way that leads to it,
-/// and on every host where it has the same place.
+/// Makes a lock name from the absolute path that is left when all symbolic links are followed. So a
+/// file has the same name from every working directory, and on every host where it has that path.
+/// A hard link or a second mount of the file gives another name.
 pub(crate) fn name_of_path(path: &Path) -> Result<LockName, ValueError> {
     let shown = || path.to_string_lossy().chars().take(80).collect();
     let resolved = resolve(path).map_err(|error| ValueError::Path { shown: shown(), why: error.to_string() })?;

@@ -1,5 +1,6 @@
-//! Paths that users name: one file must be one name, whichever way leads to it. flock(1) has that
-//! from the inode; here it comes from following the links, so that the path that is left has none.
+//! Resolves the paths that users give as lock names. flock(1) locks an inode, so all paths of a
+//! file are one lock. To come close to that, a lock's name is made from the path with all its
+//! symbolic links followed.
 //!
 //! A path whose directory does not exist is refused (status 64), since a link that appears later
 //! would change its name.
@@ -88,9 +89,10 @@ pub(crate) fn split_pattern(pattern: &str) -> (&str, &str) {
     pattern.split_at(literal.rfind('/').map_or(0, |slash| slash + 1))
 }
 
-/// The patterns that a pattern with a slash stands for. If it names a directory, the first is an
-/// absolute pattern, with the directory's links followed. Unless it begins with `./` or `../`, it
-/// also counts as it is written, since `envs/*` may mean texts.
+/// The patterns that a pattern with a slash stands for. If it begins with `/`, `./` or `../`, or
+/// with a directory that exists, the first is an absolute pattern, with the directory's links
+/// followed. Unless it begins with `./` or `../`, it also counts as it is written, since `envs/*`
+/// may mean locks such as `name:envs/prod`.
 pub(crate) fn patterns_of(pattern: &str) -> Vec<String> {
     let (directory, rest) = split_pattern(pattern);
     let directory = Path::new(directory);
@@ -120,7 +122,8 @@ fn resolve_existing_part(directory: &Path) -> Option<PathBuf> {
     })
 }
 
-/// Whether nothing but a slash suggests that this is a file, as in `envs/prod`.
+/// Whether nothing but a slash suggests that this is a file, as in `envs/prod`. This leads only
+/// to a warning; the word counts as a path either way.
 pub(crate) fn looks_like_a_name(path: &Path) -> bool {
     let is_lock_file =
         path.extension().is_some_and(|ending| ["lock", "lck", "pid"].iter().any(|known| ending == *known));

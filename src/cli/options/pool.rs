@@ -172,7 +172,7 @@ pub(crate) struct PausedOptions {
     pub(crate) member: Option<String>,
 }
 
-/// A name, a path or a text as the daemon knows it.
+/// The lock name for a name, a path or a text. For a path, that is its present name (see `names`).
 pub(crate) fn one_name(text: &str) -> Result<String, ValueError> {
     Ok(Names::one(text)?.0.iter().map(ToString::to_string).collect())
 }

@@ -1,8 +1,10 @@
 //! Each `--pool`, with the options that follow it. If `--pool` comes first, the pool is the NAME of
 //! the run; after a NAME, it is a resource of that job, like a `--lease`.
 //!
-//! `lock`, `try` and `hold` have no CMD, so their NAME may follow `--pool`. A NAME stays reserved
-//! while its run waits for a paused member.
+//! `lock`, `try` and `hold` have no CMD, so their NAME may follow `--pool`.
+//!
+//! A run that has taken its NAME keeps it while it waits for its pool, even for a paused member.
+//! The NAME is then *reserved*: see docs/internals/decisions/0036-a-job-and-its-resources.md.
 //!
 //! clap collects the values of each option without saying which `--pool` they follow. So
 //! [`PoolChoice`] groups them by their positions on the command line. For example,
@@ -132,7 +134,8 @@ impl PoolChoice {
     }
 
     /// The kinds of member to take of a pool: one for each `--pool` that names it. If none of them
-    /// has a condition, they are merged into one, with the sum of their `--take`.
+    /// has a condition, they are merged into one, with the sum of their `--take`. The request then
+    /// needs no `where`, in which several kinds would be encoded (see [`Selector`]).
     pub(crate) fn kinds(&self, pool: &LockName) -> Vec<Selector> {
         let of_pool = self.parts.iter().filter(|(name, _)| name == pool);
         let kinds: Vec<_> = of_pool.map(|(_, selection)| selection.selector()).collect();
@@ -174,6 +177,7 @@ impl PoolChoice {
 
     /// Checks what clap cannot.
     pub(super) fn check(&self) -> Result<(), UsageError> {
+        // With a single `--pool`, it is clear to which pool an earlier option belongs.
         if self.has_early_option && self.parts.len() > 1 {
             return Err(UsageError::OptionBeforePools);
         }

@@ -17,7 +17,8 @@ use crate::base::near_miss;
 use crate::cli::status;
 use distrilock_client::LostError;
 
-/// Time to stop CMD beyond `--kill-after`: for the kernel, and for us.
+/// The part of a holder's stop time beyond `--kill-after`, in which SIGKILL is sent and takes
+/// effect. `cli::lock::stop_time` explains the stop time.
 pub(crate) const STOP_MARGIN: Duration = Duration::from_secs(2);
 
 /// The options of `run`.
@@ -208,8 +209,8 @@ impl RunOptions {
         }
     }
 
-    /// Checks that no option contradicts `elect`: one that ends it, or that lets CMD run without
-    /// the lock while another host has it.
+    /// Checks that no option contradicts `elect`, which waits and retries without end, and must not
+    /// let CMD run without the lock while another host has it.
     pub(crate) fn check_elect(&self) -> Result<(), UsageError> {
         let contradicting = [
             ("--nonblock", self.acquire.nonblock),
@@ -234,7 +235,8 @@ impl RunOptions {
         given.map_or(Ok(()), |(option, _)| Err(UsageError::NotInElect(option)))
     }
 
-    /// The exit status if a lock is busy, or the job is skipped.
+    /// The exit status if a lock is busy, or the job is skipped. A scheduled job that is due and
+    /// cannot get its locks ends with [`Self::blocked_status`] instead.
     pub(crate) fn busy_status(&self) -> u8 {
         // With `--join`, a run is skipped only because the run that it waited for has succeeded.
         if self.join {
@@ -274,6 +276,7 @@ impl RunOptions {
 
     /// CMD and its arguments, as given or run by a shell.
     pub(crate) fn words(&self) -> Result<Vec<OsString>, UsageError> {
+        // clap removes only the first `--`, so `run -- NAME -- CMD` leaves the second one here.
         let begins_with_dashes = self.words.first().is_some_and(|first| first == "--");
         let words = if begins_with_dashes { &self.words[1..] } else { &self.words[..] };
         if let Some(string) = &self.command {

@@ -1,7 +1,7 @@
 //! Parses the command line of `run` without the other verbs. clap builds the options of every verb
-//! that it knows before it looks at a word, and `run` pays for that twice: in the launcher and in
-//! the guard. clap's own remedy, `defer`, would put the options that all verbs have first in their
-//! help.
+//! that it knows before it looks at a word, and `run` pays for that in two of its processes, the
+//! launcher and the guard (see `verbs::run`). clap's own remedy, `defer`, would put the options
+//! that all verbs have first in their help.
 
 use std::ffi::OsString;
 
@@ -21,7 +21,8 @@ impl CommandLine {
             Some(line) => line,
             None => Self::try_parse_from(arguments).or_else(|error| Self::of_token_revoke(arguments).ok_or(error))?,
         };
-        // A refusal knows only the lock options, and its advice has to fit the others too.
+        // A refusal sees only `AcquireOptions`, but whether it may advise `--reenter` also depends
+        // on the verb and its other options.
         match &mut line.verb {
             Verb::Run(options) => options.acquire.reentry_of_verb = options.reentry(),
             Verb::Elect(options) => options.acquire.reentry_of_verb = Reentry::Impossible,

@@ -1,4 +1,4 @@
-//! Command lines that parse but make no sense.
+//! Mistakes on the command line that clap does not find by itself. They end with status 64.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::base::near_miss::Synonyms;
 use distrilock_protocol::limits::{HELLO_NOTE_BYTES_MAX, KICK_REASON_BYTES_MAX, POOL_TAKE_MAX, WHERE_BYTES_MAX};
 use distrilock_protocol::selector::KINDS_MAX;
 
-/// Options that make sense one by one, but not together.
+/// A value that is not valid, or options that do not fit each other, the verb or this host.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum UsageError {
     #[error(transparent)]

@@ -131,7 +131,8 @@ pub(crate) fn signal(text: &str) -> Result<Signal, ValueError> {
     format!("SIG{name}").parse().map_err(|_| ValueError::Signal)
 }
 
-/// What to do about CMD when the lock is lost.
+/// What to do about CMD when the lock is lost. `lock` applies it to its script, or to the process
+/// of `--pid`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OnLost {
     /// End CMD and everything it started.
@@ -155,7 +156,8 @@ impl FromStr for OnLost {
     }
 }
 
-/// Parses what happens to a process that has its own life: it is not ended like CMD.
+/// Parses `--on-lost` of `lock`, where `kill` cannot be written. With `--fd` or `--until-exit`, it
+/// is the default; with `--pid` alone, the process can only be sent a signal.
 pub(crate) fn on_lost_of_process(text: &str) -> Result<OnLost, ValueError> {
     text.parse().ok().filter(|what| *what != OnLost::Kill).ok_or(ValueError::OnLostOfProcess)
 }

@@ -22,7 +22,8 @@ pub(crate) struct Descendant {
 }
 
 /// The living descendants that /proc shows. Zombies are left out, since they do nothing any more,
-/// but their children are not. There are none if /proc cannot be read.
+/// but their children are not. A process that cannot be read is left out with all below it, so an
+/// empty list does not prove that none is left.
 pub(crate) fn descendants() -> Vec<Descendant> {
     descendants_without(&[])
 }

@@ -50,8 +50,9 @@ pub(crate) fn inheritable_copy(descriptor: impl AsFd, from: RawFd) -> io::Result
     Ok(copy)
 }
 
-/// Takes over a descriptor whose number the previous process passed. It is opened again; the copy
-/// that we inherited would stay open in the programs that this process starts.
+/// Takes over an inherited pipe, whose number the previous process passed. The pipe is opened again
+/// with close-on-exec, and the inherited descriptor is closed: it would stay open in the programs
+/// that this process starts.
 pub(crate) fn take_inherited(descriptor: RawFd, options: &OpenOptions) -> io::Result<File> {
     let file = options.open(format!("/proc/self/fd/{descriptor}"))?;
     close(descriptor)?;
@@ -90,7 +91,8 @@ pub(crate) fn check_descriptors(count: usize) -> Result<(), CommandError> {
 }
 
 /// Becomes another program, with the signals blocked and ignored as in `given`. Returns only if
-/// that fails. Of the command, only the program, the arguments and the environment count.
+/// that fails. Callers can rely only on the command's program, arguments and changed variables:
+/// `execute` ignores the rest, such as `arg0`.
 pub(crate) fn become_program(command: &mut Command, given: GivenSignals) -> io::Error {
     // The thread that writes our messages ends here.
     stderr::finish();

@@ -40,9 +40,9 @@ fn read_ignored() -> u64 {
     line.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok()).unwrap_or(0)
 }
 
-/// Remembers the mask, and sets what every verb relies on: SIGXFSZ does not kill, so that a write
-/// beyond the limit on file sizes is an error (EFBIG of write(2)). Call this at the beginning of
-/// `main`.
+/// Remembers the mask, and then blocks SIGXFSZ for every verb, so that a write beyond the limit on
+/// file sizes fails (EFBIG of write(2)) instead of killing the process. Call this at the beginning
+/// of `main`.
 pub(crate) fn begin() -> Result<(), Errno> {
     let blocked = SigSet::thread_get_mask()?;
     BLOCKED.get_or_init(|| blocked);

@@ -55,7 +55,8 @@ pub(super) struct Numbering {
 }
 
 impl Numbering {
-    /// `None` if /proc does not show this process: it is not mounted, or is another namespace's.
+    /// `None` if /proc does not show this process: it is not mounted, or belongs to a namespace
+    /// that is neither ours nor above ours.
     pub(super) fn read() -> Option<Self> {
         let us = fs::read_link("/proc/self").ok()?.to_str()?.parse().ok()?;
         let depth = match namespace_numbers("self") {
@@ -68,7 +69,8 @@ impl Numbering {
         Some(Self { us, depth })
     }
 
-    /// The number here of a process with this number in /proc.
+    /// The number here of a process with this number in /proc. Only the depth of its namespace is
+    /// checked: for a process in a namespace beside ours, this is its number there.
     pub(super) fn here(&self, listed: i32) -> Option<Pid> {
         let number = match self.depth {
             0 => listed,
@@ -109,6 +111,7 @@ pub(super) fn try_entry(listed: i32) -> io::Result<Option<ListedProcess>> {
         Err(error) => error,
     };
     match error.raw_os_error().map(Errno::from_raw) {
+        // ESRCH: it has ended since the file was opened. EACCES and EPERM come from `hidepid`.
         Some(Errno::ENOENT | Errno::ESRCH | Errno::EACCES | Errno::EPERM) => Ok(None),
         _ => Err(error),
     }

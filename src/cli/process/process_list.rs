@@ -4,8 +4,9 @@
 //!
 //! `listed` is a process's number in /proc, and its number *here* is the one in our own PID
 //! namespace, which kill(2) takes. They differ only if [`Numbering::depth`] is not 0; `proc_files`
-//! has an example. A function that would have to translate our number into that of /proc then
-//! answers "unknown".
+//! has an example. Our number cannot then be translated into that of /proc: [`is_ancestor`] and
+//! [`is_descendant`] return `None`, [`has_ended`] returns false, and [`ProcessHandle::of`] finds
+//! only our ancestors.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
@@ -19,8 +20,8 @@ use rustix::process::{self, PidfdFlags};
 pub(crate) use super::proc_files::read_text;
 use super::proc_files::{ListedProcess, Numbering, entry, listed_numbers, try_entry};
 
-/// What the process table calls the guard. Somebody who ends all processes called distrilock should
-/// not hit it.
+/// What the process table calls the guard, the process of `run` that holds the lock (see
+/// `verbs::run`). Somebody who ends all processes called distrilock should not hit it.
 pub(crate) const GUARD_NAME: &str = "lock-guard";
 
 /// What the process table calls a detached holder of `lock`, for the same reason.
@@ -29,7 +30,7 @@ pub(crate) const HOLDER_NAME: &str = "lock-holder";
 /// The first argument that makes a process of our program that holder. Users do not type it.
 pub(crate) const HOLDER_SUBCOMMAND: &str = "lock:holder";
 
-/// No process has more ancestors than that.
+/// A limit on walks from parent to parent, in which a reused number could close a circle.
 const GENERATIONS_MAX: usize = 4096;
 
 /// How a file is open. The permissions of its link in /proc/PID/fd show that (proc_pid_fd(5)).
@@ -75,7 +76,6 @@ pub(crate) fn is_called(listed: Pid, name: &str) -> bool {
 
 /// Whether `from` descends from `to`, both by their numbers in /proc. `None` if that is hidden.
 fn descends(mut from: i32, to: i32) -> Option<bool> {
-    // A number that is used again meanwhile could close a circle.
     for _ in 0..GENERATIONS_MAX {
         from = entry(from)?.parent;
         match from {
@@ -145,7 +145,8 @@ impl ProcessHandle {
     /// Whether it is in the process group of its session's leader, and that leader has ended.
     pub(crate) fn has_lost_session_leader(self) -> bool {
         let ListedProcess { group, session, .. } = self.found;
-        // /proc may hide a leader that belongs to another user.
+        // /proc may hide a leader that belongs to another user. The number is not translated, so
+        // this check is right only if /proc is that of our namespace.
         let is_gone = || kill(Pid::from_raw(session), None) == Err(Errno::ESRCH);
         // The session is 0 if its leader is outside of the namespace of /proc.
         session > 0 && group == session && entry(session).map_or_else(is_gone, |leader| !leader.alive)
@@ -205,7 +206,8 @@ impl ProcessHandle {
         }
     }
 
-    /// Its number here. `None` if it is outside of our PID namespace.
+    /// Its number here, as `Numbering::here` gives it. `None` if it is in a PID namespace above
+    /// ours.
     pub(crate) fn pid(self) -> Option<Pid> {
         Numbering::read()?.here(self.listed)
     }
@@ -300,14 +302,15 @@ impl ProcessHandle {
     }
 }
 
-/// Sends a signal to the process that began at `started`, and to nobody else: its number may be
-/// another process's by now, but the descriptor of a process never is (pidfd_open(2)).
+/// Sends a signal to the process that began at `started`. Its number may be another process's by
+/// now, so this uses a descriptor of the process where it can (pidfd_open(2)).
 pub(super) fn signal_exactly(pid: Pid, listed: i32, started: u64, signal: Signal) -> Result<(), Errno> {
     let number = process::Pid::from_raw(pid.as_raw()).ok_or(Errno::ESRCH)?;
     let descriptor = match process::pidfd_open(number, PidfdFlags::empty()) {
         Ok(descriptor) => descriptor,
         Err(rustix::io::Errno::SRCH) => return Err(Errno::ESRCH),
-        // Old kernels and some sandboxes have no such descriptors, or there are too many.
+        // Old kernels and some sandboxes have no such descriptors, or too many are open. Then the
+        // start time is not checked, and a process that has reused the number would get the signal.
         Err(_) => return kill(pid, signal),
     };
     // The number may have been reused before we opened the descriptor, so check it afterwards.

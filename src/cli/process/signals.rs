@@ -1,5 +1,6 @@
 //! Signals as values: they are blocked and read from a descriptor (signalfd(2)), so that no handler
-//! is installed, and programs that are started later find every signal as the user left it.
+//! is needed, and programs that are started later can get every signal as the user left it (see
+//! `given_signals`). Only [`catch_child_ends`] installs a handler.
 
 use std::ffi::OsString;
 use std::io;
@@ -47,8 +48,8 @@ pub(crate) struct SignalReader {
 }
 
 impl SignalReader {
-    /// Blocks the signals of [`PASSED_ON`] and these, and opens the descriptor. A signal that is
-    /// ignored, as by nohup(1), stays ignored and is not read.
+    /// Blocks the signals of [`PASSED_ON`] and `more`, and opens the descriptor. One of the former
+    /// that is ignored, as by nohup(1), stays ignored and is not read.
     pub(crate) fn block(more: &[Signal]) -> Result<Self, Errno> {
         let given = GivenSignals::of_this_process();
         let passed = PASSED_ON.into_iter().filter(|signal| !given.is_ignored(*signal));

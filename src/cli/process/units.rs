@@ -7,11 +7,12 @@ use std::process::{Command, Stdio};
 /// The properties that name what systemd stops along with a unit.
 const STOPPED_WITH: &str = "BoundBy,RequiredBy,ConsistsOf";
 
-/// A limit on the search, in case the manager is broken. No real lock has this many units.
+/// A limit on the search, in case the manager is broken. No real lock has this many units. At the
+/// limit, the search returns what it has found, without an error.
 const UNITS_MAX: usize = 1000;
 
-/// What systemd stops when it stops this unit, directly or not: the units that are bound to it,
-/// require it or are a part of it.
+/// The units that are bound to this one, require it or are a part of it, directly or not. systemd
+/// stops them when it stops this one.
 ///
 /// # Errors
 /// If the manager cannot be asked.
@@ -79,7 +80,7 @@ struct UnitState {
     has_processes: bool,
 }
 
-/// The state of each unit. A unit that the answer leaves out does not count as stopped.
+/// The state of each unit. Fails if the answer leaves one out, which must not count as stopped.
 fn states(units: &[String]) -> io::Result<Vec<UnitState>> {
     let show = ["show", "--property=Id,ActiveState,ControlGroup", "--"];
     let text = output(Command::new("systemctl").args(show).args(units))?;

@@ -1,7 +1,5 @@
-//! A lock delay, in words.
-//!
-//! After a broken connection, `who` and `peek` name the proxy, if any, and say how to end the
-//! delay.
+//! Describes a [`LockDelay`] in words. After a broken connection, `who` and `peek` also name the
+//! proxy, if any, and say how to end the delay.
 
 use super::output;
 use crate::cli::options::invocation::DISTRILOCK;

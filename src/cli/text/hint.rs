@@ -29,7 +29,8 @@ use crate::cli::options::usage_error::{OPTION_SYNONYMS, UsageError};
 use crate::cli::options::{CommandLine, Verb, with_pool_as_name};
 use distrilock_client::shell;
 
-/// Verbs, and what other tools call them.
+/// Verbs, and what other tools call them. The last three are verbs of `pool`. A word may be listed
+/// twice: the first verb that exists at that place in the command line wins.
 const SYNONYMS: [(&str, &[&str]); 13] = [
     ("run", &["exec", "with"]),
     ("lock", &["acquire", "take"]),
@@ -46,7 +47,7 @@ const SYNONYMS: [(&str, &[&str]); 13] = [
     ("apply", &["import"]),
 ];
 
-/// What people type to release a lock, which no verb does.
+/// What people type as a verb to release a lock. There is no such verb.
 const RELEASE_WORDS: [&str; 9] = ["unlock", "ulock", "nlock", "unhold", "release", "free", "rm", "remove", "delete"];
 
 /// Returns what to write instead of these arguments, if there is a guess, and removes clap's tips
@@ -193,7 +194,7 @@ fn for_unknown_argument(words: &[&str], at: usize) -> Option<String> {
         return Some("you may mean: distrilock --version".to_owned());
     }
     let verb = verb_of(&words[..at]);
-    // flock(1) releases a lock with -u.
+    // flock(1) releases a lock with -u. So does our `lock`, for which clap does not refuse it.
     if ["-u", "--unlock"].contains(&words[at]) && matches!(verb.as_deref(), None | Some("run" | "lock")) {
         return Some(how_to_release(&[], &words[at + 1..]));
     }

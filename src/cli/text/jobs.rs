@@ -23,7 +23,7 @@ pub(crate) struct Job<'a> {
     /// The key of the latest run, if the user has chosen it. That of a calendar period adds nothing
     /// to the run's age.
     key: Option<&'a str>,
-    /// Whether anybody holds the lock.
+    /// Whether a run without an end counts as running. Callers judge that by the lock's holders.
     is_held: bool,
 }
 

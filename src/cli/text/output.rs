@@ -14,12 +14,14 @@ use crate::cli::status;
 /// Whether only mistakes on the command line are reported (`--quiet`).
 static IS_QUIET: AtomicBool = AtomicBool::new(false);
 
-/// Says nothing from now on, if that is what the user wants.
+/// Sets `--quiet`, which silences [`print()`] and [`message`], but not [`write()`] and
+/// [`complain`].
 pub(crate) fn be_quiet(quiet: bool) {
     IS_QUIET.store(quiet, Ordering::Relaxed);
 }
 
-/// Prints to stdout. A reader that is gone, as under head(1), ends the command without a word.
+/// Prints to stdout. If the reader is gone, as under head(1), this returns `ReaderGone`, which
+/// [`report`] turns into status 0 without a message.
 pub(crate) fn print(text: &str) -> Result<(), CommandError> {
     if IS_QUIET.load(Ordering::Relaxed) {
         return Ok(());
