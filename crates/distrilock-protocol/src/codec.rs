@@ -40,7 +40,8 @@ pub enum Form {
     Json,
 }
 
-/// What a peer speaks, for logs.
+/// What a peer has spoken last. It is shown in logs, and decides how `Codec::text` treats a message
+/// that is of neither version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the words of `Dialect::word` say it")]
 pub enum Dialect {
@@ -114,7 +115,8 @@ impl Codec {
     }
 
     /// Takes the first message of `input`, if all of it is there, and returns how many bytes it
-    /// has. Answers that belong to the framing (a pong) go to `out`.
+    /// has. The caller removes those bytes, and passes all others again in the next call. Answers
+    /// that belong to the framing (a pong) go to `out`.
     ///
     /// # Errors
     /// The peer broke the protocol; on WebSocket the close frame is in `out` already.
@@ -174,9 +176,9 @@ impl Codec {
         }
     }
 
-    /// Reads a line or a text message, and decides which version it is. A WebSocket peer that has
-    /// not used version 1 may be a client of the original, and is treated as the original would
-    /// treat it:
+    /// Reads a line or a text message, and decides which version it is. A WebSocket peer whose last
+    /// message was not of version 1 may be a client of the original, and is treated as the original
+    /// would treat it:
     ///
     /// | the text | from such a peer | from any other |
     /// |---|---|---|
@@ -242,7 +244,7 @@ impl Codec {
         self.send_text(out, |out| out.extend_from_slice(text));
     }
 
-    /// Appends the reply of version 1 that says yes about a lock, with its fence or without.
+    /// Appends the reply of version 1 that has only `"ok":true`, the lock, and perhaps its fence.
     pub fn send_yes(&mut self, id: Option<&v1::Id>, lock: &LockName, fence: Option<u64>, out: &mut Vec<u8>) {
         self.send_v1(&v1::Reply::yes(id, v1::Grant { fence, ..v1::Grant::of(lock) }), out);
     }
@@ -268,6 +270,8 @@ impl Codec {
     /// Appends what a peer that broke the protocol is told.
     pub fn violated(&mut self, violation: &Violation, out: &mut Vec<u8>) {
         match (&self.framing, violation) {
+            // This adds nothing after an error of `next`, which has already written a close frame
+            // with a more exact code.
             (Framing::WebSocket(_), _) => self.end(CloseCode::Policy, &violation.to_string(), out),
             (_, Violation::TooLong { .. } | Violation::NotJson | Violation::ByteOrderMark) => {
                 let too_long = matches!(violation, Violation::TooLong { .. });
@@ -306,8 +310,9 @@ impl Framing {
             [0xf8..=0xff, ..] => true,
             // No length starts like this, but a byte order mark does. It is refused as a line.
             [0x80..=0xf7, ..] => false,
-            // A shorter length looks like ASCII, so the second byte decides: the id of a type
-            // starts with a byte beyond ASCII.
+            // A shorter length looks like ASCII, so the second byte decides: the definition of a
+            // type with the id 65 or above starts with a byte beyond ASCII. That of type 64 starts
+            // with 0x7f, so such a stream is mistaken for lines.
             [_] => return None,
             [_, second, ..] => *second >= 0x80,
         };

@@ -18,13 +18,16 @@ pub struct Run {
     pub period_ms: u64,
     /// Whether it has begun or ended, if the client reports that for others to see.
     pub state: Option<RunState>,
-    /// Whether the next run is due only a period after this one. Otherwise it is only shown.
+    /// Whether it counts as the job's last run, so that the next one is due a period later. A run
+    /// that does not count is only shown, such as one that has to succeed first.
     pub counts: bool,
-    /// Whose run it is, if that is known: several jobs may have a name in common.
+    /// Whose run it is, if that is known. It is not sent: the daemon computes it from the names in
+    /// the request.
     pub job: Option<JobKey>,
 }
 
-/// Tells apart the jobs that have a name in common: a checksum of all names of one.
+/// Tells apart the jobs that have a lock name in common. It is a checksum of all lock names of one
+/// job, and is unrelated to the secret `JobKey` of the op `job`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct JobKey(pub u32);
 

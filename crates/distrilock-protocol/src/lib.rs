@@ -1,9 +1,11 @@
 //! The protocol of distrilock: bytes to messages and back, for both ends, without I/O.
 //!
-//! [`v1`] is version 1, which new clients speak; [`v0`] and [`gob`] are version 0.1 of the
-//! original. [`name`] has lock names, [`want`] how a lock is held, [`limits`] how large messages
-//! may be. With the feature `websocket`, `Codec` is one connection as the daemon sees it: its
-//! framing (lines, a gob stream, WebSocket frames), and the version that its peer speaks.
+//! [`v1`] is version 1, which new clients speak; [`v0`] and [`gob`] are version 0.1 of *the
+//! original*, the distrilock that was written in Go. [`name`] has lock names, [`ids`] the numbers
+//! of sessions and requests, [`want`] how a lock is held, [`pool`] and [`selector`] which part of a
+//! pool, and [`limits`] how large messages may be. With the feature `websocket`, `Codec` is one
+//! connection as the daemon sees it: its framing (lines, a gob stream, WebSocket frames), and the
+//! version that its peer speaks.
 //!
 //! ```
 //! use distrilock_protocol::v1::{Done, Op, Reply, RequestObject, decode};

@@ -7,8 +7,9 @@
 
 // Every message.
 
-/// The longest line, WebSocket message or gob message. It is many times the size of any request,
-/// and small enough that thousands of sessions that each send half a message do no harm.
+/// The longest line, WebSocket message or gob message that the daemon reads. It is many times the
+/// size of an ordinary request (a large `configure` comes in parts), and small enough that
+/// thousands of sessions that each send half a message do no harm.
 pub const FRAME_BYTES_MAX: usize = 64 * 1024;
 
 /// The largest number as a request's `id`: 2^53-1, which every JSON library can represent (RFC
@@ -75,7 +76,7 @@ pub const SLOTS_MAX: u16 = 1024;
 pub const LOCKS_PER_REQUEST_MAX: usize = 64;
 
 /// The highest priority of a request; the lowest is its negative. A request with this priority
-/// overtakes those of priority 0 that have waited for up to 16 hours (100 times
+/// overtakes those of priority 0 that have waited for less than 1,000 minutes (100 times
 /// [`PRIORITY_STEP_MS`]).
 pub const PRIORITY_MAX: i8 = 100;
 
@@ -105,8 +106,8 @@ pub const KICK_AFTER_MS_MAX: u32 = 24 * 60 * 60 * 1000;
 /// The most locks in one reply to `list`. The client asks again for the next page.
 pub const LIST_LOCKS_MAX: usize = 256;
 
-/// The most holders, and the most waiters, that a reply shows for one lock. The rest are only
-/// counted.
+/// The most holders, and the most waiters, of this daemon that a reply shows for one lock. With
+/// `all`, it can show as many again for all other daemons together. The rest are left out.
 pub const LIST_SESSIONS_MAX: usize = 64;
 
 /// The most patterns in the `runs_of` of a `list`, which selects the jobs whose last runs are

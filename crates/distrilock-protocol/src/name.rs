@@ -1,5 +1,6 @@
-//! Lock names. A [`LockName`] is valid by construction, so it can go into a path, a log line or a
-//! reply without another check.
+//! Lock names. A [`LockName`] is valid by construction, so it can go into a log line or a reply
+//! without another check. `.` and `..` are valid names, so in a path it needs a suffix, as in
+//! `NAME.lck`.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -15,6 +16,7 @@ pub const NAME_BYTES_MAX: usize = 251;
 const IN_NAMES: [bool; 256] = {
     let mut table = [false; 256];
     let mut byte = 0;
+    // The last byte, 0xff, is not ASCII, and stays false.
     while byte < u8::MAX {
         table[byte as usize] = byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
         byte += 1;
@@ -26,8 +28,9 @@ const IN_NAMES: [bool; 256] = {
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct LockName(Arc<str>);
 
-/// The order of their bytes. A new name is compared some hundred times on its way through the
-/// daemon, and for so few bytes a call of memcmp(3) costs more than the comparison.
+/// The order of their bytes, which is that of `str`, as `Borrow<str>` requires. A name is compared
+/// many times on its way through the daemon, and for so few bytes a call of memcmp(3) costs more
+/// than the comparison.
 impl Ord for LockName {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {

@@ -64,7 +64,8 @@ fn name_parts(name: &str) -> impl Iterator<Item = NamePart<'_>> {
     })
 }
 
-/// A request's `where` for people: `board=rpi4 and ram=8`.
+/// A request's `where` for people: `board=rpi4 and ram=8`. If it is not valid, its keys and values
+/// are shown as they are.
 #[must_use]
 pub fn labels_text(labels: &Labels) -> String {
     let plain = || labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" and ");
@@ -133,6 +134,8 @@ pub struct PoolUse {
     #[serde(default)]
     pub in_use: u32,
     /// The names of the members that are held. If it has fewer than `in_use`, others may be held.
+    /// The methods below only append; the daemon sorts the names by their bytes and removes
+    /// duplicates before it shows them (`total_use` in `src/daemon/views/listing.rs`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members_in_use: Vec<String>,
 }
@@ -232,7 +235,9 @@ impl<'de> Deserialize<'de> for Taken {
 }
 
 /// Returns the number that selects a member's byte in its pool's lock file: FNV-1a of its name,
-/// folded to 29 bits. All daemons have to agree on it, so it can never change.
+/// folded to 29 bits, since the engine's `MEMBERS` range has 2^29 bytes. Two members with the same
+/// number exclude each other, which is safe. All daemons have to agree on the number, so it can
+/// never change.
 #[must_use]
 pub fn member_hash(name: &str) -> u32 {
     const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;

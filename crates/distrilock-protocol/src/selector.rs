@@ -1,8 +1,8 @@
 //! [`Selector`]: which members of a pool a request can use.
 //!
 //! On the wire, all of it is in the flat map `where`, under keys that no label can have. A daemon
-//! of 0.4 therefore finds no such member and refuses, instead of ignoring a condition, and boards
-//! and handed-over state keep their formats.
+//! of 0.4 therefore finds no such member and refuses, instead of ignoring a condition, and the
+//! daemons' status files and handed-over state keep their formats.
 //!
 //! | key | value |
 //! |---|---|

@@ -14,12 +14,12 @@ pub struct Certificates<'a> {
     pub own: &'a [CertificateDer<'static>],
     /// The server's chain.
     pub server: &'a [CertificateDer<'static>],
-    /// The authorities that the client was given.
+    /// The authorities in the file that the option `ca` names; empty without that option.
     pub trusted: &'a [CertificateDer<'static>],
 }
 
-/// A function that is called after each handshake. The client's builder stores it, and stays
-/// `Send`, `Sync` and unwind safe only because of these bounds.
+/// A function that is called after each successful handshake. The client's builder stores it, and
+/// stays `Send`, `Sync` and unwind safe only because of these bounds.
 #[derive(Clone)]
 pub struct Observer(pub Arc<dyn Fn(&Certificates<'_>) + Send + Sync + UnwindSafe + RefUnwindSafe>);
 

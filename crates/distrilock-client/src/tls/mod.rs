@@ -38,11 +38,12 @@ use pem::PemError;
 /// The files that say whom a client trusts, and who it is.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TlsFiles {
-    /// The authorities of servers; without it, those that the system knows.
+    /// The authorities of servers (the option `ca`). [`Self::roots`] says which are trusted without
+    /// it.
     pub(crate) authorities: Option<PathBuf>,
     /// This client's certificate, and its key.
     pub(crate) own: Option<(PathBuf, PathBuf)>,
-    /// Called with the certificates after each handshake.
+    /// Called with the certificates after each successful handshake.
     pub(crate) observer: Option<Observer>,
 }
 
@@ -71,7 +72,8 @@ impl TlsFiles {
 
     fn show_to_observer(&self, server: &[CertificateDer<'static>]) {
         let Some(Observer(observe)) = &self.observer else { return };
-        // The handshake has just read these files, and has reported what is wrong with them.
+        // The handshake has just read these files without an error. One that has become unreadable
+        // since counts as empty, and does not fail the connection.
         let read = |path: Option<&PathBuf>| path.and_then(|path| certificates(path).ok()).unwrap_or_default();
         let own = read(self.own.as_ref().map(|(certificate, _)| certificate));
         let trusted = read(self.authorities.as_ref());
@@ -118,8 +120,9 @@ impl TlsFiles {
     /// Without it, the variable `SSL_CERT_FILE` may name one.
     fn roots(&self) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), ServerError> {
         let mut roots = RootCertStore::empty();
-        // rustls-native-certs also reads `SSL_CERT_FILE`, but skips what it cannot parse. We read
-        // the file too, so that a damaged block is an error.
+        // rustls-native-certs also reads `SSL_CERT_FILE`, in place of the system's store, but skips
+        // what it cannot parse. We read the file too, so that a damaged block is an error. A path
+        // that is not a regular file is left to that library.
         let by_variable = || env::var_os("SSL_CERT_FILE").map(PathBuf::from).filter(|path| path.is_file());
         let named = self.authorities.clone().or_else(by_variable);
         let trusted = named.as_ref().map_or(Ok(Vec::new()), |path| certificates(path))?;
@@ -131,7 +134,8 @@ impl TlsFiles {
                 }
             }
             None => {
-                // A system's store may have certificates that cannot be used. Skip those.
+                // A system's store may have certificates that cannot be used, and `SSL_CERT_FILE`
+                // may name such a store. Skip those.
                 roots.add_parsable_certificates(trusted.iter().cloned());
                 roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
             }
@@ -162,7 +166,8 @@ fn from_file<T>(path: &Path, read: fn(&[u8]) -> Result<T, PemError>) -> Result<T
     read(&file).map_err(|error| failed(error.of(path)))
 }
 
-/// Why a connection with TLS ended.
+/// Converts the error of a read, and explains it if it is one of TLS. In TLS 1.3, the server's
+/// refusal of the client's certificate arrives here, after the handshake.
 pub(crate) fn disconnected(error: io::Error) -> DisconnectedError {
     match explain(&error) {
         Some(message) => DisconnectedError::Broken { kind: io::ErrorKind::InvalidData, message },
@@ -171,7 +176,8 @@ pub(crate) fn disconnected(error: io::Error) -> DisconnectedError {
 }
 
 /// Explains a TLS error and what to do about it; `None` for any other I/O error. In the texts, "it"
-/// is the server.
+/// is the server. Despite its name, the alert `DecryptError` is about a certificate: rustls sends
+/// it for a bad or unsupported signature.
 fn explain(error: &io::Error) -> Option<String> {
     let error = error.get_ref()?.downcast_ref::<Error>()?;
     Some(match error {

@@ -17,7 +17,8 @@ use super::certificate::is_of_authority;
 #[derive(Debug)]
 pub(crate) struct Verifier {
     pub(crate) inner: Arc<WebPkiServerVerifier>,
-    /// The certificates that the client was given.
+    /// The certificates in the file that the user has named, by the option `ca` or else by
+    /// `SSL_CERT_FILE`.
     pub(crate) trusted: Vec<CertificateDer<'static>>,
 }
 
@@ -32,7 +33,8 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, Error> {
         match self.inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
             Err(error) if is_of_authority(&error) && self.trusted.contains(end_entity) => {
-                // The dates have been checked (see `is_of_authority`), but the name has not.
+                // The dates have been checked (see `is_of_authority`), but the name has not. The
+                // certificate's `extendedKeyUsage` stays unchecked.
                 verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
                 Ok(ServerCertVerified::assertion())
             }

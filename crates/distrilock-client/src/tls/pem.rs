@@ -33,7 +33,7 @@ const REQUEST: &str = "a request for a certificate, which an authority has to si
 /// Why a file cannot be used. The text goes on after the file's name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PemError {
-    /// It has nothing of the kind.
+    /// It has nothing of the kind, or nothing that could be read before a flaw.
     #[error("has no {wanted} in PEM form (-----BEGIN ...-----){why}")]
     Missing {
         /// What was looked for.
@@ -141,6 +141,7 @@ impl Contents {
             let other = |what: &str| Err(PemError::Missing { wanted, why: format!(", but {what}") });
             match (form, rest.next()) {
                 (Form::Other(what), _) => return other(what),
+                // This is only a precaution: `form_of` reports DER only if the element is whole.
                 (_, None) => return other("damaged binary data"),
                 (Form::Der(label), Some(der)) => contents.add(label, der.whole.to_vec()),
             }
@@ -148,6 +149,7 @@ impl Contents {
         if !rest.0.trim_ascii().is_empty() {
             let why = "text and binary data were joined; openssl x509 -inform DER -in PART -out NEW makes text of a \
                        binary part, which you can then join with the rest";
+            // Binary data has no lines, so the 1 is only a placeholder.
             return Err(PemError::Part { line: 1, why: why.into() });
         }
         Ok(contents)
@@ -205,6 +207,8 @@ impl Contents {
                 self.others.push(PASSPHRASE);
             }
             label @ ("PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY") => {
+                // A key's length is not checked, so one that has lost whole lines of base64 fails
+                // only when it is used.
                 self.add(label, decoded(block, SectionKind::PrivateKey)?);
             }
             "ENCRYPTED PRIVATE KEY" => self.others.push(PASSPHRASE),

@@ -7,8 +7,9 @@
 //! -----END CERTIFICATE-----      a marker with the same label
 //! ```
 //!
-//! Markers need not begin a line, since `cat` may put an END and a BEGIN on one. A block that is
-//! damaged is never skipped: it is reported as a [`Flaw`].
+//! Markers need not begin a line, since `cat` may put an END and a BEGIN on one. A damaged block is
+//! reported as a [`Flaw`]. If its BEGIN marker is damaged, it is noticed only by its base64 (see
+//! [`BASE64_OF_DER`]), so a very short key or revocation list then passes as other text.
 
 use rustls::pki_types::pem::{PemObject, SectionKind};
 

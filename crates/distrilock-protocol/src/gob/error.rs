@@ -20,18 +20,18 @@ pub enum GobError {
     /// A message has no content. Go's decoder treats this as the end of the stream.
     #[error("a message of 0 bytes")]
     Empty,
-    /// A message exceeds the maximum.
+    /// A message exceeds the maximum, or the start of a value exceeds [`SUSPENDED_BYTES_MAX`].
     #[error("a message of {length} bytes is over the maximum of {maximum}")]
     TooLong {
-        /// The bytes announced.
+        /// The bytes that were announced, or that would have to be kept.
         length: u64,
         /// The bytes allowed.
         maximum: usize,
     },
-    /// A message does not start with a type id.
+    /// A message does not start with a type id, or a definition's id does not fit 32 bits.
     #[error("a message without a type id")]
     TypeId,
-    /// A type definition is cut short or defines nothing.
+    /// A type definition is cut short, defines nothing, or has a field or bytes too many.
     #[error("a corrupt type definition")]
     Definition,
     /// There are more than [`DEFINITIONS_MAX`] type definitions.

@@ -145,8 +145,8 @@ pub fn encode_request(request: &Request, out: &mut Vec<u8>) {
     });
 }
 
-/// Reads a reply that was sent after [`REPLY_DEFINITIONS`], without its length prefix. A client
-/// need not read the definitions: every daemon of version 0.1 sends these.
+/// Reads a reply without its length prefix. It reads no definitions, so it understands only a
+/// daemon that sends exactly [`REPLY_DEFINITIONS`], as ours does.
 pub fn decode_reply(body: &[u8]) -> Option<OwnedReply> {
     let mut reader = Reader::new(body);
     let mut reply = OwnedReply {

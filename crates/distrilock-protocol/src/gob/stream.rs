@@ -35,12 +35,13 @@ pub enum Decoded {
     Definition,
     /// A request.
     Request(Request),
-    /// A value that the original refuses without a reply. The stream continues with the next
-    /// message.
+    /// A value or a definition that Go's decoder refuses, so that it gets no reply (see
+    /// [`v0`](crate::v0)). The stream continues with the next message.
     Unanswered,
 }
 
-/// What has to be remembered of one stream, as far as it has been read.
+/// What has to be remembered of one stream, as far as it has been read. It is serialized for the
+/// hand-over to the daemon's next process.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Decoder {
     pub(super) types: TypeTable,

@@ -150,6 +150,7 @@ fn read_fields(reader: &mut Reader<'_>) -> Result<Box<[Field]>, GobError> {
         return Err(GobError::TooManyFields(count));
     }
     let field = |_| {
+        // At the end of the message, `read_name_and_id` would succeed with an empty field.
         if reader.is_empty() {
             return Err(GobError::Definition);
         }

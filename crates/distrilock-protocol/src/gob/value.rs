@@ -73,6 +73,7 @@ impl ValueReader<'_> {
                 Role::Minor => request.minor = self.reader.byte()?,
                 Role::Command => request.command = self.reader.byte()?,
                 Role::Name => request.name = self.reader.bytes()?.into(),
+                // A type with a nameless field is not a request, and was refused above.
                 Role::Unknown | Role::Nameless => self.skip(field.type_id, 0)?,
             }
         }

@@ -51,13 +51,14 @@ pub struct Request {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Outcome {
-    /// The state of the lock forbids it.
+    /// It is refused: by the state of the lock, or by the daemon's settings, limits or access
+    /// rules.
     Failed = 1,
     /// It is done.
     Success = 2,
     /// The request is not valid.
     BadRequest = 3,
-    /// The file system refused the operation.
+    /// The file system refused the operation, or the daemon has too many requests about the lock.
     InternalError = 4,
 }
 
@@ -83,7 +84,8 @@ pub struct Reply<'a> {
     pub name: &'a [u8],
     /// `Result`.
     pub outcome: Outcome,
-    /// `Reason`: one of this module's constants, the text of a system error, or empty.
+    /// `Reason`: one of this module's constants, the text of a system error, a text for a refusal
+    /// that the original does not have (see `src/daemon/session/v0.rs`), or empty.
     pub reason: &'a str,
     /// `IsLocked`: the answer to [`PEEK`].
     pub is_locked: bool,

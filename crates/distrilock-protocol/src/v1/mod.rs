@@ -89,8 +89,9 @@ fn id_or_other<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Id>,
     })
 }
 
-/// Whether the bytes begin with an object that has the member `op`, which makes it a request of
-/// this version.
+/// Whether the bytes begin with an object whose member `op` is present and not `null`, which makes
+/// it a request of this version. An array of one such value also passes, since serde reads a struct
+/// from an array too.
 #[must_use]
 pub fn has_op(text: &[u8]) -> bool {
     #[derive(Deserialize)]
@@ -169,7 +170,7 @@ mod tests {
         (id, error, message)
     }
 
-    /// The requests of DESIGN's and the protocol's examples.
+    /// Examples of requests are read as the ops that they mean.
     #[test]
     fn requests_are_understood() {
         let number = |n| Some(Id::Number(n));

@@ -32,7 +32,8 @@ pub struct LockSettings {
     /// Whether it has a size or members.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub pool: bool,
-    /// The pauses of the whole lock, the one that ends last first; then those of its members.
+    /// The pauses of the whole lock, then those of its members. Among the former, those that stop
+    /// the asking session come first, and within each group the one that ends last.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pauses: Vec<Pause>,
     /// The identity of the asking session, if it asks about this lock alone and one of the pauses

@@ -69,7 +69,9 @@ pub enum Entry<'a> {
     Object(LockObject<'a>),
 }
 
-/// The long form of an [`Entry`]: a lock, and how it is to be held.
+/// The long form of an [`Entry`]: a lock, and how it is to be held. `"wait":false` is
+/// [`Want::no_wait`], and `"resource":true` exempts the lock from the request's `replace` and
+/// `sequence`.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[expect(missing_docs, reason = "the protocol's chapter 3 says what each member means")]
@@ -102,7 +104,7 @@ pub struct Grant<'a> {
     /// Whether the session held the lock before.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub already: Option<bool>,
-    /// The first slot.
+    /// The first of the slots that the session holds, in a lock with `slots`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slot: Option<u16>,
     /// All slots, where there are several.
@@ -117,11 +119,12 @@ pub struct Grant<'a> {
     /// The members of a pool that has members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<Cow<'a, [Member]>>,
-    /// The fence.
+    /// The fencing token, if one was asked for: a number that only increases for this name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<u64>,
     /// For how long the storage is certain to keep the session's locks, from when the request was
-    /// sent, in milliseconds.
+    /// sent, in milliseconds. It is absent where a file server's silence does not end locks, as in
+    /// a local directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub valid_ms: Option<u64>,
 }
@@ -180,7 +183,9 @@ impl<'a> RequestObject<'a> {
         self.locks.iter().flatten().filter_map(labels).filter(|(_, labels)| !labels.is_empty()).collect()
     }
 
-    /// The locks of an acquire of several, in the order asked.
+    /// The locks of an acquire of several, in the order asked. It checks each `where`, but returns
+    /// neither that nor `resource`: the caller has read them before, with `labels_of_entries` and
+    /// `resources`.
     pub(super) fn wants(&mut self) -> Result<Vec<(LockName, Want)>, ParseError> {
         let fence = self.fence.take().unwrap_or_default();
         let default_mode = parse_mode(self.mode.take().as_ref())?;
@@ -222,7 +227,8 @@ impl<'a> RequestObject<'a> {
         Ok(names)
     }
 
-    /// Writes an acquire of one lock.
+    /// Writes an acquire of one lock. The caller in `write.rs` adds the other members, such as
+    /// `priority` and `where`.
     pub(super) fn acquire(lock: &'a LockName, want: Want, wait: Wait) -> Self {
         let LockObject { lock, mode, slots, take, .. } = LockObject::new(lock, want);
         Self { lock: Some(lock), mode, slots, take, ..Self::new_acquire(want.fence, wait) }
@@ -285,7 +291,8 @@ impl<'a> LockObject<'a> {
     }
 }
 
-/// Checks that the names are neither too few nor too many, and that none occurs twice.
+/// Checks that the names are neither too few nor too many, and that none occurs twice. A request
+/// for one name has to use `lock`.
 fn check_names<'a>(locks: impl ExactSizeIterator<Item = &'a LockName>) -> Result<(), ParseError> {
     let count = locks.len();
     if !(2..=LOCKS_PER_REQUEST_MAX).contains(&count) {

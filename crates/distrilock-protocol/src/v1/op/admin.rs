@@ -19,7 +19,9 @@ pub struct Kick {
     /// Why: the session, the journal and the history are told. It is not empty.
     pub reason: String,
     /// How long the session has to stop its work before it ends and its locks are free, in
-    /// milliseconds. `None`: as long as it needs, even if it cannot be reached.
+    /// milliseconds. With `None`, it has [`KICK_AFTER_MS`](crate::limits::KICK_AFTER_MS) or the
+    /// stop time of its own `timing`, whichever is longer, and one that cannot be reached has until
+    /// its own deadline first. The daemon's lock delay limits both extensions.
     pub after_ms: Option<u32>,
 }
 
@@ -28,7 +30,8 @@ pub struct Kick {
 pub enum Whom {
     /// One session.
     Session(SessionId),
-    /// The sessions that hold a lock through this daemon.
+    /// The sessions that hold a lock through this daemon. If the lock is closed because a daemon
+    /// has crashed, a kick with an `after_ms` of 0 ends only that delay, and no session.
     Holders(LockName),
     /// The session that has this member of a pool through this daemon.
     Member(LockName, String),
@@ -67,7 +70,7 @@ pub struct Kicked {
     /// How many were told, if more were than are listed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sessions_total: Option<usize>,
-    /// After how many milliseconds they end.
+    /// How many milliseconds they have to stop; if their times differ, the longest.
     pub after_ms: u64,
 }
 

@@ -38,7 +38,7 @@ pub enum Change {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         members: Vec<String>,
     },
-    /// Removes the sizes, members and hosts of all names.
+    /// Removes all settings but the pauses, for all names.
     Clear {},
     /// Begins a pause, or replaces the one that has the same reason.
     Pause {
@@ -49,7 +49,7 @@ pub enum Change {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         until_unix_ms: Option<u64>,
     },
-    /// Ends all pauses of a name, a pattern or a member.
+    /// Ends the pauses of a name, a pattern or a member, whatever their reasons.
     Resume {
         name: String,
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -141,20 +141,22 @@ impl Change {
         Self::Set { name: name.into(), size: Some(size), members: Vec::new(), hosts: None }
     }
 
-    /// Adds members to a pool. Those that it has get these labels, and keep their other ones.
+    /// Adds members to a pool. Those that it has get these labels, and keep their other ones. An
+    /// empty value removes a label.
     #[must_use]
     pub fn members(name: &str, members: impl IntoIterator<Item = PoolMember>) -> Self {
         Self::Set { name: name.into(), size: None, members: members.into_iter().collect(), hosts: None }
     }
 
-    /// Lets only these hosts hold a name; none lets all.
+    /// Lets only these hosts hold a name; an empty list lets all. An entry is a host name, a
+    /// pattern such as `db*`, or `@NAME` for the hosts in the settings of another lock name.
     #[must_use]
     pub fn hosts(name: &str, hosts: impl IntoIterator<Item = impl Into<String>>) -> Self {
         let hosts = Some(hosts.into_iter().map(Into::into).collect());
         Self::Set { name: name.into(), size: None, members: Vec::new(), hosts }
     }
 
-    /// Removes the size, the members and the hosts of a name. Its pauses stay.
+    /// Removes the size, the members, the policy and the hosts of a name. Its pauses stay.
     #[must_use]
     pub fn remove(name: &str) -> Self {
         Self::Remove { name: name.into(), members: Vec::new() }
@@ -166,7 +168,7 @@ impl Change {
         Self::Remove { name: name.into(), members: vec![member.into()] }
     }
 
-    /// Removes the sizes, members and hosts of all names. Pauses stay.
+    /// Removes the sizes, members, policies and hosts of all names. Pauses stay.
     #[must_use]
     pub fn clear() -> Self {
         Self::Clear {}
@@ -179,7 +181,8 @@ impl Change {
         Self::Pause { name: name.into(), member: member.map(Into::into), reason: reason.into(), until_unix_ms }
     }
 
-    /// Ends all pauses of a name, a pattern or one member.
+    /// Ends all pauses of a name, a pattern or one member. It leaves the pause that the daemon
+    /// gives a member that has moved from another pool; [`lift`](Self::lift) can end that one.
     #[must_use]
     pub fn resume(name: &str, member: Option<&str>) -> Self {
         Self::Resume { name: name.into(), member: member.map(Into::into) }
@@ -310,6 +313,7 @@ fn check_paused(name: &str, member: Option<&str>) -> Result<(), ChangeError> {
     check_member(member)
 }
 
+/// Checks the reason of a pause. It may have control characters, so escape it before you print it.
 fn check_reason(reason: &str) -> Result<(), ChangeError> {
     require(!reason.trim().is_empty() && reason.len() <= PAUSE_REASON_BYTES_MAX, || ChangeError::Reason)
 }
@@ -350,6 +354,8 @@ fn check_members(members: &[PoolMember]) -> Result<(), ChangeError> {
     Ok(())
 }
 
+/// Checks an entry of [`Change::hosts`]. The daemon removes dots from the end of a host, so one of
+/// dots alone would become empty.
 fn check_host(host: &str) -> Result<(), ChangeError> {
     let is_of_host = |c: char| c.is_alphanumeric() || matches!(c, '-' | '_' | '.' | '*' | '?');
     let is_valid = match host.strip_prefix('@') {

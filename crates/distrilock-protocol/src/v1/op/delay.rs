@@ -64,13 +64,15 @@ pub struct WithDelay<T> {
     /// The delay, if there is one. Of several holders' delays, it is the one that ends last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delay: Option<LockDelay>,
-    /// Those of its holders that have only reserved it.
+    /// Those of its holders that have only reserved it, in the sense of [`Reservation`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reserved: Vec<Reservation>,
-    /// The lock of which this is only a second name, if all its sessions say so.
+    /// The lock of which this is only a second name, if all its sessions have said so with the op
+    /// `alias`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alias_of: Option<String>,
-    /// Its pause, in the replies to `peek` and `list`.
+    /// Of the pauses of the whole lock that stop the asking session, the one that ends last.
+    /// `settings` lists the others too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause: Option<Box<Pause>>,
     /// How much of it is in use, if it is a pool.

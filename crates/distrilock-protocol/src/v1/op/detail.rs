@@ -1,5 +1,5 @@
-//! The member `details` of a lock that is shown: what each session has or wants of a pool, and why
-//! each waiter waits.
+//! The member `details` of a lock that is shown: what each session has or wants of a pool, why each
+//! waiter waits, and which processes keep the lock after a holder's command has ended.
 
 use serde::{Deserialize, Serialize};
 

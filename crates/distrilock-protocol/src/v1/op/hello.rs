@@ -45,7 +45,7 @@ pub struct Introduction {
 pub struct Token(Box<str>);
 
 impl Token {
-    /// Takes 1 to 256 visible ASCII characters, without spaces around them. Returns `None` for
+    /// Takes 1 to 256 visible ASCII characters, which do not include the space. Returns `None` for
     /// anything else.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
@@ -73,8 +73,8 @@ pub struct HelloReply {
     /// The fields that daemons of every release send.
     #[serde(flatten)]
     pub welcome: Welcome,
-    /// The longest lock delay, in milliseconds. If it is absent, the daemon does not know the ops
-    /// `timing` and `stopping`.
+    /// The longest [lock delay](super::delay::LockDelay), in milliseconds. If it is absent, the
+    /// daemon does not know the ops `timing`, `stopping` and `restrict`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lock_delay_ms: Option<u64>,
     /// Whether the access rules list any token.
@@ -101,7 +101,7 @@ pub struct HelloReply {
 }
 
 impl HelloReply {
-    /// The reply of a daemon of this release.
+    /// The reply of a daemon of this release. The caller sets `settings` and `sessions_limited`.
     #[must_use]
     pub fn new(welcome: Welcome, lock_delay_ms: u64, tokens: bool) -> Self {
         Self {
@@ -127,16 +127,16 @@ pub struct Welcome {
     pub session: String,
     /// The daemon's host.
     pub node: String,
-    /// What the lock directory is on: `local`, `nfs4` or `unknown`.
+    /// What the lock directory is on: `local`, `nfs4`, `ceph` or `unknown`.
     pub directory: String,
     /// After how long a silent peer counts as dead, in milliseconds.
     pub dead_after_ms: u64,
-    /// Where a file server may give locks away: how long the daemon assumes that a program takes to
-    /// stop, in milliseconds.
+    /// On NFSv4 and CephFS, whose servers may give locks away: how long the daemon assumes that a
+    /// program takes to stop, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_ms: Option<u64>,
-    /// On such a file server: the least that `valid_ms` is in a reply while the file server answers
-    /// the daemon, in milliseconds.
+    /// On such a file server: the least that [`valid_ms`](super::acquire::Grant::valid_ms) is in a
+    /// reply while the file server answers the daemon, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub valid_ms_min: Option<u64>,
     /// Who the session verifiably is, if the daemon knows more than its address: `unix:joe`,
@@ -165,6 +165,7 @@ impl Introduction {
 
 impl<'a> RequestObject<'a> {
     pub(super) fn token(&mut self) -> Result<Option<Token>, ParseError> {
+        // Deserializing a `Token` does not check it.
         let Some(Token(text)) = self.token.take() else { return Ok(None) };
         let wrong = || format!("\"token\" must have 1 to {TOKEN_BYTES_MAX} visible ASCII characters");
         Token::parse(&text).map(Some).ok_or_else(|| ParseError::bad_request(wrong()))

@@ -258,7 +258,8 @@ pub struct HistorySummary {
     pub wait_median_ms: Option<u64>,
     /// The longest wait, with or without a grant.
     pub wait_max_ms: u64,
-    /// The users that have held it longest, in descending order.
+    /// The few users that have used it most, in descending order. For this order, each hold counts
+    /// by its time multiplied by the slots or members that it had.
     pub users: Vec<HistoryUser>,
 }
 

@@ -13,13 +13,15 @@ use crate::limits::ENCLOSING_MAX;
 use crate::name::LockName;
 use crate::v1::Text;
 
-/// How the message begins if only enclosing sessions are in a request's way.
+/// How the message of a `deadlock` begins if only enclosing sessions are in a request's way.
+/// Clients recognise the case by this text, so it is part of the protocol.
 const HELD_AROUND: &str = "the distrilock run around this program holds the lock ";
 
 /// How it begins if an enclosing session is part of a longer cycle.
 pub const JOB_WAITS_FOR_ITSELF: &str = "its job would wait for itself";
 
-/// What proves that a session is within another one. Logs do not show it.
+/// What proves that a session is within another one. Logs do not show it. Deserializing does not
+/// check its form; [`Self::parse`] does.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobKey(Box<str>);
 
@@ -57,14 +59,15 @@ impl fmt::Debug for JobKey {
 pub enum Encloses {
     /// It keeps them until all have ended.
     All,
-    /// It may release them while some still run.
+    /// It may release them while some still run. The daemon therefore waits a while before it
+    /// refuses their requests for these locks, and counts no cycle through this session.
     Some,
 }
 
 /// The members of a `job`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Job {
-    /// The keys of the enclosing sessions.
+    /// The keys of the enclosing sessions. `None` keeps those of an earlier `job`.
     pub within: Option<Vec<JobKey>>,
     /// Set if the session wants a key, in order to enclose others.
     pub encloses: Option<Encloses>,
@@ -76,7 +79,7 @@ pub struct JobReply {
     /// The session's key, if it has asked for one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<JobKey>,
-    /// Whether other daemons cannot learn of the key.
+    /// Whether other daemons cannot learn of the key, because this one runs with `--no-board`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub local: bool,
 }

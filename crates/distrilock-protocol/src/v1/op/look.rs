@@ -2,7 +2,8 @@
 //!
 //! Several daemons can share a lock directory. "This daemon" and "here" mean the one that was
 //! asked. It knows the sessions of other daemons only as far as these *show* them, in their status
-//! files in that directory.
+//! files in that directory. A reply lists those sessions, and counts the waiters among them, only
+//! if its request has `all`.
 
 use std::ops::Deref;
 
@@ -26,8 +27,8 @@ pub struct Peeked {
     /// [`SessionInfo::node`].
     #[serde(default)]
     pub holders: Vec<SessionInfo>,
-    /// How many hold it through this daemon, if more do than are listed. For a pool, and a `peek`
-    /// with `all`, it includes the holders that other daemons show.
+    /// How many hold it through this daemon, if more do than are listed. Only for a pool that was
+    /// asked about with `all` does it include the holders at other daemons.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub holders_total: Option<usize>,
     /// How many wait for it at this daemon.
@@ -70,7 +71,7 @@ pub enum RunsListed {
     Only,
 }
 
-/// The body of the reply to `list`: a page of the daemon's locks.
+/// The body of the reply to `list`: one page of locks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listing {
     /// The locks, in the order of their names.
@@ -108,18 +109,18 @@ pub struct Changes {
     pub unlisted: usize,
 }
 
-/// A lock in a [`Listing`], with the sessions that hold it or wait for it at this daemon.
+/// A lock in a [`Listing`], with the sessions that hold it or wait for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listed {
     /// Its name.
     pub lock: String,
-    /// How it is held, if it is held here.
+    /// How it is held, if a session is known to hold it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mode: Option<ModeWord>,
-    /// The sessions that hold it.
+    /// The sessions that hold it: those of this daemon, then those of others.
     #[serde(default)]
     pub holders: Vec<SessionInfo>,
-    /// How many hold it, if more do than are listed.
+    /// As [`Peeked::holders_total`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub holders_total: Option<usize>,
     /// The sessions that wait for it: those of this daemon in their order, then those of others.
@@ -280,7 +281,8 @@ impl Deref for SessionInfo {
 }
 
 impl Listed {
-    /// An estimate of its length as JSON.
+    /// An estimate of its length as JSON, which may be too low. The daemon uses it to decide when a
+    /// page is full.
     #[must_use]
     pub fn bytes(&self) -> usize {
         // Rough lengths of the fixed part of a lock or a session, and of one slot's number.
@@ -319,7 +321,8 @@ impl WithDelay<Listed> {
     }
 }
 
-/// [`Changes`] whose locks have their delays.
+/// [`Changes`] with the fields that it cannot gain without breaking its users (see
+/// [`delay`](super::delay)): each lock is a [`WithDelay`], and there is `incomplete`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ChangesWithDelays {
