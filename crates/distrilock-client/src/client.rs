@@ -20,7 +20,7 @@ use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Done, Drained, Introduction, Kicked, Op, Peeked, RequestObject, Text, Welcome};
 
 /// A connection to a daemon: one session. Cheap to clone; the clones share it. It is closed when
-/// the last clone and the last [`Held`](crate::Held) are dropped.
+/// the last clone is dropped, and every [`Held`](crate::Held), [`Acquire`] and [`Watch`] of it.
 ///
 /// ```
 /// use distrilock_client::Client;
@@ -52,6 +52,7 @@ const _: () = {
 pub(crate) struct ConnectionInfo {
     pub(crate) server: Server,
     pub(crate) welcome: Welcome,
+    /// See [`Client::lock_delay`].
     pub(crate) lock_delay: Option<Duration>,
     /// See [`Client::is_token_unused`].
     pub(crate) is_token_unused: bool,
@@ -111,7 +112,8 @@ impl Client {
 
     /// For the command: whether it is harmless to put a fence into `DISTRILOCK_TOKEN`, which an
     /// older client would present as its credential. It is harmless if the daemon accepts no
-    /// tokens, and the connection does not cross a network in the clear.
+    /// tokens, and the connection does not cross a network in the clear: such a client would refuse
+    /// to send a token there, and fail.
     #[doc(hidden)]
     #[must_use]
     pub fn is_token_unused(&self) -> bool {
@@ -119,7 +121,8 @@ impl Client {
     }
 
     /// The value of `DISTRILOCK_JOB` for the command of a run that holds locks through this client.
-    /// Not part of the library's interface.
+    /// `None` if the daemon has given no key, or the client was not built with
+    /// `Builder::enclosing`. Not part of the library's interface.
     #[doc(hidden)]
     #[must_use]
     pub fn job_variable(&self) -> Option<String> {
@@ -257,14 +260,16 @@ impl Client {
         Acquire::new(Arc::clone(&self.handle), locks.into_iter().map(Into::into).collect())
     }
 
-    /// Tells the daemon that this session takes `lock` only as a second name of `of`. The reply is
-    /// dropped: a daemon that does not know the op lists both names.
+    /// Tells the daemon that this session takes `lock` only as a second name of `of`, as the
+    /// command does for a path through a link. This only affects lists and the history. The reply
+    /// is dropped: a daemon that does not know the op lists both names.
     #[doc(hidden)]
     pub fn alias(&self, lock: &LockName, of: &LockName) {
         let alias = Op::Alias { lock: lock.clone(), of: of.clone() };
         drop(self.shared().with(|session, now| session.ask(now, &RequestObject::from(&alias))));
     }
 
+    /// Sends a request, and parses its reply. A reply that does not parse ends the session.
     pub(crate) async fn ask<T: DeserializeOwned>(&self, request: &RequestObject<'_>) -> Result<T, RequestError> {
         let reply = self.shared().with(|session, now| session.ask(now, request));
         let text = reply.await.map_err(|_| DisconnectedError::Dropped)??;
@@ -278,7 +283,8 @@ impl Client {
         why.into()
     }
 
-    /// Asks who holds a lock, through any daemon.
+    /// Asks whether a lock is held, through any daemon. Only holders at this daemon are listed;
+    /// [`peek_everywhere`](Self::peek_everywhere) adds the others.
     ///
     /// # Errors
     /// If the daemon refuses, or the connection has ended.
@@ -308,8 +314,8 @@ impl Client {
 
     /// Asks who holds a lock, and looks at what the other daemons of the lock directory show:
     /// holders there have a [`node`](distrilock_protocol::v1::SessionInfo::node). This can take as
-    /// long as the daemon reads that, about a second at most. A daemon that is too old for that is
-    /// asked like [`peek`](Self::peek).
+    /// long as the daemon reads that, 1.5 s at most. A daemon that is too old for that is asked
+    /// like [`peek`](Self::peek).
     ///
     /// # Errors
     /// If the daemon refuses, or the connection has ended.
@@ -516,8 +522,9 @@ impl Client {
         self.ask::<serde::de::IgnoredAny>(&RequestObject::from(&Op::Restrict)).await.map(drop)
     }
 
-    /// For the command: says that the work has been killed, and has not ended yet. Not part of the
-    /// library's interface.
+    /// For the command: says that the work has been killed, and has not ended yet. A replaced
+    /// holder then keeps its locks for longer (docs/reference/protocol.md, "stopping"). Not part of
+    /// the library's interface.
     ///
     /// # Errors
     /// If the session has ended, or the daemon is too old to know the request.

@@ -109,7 +109,9 @@ pub fn text_of_name(name: &str) -> Option<String> {
     Some(format!("{beginning}\u{2026}{}", &digest[..DIGEST_DIGITS_SHOWN]))
 }
 
-/// The path of which this is the name. Names that only look like one have none.
+/// The path of which this is the name. Names that only look like one have none: the name of a path
+/// has no empty component, and no slash at its end. The latter also leaves out the root, so `__` is
+/// shown as it is.
 #[must_use]
 pub fn path_of_name(name: &str) -> Option<String> {
     unescaped(name).filter(|path| path.starts_with('/') && !path.contains("//") && !path.ends_with('/'))

@@ -2,7 +2,8 @@
 //!
 //! The daemon takes a session for one thread of work, so it refuses both as `deadlock`. A cycle
 //! among independent tasks ends by itself, so the acquire repeats its request, and fails only if
-//! the cycle lasts (docs/internals/decisions/0046).
+//! the cycle lasts (docs/internals/decisions/0046). All libraries use the same times for that
+//! (docs/reference/protocol.md, "Waiting").
 //!
 //! For example, task 1 of a client holds `a`. Another client holds `b`, and waits for `a`. Task 2
 //! of the first client now asks for `b`, and is refused. But task 1 goes on and releases `a`, so a
@@ -39,7 +40,8 @@ impl Cycle {
     }
 
     /// Whether the cycle counts as a deadlock: [`DEADLOCK_AFTER`] has passed, and somebody may be
-    /// waiting for a lock that the session has held all that time.
+    /// waiting for a lock that the session has held all that time. Without such a waiter, the cycle
+    /// runs through no lock that the waiting task can have acquired earlier.
     pub(crate) async fn has_lasted(&mut self, handle: &Handle) -> bool {
         if BootTime::now() < self.since + DEADLOCK_AFTER {
             return false;

@@ -45,7 +45,7 @@ pub struct HeldLock {
 /// that it is going to use.
 ///
 /// # Errors
-/// What is wrong with it.
+/// What is wrong with the reply. The caller then ends the session.
 pub(crate) fn read(text: &[u8], asked: &AcquireRequest) -> Result<Vec<HeldLock>, String> {
     // The most frequent reply is read without serde.
     if let Some(name) = asked.plain_lock()
@@ -109,7 +109,8 @@ fn wanted_mode(wanted: &Wanted) -> ModeWord {
     }
 }
 
-/// Checks that as many slots were granted as were wanted, and that the lock has each of them.
+/// Checks that as many slots were granted as were wanted, and that the lock has each of them. A
+/// pool's slots do not count here: they come as ranges, which [`granted_share`] checks.
 fn check_slots(slots: &[u16], name: &LockName, wanted: &Wanted) -> Result<(), String> {
     let count = if wanted.slots.is_some() { usize::from(wanted.take.unwrap_or(1)) } else { 0 };
     if slots.len() != count {
@@ -140,6 +141,7 @@ fn granted_share(grant: &v1::Grant<'_>, mut share: Share) -> Result<Share, Strin
 /// Counts the different members that meet the conditions for their position. A grant lists its
 /// members in the order of the request: for one board and two probes, as board, probe, probe.
 fn count_matching_members(share: &Share) -> usize {
+    // Invalid conditions give no kinds, so that no member matches and the grant is rejected.
     let kinds = Selector::parse(share.take, &share.labels).unwrap_or_default();
     let kind_of_each = kinds.iter().flat_map(|kind| iter::repeat_n(kind, kind.take as usize));
     let mut names = HashSet::new();

@@ -72,8 +72,11 @@ enum DaemonStop {
 }
 
 impl Held {
+    /// Fails if the grant is lost already, for example because it has crossed a `revoke`. Dropping
+    /// the guard then releases it.
     pub(crate) fn new(grant: GrantGuard, handle: Arc<Handle>, resources: Vec<LockName>) -> Result<Self, AcquireError> {
         let standing = handle.shared.with(|session, _| session.subscribe(grant.key));
+        // The session keeps a grant until its guard is dropped, so this error is only a precaution.
         let dropped = AcquireError::Disconnected(DisconnectedError::Dropped);
         let standing = standing.ok_or(dropped)?;
         if let Standing::Lost(lost) = &*standing.borrow() {
@@ -238,10 +241,13 @@ impl Held {
         let mut standing = self.standing.clone();
         let now = standing.wait_for(|now| now != from).await.map(|now| now.clone());
         self.note_loss();
+        // The wait fails only if the sender is gone, and the session keeps that while `self` lives.
         now.unwrap_or_else(|_| self.standing())
     }
 
     /// Waits until any of the locks is lost, and returns the reason. Stop the work that they guard.
+    /// Unlike [`is_lost`](Self::is_lost), it does not read the clock itself: the task that drives
+    /// the connection wakes it when a deadline has passed.
     ///
     /// # Cancel safety
     /// Nothing is missed when the future is dropped.
@@ -431,7 +437,9 @@ impl Held {
     /// See [`RunRecord`] for an example.
     pub async fn record(&self, record: RunRecord) -> Result<(), RequestError> {
         match self.stamp(Some(record.run())).await {
-            // An older daemon knows no state of a run.
+            // A daemon up to 0.3 knows no state of a run. Send it only the start, and nothing for a
+            // run that does not count. The refusal of a second stamp while one is under way has the
+            // same word, and is treated alike.
             Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => match record.plain() {
                 Some(plain) => self.stamp(Some(plain)).await.map(drop),
                 None => Ok(()),
@@ -530,7 +538,9 @@ impl Held {
             DaemonStop::Seen => {
                 answer?;
                 // The release has succeeded, so it was sent before any `revoke` came on this
-                // connection. If one has come since, the shutdown concerns these locks too.
+                // connection. If one has come since, the shutdown concerns these locks too. If none
+                // has, the release stands: the stop that was seen may be that of another process of
+                // the daemon (see `driver/stops.rs`).
                 match self.handle.shared.with(|session, _| session.revoked_by_shutdown()) {
                     Some(lost) => Err(lost.into()),
                     None => Ok(()),

@@ -5,7 +5,8 @@
 //!
 //! Processes that a run does not wait for inherit its environment too. So a run counts only if its
 //! guard, the process that supervises its command, is an ancestor of this one. The guard is a
-//! subreaper (prctl(2)), so it remains an ancestor even of orphans.
+//! subreaper (prctl(2)), so it remains an ancestor even of orphans. `run -F` has no guard: it
+//! becomes its command, and its entry has that pid.
 //!
 //! For example, `distrilock run a -- distrilock run --close b -- script` makes these processes:
 //!
@@ -33,13 +34,13 @@ pub const VARIABLE: &str = "DISTRILOCK_JOB";
 /// Marks an entry whose run waits only for its command itself (`run --close`).
 const CLOSE: &str = "close";
 
-/// Marks an entry that only the run's own daemon knows.
+/// Marks an entry that only the run's own daemon knows, because that daemon runs with `--no-board`.
 const LOCAL: &str = "local";
 
 /// Bounds the walk up the process tree: a reused pid could make it a cycle.
 const GENERATIONS_MAX: usize = 4096;
 
-/// The bit of SIGINT in a mask of signals.
+/// The bit of SIGINT, signal 2, in a mask that has bit n - 1 for signal n.
 const INTERRUPT: u64 = 1 << 1;
 
 /// These start their command in a new session, and yet wait for it.
@@ -51,9 +52,9 @@ const USER_SWITCHERS: [&str; 3] = ["sudo", "su", "runuser"];
 pub enum HoldsUntil {
     /// Until its command and all that this has started have ended.
     AllHaveEnded,
-    /// Until its command itself has ended.
+    /// Until its command itself has ended (`run --close`).
     CommandHasEnded,
-    /// Until the last copy of the connection is closed.
+    /// Until the last copy of the connection is closed (`run -F`).
     ConnectionIsClosed,
 }
 
@@ -86,7 +87,8 @@ impl OwnKey {
     }
 
     /// The value of [`VARIABLE`] for the run's command: this run's entry, followed by the inherited
-    /// ones. `None` until the daemon has answered with a key.
+    /// ones, of which the outermost are dropped beyond [`ENCLOSING_MAX`]. `None` until the daemon
+    /// has answered with a key. That answer comes before the session's first grant.
     pub(crate) fn variable(&self) -> Option<String> {
         let mut state = self.state.lock().ok()?;
         // The channel delivers the reply only once, so keep it for later calls.
@@ -156,18 +158,22 @@ pub fn is_enclosed() -> bool {
     !enclosing_keys().is_empty()
 }
 
-/// Whether a run above this process keeps its locks only until its own command has ended.
+/// Whether a run above this process keeps its locks only until its own command has ended. Unlike
+/// [`is_enclosed`], this does not ask whether the run waits for this process.
 #[must_use]
 pub fn is_under_closing_run() -> bool {
     own_entries().iter().any(|entry| entry.closes && is_above(entry.pid))
 }
 
-/// How many runs around this process have a key.
+/// How many runs have a key according to the environment, whether or not they wait for this
+/// process.
 pub(crate) fn runs_with_key() -> usize {
     own_entries().len()
 }
 
-/// How many runs every daemon knows to be above this process.
+/// How many runs above this process have a key that every daemon of the lock directory can
+/// recognize. The command compares this with the number of all runs around it
+/// (src/cli/lock/nesting_fallback.rs).
 #[must_use]
 pub fn runs_known_everywhere() -> usize {
     own_entries().iter().filter(|entry| !entry.is_local && is_above(entry.pid)).count()
@@ -179,6 +185,7 @@ struct Process {
     pid: u32,
     parent: u32,
     group: u32,
+    /// Its session in the sense of setsid(2), not a session of the daemon.
     session: u32,
     /// The mask of the signals that it ignores.
     ignored: u64,
@@ -210,7 +217,8 @@ impl Process {
     }
 }
 
-/// This process, its parent, and so on.
+/// This process, its parent, and so on. Without a usable /proc, it is only this process, so no
+/// guard is found and its run does not count.
 fn ancestry() -> Vec<Process> {
     // /proc may be missing, or that of another PID namespace (pid_namespaces(7)).
     let has_proc = fs::read_link("/proc/self").is_ok_and(|own| own.as_os_str() == &*process::id().to_string());

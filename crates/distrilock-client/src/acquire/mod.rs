@@ -101,8 +101,8 @@ impl Acquire {
         self
     }
 
-    /// Waits at most this long, then fails with [`AcquireError::Timeout`]. See [`Acquire`] for an
-    /// example.
+    /// Waits at most this long, then fails with [`AcquireError::Timeout`]. With zero, the lock is
+    /// only tried, and the error is [`AcquireError::Busy`]. See [`Acquire`] for an example.
     pub fn wait_at_most(mut self, time: Duration) -> Self {
         self.wait = wait_of(time);
         self
@@ -195,7 +195,7 @@ impl Acquire {
 
     /// Acquires this many further members of the pool, to which the following conditions apply: a
     /// board and a probe, say. The grant lists the members in that order. An acquire can have 8
-    /// such kinds. See [`among`](Self::among) for an example.
+    /// such kinds for each pool, including the first. See [`among`](Self::among) for an example.
     pub fn plus(mut self, take: u32) -> Self {
         self.wanted = self.wanted.into_iter().map(|wanted| wanted.plus(take)).collect();
         self
@@ -229,7 +229,9 @@ impl Acquire {
     }
 
     /// Replaces older acquires of the lock, and lets newer ones replace this one. Only acquires of
-    /// the same identity that called this method replace each other. The acquire has to wait.
+    /// the same identity that called this method replace each other. The acquire has to wait. It
+    /// replaces nobody if a `distrilock run` around this program holds one of the names, provided
+    /// that the daemon has been told of that run.
     ///
     /// A replaced wait fails with [`AcquireError::Replaced`]. A replaced holder loses all locks of
     /// its client with [`LostError::Replaced`](crate::LostError::Replaced), and has
@@ -277,8 +279,9 @@ impl Acquire {
 
     /// Says that the client's other locks belong to other tasks, which go on while this one waits.
     /// The daemon takes a client for one thread of work, so it sees cycles among such tasks. This
-    /// acquire then fails with [`AcquireError::Deadlock`] only if the cycle lasts 10 s. It has no
-    /// effect together with [`replace`](Self::replace).
+    /// acquire then fails with [`AcquireError::Deadlock`] only if the cycle lasts 10 s, or includes
+    /// a `distrilock run` around this program. It has no effect together with
+    /// [`replace`](Self::replace).
     ///
     /// ```
     /// use distrilock_client::Client;
@@ -306,7 +309,8 @@ impl Acquire {
     /// seconds of its limit. That does not end the connection or its other locks. A try waits for
     /// the daemon's answer as long as the connection lasts. A wait without limit for a lock that a
     /// `distrilock run` around this program holds fails with [`AcquireError::Deadlock`], and a
-    /// limited one with [`AcquireError::Timeout`], without waiting for its limit.
+    /// limited one with [`AcquireError::Timeout`]. The latter comes before the limit only if the
+    /// daemon knows of that run.
     ///
     /// # Cancel safety
     /// Dropping the future ends the wait, and releases a grant that is on its way: no lock is left
@@ -352,7 +356,8 @@ impl Acquire {
         }
     }
 
-    /// Whom the request replaces, and how long it needs to stop if it is replaced itself.
+    /// Whom the request replaces, and how long it needs to stop if it is replaced itself. That time
+    /// is cut to the longest that a daemon accepts.
     fn replacing(&self) -> Option<Replacing> {
         let whom = self.replace?;
         if self.would_replace_own_job() {
@@ -364,6 +369,10 @@ impl Acquire {
 
     /// Whether a run around this program holds one of the names. Replacing that run would end this
     /// program too. The daemon can prevent that only if the run is one of its own sessions.
+    ///
+    /// The environment alone does not show that the run waits for this program, so this also needs
+    /// `Handle::is_enclosed`. It therefore finds nothing if the daemon or the runs lack the op
+    /// `job`. Without `checks_waits`, the caller is the command, which makes this check itself.
     fn would_replace_own_job(&self) -> bool {
         let names = self.wanted.iter().map(|wanted| wanted.name.as_str());
         self.handle.checks_waits && self.handle.is_enclosed && outer_run::holds_any(names)
@@ -371,7 +380,8 @@ impl Acquire {
 
     /// If a run around this program holds the lock, a daemon that knows of that run refuses the
     /// wait as a deadlock. At an older daemon, a limited wait would time out. This turns the first
-    /// error into the second, so that the program sees the same at both.
+    /// error into the second, so that the program sees the same at both. The command, which has no
+    /// `checks_waits`, gets the refusal as it is.
     fn timeout_if_held_around(&self, error: AcquireError) -> AcquireError {
         let is_limited = self.handle.checks_waits && matches!(self.wait, Wait::Millis(_));
         match error {

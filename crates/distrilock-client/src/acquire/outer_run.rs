@@ -12,6 +12,8 @@
 //! | `DISTRILOCK_LOCK` | `a,b` | their names |
 //! | `DISTRILOCK_SESSION` | `s1` | that run's session |
 //! | `DISTRILOCK_OUTER` | `c,d/s2/GUARD e/s3/GUARD` | the names and sessions of runs further out |
+//!
+//! `GUARD` is not used here. src/cli/lock/environment.rs writes these variables.
 
 use std::env;
 use std::sync::Arc;
@@ -24,14 +26,14 @@ use crate::error::{AcquireError, RequestError};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{ErrorWord, ModeWord, Op, Peeked, RequestObject, SessionInfo};
 
-/// A free lock is granted within this time, so the check begins only afterwards.
+/// A free lock is usually granted within this time, so the check begins only afterwards.
 const GRANTED_WITHIN: Duration = Duration::from_millis(50);
 
 /// How often the daemon is asked.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// After this many peeks the check ends, and the wait goes on. By then, the daemon would show the
-/// run's lock even if the run holds it through another daemon.
+/// After this many peeks (8 s) the check ends, and the wait goes on. That is twice the time after
+/// which a peek shows a lock of another daemon (`SHOWN_WITHIN` in src/cli/lock/holders.rs).
 const ASKS_MAX: usize = 16;
 
 /// Whether, according to the environment, a run around this program holds one of these names.
@@ -39,7 +41,8 @@ pub(crate) fn holds_any<'a>(mut names: impl Iterator<Item = &'a str>) -> bool {
     names.any(|name| !sessions_holding(name, own_variable).is_empty())
 }
 
-/// Whether a run around this program has no key, so that no daemon knows that it encloses others.
+/// Whether a run around this program has no key (see [`job`]), so that no daemon knows that it
+/// encloses others.
 pub(crate) fn lacks_key() -> bool {
     let innermost = usize::from(own_variable("DISTRILOCK_HELD") == "1");
     let runs = innermost + own_variable("DISTRILOCK_OUTER").split_whitespace().count();
@@ -93,6 +96,7 @@ async fn stays_in_the_way(shared: &Arc<Shared>, name: &LockName, wanted: &Wanted
         |holder: &SessionInfo| sessions.contains(&holder.session) && holder.introduction.pid.is_some_and(is_above);
     let mut was_in_the_way = false;
     for _ in 0..ASKS_MAX {
+        // A failed peek proves nothing, and counts like one that shows no holder.
         let mut holders = holders_of(shared, name).await.unwrap_or_default();
         holders.retain(is_run);
         let is_in_the_way = leave_no_room(&holders, wanted);
@@ -127,7 +131,8 @@ fn leave_no_room(holders: &[SessionInfo], wanted: &Wanted) -> bool {
         // Only shared holders leave room, and only for a shared request.
         return holders.iter().any(|holder| !wanted.shared || holder.mode != ModeWord::Shared);
     };
-    // Only slots are counted: the runs are in the way if they hold some, and too few remain.
+    // Only slots are counted: the runs are in the way if they hold some, and too few remain. A run
+    // that holds the name exclusively has no slots, so it is missed, and the wait goes on.
     let taken: usize = holders.iter().map(|holder| holder.taken.len()).sum();
     taken > 0 && taken + usize::from(wanted.take.unwrap_or(1)) > usize::from(slots)
 }

@@ -45,7 +45,8 @@ impl Acquire {
         tokio::select! {
             biased;
             answer = self.await_grant(asked, pipelined.answer) => match answer {
-                // Case 2: this is how the daemon declines a pipelined request.
+                // Case 2: this is how the daemon declines a pipelined request. A real mistake has
+                // the same word; the ordinary request is then refused too, and reports it.
                 Err(AcquireError::BadRequest { .. }) => None,
                 answer => Some(answer),
             },
@@ -57,7 +58,7 @@ impl Acquire {
     /// How long from now the client waits for the answer to a request that was `sent` then. `None`
     /// if the wait has no limit, or the daemon will end it in time.
     fn own_limit(&self, sent: BootTime) -> Option<Duration> {
-        // The time spent on connecting has already been subtracted from this.
+        // The caller has subtracted the time spent on connecting (`FirstAcquire::acquire`).
         let limit = self.limit()?;
         // The daemon has answered the hello by now, so this is about how late it read the request.
         let was_slow = BootTime::now().saturating_since(sent) > OVERRUN_MAX;

@@ -8,7 +8,8 @@ use std::time::Duration;
 use crate::driver::shared::Shared;
 use crate::error::AcquireError;
 
-/// The silence is counted in steps, so that a pause of this program is not blamed on the daemon.
+/// The silence is counted in steps, so that a pause of this program is not blamed on the daemon:
+/// however long the pause is, it uses up only one step.
 const STEP: Duration = Duration::from_millis(350);
 
 /// The daemon is given up after this many steps in a row without a reply. That allows for one lost
@@ -17,6 +18,7 @@ const SILENT_STEPS_MAX: u32 = 4;
 
 /// Ends when `limit` is over and the daemon is silent.
 pub(crate) async fn exceeded(shared: &Arc<Shared>, limit: Duration) -> AcquireError {
+    // The extra step leaves time for the daemon's own refusal to arrive.
     shared.sleep(limit.saturating_add(STEP)).await;
     // Sends a heartbeat unless one is under way, and returns how many replies have come so far.
     let probe = || shared.with(|session, now| session.probe(now));

@@ -171,7 +171,8 @@ impl Wanted {
         Some((take_in_all, if kinds.iter().all(Selector::is_any) { Labels::new() } else { conditions }))
     }
 
-    /// Checks that the conditions can be written without changing their meaning.
+    /// Checks that the conditions can be written without changing their meaning. The request joins
+    /// the names of members with commas, and an empty list of them means any member.
     fn check_kinds(&self) -> Result<(), String> {
         let mut names = self.kinds.iter().flat_map(|kind| kind.members.iter().chain(&kind.except));
         if self.pool.is_none() && !self.kinds.is_empty() {
@@ -200,7 +201,9 @@ impl Wanted {
 
     /// Marks a lock that the work only uses, such as a pool of machines:
     /// [`replace`](crate::Acquire::replace) and [`sequence`](crate::Acquire::sequence) apply to the
-    /// other locks of the acquire, and not to this one. So do the records of runs.
+    /// other locks of the acquire, and not to this one. Runs are not
+    /// [recorded](crate::Held::record_run) under its name either, unless all locks of the acquire
+    /// are resources.
     ///
     /// ```
     /// let wanted = distrilock_client::Wanted::new("gpu").slots(4).resource();
@@ -211,7 +214,8 @@ impl Wanted {
         self
     }
 
-    /// How it is written in a request.
+    /// How it is written in a request. `resource` depends on the whole acquire, so
+    /// `AcquireRequest::request` sets it.
     fn object<'a>(&self, name: &'a LockName) -> LockObject<'a> {
         let (of_pool, labels) = self.selection().unzip();
         let mode = if self.pool.is_some() {
@@ -234,6 +238,7 @@ impl Wanted {
 }
 
 /// A wait with this limit. It is rounded up, so that a fraction of a millisecond still is a wait.
+/// Zero is a try, and a limit too long to write, such as [`Duration::MAX`], is no limit.
 pub(crate) fn wait_of(limit: Duration) -> Wait {
     match u64::try_from(limit.as_nanos().div_ceil(1_000_000)) {
         Ok(0) => Wait::No,
@@ -271,11 +276,13 @@ pub(crate) struct AcquireRequest {
     priority: i8,
     replacing: Option<Replacing>,
     sequence: Option<u64>,
-    /// It is sent before the reply to the hello.
+    /// It is sent before the reply to the hello, and so has `if_agreed` (see `pipelined.rs`).
     pub(crate) is_pipelined: bool,
 }
 
 impl AcquireRequest {
+    /// Checks the names, and the options of pools. The rules for `shared`, `slots` and `take` among
+    /// themselves are left to the daemon, which refuses a mistake as `bad_request`.
     pub(crate) fn new(all: &[Wanted], wait: Wait, fence: bool) -> Result<Self, AcquireError> {
         let bad = |message: String, lock| AcquireError::BadRequest { message, lock };
         if !(1..=LOCKS_PER_REQUEST_MAX).contains(&all.len()) {
@@ -335,7 +342,8 @@ impl AcquireRequest {
     }
 
     /// Turns a refusal into [`AcquireError::TooOld`] if its cause is an option that the daemon does
-    /// not know. Only the message of such a daemon shows that.
+    /// not know. Only the message of such a daemon shows that. `AcquireError::refused` has done the
+    /// same for `priority`, `replace` and `sequence`, whose messages name the field.
     pub(crate) fn explain(&self, error: AcquireError) -> AcquireError {
         let option = match &error {
             AcquireError::Mismatch { message, .. } => unknown_selector(message),
@@ -361,6 +369,7 @@ impl AcquireRequest {
             return Some("no_wait");
         }
         if has_bad_entry && self.locks.iter().any(|(_, wanted)| self.is_sent_as_resource(wanted)) {
+            // Both options came in one release, so this daemon does not know `sequence` either.
             return Some(if self.sequence.is_some() { "sequence" } else { "resource" });
         }
         None
@@ -440,6 +449,9 @@ impl AcquireRequest {
         let request = RequestObject { sequence: self.sequence, if_agreed: only_if_set(self.is_pipelined), ..request };
         match &self.locks[..] {
             [(name, wanted)] => {
+                // Nothing is lost without `wait` and `resource`: `new` has made a single `no_wait`
+                // lock a try, and `numbered` refuses a single resource wherever the mark would be
+                // sent.
                 let LockObject { lock, mode, slots, take, labels, .. } = wanted.object(name);
                 RequestObject { lock: Some(lock), mode, slots, take, labels, ..request }
             }

@@ -17,7 +17,9 @@ impl Wake for Unpark {
     }
 }
 
-/// Waits for a future that another thread drives. Returns None if `deadline` comes first.
+/// Polls a future on this thread until it is ready. It must not need a runtime here: the
+/// connection's thread does the I/O, and wakes it. Returns `None` if `deadline` comes first. The
+/// future is polled at least once, even if the deadline has passed.
 pub(crate) fn block_on_until<T>(future: impl Future<Output = T>, deadline: Option<Instant>) -> Option<T> {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut context = Context::from_waker(&waker);

@@ -1,5 +1,6 @@
 //! The calls that run a function, without `async`. Nothing can stop a thread, so the function has
-//! to watch its locks.
+//! to watch its locks. The steps are those of the `async` calls, and are in `functions/once.rs` and
+//! `functions/lead.rs`.
 
 use std::thread;
 use std::time::Duration;
@@ -43,6 +44,8 @@ impl Builder {
         let Some((held, period)) = block_on(run.begin::<E>(&client))? else { return Ok(None) };
         let held = Held(held);
         let work_began = BootTime::now();
+        // Do not start the work if a loss has been found since the grant. Unlike `is_lost`, this
+        // does not check the deadlines, so right after a pause of the process it can miss one.
         let outcome = match held.lost_within(Duration::ZERO) {
             Some(lost) => Err(OnceError::Lost(lost)),
             None => work(&held, period.as_deref()).map_err(OnceError::Work),
@@ -79,6 +82,7 @@ impl Builder {
         loop {
             let pause = match self.clone().connect_blocking(servers) {
                 Err(error) => election.pause_after_failure(error.into())?,
+                // The wait has no limit, so the time spent on connecting does not matter.
                 Ok(Client(client)) => match block_on(locks.clone().acquire(&client, Duration::ZERO)).map(Held) {
                     Err(error) => election.pause_after_failure(error.into())?,
                     Ok(held) => {

@@ -139,7 +139,8 @@ macro_rules! requests {
         $(#[$doc])*
         ///
         /// # Errors
-        /// If the daemon refuses, or the connection has ended.
+        /// Those of the `async` method of the same name: usually that the daemon refuses, or that
+        /// the connection has ended.
         pub fn $name(&self $(, $argument: $type)*) -> $result {
             block_on(self.0.$name($($argument),*))
         }
@@ -207,7 +208,8 @@ impl Client {
     }
 
     requests! {
-        /// Asks who holds a lock; see [`Client`] for an example.
+        /// Asks whether a lock is held, and who holds it through this daemon; see [`Client`] for an
+        /// example.
         pub fn peek(&self, name: &str) -> Result<Peeked, RequestError>;
 
         /// Asks who holds a lock, through any daemon of the lock directory; see
@@ -624,8 +626,9 @@ impl Held {
         block_on(self.0.lost())
     }
 
-    /// Waits at most `time` until any of the locks is lost. None if they are still held then. See
-    /// [`Held`] for an example.
+    /// Waits at most `time` until any of the locks is lost. `None` if no loss has been found by
+    /// then. Unlike [`is_lost`](Self::is_lost), it leaves the deadlines to the connection's thread,
+    /// which may not have run yet right after a pause of the process. See [`Held`] for an example.
     #[must_use]
     pub fn lost_within(&self, time: Duration) -> Option<LostError> {
         // A time beyond the clock's range is as good as no limit.
@@ -696,8 +699,7 @@ impl Held {
     /// Releases the locks, and waits until the daemon has done so; see [`Held`] for an example.
     ///
     /// # Errors
-    /// [`RequestError::Lost`] if they were lost before; other errors if the daemon cannot say. In
-    /// any case, they are no longer held.
+    /// Those of [`Held::release`](crate::Held::release). In any case, the locks are no longer held.
     pub fn release(self) -> Result<(), RequestError> {
         block_on(self.0.release())
     }

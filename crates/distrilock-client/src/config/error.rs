@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use crate::connect::address::ParseServerError;
 
-/// Why a connection setting in the environment or in a `client.toml` cannot be used. It is not
-/// ignored: without it, a program might ask a daemon whose locks mean nothing to the others. See
-/// [`Server::defaults`](crate::Server::defaults) for an example.
+/// Why a connection setting in the environment or in a `client.toml` cannot be used. Such a setting
+/// is an error rather than skipped, since a program might otherwise ask a daemon whose locks mean
+/// nothing to the others. See [`Server::defaults`](crate::Server::defaults) for an example.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {

@@ -24,7 +24,7 @@ use crate::time::silence;
 #[derive(Debug, Default)]
 pub(crate) struct Settings {
     pub(super) servers: Option<Vec<Server>>,
-    /// The authorities of servers.
+    /// The file with the authorities that sign the servers' certificates.
     pub(crate) ca: Option<PathBuf>,
     /// This client's certificate, and its key.
     pub(crate) own: Option<(PathBuf, PathBuf)>,
@@ -50,7 +50,8 @@ impl Settings {
     pub(super) fn parse(text: &str, resolve: &dyn Fn(&str) -> PathBuf) -> Result<Self, (usize, String)> {
         let text = normalized(text);
         let line_at = |offset: usize| text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
-        // The parser does not find errors in the order of the text, and one may cause later ones.
+        // Report the error that stands first. The parser does not find errors in the order of the
+        // text, and one may cause later ones.
         let (table, errors) = DeTable::parse_recoverable(&text);
         let start = |error: &Error| error.span().map_or(text.len(), |span| span.start);
         if let Some(error) = errors.into_iter().min_by_key(start) {
@@ -79,7 +80,9 @@ impl Settings {
     }
 }
 
-/// A certificate and its key. Without a file of its own, the key is in that of the certificate.
+/// The files of a certificate and its key. Without a file of its own, the key is in that of the
+/// certificate. A key without a certificate is ignored, so the two never come from different
+/// sources.
 pub(super) fn with_key(certificate: Option<PathBuf>, key: Option<PathBuf>) -> Option<(PathBuf, PathBuf)> {
     certificate.map(|certificate| (certificate.clone(), key.unwrap_or(certificate)))
 }

@@ -21,7 +21,7 @@ pub(super) fn warn_if_hidden() {
             "distrilock: warning: no permission to look for {PATH}, so this program asks this host's own daemon, \
              which may be the wrong one; as root, run: chmod a+x /etc/distrilock\n"
         );
-        // Nobody may be there to read it.
+        // A failed write is ignored: standard error may be a closed pipe, where `eprintln!` panics.
         let _ = io::stderr().write_all(line.as_bytes());
     });
 }

@@ -64,7 +64,7 @@ impl Server {
     }
 }
 
-/// Where settings come from.
+/// Where settings come from. Tests supply an environment and a host file of their own.
 pub(crate) struct Sources<'a> {
     environment: &'a dyn Fn(&str) -> Option<OsString>,
     of_host: &'a Path,
@@ -86,6 +86,8 @@ impl Sources<'_> {
     /// Merges the sources. For each setting, a variable wins over the user's file, and that over
     /// the host's file.
     pub(crate) fn settings(&self) -> Result<Settings, ConfigError> {
+        // A relative directory is ignored. If neither variable has a usable one, there is no user's
+        // file.
         let absolute = |variable| self.path(variable).filter(|path| path.is_absolute());
         let directory = match absolute("XDG_CONFIG_HOME") {
             Some(directory) => Some(directory),
@@ -101,6 +103,7 @@ impl Sources<'_> {
             ca: self.path("DISTRILOCK_CA"),
             own: file::with_key(self.path("DISTRILOCK_CERT"), self.path("DISTRILOCK_KEY")),
             token_file: self.path("DISTRILOCK_TOKEN_FILE"),
+            // This setting has no variable.
             silence_max: None,
         };
         Ok(of_variables.or(of_user).or(self.read(self.of_host)?))
@@ -122,7 +125,8 @@ impl Sources<'_> {
         (self.environment)(variable).filter(|path| !path.is_empty()).map(PathBuf::from)
     }
 
-    /// A variable that is not blank. One that is not UTF-8 must not count as unset.
+    /// A variable that is not blank. One that is not UTF-8 is converted lossily, so that it does
+    /// not count as unset.
     fn text(&self, variable: &str) -> Option<String> {
         let text = (self.environment)(variable)?.to_string_lossy().into_owned();
         if unquoted(&text).is_empty() { None } else { Some(text) }
@@ -133,7 +137,7 @@ impl Sources<'_> {
         use io::ErrorKind::{InvalidInput, NotADirectory, NotFound, PermissionDenied};
         let text = match fs::metadata(path) {
             // A directory that this user may not search counts as having no file: sudo and cron may
-            // keep the HOME of another user.
+            // keep the HOME of another user. For the host's file, `Server::defaults` warns of that.
             Err(error) if matches!(error.kind(), NotFound | NotADirectory | PermissionDenied) => {
                 return Ok(Settings::default());
             }
@@ -150,11 +154,13 @@ impl Sources<'_> {
         })
     }
 
-    /// The path that a file in `directory` means, wherever the program is started.
+    /// The path that a file in `directory` means, wherever the program is started. If the user has
+    /// no home directory, `~/` is an ordinary relative path.
     fn resolve(&self, named: &str, directory: &Path) -> PathBuf {
         if let Some(rest) = named.strip_prefix("~/")
             && let Some(home) = self.path("HOME").or_else(names::own_home)
         {
+            // `join` would drop `home` if the rest began with a slash, as in `~//ca.pem`.
             return home.join(rest.trim_start_matches('/'));
         }
         directory.join(named)

@@ -26,7 +26,7 @@ const TLS_PORT: u16 = 40_802;
 /// The same for WebSocket with TLS.
 const SECURE_WEBSOCKET_PORT: u16 = 40_803;
 
-/// The path of the WebSocket front.
+/// The URL path at which a daemon accepts WebSocket connections.
 const WEBSOCKET_PATH: &str = "/distrilock";
 
 /// Where a daemon listens, and over which transport.
@@ -91,7 +91,8 @@ impl Server {
         sockets.find(|socket| is_usable(socket)).map_or_else(|| Self::Tcp(LOCAL_PORT.into()), Self::Unix)
     }
 
-    /// Several servers, separated by commas, semicolons or spaces.
+    /// Several servers, separated by commas, semicolons or spaces. The path of `unix:PATH` may
+    /// contain spaces, so it extends to the next comma or semicolon.
     ///
     /// # Errors
     /// If one of them is not a server address.
@@ -104,7 +105,6 @@ impl Server {
     /// ```
     pub fn parse_list<'a>(text: &'a str) -> Result<Vec<Self>, ParseServerError> {
         let parts = text.split([',', ';']).map(str::trim).filter(|part| !part.is_empty());
-        // A path may have spaces in it.
         let words =
             |part: &'a str| if has_scheme(part, "unix:") { vec![part] } else { part.split_whitespace().collect() };
         parts.flat_map(words).map(str::parse).collect()
@@ -120,10 +120,12 @@ impl FromStr for Server {
     type Err = ParseServerError;
 
     fn from_str(text: &str) -> Result<Self, ParseServerError> {
+        // The message quotes the text, so escape it, and cut it to a readable length.
         let bad = |what| ParseServerError { text: text.escape_debug().take(200).collect(), what };
         let text = text.trim();
         let after = |scheme: &str| if has_scheme(text, scheme) { Some(&text[scheme.len()..]) } else { None };
         if let Some(path) = after("unix:") {
+            // `unix:///run/a`, the form of a URL, means `unix:/run/a`.
             let path = path.strip_prefix("//").unwrap_or(path);
             return if path.is_empty() { Err(bad("the path is missing")) } else { Ok(Self::Unix(path.into())) };
         }

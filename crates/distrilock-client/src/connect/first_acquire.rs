@@ -70,6 +70,9 @@ impl Builder {
     /// take two. The connection lasts as long as the [`Held`]. To take many locks one after the
     /// other, keep a [`Client`] instead.
     ///
+    /// Three cases still take two round trips: a daemon up to 0.4, times that have to be shortened
+    /// to fit the daemon's, and [`without_lock_delay`](Self::without_lock_delay).
+    ///
     /// # Errors
     /// The outer error says why no server was reached, the inner one why the locks were refused.
     ///
@@ -97,7 +100,8 @@ impl Builder {
     }
 
     /// Sends this request with the hello. The client's first acquire takes its answer if it asks
-    /// for the same, and otherwise withdraws it. Not part of the library's interface.
+    /// for the same, and otherwise withdraws it (see `acquire/pipelined.rs`). Not part of the
+    /// library's interface.
     #[doc(hidden)]
     pub fn pipelining(mut self, first: &FirstAcquire) -> Self {
         // An invalid request is not pipelined. The client's first acquire then reports the mistake.

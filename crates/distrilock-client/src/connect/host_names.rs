@@ -3,7 +3,8 @@
 
 use distrilock_protocol::limits::{HOST_NAME_BYTES_MAX, HOST_NAMES_MAX};
 
-/// This host's name, followed by its names with other domains in /etc/hosts, all in lower case.
+/// This host's name, followed by its names with other domains in /etc/hosts, all in lower case. A
+/// file that cannot be read adds none.
 #[must_use]
 pub fn of_this_host() -> Vec<String> {
     let Ok(name) = nix::unistd::gethostname() else { return Vec::new() };
@@ -31,12 +32,15 @@ pub(crate) fn to_announce(said: Option<&str>) -> Option<Vec<String>> {
 /// `host`, followed by its other names in the text of a hosts(5) file. For `db1` and the line
 /// `127.0.1.1 db1.example.com db1 localhost`, they are `db1` and `db1.example.com`.
 ///
-/// A name counts only if it shares a line and its first label with `host`, since that line may also
-/// have names that every host has.
+/// A name counts only if it has a domain, and shares a line and its first label with `host`. The
+/// line alone is not enough, since it may also have names that every host has. Names beyond the
+/// limits of the request `host_names` are left out, since the daemon would refuse all of it.
 fn names_in(host: &str, hosts: &str) -> Vec<String> {
     let host = normalized(host);
     let prefix = format!("{}.", host.split('.').next().unwrap_or_default());
     let mut names = vec![host.clone()];
+    // The filter only saves parsing lines that cannot match. The first word of a line is an
+    // address.
     for line in hosts.to_lowercase().lines().filter(|line| line.contains(&prefix)) {
         let entry = line.split('#').next().unwrap_or_default();
         let listed: Vec<String> = entry.split_ascii_whitespace().skip(1).map(normalized).collect();

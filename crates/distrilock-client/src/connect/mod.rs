@@ -341,10 +341,10 @@ impl Builder {
     }
 
     /// The longest silence the client tolerates, counted from when the last answered request was
-    /// sent: 20 s by default, at least 100 ms. After that, the locks count as lost and the
-    /// connection is closed. It is shortened if necessary, so that this time and
-    /// [`stop_within`](Self::stop_within) together end before the daemon gives the client up
-    /// (`dead_after_ms`). See [`heartbeat`](Self::heartbeat) for an example.
+    /// sent: 20 s by default, at least 100 ms. After that, the locks count as lost and the session
+    /// ends. The connection is closed once the program has released them. This time is shortened if
+    /// necessary, so that it and [`stop_within`](Self::stop_within) together end before the daemon
+    /// gives the client up (`dead_after_ms`). See [`heartbeat`](Self::heartbeat) for an example.
     ///
     /// TCP backs off while the network is silent, so allow about twice the outage that you expect.
     /// `silence_max` in `client.toml` names the outage itself.
@@ -419,6 +419,10 @@ impl Builder {
     /// Turns off two checks by which an acquire gives up its wait: that the daemon is frozen, and
     /// that a `distrilock run` around this program holds the lock. Not part of the library's
     /// interface: the command does both by its own options.
+    ///
+    /// The flag also marks the client as the command's in three other places of `acquire/mod.rs`:
+    /// `replace` is sent even inside a run that holds the lock, the refusal of a limited wait for
+    /// such a lock stays a deadlock, and runs are recorded under resources too.
     #[doc(hidden)]
     pub fn without_wait_checks(mut self) -> Self {
         self.checks_waits = false;

@@ -79,7 +79,9 @@ impl Builder {
         share.min(self.connect_within)
     }
 
-    /// Does the work of [`open`](Self::open) for one server.
+    /// Does the work of [`open`](Self::open) for one server. If it fails or is dropped, dropping
+    /// the handle closes the connection. That withdraws a pipelined acquire, and releases its
+    /// grant.
     async fn open_one(
         &self,
         server: &Server,
@@ -187,7 +189,9 @@ impl Builder {
         Ok(reply)
     }
 
-    /// Hides the token in a server's message. A server may quote it, and programs log their errors.
+    /// Hides the token in the refusal of the hello. A server may quote it, and programs log their
+    /// errors. Other messages of the server, such as those that pass through [`ended`], are not
+    /// masked.
     fn masked(&self, message: String) -> String {
         match &self.token {
             Some(token) => message.replace(token.secret(), "[token]"),
@@ -223,6 +227,8 @@ impl Builder {
     }
 
     /// Sends the program's own times, and an acquire that counts only if the daemon agrees to them.
+    /// If the session does not start the acquire, this returns `None`, and the program's first
+    /// acquire is an ordinary one.
     fn pipeline(&self, server: &Server, shared: &Arc<Shared>, mut asked: AcquireRequest) -> Option<Pipelined> {
         asked.is_pipelined = true;
         // The reply to the hello has not come yet, so this assumes the newest form of the address.
@@ -313,7 +319,8 @@ fn own_address(server: &Server, connection: &OwnedFd, both_ends: bool) -> Option
     Some(format!("{own} {}", address(getpeername(connection.as_raw_fd()).ok()?)?))
 }
 
-/// Whether what is sent stays on this host.
+/// Whether what is sent is certain to stay on this host: over loopback or a Unix socket. Any other
+/// address counts as a network, even one of this host, and so does an unknown peer.
 fn is_on_this_host(connection: &OwnedFd) -> bool {
     let peer = getpeername::<SockaddrStorage>(connection.as_raw_fd());
     peer.is_ok_and(|peer| match (peer.as_sockaddr_in(), peer.as_sockaddr_in6()) {

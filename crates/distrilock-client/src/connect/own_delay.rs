@@ -22,7 +22,8 @@ impl Client {
     /// or takes too long, the delay expires by itself. Not part of the library's interface.
     #[doc(hidden)]
     pub async fn end_own_delay(self, within: Duration) {
-        // There is a key only if the connection has broken and everything has been released.
+        // There is a key only if everything has been released, and the daemon may not know that:
+        // the connection has broken, or has ended behind a proxy.
         let Some(keyed) = self.handle.shared.with(|session, _| session.stop_key()) else { return };
         // Connecting again reads the TLS files again, which could block if one is a pipe.
         #[cfg(feature = "tls")]
@@ -45,7 +46,8 @@ impl Client {
         let _ = timeout(within, attempts).await;
     }
 
-    /// Returns whether a daemon has answered.
+    /// Returns whether a daemon has answered the request. A refusal counts too, since the same key
+    /// would be refused again.
     async fn send_on_new_connection(&self, op: &Op) -> bool {
         let Ok(client) = Box::pin(Builder::connect_again(&self.info.redial)).await else { return false };
         !matches!(client.ask::<Done>(&RequestObject::from(op)).await, Err(RequestError::Disconnected(_)))

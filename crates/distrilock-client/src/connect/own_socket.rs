@@ -1,6 +1,6 @@
 //! The Unix socket of a daemon that a user has started by hand.
 //!
-//! It is in a directory that nobody else can write to: the user's runtime directory
+//! It is in a directory that nobody else can use: `distrilock` in the user's runtime directory
 //! (<https://specifications.freedesktop.org/basedir-spec/latest/>), or otherwise one in /tmp.
 //! Containers may share these directories with the host, and have a daemon of their own. So the
 //! socket's name includes the network namespace, and it leads to the same daemon as 127.0.0.1 does.
@@ -36,14 +36,15 @@ pub fn prepare() -> io::Result<PathBuf> {
     }
 }
 
-/// The socket's directory. After su(1), the variable may still be that of the previous user, so it
-/// counts only if it names a directory of this one.
+/// The socket's directory. After su(1), `XDG_RUNTIME_DIR` may still be that of the previous user,
+/// so it counts only if it names a directory of this one.
 #[must_use]
 pub fn folder() -> PathBuf {
     directory_in(env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from))
 }
 
 /// The socket's name in its directory, with the number of the network namespace (namespaces(7)).
+/// The number is 0 where /proc does not show it.
 fn name() -> String {
     let network = metadata("/proc/self/ns/net").map_or(0, |found| found.ino());
     format!("distrilock-{network}.sock")
@@ -60,7 +61,8 @@ fn is_own(directory: &Path) -> bool {
     directory.metadata().is_ok_and(|found| found.is_dir() && found.uid() == Uid::effective().as_raw())
 }
 
-/// Whether it is a directory that only this user can use. In /tmp, anybody can create anything.
+/// Whether it is a directory that only this user can use. In /tmp, anybody can create anything, so
+/// a symbolic link is not followed.
 fn is_private(directory: &Path) -> bool {
     symlink_metadata(directory)
         .is_ok_and(|found| found.is_dir() && found.uid() == Uid::effective().as_raw() && found.mode() & OF_OTHERS == 0)

@@ -1,4 +1,5 @@
-//! [`Redial`]: how to reach a client's server again, with the same credentials.
+//! [`Redial`]: how to reach a client's server again, with the same credentials. Its only use is to
+//! end the lock delay of a broken connection (`own_delay.rs`).
 
 use std::path::{Path, PathBuf};
 

@@ -36,17 +36,20 @@ pub(crate) async fn drive(shared: Arc<Shared>, mut alarm: Alarm) {
     close_after_stop_time(&shared, &mut alarm).await;
 }
 
-/// Closes the connection of an ended session once the program's time to stop is over.
+/// Closes the connection of an ended session once the program's time to stop is over. It does so
+/// only if the session has a lock delay and the daemon has closed its side
+/// (`ClientSession::is_waited_for`). Otherwise it returns at once.
 ///
-/// If the daemon has died, its keeper holds the locks until the client closes its end. That
-/// normally happens when the program releases its lost locks. This sets a limit for a program that
-/// never does.
+/// If the daemon has died, its keeper (the process in crates/distrilock-keeper) holds the locks
+/// until the client closes its end. That normally happens when the program releases its lost locks.
+/// This sets a limit for a program that never does.
 async fn close_after_stop_time(shared: &Arc<Shared>, alarm: &mut Alarm) {
     let over = shared.with(|session, _| session.closes_at(BootTime::now()));
     while shared.with(|session, _| session.is_waited_for()) {
         tokio::select! {
             () = shared.wake.notified() => {}
             fired = alarm.wait_until(Some(over)) => {
+                // If the alarm has failed, the time may not be over, so the connection stays open.
                 if fired.is_ok() {
                     shared.close(None);
                 }
@@ -124,7 +127,8 @@ fn exchange(
             link.push(requests)?;
             link.poll_io(context, &mut |message| messages.push(message.to_vec()))
         });
-        // A message may end the connection, so the link has to be unlocked by now.
+        // A message may end the connection, so the link has to be unlocked by now. Messages that
+        // came before an error of the link are handled before that error.
         for message in messages.drain(..) {
             shared.with(|session, now| session.receive(now, &message));
         }

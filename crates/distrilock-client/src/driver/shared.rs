@@ -115,7 +115,8 @@ impl Shared {
         let _ = recv(socket, &mut [0; UNREAD_BYTES_MAX], MsgFlags::MSG_DONTWAIT);
     }
 
-    /// Waits this long, or forever once the connection has ended.
+    /// Waits this long. Only the driver fires the timers, so once the session has ended, this waits
+    /// forever. Await it beside something that notices that end.
     pub(crate) async fn sleep(&self, time: Duration) {
         let (to, fired) = oneshot::channel();
         let (key, is_first) = locked(&self.timers).set(BootTime::now() + time, to);
@@ -170,12 +171,13 @@ impl Release for Shared {
     }
 }
 
-/// What keeps a connection open: every [`Client`](crate::Client) and [`Held`](crate::Held) has a
-/// share. Dropping the last one ends it.
+/// What keeps a connection open: every [`Client`](crate::Client), [`Acquire`](crate::Acquire),
+/// [`Held`](crate::Held) and [`Watch`](crate::Watch) has a share. Dropping the last one ends it.
 #[derive(Debug)]
 pub(crate) struct Handle {
     pub(crate) shared: Arc<Shared>,
-    /// Whether the library ends waits at a frozen daemon, and for the lock of an outer run.
+    /// Whether the library ends waits at a frozen daemon, and for the lock of an outer run. Only
+    /// the command turns it off; `Builder::without_wait_checks` lists all that follows from that.
     pub(crate) checks_waits: bool,
     /// Whether the daemon knows the op `job`.
     pub(crate) knows_jobs: bool,
@@ -183,10 +185,11 @@ pub(crate) struct Handle {
     pub(crate) knows_once: bool,
     /// Whether the daemon was told of runs around this program.
     pub(crate) is_enclosed: bool,
-    /// Whether any name had settings when the session began.
+    /// Whether any name had settings when the session began. If none had, `Client::lock_settings`
+    /// saves its request.
     pub(crate) has_settings: bool,
     /// A `configure` in several parts locks this exclusively, since the daemon would mix its parts
-    /// with any other `configure` of the session.
+    /// with any other `configure` of the session. The lock guards no data, so it is unwind-safe.
     pub(crate) configuring: AssertUnwindSafe<tokio::sync::RwLock<()>>,
     /// The acquire that went out with the hello, until the program asks for it.
     pub(crate) pipelined: Mutex<Option<Pipelined>>,

@@ -2,7 +2,8 @@
 //! [`Held::release`](crate::Held::release).
 //!
 //! A stop takes all locks of that daemon, on every connection. A program that sees it on one lock
-//! may end the work of any other early, so none of their releases may then pass for a success.
+//! may end the work of any other early. The release of such a lock then fails if its own connection
+//! has had the `revoke` by the time of the answer.
 //!
 //! The knowledge is global to the process. A counter orders the stops and the connections, so that
 //! a stop does not count for connections to the restarted daemon:
@@ -19,7 +20,8 @@ use std::sync::{Mutex, PoisonError};
 
 use distrilock_protocol::v1::Welcome;
 
-/// Identifies a daemon, at whichever of its addresses.
+/// Identifies a daemon, at whichever of its addresses. Two daemons of one host and one lock
+/// directory count as the same. That fails no release by itself, since it also takes a `revoke`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Daemon {
     node: String,
@@ -42,7 +44,8 @@ pub(crate) struct StopNotice {
 }
 
 impl StopNotice {
-    /// Call this before the hello is sent.
+    /// Call this before the hello is sent, so that every stop which can concern the session is
+    /// counted after `count_before`.
     pub(crate) fn new() -> Self {
         let count_before = COUNT.load(Ordering::SeqCst);
         Self { daemon: Daemon::default(), count_before, is_recorded: AtomicBool::new(false) }
