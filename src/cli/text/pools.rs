@@ -35,7 +35,7 @@ pub(crate) fn in_use(pool: &PoolUse) -> String {
 
 /// Why a session waits. Returns `None` if the reason only repeats what is shown of the lock anyway:
 /// who holds or has reserved it, or that it is paused or in a lock delay. These reasons are
-/// recognised by their first words.
+/// recognised by their first words, which the daemon chooses in `explain::obstacle`.
 pub(crate) fn further_reason(detail: &Detail) -> Option<&str> {
     let only_repeats =
         |why: &&str| ["held ", "reserved by ", "paused by ", "in a lock delay"].iter().any(|it| why.starts_with(it));

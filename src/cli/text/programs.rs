@@ -12,7 +12,8 @@ const LAUNCHERS: [&str; 13] =
 const INTERPRETERS: [(&str, &str); 5] =
     [("python", ".py"), ("perl", ".pl"), ("ruby", ".rb"), ("node", ".js"), ("php", ".php")];
 
-/// Whether execvp(3) would find an executable file of this name.
+/// Whether the word is the path of an executable file, or the name of one in `$PATH`. It is only a
+/// guess at what execvp(3) would do: an execute bit for any user counts.
 pub(super) fn is_program(word: &str) -> bool {
     let is_executable =
         |path: &Path| path.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0);

@@ -38,7 +38,8 @@ pub(crate) fn each(lock: &LockView) -> Vec<String> {
     restrictions
 }
 
-/// The paused members, the hosts and the daemon's refusal, each after a semicolon.
+/// The members that are paused for whoever has asked, the hosts and the daemon's refusal, each
+/// after a semicolon. A pause of the whole lock is left to `sessions::obstacle`.
 pub(crate) fn briefly(lock: &LockView) -> String {
     let hosts = hosts(lock).map(|hosts| format!("; only for the hosts {hosts}")).unwrap_or_default();
     let refusal = lock.refusal.as_ref().map(|refusal| format!("; {}", refusal.why)).unwrap_or_default();

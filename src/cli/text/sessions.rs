@@ -108,7 +108,8 @@ fn holders(lock: &LockView) -> Option<String> {
     })
 }
 
-/// The waiters of a lock in the order of its queue. A list has them grouped by daemon instead.
+/// The waiters of a lock in the order of its queue. A [`LockView`] has those of the daemon that was
+/// asked first, and then those of others.
 pub(crate) fn in_order(waiters: &[Claimant]) -> Vec<&Claimant> {
     let mut waiters: Vec<&Claimant> = waiters.iter().collect();
     // With the present as time 0, a waiter arrived at minus `since_ms`. The lowest rank is first.
@@ -212,6 +213,7 @@ pub(crate) fn lock_to_json(lock: &LockView) -> Value {
         object["slots"] = json!(slots);
         object["slots_taken"] = json!(taken);
     }
+    // Only the number of the recorded sequence is printed.
     if let Some(recorded) = &lock.sequence {
         object["sequence"] = json!(recorded.sequence);
     }

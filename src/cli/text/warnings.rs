@@ -8,15 +8,16 @@
 //!
 //! - a name that ends in `-` or `.`, as from `deploy-$EMPTY`;
 //! - a relative path as a name, unless it begins with `./` or `../`, ends in `.lock`, `.lck` or
-//!   `.pid`, or exists;
+//!   `.pid`, or is an existing file;
 //! - an empty `$DISTRILOCK_SERVER`;
 //! - a period without a unit, as in `--once-per 24`;
 //! - a `-c` string that uses `$DISTRILOCK_FENCE` or `$DISTRILOCK_SLOT` without the option that sets
 //!   it.
 //!
 //! Other modules warn of what the command line does not show: a wait that moves to a server with
-//! another lock directory, a pool or a member that is locked by name without `-x`, and labels whose
-//! variables are ambiguous because of commas or similar keys.
+//! another lock directory (`lock::acquire`), a pool or a member that is locked by name without `-x`
+//! (`lock::misuse`), and labels whose variables are ambiguous because of commas or similar keys
+//! (`lock::pool_environment`).
 //!
 //! Each check is a function that returns its warning, if it has one. Its comment shows a command
 //! line that it catches.
@@ -279,6 +280,7 @@ impl<'a> RunLine<'a> {
     /// flock(1), so only the name can show the mistake. A `--` after the name shows that it is
     /// meant, and silences this check like most others.
     fn missing_name(&self) -> Option<String> {
+        // A name that `--pool` repeats is meant. `with_pool_as_name` may even have inserted it.
         if self.is_delimited() || self.options.acquire.name_is_pool() {
             return None;
         }
@@ -325,6 +327,7 @@ impl<'a> RunLine<'a> {
     /// `run db cache -- CMD`, where `cache` is taken as the command. `run *.lock -- CMD` gives the
     /// same, once the shell has expanded it.
     fn second_name(&self) -> Option<String> {
+        // With `--pool`, the user may have typed no name to which a second one could be joined.
         if self.is_delimited() || self.options.acquire.name_is_pool() {
             return None;
         }
@@ -342,7 +345,8 @@ impl<'a> RunLine<'a> {
         if self.is_delimited() {
             return None;
         }
-        // Options after an inner `run` or `elect` are meant for that one. The first word, which is
+        // Options after an inner `run` or `elect` are meant for that one. The test is loose: any
+        // word that ends in `run`, such as `srun`, ends the search. The first word, which is
         // skipped, is the program.
         let outer = self.command.iter().take_while(|word| !word.ends_with("run") && *word != "elect");
         let mut options = outer.skip(1).filter_map(|word| word.split('=').next());
@@ -351,7 +355,7 @@ impl<'a> RunLine<'a> {
         Some(format!("{option} is passed to {program}; move it before {program}, or put -- there if you mean that"))
     }
 
-    /// The string of `-c`.
+    /// The string of `-c`, whether clap has parsed that as our option or as the start of CMD.
     fn string(&self) -> Option<String> {
         match self.command {
             [option, string] if option == "-c" || option == "--command" => Some(string.clone()),

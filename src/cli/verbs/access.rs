@@ -50,6 +50,7 @@ pub(super) fn main(options: &AccessOptions) -> Result<u8, CommandError> {
     // A mode applies only to the right `lock`. `how` is that mode in the words of the answer.
     let (extent, how) = match slots {
         _ if right != Right::Lock => (None, ""),
+        // Rules limit only how many slots are taken, so any total will do.
         Some(take) => (Some(Extent::Slots { of: *take, take: *take }), " with that many slots"),
         None if *shared => (Some(Extent::Shared), " in shared mode"),
         None => (Some(Extent::Exclusive), " in exclusive mode"),

@@ -58,7 +58,7 @@ impl BenchConnection {
         Self::Lines { input: BufReader::new(input), output, line: String::new() }
     }
 
-    /// Sends a request and fails unless the reply is ok.
+    /// Sends a request, which must end in a newline, and fails unless the reply is ok.
     fn request(&mut self, request: &str) -> io::Result<()> {
         let reply: Value = match self {
             Self::Lines { input, output, line } => {

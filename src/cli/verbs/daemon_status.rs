@@ -81,7 +81,7 @@ struct DaemonStatus {
     others: Vec<Other>,
     health: DaemonHealth,
     /// The paths whose modes keep other users from reading this host's `client.toml`. This is
-    /// checked only for root.
+    /// checked only for root, who can read the file anyway and so would not notice.
     closed_paths: Vec<PathBuf>,
 }
 

@@ -1,8 +1,8 @@
 //! `distrilock drain`: makes a daemon grant nothing new, so that it can be stopped without harm
 //! once nothing is held any more.
 //!
-//! It affects the first server that answers, and exits with status 1 if granting resumes while it
-//! waits.
+//! It affects the first server that answers. The status is 1 if `--wait` expires, or if granting
+//! has resumed meanwhile. The latter is noticed only once the daemon lists no holder.
 
 use std::time::Duration;
 
@@ -79,7 +79,8 @@ pub(super) async fn main(client: &Client, options: &DrainOptions, servers: &Serv
 async fn until_nothing_is_held(client: &Client, mut held_count: usize) -> Result<bool, CommandError> {
     loop {
         if held(client).await?.is_empty() {
-            // The drain was ended meanwhile. Check this first, or the request below would renew it.
+            // Check first whether the drain was ended meanwhile, or the request below would renew
+            // it. A daemon that gives no health report is assumed to be still draining.
             if client.health().await.is_ok_and(|health| health.problems.iter().all(|it| it.problem != "draining")) {
                 return Ok(false);
             }

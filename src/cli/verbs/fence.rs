@@ -122,7 +122,8 @@ impl FenceRecord {
             .filter_map(|(text, line)| Some(RecordedFence { number: number_of(text)?, line }));
         let highest = lines.max_by_key(|seen| seen.number);
         // A whole line's worth of bytes without a valid number is somebody else's file, which must
-        // neither be overwritten nor mistaken for an empty record.
+        // neither be overwritten nor mistaken for an empty record. Fewer bytes count as empty, as
+        // when a crash has cut the first line short.
         if highest.is_none() && count >= LINE_BYTES {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,

@@ -1,10 +1,11 @@
 //! `distrilock gc`: deletes the unused lock files in a directory.
 //!
-//! It first waits for the holders of a daemon that was killed with its keeper. It leaves records of
-//! runs and sequence numbers alone without `--records`, and refuses (status 65) a directory that
-//! has files but no `.distrilock`.
+//! With `--records`, it deletes records of runs and sequence numbers instead. With
+//! `--fences-above`, it makes all later fences of the directory higher than that number.
 //!
-//! With `--fences-above`, it makes all later fences of the directory higher than that number.
+//! The work is done in `doctor::collector` and `doctor::old_records`. They refuse (status 65) a
+//! directory that has files but no `.distrilock`. Before they delete anything, they wait for the
+//! holders of a daemon that was killed with nothing left to keep its locks (see `Crashed`).
 
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::options::GcOptions;

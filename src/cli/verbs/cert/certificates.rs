@@ -35,8 +35,8 @@ pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
 /// How long an authority is valid: ten years.
 pub(super) const AUTHORITY_DAYS: u32 = 3652;
 
-/// How long the certificates that it signs are valid: about two years, the most that every client
-/// accepts.
+/// For how many days from now the certificates that it signs are valid. 825 days is the most that
+/// Apple's systems accept of a server. With `BACKDATED_BY`, the whole span is an hour longer.
 pub(super) const SIGNED_DAYS: u32 = 825;
 
 /// Clocks of hosts differ: certificates are valid from this long ago.
@@ -151,13 +151,15 @@ pub(super) fn renew_host(directory: &Path, old: &CertificateDer<'_>) -> Result<O
     Ok(Some(until))
 }
 
+/// `names` must not be empty. The first one also becomes the common name.
 fn params_of_host(names: &[String]) -> Result<CertificateParams, CertError> {
     check_host_names(names)?;
     let mut params = valid_for(SIGNED_DAYS, &names[0]);
     params.subject_alt_names = CertificateParams::new(names)
         .map_err(|_| CertError::Name(format!("{} are no names of a host", escaped(&names.join(", ")))))?
         .subject_alt_names;
-    // Programs on the daemon's host may also present it as a client certificate.
+    // Programs on the daemon's host may also present it as a client certificate. `sign` and
+    // `check_host` need that usage too, since `tls::is_signed_by` verifies it as a client's.
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     Ok(params)
 }

@@ -72,14 +72,15 @@ fn params_of_client(name: &str) -> Result<CertificateParams, CertError> {
 }
 
 /// Adds a certificate that is about to be replaced to its [`replaced_file`]. A new client has none.
+/// One that cannot be read is treated as none, so a later `revoke` misses it.
 fn keep_replaced(certificate: &Path) -> Result<(), CertError> {
     let Ok(previous) = read_certificate(certificate) else { return Ok(()) };
     let all = replaced_certificates(certificate)?.into_iter().chain([previous]);
     update_public(&replaced_file(certificate), all.map(|it| pem_of("CERTIFICATE", &it)).collect::<String>())
 }
 
-/// The file with the certificates that renewals have replaced. They stay valid, so `revoke` needs
-/// them.
+/// The file with the certificates that a renewal or a repeated `cert client` has replaced. They
+/// stay valid, so `revoke` needs them.
 fn replaced_file(certificate: &Path) -> PathBuf {
     certificate.with_extension("replaced")
 }

@@ -94,7 +94,8 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, CertError> {
     fs::read(path).map_err(CertError::file("read", path))
 }
 
-/// Writes a file that its owner can read, and at most the daemon besides.
+/// Writes a file that its owner can read, and at most the daemon besides. The daemon gets access
+/// through `GROUP`, and only if we are root and that group exists.
 pub(super) fn write(path: &Path, text: &str, readers: Readers) -> Result<(), CertError> {
     replace(path, text.as_bytes(), |new| {
         if readers == Readers::Daemon
@@ -122,8 +123,8 @@ pub(super) fn update_public(path: &Path, contents: impl AsRef<[u8]>) -> Result<(
     if can_be_rewritten(path) { rewrite(path, contents) } else { write_public(path, contents) }
 }
 
-/// [Rewrites](rewrite) a secret, or creates it with this mode. Other users never get to read it,
-/// even if they could read the old one.
+/// [Rewrites](rewrite) a secret, or creates it with this mode. A rewrite keeps the permissions of
+/// the owner and the group, and drops those of others.
 pub(super) fn update_secret(path: &Path, contents: impl AsRef<[u8]>, mode: u32) -> Result<(), CertError> {
     if can_be_rewritten(path) {
         rewrite_within(path, contents.as_ref(), 0o770)
@@ -146,7 +147,8 @@ pub(super) fn rewrite(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), Cer
 /// Like [`rewrite`], but keeps only those bits of the old mode that are in `mode_mask`.
 fn rewrite_within(path: &Path, contents: &[u8], mode_mask: u32) -> Result<(), CertError> {
     let path = path.canonicalize().map_err(CertError::file("find", path))?;
-    // An ACL sets the mode as well. The file is filled afterwards, when that mode is final.
+    // Copying an ACL also sets the old mode, which may be wider than `mode_mask` allows. So the new
+    // file stays empty until its mode is final.
     replace(&path, &[], |new| {
         let mut file = File::create(new)?;
         let old = fs::metadata(&path)?;
@@ -157,7 +159,8 @@ fn rewrite_within(path: &Path, contents: &[u8], mode_mask: u32) -> Result<(), Ce
     })
 }
 
-/// Gives `new` exactly the extended attributes of `old`.
+/// Gives `new` the extended attributes of `old`. Of any further ones that `new` was created with,
+/// it removes only those in `system.*`.
 fn copy_attributes(old: &Path, new: &Path) -> io::Result<()> {
     let wanted = attributes(old)?;
     let present = attributes(new)?;

@@ -24,7 +24,7 @@ pub(super) enum Standing {
     /// Another one of them has.
     OfOtherAuthority,
     Revoked,
-    /// None of them has signed it directly.
+    /// None of them has signed it directly, or it is not valid as a client's certificate.
     Unknown,
 }
 
@@ -44,7 +44,7 @@ pub(super) struct Inventory {
     /// The certificates in `ca.pem`.
     pub(super) authorities: Vec<CertificateDer<'static>>,
     pub(super) daemon: Option<Issued>,
-    /// In the order of their names.
+    /// In the order of their file names, including `.pem`.
     pub(super) clients: Vec<Issued>,
 }
 
@@ -78,7 +78,8 @@ impl Inventory {
             if OTHER_FILES.contains(&name) {
                 continue;
             }
-            // Other files may end in .pem too, such as keys.
+            // Other files may end in .pem too, such as keys. A client's file that does not parse is
+            // thus skipped as well, without a warning.
             let Ok(chain) = pem::certificates(&files::read(&directory.join(format!("{name}.pem")))?) else { continue };
             let client = chain.into_iter().next().and_then(|first| inventory.judge(name, first, &revoked));
             inventory.clients.extend(client);

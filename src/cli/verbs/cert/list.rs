@@ -15,7 +15,8 @@ use crate::tls::{self, Validity, WARN_BEFORE};
 pub(super) fn table(directory: &Path) -> Result<String, CertError> {
     let rules = RulesFile::read(directory)?;
     if !rules.exists() {
-        // An empty table would hide a mistyped directory.
+        // An empty table would hide a mistyped directory. The default directory may be missing if
+        // its rules exist, since those lie outside it.
         fs::metadata(directory).map_err(CertError::file("read", directory))?;
     }
     let inventory = Inventory::read(directory)?;
@@ -32,6 +33,7 @@ pub(super) fn table(directory: &Path) -> Result<String, CertError> {
         Ok(if rights.is_empty() { "nothing".to_owned() } else { rights.join(",") })
     };
     for client in &inventory.clients {
+        // A certificate without a usable name gives no `cert:` identity to list.
         let Some(owner) = tls::name_of(&client.certificate) else { continue };
         let who = format!("cert:{}", owner.text);
         let until = client.validity.to_string();

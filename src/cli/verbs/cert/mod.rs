@@ -131,7 +131,8 @@ fn print_token(name: &str, token: &str) -> Result<(), CommandError> {
         let rule = rules_file::rule_for(&format!("token:{name}"));
         message(&format!("a token may do nothing without a rule; this one lets it take any lock:\n{rule}"));
     } else {
-        // Scripts find the hash as the second line, the last one, or the only one with "=".
+        // A script may look for the hash in the second line, the last one, or the only one with
+        // "=". So the rule is given in words, within the first line.
         rule_in_words = format!(" It needs a [[rule]] with who [\"token:{name}\"] and may [\"lock\"].");
     }
     message(&format!(

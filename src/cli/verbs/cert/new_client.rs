@@ -2,8 +2,9 @@
 //! client host needs (docs/one-daemon.md). That is a directory to copy there, an entry in the
 //! access rules, and the first time also an authority and the daemon's certificate.
 //!
-//! Every check comes before the first file is written. The daemon is never restarted or relaxed
-//! from here: the user does that, with the commands that are printed.
+//! The checks come before the first file is written. Only a missing or wrong `ca.key` shows later,
+//! when a certificate is signed, and the rules may have been written by then. The daemon is never
+//! restarted or relaxed from here: the user does that, with the commands that are printed.
 
 use std::path::Path;
 
@@ -81,6 +82,8 @@ pub(super) fn set_up(
 
     let service = Service::using(directory)?;
     let mut rules = RulesFile::read(directory)?;
+    // Without `ca.key`, the authority is yet to be made, or it cannot sign here. A token needs no
+    // signature if the daemon has its certificate.
     if directory.join("ca.key").exists() {
         certificates::check_authority(directory, &certificates::read_certificate(&directory.join("ca.pem"))?)?;
     }
@@ -186,7 +189,8 @@ fn write_client_files(
     server: &Server,
     credential: Credential<'_>,
 ) -> Result<String, CertError> {
-    // The host may have been set up with the other kind of credential before. Remove that.
+    // The host may have been set up with the other kind of credential before. Remove those files;
+    // that credential itself stays valid until it is revoked.
     let of_other_kind: &[&str] = match credential {
         Credential::Certificate => &[TOKEN_FILE],
         Credential::Token(_) => &["client.pem", "client.key"],

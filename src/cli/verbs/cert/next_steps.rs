@@ -12,6 +12,7 @@ use crate::doctor;
 use crate::settings::{CLIENT_AUTH_VARIABLE, ClientCertificates};
 use crate::tls::DEFAULT_FOLDER;
 
+/// Restarting this socket restarts the daemon too, and starts its sockets for TLS.
 const RESTART: &str = "systemctl restart distrilock.socket";
 
 /// How the daemon has to run to serve all clients.
@@ -45,7 +46,8 @@ fn reload_of_service() -> String {
     step("Let the daemon read its files again", &["systemctl try-reload-or-restart distrilock"])
 }
 
-/// How the daemon that uses `directory` learns of changed files.
+/// How the daemon that uses `directory` learns of changed files. If the packaged service does not
+/// use it or cannot be inspected, the advice is general.
 pub(super) fn for_reload(directory: &Path) -> String {
     match Service::using(directory) {
         Ok(Some(service)) if service.has_option("LoadCredential") => step(
@@ -77,7 +79,8 @@ pub(super) fn copy_of_renewed(host: &str, files: &[PathBuf]) -> String {
 /// The commands that start a daemon without systemd: a `mkdir` of the directories that it needs,
 /// and its command line.
 pub(super) fn for_daemon_by_hand(needs: &DaemonNeeds<'_>) -> String {
-    // With --tls alone, the daemon would no longer listen where this host's programs look for it.
+    // With --tls alone, the daemon would no longer listen where this host's programs look for it,
+    // so the default addresses are spelled out.
     let mut line = format!("distrilockd --tls :{} --tcp 127.0.0.1:40800 --ws 127.0.0.1:40801", needs.port);
     let locks = typed(&lock_directory(needs.directory));
     let mut prepare = format!("mkdir -p {locks}");

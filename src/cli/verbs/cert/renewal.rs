@@ -1,4 +1,4 @@
-//! `cert renew`: new dates for the authority and for all that it has signed.
+//! `cert renew`: new dates for the authority and for all that it has signed and not revoked.
 //!
 //! Names and keys stay, so any mix of old and new files works until the old ones expire. The steps
 //! can be taken in any order, and repeated after an interruption (docs/internals/decisions/0056).

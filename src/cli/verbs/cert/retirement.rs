@@ -43,6 +43,7 @@ pub(super) fn retire(directory: &Path, name: &str) -> Result<String, CertError> 
     report += &rules.write()?;
     remove_directory_with_token(directory, name)?;
     report += &next_steps::for_reload(directory);
+    // A token needs no such remark: once the rules are reloaded, it proves nothing in any session.
     if !own.is_empty() {
         report += "Sessions that are connected with its certificate continue until they end, or you kick them.\n";
     }
@@ -86,7 +87,7 @@ fn belongs_to_host(client: &Issued, name: &str) -> bool {
     client.name == name || (!name.contains('@') && client.name.eq_ignore_ascii_case(name))
 }
 
-/// Removes the directory that `cert client --daemon` has made for a host, so that no renewal copies
+/// Removes the directory that `token --daemon` has made for a host, so that no renewal copies
 /// anything to it.
 fn remove_directory_with_token(directory: &Path, name: &str) -> Result<(), CertError> {
     // A token's name may be any text, so it becomes a path only if the listing has it.

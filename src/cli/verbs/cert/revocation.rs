@@ -17,7 +17,9 @@ use super::files::{read, update_public};
 use crate::tls;
 use crate::tls::pem::Contents;
 
-/// Adds a client's certificates, including those that renewals have replaced, to `crl.pem`.
+/// Adds a client's certificates, including those that renewals have replaced, to `crl.pem`. It
+/// takes no lock, and does not check who has signed them: the entry for a certificate of another
+/// authority has no effect.
 pub(super) fn revoke(directory: &Path, name: &str) -> Result<(), CertError> {
     let (certificate, _) = files_of_client(directory, name)?;
     let list = directory.join("crl.pem");

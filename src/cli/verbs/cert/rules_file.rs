@@ -226,7 +226,9 @@ impl RulesFile {
     }
 }
 
-/// The identity that the daemon gives this client. A certificate names a host, in any letter case.
+/// The identity of this client. A certificate is assumed to name a host, in any letter case. If it
+/// has another kind of name, such as a mail address, the daemon keeps the case, and so may apply
+/// other rules.
 fn identity(who: &str) -> Result<Identity, CertError> {
     let mut identity = Identity::parse(who).map_err(CertError::Name)?;
     if let Some(name) = &mut identity.certificate {

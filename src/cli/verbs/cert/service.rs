@@ -18,7 +18,7 @@ const OPTIONS_FOR_OTHER_FILES: [&str; 3] = ["--access", "--tls-cert", "--tls-cli
 
 /// The daemon under the shipped units.
 pub(super) struct Service {
-    /// The words of its unit, its drop-ins and [`DEFAULTS_FILE`].
+    /// The words of its unit and its TLS socket, of their drop-ins, and of [`DEFAULTS_FILE`].
     words: Vec<String>,
     pub(super) listens_with_tls: bool,
 }

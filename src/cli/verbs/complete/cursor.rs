@@ -68,14 +68,16 @@ impl<'a> PartialParse<'a> {
         if repeats { Some(last) } else { None }
     }
 
-    /// Whether the command line of another program begins here.
+    /// Whether the command line of another program begins here. This is cruder than clap: one of
+    /// our options after NAME, as in `run x -w 5`, is taken for that beginning too.
     fn is_other_command(&self, word: &str) -> bool {
         // The first `--` is still ours: it ends our options.
         let ends_options = !self.options_ended && word == "--";
         self.pending_option.is_none() && !ends_options && self.positional().is_some_and(Arg::is_trailing_var_arg_set)
     }
 
-    /// Takes in the next word. Returns whether the command line makes sense so far.
+    /// Takes in the next word. Returns false if it is an unknown verb. An unknown option is assumed
+    /// to take no value.
     fn consume(&mut self, word: &str) -> bool {
         if let Some(option) = self.pending_option.take() {
             self.record_value(option, word);

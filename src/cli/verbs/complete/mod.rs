@@ -4,7 +4,7 @@
 //!
 //! An answer is a line, with a tab before its description if there is one; or one line that leaves
 //! it to the shell: `:files`, `:folders`, or `:command N`, where another program's command line
-//! begins with the Nth word.
+//! begins with word N, counted from 0 as the shell has split the line.
 
 mod cursor;
 mod scripts;
@@ -46,6 +46,7 @@ pub(super) fn main(options: &CompleteOptions) -> Result<u8, CommandError> {
                 // A candidate is only the value. Put a leading `--option=` back before it.
                 for candidate in &mut candidates {
                     let whole_word = format!("{}{}", &current[..start], candidate.word);
+                    // Every candidate begins with what was typed, so the index is within the word.
                     candidate.word = whole_word[unreplaced..].to_owned();
                 }
                 candidates

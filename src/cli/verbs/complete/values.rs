@@ -17,7 +17,8 @@ use distrilock_client::TEXT_PREFIX;
 use distrilock_client::{Client, Listed};
 use distrilock_protocol::name::LockName;
 
-/// How long the daemon may take in all.
+/// How long the daemon may take to accept a connection and answer on it. [`configured`] connects
+/// twice, and so may take twice as long.
 const ANSWER_WITHIN: Duration = Duration::from_millis(150);
 
 /// A word that the shell can offer.
@@ -115,6 +116,7 @@ fn locks(prefix: &str, servers: &[String]) -> BTreeMap<String, Listed> {
     locks
 }
 
+/// Only `--server` is taken from the line that is being completed; its credentials are not.
 fn server_options(servers: &[String]) -> ServerOptions {
     let named = servers.iter().filter_map(|server| server.parse().ok()).collect();
     ServerOptions {
@@ -135,6 +137,7 @@ fn configured(prefix: &str, servers: &[String]) -> Vec<Candidate> {
     let mut help_by_name = BTreeMap::new();
     if let Ok(Ok(Some(all))) = answer {
         for settings in all {
+            // As in `list`, only valid names are offered. That leaves out patterns too.
             if settings.name.starts_with(prefix) && LockName::parse(settings.name.as_bytes()).is_ok() {
                 help_by_name.insert(settings.name, None);
             }

@@ -52,7 +52,8 @@ impl Words {
     }
 }
 
-/// How much of a word's beginning bash leaves in place. `breaks` is COMP_WORDBREAKS.
+/// How much of a word's beginning bash leaves in place. `breaks` is COMP_WORDBREAKS. Of its
+/// characters, only `:` and `=` are considered.
 pub(super) fn unreplaced_bytes(word: &str, breaks: &str) -> usize {
     let is_break = |c: char| matches!(c, ':' | '=') && breaks.contains(c);
     word.rfind(is_break).map_or(0, |at| at + 1)

@@ -46,7 +46,7 @@ impl VerbError for NoDirectoryError {
     }
 }
 
-/// Prints the findings. The status is the doctor's own.
+/// Prints the findings. [`doctor::report`] derives the exit status from them.
 pub(super) fn main(options: &DoctorOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     let (directory, findings) = match &options.unit {
         Some(name) => (None, unit::examine(name).map_err(CommandError::system("ask systemd about the unit"))?),
@@ -102,7 +102,8 @@ fn ask_daemon_of(directory: &Path, servers: &ServerOptions) -> Vec<Finding> {
     let asked = block_on(async {
         let mut mismatch = None;
         for server in servers.list()? {
-            // Of the default addresses, only Unix sockets are tried.
+            // Unless the command line or the environment names the servers, only Unix sockets are
+            // tried. So a daemon on the network that `client.toml` names is not compared.
             if !servers.is_named() && !matches!(server, Server::Unix(_)) {
                 continue;
             }

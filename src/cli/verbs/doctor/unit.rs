@@ -156,7 +156,11 @@ fn check_lock_state(lock: &str, unit: &LockUnit) -> Finding {
 }
 
 /// The time after which services are killed once the lock is lost, from the command line of the
-/// process that holds the lock or waits for it. `None` if there is no such process.
+/// process that holds the lock or waits for it. `None` if there is no such process (systemd then
+/// reports the pid 0), or its command line cannot be read as that of `hold`.
+///
+/// Without `--kill-after`, this is the default. The time that the process has agreed on with its
+/// daemon is not known here, and may be shorter (see [`stop_time::declare`]).
 fn kill_after(pid: &str) -> Option<Duration> {
     let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let words = line.split(|byte| *byte == 0).filter(|word| !word.is_empty());
@@ -169,6 +173,7 @@ fn kill_after(pid: &str) -> Option<Duration> {
 
 fn check_stop_time(service: &str, lock: &str, unit: &Properties, kill_after: Option<Duration>) -> Finding {
     const WHY: &str = "when the lock is lost, whatever of the service has not ended by itself is killed";
+    // Without a process to inspect, assume the default, even if the unit's options set another.
     let kill_after = kill_after.unwrap_or_else(|| stop_time::kill_after(None, None));
     let timeout = value(unit, "TimeoutStopUSec");
     let time = format!("{} s", kill_after.as_secs_f64());

@@ -165,7 +165,8 @@ async fn fetch_pages(
 }
 
 /// Adds a page's reasons why the history is incomplete to those that are `known`. Each page repeats
-/// them with a later time in the text, so they are compared only up to their first digit.
+/// them, and one has an age that changes ("the history starts 90 s ago"). So they are compared only
+/// up to their first digit, even if that is part of a host's name.
 fn add_new_reasons(known: &mut Vec<String>, of_page: Vec<String>) {
     for why in of_page {
         let start = why.split(|c: char| c.is_ascii_digit()).next().unwrap_or_default();
@@ -220,6 +221,7 @@ async fn ask(client: &Client, query: &HistoryQuery) -> Result<HistoryPage, Comma
         Ok(Err(RequestError::Refused { word: ErrorWord::UnknownOp, .. })) => {
             Err(DirectoryError::TooOld(server()).into())
         }
+        // A daemon that has a history, but predates these two fields, refuses them as unknown.
         Ok(Err(RequestError::Refused { word: ErrorWord::BadRequest, .. })) if query.settings || query.by_member => {
             Err(DirectoryError::NoDetails(server()).into())
         }

@@ -3,7 +3,8 @@
 //!
 //! A path with a link in it is locked under a present and a
 //! [former name](crate::cli::lock::former_names). So one hold of `/var/run/job` may have two rows,
-//! for `__run__job` and for `__var__run__job`. The table shows only the first; JSON has both.
+//! for `__run__job` and for `__var__run__job`. The table shows only the first; JSON has both. The
+//! table recognises such a pair only for the links that `usual_present` knows.
 
 use std::collections::{HashSet, VecDeque};
 

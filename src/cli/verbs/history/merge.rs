@@ -26,7 +26,8 @@ use crate::limits::HISTORY_FROM_MS;
 /// time at which it got the event.
 const SAME_US_MAX: i64 = 10_000_000;
 
-/// At most this many rows of the directory are tried as the counterpart of one row of the journal.
+/// At most this many rows of the directory are tried as the counterpart of one row of the journal:
+/// the earliest unclaimed ones within [`SAME_US_MAX`]. If it is not among them, both are printed.
 const COMPARED_MAX: usize = 64;
 
 /// Adds the rows that were fetched from the `directory` to those of the `journal`. The result is in
@@ -99,7 +100,7 @@ fn join_holds(of_journal: Row, of_directory: Row) -> Row {
 /// journal shows as granted or ended. This claims that outdated row, so that it is not printed.
 /// `row` and `spooled` are the same row of the journal.
 fn discard_outdated_wait(row: &Row, spooled: &SpooledRow, counterparts: &mut Counterparts) -> Result<(), CommandError> {
-    // The directory has no shorter waits.
+    // The directory shows a request as waiting only once it has waited this long.
     if row.waited_ms.unwrap_or(0) < HISTORY_FROM_MS {
         return Ok(());
     }
@@ -108,8 +109,9 @@ fn discard_outdated_wait(row: &Row, spooled: &SpooledRow, counterparts: &mut Cou
     Ok(())
 }
 
-/// Whether this row of the journal may have a counterpart in the directory, which lacks holds and
-/// waits that are shorter than [`HISTORY_FROM_MS`].
+/// Whether a row of the journal without an exact counterpart is worth a loose search. The directory
+/// lacks holds and waits that are shorter than [`HISTORY_FROM_MS`], unless they have failed or were
+/// lost or replaced. Those are recorded with their end, and so match exactly.
 fn may_be_in_directory(row: &Row) -> bool {
     // If the journal has no end, or only one that was logged after the daemon's death, it does not
     // know how long the hold really was.
