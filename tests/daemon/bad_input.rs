@@ -1053,6 +1053,20 @@ fn lingering_descriptors_give_way() {
     }
 }
 
+/// These are the bytes of `encoding/gob` in Go 1.26, where a program's first type has the id 64.
+#[test]
+fn a_client_built_with_a_newer_go_is_served() {
+    let daemon = Daemon::start();
+    let definition = b"\x53\x7f\x03\x01\x01\x0bLockRequest\x01\xff\x80\x00\x01\x04\
+        \x01\x0cVersionMajor\x01\x06\x00\x01\x0cVersionMinor\x01\x06\x00\x01\x07Command\x01\x06\x00\
+        \x01\x08LockName\x01\x0c\x00\x00\x00";
+    let mut client = V1::connect(&daemon.tcp());
+    client.send_bytes(definition);
+    client.send_bytes(b"\x0e\xff\x80\x02\x01\x01\x02\x01\x05lock1\x00");
+    client.receive_bytes(GOB_REPLY_TYPES);
+    assert!(!Gob::connect(&daemon.tcp()).gets("lock1"), "the first client holds it");
+}
+
 /// A gob session that violates the framing is closed, and its lock is free; a message that does not
 /// decode only gets no answer.
 #[test]

@@ -310,11 +310,11 @@ impl Framing {
             [0xf8..=0xff, ..] => true,
             // No length starts like this, but a byte order mark does. It is refused as a line.
             [0x80..=0xf7, ..] => false,
-            // A shorter length looks like ASCII, so the second byte decides: the definition of a
-            // type with the id 65 or above starts with a byte beyond ASCII. That of type 64 starts
-            // with 0x7f, so such a stream is mistaken for lines.
+            // A shorter length looks like ASCII, so the second byte decides. In a JSON object it is
+            // below 0x7f. Go 1.19 numbers its types from 65, whose definition starts with 0xff.
+            // Go 1.26 numbers them from 64, whose definition starts with 0x7f.
             [_] => return None,
-            [_, second, ..] => *second >= 0x80,
+            [_, second, ..] => *second >= 0x7f,
         };
         if is_gob {
             Some(Self::Gob { decoder: Box::default(), defined: false })
