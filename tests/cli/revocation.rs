@@ -62,3 +62,23 @@ fn a_damaged_list_is_kept_with_a_warning() {
     assert!(refused.code() != 0 && refused.err.contains(WARNING), "{}", refused.err);
     assert_eq!(read("a/ca.pem"), authority);
 }
+
+/// A daemon would admit the client in spite of an entry in our list.
+#[test]
+fn a_certificate_of_another_authority_is_not_reported_as_revoked() {
+    let directory = tempfile::tempdir().unwrap();
+    let read = |file: &str| fs::read_to_string(directory.path().join(file)).unwrap();
+    let write = |file: &str, text: &str| fs::write(directory.path().join(file), text).unwrap();
+    for words in ["ca a", "client a x", "ca b", "client b z"] {
+        cert(directory.path(), words);
+    }
+    write("a/ca.pem", &(read("a/ca.pem") + &read("b/ca.pem")));
+    write("a/z.pem", &read("b/z.pem"));
+
+    let mut revoke = Command::new(DISTRILOCK);
+    revoke.args(["cert", "revoke", "a", "z"]).current_dir(&directory);
+    let refused = ended(revoke);
+    assert!(refused.code() != 0 && refused.err.contains("is of another authority"), "{}", refused.err);
+    assert!(!directory.path().join("a/crl.pem").exists());
+    cert(directory.path(), "revoke a x");
+}

@@ -111,7 +111,8 @@ pub(super) fn hosts_with_token(directory: &Path) -> Result<Vec<String>, CertErro
     Ok(hosts)
 }
 
-fn contents(path: &Path, wanted: &'static str) -> Result<Contents, CertError> {
+/// Reads a file in PEM form. `wanted` names what it should have, for an error.
+pub(super) fn contents(path: &Path, wanted: &'static str) -> Result<Contents, CertError> {
     Contents::read(&files::read(path)?, wanted).map_err(|error| CertError::Pem { path: path.into(), error })
 }
 

@@ -14,18 +14,22 @@ use super::certificates::{AUTHORITY_DAYS, Authority, DAY, pem_of, read_certifica
 use super::client_certificate::{files_of_client, replaced_certificates};
 use super::error::CertError;
 use super::files::{read, update_public};
+use super::inventory::contents;
 use crate::tls;
 use crate::tls::pem::Contents;
 
 /// Adds a client's certificates, including those that renewals have replaced, to `crl.pem`. It
-/// takes no lock, and does not check who has signed them: the entry for a certificate of another
-/// authority has no effect.
+/// takes no lock. It refuses a certificate that another authority of `ca.pem` has signed, because
+/// daemons would admit that one in spite of our entry.
 pub(super) fn revoke(directory: &Path, name: &str) -> Result<(), CertError> {
     let (certificate, _) = files_of_client(directory, name)?;
     let list = directory.join("crl.pem");
     let Authority { certificate: authority_certificate, issuer } = Authority::read(directory)?;
-    let serial = tls::serial_of(&read_certificate(&certificate)?);
-    let serial = serial.ok_or_else(|| CertError::Authority(certificate.clone()))?;
+    let current = read_certificate(&certificate)?;
+    let serial = tls::serial_of(&current).ok_or_else(|| CertError::Authority(certificate.clone()))?;
+    if is_of_other_authority(directory, &current)? {
+        return Err(CertError::Foreign(certificate));
+    }
     let RevocationFile { mut revoked, other_lists } = RevocationFile::read(&list, &authority_certificate)?;
     let now = SystemTime::now();
     for serial in replaced_certificates(&certificate)?.iter().filter_map(tls::serial_of).chain([serial]) {
@@ -43,6 +47,13 @@ pub(super) fn revoke(directory: &Path, name: &str) -> Result<(), CertError> {
         key_identifier_method: KeyIdMethod::Sha256,
     };
     update_public(&list, params.signed_by(&issuer)?.pem()? + &other_lists)
+}
+
+/// Whether an authority of `ca.pem` has signed the certificate that is not ours, the first.
+fn is_of_other_authority(directory: &Path, certificate: &CertificateDer<'_>) -> Result<bool, CertError> {
+    let authorities = contents(&directory.join("ca.pem"), "certificate")?.certificates;
+    let signer = authorities.into_iter().position(|authority| tls::was_signed_by(certificate, authority));
+    Ok(signer.is_some_and(|position| position > 0))
 }
 
 /// What `crl.pem` has.
