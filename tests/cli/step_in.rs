@@ -1,6 +1,7 @@
 //! An administrator steps in: kick and drain, and what the commands of kicked sessions do.
 
 use std::path::PathBuf;
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use distrilock_testing::{Daemon, Running, Scripted, V1, command, ended, eventually};
@@ -229,6 +230,21 @@ fn a_drained_daemon() {
     assert!(drained.code() == 0 && drained.out.ends_with("the daemon can be stopped\n"), "{}", drained.out);
     assert_eq!(place.says(&["drain", "--end"]).0, 0);
     assert_eq!(ended(command(&place.daemon.tcp(), &["run", "y", "true"])).code(), 0);
+}
+
+/// A script with `pipefail` must not stop a daemon under running jobs because `head` has ended.
+#[test]
+fn a_status_does_not_depend_on_a_reader() {
+    let place = Administered::over(None);
+    let mut holder = V1::connect(&place.daemon.tcp());
+    holder.acquire("x");
+    for arguments in [&["peek", "x"][..], &["last-run", "x"], &["drain", "--wait", "0.1"]] {
+        let (reader, writer) = std::io::pipe().expect("a pipe");
+        drop(reader);
+        let mut unread = command(&place.socket, arguments);
+        let status = unread.stdout(writer).stderr(Stdio::null()).status().expect("the command starts");
+        assert_eq!(status.code(), Some(1), "{arguments:?}");
+    }
 }
 
 /// One screen about a daemon; its status says whether its lock directory answers.

@@ -20,9 +20,18 @@ pub(crate) fn be_quiet(quiet: bool) {
     IS_QUIET.store(quiet, Ordering::Relaxed);
 }
 
-/// Prints to stdout. If the reader is gone, as under head(1), this returns `ReaderGone`, which
-/// [`report`] turns into status 0 without a message.
+/// Prints to stdout. If the reader is gone, as under head(1), the text is dropped. The verb then
+/// goes on, since the rest of its work and its exit status still matter.
 pub(crate) fn print(text: &str) -> Result<(), CommandError> {
+    match print_while_read(text) {
+        Err(CommandError::ReaderGone) => Ok(()),
+        printed => printed,
+    }
+}
+
+/// Prints a part of a long or endless output, which is all that its verb is for. If the reader is
+/// gone, this returns `ReaderGone`, which [`report`] turns into status 0 without a message.
+pub(crate) fn print_while_read(text: &str) -> Result<(), CommandError> {
     if IS_QUIET.load(Ordering::Relaxed) {
         return Ok(());
     }

@@ -42,11 +42,7 @@ pub(super) async fn main(client: &Client, options: &PeekOptions, depth: Depth) -
         let (text, status_of_name) =
             report_on(client, name, options, depth).await.map_err(CommandError::request(client))?;
         status = status.max(status_of_name);
-        match print(&text) {
-            // The status still says whether it is held.
-            Ok(()) | Err(CommandError::ReaderGone) => {}
-            Err(error) => return Err(error),
-        }
+        print(&text)?;
     }
     if depth == Depth::Full {
         warn_if_failing(client).await;

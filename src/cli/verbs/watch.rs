@@ -10,7 +10,7 @@ use crate::cli::lock::{former_names, lists};
 use crate::cli::options::names::is_chosen;
 use crate::cli::options::{ServerOptions, WatchOptions};
 use crate::cli::status;
-use crate::cli::text::output::{escaped, json_line, print, report};
+use crate::cli::text::output::{escaped, json_line, print_while_read, report};
 use crate::cli::text::sessions;
 use crate::explain::LockView;
 
@@ -37,7 +37,8 @@ pub(super) fn main(options: &WatchOptions, servers: &ServerOptions) -> Result<u8
                         former_names::leave_out(&mut changed);
                     }
                     let is_wanted = |lock: &&LockView| is_chosen(&options.patterns, &lock.lock);
-                    print(&changed.iter().filter(is_wanted).map(|lock| line(options, lock)).collect::<String>())?;
+                    let lines: String = changed.iter().filter(is_wanted).map(|lock| line(options, lock)).collect();
+                    print_while_read(&lines)?;
                     has_begun = true;
                     has_failed = false;
                 }

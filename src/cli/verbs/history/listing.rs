@@ -20,7 +20,7 @@ use crate::cli::error::CommandError;
 use crate::cli::lock::former_names::usual_present;
 use crate::cli::options::HistoryOptions;
 use crate::cli::options::names::shown;
-use crate::cli::text::output::{duration, escaped, json_line, print};
+use crate::cli::text::output::{duration, escaped, json_line, print_while_read};
 use crate::cli::text::table::aligned_row;
 
 const HEADINGS: [&str; 7] = ["LOCK", "HOLDER", "FROM", "TO", "HELD", "WAITED", "ENDED"];
@@ -52,7 +52,7 @@ pub(super) fn print_rows(
     let mut write = |line: &str| -> Result<(), CommandError> {
         text.push_str(line);
         if text.len() >= WRITE_BYTES {
-            print(&text)?;
+            print_while_read(&text)?;
             text.clear();
         }
         Ok(())
@@ -62,7 +62,7 @@ pub(super) fn print_rows(
     } else {
         table(rows, changes, &TimeZone::system(), &mut write)?;
     }
-    print(&text)
+    print_while_read(&text)
 }
 
 fn to_json(row: &Row) -> String {

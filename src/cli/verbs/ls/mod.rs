@@ -29,12 +29,9 @@ pub(super) fn main(options: &LsOptions, servers: &ServerOptions) -> Result<u8, C
         let client = connect_to_ask(servers).await?;
         let (locks, missing) = list(&client, options).await?;
         let printed = print(&text(options, &locks));
-        // `missing` says why the list may be incomplete. That is reported, and decides the status,
-        // even if the reader of stdout has gone, as head(1) does.
+        // `missing` says why the list may be incomplete.
         lists::warn(missing.as_deref());
-        match printed {
-            Ok(()) | Err(CommandError::ReaderGone) if missing.is_some() => Ok(status::SYSTEM),
-            printed => printed.map(|()| status::DONE),
-        }
+        printed?;
+        if missing.is_some() { Ok(status::SYSTEM) } else { Ok(status::DONE) }
     })
 }

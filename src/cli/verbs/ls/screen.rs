@@ -10,7 +10,7 @@ use tokio::io::unix::AsyncFd;
 
 use crate::cli::error::CommandError;
 use crate::cli::process::signals::{SignalReader, raise_unblocked};
-use crate::cli::text::output::print;
+use crate::cli::text::output::{print, print_while_read};
 use crate::cli::text::terminal::{is_dumb, size};
 use distrilock_client::readiness::watched;
 
@@ -59,7 +59,7 @@ impl Screen {
         let enter = if self.is_shown { "" } else { ENTER };
         // Go to the top left (`H`), and overwrite the old lines instead of clearing the screen, so
         // that nothing flickers. `K` erases the rest of a line, and `J` the rest of the screen.
-        print(&format!("{enter}\x1b[H{}\x1b[K\x1b[J", lines.join("\x1b[K\n")))?;
+        print_while_read(&format!("{enter}\x1b[H{}\x1b[K\x1b[J", lines.join("\x1b[K\n")))?;
         self.is_shown = true;
         Ok(())
     }

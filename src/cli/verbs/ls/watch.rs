@@ -13,7 +13,7 @@ use crate::cli::lock::lists;
 use crate::cli::lock::live::{self, News, Snapshot};
 use crate::cli::options::{LsOptions, ServerOptions};
 use crate::cli::status;
-use crate::cli::text::output::{escaped, print, report};
+use crate::cli::text::output::{escaped, print_while_read, report};
 
 /// Lists until a signal, or until nobody reads.
 pub(super) async fn main(options: &LsOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
@@ -31,7 +31,7 @@ pub(super) async fn main(options: &LsOptions, servers: &ServerOptions) -> Result
             // A pipe or a file gets no stale list while the daemon is away.
             None if shown.failure.is_some() => {}
             None => {
-                print(&format!("{}{}", if is_first || options.json { "" } else { "\n" }, shown.list()))?;
+                print_while_read(&format!("{}{}", if is_first || options.json { "" } else { "\n" }, shown.list()))?;
                 lists::warn(shown.snapshot.missing.as_deref());
             }
         }

@@ -94,10 +94,7 @@ pub(super) fn report(done: &Configured, reply: ReplyOptions, escaped_text: Strin
     } else {
         escaped_text
     };
-    match print(&text) {
-        Ok(()) | Err(CommandError::ReaderGone) => {}
-        Err(error) => return Err(error),
-    }
+    print(&text)?;
     for daemon in &done.unconfirmed {
         message(&escaped(&describe(daemon)));
     }
