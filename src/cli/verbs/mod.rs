@@ -2,6 +2,7 @@
 //!
 //! `run` has `elect` as well, `lock` has `try`, `peek` has `who`, `pool` has `pause` and
 //! `resume`, `cert` has `token`, `complete` has `completions`, and `daemon_status` is `status`.
+//! `who_member` is no verb: it retries a `who` that the parser has refused.
 
 mod access;
 mod bench;
@@ -52,6 +53,8 @@ pub(super) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
 fn needs_outer_run(verb: &Verb) -> bool {
     match verb {
         Verb::Run(run) | Verb::Elect(run) => {
+            // `--skip-if-busy` still waits for resources. A scheduled job's wait has a default
+            // limit, which `--join` lifts (`run::once`); such a job counts as limited all the same.
             let only_tries = run.skip_if_busy && run.acquire.resources().next().is_none();
             let has_limit = run.acquire.limits_its_wait() || run.once().is_some() || only_tries;
             run.reenter || !has_limit

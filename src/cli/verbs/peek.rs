@@ -5,7 +5,7 @@
 //!
 //! `who` says if a holder's daemon is silent: it is frozen, or cannot write to the lock directory.
 //! That shows within 70 s, or within 11 minutes if that daemon's locks have not changed for a long
-//! time.
+//! time. These are the bounds of `BOARD_RENEWED_MS` plus `BOARD_LATE_MS` (`limits::boards`).
 
 use crate::cli::error::CommandError;
 use crate::cli::lock::details::{LockDetails, Membership, pools_with, skipped_runs, warn_if_failing};
@@ -35,7 +35,8 @@ pub(super) enum Depth {
     Full,
 }
 
-/// Reports on each name. The status says whether any of them is held.
+/// Reports on each name, and returns the highest of their statuses. That is "busy" if any name
+/// `is_taken`, unless `--sequence` cannot be checked for another, which gives [`status::SYSTEM`].
 pub(super) async fn main(client: &Client, options: &PeekOptions, depth: Depth) -> Result<u8, CommandError> {
     let mut status = status::DONE;
     for name in &options.names.0 {
@@ -265,6 +266,7 @@ fn free_members(lock: &LockView, own: &NameSettings) -> Option<String> {
         return None;
     }
     let is_paused = |name: &str| own.pauses_of(Some(name)).iter().any(|pause| lock.is_stopped_by(pause));
+    // The daemon sends `members_in_use` sorted.
     let is_free = |name: &&String| used.members_in_use.binary_search(name).is_err() && !is_paused(name);
     let mut free: Vec<&str> =
         own.members.iter().map(|member| &member.name).filter(is_free).map(String::as_str).collect();

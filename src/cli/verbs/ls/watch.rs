@@ -15,7 +15,8 @@ use crate::cli::options::{LsOptions, ServerOptions};
 use crate::cli::status;
 use crate::cli::text::output::{escaped, print_while_read, report};
 
-/// Lists until a signal, or until nobody reads.
+/// Lists until a signal, or until nobody reads. It fails if it gets no first list. After a later
+/// failure it goes on, while [`live::subscribe`] connects again.
 pub(super) async fn main(options: &LsOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     let mut news = live::subscribe(servers, options.here);
     let mut shown = Shown { options, snapshot: Snapshot::default(), failure: None };
@@ -71,7 +72,8 @@ impl Shown<'_> {
         }
     }
 
-    /// Applies the updates that arrive within `time`. A signal ends the wait early.
+    /// Applies the updates that arrive within `time`. With a screen, a signal that this process
+    /// survives ends the wait early.
     async fn receive_for(
         &mut self,
         time: Duration,

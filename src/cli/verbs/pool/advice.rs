@@ -59,7 +59,7 @@ pub(super) fn is_typo(typed: &str, known: &str) -> bool {
     let other = &other[..other.len() - suffix_bytes];
 
     // A difference in a digit, or in a letter that stands alone, numbers a series. A typo has at
-    // least two letters around it.
+    // least two letters around it. A difference in a wildcard is not taken for a typo either.
     let letters_before = prefix.iter().rev().take_while(|byte| byte.is_ascii_alphabetic()).count();
     let letters_after = suffix.iter().take_while(|byte| byte.is_ascii_alphabetic()).count();
     let is_in_word = letters_before + letters_after >= 2;

@@ -37,7 +37,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<NameSettings>, FileError> {
 }
 
 /// Applies settings. The change depends on the revision that was compared, so that what is printed
-/// is what has changed.
+/// is what has changed. A dry run succeeds even if it warns that the change would be refused.
 pub(super) async fn apply(
     client: &Client,
     wanted: &[NameSettings],
@@ -48,6 +48,7 @@ pub(super) async fn apply(
     loop {
         let (revision, present) = match client.settings_with_revision().await {
             // The stored settings cannot be read, and applying a file is the remedy for that.
+            // There is nothing to compare with, so the checks of `Additions` are left out.
             Err(RequestError::Refused { word: ErrorWord::Storage, .. }) if !dry_run => {
                 let text =
                     format!("the settings are written anew; check which pauses are left: {DISTRILOCK} pool ls\n");
@@ -114,7 +115,7 @@ fn paired<K: Ord, V>(
     pairs
 }
 
-/// The names that have a size, members or hosts, each with its settings.
+/// The names that have settings other than pauses, each with its settings.
 fn defined_names(all: &[NameSettings]) -> impl Iterator<Item = (&String, &NameSettings)> {
     all.iter().filter(|settings| settings.is_defined()).map(|settings| (&settings.name, settings))
 }

@@ -2,8 +2,8 @@
 //!
 //! Each pool hands out its members by itself, so a device in two pools can have two jobs at once.
 //! That also holds for a device that *moves* from one pool to another while a job has it. The
-//! daemon pauses such a member in its new pool until that job ends (decision 52), but a daemon up
-//! to 0.5 does not. If the pool `b` gains the member `rig1`:
+//! daemon pauses such a member in its new pool until that job ends (`pool_rules::moved_member`),
+//! but a daemon up to 0.5 does not. If the pool `b` gains the member `rig1`:
 //!
 //! | situation | result |
 //! |---|---|
@@ -13,8 +13,9 @@
 //! | rig1 is paused in `a`, and not in `b` | a warning that the pause does not apply there |
 //!
 //! A name such as `0`, `gpu1` or `/dev/nvidia0` may be another device on each host. Moving it while
-//! it is in use gets only a warning, and any pools may repeat it. Pools with different hosts may
-//! repeat any name.
+//! it is in use gets only a warning, and two pools may both list it without a warning unless their
+//! lists of hosts have an entry in common. Pools whose lists are disjoint may repeat any name
+//! ([`is_one_device`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -81,7 +82,8 @@ impl<'a> Additions<'a> {
         Self { before, after, added }
     }
 
-    /// Refuses to move a member to another pool while a job has it.
+    /// Refuses to move a member to another pool while a job has it. A list of holders that is
+    /// incomplete or missing refuses nothing by itself; [`Self::warn`] reports it.
     pub(super) async fn refuse_moves_in_use(&self, client: &Client) -> Result<(), SettingsError> {
         // A job keeps its device when the member moves, whatever the hosts of the new pool are. But
         // a name such as `gpu1` may be another device on each host, so it gets only a warning.
@@ -128,7 +130,8 @@ impl<'a> Additions<'a> {
         let MovesInUse { moves, incomplete } = self.moves_in_use(client).await;
         self.warn_of_shared_bytes();
         // The pauses as they are now show what the daemon has done for moved members. Without an
-        // answer, assume that it has done nothing.
+        // answer, assume that it has done nothing. In a dry run it has done nothing yet, so a move
+        // is reported as unprotected even if the daemon would pause the member.
         let paused = if self.added.is_empty() { Vec::new() } else { client.pauses().await.unwrap_or_default() };
         let paused = by_name(&paused);
         warn_of_unprotected_moves(moves, &paused);

@@ -115,7 +115,7 @@ async fn chosen_settings(client: &Client, patterns: &[NamePattern]) -> Result<Ve
     Ok(names)
 }
 
-/// Says where to look for a name that has no size, members or hosts.
+/// Says where to look for a name that has no settings other than pauses.
 fn warn_of_missing(name: &str, all: &[NameSettings]) {
     let see = |what: &str, other: &str| {
         warn(&format!("{} is {what} {}; see: {DISTRILOCK} pool ls {}", shown(name), shown(other), argument(other)));

@@ -59,6 +59,7 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions)
     };
 
     // Other pauses may keep out the people whom a reservation allows. A plain pause allows nobody.
+    // The change has been made, so a failure to read them costs only the warnings.
     let paused = if is_reservation { client.pauses().await.unwrap_or_default() } else { Vec::new() };
     // There is always a first target, and it stands for all in the checks that concern the name.
     let in_force = PausesInForce::new(targets[0].name, &paused);
@@ -148,7 +149,8 @@ async fn lacks_right_to_lock(client: &Client, target: Target<'_>, options: &Paus
     }
     let Ok(peeked) = client.peek_with_delay(target.name, false).await else { return false };
     let Some(settings) = peeked.settings else { return false };
-    // The daemon sets `allowed_as` if a pause of this lock lets the asking session pass.
+    // The daemon sets `allowed_as` if a pause of this lock allows the asking session, but only if
+    // that has the right "lock". Our reservation allows us, so the right must be what is missing.
     settings.allowed_as.is_none() && settings.pauses.iter().any(|pause| pause.reason == options.reason)
 }
 
@@ -299,7 +301,9 @@ fn commands_for_members(member: &str, options: &PauseOptions, all: &[NameSetting
     commands
 }
 
-/// What would go wrong if a daemon of 0.4 got this pause, as the end of an error message.
+/// What would go wrong if a daemon of 0.4 got this pause, as the end of an error message. Such a
+/// daemon replaces the target's pauses, of which newer daemons may have made several. That is
+/// accepted only for a single one that has the same reason, or ends no later than the new one.
 fn harm_at_old_daemon(target: Target<'_>, options: &PauseOptions, all: &[NameSettings]) -> Option<&'static str> {
     let pauses = target.pauses(all);
     let new_end_ms = options.until.unwrap_or(u64::MAX);
@@ -307,6 +311,8 @@ fn harm_at_old_daemon(target: Target<'_>, options: &PauseOptions, all: &[NameSet
     if pauses.len() > 1 || pauses.iter().any(is_cut_short) {
         return Some("would replace a pause that has another reason");
     }
+    // Of the stored names, only a pattern of paths begins with a slash. One that was typed like
+    // `envs/*` is not refused; it is also sent as it is written (`patterns_of`).
     if target.name.starts_with('/') && options.what.configured.typed.starts_with(['/', '.']) {
         return Some("knows no patterns of paths");
     }

@@ -1,7 +1,8 @@
 //! `distrilock resume`: ends pauses, and names those that still apply afterwards.
 //!
 //! A [`Target`] can have several pauses, one for each reason. In the protocol, [`Change::resume`]
-//! ends all of them, and [`Change::lift`] the one with a given reason, as `--reason` needs.
+//! ends all of them, and [`Change::lift`] the one with a given reason, as `--reason` needs. Only
+//! a lift ends the pause that the daemon gives a member which has moved ([`former_pool`]).
 //!
 //! One word can mean both a lock and a pool's member. If the pool `rig` has a member rig2, then
 //! `pause rig2` gives the lock and the member a *joint* pause, and `pause rig rig2` gives the
@@ -37,7 +38,8 @@ use crate::pool_rules::moved_member::former_pool;
 use distrilock_client::{Change, Client, Configured, NameSettings, Pause};
 use distrilock_protocol::v1::is_pattern;
 
-/// The most pauses that are suggested as what the user may have meant.
+/// The most pauses that are suggested as what the user may have meant, and the most named targets
+/// that they are compared with.
 const RELATED_MAX: usize = 10;
 
 /// Ends pauses. The status says whether another one still applies.
@@ -156,7 +158,7 @@ fn implied<'a>(what: &'a PausedOptions, named: Target<'a>, all: &'a [NameSetting
     }
     if is_pattern(named.name) {
         // For daemons of 0.4, a pattern of paths is stored a second time, under another name. The
-        // pause of that entry names the pattern.
+        // pause of that entry names the pattern. A current daemon does not list such entries.
         let (entry, _) = each_pause(all).find(|(_, pause)| pause.pattern.as_deref() == Some(named.name))?;
         return Some(entry);
     }
@@ -174,6 +176,7 @@ fn lock_paused_with<'a>(member: Target<'_>, all: &'a [NameSettings]) -> Option<T
     let settings = Target::new(&lock_name, None).settings(all)?;
     let lock = Target::new(&settings.name, None);
     let pauses = lock.pauses(all);
+    // Unlike `Target::shares`, this compares only the start, and not the reason.
     let is_joint = |pause: &Pause| member.pauses(all).iter().any(|own| own.since_unix_ms == pause.since_unix_ms);
     if !pauses.is_empty() && pauses.iter().all(is_joint) { Some(lock) } else { None }
 }
@@ -247,7 +250,8 @@ async fn report_remaining_pauses(client: &Client, targets: &[Target<'_>], left: 
     if report_listed_pauses(targets, left) {
         return true;
     }
-    // Access rules may hide patterns from the list, but a peek shows their effect.
+    // Access rules may hide patterns from the list, but a peek shows their effect. If the peek
+    // fails, as it does for a target that is a pattern, the list has to do.
     let lock = Target::new(targets[0].name, None);
     let Ok(peeked) = client.peek_with_delay(lock.name, false).await else { return false };
     let Some(pause) = peeked.pause else { return false };

@@ -15,8 +15,8 @@ use crate::cli::options::pool::ReplyOptions;
 use crate::cli::text::output::{escaped, print};
 use distrilock_client::{Change, Client, NameSettings, PoolMember, shell};
 
-/// Parses words such as `rig1,rig2 board=rpi4 rig3`. A label belongs to all members in the last
-/// word that has any.
+/// Parses words such as `rig1,rig2 board=rpi4 rig3`. A label belongs to all members of the nearest
+/// word before it that is not a label: here, to rig1 and rig2.
 pub(super) fn members_of(words: &[String]) -> Result<Vec<PoolMember>, SettingsError> {
     let mut members = Vec::<PoolMember>::new();
     // Where the members begin that the next label belongs to.

@@ -38,7 +38,8 @@ impl<'a> Target<'a> {
         for name in &what.configured.keys {
             targets.extend(members.iter().map(|member| Self::new(name, *member)));
         }
-        // The shell may have expanded a pattern to the names of files.
+        // The shell may have expanded a pattern to the names of files. Two such names arrive as a
+        // name and a member.
         let is_doubtful = match &what.member {
             Some(member) => Path::new(member).exists(),
             // A lock is often called like its script or directory, but seldom with the extension.
@@ -65,6 +66,7 @@ impl<'a> Target<'a> {
     }
 
     /// Whether `pause`, which another target has, was made by the same command as one of its own.
+    /// The same start and the same reason count as proof of that.
     pub(super) fn shares(self, pause: &Pause, all: &[NameSettings]) -> bool {
         self.pauses(all).iter().any(|own| own.since_unix_ms == pause.since_unix_ms && own.reason == pause.reason)
     }
@@ -95,7 +97,7 @@ impl fmt::Display for Target<'_> {
 }
 
 /// The name on a command line, if it may be that of a member. `name:rig2` is only the lock, and so
-/// is a name with a size, members or hosts of its own.
+/// is a name that has settings other than pauses.
 pub(super) fn bare_name<'a>(what: &'a PausedOptions, all: &[NameSettings]) -> Option<&'a str> {
     if what.member.is_some() {
         return None;

@@ -2,7 +2,7 @@
 //!
 //! Locks need no definition, and brief holds leave no trace, so an unknown name may be right. The
 //! warning therefore always appears at a terminal and in CI, but elsewhere, as under cron, only if
-//! a similar name is in use.
+//! the search is complete and has found a similar name.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -3,7 +3,8 @@
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::options::RunOptions;
 
-/// CMD should have run, and a lock was not acquired in time.
+/// CMD should have run, and a lock was not acquired: the wait for it has expired, it is paused or
+/// in a lock delay, or this host may not use a resource of the job.
 #[derive(Debug, thiserror::Error)]
 #[error("the job {names} was not run: {why}")]
 pub(super) struct BlockedError {

@@ -78,7 +78,7 @@ pub(super) fn next_event() -> Result<ChildEvent, Errno> {
 }
 
 /// Reaps the children that have ended. Returns true if no children are left, and so no descendants
-/// either.
+/// either. It discards all events, so [`next_event`] cannot report them afterwards.
 pub(super) fn none_left_after_reaping() -> Result<bool, Errno> {
     loop {
         match next_event()? {

@@ -1,11 +1,11 @@
 //! Copies of the guard's connection, which keep the lock if the guard is killed. The launcher has
-//! one until it has ended CMD's processes. These inherit another, so that they keep the lock as
-//! under flock(1) if the launcher is killed as well. Whoever ends the session shuts the connection
-//! down, which holds for all copies (shutdown(2)).
+//! one until it has ended CMD's processes. Those processes inherit another copy, so that they keep
+//! the lock as under flock(1) if the launcher is killed as well. Whoever ends the session shuts the
+//! connection down, which holds for all copies (shutdown(2)).
 //!
 //! CMD's copy is usually descriptor 100. Any process that has it can release the lock or record a
-//! run under it, but has none of the user's other rights. sudo(8) closes it. There is no such copy
-//! with `-o`, or if the daemon has no lock delay.
+//! run under it, but has none of the user's other rights. sudo(8) closes it. In some cases, such as
+//! with `-o`, there is no such copy: `Guard::restrict_for_job` in `guard` lists them.
 
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 

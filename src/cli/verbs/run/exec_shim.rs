@@ -40,7 +40,8 @@ pub(super) fn command(given_signals: GivenSignals, [ready, gate]: [RawFd; 2]) ->
 pub(super) fn main(arguments: &[OsString]) -> Option<u8> {
     let [given_signals, ready, gate, guard, program, rest @ ..] = arguments else { return None };
     let given_signals = GivenSignals::from_text(given_signals.to_str()?)?;
-    // CMD must not outlive the guard, which alone knows whether the lock is held.
+    // CMD must not outlive the guard, which alone knows whether the lock is held. The kernel drops
+    // this request if CMD is set-user-ID or changes its user (PR_SET_PDEATHSIG in prctl(2)).
     if !die_with(guard) {
         return Some(status::SYSTEM);
     }

@@ -109,7 +109,8 @@ fn run_to_end(arguments: &GuardArguments) -> Result<(), CommandError> {
 async fn guard(arguments: &GuardArguments, inherited: &[RawFd]) -> io::Result<()> {
     let GuardArguments { descriptors: [reports, signals, copy_sender], given_signals, launcher, start_delay, ref line } =
         *arguments;
-    // For killall(1), which looks for this name; pkill -f looks for the first argument.
+    // Under this name, `killall distrilock` misses the guard, which then ends the job. `pkill -f`
+    // matches argv[0], which the launcher has set to the same name.
     let _ = set_name(c"lock-guard");
     set_child_subreaper(true)?;
     let link = LauncherLink::open(launcher, reports, signals)?;
@@ -236,7 +237,8 @@ impl Guard<'_> {
             job.watch_for_sweep();
         }
         if lock.is_some() {
-            // Tell nested runs of this lock, even if their environment has been cleared.
+            // Tell nested runs of this lock, even if their environment has been cleared. Without a
+            // lock we do not answer, and they ask the next run further out.
             let waits_for = if options.close { WaitsFor::Command(job.pid()) } else { WaitsFor::AllDescendants };
             inner_runs::answer(&environment, waits_for);
         }
@@ -310,8 +312,8 @@ impl Guard<'_> {
             None => (locks.obtain().await?, None),
         };
         let job_inherits_connection = self.restrict_for_job(&lock).await?;
-        // This is the last request before CMD starts: once the connection has ended, a recorded
-        // start cannot be taken back.
+        // Record the start after all other requests. If one of those found the connection ended, an
+        // earlier record could not be taken back, and the job would count as run.
         if let Some(due_run) = &mut due_run {
             self.rule_out_cancel().await;
             if let Err(error) = due_run.record_start(&lock.client, &self.plan.words[0]).await {
@@ -338,14 +340,16 @@ impl Guard<'_> {
     }
 
     /// Prepares the connection for being inherited by CMD (`connection_copy`): CMD may become
-    /// another user, so the session gives up all rights except to keep and release its locks.
-    /// Returns whether CMD gets a copy. It gets none in these cases:
+    /// another user, so the session gives up all rights except to keep, verify and release its
+    /// locks, and to record and report the run under them. Returns whether CMD gets a copy. It gets
+    /// none in these cases:
     ///
     /// - with `-o`, where only CMD itself needs the lock, and dies with this process;
     /// - if the daemon has no lock delay;
     /// - if the daemon refuses to restrict the session.
     ///
-    /// Fails if the connection has ended meanwhile.
+    /// Without a copy, the lock ends if both guard and launcher are killed, even if processes of
+    /// CMD go on. This fails if the connection has ended meanwhile.
     async fn restrict_for_job(&self, lock: &AcquiredLock) -> Result<bool, CommandError> {
         if self.plan.options.close || lock.client.lock_delay().is_none() {
             return Ok(false);

@@ -39,8 +39,8 @@ pub(super) struct GuardedLock {
     verify_socket: Option<VerifySocket>,
     /// Says after a loss how much time the job has to stop.
     pub(super) clock: StopClock,
-    /// Whether CMD gets a copy of the connection. If so, the session has given up every right but
-    /// to keep, verify and release what it holds.
+    /// Whether CMD gets a copy of the connection. If so, the session is restricted to requests
+    /// about what it holds (`Guard::restrict_for_job` in `guard`).
     pub(super) job_inherits_connection: bool,
     /// The run of a scheduled job, whose end has to be recorded.
     pub(super) due_run: Option<DueRun>,

@@ -78,7 +78,8 @@ pub(super) struct Job {
     /// Whether CMD has the terminal, or had it when it stopped.
     placement: Placement,
     stopped_along: Option<StoppedAlong>,
-    /// Whether CMD itself has been reaped. Until then, no other process has its number.
+    /// Whether [`Job::ended`] has been called. Until CMD is reaped, no other process has its
+    /// number. After [`Job::terminate`], the supervisor may reap CMD while this is still false.
     reaped: bool,
     /// CMD starts when this is closed.
     gate: Option<OwnedFd>,
@@ -137,8 +138,8 @@ impl Job {
         })
     }
 
-    /// Begins to watch for a [`Sweep`]. Call this just before CMD starts: the witness must not
-    /// inherit CMD's descriptors.
+    /// Begins to watch for a [`Sweep`]. Call this just before CMD starts, when the guard has closed
+    /// the descriptors that are CMD's: the witness must not inherit them.
     pub(super) fn watch_for_sweep(&mut self) {
         self.sweep = Sweep::watch();
     }
@@ -159,14 +160,16 @@ impl Job {
         self.gate = None;
     }
 
-    /// Whether the exec shim has ended without becoming CMD. Call this once, after its end.
+    /// Whether the exec shim has reported that it cannot become CMD. Call this once, after its end.
+    /// A shim that was killed, or that failed before it was ready, counts as a CMD that started.
     pub(super) fn has_failed_to_start(&self) -> bool {
         // The shim writes one byte when it is ready, and a second one if it fails.
         let mut progress = [0; 2];
         self.shim_progress.try_read(&mut progress).is_ok() && progress.contains(&exec_shim::FAILED)
     }
 
-    /// Whether anybody has ever asked CMD to end.
+    /// Whether [`Job::was_asked_to_end`] has ever recorded a signal: one that the supervisor passed
+    /// on, or that a witness showed. The signal of [`Job::terminate`] is not recorded.
     pub(super) fn has_been_asked_to_end(&self) -> bool {
         !self.asked_to_end.is_empty()
     }
@@ -255,7 +258,8 @@ impl Job {
 
     /// Kills what can be reached without a search of /proc, which takes seconds on a busy host.
     pub(super) fn kill_known(&self) {
-        // Once CMD is reaped, its number may be that of another group.
+        // Once CMD is reaped, its number may be that of another group. `reaped` may not show that
+        // yet, so ask the kernel too.
         if !self.reaped && children::is_living_child(self.pid) {
             let _ = killpg(self.pid, Signal::SIGKILL);
         }
@@ -355,7 +359,8 @@ impl Job {
 
     /// CMD has ended, so the terminal is the user's again. If a key ended CMD, the signal also goes
     /// to the group in which CMD would have been without us, for example to the shell script that
-    /// the key is meant to end. Returns whether it was a key.
+    /// the key is meant to end. Returns whether it was a key. The sender is not known, so any
+    /// SIGINT or SIGQUIT that ends CMD in the foreground counts as one.
     pub(super) fn ended(&mut self, by: Option<Signal>) -> bool {
         self.reaped = true;
         self.end_witness();

@@ -22,7 +22,7 @@ pub(super) const CANCELLING: [Signal; 4] = [Signal::SIGHUP, Signal::SIGINT, Sign
 const NOT_STARTED: [u8; 3] = [status::NOT_RUN, 126, 127];
 
 /// How long a failed job keeps its members while the daemon may be pausing them. Other daemons
-/// learn of a pause within 3 s.
+/// learn of a pause within 3 s (`SETTINGS_NETWORK_POLL_MS` in `limits::name_settings`).
 const PAUSED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Reports the status, unless it would blame a member for what is not its fault. Whatever the

@@ -15,7 +15,8 @@
 //!   ended, and only then closes the connection ([`Launcher::clean_up_after_guard`]).
 //!
 //! If the launcher dies, the guard notices and kills the job. If both are killed, CMD dies with
-//! them (see `connection_copy`). SIGSTOP for the launcher itself does not stop CMD.
+//! them (`exec_shim`), and what it has started can keep the lock (`connection_copy`). SIGSTOP for
+//! the launcher itself does not stop CMD.
 //!
 //! There are three kinds of launcher:
 //!
@@ -111,7 +112,8 @@ pub(super) fn elect(arguments: &[OsString]) -> Result<ExitCode, CommandError> {
     loop {
         let began = Instant::now();
         let (mut launcher, ending) = run_guard(arguments, shells, None)?;
-        // The guard reports a signal only if it was sent to the run or came from a key.
+        // The guard reports a signal only if it was sent to the run or came from a key. So even a
+        // HUP or USR1 that is meant for CMD ends `elect` if CMD dies of it.
         let Ending::Status(status) = ending else { return Ok(end_as(ending)) };
         if launcher.asked_to_end {
             return Ok(end_as(ending));
@@ -244,6 +246,7 @@ impl Launcher {
             let step = if let CiStep::Running(step) = &self.step { step.as_fd() } else { self.signals.as_fd() };
             let watched = [self.signals.as_fd(), self.reports.as_fd(), copy_receiver.as_fd(), step];
             let [has_signal, has_report, has_copy, has_answer] = readable(watched, PollTimeout::NONE)?;
+            // Take the copy first: the guard may have died just after sending it.
             if has_copy {
                 connection = connection_copy::receive(copy_receiver);
             }
@@ -275,6 +278,7 @@ impl Launcher {
         if step.read_answer() {
             return self.pass_on(CATCH_UP, EchoTime::None);
         }
+        // If we have already passed on a signal that ends the run, CMD must not get a second one.
         if !self.asked_to_end {
             // The step has ended, which cancels the job. The guard should wait for an echo: a
             // service manager that stops the runner signals every process, CMD included.
@@ -368,7 +372,8 @@ impl Launcher {
     }
 
     /// Stops until somebody continues us, and passes on the signals that came meanwhile. Of the
-    /// guard's own signals, only its question ([`CATCH_UP`]) goes back to it, as the answer.
+    /// guard's own signals, only its question ([`CATCH_UP`]) goes back to it, as the answer. Under
+    /// `--ci`, the step is not asked for that answer.
     fn stop_until_continued(&mut self) -> Result<(), Errno> {
         raise_unblocked(Signal::SIGTSTP)?;
         let mut continued = false;

@@ -21,10 +21,12 @@
 //! then delayed, so that a cancel can show first. That time counts for neither `--max-hold` nor
 //! `--min-hold`.
 //!
-//! CMD keeps the standard streams, but has no controlling terminal and no ignored signals.
+//! CMD has the step's stdin, and its output reaches the step's stdout and stderr. It has no
+//! controlling terminal and no ignored signals.
 //!
 //! Inside `run -F`, a `run --ci` does not count as nested: if it asks for the outer lock, it waits
-//! instead of being refused.
+//! instead of being refused. The relay is an orphan, and `run -F` has no guard to adopt it, so the
+//! outer run is not among its ancestors.
 
 pub(super) mod relay;
 pub(super) mod step;

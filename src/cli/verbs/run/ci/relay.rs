@@ -77,7 +77,8 @@ fn relay(step: StepArguments, arguments: &[OsString]) -> io::Result<()> {
     let _ = chdir("/");
     let mut buffer = vec![0; PIPE_BYTES_MAX];
     loop {
-        // Signals only wake us up.
+        // Signals only wake us up. The reader also takes TERM, INT and the others that a run passes
+        // on, so those do not end the relay.
         while signals.next()?.is_some() {}
         let event = children::next_event()?;
         // All that CMD wrote is in the log before the step ends.

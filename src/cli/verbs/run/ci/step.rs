@@ -75,6 +75,7 @@ fn wait(mut messages: PipeReader, mut answers: PipeWriter, cancel: &Cancel) -> i
         if let Some(received) = signals.next()? {
             return Ok(Ending::Signal(received.signal));
         }
+        // Both kinds of cancel come before a message, so that a cancelled job never gets a yes.
         if cancel.has_happened() {
             return Ok(report_shell_ended());
         }

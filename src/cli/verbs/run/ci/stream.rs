@@ -42,7 +42,8 @@ pub(super) struct Stream {
 
 impl Stream {
     /// Opens a stream to `target`, and returns it with the end that the run writes to. Returns
-    /// `None` if the run is to use `target` itself.
+    /// `None` if the run is to use `target` itself. That includes a file or /dev/null, which stays
+    /// writable when the runner has gone.
     pub(super) fn open(target: BorrowedFd<'_>, terminal_use: TerminalUse) -> io::Result<Option<(Self, OwnedFd)>> {
         let target = File::from(target.try_clone_to_owned()?);
         let file_type = target.metadata()?.file_type();
