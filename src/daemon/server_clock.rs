@@ -6,7 +6,7 @@
 //!
 //! | grade | for | measured by | kept for |
 //! |---|---|---|---|
-//! | exact | the order of waiters | the fastest of up to three readings | 10 minutes |
+//! | exact | the order of waiters | the fastest of up to three readings | 10 minutes; 5 s if slow |
 //! | rough | showing ages | one reading | a minute |
 
 use std::io;

@@ -10,10 +10,12 @@
 //!
 //! | caller | method | accepts a reading that |
 //! |---|---|---|
-//! | a session | [`Runs::answer`] | began after its question |
+//! | a session, or HTTP for one job | [`Runs::answer`] | began after its question |
 //! | a session, for a list's next page | [`Runs::answer_from_latest`] | is still kept |
 //! | HTTP | [`Runs::recent`] | is up to 10 s old, or a minute if reading is slow |
 //! | the metrics | [`Runs::for_scrape`] | is as old, or older if there are over 1,000 names |
+//!
+//! The figures follow from [`RUNS_FRESH_MS`], [`RUNS_STALE_MS`] and [`RUNS_FRESH_MS_PER_NAME`].
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -86,6 +88,7 @@ pub(crate) struct Runs {
     pattern_reader: Arc<Worker<RunsAnswer>>,
     by_patterns: PatternReadings,
     /// These rise with each run that is read: a long reading is waited for, a hung one is not.
+    /// `list_reader` and `pattern_reader` share the first, so either can hide that the other hangs.
     list_progress: AtomicU64,
     name_progress: AtomicU64,
 }
@@ -176,7 +179,8 @@ impl Runs {
         self.is_of_scrape.store(true, Ordering::Relaxed);
         match timeout(stretched(HUNG_AFTER), self.read_again()).await {
             Ok(answer) => answer,
-            // The reading goes on, for a later scrape. Meanwhile an older one has to do.
+            // The reading goes on, for a later scrape. Meanwhile an older one has to do. It is at
+            // least `fresh_ms` old by now, so its limit has to grow with that.
             Err(_) => self.younger_than(2 * (fresh_ms + RUNS_STALE_MS)).unwrap_or(Err(RunsUnknownError::Slow)),
         }
     }
@@ -212,7 +216,8 @@ impl Runs {
                 let submitted = self.pattern_reader.run(move || runs.read_matching(patterns, asked)).ok();
                 match submitted {
                     Some(reading) => reading.await.ok(),
-                    // If the system refuses a thread, the reading of all runs has these as well.
+                    // The system has refused a thread, or the queue is full. The reading of all
+                    // runs has these as well.
                     None => self.reread_all().await,
                 }
             }

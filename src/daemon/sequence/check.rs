@@ -6,7 +6,8 @@
 //!
 //! - [`Checker::arrival`] runs before the request waits. It refuses a request with a number if the
 //!   recorded number is higher. For a request without one, it notes the recorded arrivals that lie
-//!   in the future, to ignore them later.
+//!   in the future, to ignore them later. It also refuses a request that disagrees with the
+//!   present holders ([`Candidate::modes`]).
 //! - [`Checker::grant`] runs under the lock. It refuses a request with a number if the recorded
 //!   number is higher, and otherwise records the request's number. It refuses a request without one
 //!   if the recorded arrival is later, and otherwise records the request's arrival.
@@ -50,13 +51,15 @@ const HOST_CLOCK_ERROR_MS: i64 = 1000;
 /// A request that must not be granted after a newer one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Candidate {
-    /// The locks to which that rule applies, sorted by name. There is at least one.
+    /// The locks for which it is compared with other requests, sorted by name. There is at least
+    /// one. Its `resources` are left out (`Session::newest_check`).
     pub(crate) own: Vec<LockName>,
     pub(crate) age: Age,
     /// Who has sent it.
     pub(crate) by: String,
     /// If it replaces others: the locks that it wants shared or with slots. It is refused on
-    /// arrival if one of them is in use in a mode that disagrees.
+    /// arrival if one of them is in use in a mode that disagrees, so that it does not end older
+    /// requests and then fail itself.
     #[serde(skip)]
     pub(crate) modes: Vec<(LockName, Mode)>,
 }
@@ -174,7 +177,8 @@ impl Checker<'_> {
     }
 
     /// Clears the recorded number of a lock. Returns the number that it had, which is `None` if the
-    /// record was damaged. If the file is deleted for its age meanwhile, the number is gone too.
+    /// record was damaged. The caller need not hold the name, so the file may be deleted for its
+    /// age meanwhile. That is harmless, since it clears the number too.
     fn reset_number(&self, lock: &LockName) -> Result<Option<Sequence>, RecordError> {
         let file = SequenceFile::lock(self.lock_dir(), lock)?;
         file.write(None)?;

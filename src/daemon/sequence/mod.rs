@@ -45,7 +45,8 @@ use records::Sequence;
 /// A session, and its request.
 type Asker = (SessionId, RequestId);
 
-/// The pause between two polls is at least this many times as long as a poll.
+/// The pause between two polls is at least this many times as long as a poll. A poll counts only
+/// up to the storage timeout, so one that hangs does not delay the next without bound.
 const PAUSE_FACTOR: u32 = 10;
 
 /// Runs the checks of all sessions, and refuses waiters whose number has been overtaken.
@@ -102,9 +103,10 @@ impl Newest {
         self.worker.is_busy()
     }
 
-    /// Checks a request that has just come, and posts the verdict to its session. Answers that are
-    /// already under way should reach the session first. So permission to wait is held back while
-    /// `is_undecided` returns true, but for at most [`ARRIVAL_WAIT_MS_MAX`].
+    /// Checks a request that has just come, and posts the verdict to its session. Permission to
+    /// wait also lets the request replace older ones, which is in vain if it is then refused. So
+    /// that is held back while `is_undecided` says that a file operation or a search for deadlocks
+    /// may still refuse it, but for at most [`ARRIVAL_WAIT_MS_MAX`].
     pub(crate) fn check_arrival(
         self: &Arc<Self>,
         asker: Asker,
@@ -215,7 +217,8 @@ impl Newest {
     fn next_watched(&self, after: Option<LockName>) -> Option<LockName> {
         let waiting = locked(&self.waiting);
         let next = match after {
-            // No request has the number `u64::MAX`, so this skips all entries of the lock.
+            // The protocol allows no number above `SEQUENCE_MAX`, so this skips all entries of the
+            // lock.
             Some(lock) => waiting.numbers.range(Watched::lowest(lock, u64::MAX)..).next(),
             None => waiting.numbers.first(),
         };
@@ -239,8 +242,8 @@ impl Newest {
     }
 
     /// Runs `decide` on a worker thread, and posts its verdict to the session. If the job cannot be
-    /// started or does not finish in time, the session gets a refusal that names `lock`. So it may
-    /// get two verdicts, and ignores the second.
+    /// started or does not finish in time, the session gets a refusal that names `lock`. The job's
+    /// own verdict may still follow, and the session then ignores it.
     fn post_verdict(
         self: &Arc<Self>,
         asker: Asker,
@@ -261,7 +264,8 @@ impl Newest {
                     None => false,
                 }
             };
-            // The timeout cancels the job, since a refused request must not be recorded.
+            // The timeout cancels a job that has not started, so that the refused request is not
+            // recorded. A job that has started goes on, and may still record it.
             let has_posted_in_time = timeout(limit, has_posted).await == Ok(true);
             if !has_posted_in_time {
                 let message = format!(

@@ -35,8 +35,10 @@ use distrilock_protocol::name::LockName;
 const SEQUENCE_HEAD: &str = "distrilock sequence 1 ";
 const ARRIVALS_HEAD: &str = "distrilock arrivals 1 ";
 
-/// A record is written whole, within one sector of the disk.
+/// A record is written whole, within one sector of the disk. Its text always fits, since `by` has
+/// at most `NEWER_BY_BYTES_MAX` bytes and no control characters.
 const SEQUENCE_BYTES: usize = 512;
+/// The size of a page of the table of arrivals.
 const PAGE_BYTES: usize = 4096;
 
 /// The first of the bytes that writers lock, one for each record. It lies beyond the content, and
@@ -166,6 +168,7 @@ impl<'a> SequenceFile<'a> {
             Err(Cause::System { errno, .. }) => {
                 return Err(RecordError::System(Fault::system(Operation::Create, text_of(&path), errno)));
             }
+            // Its only other failure is the limit on the number of files.
             Err(_) => return Err(RecordError::Full(text_of(&path))),
         };
         let is_locked = lock_to_write(&file, 0).map_err(failed(Operation::Lock, &path))?;
@@ -205,7 +208,8 @@ impl<'a> SequenceFile<'a> {
         let is_new = self.bytes.is_empty();
         if is_new && !self.lock_dir.dir.is_remote {
             // The new directory entries must survive a power loss too. They are in `sequences/`,
-            // in `.distrilock/` and in the lock directory.
+            // in `.distrilock/` and in the lock directory. On a network file system, that is left
+            // to the server.
             for directory in self.named.path().ancestors().skip(1).take(3) {
                 sync_directory(directory)?;
             }

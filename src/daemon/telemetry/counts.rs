@@ -1,6 +1,6 @@
 //! [`Counts`]: how often things have happened since this process began, for the metrics. Each
-//! thread has counters of its own, so counting takes nanoseconds, and no thread waits for a cache
-//! line that another one has just changed.
+//! thread that serves connections has counters of its own, so counting takes nanoseconds, and none
+//! of them waits for a cache line that another thread has just changed.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,7 +27,8 @@ const REQUESTS: usize = Op::WORDS.len() + 1;
 /// The number of refusal counters: one for each error word, and one for any other.
 const REFUSALS: usize = ErrorWord::WORDS.len() + 1;
 
-/// What one thread has counted. Two threads never write to the same cache line.
+/// What one thread has counted ([`THREAD_INDEX`]). The alignment keeps two of these from sharing a
+/// cache line.
 #[derive(Debug)]
 #[repr(align(128))]
 struct ThreadCounts {
@@ -120,6 +121,7 @@ fn increase(count: &AtomicU64, by: u64) {
 impl Times {
     fn add(&self, scale: &Scale, time: u64) {
         increase(&self.counts[scale.bounds.partition_point(|bound| *bound < time)], 1);
+        // This saves an atomic operation, such as for each grant without a wait.
         if time > 0 {
             increase(&self.sum, time);
         }
@@ -160,7 +162,7 @@ impl Counts {
         match event {
             LockEvent::Granted { waited: Millis(waited_ms) } => self.own().waits.add(&HOLDS, *waited_ms),
             LockEvent::Ended { held_for: Millis(held_ms), .. } => self.own().holds.add(&HOLDS, *held_ms),
-            // `refused` counts this as a refusal.
+            // Only granted waits are timed. If the request gets a refusal, `refused` counts that.
             LockEvent::GaveUp { .. } => {}
         }
     }

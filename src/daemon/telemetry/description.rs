@@ -13,7 +13,7 @@ use distrilock_protocol::v1::Introduction;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Description {
     pub(crate) introduction: Option<Arc<Introduction>>,
-    /// What it has sent in `host_names`.
+    /// All names of its host, if it has sent them with the op `host_names`.
     pub(crate) host_names: Option<Arc<[String]>>,
     pub(crate) peer: Option<Arc<str>>,
     pub(crate) identity: Option<Arc<Identity>>,

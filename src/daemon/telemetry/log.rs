@@ -85,7 +85,8 @@ const TROUBLES: [(Trouble, u32, Option<&str>); 15] = [
 #[derive(Debug)]
 pub(crate) struct ThrottledLog {
     /// By cause: a client that asks for a lock file which is a directory must not hide that the
-    /// disk is full. There are as many causes as the system has error numbers, at most.
+    /// disk is full. A cause has no name or path in it, so clients cannot make this grow without
+    /// bound.
     faults: Mutex<HashMap<Cause, Throttle>>,
     /// In the order of [`TROUBLES`].
     troubles: [Throttle; TROUBLES.len()],
@@ -136,6 +137,7 @@ fn word_of(cause: Cause) -> String {
 }
 
 impl ThrottledLog {
+    /// A file operation for the lock `name` has failed.
     pub(crate) fn fault(&self, name: &LockName, fault: &Fault) {
         let passed = locked(&self.faults).entry(fault.cause).or_insert_with(|| Throttle::new(1)).pass();
         if let Some(more) = passed {

@@ -34,7 +34,8 @@ pub(crate) struct Telemetry {
     pub(crate) problems: RecordedProblems,
     /// The jobs whose runs could not be recorded.
     pub(crate) unwritten_records: UnwrittenRecords,
-    /// Where the log goes, if not to the journal.
+    /// Where the log goes, if not to the journal, such as a file's path. Clients on a Unix socket
+    /// get it in the reply to `hello`.
     pub(crate) log_place: OnceLock<String>,
 }
 

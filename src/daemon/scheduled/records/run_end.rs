@@ -39,7 +39,7 @@ pub(crate) const RUN: [&NameFileKind; 3] = [&ENDS, &KEYS, &STAMPS];
 
 /// Records in a name's end file what a run has reported: its state, and which job it belongs to. If
 /// the report asks the name to forget its runs, the end file and the key file are cleared. The
-/// caller holds the name's lock, and has already written the stamp.
+/// caller holds the name's lock, and has already written the stamp if the run counts.
 ///
 /// # Errors
 /// If the file cannot be written. The stamp stays in force.
@@ -88,6 +88,7 @@ fn merge(recorded: EndFile, reported: EndFile, run: &Run) -> EndFile {
 /// Returns the latest run after a report. If `reported` is only an end, and the `recorded` run has
 /// none yet, the two are one run. Its recorded beginning is kept, because it is more exact than the
 /// one in the report: the daemon may have hung meanwhile. Any other report replaces the run.
+/// Nothing checks that the two are of the same job or session.
 fn complete_or_replace(recorded: &EndFile, reported: EndFile) -> EndFile {
     let reports_only_an_end = !reported.counts && reported.end.is_some();
     let is_unfinished = recorded.end.is_none() && recorded.began_ms > 0;
@@ -199,8 +200,9 @@ pub(super) fn keep_latest_shown(
     })
 }
 
-/// Replaces the content of a name's key file, and keeps `spare_bytes` for the next write. It
-/// refuses to overwrite somebody else's text. The caller holds the name's lock.
+/// Replaces the content of a name's key file. If the file already has lists of keys, it also keeps
+/// `spare_bytes` for the next write. It refuses to overwrite somebody else's text. The caller holds
+/// the name's lock.
 pub(super) fn update_keys(
     lock_dir: &LockDirectory,
     name: &LockName,
@@ -242,7 +244,7 @@ pub(super) fn preserve_run_of_unknown_job(lock_dir: &LockDirectory, name: &LockN
     let has_changed = jobs.note(stamp_ms);
     if has_changed {
         // Only the name's other jobs need this, so a failure must not hold up the current one.
-        // `keep_end` writes the same file next, and reports its failure.
+        // The current run is written to the same file afterwards, and that write reports a failure.
         let _ =
             update(&NameFile::of(lock_dir, &ENDS, name), IfMissing::Create, |recorded| EndFile { jobs, ..recorded });
     }

@@ -63,6 +63,9 @@ pub(crate) struct JobRun<'a> {
 impl RunFiles {
     /// Returns what the files say about one job. `is_only_name` says that the job has no other
     /// name than that of these files.
+    ///
+    /// The end file's run is used even if it is outdated ([`Self::has_latest`]). So `ended` may be
+    /// that of an earlier run, and callers go by its age.
     #[must_use]
     pub(crate) fn of_job(&self, job: JobKey, is_only_name: bool) -> JobRun<'_> {
         let run = &self.end_file;
@@ -77,6 +80,7 @@ impl RunFiles {
         let is_own_end = is_only_name || run.job.is_some();
         let ended = match run.end {
             Some(end) if is_own_end => {
+                // Older daemons record only how long the run took.
                 let ended_ms = run.ended_ms.unwrap_or(run.began_ms.saturating_add_unsigned(end.took_ms));
                 Some((self.age_ms(ended_ms), end.status))
             }
@@ -105,7 +109,7 @@ impl RunFiles {
         Some(KeylessRun { stamp_ms, period_ms: self.stamp_period_ms, is_of_calendar })
     }
 
-    /// Returns how the latest run under the name has ended.
+    /// Returns how the end file's run has ended, even if it is outdated ([`Self::has_latest`]).
     pub(super) fn latest_end(&self) -> Option<RunEnd> {
         self.end_file.end
     }
@@ -129,6 +133,7 @@ impl RunFiles {
     }
 
     /// Returns the latest run's key and when its job is late, or `None` if neither was stated.
+    /// The latter is what the last run with the op `once` has stated, even if others have followed.
     fn schedule(&self) -> Option<JobSchedule> {
         let stated = &self.keys.latest;
         let period_ms = if self.has_latest() { self.end_file.period_ms } else { self.stamp_period_ms };
@@ -191,6 +196,7 @@ pub(crate) struct KnownRun {
 
 impl KnownRun {
     /// Takes in the bytes of the name's stamp, read at `now_ms` on the file system's clock.
+    /// Somebody else's text counts as no stamp here, and `stamp` refuses to overwrite it.
     fn add_stamp(&mut self, bytes: &[u8], now_ms: i64) {
         let stamp_text::Content::Run { began_ms, period_ms } = stamp_text::content(bytes) else {
             return;

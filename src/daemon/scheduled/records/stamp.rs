@@ -1,12 +1,13 @@
 //! Stamps: when the last run began under a name, if the run asked to be remembered. Only a holder
-//! of the name reads and writes its stamp, so the lock keeps others out meanwhile. A stamp outlives
-//! the run, the session and the daemon (`name_file`).
+//! of the name reads and writes its stamp here, so the lock keeps others out meanwhile; `run_files`
+//! also reads it without the lock. A stamp outlives the run, the session and the daemon
+//! (`name_file`).
 //!
 //! A stamp is `.distrilock/stamps/NAME.run`: one line with a time on the file system's clock, which
 //! is the file server's where hosts share the directory. So all hosts compare times of one clock;
-//! the daemon gives clients only the age. The line also has the intended time between runs, for
-//! display. docs/internals/decisions/0023 has the reasons. How a run went is in a file of its own
-//! (`end_text`), because earlier releases accept nothing else in a stamp.
+//! the daemon gives clients only the age. The line also has the intended time between runs
+//! (`stamp_text`). docs/internals/decisions/0023 has the reasons. How a run went is in a file of
+//! its own (`end_text`), because earlier releases accept nothing else in a stamp.
 //!
 //! If that clock jumps, one run may be early or late by the same amount. A power failure can lose
 //! the stamp of a run that started seconds before it.
@@ -32,7 +33,7 @@ pub(crate) fn read_or_write_stamp(lock_dir: &LockDirectory, name: &LockName, run
     let result = match run {
         Some(run) if run.counts => write_stamp(lock_dir, name, run),
         // This run will count only if it succeeds. It has to learn now, before it starts its work,
-        // if its success could not be recorded.
+        // if its success could not be recorded. A request that names no job reserves nothing.
         Some(Run { state: Some(RunState::Begun), job: Some(job), .. }) => {
             reserve_stamp(&stamp).and_then(|()| read_age_ms(lock_dir, name, &stamp, Some(job)))
         }
@@ -59,6 +60,7 @@ pub(super) fn reserve_stamp(stamp: &NameFile<'_>) -> Result<(), Cause> {
 
 /// Returns how long ago the last run under a name began, or `None` if none is remembered. With a
 /// `job`, runs that are known to be those of other jobs do not count.
+/// Without one, forgotten runs give the time since 1970 instead of `None`.
 fn read_age_ms(
     lock_dir: &LockDirectory,
     name: &LockName,
@@ -103,6 +105,7 @@ fn write_stamp(lock_dir: &LockDirectory, name: &LockName, run: Run) -> Result<Op
 }
 
 /// Writes a time to a name's stamp. It refuses to overwrite a file that is not a stamp.
+/// Without a `job`, the new stamp counts for every job (`by_job`), so no earlier run is saved.
 pub(super) fn write_stamp_at(
     lock_dir: &LockDirectory,
     name: &LockName,

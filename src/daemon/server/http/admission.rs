@@ -4,8 +4,8 @@
 //! 10.2). Its request has that site's Origin. After DNS rebinding, it has that site's name in both
 //! Origin and Host. So the Host must be a name of this daemon, and the Origin must match the Host.
 //!
-//! The host's own names are its hostname and those beside it in `/etc/hosts`. On the HTTPS port,
-//! the Origin must begin with `https://`.
+//! The daemon's names are the host's ([`own_names`]), `localhost`, and those of `--allow-host`. On
+//! the HTTPS port, the Origin must begin with `https://`, unless `--allow-origin` admits it.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -45,7 +45,8 @@ impl Admission {
         if let Some(host) = &host {
             self.check_host(host)?;
         }
-        // A target with a host of its own overrules the header (RFC 9112, section 3.2.2).
+        // A target with a host of its own overrules the header (RFC 9112, section 3.2.2), so it has
+        // to pass too. The Origin is still compared with the header.
         if let Some(target) = request.uri().authority() {
             self.check_host(target)?;
         }

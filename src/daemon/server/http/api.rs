@@ -5,11 +5,12 @@
 //! takes a turn from `site.pages`, and yields in two ways: with [`breathe`] when its time slice is
 //! used up, and with [`ended`] before a step that cannot be divided, such as encoding the JSON.
 //!
-//! - `/api/v1/locks` reads other daemons' locks on demand, which can delay the first answer by a
-//!   second.
-//! - `/api/v1/jobs` reads the records at most every 10 s. If that is slow, the previous reading
-//!   serves for up to a minute.
-//! - `/api/v1/daemons` lists only this daemon if the directory does not answer within 3 s.
+//! - `/api/v1/locks` reads other daemons' locks on demand, which can delay an answer by up to
+//!   1.5 s (`BOARD_WAIT_MS_MAX`).
+//! - `/api/v1/jobs` reuses a reading of the records for up to 10 s. If the next one is slow, it
+//!   serves for up to a minute (`Runs::recent`).
+//! - `/api/v1/daemons` lists only this daemon if the directory does not answer within 3 s
+//!   (`DAEMONS_WAIT_MS_MAX`).
 
 use std::sync::Arc;
 
@@ -221,6 +222,7 @@ pub(super) async fn jobs(site: &Site, who: &Identity, query: &Query<'_>) -> Resu
     let _turn = site.pages.acquire().await.expect("it is never closed");
     let mut page = Jobs { jobs: Vec::new(), more: false, incomplete: runs.incomplete() };
     let mut slice = TimeSlice::begin();
+    // Unlike a page of locks, this one keeps the access rules that it began with.
     let allowed = site.shared.access.allowed(who, None);
     for (lock, known) in runs.after(after.as_ref()).filter(|(_, known)| known.is_of_job()) {
         if allowed.as_ref().is_none_or(|allowed| allowed.sees(lock)) {
@@ -273,6 +275,7 @@ pub(super) async fn daemons(site: &Site) -> Response {
     let Totals { held: locks, waiting: waiters, .. } = count(site).await;
     // `Site::may` has checked the right to look at all locks.
     let may_look = true;
+    // In this list, `failing` is only about the lock directory and its settings.
     let lacks_descriptors = false;
     let error =
         Diagnosis::of(shared, &health, lacks_descriptors).report(may_look).failure().map(|it| it.message.clone());

@@ -26,6 +26,7 @@ pub(super) fn alive(pool: DescriptorPool) -> Response {
 pub(super) async fn ready(site: &Site, who: &Identity, pool: DescriptorPool) -> Result<Response, Refusal> {
     let shared = &site.shared;
     let is_short = pool == DescriptorPool::Reserve;
+    // With a shortage the answer is "not ready" anyway, so it does not wait for the storage.
     let checkup = if is_short { shared.health_check.latest() } else { shared.health_check.health().await };
     let report = Diagnosis::of(shared, &checkup, is_short).report(site.may_look(who, None).is_ok());
     let lines = report.problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");

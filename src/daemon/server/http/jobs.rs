@@ -39,9 +39,9 @@ struct Recheck {
     reading: Arc<RunsRead>,
 }
 
-/// The latest [`Recheck`]s, which all HTTP requests share. A request holds the mutex while it
-/// checks, so HTTP as a whole asks for one record at a time. The thread that reads records also
-/// serves waiting runs, and must not be flooded.
+/// The latest [`Recheck`]s, which all HTTP requests of a listener share. A request holds the mutex
+/// while it checks, so together they ask for one record at a time. The thread that reads records
+/// also serves waiting runs, and must not be flooded.
 #[derive(Debug)]
 pub(super) struct Rechecks {
     recent: Mutex<BTreeMap<LockName, Recheck>>,
@@ -55,7 +55,8 @@ impl Default for Rechecks {
 }
 
 impl Rechecks {
-    /// Checks a job whose run had no end `before`. Returns `None` if its record cannot be read.
+    /// Checks a job whose run had no end `before`. Returns `None` if its record is gone or cannot
+    /// be read.
     async fn check(&self, shared: &Shared, lock: &LockName, before: &Attempt) -> Option<Recheck> {
         let lock_use = match self.is_held(shared, lock).await {
             Some(true) => LockUse::Held,

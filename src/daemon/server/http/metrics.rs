@@ -1,7 +1,8 @@
 //! Answers `/metrics`, in the text formats that Prometheus and others read. Each scrape builds a
 //! list of [`Family`] from the daemon's present state. docs/reference/http.md says what each metric
 //! means. The number of series is bounded: the only lock names in labels are those with settings or
-//! scheduled jobs, up to a limit.
+//! scheduled jobs, up to [`METRIC_NAMES_MAX`] and [`METRIC_JOBS_MAX`]. A job that needs attention
+//! has its state even beyond that.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,7 +36,7 @@ use crate::explain::JobHealth;
 use crate::limits::{METRIC_JOBS_MAX, METRIC_NAMES_MAX};
 use distrilock_protocol::name::LockName;
 
-/// Metrics of one name.
+/// The series that share a metric's name.
 #[derive(Debug)]
 struct Family {
     name: &'static str,
@@ -245,7 +246,7 @@ fn pauses(shared: &Shared) -> Vec<Family> {
         for stacked in own.pauses.chunk_by(|one, other| one.member == other.member) {
             let start_ms = stacked.iter().map(|pause| pause.since_unix_ms).fold(u64::MAX, u64::min);
             // A name's pauses are sorted by member, and for each member the one that ends last is
-            // first.
+            // first (`NameSettings::pauses`).
             let last = &stacked[0];
             spans.push(PauseSpan {
                 name: &own.name,

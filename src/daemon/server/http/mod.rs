@@ -5,20 +5,22 @@
 //! head -> host, origin -> path -> rights -> method -> the page -> response -> FIN
 //! ```
 //!
-//! A new page is a variant of `Route`, its path in `ROUTES`, an arm in `Site::may`, which says who
-//! may have it, and one in `Site::answer`. Pages are for GET and HEAD, and `response` adds the
+//! A new page is a variant of `Route`, its path in `ROUTES`, and an arm in each of `Site::may`,
+//! `Route::parameters` and `Site::answer`. Pages are for GET and HEAD, and `response` adds the
 //! headers that all of them have. They are made on the session threads: what takes long is done in
 //! pieces (`write_batch::breathe`), and what may wait for the storage is left to other threads.
 //!
 //! # Limits
 //!
-//! - The head of a request has at most 8 KiB, and must arrive within 10 s. The response must be
-//!   read within 20 s.
-//! - A connection takes some 10 KiB. An address has at most 4,096: a new one evicts the oldest,
+//! - The head of a request has at most 8 KiB, and must arrive within 10 s. The request and its
+//!   response together must take at most 20 s.
+//! - A connection takes some 10 KiB. A listener has at most 4,096: a new one evicts the oldest,
 //!   starting with those that have sent no request.
-//! - When descriptors are short, four connections at each address can ask at a time, and one once
-//!   locks have taken the last descriptor. WebSocket then gets 503, and `distrilock status` has to
-//!   wait.
+//! - When descriptors are short, four connections of each listener can ask at a time, and one once
+//!   locks have taken the last descriptor (`accept::Spare`). WebSocket then gets 503, and
+//!   `distrilock status` has to wait.
+//!
+//! The figures are those of the `HTTP_*` constants in `crate::limits`.
 
 mod admission;
 mod api;

@@ -51,7 +51,8 @@ impl Site {
     ) -> Result<Arc<Identity>, Refusal> {
         let unknown = |why: String| (StatusCode::UNAUTHORIZED, why);
         let credentials = match route {
-            // The same for everybody, even with a token that is no longer valid.
+            // Everybody may have these, even with a token that is no longer valid. So `/readyz`
+            // shows its details by the rights of the connection alone.
             Route::StatusPage | Route::Alive | Route::Ready => None,
             _ => bearer(request.headers()).map_err(unknown)?,
         };

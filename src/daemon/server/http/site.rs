@@ -14,7 +14,7 @@ use crate::daemon::server::handshake_slots::HandshakeSlots;
 use crate::daemon::shared::Shared;
 use crate::limits::{HTTP_CONNECTIONS_IN_RESERVE_MAX, HTTP_CONNECTIONS_MAX};
 
-/// What HTTP requests are answered from.
+/// What HTTP requests are answered from. Each listener has its own, and so its own limits.
 #[derive(Debug)]
 pub(in crate::daemon::server) struct Site {
     pub(super) shared: Arc<Shared>,
@@ -26,7 +26,7 @@ pub(in crate::daemon::server) struct Site {
     /// Limits how many JSON pages are made at once, to one for each thread that serves sessions.
     pub(super) pages: Semaphore,
     pub(super) rechecks: Rechecks,
-    /// When the daemon started.
+    /// When this process began to serve the listener, on the monotonic clock.
     pub(super) began_ms: u64,
 }
 

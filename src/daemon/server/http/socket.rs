@@ -44,6 +44,7 @@ impl Write for Socket {
         }
     }
 
+    /// Does nothing: even with TLS, bytes count as written only once the socket has taken them.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }

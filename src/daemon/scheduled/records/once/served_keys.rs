@@ -29,6 +29,7 @@ pub(super) enum KeyChange {
 
 impl OnceCall {
     /// Whether a list has this job's keys of this run's kind: days, say, or the user's keys.
+    /// A run for a length of time has no key, and so no list.
     fn is_own_list(&self, list: &KeyList) -> bool {
         self.serves.key().is_some() && list.job == self.job && list.per == self.request.run.per
     }

@@ -16,6 +16,10 @@
 //! - A timeline with more than 64 lanes shows the amount in use instead. If the lock directory has
 //!   no history, the timeline comes from the daemon's memory.
 //! - If a holder is succeeded by another while the dialog of Kick is open, the page kicks nobody.
+//!   It checks that only if the holders that it would kick are all listed.
+//!
+//! The times and the lanes are constants in `script/`. The daemon's limits are `WATCHERS_MAX`,
+//! `LIST_SESSIONS_MAX` and `LIST_MEMBERS_BYTES_MAX`.
 
 use std::sync::LazyLock;
 
