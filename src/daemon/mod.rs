@@ -40,7 +40,7 @@
 //! - `membership` finds out which daemons are alive, and of which release. A mistake in it can
 //!   confirm a change of the settings too early.
 //! - `pools` keeps the settings of names: pools, hosts and pauses. A mistake in it can resize a
-//!   pool, or revoke a holder.
+//!   pool, ignore a pause, revoke a holder, or give two jobs a member that has changed its pool.
 //! - `queue` orders the waiters of all daemons, and wakes them. A mistake in it can make a request
 //!   wait longer, go first, or be replaced.
 //! - `scheduled` remembers when jobs last ran. A mistake in it can make a scheduled job run again,

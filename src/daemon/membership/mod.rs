@@ -2,9 +2,9 @@
 //!
 //! The main caller is `pools`. Each change of the settings, such as a pause, has a rising number,
 //! its *revision*, and is complete only when every running daemon has confirmed that number. So the
-//! writer calls [`await_unlisted_daemons`], lists the other daemons with [`live_daemons()`], and
-//! calls [`refresh`] on each until it has confirmed or died. The list of daemons for people and the
-//! health check use [`live_daemons()`] too.
+//! writer calls [`await_unlisted_daemons`], lists the daemons with [`live_daemons()`], and calls
+//! [`refresh`] on each until it has confirmed or died, or the time is over. `boards` and
+//! `monitors::survey` use [`live_daemons()`] too, to report the daemons.
 //!
 //! Daemons do not ask each other. Each keeps a file locked, or a socket open, in `.distrilock/`,
 //! and the kernel undoes that when the process ends:
@@ -25,7 +25,8 @@
 //! - A daemon of a release up to 0.3 has no keeper file. `live_daemons` recognizes it by a presence
 //!   file without a version, or by a socket that matches no keeper file.
 //! - A later daemon may be unable to create its keeper file, as on a full disk. It is then
-//!   *unlisted*, and `unlisted_daemons` says how a change still waits for it.
+//!   *unlisted*, and `unlisted_daemons` says how a change still waits for it. On a local file
+//!   system, `live_daemons` finds only its socket, and so takes it for one of a release up to 0.3.
 //! - A board outlasts its daemon for a while, so `boards` and `history` use it to name dead daemons
 //!   too ([`Liveness::of_board`]).
 //!

@@ -2,8 +2,10 @@
 //! to confirm a revision, as on a full disk. A change of the settings has to wait for them too.
 //!
 //! On a network file system, such a daemon still has its presence file, without which it does not
-//! start. On a local one it takes a [`RevisionLock`], which needs neither room nor the right to
-//! write. That would not do on NFS, where a lock on a directory never reaches the server.
+//! start. It confirms nothing in that file, so a change waits until the daemon has a keeper file or
+//! has ended, or the time is over. On a local file system it takes a [`RevisionLock`], which needs
+//! neither room nor the right to write. That would not do on NFS, where a lock on a directory never
+//! reaches the server.
 
 use std::fs::File;
 use std::io;
@@ -41,7 +43,8 @@ fn byte_of(revision: u64) -> i64 {
 }
 
 /// Makes changes of the settings wait for this daemon, by locking the bytes of all revisions.
-/// Returns `None` on a network file system, and if the directory cannot be locked at all.
+/// Returns `None` on a network file system, and if the directory cannot be locked at all. In the
+/// latter case, no change waits for this daemon until it has a keeper file.
 pub(crate) fn lock_revisions(lock_dir: &LockDirectory) -> io::Result<Option<RevisionLock>> {
     with_local_directory(lock_dir, |directory| {
         // A directory cannot be opened for writing, so no write lock is ever in the way.

@@ -1,8 +1,9 @@
 //! The clash watch: scans for daemons whose hosts and this one introduce themselves to the NFS
-//! server by the same name, and so wipe each other's locks.
+//! server by the same name, and so wipe each other's locks. It only reports them, and runs only on
+//! NFS 4.1 and later.
 //!
 //! A scan takes several calls for each daemon of the directory. On a slow server that adds up, so
-//! the clash watch has a thread of its own. The watch over the lease must keep probing the server
+//! the clash watch has a thread of its own. `locks::lease_watch` must keep probing the server
 //! meanwhile, or the daemon would mistake its own scan for silence of the server.
 
 use std::io;
@@ -19,7 +20,7 @@ use crate::daemon::telemetry::Telemetry;
 use crate::daemon::telemetry::problem::Problem;
 use crate::systemd::ids;
 
-/// There is one scan in this many rounds of the watch over the lease.
+/// There is one scan in this many rounds of `locks::lease_watch`.
 const ROUNDS_BETWEEN_SCANS: u32 = 10;
 
 struct ClashWatch {
@@ -55,6 +56,7 @@ impl ClashWatch {
             // Sleep for the interval, or until the server has forgotten this host.
             match self.own.forgotten.recv_timeout(self.interval) {
                 Ok(()) | Err(RecvTimeoutError::Timeout) => {}
+                // The lease watch, which has the sender, has ended.
                 Err(RecvTimeoutError::Disconnected) => return,
             }
         }

@@ -58,6 +58,7 @@ pub(crate) async fn watch(locks: Arc<Locks>, access: Arc<Access>) {
 /// stop.
 fn enforce_limit(locks: &Arc<Locks>, access: &Access, name: &LockName, session: SessionId, since: Moment) -> Finding {
     let description = locks.mailboxes.description(session);
+    // A session that has ended meanwhile has no identity, and counts as an anonymous one.
     let identity = description.identity.unwrap_or_default();
     let Some(hold_max) = access.hold_max(&identity) else { return Finding::SessionDone };
     if description.revocation.is_some() {

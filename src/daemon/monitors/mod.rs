@@ -1,6 +1,13 @@
-//! Background checks: deadlocks, hold limits, storage health, and hosts whose NFS client
-//! identifiers clash. They only submit inputs, which the engine judges, and ask sessions to end. So
-//! the worst that a mistake here can do is that a request is refused or a holder has to stop.
+//! Background checks. None of them can grant a lock.
+//!
+//! - `deadlocks` refuses waiting requests, or moves them ahead, by inputs that the engine judges.
+//! - `hold_limits` revokes sessions that have held a lock for too long.
+//! - `storage_health` tests the storage with a temporary file, and has the highest fence recorded.
+//! - `survey` inspects the lock directory for lost safeguards.
+//! - `clash_watch` reports hosts whose NFS client identifiers clash.
+//!
+//! So a mistake here can refuse or reorder a request, make a holder stop, or misreport the daemon's
+//! health, as in `/readyz`.
 
 pub(crate) mod clash_watch;
 pub(crate) mod deadlocks;

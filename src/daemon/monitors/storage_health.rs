@@ -3,10 +3,10 @@
 //! thread, and further callers are told for how long it has.
 //!
 //! The thread checks at most once a second. If it hangs, `/metrics`, `/readyz` and `/api/v1/node`
-//! answer after 2 s and say so.
+//! answer after [`CHECKUP_WAIT_MS_MAX`] and say so.
 //!
 //! After a successful checkup, the same thread may take a [`Survey`] of the lock directory, and
-//! check that its fences have not fallen.
+//! check that its fences have not fallen (`storage::fence::witness`).
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -119,7 +119,8 @@ impl HealthCheck {
         })
     }
 
-    /// Records the highest fence before the daemon stops, since a restore may follow.
+    /// Records the highest fence before the daemon stops, unless that is done already. The next
+    /// process can then notice that the lock directory was restored from a backup meanwhile.
     pub(crate) async fn record_fences(&self) {
         if self.locks.storage.lock_dir.fence_check_due_in_ms().is_none() {
             return;

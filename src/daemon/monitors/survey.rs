@@ -41,7 +41,8 @@ impl Survey {
         Self { keeper_file, earlier_daemons, is_full: lock_dir.is_full(), records }
     }
 
-    /// Whether it has found anything urgent. The daemon then repeats it, to notice the repair.
+    /// Whether it has found anything urgent. `process::report` then keeps asking for checkups, so
+    /// that a later survey notices the repair.
     pub(crate) fn has_urgent_problem(&self) -> bool {
         self.keeper_file.is_some() || self.earlier_daemons.is_some() || self.is_full
     }

@@ -33,7 +33,8 @@ use super::unknown::Unknown;
 use distrilock_protocol::v1::PoolMember;
 
 /// What stands before a pool's name, and between that and its members. Quotes within a JSON string
-/// are escaped, so neither can be a part of a user's text.
+/// are escaped, so neither can be a part of a user's text. Labels with the keys `name` and
+/// `members` do match, but a label's value is never an array, so nothing is replaced there.
 const BEFORE_NAME: &str = r#"{"name":""#;
 const BEFORE_MEMBERS: &str = r#"","members":"#;
 

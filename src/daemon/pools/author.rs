@@ -24,7 +24,8 @@ pub(crate) struct Author {
     pub(crate) identity: Identity,
     pub(crate) reservation_limits: ReservationLimits,
     /// Whether the client may be the command `distrilock`, as opposed to a library. The command's
-    /// hello names a process but no command line, and the libraries name both.
+    /// hello names a process but no command line, and the libraries name both. It serves only to
+    /// recognize `pool apply` of release 0.4 (`SettingsStore::apply`).
     pub(crate) may_be_the_command: bool,
 }
 

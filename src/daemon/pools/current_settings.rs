@@ -13,7 +13,8 @@ use crate::pool_rules::host_list::Host;
 use distrilock_engine::Admission;
 use distrilock_protocol::name::LockName;
 
-/// The value of `checked_ms` on a local file system, where the settings never become stale.
+/// The value of `checked_ms` before the first successful poll, and always on a local file system,
+/// where the settings never become stale.
 const NEVER_CHECKED: u64 = 0;
 
 /// The latest settings.
@@ -65,6 +66,8 @@ impl CurrentSettings {
     /// Call this under the mutex of the name's shard, or after a change of the settings. A change
     /// goes through all shards, so no grant after it can rest on the old table.
     pub(crate) fn admission(&self, name: &LockName) -> Admission {
+        // Names stay open without settings, even if that knowledge is stale. So a host that is cut
+        // off can overlook a pause that is the directory's only setting (decision 40).
         if !self.any() {
             return Admission::Open;
         }

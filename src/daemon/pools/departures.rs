@@ -41,7 +41,8 @@ pub(super) struct Finding {
 /// Finds out which members of departures are still in use.
 #[derive(Debug, Default)]
 pub(super) struct DepartureCheck {
-    /// A revision that all daemons are known to honour. One that starts later reads a newer one.
+    /// A revision that all daemons are known to honour. That stays true, since a daemon that starts
+    /// later reads the settings before its first grant.
     honoured: AtomicU64,
 }
 
@@ -78,7 +79,8 @@ impl DepartureCheck {
         self.run(lock_dir, &some)
     }
 
-    /// A revision up to `wanted` that all daemons honour, or 0 if they cannot be asked.
+    /// A revision up to `wanted` that all daemons honour. It is 0 if they cannot be listed, or if
+    /// one without a keeper file is not known to honour `wanted`.
     fn honoured_revision(&self, lock_dir: &LockDirectory, wanted: u64) -> u64 {
         if self.honoured.load(Ordering::SeqCst) == wanted {
             return wanted;

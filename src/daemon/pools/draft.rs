@@ -46,7 +46,7 @@ impl Draft {
     }
 
     /// Removes everything but the pauses. Even those of members stay, so that a broken one is still
-    /// paused when a file brings it back.
+    /// paused when `pool apply` adds it to the pool again.
     pub(super) fn undefine(&mut self) {
         self.base.size = None;
         self.base.hosts = Vec::new();

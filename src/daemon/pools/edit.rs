@@ -110,6 +110,7 @@ impl EndedByAuthor {
 }
 
 /// Applies the changes of an author, whose verified name is `owner`, to the settings of a revision.
+/// After a refusal, `names` is empty or has invalid settings, so the caller must discard it.
 pub(super) fn apply(
     names: &mut Names,
     revision: u64,
@@ -133,7 +134,7 @@ pub(super) fn apply(
             continue;
         }
         let Some(name) = change.name().map(str::to_owned) else {
-            // The only other change without a name clears all settings.
+            // The only other change without a name is `Clear`, which leaves nothing but the pauses.
             drafts.values_mut().for_each(Draft::undefine);
             ended.undefined.extend(drafts.keys().cloned());
             continue;
@@ -176,8 +177,8 @@ enum Visit {
     Done,
 }
 
-/// Refuses groups in a circle through one of these names. `--hosts @self,new` looks like a way to
-/// add a host, but would drop all others and end their jobs.
+/// Refuses a circle of groups that can be reached from one of these names. For the name `db`,
+/// `--hosts @db,new` looks like a way to add a host, but would drop all others and end their jobs.
 fn check_groups(names: &Names, touched: &BTreeSet<String>) -> Result<(), Refused> {
     let mut visits = BTreeMap::new();
     let mut stack: Vec<Step<'_>> = touched.iter().map(|name| Step::Enter(name)).collect();

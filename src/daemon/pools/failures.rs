@@ -8,8 +8,8 @@
 //! | fails, below `pause_after` | rises by one |
 //! | fails, and reaches `pause_after` | is removed, and the member is paused |
 //!
-//! The last member in service, of the pool or of a kind that the job needs, is not paused. Its
-//! count stays at `pause_after`.
+//! The pool's last member in service is not paused. After a job with several members, neither is
+//! the last of a kind that the job needs. The count of such a member stays at `pause_after`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,7 +51,7 @@ impl JobOutcome {
         })
     }
 
-    /// Whether it changes a count: it is a failure, or the first success after one.
+    /// Whether it can change a count: it is a failure, or the first success after one.
     pub(super) fn changes(&self, table: &SettingsTable) -> bool {
         let has_failed = |pool: &NameSettings| self.members.iter().any(|member| pool.failures.contains_key(member));
         self.status != 0 || table.get(&self.pool).is_some_and(has_failed)

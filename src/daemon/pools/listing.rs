@@ -33,8 +33,9 @@ pub(super) struct Piece {
 pub(crate) struct Listing {
     pub(crate) table: Arc<SettingsTable>,
     /// The pieces of the large names. They still include pauses that have ended, so that their
-    /// boundaries change only with the revision.
+    /// boundaries change only with the revision, or when a clock that goes back revives a pause.
     pub(super) pieces: Arc<Pieces>,
+    /// The members that are moving between pools. Only the `SettingsStore` reads this.
     pub(super) moves: Arc<Moves>,
 }
 

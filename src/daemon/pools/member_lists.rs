@@ -20,7 +20,8 @@ pub(super) struct MemberList {
     /// The length of each member in it.
     pub(super) member_bytes: Vec<usize>,
     pub(super) labels: LabelIndex,
-    /// The engine's form of them, without any pause.
+    /// The engine's form of them, without any pause. Its [`GrantOrder`] is a placeholder:
+    /// `locks::name_settings::pools` sets the pool's own, together with the pauses.
     pub(super) unpaused: Members,
 }
 
@@ -40,6 +41,7 @@ impl MemberList {
             texts.push(serde_json::to_string(member).expect("text is valid JSON"));
             unpaused.push((Member::new(member.name.clone(), member.labels.clone()), Service::Open));
         }
+        // The settings have `rig10` before `rig2`, but a fixed order grants in natural order.
         unpaused.sort_by(|(one, _), (other, _)| natural_order(&one.name, &other.name));
         Self {
             json: format!("[{}]", texts.join(",")),

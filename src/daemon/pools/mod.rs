@@ -19,11 +19,12 @@
 //! | `failures` | counts the outcomes of jobs in batches, and pauses failing members |
 //! | `listing` | the settings as the op `settings` shows them |
 //!
-//! **Callers.** `shared` owns the [`SettingsStore`], and `session::configure` submits changes.
-//! `locks`, `views` and `history` read the table. The doctor reads `settings_file`.
+//! **Callers.** `shared` owns the [`SettingsStore`], and `session::queries::configure` submits
+//! changes. `locks`, `views` and `history` read the table. The doctor reads `settings_file`.
 //!
-//! **What it may touch.** It writes the files of the settings, and submits no input to the engine.
-//! Settings take effect only through the table that it gives to `locks`.
+//! **What it may touch.** It writes the files of the settings, and confirms revisions as
+//! `membership` describes. It submits no input to the engine: settings take effect only through the
+//! table that it gives to `locks`.
 
 mod abridged;
 mod author;
@@ -369,7 +370,8 @@ impl SettingsStore {
         let asked = clock::now();
         let mut last_success = locked(&self.write_turn);
         // The changes before this one may have waited for a daemon that hangs. That time counts
-        // for this one too, or each would wait for the whole limit in its turn.
+        // for this one too, or each would wait for the whole limit in its turn. A change that has
+        // succeeded meanwhile shows that the lock was free, so the time starts again with it.
         let waiting_since = asked.max(*last_success);
         let written = write::change(&self.locks, waiting_since, by, scope, findings, edit);
         if written.is_ok() {

@@ -107,7 +107,8 @@ impl Moves {
     pub(super) fn apply_findings(&mut self, findings: &[Finding], now_unix_ms: u64) {
         let findings: BTreeMap<_, _> = findings.iter().map(|it| ((it.pool.as_str(), it.revision), it)).collect();
         for departure in &mut self.departures {
-            // With another revision, the member has been back in the pool since the finding.
+            // A finding counts only for the departure of its own revision. If a member has returned
+            // to the pool and left again since, another job may have got it in between.
             let Some(finding) = findings.get(&(departure.pool.as_str(), departure.revision)) else { continue };
             departure.members.retain(|member| finding.in_use.contains(member));
             // All of `also_in` become arrivals. `drop_settled` removes those of the free members.
@@ -127,7 +128,8 @@ impl Moves {
         if is_omitted("moved-member") {
             return;
         }
-        // A pool that has its member back keeps a second job out by its own file.
+        // A pool that has its member back keeps a second job out by its own file. The member's
+        // arrivals in other pools end too: while two pools list it, each grants it (decision 52).
         for departure in &mut self.departures {
             departure.members.retain(|member| !is_listed(new, &departure.pool, member));
             departure.also_in.retain(|member, _| departure.members.contains(member));
@@ -202,6 +204,9 @@ impl Moves {
 
     /// Adds a departure at `revision` for each arrival that has none. Daemons of earlier releases
     /// keep the pauses when they write, but drop the departures.
+    ///
+    /// The true revision is unknown, and a later one only asks for a later confirmation. The former
+    /// pool's hosts are unknown too, so [`is_move`] does not follow a local name to a third pool.
     fn recover_departures(&mut self, revision: u64) {
         let departed = departed(&self.departures);
         let mut lost = BTreeMap::<String, BTreeSet<String>>::new();

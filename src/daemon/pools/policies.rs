@@ -1,6 +1,6 @@
 //! [`Policies`]: the settings that release 0.4 drops when it writes. They are the order of a pool's
 //! members, its pause after failures, and whom a reservation allows. This release keeps a second
-//! copy of them in the note beside the settings, and puts them back.
+//! copy of them in the note beside the settings (`settings_file`), and puts them back.
 
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +33,8 @@ impl Policies {
     }
 
     /// Restores the policies of the pools and pauses that are still in `names`. Returns the names
-    /// for which anything had to be restored.
+    /// for which anything had to be restored. Call it only after a change by a daemon or command of
+    /// 0.4, since it would also undo a deliberate removal.
     pub(super) fn put_back(&self, names: &mut Names) -> Vec<String> {
         let mut restored = Vec::new();
         for kept in &self.names {

@@ -12,7 +12,7 @@
 //! - If it finds the revision that it has, it keeps its settings.
 //! - If it finds another revision in at least one whole copy, it puts that in force.
 //! - On an error, it keeps its settings for [`SETTINGS_FAULT_AFTER_MS`], and then refuses all
-//!   grants.
+//!   grants. `Reader::handle_error` has the exceptions.
 //! - If both copies are damaged, it refuses all grants until somebody runs `pool apply` or deletes
 //!   both.
 //! - If it finds no settings, it drops its pools and hosts. It keeps the pauses that it knows, and
@@ -70,7 +70,7 @@ pub(super) struct Reader {
     moves: Arc<Moves>,
     /// Where this daemon confirms revisions if it has no keeper file to do that in.
     revision_lock: Option<RevisionLock>,
-    /// The large names of those settings, cut up for listings.
+    /// The large names of the settings in force, cut up for listings.
     pieces: Arc<Pieces>,
     /// The table before the present one. The next table takes over its lists of members, since
     /// copying and freeing thousands of them would be most of the cost of a pause.
@@ -119,7 +119,8 @@ impl Reader {
         Duration::from_millis(to_next_poll_ms.min(to_pause_end_ms))
     }
 
-    /// Refuses all grants after a round that has failed, unless the known settings may stay.
+    /// Refuses all grants after a round that has failed, unless the known settings may stay. They
+    /// never may before the first successful round, or after [`Self::register`] has failed.
     fn handle_error(&mut self, locks: &Arc<Locks>, error: &io::Error, begun_ms: u64) {
         let lock_dir = &locks.storage.lock_dir;
         if let Some(last_success_ms) = self.last_success_ms {
@@ -311,6 +312,8 @@ impl Reader {
         let known = locks.name_settings.current();
         self.lacks_policies = false;
         let kept = SettingsTable::new(0, edit::only_pauses(known.iter()), unix_ms());
+        // A loss that follows a fault is only logged. It is expected if the fault was damage, for
+        // which deleting both copies is the advised remedy.
         if known.fault().is_none() && known.iter().any(|it| it.is_defined()) {
             self.has_lost_pools = true;
         }
@@ -329,6 +332,7 @@ impl Reader {
             self.publish(locks, kept);
         }
         if has_pauses {
+            // The next round then reads what is written here, or tries again.
             self.trusts_version = false;
             // Without `.distrilock/`, the lock directory may be unmounted or about to be removed.
             if files.has_directory()

@@ -188,6 +188,7 @@ impl<'a> SettingsFiles<'a> {
     #[must_use]
     pub(crate) fn note<T: DeserializeOwned>(&self) -> Option<T> {
         let note = self.dir.folder().ok()?.open_unchecked(SETTINGS_NOTE, OFlags::RDONLY, 0).ok()?;
+        // The value is an excerpt of the settings, so twice their limit is ample.
         let bytes = note.read_all(0, 2 * SETTINGS_BYTES_MAX as u64).ok()?;
         framed_text::json_of(NOTE_HEAD, &bytes)
     }
@@ -225,7 +226,8 @@ impl<'a> SettingsFiles<'a> {
     /// Reads both copies.
     ///
     /// # Errors
-    /// If one cannot be read, and may be the newer one.
+    /// If either cannot be read, since it may be the newer one. Also if neither is whole, and a
+    /// writer keeps them locked for too long.
     pub(crate) fn read(&self) -> io::Result<Copies> {
         let copies = self.read_both(None)?;
         if copies.content.is_some() {

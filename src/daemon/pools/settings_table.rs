@@ -19,7 +19,8 @@ use distrilock_protocol::v1::{NameSettings, Pause, is_pattern};
 /// The settings of all names, without the pauses that have ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SettingsTable {
-    /// How many changes the settings have had.
+    /// Rises with each change of the settings, and is 0 if the directory has none. It is not a
+    /// count: `write::change` makes it at least the wall-clock time in milliseconds.
     pub revision: u64,
     /// The settings of each name or pattern.
     names: BTreeMap<String, NameSettings>,

@@ -91,6 +91,7 @@ pub(super) fn unknown_in(content: &Content, names: &Names, notes: &Notes) -> Unk
         let is_twin = settings.pauses.iter().any(|pause| pause.pattern.is_some());
         if settings.name.is_empty() {
             unknown.of_notes = surplus(&entry, notes);
+            // `Notes` has no `name`, so that seems unknown. But `text` writes it by itself.
             unknown.of_notes.remove("name");
         } else if !is_twin {
             unknown.collect(&entry, &settings);

@@ -40,7 +40,8 @@ fn key_of(pause: &Pause) -> PauseKey {
     (pause.member.clone(), pause.reason.clone(), pause.since_unix_ms)
 }
 
-/// The fields of a stored object that are missing from what this release has made of it.
+/// The fields of a stored object that are missing from what this release has made of it. They
+/// can include a known field with its default value, which this release would leave out.
 pub(super) fn surplus(stored: &Value, understood: &impl Serialize) -> Fields {
     let understood = to_value(understood);
     let mut fields = Fields::new();
@@ -111,7 +112,7 @@ impl Unknown {
     }
 
     /// Returns the JSON objects of the names that are not in `names`, but still have unknown fields
-    /// of their own.
+    /// of their own. For a later release, those fields may be all the settings that a name has.
     pub(super) fn entries_beside(&self, names: &Names) -> Vec<Value> {
         let mut entries = Vec::new();
         for (name, of_name) in &self.of_names {

@@ -83,6 +83,8 @@ pub(super) fn describe(
     };
     let edges: Vec<String> = cycle.iter().take(CYCLE_SHOWN_MAX).map(describe_edge).collect();
     let more = if cycle.len() > edges.len() { "; and so on" } else { "" };
+    // The last edge leads back to the victim. With an `inner` session, it does so through a session
+    // that encloses the victim.
     let is_of_job = cycle.last().is_some_and(|edge| edge.inner.is_some());
     let what = if is_of_job { JOB_WAITS_FOR_ITSELF } else { "it would wait for itself" };
     format!("{what}: {}{more}", edges.join("; "))

@@ -76,7 +76,8 @@ impl<'a> Graph<'a> {
         for (waits, board) in others.map(|board| (&board.waits, Some(board))).chain([(own, None)]) {
             nodes.extend(waits.sessions.iter().map(|party| Node { daemon: waits.daemon, party, board }));
         }
-        // This gives the sessions the same order at every daemon.
+        // This gives the sessions the same order at every daemon, and each only one number, even if
+        // the boards repeat it.
         nodes.sort_by_key(|node| (node.daemon, node.party.session));
         nodes.dedup_by_key(|node| (node.daemon, node.party.session));
         let mut by_key = BTreeMap::new();
@@ -121,6 +122,9 @@ impl<'a> Graph<'a> {
 
     /// Finds the deadlocks. A cycle is not one if it may end by itself: through a wait with a time
     /// limit, or a session that may release its locks before those within it have ended.
+    ///
+    /// This is more cautious than `choose_victims`, which breaks a cycle of plain holds and waits
+    /// within one daemon in spite of time limits.
     pub(super) fn deadlocks(&self, pools: &Pools) -> Vec<Deadlock> {
         let enclosed = self.certainly_enclosed();
         let with_time_limit: BTreeSet<_> =

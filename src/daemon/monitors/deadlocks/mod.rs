@@ -1,7 +1,7 @@
 //! The deadlock detector: a thread that searches for sessions which keep each other waiting for
 //! good, and refuses a request of each such cycle (docs/internals/decisions/0020).
 //!
-//! No request waits for it. A session that may have closed a cycle only calls
+//! No search runs on a request's path. A session that may have closed a cycle only calls
 //! [`Deadlocks::request_search`]. The detector has two jobs:
 //!
 //! - A *search* ([`Deadlocks::break_local_cycles`]) finds cycles among this daemon's sessions. It
@@ -83,8 +83,9 @@ impl Deadlocks {
         }
     }
 
-    /// Starts the detector, before there are sessions. `boards` returns what other daemons show,
-    /// and has that read again. `page` returns this daemon's page in the queue of all daemons.
+    /// Starts the detector, before there are sessions. `boards` returns the latest reading of the
+    /// other daemons' boards, and requests a new one. `page` returns this daemon's page in the
+    /// queue of all daemons, which orders requests of the same rank.
     ///
     /// # Errors
     /// If the system refuses a thread.
@@ -114,7 +115,8 @@ impl Deadlocks {
         }
     }
 
-    /// Whether a request that waits now may be about to be refused.
+    /// Whether a search has been requested and has not finished, so that a request that waits now
+    /// may be about to be refused. A review, and the search that follows it, do not count.
     pub(crate) fn is_searching(&self) -> bool {
         self.wanted.load(Ordering::SeqCst) || self.searching.load(Ordering::SeqCst)
     }
@@ -158,7 +160,8 @@ impl Deadlocks {
             }
             let is_entangled = !self.ended.load(Ordering::SeqCst) && self.review(&mut suspicions, boards, page());
             if is_entangled {
-                // A session that holds nothing asks for no search, but may overtake one that does.
+                // A session that holds nothing asks for no search. But its priority can put it
+                // ahead of a waiter that holds something, and so close a cycle.
                 self.break_local_cycles();
             }
             let interval = review_interval(&suspicions, last_requested_ms);

@@ -63,7 +63,7 @@ pub(super) struct Evidence<'a> {
 /// Sessions that seem to keep a request waiting for good.
 #[derive(Debug)]
 struct Suspicion {
-    /// Those sessions, each after the id of its daemon. Any change in them ends the suspicion.
+    /// Those sessions, each with the id of its daemon. Any change in them restarts the suspicion.
     parties: Vec<(u64, Party)>,
     since_ms: u64,
     /// The times of the first few readings of the boards that have shown it.
@@ -167,6 +167,7 @@ impl Suspicions {
 impl<'a> Review<'a> {
     /// Checks a wait of the session `inner` for a lock that its `enclosing` sessions may hold. The
     /// request is refused if they leave no room for it, and promoted if it can join one of them.
+    /// Unlike in a cycle, a time limit of the wait makes no difference.
     fn check_wait_within_job(&mut self, graph: &Graph<'_>, inner: Node<'_>, enclosing: &[Enclosing], wait: &'a Wait) {
         let mut holds = Vec::new();
         for outer in enclosing {

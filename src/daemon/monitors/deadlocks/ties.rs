@@ -36,6 +36,7 @@ pub(super) fn may_continue(
         return moving.clone();
     }
     let all = waiting_sessions(queues);
+    // `stuck` cannot be told that a session is `moving`, so the waits of those are left out.
     let mut left = queues.to_vec();
     for queue in &mut left {
         queue.waiters.retain(|waiter| !moving.contains(&waiter.session));
