@@ -62,7 +62,8 @@ fn time_us(unix_ms: &Value) -> u64 {
 impl Record {
     /// Whether it was a long hold, at a daemon that was able to write it down.
     fn must_be_recorded(&self) -> bool {
-        if self.released_us == NEVER || self.released_us < self.granted_us + RECORDED_FROM_US + REPLY_US_MAX {
+        // A hand-over can delay the reply to a release until long after the hold has ended.
+        if self.released_us == NEVER || self.release_asked_us < self.granted_us + RECORDED_FROM_US + REPLY_US_MAX {
             return false;
         }
         let mut troubles = self.node.troubles_since(self.asked_us);

@@ -61,6 +61,8 @@ pub(crate) struct Record {
     decided_after_us: u64,
     pub(crate) work_began_us: u64,
     pub(crate) work_ended_us: u64,
+    /// When its release reached the daemon.
+    release_asked_us: u64,
     /// When the daemon confirmed its release.
     released_us: u64,
     /// By when the daemon has forgotten it, if nothing disturbs the daemon.
@@ -114,6 +116,7 @@ pub(crate) fn will_ask(client: &Client, request: &Request, outer: Option<&str>) 
         decided_after_us: NEVER,
         work_began_us: NEVER,
         work_ended_us: NEVER,
+        release_asked_us: NEVER,
         released_us: NEVER,
         gone_us: NEVER,
         is_left_unread: false,

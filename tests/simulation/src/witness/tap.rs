@@ -138,6 +138,7 @@ impl Tap {
                     request["locks"].as_array().is_some_and(|all| all.iter().any(|it| it == record.part.name));
                 if record.is_granted() && (in_list || request["lock"] == record.part.name) {
                     record.gone_us = now_us();
+                    record.release_asked_us = asked_us;
                     record.released_us = if is_ok { now_us() } else { NEVER };
                 }
             }),
