@@ -23,8 +23,8 @@ pub(crate) struct Diagnosis {
 }
 
 impl Diagnosis {
-    /// Examines a daemon, given a `checkup` of its lock directory. This never waits for the
-    /// storage.
+    /// Examines a daemon, given a `checkup` of its lock directory, and whether the caller has found
+    /// it short of file descriptors. This never waits for the storage.
     pub(crate) fn of(shared: &Shared, checkup: &Health, lacks_descriptors: bool) -> Self {
         let locks = &shared.locks;
         let recorded = &shared.telemetry.problems;
@@ -39,11 +39,12 @@ impl Diagnosis {
             Problem::Storage => checkup.storage.as_ref().err().map(ToString::to_string),
             Problem::LeaseLost => when(locks.storage.server().is_some_and(|server| server.margin_ms == 0)),
             Problem::SettingsDamaged => settings.fault().map(str::to_owned),
-            // Stale settings, and daemons that ignore them, are reported only if any exist.
+            // This and `EarlierDaemons` are reported only if some name has settings.
             Problem::SettingsStale => when(!settings.is_empty() && locks.name_settings.is_stale()),
             Problem::Draining => when(locks.is_draining()),
             Problem::CrashDelay => lock_dir.all_withheld_for().map(|left| format!("{} left", time_in_words(left.0))),
             Problem::AllPaused => settings.get("*").and_then(|all| all.pause()).map(ToString::to_string),
+            // A failure to create the file is recorded; the survey checks a file that was created.
             Problem::KeeperFile => recorded.details(problem).or_else(|| checkup.survey.keeper_file.clone()),
             Problem::Roster => roster::fault(lock_dir),
             Problem::EarlierDaemons if settings.is_empty() => None,

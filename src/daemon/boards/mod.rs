@@ -12,11 +12,12 @@
 //! | `cursors` | keeps the lists that sessions are paging through |
 //! | `orphans` | adds the holds of dead daemons to the history |
 //!
-//! **Callers.** `shared` owns [`Boards`], and `process` starts its threads. `session::boards` and
-//! `server::http` ask for readings. `history::earlier` and the hand-over use `board_file` directly.
+//! **Callers.** `shared` owns [`Boards`], and `process` starts its threads. `session::answers`,
+//! `session::queries`, `server::http` and the search for deadlocks ask for readings.
+//! `history::earlier` and the hand-over use `board_file` directly.
 //!
-//! **What it may touch.** It reads `locks`, and writes only boards and events of the history. It
-//! submits no input to the engine.
+//! **What it may touch.** It reads `locks`, writes its board and events of the history, and renames
+//! or deletes the boards of dead daemons. It submits no input to the engine.
 //!
 //! No request waits for the disk here. One thread scans the locks once a second, each shard in
 //! pieces and only if something has happened in it, and writes the board if that has changed. It
@@ -24,13 +25,12 @@
 //! request that needs a fresher one waits for the next, without blocking its thread.
 //!
 //! A second thread shows all locks to watchers (docs/internals/decisions/0026). It makes no file
-//! calls, so when a file server hangs, they still see which locks are lost. `scheduled::runs` reads
-//! how jobs last ran.
+//! calls, so when a file server hangs, they still see which locks are lost.
 //!
-//! A board lists the locks that have been held for more than a second, with their holders and
-//! waiters. Other daemons show them, and search them for deadlocks. A daemon creates its board when
-//! it has locks to show or is drained. If nothing changes, it rewrites it at intervals that grow
-//! from 10 s to 10 minutes.
+//! A board lists the locks that have been held or waited for at least a second, with their holders
+//! and waiters. Other daemons show them, and search them for deadlocks. A daemon creates its board
+//! when it has locks to show or is drained. While the board shows locks and nothing changes, the
+//! daemon rewrites it at intervals that grow from 10 s to 10 minutes (`BOARD_RENEWED_MS`).
 
 pub(crate) mod board_file;
 mod content;
@@ -81,6 +81,7 @@ pub(crate) struct Boards {
     remote: Cached<Arc<RemoteLocks>>,
     /// The other daemons, as of the latest reading for which somebody wanted that list.
     daemons: Cached<Arc<DaemonList>>,
+    /// Reads how scheduled jobs last ran. [`Self::reading`] has it do so after the boards.
     pub(crate) runs: Arc<Runs>,
     pub(crate) cursors: Cursors,
     /// When somebody last asked for the boards of others; 0: never.
@@ -178,8 +179,10 @@ impl Boards {
         }
     }
 
-    /// Writes the board a last time, after [`end`](Self::end), with every lock that is held, and
-    /// returns it, still locked. `None` if there is nothing to show, or the storage is slow.
+    /// Writes the board a last time, after [`end`](Self::end), with the locks that are held,
+    /// however young, and returns it, still locked. The board shows them as delayed until
+    /// `free_at_ms`. Returns `None` with `--no-board`, if no lock is held, or if the write fails or
+    /// is slow.
     pub(crate) async fn hand_over(&self, free_at_ms: u64) -> Option<OwnBoard> {
         let (to, board) = oneshot::channel();
         *locked(&self.last_board) = Some(LastBoard { free_at_ms, to });
@@ -217,7 +220,9 @@ impl Boards {
         self.read_unless_fresh().await;
     }
 
-    /// The other daemons, which the thread of the boards lists only on request.
+    /// Returns the other daemons, which the thread of the boards lists only on request, after a
+    /// successful reading. If the last reading is fresh, this wakes nobody, and waits for the
+    /// thread's next regular round.
     pub(crate) async fn daemons(&self) -> Arc<DaemonList> {
         self.asked_ms.store(now_ms(), Ordering::Relaxed);
         let limit = Duration::from_millis(stretched_ms(DAEMONS_WAIT_MS_MAX));

@@ -2,11 +2,14 @@
 //! board stays. The next daemon of the host adds the holds on it to the history
 //! (docs/internals/decisions/0042).
 //!
-//! A board has the holds of at least a second, and a daemon with `--no-board` has none. The next
-//! daemon logs them when it starts. On a local file system, one that already runs does so as soon
-//! as somebody looks at the locks. If the keeper was killed too, the time of the death is not
-//! known: the hold then ends when the board was last written, and `ENDED=` adds
-//! `at this time or later`.
+//! A board has the holds of at least a second, up to `BOARD_SESSIONS_MAX` of each lock, and a
+//! daemon with `--no-board` has none. The next daemon logs them when it starts. On a local file
+//! system, one that already runs does so when a reading of the boards finds more dead ones than
+//! before (`notice_deaths` in `threads`).
+//!
+//! The dead daemon's keeper notes the time of the death. If it was killed too, that time is not
+//! known: the hold then ends when the board was last written, and its text adds `at this time or
+//! later`.
 
 use super::Boards;
 use super::board_file::{OrphanedBoard, claim_orphaned_boards};
@@ -26,6 +29,7 @@ pub(super) fn report(boards: &Boards) {
     let is_of_this_host = |board: &Board| lock_dir.network().is_none() || board.node == boards.node;
     for orphaned in claim_orphaned_boards(lock_dir, is_of_this_host) {
         for lock in &orphaned.board.locks {
+            // Reservations are left out, since their holds had not begun.
             for hold in lock.working().filter_map(|holder| hold_of(&orphaned, holder, lock)) {
                 boards.telemetry.history.record_orphan(hold);
             }

@@ -69,6 +69,7 @@ fn take_snapshots(boards: &Boards) {
     while !boards.has_ended() {
         let are_old_ones_left = boards.watchers.drop_old_snapshots();
         if !boards.watchers.is_watched() {
+            // Free the cached locks.
             shards = ShownShards::new();
             // Wake up again only if there are old snapshots still to drop.
             if are_old_ones_left {
@@ -126,7 +127,8 @@ struct BoardThread {
     renew_at_ms: u64,
     /// Writing failed the last time, which was logged.
     is_failing: bool,
-    /// Whether the waiters here have no place in the queue of all daemons.
+    /// Whether the waiters here have no place in the queue of all daemons. Only [`Self::publish`]
+    /// updates it, so it stays false with `--no-board`.
     competes: bool,
     /// The boards of others as they were last read.
     read_cache: ReadBoards<Board>,
@@ -216,7 +218,8 @@ impl BoardThread {
     }
 
     /// Writes the board that goes with a hand-over: all locks that are held, and no waiters, since
-    /// these compete for nothing until the next process serves them.
+    /// these compete for nothing until the next process serves them. If the write fails, nothing is
+    /// logged, and the hand-over goes on without a board.
     fn write_last_board(&mut self, free_at_ms: u64) -> Option<OwnBoard> {
         if !self.boards.writes_board {
             return None;
@@ -271,6 +274,7 @@ impl BoardThread {
             self.changed_ms = now_ms;
         }
         self.renew_at_ms = now_ms + renewal_ms(now_ms - self.changed_ms);
+        // An empty board is not renewed, so it must not promise that, or it would count as overdue.
         let renew_ms = if is_empty { None } else { Some(self.renew_at_ms - now_ms) };
         let json = Board { renew_ms, ..self.board() }.json(self.shards.locks());
         self.write_and_report(&json);
@@ -334,7 +338,8 @@ impl BoardThread {
         }
     }
 
-    /// How far the clock by which the queue orders waiters is ahead of this process's.
+    /// How far the clock by which the queue orders waiters is ahead of this process's, or `None` if
+    /// that clock cannot be read. Waiters are then ordered by the boards' modification times.
     fn queue_ahead_ms(&self) -> Option<i64> {
         let lock_dir = &self.boards.locks.storage.lock_dir;
         self.state.server_clock.common_ahead_ms(lock_dir, lock_dir.network().is_none()).ok()
@@ -373,7 +378,9 @@ impl BoardThread {
         read_boards(&lock_dir.dir, self.own_board.as_ref(), file_clock_ms, &mut self.read_cache)
     }
 
-    /// Adds the holds of dead daemons to the history, if one has died since the last reading.
+    /// Adds the holds of dead daemons to the history, if there are more dead boards than at the
+    /// last reading. A death is missed if another dead board has been deleted meanwhile. Its holds
+    /// are then added when a later death is noticed, or when a daemon starts.
     fn notice_deaths(&mut self, found: &[FoundBoard<Board>]) {
         let dead_boards = found.iter().filter(|found| !found.runs).count();
         let has_new_death = dead_boards > self.dead_boards;
@@ -412,7 +419,8 @@ impl BoardThread {
 }
 
 /// Waits until nobody else uses an outdated reading. Whoever lets go last has to free it, which can
-/// take long, so that should not be a session.
+/// take long, so that should not be a session. This wait has no limit, and no board is written or
+/// read meanwhile, so nobody may keep a reading for long.
 fn await_sole_ownership(reading: &Arc<RemoteLocks>) {
     while Arc::strong_count(reading) > 1 {
         thread::sleep(Duration::from_millis(1));

@@ -1,5 +1,5 @@
-//! [`Appender`]: writes lines to this process's segment, begins a new one when that is full or
-//! gone, and keeps the directory within its bound.
+//! [`Appender`]: writes lines to this process's segment (see `segment_file`), begins a new one when
+//! that is full or gone, and keeps the directory within its bound (see `prune`).
 
 use std::io;
 
@@ -15,7 +15,7 @@ pub(super) struct Appender {
     /// The first line of each segment.
     head: Vec<u8>,
     segment: Option<OwnSegment>,
-    /// At which size the segment is closed.
+    /// The write that takes the segment beyond this size is its last.
     full_bytes: u64,
     /// How much was written since the directory's size was last checked.
     unchecked_bytes: u64,
@@ -58,6 +58,9 @@ impl Appender {
     /// Appends a batch in one write. Before that, it prunes old segments if a check is due, and
     /// creates a segment if there is none. After a failed write, the next batch begins another
     /// segment.
+    ///
+    /// The caller asks [`Self::has_intact_segment`] first. If there is none, the batch has to
+    /// repeat the holds and waits that go on.
     pub(super) fn append(&mut self, lock_dir: &LockDirectory, batch: &Batch<'_>) -> io::Result<()> {
         let mut text = if self.segment.is_some() { Vec::new() } else { self.head.clone() };
         text.extend(batch.lines);
@@ -65,6 +68,7 @@ impl Appender {
         if self.segment.is_none() || self.unchecked_bytes >= self.bound.unchecked_bytes() {
             if let Some(history) = HistoryDirectory::find(&lock_dir.dir)? {
                 let own = self.segment.as_ref().map(OwnSegment::name);
+                // This may be a new file, which takes a whole block.
                 let needed = (text.len() as u64).max(HISTORY_SEGMENT_BYTES_MIN);
                 prune(&history, self.bound, needed, own, batch.now_ms, &mut self.pruned_ms)?;
             }

@@ -1,5 +1,6 @@
 //! [`Changes`]: the pauses and changes of settings in all segments, joined with the settings that
-//! are in force. The settings supply the pauses that began before the history does.
+//! are in force. The settings supply the pauses that began before the history does. `event` defines
+//! the ids and the directory's clock.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -24,7 +25,8 @@ pub(super) struct Changes {
     by_name: BTreeMap<String, Vec<usize>>,
     /// The same for each pattern.
     by_pattern: BTreeMap<String, Vec<usize>>,
-    /// Sorted by pool and time.
+    /// Sorted by pool and time. A write that was repeated leaves duplicates, which `absences`
+    /// tolerates.
     memberships: Vec<Membership>,
 }
 

@@ -42,8 +42,10 @@ impl BoardContent for BoardAuthor {
 }
 
 /// Returns a gap for each daemon of a release up to 0.3 that has a board, from `from_ms` until that
-/// daemon ended, or until `now_ms` if it still runs. Both are wall-clock times. A daemon that ended
-/// before `from_ms` causes no gap. `read` has the boards that were read before.
+/// daemon ended, or until `now_ms` if it still runs. A board does not say when its daemon started,
+/// so the gap may begin too early. A daemon that ended before `from_ms` causes no gap.
+///
+/// All times are on the clock that stamps files. `read` has the boards that were read before.
 pub(super) fn gaps(
     lock_dir: &LockDirectory,
     read: &mut ReadBoards<BoardAuthor>,
@@ -64,8 +66,8 @@ pub(super) fn gaps(
     Ok(gaps)
 }
 
-/// The latest wall-clock time at which a board's daemon is known to have lived: `now_ms` if it
-/// runs, and otherwise its death if that was noted, or else the last write of the board.
+/// The latest time at which a board's daemon is known to have lived: `now_ms` if it runs, and
+/// otherwise its death if that was noted, or else the last write of the board.
 fn last_alive_ms(found: &FoundBoard<BoardAuthor>, now_ms: u64) -> u64 {
     if Liveness::of_board(found).may_be_alive() {
         return now_ms;

@@ -83,6 +83,7 @@ impl Encoder<'_> {
         if stored.mode == "pool"
             && let Some(pool) = self.settings.get(name.as_str())
         {
+            // This is the size now, which the hold may not have had. `sizes` allows for that.
             stored.slots = Some(pool_size(pool)).filter(|size| *size > 0);
         }
         stored

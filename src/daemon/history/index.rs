@@ -48,6 +48,7 @@ impl IndexEntry {
 /// The entries of all segments.
 #[derive(Clone, Default)]
 pub(super) struct Index {
+    /// In no order after [`Self::add`]; `reader` sorts them at the end of each reading.
     pub(super) entries: Vec<IndexEntry>,
     /// The entries of a lock share its name.
     names: HashSet<Arc<LockName>>,
@@ -85,6 +86,7 @@ impl Index {
     /// Keeps only the entries whose segment `is_kept`, and the names that they use.
     pub(super) fn keep_segments(&mut self, is_kept: impl Fn(u32) -> bool) {
         self.entries.retain(|entry| is_kept(entry.location.segment));
+        // The set itself has one reference to each name.
         self.names.retain(|name| Arc::strong_count(name) > 1);
     }
 }

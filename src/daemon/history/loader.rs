@@ -20,7 +20,8 @@ pub(super) const BATCH_BYTES_MAX: usize = 2 << 20;
 /// Turns the locations in the index back into events.
 pub(super) struct Loader {
     dir: DaemonDir,
-    /// The file names of the segments, by their numbers.
+    /// The file names of the segments, by their numbers. `reader` enters every segment that the
+    /// index refers to, before any event is loaded.
     pub(super) segments: HashMap<u32, String>,
     /// The lines of the events that the reader has pieced together.
     in_memory: Vec<u8>,
@@ -44,6 +45,7 @@ impl Loader {
     /// Stores an event that was pieced together from several records, and returns its location in
     /// memory. Returns `None` if that does not fit the 32 bits of a [`Location`].
     pub(super) fn keep(&mut self, id: u64, event: &HistoryEvent) -> Option<Location> {
+        // `End` serves only as a container here: the event may still go on.
         let line = Record::End(id, event.clone()).line();
         let line = line.trim_ascii_end();
         let offset = self.in_memory.len().try_into().ok()?;
@@ -87,7 +89,8 @@ impl Loader {
         self.has_missed.take()
     }
 
-    /// Replaces the batch with the lines at these locations.
+    /// Replaces the batch with the lines at these locations. After any error, all the wanted lines
+    /// of that segment are empty, and [`Self::event`] counts them as missed.
     fn read_batch(&self, mut wanted: Vec<Location>) {
         wanted.sort_unstable();
         wanted.dedup();

@@ -25,10 +25,11 @@
 //! | `earlier` | finds daemons of releases that write no history |
 //!
 //! **Callers.** `locks` feeds the `recorder`, which `telemetry` owns. `shared` owns
-//! [`DirectoryHistory`], and `process` closes it. `session::history` and `server::http::history`
-//! ask the questions.
+//! [`DirectoryHistory`], and `process` starts and closes it. `session::queries::history` and
+//! `server::http::history` ask the questions.
 //!
-//! **What it may touch.** It reads `locks`, the settings and boards, and writes segments. The
+//! **What it may touch.** It reads `locks`, the settings and boards, and writes and deletes
+//! segments. Its reading of the boards also deletes outdated ones, as every reading does. The
 //! `recorder` stands below `locks`, and must use neither that nor `storage`.
 //!
 //! Neither a session nor the main thread makes a file call for the history. The reader's thread,
@@ -36,6 +37,10 @@
 //!
 //! # What is recorded, and when
 //!
+//! The figures are constants in `limits::history`, except for the 1/32, which is in `prune`.
+//!
+//! - A hold or a wait is recorded once it has lasted a second. A shorter hold is recorded if the
+//!   wait for it took that long, or if the lock was lost.
 //! - A daemon writes once a second at most, and not at all while nothing begins or ends. An event
 //!   is known at its own daemon at once, and at the others within about two seconds.
 //! - Failed jobs and replaced waiters are recorded even below a second, up to 120 a minute for each
@@ -116,7 +121,7 @@ pub(crate) struct HistoryQuestion {
     pub(crate) query: HistoryQuery,
     /// What the asker may see; `None`: everything.
     pub(crate) allowed: Option<Allowed>,
-    /// How large its page may be.
+    /// How large its page may be. The first item is added even if it is larger.
     pub(crate) bytes: usize,
 }
 
@@ -146,7 +151,7 @@ struct WriterState {
     finished: u64,
     /// The round whose end the reader waits for.
     awaited: u64,
-    /// Since when the writer fails, if it does.
+    /// Since when the writer's rounds have failed, if they do, on this process's clock.
     fails_since_ms: Option<u64>,
     /// The request for the writer's last round. Dropping the sender reports that it is over.
     closing: Option<(Closing, oneshot::Sender<()>)>,

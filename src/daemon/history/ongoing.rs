@@ -2,7 +2,8 @@
 //! have not ended.
 //!
 //! The writer finds them by scanning the locks, so that no grant pays for it. Each segment needs an
-//! `Open` record of each of them, since older segments may be deleted.
+//! `Open` record ([`Record`]) of each of them, since older segments may be deleted. Their ends come
+//! through the backlog; `writer` describes a round.
 
 use std::collections::{HashMap, HashSet};
 
@@ -35,7 +36,7 @@ struct OpenEvent {
     bytes: u32,
     /// Whether the current segment has it.
     is_written: bool,
-    /// A scan has not found it. Its end may be on its way to the backlog.
+    /// Whether a scan has missed it. Its end may be on its way to the backlog.
     was_missing: bool,
 }
 

@@ -24,7 +24,7 @@ use super::segment::Provisional;
 use distrilock_protocol::v1::HistoryEvent;
 
 /// With how many holds of the same id a record is compared at most. Each stands for another boot of
-/// the host.
+/// the host. A record that matches none of these counts as a hold of its own.
 const REBOOTS_MAX: usize = 16;
 
 /// How far two processes may differ on when a hold began: each estimates the file server's clock.
@@ -124,6 +124,7 @@ impl OpenHolds {
             // The loader reads the records of the following holds in the same batch.
             let upcoming = || holds[position..].iter().flat_map(|hold| [hold.best.location, hold.details.location]);
             let event = hold.event(|record| loader.event(record.id, record.location, upcoming(), BATCH_BYTES_MAX));
+            // A hold whose records cannot be loaded is left out, and `reader` reports a gap.
             if let Some(event) = event
                 && let Some(location) = loader.keep(hold.best.id, &event)
             {

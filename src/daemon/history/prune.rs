@@ -72,6 +72,7 @@ impl Pass {
     /// Deletes a segment, and returns up to when the history is incomplete without it. Returns
     /// `None` if the segment stays, because this pass spares it or it cannot be deleted.
     fn delete(&self, history: &HistoryDirectory, segment: &ListedSegment, now_ms: u64) -> Option<u64> {
+        // A segment that cannot be opened counts as unlocked, so even the first pass deletes it.
         let is_locked = history.open(&segment.name).is_ok_and(|open| open.is_locked);
         if is_locked && self.spares_locked {
             return None;
@@ -127,6 +128,7 @@ pub(super) fn prune(
         }
         listed = kept;
     }
+    // Missing a pass's target is no error, as long as the write stays within the bound itself.
     if bytes > bound.0 || count > HISTORY_SEGMENTS_MAX {
         return Err(io::Error::other("it is full, and its old files cannot be deleted"));
     }

@@ -1,5 +1,6 @@
-//! [`Reader`]: reads the segments of all daemons, and joins them into one index of events. It keeps
-//! that, so that a further question indexes only the segments that have changed.
+//! [`Reader`]: reads the segments of all daemons (see `segment_file`), and joins them into one
+//! index of events. It keeps that, so that a further question indexes only the segments that have
+//! changed.
 
 use std::collections::HashMap;
 use std::io;
@@ -47,6 +48,8 @@ impl FoundSegment {
         let how = match closing {
             None if self.is_locked => return None,
             None if self.died_ms.is_some() => "its daemon died",
+            // A living daemon also leaves such a segment, after a failed write or a broken lease.
+            // Its holds then count as ended until its next segment repeats them.
             None => "its daemon died, at this time or later",
             Some(Closing::Stop) => "its daemon stopped",
             // The segment that continues this one may not have been written yet.
@@ -70,6 +73,9 @@ impl FoundSegment {
         if segment.is_damaged || is_cut {
             gaps.push(gap(self.listed.started_ms, GapCause::Damaged));
         }
+        // Holds and waits without an `Open` record are still recorded when they end, so they are
+        // missing only while they go on, or if their daemon has died. After a closed segment, the
+        // next one says whether the overflow lasts.
         if segment.closing.is_none()
             && let Some(from_ms) = segment.overflow_since_ms
         {
@@ -140,10 +146,14 @@ impl Reader {
                     Ok(found) => {
                         self.found.insert(name, found);
                     }
+                    // The segment is unreadable or over the budget. Its gap lasts until now, as it
+                    // must for one that is still written. If it is closed, that overstates the gap,
+                    // and can cause a needless warning.
                     Err(_) => reading.gaps.push(unread(from_ms, now_ms)),
                 }
             }
         }
+        // Neither these gaps nor events that fail to load have a known start, so they begin at 0.
         match earlier::gaps(lock_dir, &mut self.boards, 0, now_ms) {
             Ok(gaps) => reading.gaps.extend(gaps),
             Err(_) => reading.gaps.push(unread(0, now_ms)),
@@ -171,6 +181,7 @@ impl Reader {
             found.offer_open_holds(segment, now_ms, &mut open_holds);
         }
         let index = Rc::make_mut(&mut self.index);
+        // This also drops the events that the last reading pieced together in memory.
         index.keep_segments(|number| reading.loader.segments.contains_key(&number));
         open_holds.add_to(index, &mut reading.loader);
         // A stable sort would need room for a copy.

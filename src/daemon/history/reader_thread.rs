@@ -3,8 +3,8 @@
 //!
 //! - If the batch asks only for further pages, of a period that the last reading covers, the thread
 //!   uses that reading.
-//! - If it asks for the last hour, shortly after somebody asked for the last week, the thread reads
-//!   the week again, since that client may still be paging.
+//! - If it asks for the last hour, within [`HISTORY_READ_KEPT_MS`] after somebody asked for the
+//!   last week, the thread reads the week again, since that client may still be paging.
 //! - Otherwise the thread reads back to the earliest time that the batch asks for.
 
 use std::io;

@@ -14,6 +14,7 @@
 //! In the cursor, `MEMBER` is written in hexadecimal.
 //!
 //! Each page finds its start by a binary search, so all pages together cost as much as one pass.
+//! Only a page `by_member` also goes through all the names that are still to come.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,7 +42,8 @@ const NODES_MAX: usize = 5;
 pub(super) struct Reading {
     /// How far back it reaches: it has all events that ended at this time or later.
     pub(super) since_ms: u64,
-    /// When a query last needed it to reach that far back, on this host's clock.
+    /// When a query last had the segments read that far back, on this process's clock. Further
+    /// pages that reuse the reading do not count.
     pub(super) needed_ms: u64,
     /// When the history begins: the start of the earliest daemon process that is known.
     pub(super) begins_ms: u64,
@@ -266,7 +268,8 @@ impl Reading {
         })
     }
 
-    /// Fills a page with a summary of each name, in the order of the names.
+    /// Fills a page with a summary of each name, in the order of the names. Summaries cover the
+    /// period that the page reports, so that time without a history does not count as idle.
     fn add_summaries(&self, request: &PageRequest<'_>, page: &mut HistoryPage) {
         let after = request.query.after.as_deref().unwrap_or_default();
         let period = &(page.since_ms..=page.until_ms);
@@ -386,7 +389,7 @@ fn push_within<T: Serialize>(items: &mut Vec<T>, item: T, bytes: &mut usize) -> 
     fits
 }
 
-/// Drops an event's last members until it fits a reply.
+/// Drops an event's last members until it fits a reply. The page does not say that any are missing.
 fn fit_to_reply(id: u64, event: &mut HistoryEvent) {
     let mut bytes = Record::End(id, event.clone()).line().trim_ascii_end().len();
     while bytes > HISTORY_EVENT_BYTES_MAX
@@ -402,6 +405,7 @@ fn overlaps(entry: &IndexEntry, period: &RangeInclusive<u64>) -> bool {
 
 /// Words the warning for the gaps of one cause, on the hosts `nodes`.
 fn describe_gap(cause: GapCause, nodes: &BTreeSet<&str>) -> String {
+    // The names come from files that any writer of the directory can forge.
     let printable =
         |node: &&str| node.chars().filter(|c| !c.is_control()).take(HELLO_HOST_BYTES_MAX).collect::<String>();
     let mut named: Vec<String> = nodes.iter().take(NODES_MAX).map(printable).collect();

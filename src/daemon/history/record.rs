@@ -1,6 +1,7 @@
-//! [`Record`]: one line of a segment. It has eight hexadecimal digits of the FNV-1a checksum of a
-//! JSON value, a space, and that value, such as `{"closed":"stop"}`. A reader skips a line that is
-//! torn or damaged, and can still use the others.
+//! [`Record`]: one line of a segment (see `segment_file`). It has eight hexadecimal digits of the
+//! FNV-1a checksum of a JSON value, a space, and that value, such as `{"closed":"stop"}`. A reader
+//! skips a line that is torn or damaged, and can still use the others. Other releases read this
+//! format too.
 
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +32,8 @@ pub(super) enum Record {
     Over(u64),
     /// All of a hold, or of a wait without a grant.
     End(u64, HistoryEvent),
-    /// A hold as a later process reconstructed it. An `End` takes precedence.
+    /// A hold whose end was reconstructed: by another process after a death or a failed hand-over,
+    /// or by its own if the hold vanished without a reported end. An `End` takes precedence.
     Late(u64, HistoryEvent),
     /// Something is missing in this period.
     Gap(Gap),
@@ -48,7 +50,7 @@ pub(super) enum Record {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Extension {
-    /// A change, or a pause when it begins and again when it ends, under the same number.
+    /// A change, or a pause when it begins and again when it ends, under the same id.
     Change(u64, HistoryChange),
     Membership(Membership),
     /// Further members of the hold whose record follows.

@@ -1,4 +1,5 @@
-//! [`Segment`]: what a reader keeps of one file, besides its entries in the index.
+//! [`Segment`]: what a reader keeps of one file of the history, besides its entries in the index.
+//! Each line of the file is a [`Record`].
 
 use std::collections::HashMap;
 use std::io::{self, BufRead};
@@ -9,7 +10,8 @@ use super::recorder::settings_event::Membership;
 use crate::limits::HISTORY_LINE_BYTES_MAX;
 use distrilock_protocol::v1::{HistoryChange, HistoryEvent};
 
-/// A record of a hold or a wait that counts only if no segment has a better one.
+/// A record of a hold or a wait that counts only if no segment has a better one. `open_holds`
+/// chooses among them.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Provisional {
     pub(super) id: u64,
@@ -81,7 +83,8 @@ impl Segment {
         Ok(segment)
     }
 
-    /// Adds the record in a line. Returns `None` if the line is damaged.
+    /// Adds the record in a line. Returns `None` if the line is damaged, or has a kind of record
+    /// that this release does not know.
     fn add(&mut self, line: &[u8], mut location: Location, index: &mut Index) -> Option<()> {
         if line.len() > HISTORY_LINE_BYTES_MAX {
             return None;

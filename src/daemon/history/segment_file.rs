@@ -23,6 +23,7 @@ const READ_BYTES: usize = 256 * 1024;
 #[derive(Debug)]
 pub(crate) struct OwnSegment {
     owned: OwnedFile,
+    /// How much has been appended by writes that succeeded.
     pub(crate) bytes: u64,
 }
 
@@ -51,7 +52,8 @@ impl OwnSegment {
         self.owned.epoch == lock_dir.epoch()
     }
 
-    /// Checks with a file call that nobody has deleted or resized the segment.
+    /// Checks with a file call that nobody has deleted or resized the segment. An error counts as a
+    /// failed check, so that the caller begins a new segment.
     pub(crate) fn is_intact(&self) -> bool {
         let Ok(metadata) = self.owned.file.metadata() else {
             return false;
@@ -97,7 +99,8 @@ impl HistoryDirectory {
         Ok(dir.subfolder_to_list(HISTORY)?.map(Self))
     }
 
-    /// Lists the segments, the least recently written first. Files with other names are skipped.
+    /// Lists the segments, the least recently written first. Files with other names are skipped,
+    /// and so are, without an error, all entries after the first [`FOLDER_ENTRIES_MAX`].
     pub(crate) fn list(&self) -> io::Result<Vec<ListedSegment>> {
         let mut listed = Vec::new();
         for name in self.0.names()?.take(FOLDER_ENTRIES_MAX) {

@@ -13,8 +13,9 @@
 use super::usage::{Interval, Usage};
 use distrilock_protocol::v1::HistoryChange;
 
-/// A hold's record has the pool's size as its daemon knew it when writing. That can be the size of
-/// up to this many milliseconds before the hold began, or after it ended.
+/// A hold's record has the pool's size as its daemon knew it when writing. That can be a size from
+/// shortly before the hold began, or after it ended. This many milliseconds are allowed for that;
+/// it is an estimate, which nothing enforces.
 const SIZE_LAG_MS: u64 = 10_000;
 
 /// A hold, and the size of its lock that it has recorded.
@@ -31,6 +32,7 @@ struct Resize {
 }
 
 /// Tells `usage` the lock's size over time, and returns whether any size is known; if not, it is 1.
+/// The `changes` that have a size must be sorted by time, as `Changes::of` returns them.
 pub(super) fn add_sizes(changes: &[&HistoryChange], mut holds: Vec<SizedHold>, usage: &mut Usage) -> bool {
     let mut resizes = Vec::new();
     for change in changes {

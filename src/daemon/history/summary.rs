@@ -151,7 +151,8 @@ impl Subject<'_> {
 
 /// Returns how many slots or members a hold had, unless it had the whole lock.
 fn slots_held(event: &HistoryEvent) -> Option<u32> {
-    // A hold of slots lists them in place of a `take`.
+    // A hold of slots lists them in place of a `take`. Daemons write `members` only together with a
+    // `take`, so counting them here is merely cautious.
     if event.take.is_none() && event.slots.is_some() {
         return u32::try_from(event.taken.len().max(event.members.len())).ok();
     }

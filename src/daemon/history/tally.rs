@@ -40,6 +40,7 @@ impl Tally {
         let Self { summary, waits, users, usage } = self;
         let ended_ms = event.ended_at_ms.unwrap_or(now_ms);
         let waited_ms = event.granted_at_ms.unwrap_or(ended_ms).saturating_sub(event.asked_at_ms);
+        // A wait counts in full, even if a part of it lies outside the period.
         summary.wait_max_ms = summary.wait_max_ms.max(waited_ms);
         summary.replaced += u64::from(event.replaced);
         summary.gave_up += u64::from(event.granted_at_ms.is_none() && event.ended_at_ms.is_some());
@@ -75,10 +76,11 @@ impl Tally {
 
 /// Returns whom an event counts for: its user, its name, its identity, or else its address.
 fn user_of(event: &HistoryEvent) -> String {
-    // Each connection has another port.
+    // The port is dropped, since each connection has another one.
     let address = event.peer.as_deref().map(|peer| peer.rsplit_once(':').map_or(peer, |(address, _)| address));
     let said = [&event.introduction.user, &event.introduction.name, &event.identity];
     let user = said.into_iter().find_map(Option::as_deref).or(address).unwrap_or("unknown");
+    // The text comes from a file, so its length is limited again.
     user.chars().take(HELLO_NAME_BYTES_MAX).collect()
 }
 

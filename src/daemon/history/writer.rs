@@ -98,7 +98,8 @@ struct ReportedStatus {
 fn is_of_hold(status: u8, reported_ms: u64, since_ms: u64, held_ms: u64) -> bool {
     // Times have whole milliseconds, so a report in the very millisecond of the grant may have come
     // before it. A job reports at its end, so if this hold was long, the report is not its own.
-    // Only a success can be left over: a failure is recorded with its hold, however short that is.
+    // Only a success is expected to be left over: a failure is recorded with its hold, however
+    // short that is, unless the recorder's rate limit drops it.
     let ends_earlier_hold = reported_ms == since_ms && status == 0 && held_ms >= HISTORY_FROM_MS;
     reported_ms >= since_ms && !ends_earlier_hold
 }
@@ -144,7 +145,9 @@ impl<'a> Writer<'a> {
         let must_begin_segment = !has_segment && !self.ongoing.is_empty();
         let must_write = must_close_segment || must_begin_segment;
 
-        // The scan comes before the backlog is taken, so that what ends in between is in both.
+        // The scan comes before the backlog is taken, so that what ends in between is in both. The
+        // last round makes none: a hand-over has taken the locks out of the engine by then, so
+        // their holds would seem to have vanished.
         let scan = if is_last { None } else { self.ongoing.scan(locks, history, node, now_ms) };
         if !must_write && !self.may_have_news(scan.as_ref()) {
             self.last_round_ms = now_ms;
@@ -204,7 +207,8 @@ impl<'a> Writer<'a> {
         self.add_settings(encoder);
     }
 
-    /// Writes all that the segment lacks. After an error, all of it is still pending.
+    /// Writes all that the segment lacks. After an error, all of it is still pending, except for
+    /// the gaps of earlier releases.
     fn append(&mut self, encoder: &Encoder<'_>, now_ms: u64, closing: Option<Closing>) -> io::Result<()> {
         let Sources { locks, started_ms, .. } = self.sources;
         let lines = if self.is_off { Vec::new() } else { self.unwritten_lines(encoder, now_ms) };
@@ -221,7 +225,9 @@ impl<'a> Writer<'a> {
     }
 
     /// Adds the pauses that have left the settings since the last round to the backlog. Nobody else
-    /// records the end of a pause that expires, or that release 0.4 ends.
+    /// records the end of a pause that expires, or that release 0.4 ends. Ends beyond
+    /// [`HISTORY_NOTICED_MAX`] are dropped without a gap; `changes` supplies those that nobody
+    /// records.
     fn notice_ended_pauses(&mut self) {
         let old_table = std::mem::replace(&mut self.settings, self.sources.locks.name_settings.current());
         if Arc::ptr_eq(&old_table, &self.settings) {
@@ -287,6 +293,7 @@ impl<'a> Writer<'a> {
     fn reconcile(&mut self, encoder: &Encoder<'_>, scan: Scan, ended: &HashSet<u64>) {
         for (id, mut event) in self.ongoing.remove_vanished(&scan, encoder) {
             if event.granted_at_ms.is_some() {
+                // The real end is unknown, so the time of the last round stands in for it.
                 event.ended_at_ms = Some(encoder.at(self.last_round_ms));
                 event.ended = Some(NO_END.to_owned());
                 self.add_record(Record::Late(id, event));
@@ -359,8 +366,9 @@ impl<'a> Writer<'a> {
         lines
     }
 
-    /// Checks from time to time for daemons whose release writes no history. Their gaps have to be
-    /// recorded, since readers see such daemons only while their boards are there.
+    /// Checks from time to time, in rounds that write anyway, for daemons whose release writes no
+    /// history. Their gaps have to be recorded, since readers see such daemons only while their
+    /// boards are there. If the check or the write fails, that period is not checked again.
     fn gaps_of_earlier_releases(&mut self, encoder: &Encoder<'_>, now_ms: u64) -> Vec<Gap> {
         let from_ms = match self.releases_checked_ms {
             Some(checked_ms) if now_ms - checked_ms < HISTORY_RELEASES_EVERY_MS => return Vec::new(),

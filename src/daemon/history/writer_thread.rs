@@ -3,8 +3,8 @@
 //! - A round begins a second after the last one, or when the reader's thread needs the latest
 //!   events ([`DirectoryHistory::await_round`]). In both cases, the pause after the last round must
 //!   be over first.
-//! - The final round begins when the daemon ends ([`DirectoryHistory::close`]), as soon as the
-//!   round under way is over.
+//! - The final round begins when the daemon stops or hands over in order
+//!   ([`DirectoryHistory::close`]), as soon as the round under way is over.
 
 use std::io;
 use std::sync::{MutexGuard, PoisonError};
@@ -21,7 +21,8 @@ use crate::base::timeout_scale::stretched_ms;
 use crate::limits::{BOARD_PAUSE_FACTOR, BOARD_WAIT_MS_MAX, HISTORY_EVERY_MS, HISTORY_RETRY_MS};
 
 impl DirectoryHistory {
-    /// Writes what is left when the daemon ends. Gives up if the storage is slow.
+    /// Writes what is left when the daemon ends. Gives up if the storage is slow. The segment may
+    /// then lack its last line, and readers take the daemon for one that has died.
     pub(crate) async fn close(&self, closing: Closing) {
         let (done, written) = oneshot::channel();
         locked(&self.state).closing = Some((closing, done));
@@ -29,8 +30,9 @@ impl DirectoryHistory {
         let _ = timeout(Duration::from_millis(stretched_ms(BOARD_WAIT_MS_MAX)), written).await;
     }
 
-    /// Waits until all that has happened at this daemon is written. Returns since when that fails,
-    /// if it does.
+    /// Waits until all that has happened at this daemon is written, for [`HISTORY_RETRY_MS`] at
+    /// most, and not at all while rounds fail. Returns since when they fail, if they do, on this
+    /// process's clock.
     pub(super) fn await_round(&self) -> Option<u64> {
         let mut state = locked(&self.state);
         state.awaited = state.begun + 1;
@@ -77,6 +79,7 @@ impl DirectoryHistory {
             }
             let pause = match written {
                 // There was nothing to write, so a question need not wait a second for its round.
+                // The short pause keeps many questions from keeping this thread busy.
                 Ok(false) => begun.elapsed().saturating_mul(BOARD_PAUSE_FACTOR).min(every),
                 // It has written, which it does once a second at most.
                 Ok(true) => every,

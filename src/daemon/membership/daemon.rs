@@ -1,4 +1,5 @@
 //! [`Daemon`]: what the files in the lock directory show of one daemon. Each part may be unknown.
+//! The [parent module](super) describes these files, and the revisions of the settings.
 
 use crate::base::host::host_name;
 use crate::daemon::boards::board_file::FoundBoard;
@@ -16,7 +17,8 @@ pub(crate) enum Liveness {
 }
 
 impl Liveness {
-    /// What a board proves of its daemon, which keeps the board locked while it runs.
+    /// What a board shows of its daemon, which keeps the board locked while it runs. On a file
+    /// server, a broken lease unlocks it too, so the board of a living daemon can give `Dead`.
     pub(crate) fn of_board<C>(found: &FoundBoard<C>) -> Self {
         if found.runs { Self::Alive } else { Self::Dead }
     }
@@ -90,7 +92,8 @@ impl Daemon {
         }
     }
 
-    /// A daemon of a release up to 0.3, which has no keeper file.
+    /// A daemon without a keeper file, which is taken for one of a release up to 0.3. In a local
+    /// directory, it may also be a later one that lacks its keeper file.
     pub(super) fn of_earlier_release(liveness: Liveness, host: String, pid: Option<u32>) -> Self {
         Self {
             liveness,

@@ -1,5 +1,6 @@
-//! Lists the daemons that may be alive. Each has a keeper file; those of releases up to 0.3 have
-//! only a presence file on a network file system, and a socket on a local one.
+//! Lists the daemons that may be alive. Each normally has a keeper file; those of releases up to
+//! 0.3 have only a presence file on a network file system, and a socket on a local one. The [parent
+//! module](super) describes these files.
 //!
 //! A daemon replaces its keeper file by one of another name when a file server has dropped its
 //! locks. So a file that is gone or unlocked proves a death only if no other file is that daemon's.
@@ -22,10 +23,13 @@ use crate::daemon::storage::network::presence::{StatedVersion, others};
 /// How often the keeper files are listed while further ones turn out to be gone or unlocked.
 const LISTINGS_MAX: usize = 10;
 
-/// All daemons that are alive or may be, this one among them. This may wait for a file server.
+/// The daemons that are alive or may be, this one among them. This may wait for a file server.
+///
+/// A daemon of release 0.4 or later that has no keeper file is missing on a network file system,
+/// and listed as one of an earlier release on a local one. `unlisted_daemons` covers it.
 ///
 /// # Errors
-/// If there may be daemons that the list would lack.
+/// If there may be any other daemons that the list would lack.
 pub(crate) fn live_daemons(lock_dir: &LockDirectory) -> io::Result<Vec<Daemon>> {
     // A daemon creates its socket after its keeper file, and removes it before. So the sockets are
     // listed first: otherwise a daemon that starts could be taken for one without a keeper file.
@@ -34,6 +38,7 @@ pub(crate) fn live_daemons(lock_dir: &LockDirectory) -> io::Result<Vec<Daemon>> 
     if lock_dir.network().is_none() {
         add_earlier_by_sockets(&lock_dir.dir, &file_names, &mut daemons);
     }
+    // Even a local directory can have presence files, if this daemon runs on the file server.
     if file_names.iter().any(|name| name.starts_with(PRESENCE_PREFIX)) {
         add_earlier_by_presence_files(&lock_dir.dir, &mut daemons)?;
     }
@@ -85,7 +90,7 @@ pub(crate) fn refresh(dir: &DaemonDir, known: Daemon) -> Daemon {
     if current.liveness == Liveness::Dead {
         return refresh_from_other_files(dir, known);
     }
-    // A host shows that the file's record could be read.
+    // If the host is known, the file's record could be read.
     if current.host.is_some() {
         return current;
     }
@@ -93,7 +98,9 @@ pub(crate) fn refresh(dir: &DaemonDir, known: Daemon) -> Daemon {
 }
 
 /// Searches for the new keeper file of a daemon whose known one is gone or unlocked. The daemon is
-/// dead if no file can be its own. If several can, the lowest of their revisions counts.
+/// dead if no file can be its own. If several can, the lowest of their revisions counts. A match is
+/// never certain, so the daemon is `Unknown` and keeps the old file's name, and each [`refresh`]
+/// searches again.
 fn refresh_from_other_files(dir: &DaemonDir, known: Daemon) -> Daemon {
     let Ok(daemons) = daemons_with_keeper_files(dir) else {
         return Daemon { liveness: Liveness::Unknown, ..known };

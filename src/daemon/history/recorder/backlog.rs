@@ -56,6 +56,7 @@ impl Backlog {
 
     /// Adds the exit status that a holder has reported for its job. In a flood, most statuses
     /// belong to holds that are too short to be recorded, so they may fill only half of the list.
+    /// Beyond that, a status is dropped without a gap, so its hold is recorded with no status.
     pub(crate) fn add_status(&self, name: &LockName, session: SessionId, status: u8) {
         let mut endings = locked(&self.endings);
         if endings.list.len() < HISTORY_BACKLOG_MAX / 2 {
@@ -65,7 +66,8 @@ impl Backlog {
 
     /// Records a *skip*: a request was refused because the settings do not list its host. Jobs that
     /// start every minute on every host must not push the holds out of the history, so each lock
-    /// and host is recorded at most once in [`HISTORY_SKIP_EVERY_MS`].
+    /// and host is recorded at most once in [`HISTORY_SKIP_EVERY_MS`]. Skips beyond
+    /// [`HISTORY_SKIPS_MAX`] in that time are dropped without a gap.
     pub(crate) fn add_skip(&self, name: &LockName, session: SessionId, who: Description) {
         let key = (name.clone(), who.introduction.as_ref().and_then(|said| said.host.clone()));
         let now_ms = now_ms();
@@ -80,6 +82,8 @@ impl Backlog {
             let event =
                 RecordedEvent::ongoing(name.clone(), Claim::new(session, Want::PLAIN, Moment(now_ms)), false, who);
             let ended = Some(v1::HistoryEvent::SKIPPED.to_owned());
+            // The writer drops the events of aliases, but a skip counts under whichever name was
+            // refused.
             self.add(|| Arc::new(RecordedEvent { ended, is_alias: false, ..event }));
         }
     }

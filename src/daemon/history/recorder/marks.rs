@@ -81,6 +81,7 @@ impl Marks {
         self.set(name, session, |mark| {
             // If the request inherits more than once, the first time is its arrival.
             mark.arrived_ms = mark.arrived_ms.or(Some(now_ms()));
+            // The new time would make the flags of a stale mark count again.
             mark.is_replaced = false;
             mark.has_failed = false;
         });
@@ -140,7 +141,8 @@ impl Marks {
         self.bucket_count(name).load(Ordering::Relaxed) > 0
     }
 
-    /// Returns the mark of a claim that has not ended, and leaves it in place.
+    /// Returns the mark of a claim that has not ended, and leaves it in place. A stale mark does no
+    /// harm here: its arrival is before the claim's wait, and the flags matter only at an end.
     pub(crate) fn of(&self, name: &LockName, claim: &Claim) -> Mark {
         if !self.may_have(name) {
             return Mark::default();
@@ -148,7 +150,8 @@ impl Marks {
         locked(&self.marks).get(&(claim.session, name.clone())).copied().unwrap_or_default()
     }
 
-    /// Removes and returns the mark of a claim that has ended.
+    /// Removes and returns the mark of a claim that has ended. A mark that was last set before the
+    /// claim's wait began is stale, and counts as none.
     pub(super) fn take(&self, name: &LockName, claim: &Claim) -> Mark {
         let removed = locked(&self.marks).remove(&(claim.session, name.clone()));
         let Some(mark) = removed else { return Mark::default() };

@@ -3,9 +3,12 @@
 //!
 //! ```text
 //! RecordedEvent -+- --audit, rate limit -+-> the journal
-//!               |                       '-> Recent: memory, for HTTP
-//!               '-> Backlog -> the writer -> the lock directory
+//!                |                       '-> Recent: memory, for HTTP
+//!                '-> Backlog -> the writer -> the lock directory
 //! ```
+//!
+//! `--audit` sets how long is enough for the first two. The backlog takes only ends, from
+//! [`HISTORY_FROM_MS`] on, whatever `--audit` says.
 
 pub(crate) mod backlog;
 mod marks;
@@ -123,7 +126,7 @@ impl History {
         // After a grant the mark stays, since the end of the hold needs it too.
         let mark = if is_grant { self.marks.of(name, &claim) } else { self.marks.take(name, &claim) };
         // A request can be found to be replaced only after the engine has granted it. Its client
-        // never learns of that grant, so the hold is recorded as a cancelled wait.
+        // never learns of that grant, so the hold is recorded as a wait that ended as "replaced".
         if mark.is_replaced
             && let LockEvent::Ended { held_for, waited, .. } = lock_event
         {
@@ -278,6 +281,8 @@ impl History {
         }
     }
 
+    /// The rate limits of the journal. `short` is not among them: what it drops becomes a gap in
+    /// the lock directory's history.
     fn kinds(&self) -> [&Throttle; 5] {
         [&self.granted, &self.ended, &self.gave_up, &self.sessions, &self.revocations]
     }
@@ -304,7 +309,7 @@ fn log_event(event: &RecordedEvent) {
     // What names a holder that has not introduced itself.
     let fallback = if orphan.is_some() { session.as_str() } else { peer.unwrap_or("unknown") };
     if orphan.is_some() {
-        // The event was made from a board, which does not show where a session has connected from.
+        // The event was made from a board or from a failed hand-over, and has no address.
         peer = None;
     } else {
         peer = Some(peer.unwrap_or(""));

@@ -2,7 +2,8 @@
 //! look at a lock (docs/reference/protocol.md). It is a copy in memory of what this process has
 //! logged, since the daemon may not read the journal.
 //!
-//! It keeps 4,096 ends in all, including those of other processes that this one has logged.
+//! It keeps [`RECENT_ENDS_MAX`] ends in all, including those of other processes that this one has
+//! logged.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -33,14 +33,15 @@ pub(crate) struct RecordedEvent {
     pub(crate) ended: Option<String>,
     /// Whether a newer request has ended it.
     pub(crate) is_replaced: bool,
-    /// Set if the hold ended with its daemon's process, which could not record that.
+    /// Set if the process that had the hold could not record its end, because it died or its
+    /// hand-over failed.
     pub(crate) orphan: Option<Orphan>,
 }
 
 /// Where and when a hold of another process ended.
 #[derive(Clone, Debug)]
 pub(crate) struct Orphan {
-    /// That process's host, if it may be another one.
+    /// That process's host, if it may be another one. `None` stands for this host.
     pub(crate) node: Option<String>,
     /// How long before the event's `at_ms`, which may be before this host started.
     pub(crate) ago_ms: u64,

@@ -12,7 +12,8 @@ const NAMED_MAX: usize = 8;
 /// How a pause ends that has reached its time.
 pub(crate) const EXPIRED: &str = "expired";
 
-/// A pause or a change, or who has joined or left a pool. Its times are on this host's wall clock.
+/// A pause or a change, or who has joined or left a pool. Its times are wall-clock times, which
+/// `history::event` converts for the segment.
 #[derive(Debug)]
 pub(crate) enum SettingsEvent {
     Change(Box<HistoryChange>),
@@ -81,7 +82,8 @@ pub(crate) fn of_pause(name: &str, pause: &Pause) -> HistoryChange {
 }
 
 /// Returns the pauses in `old` that are not among those `left` at `at_ms`, with their ends. `by` is
-/// who has ended them, if that is known.
+/// who has ended them, if that is known. No end is put before its pause's beginning, which may come
+/// from another host's clock.
 pub(crate) fn ended_pauses(old: &NameSettings, left: &[Pause], by: Option<&str>, at_ms: u64) -> Vec<HistoryChange> {
     let mut ended = Vec::new();
     for UnmatchedPause { pause, is_renewed } in pauses_only_in(&old.pauses, left) {
@@ -109,7 +111,8 @@ struct UnmatchedPause<'a> {
     is_renewed: bool,
 }
 
-/// Returns the `pauses` that `others` lacks.
+/// Returns the `pauses` that `others` lacks. Two pauses are the same if their member, reason and
+/// beginning are.
 fn pauses_only_in<'a>(pauses: &'a [Pause], others: &'a [Pause]) -> Vec<UnmatchedPause<'a>> {
     let others: HashMap<_, _> =
         others.iter().map(|other| ((&other.member, &other.reason), other.since_unix_ms)).collect();
@@ -128,7 +131,8 @@ fn members_only_in(pool: &NameSettings, other: &NameSettings) -> Vec<String> {
     pool.members.iter().filter(|it| other.member(&it.name).is_none()).map(|it| it.name.clone()).collect()
 }
 
-/// Describes all differences but those of pauses, in a text of limited length.
+/// Describes all differences but those of pauses and of the counts of failures, in a text of
+/// limited length.
 fn describe(old: &NameSettings, new: &NameSettings, added: &[String], removed: &[String]) -> String {
     let mut parts = Vec::new();
     if old.size != new.size {
@@ -149,6 +153,7 @@ fn describe(old: &NameSettings, new: &NameSettings, added: &[String], removed: &
         parts.push(format!("order {}", if new.fixed_order { "fixed" } else { "rotate" }));
     }
     if old.pause_after != new.pause_after {
+        // 0 means never.
         parts.push(format!("pause-after {}", new.pause_after.unwrap_or(0)));
     }
     parts.join("; ")
