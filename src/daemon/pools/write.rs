@@ -76,6 +76,8 @@ impl Base {
     fn stored(copies: &Copies, known: &SettingsTable, scope: &Scope) -> Option<Self> {
         let content = copies.content.as_ref()?;
         // A change of pauses needs only a few members of each pool, so the rest are not parsed.
+        // Only a text that this release would write itself is abridged, so it has no unknown fields
+        // and is not of an earlier release.
         if let Scope::Pauses(members) = scope
             && let Some(Abridged { names, notes, omitted }) = Abridged::for_pauses(content, known, members)
         {
@@ -341,7 +343,9 @@ fn log_changes(changed: &BTreeSet<&String>, old: &Names, new: &Names, by: &str) 
 
 /// Waits until the daemons that run honour a revision, for [`SETTINGS_CONFIRMED_WITHIN_MS`] at
 /// most. Returns those that are not known to: first the daemons of releases that ignore the
-/// settings, which are not waited for, and then those that have not confirmed in time.
+/// settings, which are not waited for, and then those that have not confirmed in time. Each of the
+/// two groups is cut to [`LIST_SESSIONS_MAX`] entries. An `unidentified_daemon` comes last if
+/// there may be daemons that could not be listed.
 pub(super) fn await_daemons(lock_dir: &LockDirectory, revision: u64) -> Vec<Unconfirmed> {
     let started = Instant::now();
     let pause_ms = if lock_dir.network().is_some() { CONFIRMATION_PAUSE_NETWORK_MS } else { CONFIRMATION_PAUSE_MS };

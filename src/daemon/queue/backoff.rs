@@ -1,6 +1,8 @@
 //! How often a daemon reads and writes the queue file: the further back it is, the less often.
-//! Twenty hosts in a queue that stands still make fewer than twenty calls a second together,
-//! including the first one's tries of the lock. All times are in milliseconds.
+//! Twenty hosts in a queue that stands still make at most twenty calls a second together, including
+//! the first one's tries of the lock; a test in `simulation` checks that. All times are in
+//! milliseconds. The parent module defines *page*, *reading* and *next*, and `exchange::pacing`
+//! applies these intervals.
 //!
 //! | daemons ahead | reads while the queue moves fast, every | reads while it stands still, every |
 //! |--:|--:|--:|
@@ -10,7 +12,7 @@
 //! | 3 | 60 | 2000 |
 //! | 10 | 200 | 5000 |
 
-/// A daemon that is next rewrites its page this often while others wait behind it.
+/// The daemon that is first for a name rewrites its page this often while others wait behind it.
 pub(super) const HEARTBEAT_MS: u64 = 300;
 
 /// How late a heartbeat may be before its daemon counts as hung. Together with one heartbeat and
@@ -23,7 +25,7 @@ pub(super) const KEEP_UP_MS: u64 = 1000;
 /// The longest interval between two readings.
 pub(super) const READ_INTERVAL_MS_MAX: u64 = 5000;
 
-/// Each daemon that is ahead is expected to take at least this long.
+/// Each daemon that is ahead is expected to need at least this long for its turn with the lock.
 const TURN_MS_MIN: u64 = 20;
 
 /// Returns the longest read interval of a daemon that has so many others ahead of it. The one right
@@ -52,5 +54,6 @@ pub(super) fn read_interval_ms(ahead: usize, still_ms: u64) -> u64 {
 pub(super) const SHOWN_DEPTH_MAX: usize = 64;
 
 /// While all pages have owners, a daemon keeps its page for this long. It then leaves the page to
-/// the daemons that have none, for two of the longest read intervals.
+/// the daemons that have none, for two of the longest read intervals. The simulation uses a shorter
+/// time.
 pub(super) const TENURE_MS: u64 = if cfg!(test) { 10_000 } else { 60_000 };

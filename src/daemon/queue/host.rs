@@ -79,7 +79,8 @@ impl Host for &Daemon {
     }
 
     fn wake(&self, page: Option<&QueuePage>, wake_ups: &[WakeUp]) {
-        // Use UDP if both daemons have an address for it, and otherwise the Unix sockets.
+        // Use UDP if both daemons have an address for it, and otherwise the Unix sockets. On a
+        // network file system there are none of those, so nothing is sent and the other one polls.
         if let (Some(socket), Some(QueuePage { wake: Some(address), id, .. })) = (&self.socket, page) {
             for wake_up in wake_ups {
                 datagrams::send(socket, *address, *id, *wake_up);

@@ -32,8 +32,8 @@
 //! | `wake/` | wake-ups; their messages and socket names are **formats** too |
 //! | `simulation/` | a seeded test with many daemons |
 //!
-//! **Callers.** `locks` calls in only through its trait `Peers`. `shared` owns the `PeerState`,
-//! which other features use too, and `process` starts the wake-ups.
+//! **Callers.** `locks` calls in only through its trait `Peers`. `daemon::shared` owns the
+//! `PeerState`, which other features use too, and `process` starts the queue and the wake-ups.
 //!
 //! **What it may touch.** It writes its own files and sockets, and submits only advisory inputs to
 //! the engine (`ADVISORY_INPUTS` in tests/tidy/direction.rs). If it fails or hangs, waiters compete
@@ -49,7 +49,8 @@
 //! the daemon's first after a quiet time. If the file server takes longer, the daemon's own waiters
 //! may overtake. The daemon that is next polls the file server every 32 ms, and every 200 ms once
 //! it has been next for 5 s. Daemons further back poll at intervals of up to 5 s while the queue is
-//! not moving.
+//! not moving. These figures come from `State::reading_awaited_until_ms`, the `NETWORK_` constants
+//! in the engine's `limits`, and `backoff`.
 //!
 //! docs/internals/mechanisms.md, "The order of the queue", has the bounds that follow.
 
@@ -158,6 +159,8 @@ fn run(daemon: &Daemon, blank: &QueuePage) {
     loop {
         let round = queue.begin_round(pause_until);
         let begun = Instant::now();
+        // A skipped round loses no head, since a new exchange starts with all that rounds were
+        // given. Its releases wake nobody, and the other daemons find them by polling.
         let must_skip = matches!(file, FileState::Failed { retry_at_ms } if now_ms() < retry_at_ms);
         if !must_skip {
             file = run_round(daemon, blank, &round, file);

@@ -2,7 +2,8 @@
 //! for each key. A daemon that has ended or misses its heartbeat is taken out of all lines, until
 //! it writes its page again. The parent module defines *page*, *head*, *key* and *line*.
 //!
-//! `exchange` calls three methods in each reading:
+//! A reading in `exchange` calls three methods, though on a network file system it may skip
+//! the second:
 //!
 //! 1. [`OtherDaemons::read`] takes in the pages that have changed. A daemon with more heads than
 //!    fit on its page has them all in its `overflow` file, which is then read instead.
@@ -95,7 +96,8 @@ struct LogBudget {
 }
 
 impl LogBudget {
-    /// Returns the end of a log if there is room for it, and takes that room.
+    /// Returns the end of a log if there is room for it, and takes that room. A log without room is
+    /// treated as absent, so only the entries on its daemon's page count.
     fn admit(&mut self, end: Option<LogEnd>) -> Option<LogEnd> {
         let end = end?;
         self.bytes_left = self.bytes_left.checked_sub(end.length)?;
@@ -327,6 +329,7 @@ impl OtherDaemons {
             let promised_ms = other.page.rest_ms.min(2 * READ_INTERVAL_MS_MAX);
             let deadline_ms = *other.deadline_ms.get_or_insert(read_ms + promised_ms + LATE_MS_MAX);
             if other.has_sign_of_life && read_ms < deadline_ms {
+                // This revives no daemon for `exchange`, which takes `next` from the lines.
                 other.mark_alive(*number, &mut self.lines);
             } else {
                 let liveness = if other.has_sign_of_life { Liveness::Hung } else { Liveness::Ended };

@@ -49,7 +49,8 @@ struct Progress {
 }
 
 impl Progress {
-    /// Compares a head with the `line` of the other daemons' pages and ranks.
+    /// Compares a head with the `line` of the other daemons' pages and ranks. The head wins against
+    /// an equal rank, because `Exchange::line_on_own_clock` has lowered those that win ties.
     fn of(head: &QueueHead, line: &[(usize, Ranks)]) -> Self {
         let Some(&(first_page, first)) = line.first() else {
             return Self { position: Position::Alone, first_rank: None };
@@ -115,12 +116,12 @@ impl OwnHeads {
         self.heads.get(&key).map(|head| head.ranks)
     }
 
-    /// The keys, that of the oldest waiter first.
+    /// The keys, that of the head with the lowest rank first.
     pub(super) fn keys(&self) -> impl Iterator<Item = u64> {
         self.by_rank.iter().map(|(_, key)| *key)
     }
 
-    /// The rank and the key of each head, the oldest first.
+    /// The rank and the key of each head, the lowest rank first.
     pub(super) fn by_rank(&self) -> impl Iterator<Item = (i64, u64)> {
         self.by_rank.iter().copied()
     }

@@ -1,6 +1,7 @@
 //! [`QueuePage`]: what a daemon says in the file of the queues. It is a format: daemons of other
 //! releases read it, and skip members that they do not know. Times are on the clock of the file
-//! system, or in a local directory on the host's, outside of any time namespace.
+//! system, or in a local directory on the host's, outside of any time namespace. The parent module
+//! defines *head*, *rank* and *key*.
 //!
 //! For example, this daemon has one head. It is for the key 42, has the rank 90000, and does not
 //! share the lock:
@@ -16,10 +17,11 @@ use serde::{Deserialize, Serialize};
 use super::page_table::CONTENT_BYTES_MAX;
 use distrilock_engine::Ranks;
 
-/// The most bytes that a page takes without the entries of its lists.
+/// The most bytes that a page takes without the entries of its lists, and without the members that
+/// [`MORE_LISTS_BYTES`] counts. A test below checks it.
 const FIXED_BYTES_MAX: usize = 240;
 
-/// The bytes that the optional members about news take, without their entries.
+/// The bytes that the members `numbered`, `vacated` and `news` take, without the lists' entries.
 const MORE_LISTS_BYTES: usize = r#","numbered":[],"vacated":[],"news":[4294967295,4294967295]"#.len();
 
 /// The content of a daemon's page, in JSON.
@@ -103,11 +105,12 @@ impl From<LogEnd> for (u32, u32) {
 }
 
 /// A request that replaces older ones: its key, when it came, whether it replaces holders, whose
-/// it is, and when it came by the clock of its own host.
+/// it is, and when it came by the clock of its own host. That key is not the name's, but a hash of
+/// the lock and the identity (`Supersede::key`).
 pub(super) type WrittenSupersede = (u64, i64, bool, String, u64);
 
-/// What a replaced waiter leaves: its key, when the newer request came, and the rank that this
-/// request inherits.
+/// What a replaced waiter leaves: its key as in [`WrittenSupersede`], when the newer request came,
+/// and the time of arrival that this request inherits.
 pub(super) type WrittenVacated = (u64, i64, i64);
 
 /// What daemons tell each other about requests that replace older ones (`supersede`). It is an

@@ -118,6 +118,7 @@ impl<F: PageFile> PageTable<F> {
 
     /// Whether there seems to be no page for a further daemon: all pages but this daemon's own are
     /// in use, and a few probes find none without an owner. Call it only while it has a page.
+    /// A probe that fails counts as finding a free page, so this daemon then keeps its own.
     pub(super) fn is_full(&mut self) -> bool {
         let is_taken = |table: &Self, page| table.own == Some(page) || table.file.is_owned(page).unwrap_or(false);
         self.others().count() + 1 >= QUEUE_PAGES_MAX && self.probes().all(|page| is_taken(self, page))
@@ -141,7 +142,8 @@ impl<F: PageFile> PageTable<F> {
         self.file.write(page, &whole)
     }
 
-    /// Gives this daemon's page back, blank.
+    /// Gives this daemon's page back. It blanks the page before the unlock, after which another
+    /// daemon may write there.
     pub(super) fn give_back(&mut self) -> io::Result<()> {
         let Some(page) = self.own.take() else { return Ok(()) };
         self.file.write(page, &[0; QUEUE_PAGE_BYTES])?;

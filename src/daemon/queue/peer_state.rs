@@ -73,8 +73,8 @@ impl Peers for PeerState {
         for block in blocks {
             // There are `blocks` only if `name` is a member of a large pool, whose waiters queue
             // for blocks of members. A wake-up for a block makes the receiver try all its members,
-            // so it is cheaper to name the member. In a burst of releases, `send_rarely` declines,
-            // and one wake-up for the block covers them all.
+            // so it is cheaper to name the member. `send_rarely` declines on a network file system,
+            // and in a burst of releases, where one wake-up for the block covers them all.
             let has_named_member =
                 self.queue.has_remote_waiter(block) && self.connections.send_rarely(&format!("member {name}\n"));
             if !has_named_member {

@@ -128,7 +128,8 @@ impl<'a> QueueFile<'a> {
     }
 }
 
-/// Returns the name of the file of the queues, which differs between local and network mounts.
+/// Returns the name of the file of the queues. [`LOCAL_QUEUE`] says why local and network mounts
+/// have different ones.
 fn queue_file_name(lock_dir: &LockDirectory) -> &'static str {
     if lock_dir.dir.is_remote { QUEUE } else { LOCAL_QUEUE }
 }

@@ -23,7 +23,8 @@ pub(crate) struct Queue {
     /// Whether daemons of other hosts are woken by UDP. Their waiters may not be known yet, so
     /// every release has to be reported to the rounds.
     pub(super) wakes_hosts: AtomicBool,
-    /// Whether this daemon has no page or cannot use the file, so that its waiters have no rank.
+    /// Whether this daemon has no page or cannot use the file, so that others cannot see its
+    /// waiters.
     pub(super) competes: AtomicBool,
     /// Wakes the queue's thread.
     due: Condvar,

@@ -1,6 +1,7 @@
 //! [`State`]: carries this daemon's heads from the engine to the queue's rounds, and the other
 //! daemons' waiters back. It also knows when the next round is due. It has no clock and no lock;
-//! `shared` adds both. All moments are milliseconds on this host's monotonic clock.
+//! `shared` adds both. All moments are milliseconds on this host's monotonic clock. The parent
+//! module defines *head*, *key*, *round* and *reading*.
 //!
 //! **From the engine to the file.** [`State::set_head`] records a new first waiter, and when it is
 //! to be published. At that moment [`State::begin_round`] hands it to a round, and it is *shown*.
@@ -59,7 +60,8 @@ impl QueueConfig {
     /// On a network file system it takes a write to the server's disk, and a poll.
     pub(super) const NETWORK: Self = Self { shown_after_ms: 200, slack_ms: 500, is_woken: false, wakes_late: false };
 
-    /// For a network file system with wake-ups by UDP.
+    /// For a network file system with wake-ups by UDP. There a release itself makes a round look
+    /// for waiters that are not known yet (`Queue::wakes_hosts`).
     pub(super) const NETWORK_WOKEN: Self = Self { slack_ms: Self::NETWORK.slack_ms, wakes_late: false, ..Self::LOCAL };
 }
 
@@ -190,7 +192,7 @@ impl State {
     }
 
     /// Records that sessions wait for a name that another process holds. That process can only wake
-    /// a waiter that it knows of, so the head is published at once.
+    /// a waiter that it knows of, so if daemons wake each other, the head is published at once.
     pub(super) fn contended(&mut self, name: &LockName, now_ms: u64) {
         if !self.is_active {
             self.ask(now_ms);
@@ -240,6 +242,8 @@ impl State {
             self.ask(now_ms);
         }
         self.announced.insert(key, name.clone());
+        // After a quiet time the last renewal has expired, so this has to last until the coming
+        // round, even if that is late.
         let until_ms = self.believed_until_ms.max(self.expected_ms() + QUEUE_LATE_MS_MAX);
         Some(RemoteWaiter { ranks, slack: Millis(self.config.slack_ms.into()), until: Moment(until_ms) })
     }

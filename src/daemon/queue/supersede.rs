@@ -12,7 +12,8 @@ use super::page::{News, QueuePage, WrittenSupersede};
 use crate::daemon::locks::Locks;
 use crate::daemon::locks::replacements::{Supersede, Vacated};
 
-/// How many entries fit into the half of a page that is meant for them.
+/// About how many entries fit into the half of a page that is meant for them, if each has the
+/// longest description of its sender (`NEWER_BY_BYTES_MAX`).
 const ENTRIES_PER_PAGE: usize = 10;
 
 /// Converts this daemon's replacing requests and vacated places into entries for its page. `now_ms`
@@ -33,9 +34,9 @@ pub(super) fn written(newer: Vec<Supersede>, vacated: Vec<Vacated>, now_ms: u64,
     news
 }
 
-/// Lets groups of entries take turns at the front if there are more than fit on a page. Daemons of
-/// release 0.3 read only the page, and not its overflow, so each group stays there long enough for
-/// two of their readings.
+/// Lets groups of [`ENTRIES_PER_PAGE`] entries take turns at the front. Daemons of release 0.3 read
+/// only the page, and not its `news_log`, so each group stays there long enough for two of their
+/// readings.
 fn rotate_onto_page(news: &mut [News], now_ms: u64) {
     if news.is_empty() {
         return;
@@ -72,7 +73,8 @@ fn hear_request(locks: &Locks, request: &WrittenSupersede, sequence: Option<u64>
     if locks.replacements.has(key, sequence, Moment(on_writer_clock_ms)) {
         return;
     }
-    // A request from the future would replace newer requests too.
+    // A request from the future would replace newer requests too. A second is tolerated, since each
+    // daemon has only an estimate of a file server's clock.
     let since_ms = to_own_clock(on_page_clock_ms, ahead_ms);
     if since_ms > now_ms + KEEP_UP_MS {
         return;

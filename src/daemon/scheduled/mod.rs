@@ -18,11 +18,13 @@
 //! Other releases read the formats of all three files: the stamp, the end file and the key file.
 //!
 //! **Callers.** The executors in `storage` read and write a stamp while the name is locked, and
-//! `locks` then writes the end file. `boards` owns the reader in `runs`; sessions and
-//! `server::http` show its results, and `explain::job` says whether a job is late.
+//! `locks` then writes the end file, or takes the step of a `once`. `boards` owns the reader in
+//! `runs`; sessions and `server::http` show its results, and `explain::job` says whether a job is
+//! late.
 //!
-//! **What it may touch.** It writes only its records, and only for a holder of the name. `records`
-//! stands as low as `storage`, so it must not use `locks`.
+//! **What it may touch.** It writes only its records, and only for a holder of the name. Creating
+//! one may delete expired records of other names (`storage::daemon_dir::room`). `records` stands as
+//! low as `storage`, so it must not use `locks`.
 
 mod pattern_readings;
 pub(crate) mod record_kinds;

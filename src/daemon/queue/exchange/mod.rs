@@ -59,7 +59,7 @@ pub(super) trait Host {
     /// Lets the engine know who waits elsewhere.
     fn learn(&self, reading: Reading);
 
-    /// Acts on the [`News`] of another daemon's page.
+    /// Acts on the [`News`] of another daemon's page. `ahead_ms` is from [`Self::ahead_ms`].
     fn hear(&self, page: &QueuePage, ahead_ms: i64);
 
     /// The [`News`] that this daemon has to publish.
@@ -69,7 +69,8 @@ pub(super) trait Host {
     /// matter.
     fn is_replaceable(&self) -> bool;
 
-    /// Whether the daemon would grant a free lock: nobody has to wait for one that does not.
+    /// Whether the daemon would grant a free lock. If not, it publishes no heads, so that no other
+    /// daemon defers to its waiters.
     fn grants(&self) -> bool;
 
     /// Whether the thread that makes the tries has run since the last call.

@@ -103,8 +103,10 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         let now_ms = self.host.now_ms();
         let silence_ms_max = self.last_write.promised_interval_ms + LATE_MS_MAX;
         if self.table.file.is_local() {
-            // The promise is shorter than the time between two readings, so only a long hang makes
-            // a reading late. But a daemon that passes another over also wakes all of them.
+            // Here a daemon relies on wake-ups, and may read less often than it has promised to
+            // write. So a gap between two readings reveals only a long hang. A short one shows by a
+            // wake-up after the promised time, since a daemon that passes another over wakes all of
+            // them. A false alarm only costs one write, once this daemon is next.
             let is_late = now_ms >= previous_ms + KEEP_UP_MS + LATE_MS_MAX;
             let is_woken_after_silence =
                 cause == ReadCause::Asked && now_ms >= self.last_write.begun_ms + silence_ms_max;

@@ -81,6 +81,10 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
 
     /// Checks whether some of the other daemons have ended, by testing the locks on their pages.
     /// That is cheap in a local directory. A file server is asked only seldom.
+    ///
+    /// A test that fails is taken for "ended" in a local directory, so that daemon's waiters can be
+    /// overtaken until it writes its page again. On a network file system it is taken for "alive",
+    /// so they keep their places until a later test. Neither guess affects exclusion.
     fn probe_others(&mut self, cause: ReadCause) {
         let file = &self.table.file;
         let now_ms = self.last_read.begun_ms;
@@ -109,6 +113,9 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
                 remote_waiters.insert(key, line.into_iter().map(|(_, ranks)| ranks).reduce(Ranks::with));
             }
             self.standing = self.heads.standing();
+            // Unlike in `probe_others`, a failed test means "ended" on every file system. Waiters
+            // here then do not defer to that daemon until it writes again. It does so with its next
+            // heartbeat, once it knows that they wait behind it.
             let is_owned = |page| self.table.file.is_owned(page).unwrap_or(false);
             let is_any_gone =
                 self.others.check_heartbeats(&self.standing.first_pages(), self.last_read.begun_ms, is_owned);

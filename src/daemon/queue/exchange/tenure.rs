@@ -9,6 +9,8 @@
 //! | has a page that it does not need | has fewer than 64 pages | keeps it for its next waiter |
 //! | has a page that it does not need | has 64 or more | gives it back |
 //! | has had its page for a tenure | is full | gives it back, and takes none for 10 s |
+//!
+//! The figures come from [`READ_INTERVAL_MS_MAX`], [`SHOWN_DEPTH_MAX`] and [`TENURE_MS`].
 
 use std::io;
 
@@ -57,7 +59,7 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         }
         self.tenure_since_ms = now_ms;
         if self.table.is_full() {
-            // Each of the other daemons reads the file within this time.
+            // Each of the other daemons that wait reads the file within this time. None is woken.
             self.take_page_from_ms = now_ms + 2 * READ_INTERVAL_MS_MAX;
             self.give_back()?;
         }

@@ -8,6 +8,8 @@
 //!    `news_log`). The logs come first, because the page says how long they are.
 //! 4. Write the page if it has changed, and wake the daemons that need to know (`waking`). An
 //!    unchanged page is written only if a heartbeat is due (`pacing`).
+//!
+//! The module `queue` defines *page*, *rank* and *key*.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -43,7 +45,8 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         if page != self.page || is_damaged {
             let audience = if page.has_news() || is_damaged { Audience::All } else { Audience::Concerned };
             self.last_write.begun_ms = self.host.now_ms();
-            // A change is written whatever the answer. The call starts the next check.
+            // A change is written even if the main thread hangs. This call only starts the check on
+            // which the next heartbeat depends.
             let _is_responsive = self.host.is_responsive();
             self.write_page(own, page, begun_ms)?;
             self.wake_for_changes(audience)?;

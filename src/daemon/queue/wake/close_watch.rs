@@ -26,7 +26,8 @@ use distrilock_client::readiness::watched;
 use distrilock_engine::Input;
 
 /// The kernel reports a close before it drops the lock of the open file description, so that an
-/// immediate try could be refused. Files closed within this time are handled together.
+/// immediate try could be refused. Files closed meanwhile are handled together with the first,
+/// without a pause of their own. If such a try comes too early, polling finds the release.
 const AFTER_A_CLOSE: Duration = Duration::from_millis(1);
 
 /// Room for a dozen events with the longest names: a header of 16 bytes and a name of up to 256

@@ -30,6 +30,8 @@ pub(crate) fn send(socket: &UdpSocket, address: SocketAddr, nonce: u64, wake_up:
 
 /// Starts the thread that receives wake-ups.
 pub(crate) fn listen(locks: Arc<Locks>, state: Arc<PeerState>, socket: Arc<UdpSocket>) -> io::Result<()> {
+    // This thread blocks in `recv`. The queue's thread sends on the same socket, and the timeout
+    // keeps a full send buffer from holding it up.
     socket.set_nonblocking(false)?;
     socket.set_write_timeout(Some(PAUSE))?;
     let run = move || loop {
@@ -37,7 +39,8 @@ pub(crate) fn listen(locks: Arc<Locks>, state: Arc<PeerState>, socket: Arc<UdpSo
         if let Ok(count) = socket.recv(&mut datagram)
             && let Some(after_nonce) = datagram[..count].strip_prefix(&state.nonce.0.to_be_bytes())
         {
-            // Exactly eight more bytes are a key. Anything else asks for a reading of the queue.
+            // Eight more bytes are a key, and `recv` has cut off any beyond them. Fewer ask for a
+            // reading of the queue.
             let wake_up = match after_nonce.try_into() {
                 Ok(key) => WakeUp::Freed(u64::from_be_bytes(key)),
                 Err(_) => WakeUp::Look,

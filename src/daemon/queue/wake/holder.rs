@@ -3,7 +3,8 @@
 //!
 //! A waiter polls often unless it knows that the holder will send a wake-up. So its daemon sends
 //! `ask NAME` to all others, and the one that holds the name answers `held NAME`. That daemon
-//! remembers nothing, since the queue says whom to wake. A wrong answer costs a second at most.
+//! remembers nothing, since the queue says whom to wake. A wrong answer costs a second at most,
+//! because the waiter still polls every `FALLBACK_MS` (in the engine's `limits`).
 //!
 //! A daemon that has released a member of a large pool sends `member QUEUE`, where `QUEUE` is the
 //! generated name of that member's queue, so that the others try just that member.
@@ -19,7 +20,9 @@ use distrilock_protocol::name::LockName;
 pub(super) fn hear(locks: &Arc<Locks>, state: &PeerState, line: &[u8]) {
     let name_after = |word: &[u8]| LockName::parse(line.strip_prefix(word)?).ok();
     if let Some(name) = name_after(b"ask ") {
-        // A lock that is not exclusive may have further holders, which send no wake-up.
+        // A release wakes only the waiters that the queue knows of. And a lock that is not
+        // exclusive may have further holders, which send no wake-up. The question does not name its
+        // sender, so the answer goes to all daemons, and those that await no holder ignore it.
         if state.queue.has_remote_waiter(&name) && locks.shards.holds_exclusively(&name) {
             state.connections.send(None, &format!("held {name}\n"));
         }

@@ -46,7 +46,8 @@ impl WakeUp {
 
 /// Acts on the wake-ups of one read or datagram. [`WakeUp::Freed`] causes a try if sessions here
 /// wait for that key, but only one try for each key, however often it is repeated. Any other
-/// wake-up causes a reading of the queue file. `medium` names the sender in the log.
+/// wake-up causes a reading of the queue file, even a `Freed` for a key that nobody waits for here.
+/// `medium` names the sender in the log.
 pub(super) fn hear(locks: &Arc<Locks>, state: &PeerState, wake_ups: &[WakeUp], medium: &str) {
     let mut tried = HashSet::new();
     for wake_up in wake_ups {
@@ -69,7 +70,7 @@ pub(super) fn hear(locks: &Arc<Locks>, state: &PeerState, wake_ups: &[WakeUp], m
 
 /// Reads the lines of a connection until it ends. The wake-ups of each read go to `hear` together,
 /// and every other line goes to `hear_other`. Lines that exceed the `rate` wait in the kernel's
-/// buffer. A line that is too long is an error.
+/// buffer. It is an error if a read leaves `LINE_BYTES_MAX` bytes or more without a line's end.
 pub(super) async fn read(
     stream: &UnixStream,
     rate: &RateLimit,

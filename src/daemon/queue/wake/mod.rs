@@ -4,8 +4,9 @@
 //! late, forged or repeated only costs time.
 //!
 //! In a local directory each daemon listens on a Unix socket, and connects to those of the others
-//! (`local`). The end of a connection is a wake-up, too: its daemon is gone. `close_watch`
-//! notices releases by programs that are not daemons, and `holder` finds out who need not poll.
+//! (`local`). The end of a connection is a wake-up, too: its daemon may be gone. `close_watch`
+//! notices releases by programs that are not daemons. `holder` finds out whether a daemon holds a
+//! name and will send a wake-up, so that the waiters here can poll less often.
 
 mod close_watch;
 pub(super) mod closes;

@@ -64,7 +64,7 @@ impl ByJob {
             // An unknown job has written the stamp since, and its run counts for every job.
             stamp_ms
         };
-        // A stamp with the time 0 says that all runs are forgotten.
+        // The time is 0 if no run counts for the job, or if the stamp was cleared to forget all.
         if began_ms > 0 { Some(began_ms) } else { None }
     }
 

@@ -78,6 +78,7 @@ pub(super) struct EndFile {
     /// When it ended, on the same clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ended_ms: Option<i64>,
+    /// The job to which the run belongs, if it has named one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) job: Option<JobKey>,
     /// The run's session and process id. Together with the host, they tell it from other holders.

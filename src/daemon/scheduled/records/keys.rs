@@ -13,7 +13,9 @@
 //! |---|---|
 //! | the same | the list has the key of the last run |
 //! | later | a run without a key has happened since |
-//! | earlier, or missing | the runs were forgotten, and the list is void |
+//! | over `CLOCK_SKEW_MS_MAX` earlier, or missing | the runs were forgotten; the list is void |
+//!
+//! `once::served_keys` makes that comparison.
 
 use serde::{Deserialize, Serialize};
 
@@ -74,6 +76,7 @@ pub(super) struct KeyList {
     pub(super) per: Option<CalendarUnit>,
     /// The time in the job's stamp when this list was written.
     pub(super) stamp_ms: i64,
+    /// The period of the run that wrote this list. The file is kept at least that long.
     pub(super) period_ms: u64,
     /// The oldest comes first.
     pub(super) keys: Vec<String>,
@@ -137,6 +140,8 @@ impl KeyFile {
         // A job has to be reported as late before its record goes.
         let periods_ms = self.lists.iter().map(|list| list.period_ms).chain(self.latest.late_after_ms);
         let period = Millis(periods_ms.max().unwrap_or(0));
+        // A crowded directory deletes a `Scheduled` record early, since its job has long been
+        // reported as late by then. A job that is never late would get no such warning.
         if self.latest.never_late {
             Relevance::OpenEnded { began, period }
         } else {

@@ -63,6 +63,7 @@ impl LockedStep<'_> {
         let counts_at_end = call.request.run.success || call.request.run.join;
         let began_ms = call.began_ms(files);
         match call.request.step {
+            // A `look` does not come here: `session::once` answers it without the lock.
             OnceStep::Look { .. } | OnceStep::Check { .. } => return Ok(self.check(files, began_ms)),
             OnceStep::Begin if counts_at_end => self.begin_without_counting(files, began_ms)?,
             OnceStep::Begin => self.count(files, began_ms, None)?,
@@ -129,6 +130,8 @@ impl LockedStep<'_> {
         self.write_stamp(stamp_ms)?;
         let mut key_file = call.changed_keys(files, KeyChange::Remove, stamp_ms);
         key_file.latest = call.as_latest(began_ms);
+        // Unlike in `count`, a failure here leaves the end file as it is. That file then does not
+        // say whose stamp this is, so the stamp applies to every job of the name.
         self.write_keys(files, key_file, NO_SPARE_BYTES)?;
         self.write_end(&Report { stamp_ms: Some(stamp_ms), end: Some(NOT_STARTED), ..call.report(files, began_ms) });
         Ok(())

@@ -88,6 +88,9 @@ impl OnceCall {
 
     /// Whether the name's latest run may be doing, or may have done, this run's work.
     fn does_latest_run_matter(&self, files: &RunFiles) -> bool {
+        // Only the user's keys are compared: such a run waits its turn behind one for another key.
+        // Calendar periods are not (decision 57). So unless it joins, today's run is skipped if
+        // yesterday's is still under way, or has ended during its wait.
         if let Serves::Key(key) = &self.serves
             && files.latest_key() != Some(key.as_str())
         {
@@ -103,6 +106,8 @@ impl OnceCall {
             // This run has the lock, so there is no other run whose result it could still await.
             OnceStep::Check { .. } if others.have_served => Some(SkipWord::Served),
             OnceStep::Look { waited_ms } | OnceStep::Check { waited_ms } => {
+                // The daemon does not remember this run's earlier steps, so only `waited_ms` shows
+                // whether another run has ended during the wait.
                 Waiter { joins: self.request.run.join, waited_ms, saw_no_end: false }.reason_to_skip(others)
             }
             // The other steps do not ask.
