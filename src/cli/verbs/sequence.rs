@@ -2,7 +2,8 @@
 //! forget it.
 //!
 //! `--reset` works while the lock is held. A run with `--replace` and a higher number that still
-//! holds or waits goes on replacing lower ones.
+//! holds or waits goes on replacing lower ones. `cli::lock::plan` has the rules for `--sequence`
+//! and `--replace`, and `daemon::sequence` keeps the number.
 
 use crate::cli::error::CommandError;
 use crate::cli::options::SequenceOptions;
@@ -51,7 +52,8 @@ fn warn_of_no_record(options: &SequenceOptions, name: &LockName) {
     message(&escaped(&format!("warning: {warning}")));
 }
 
-/// A daemon that does not know the request is too old for sequence numbers.
+/// A daemon that does not know the request is too old for sequence numbers. Any `bad_request` is
+/// taken for that too, whatever its cause.
 fn failure(client: &Client, error: RequestError) -> CommandError {
     match error {
         RequestError::Refused { word: ErrorWord::UnknownOp | ErrorWord::BadRequest, .. } => CommandError::Acquire {

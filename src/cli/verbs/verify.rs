@@ -1,7 +1,7 @@
 //! `distrilock verify` checks that the lock under which this process runs is still held, by the
-//! very session that it was granted to. That session belongs to the guard of the surrounding
-//! `distrilock run`, so the guard is asked. If runs are nested, that is the guard of the run that
-//! holds the name.
+//! very session that it was granted to. That session belongs to the guard, the process of the
+//! surrounding `distrilock run` that holds the lock (`verbs::run`), so the guard is asked. If runs
+//! are nested, that is the guard of the run that holds the name.
 
 use std::env;
 
@@ -74,7 +74,7 @@ pub(super) fn main(options: &VerifyOptions) -> Result<u8, CommandError> {
 fn runs_of<'a, 'n>(names: &'n Names, runs: &'a [OuterRun]) -> Result<Vec<&'a OuterRun>, &'n str> {
     let mut asked: Vec<&OuterRun> = Vec::new();
     for name in &names.0 {
-        // A run of release 0.2 has told its command the former name.
+        // A run of release 0.2 has told its command the former name of a path (`options::names`).
         let holds = |run: &&OuterRun| names.both(name).any(|name| run.holds(name.as_str()));
         let run = runs.iter().find(holds).ok_or(name.as_str())?;
         if !asked.contains(&run) {

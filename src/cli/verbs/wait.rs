@@ -21,7 +21,7 @@ use distrilock_client::{Client, LockName, shell};
 /// How often the daemon is asked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Waits until each name in turn is free.
+/// Waits until each name in turn is free. They need not all be free at the same moment.
 pub(super) fn main(options: &WaitOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
     block_on(async {
         let limit = TimeLimit::at_most(options.wait);

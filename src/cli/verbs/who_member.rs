@@ -27,6 +27,7 @@ pub(in crate::cli) fn reparse(error: &clap::Error, arguments: &[OsString]) -> Op
 
     let line = CommandLine::parse_run_first(&arguments).ok()?;
     let Verb::Who(options) = &line.verb else { return None };
+    // The word that was replaced may have been the value of an option, and not the NAME.
     if options.names.spelling() != Some(as_text.as_str()) {
         return None;
     }

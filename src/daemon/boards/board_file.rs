@@ -15,6 +15,9 @@
 //! | *orphaned*: its daemon has died | it is not locked |
 //! | *reported*: another daemon has claimed it for the history | its name ends with `-reported` |
 //! | deleted | any reader removes a dead daemon's board that is empty, too old, or one too many |
+//!
+//! On a file server, a daemon that loses its lease also loses that lock. Its board then looks
+//! orphaned until the daemon replaces it ([`OwnBoard::is_valid`]).
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -176,7 +179,8 @@ impl<C> BoardFile<C> {
 }
 
 impl OwnBoard {
-    /// Creates a board of this daemon and locks it. The keeper records the daemon's death in it.
+    /// Creates a board of this daemon and locks it. The [keeper](distrilock_keeper) records the
+    /// daemon's death in it.
     ///
     /// # Errors
     /// If it cannot be created or locked.
@@ -186,7 +190,8 @@ impl OwnBoard {
         Ok(Self(owned))
     }
 
-    /// Replaces what it shows: at most [`BOARD_BYTES_MAX`].
+    /// Replaces what it shows: at most [`BOARD_BYTES_MAX`]. The file is not truncated, since
+    /// readers ignore what lies beyond the length in its first line.
     ///
     /// # Errors
     /// If it cannot be written.
@@ -288,6 +293,7 @@ fn prune_and_collect<C: BoardContent>(dir: &DaemonDir, found: Vec<BoardFile<C>>,
     let mut boards = Vec::new();
     for found in found {
         let age_ms = elapsed_ms(found.written_ms(), now_ms);
+        // A death that seems to lie after `now_ms` counts as just now.
         let lived_ms = found.alive_ms().abs_diff(found.written_ms()).min(age_ms);
         // `BOARDS_KEPT_MAX` counts boards that were read or only left out, and not damaged files.
         let counts_toward_limit = found.board.is_some() || (found.is_ours && found.is_left_out);

@@ -40,6 +40,7 @@ pub(super) struct Board {
     /// Its process.
     pub(super) pid: u32,
     /// Whether its release has the history: true from 0.4 on, even with `--history-bytes 0`.
+    /// `history::earlier` reads this.
     #[serde(default)]
     pub(super) history: bool,
     /// Where other hosts can reach it, as clients name a server.
@@ -56,7 +57,8 @@ pub(super) struct Board {
     pub(super) renew_ms: Option<u64>,
     /// When it wrote this, in milliseconds on a clock of its own.
     pub(super) now_ms: u64,
-    /// Whether its waiters queue with those of other daemons. Up to release 0.3 they compete.
+    /// Whether its waiters queue with those of other daemons. Otherwise they compete: at a daemon
+    /// up to 0.3 that has no queue, and while a daemon cannot show its waiters in the queue's file.
     #[serde(default)]
     pub(super) queues: bool,
     /// How far the queue's clock is ahead of its own, if sessions wait. Release 0.3 does not say.

@@ -1,7 +1,8 @@
 //! [`Cursors`]: remembers which sessions are paging through a list of locks.
 //!
 //! Only the first page of a list waits for a fresh reading of the boards. A reading for each page
-//! would make the cost of a list grow with the square of its length.
+//! would make the cost of a list grow with the square of its length. If a cursor is dropped or has
+//! expired, the next page merely waits for a reading as the first one did.
 
 use std::sync::Mutex;
 use std::time::Instant;

@@ -22,7 +22,7 @@ pub(crate) enum DaemonHealth {
     Restarting,
     Silent,
     Dead,
-    /// Only a daemon itself knows that its storage fails.
+    /// Only a daemon itself knows that its storage fails. `server::http::api` sets this for it.
     Failing,
 }
 
@@ -92,7 +92,8 @@ impl ListedDaemon {
             listed.seen_ms = Some(found.age_ms.saturating_sub(found.lived_ms));
         }
         if state != DaemonHealth::Dead {
-            // The sums saturate, since their numbers come from a file.
+            // Locks that the board leaves out count as held, and their waiters are not counted. The
+            // sums saturate, since their numbers come from a file.
             let held = board.locks.iter().filter(|lock| !lock.holders.is_empty()).count();
             listed.locks = held.saturating_add(board.unlisted);
             for lock in &board.locks {

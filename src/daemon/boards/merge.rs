@@ -2,7 +2,7 @@
 //!
 //! For each lock, the holders of all boards are joined, and the waiters are sorted by their *rank*:
 //! the time of the request, shifted by its priority. The lowest rank is served first. The boards of
-//! dead daemons contribute only the last known holders.
+//! dead daemons contribute only the last known holders, and count for `alias_of`.
 //!
 //! Each board has times on its own daemon's clock. They are made comparable through the moment at
 //! which it was written ([`ReadContext::written_ms`]): if a board was written 2 s ago and shows a
@@ -62,8 +62,8 @@ impl RemoteLocks {
         merged
     }
 
-    /// Adds the locks that keepers still hold after their daemons have died, each with the delay
-    /// that is left.
+    /// Adds the locks that [keepers](distrilock_keeper) still hold after their daemons have died,
+    /// each with the delay that is left.
     pub(super) fn add_kept(&mut self, kept: Vec<KeptLocks>) {
         for KeptLocks { locks, time_left } in kept {
             for name in locks {
@@ -120,7 +120,8 @@ fn is_full(found: &FoundBoard<Board>) -> bool {
 /// place in the queue of all daemons.
 ///
 /// Either the board says so, or its daemon is of release 0.3 (it has waiters, but no `ahead_ms`)
-/// and waits for more names than fit on its page of the queue.
+/// and waits for more names than fit on its page of the queue (docs/internals/older-releases.md). A
+/// later daemon that cannot read the queue's clock has no `ahead_ms` either, and is treated alike.
 fn competing(boards: &[FoundBoard<Board>]) -> Vec<&Board> {
     const PAGE_NAMES: usize = 90;
     let mut competing = Vec::new();
@@ -203,7 +204,8 @@ impl ReadContext<'_> {
             }
         }
         merged.mode = merged.holders.first().map(|holder| holder.mode.clone());
-        // A pool can have more holders than are listed, so it gets their total as well.
+        // A pool can have more holders than are listed, so it gets their total as well. No other
+        // lock does, even if a board has left some of its holders out.
         if merged.mode == Some(ModeWord::POOL.into()) {
             let of_pool = of_running(entries).filter(|entry| entry.lock.pool.is_some());
             let total = of_pool.map(|entry| entry.lock.holder_count()).fold(0, usize::saturating_add);

@@ -1,6 +1,6 @@
 //! [`LauncherLink`]: the guard's end of its connection to the launcher. Through it the guard
 //! receives the signals that the launcher passes on, notices the launcher's death, and sends its
-//! report at the end.
+//! report at the end. The parent module has a diagram of these processes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -24,8 +24,8 @@ use crate::cli::process::exec::take_inherited;
 use crate::cli::process::signals::{SignalReader, receive};
 use distrilock_client::readiness::watched;
 
-/// The signal that the kernel sends when the launcher has died. It is also [`CATCH_UP`], so ask
-/// [`LauncherLink::launcher_died`].
+/// The signal that the kernel sends when the launcher has died. It is the same signal as
+/// [`CATCH_UP`], so only [`LauncherLink::launcher_died`] shows whether the launcher is dead.
 pub(super) const LAUNCHER_DIED: Signal = Signal::SIGURG;
 
 /// A signal that the guard has to attend to.
@@ -68,6 +68,7 @@ impl LauncherLink {
         // SIGTTOU would stop us when we give the terminal away from the background (tcsetpgrp(3)).
         let signals = SignalReader::block(&[Signal::SIGCHLD, Signal::SIGTTIN, Signal::SIGTTOU, LAUNCHER_DIED])?;
         set_pdeathsig(LAUNCHER_DIED)?;
+        // A launcher that died before that call causes no signal.
         if getppid() != launcher {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
@@ -121,7 +122,8 @@ impl LauncherLink {
         }
     }
 
-    /// Makes these the next signals.
+    /// Makes [`Self::next_signal`] return these first. The guard leaves the supervisor the signals
+    /// that it has read just before CMD's start.
     pub(super) fn put_back(&self, signals: Vec<ArrivedSignal>) {
         self.put_back.borrow_mut().extend(signals);
     }
@@ -152,8 +154,8 @@ impl LauncherLink {
         self.catch_up();
     }
 
-    /// Tells the launcher how to end. That ends the launcher, so everything else must be done
-    /// before. Only the first report counts.
+    /// Tells the launcher how to end. The launcher then ends, or under `elect` goes on to its next
+    /// round, so everything else must be done before. Only the first report counts.
     pub(super) fn report(&mut self, ending: Ending, guard: GuardAfterwards) -> io::Result<()> {
         let Some(mut reports) = self.reports.take() else { return Ok(()) };
         reports.write_all(&Report { ending, guard }.to_bytes())

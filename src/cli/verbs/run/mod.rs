@@ -4,7 +4,7 @@
 //!  the user's shell
 //!      |  starts the launcher, and sees it stop, continue and end as CMD does
 //!      v
-//!  launcher    in the user's process group; holds nothing
+//!  launcher    in the user's process group; keeps a copy of the guard's connection
 //!      |         down: the signals that it gets, in a pipe
 //!      |         up: SIGTSTP when CMD has stopped; a report of 3 bytes in a pipe
 //!      |         if one of the two dies, the other kills CMD's tree
@@ -26,6 +26,7 @@
 //! - The guard acquires the lock (`guarded_lock`); its `supervisor` attends to CMD, as a `job` of
 //!   the `terminal` and as a `process_tree`, and decides which signals go to it
 //!   (`signal_forwarding`). `children` knows what the kernel says of processes without /proc.
+//! - `connection_copy` keeps the lock if the guard is killed.
 //! - `witness` is a fourth process, which shows the guard a signal that went past it to CMD: Ctrl-C
 //!   while CMD has the terminal, or a runner's SIGTERM under `--ci`.
 //! - `once` is `--once-per`: whether CMD is due, and the record of its run. `skip` is
@@ -81,7 +82,8 @@ use crate::cli::text::output;
 use crate::pool_rules::host_list::{Host, HostMatch, ONLY_THE_DOMAIN_DIFFERS};
 use plan::RunPlan;
 
-/// Does the work of one of the inner processes if this is one, and returns its exit status.
+/// Does the work of one of the inner processes if this is one, and returns its exit status. Of
+/// these, `stop_monitor` serves `lock` and `hold` too.
 pub(in crate::cli) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
     let status = match arguments.get(1)?.to_str()? {
         ci::relay::DETACH_SUBCOMMAND => ci::relay::detach(&arguments[2..]),

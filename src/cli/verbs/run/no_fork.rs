@@ -115,6 +115,7 @@ fn lacks_resource(RunOptions { acquire, .. }: &RunOptions, error: &CommandError)
     let CommandError::Acquire { error: AcquireError::WrongHost { lock, .. }, .. } = error else { return false };
     // An error that names no lock is about the first NAME.
     let Some(lock) = lock.as_ref().or(acquire.names.0.first()) else { return false };
+    // The names of `--any` and a pool are things to choose from, so they count as resources.
     acquire.any || acquire.pool.is(lock) || acquire.resources().any(|resource| resource == lock)
 }
 

@@ -2,8 +2,11 @@
 //! that all hosts share, so nothing is printed for cron to mail; but the job's owner must be able
 //! to find out.
 //!
-//! The run reports the skip only at a terminal, in CI and with `--verbose`. Each daemon records
-//! such a skip once an hour for a name and a host, and 1,024 an hour at most.
+//! Besides what [`report`] prints, the skip leaves one of two traces:
+//!
+//! - If `--only-on` leaves this host out, no daemon is asked, so [`log`] writes to the system log.
+//! - If the lock's settings do, the daemon that refuses the run records that in its history, within
+//!   `limits::HISTORY_SKIP_EVERY_MS` and `limits::HISTORY_SKIPS_MAX`.
 
 use std::io;
 use std::os::unix::net::UnixDatagram;
@@ -20,6 +23,7 @@ const SYSLOG: &str = "/dev/log";
 /// Says why nothing is done: on request, at a terminal, and in a CI job. A list that has this host
 /// in another domain is always reported, since the job may then run nowhere.
 pub(super) fn report(options: &RunOptions, why: &str) {
+    // `why` may be a daemon's message, so only its text shows that case.
     if why.contains(ONLY_THE_DOMAIN_DIFFERS) {
         let remedy = "if this host is meant, correct the list or /etc/hosts; if not, add -q";
         message(&escaped(&format!("warning: doing nothing: {why}; {remedy}")));

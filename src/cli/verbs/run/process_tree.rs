@@ -4,7 +4,8 @@
 //!
 //! The descendants are found in /proc. That works with the /proc of an enclosing PID namespace, and
 //! with one that hides processes (`hidepid`): `children` finds the hidden ones. If /proc does not
-//! show distrilock itself, `run` ends with status 71 before it does anything. `-F` needs no /proc.
+//! show distrilock itself, `launcher::check_system` ends `run` with status 71 before it does
+//! anything. `-F` needs no /proc.
 
 use std::time::Duration;
 
@@ -22,8 +23,9 @@ pub(super) fn signal_outside(processes: &[Descendant], group: Pid, signal: Signa
     signal_each(processes.iter().filter(|process| !is_in(process, group)), signal);
 }
 
-/// Sends a signal to the descendants that one to this group has not reached. A `distrilock run` in
-/// the group has passed it on, so its guard is left out with all that it guards.
+/// Sends a signal to the descendants that one to this group has not reached. The guard of an inner
+/// `distrilock run` is left out with all that it guards, since its launcher passes the signal on.
+/// That holds even for a guard that has outlived its launcher, whose processes then get no signal.
 pub(super) fn signal_unreached(group: Pid, signal: Signal) {
     let guards: Vec<_> = descendants().into_iter().filter(|process| process.is_called(GUARD_NAME)).collect();
     signal_each(descendants_without(&guards).iter().filter(|process| !is_in(process, group)), signal);
@@ -127,7 +129,8 @@ impl KillAll {
             return Ok(Some(self.next_pause(&killed)));
         }
         // /proc shows nothing that we may kill, and yet there are children. Unless they have
-        // refused our signal, /proc hides them or cannot be read.
+        // refused our signal, /proc hides them or cannot be read, or they are the spared ones,
+        // which `living_children` leaves out.
         if refused.is_empty() {
             if self.searches < SEARCHES_MAX {
                 refused = self.kill_hidden_children();

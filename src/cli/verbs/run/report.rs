@@ -5,6 +5,8 @@
 //! | 0 | `e` for an exit status, `s` for a signal |
 //! | 1 | the status, or the signal's number |
 //! | 2 | 1 if the guard stays in the background, otherwise 0 |
+//!
+//! The parent module has a diagram of these two processes.
 
 use nix::sys::signal::Signal;
 
@@ -39,6 +41,8 @@ impl Report {
         }
     }
 
+    /// Reads what [`Self::to_bytes`] wrote. That never has an unknown signal, which would count as
+    /// a failure of the system.
     pub(super) fn from_bytes([kind, number, stays]: [u8; Self::BYTES]) -> Self {
         let ending = match Signal::try_from(i32::from(number)) {
             Ok(signal) if kind == b's' => Ending::Signal(signal),

@@ -3,26 +3,23 @@
 //! job, CMD among them: then CMD must not get the signal a second time from us, which many programs
 //! take for "now, without cleaning up".
 //!
-//! The two differ in what the guard gets: in the second case it gets the signal twice, from the
-//! launcher and directly. So a signal waits a moment for its echo, for as long as its sender may
-//! take to get from one process to the next. That applies to INT, TERM, HUP, QUIT, USR1 and USR2:
+//! The process that the user started is the launcher. It passes its signals to its child, the
+//! guard, which is CMD's parent (see the diagram in the parent module). So in the second case the
+//! guard gets the signal twice, from the launcher and directly. A signal therefore waits a moment
+//! for its echo, for as long as its sender may take to get from one process to the next. That
+//! applies to INT, TERM, HUP, QUIT, USR1 and USR2:
 //!
 //! - after a key at the terminal, it does not wait;
 //! - after kill(1) or pkill(1), it waits 20 ms;
 //! - if the sender is an ancestor, such as a service manager or the shell that started the run, it
-//!   waits 100 ms.
+//!   waits 100 ms, and also if /proc does not show whether the sender is one.
 //!
 //! On a host so busy that a process stalls for longer than that, CMD can get such a signal more
 //! than once.
 //!
-//! CMD counts as *stopping* once it has received one of these, from us or from the first Ctrl-C:
-//!
-//! - `--term-signal` (TERM by default), however long ago;
-//! - another INT or TERM, within the last `--kill-after`. A shell or an editor that survived an
-//!   earlier Ctrl-C gets `--term-signal` as usual.
-//!
-//! The signal of `--on-lost signal:SIG` is always sent. `--signal-once` cannot hold back keys at
-//! the terminal, or signals that are sent to CMD directly.
+//! This module only matches signals with their echoes. `supervisor` sends them, and applies
+//! `--signal-once` and `--on-lost`. `job::Job::stopping` says which processes have been asked to
+//! end already, and so get no `--term-signal`.
 
 use std::time::Duration;
 
@@ -125,6 +122,8 @@ impl SignalForwarding {
         }
         let until = now + time.duration();
         match self.0.iter_mut().find(|waiting| waiting.signal == signal) {
+            // This is the echo. The signal still waits out its time, in which its sender can get to
+            // CMD.
             Some(waiting) if waiting.source != source => {
                 waiting.echoed = true;
                 None

@@ -12,7 +12,9 @@
 //!
 //! The job is skipped if a lock that is checked or tried is busy.
 //!
-//! The marker is `NAME.skip-if-busy`. If the access rules do not allow that name, the status is 77.
+//! The marker is `NAME.skip-if-busy`. If the access rules do not allow that name, a run of the
+//! second row ends with status 77, and one of the first row goes on without the check.
+//!
 //! A run without `--skip-if-busy` does not try the marker, so it can still take NAME meanwhile, and
 //! this run then waits for it.
 
@@ -121,12 +123,14 @@ async fn check_free(
         Some(Err(error @ (AcquireError::Busy { .. } | AcquireError::WrongHost { .. }))) => {
             Err(refusal::explained(client, plan, error).await)
         }
-        // If anything else is wrong with the job's own locks, the request itself reports it.
+        // Any other failure, or no answer in time, only omits the check. If something is wrong with
+        // the locks that the run takes, the request itself reports it.
         _ => Ok(()),
     }
 }
 
 /// The marker of a name. If that would be too long, a hash replaces the end of the name.
+/// Commands of all releases have to derive the same marker.
 fn marker(name: &LockName) -> LockName {
     let name = name.as_str();
     let text = if name.len() + MARKER_SUFFIX.len() > NAME_BYTES_MAX {

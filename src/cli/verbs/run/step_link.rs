@@ -1,5 +1,6 @@
 //! The pipes between the step of `run --ci` and its detached processes. The launcher asks whether
-//! the job is still wanted; the step answers with a byte, or cancels the job by ending.
+//! the job is still wanted; the step answers with a byte, or cancels the job by ending. The
+//! module `ci` has a diagram of the step, the relay and the launcher.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -11,7 +12,7 @@ use nix::sys::signal::Signal;
 
 use crate::cli::process::exec::take_inherited;
 
-/// The launcher's message to the step.
+/// The launcher's message to the step. It shares a pipe with the relay's, and has the same length.
 pub(super) const QUESTION: [u8; 2] = [b'?', 0];
 
 /// The first byte of the relay's message to the step. The second is the exit status.
@@ -33,7 +34,8 @@ pub(super) struct StepArguments {
     pub(super) from_step: RawFd,
     /// What CMD gets when the job is cancelled.
     pub(super) signal: Signal,
-    /// How long the step may take to learn of a cancel, in whole seconds.
+    /// How long the step may take to learn of a cancel, in whole seconds. The guard delays CMD's
+    /// start by that.
     pub(super) cancel_delay: Duration,
     pub(super) terminal_use: TerminalUse,
 }

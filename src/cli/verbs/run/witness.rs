@@ -1,11 +1,12 @@
 //! A witness: an idle child of the guard that dies of one signal. Its death shows the guard that
-//! CMD has got that signal from somebody else.
+//! CMD has got that signal from somebody else. The parent module describes the guard.
 //!
 //! - While CMD has the terminal, a witness in its process group shows Ctrl-C, which goes to that
 //!   group alone.
 //! - Under `--ci`, a witness in a group of its own shows a [`Sweep`]. It is called `ci-witness`. If
 //!   it gets TERM, the sender is signalling every process, however slowly, and CMD gets neither
-//!   TERM nor `--term-signal` from us.
+//!   TERM nor `--term-signal` from us, unless it has evidently missed its own (see
+//!   `Supervisor::pass_on_unless_repeated`).
 
 use std::ffi::{CStr, OsStr};
 use std::os::unix::ffi::OsStrExt;
@@ -78,8 +79,9 @@ impl Witness {
 }
 
 /// Whether somebody has sent SIGTERM to every process, however slowly. GitLab's Docker executor
-/// goes from the highest process number to the lowest, and waits up to 6 s for each. When it comes
-/// to the guard, CMD has long had its signal, and a second one would cut its clean-up short.
+/// goes from the highest process number to the lowest, and waits up to 6 s for each
+/// (labs/recipes/README.md). When it comes to the guard, CMD has long had its signal, and a second
+/// one would cut its clean-up short.
 ///
 /// A signal to the guard does not tell a sweep from `kill` with the number that `distrilock ls`
 /// shows. Nobody singles out the witness, and it starts right after CMD, so a sweep reaches the two

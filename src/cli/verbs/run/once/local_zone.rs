@@ -35,6 +35,7 @@ pub(super) fn local_zone() -> Result<TimeZone, UnknownZoneError> {
     if name.is_empty() || (name == LOCALTIME && fs::symlink_metadata(LOCALTIME).is_err()) {
         return Ok(TimeZone::UTC);
     }
+    // Even if a link's target cannot be read, its path names the zone.
     if name.starts_with('/')
         && let Ok(target) = fs::read_link(&name)
     {

@@ -107,8 +107,9 @@ struct JobRecord {
 
 impl JobRecord {
     /// Combines the replies for the job's names. A run is recorded under each name of its job, so
-    /// one that only some names have is another job's. Hence a fact counts only if all names report
-    /// it, and the last run is as old as the oldest.
+    /// one that only some names have is another job's. Hence the job has served, or is running,
+    /// only if all names say so, and its last run is as old as the oldest. An end is different: the
+    /// daemon reports only those of this job, so the latest under any name counts.
     fn of(replies: &[OnceReply]) -> Self {
         let others = OtherRuns {
             have_served: replies.iter().all(|reply| reply.served),
@@ -238,7 +239,7 @@ impl Run<'_> {
 
     /// Returns once one of the locks is paused. The runs of a paused job would otherwise pile up,
     /// and one of them start at the end of the pause. With `--join` or `-w` this never returns,
-    /// since the user wants to wait.
+    /// since the user wants to wait. A peek that fails counts as no pause.
     async fn until_paused(&self, client: &Client) -> CommandError {
         let wanted = &self.options.acquire;
         if self.options.join || wanted.wait().is_some() {
@@ -357,6 +358,7 @@ impl Run<'_> {
             return self.decide_by_stamp(client, waited_ms).await;
         };
         let found = JobRecord::of(&replies);
+        // This skips even a run with `--join`: we hold the locks, so there is no result to await.
         if found.others.have_served {
             return Err(self.served(&found).into());
         }

@@ -101,7 +101,7 @@ impl DueRun {
     /// Records that CMD, which started at `cmd_began`, has just ended with this status.
     ///
     /// # Errors
-    /// If the next run depends on it.
+    /// If a write that counts is refused or not answered in time. The job may then stay due.
     pub(in crate::cli::verbs::run) async fn record_end(
         &self,
         client: &Client,

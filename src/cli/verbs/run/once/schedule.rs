@@ -69,6 +69,7 @@ impl Schedule {
     /// Takes a step under each of the job's names. Returns `None` if the daemon is too old for
     /// that, and the stamps of [`Self::runs`] have to do.
     pub(super) async fn step(&self, client: &Client, step: OnceStep) -> Result<Option<Vec<OnceReply>>, RequestError> {
+        // A stamp has only a time, so it cannot show that a key has been served.
         let stamps_suffice = !matches!(self.serves, Serves::Key(_));
         if stamps_suffice && !client.knows_once() {
             return Ok(None);

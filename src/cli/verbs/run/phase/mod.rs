@@ -1,5 +1,6 @@
 //! What the guard does from CMD's start to the release of the lock. This module only decides: it
-//! has no I/O and no clock. `supervisor` brings the events, and performs the actions.
+//! has no I/O and no clock. `supervisor` brings the events, and performs the actions. The
+//! parent module has a diagram of the guard and the launcher.
 //!
 //! ```text
 //!           CMD ends                                                 processes left
@@ -24,7 +25,8 @@
 //! - R1. The lock is not released while the job may work, unless `-o` or `--on-lost` allows that.
 //! - R2. After a loss, the job is killed, and every wait until then has a deadline.
 //! - R3. The run's end is recorded at most once, under the lock. A living launcher gets one report.
-//! - R4. CMD's success is reported only if the daemon was asked to confirm the lock after it.
+//! - R4. CMD's success is reported only after an [`Action::Confirm`] that asks the daemon. Nothing
+//!   is asked if the run has no lock, or if `--on-lost` has let it go on after a loss.
 
 #[cfg(test)]
 mod tests;
@@ -88,6 +90,7 @@ pub(super) enum Awaited {
 pub(super) struct Facts {
     /// There is a lock, and no action has dealt with its loss.
     pub(super) holds_lock: bool,
+    /// A process of the job is left: CMD itself, or anything that it has started.
     pub(super) has_processes: bool,
     /// A signal waits for its echo.
     pub(super) awaits_echo: bool,
@@ -113,7 +116,9 @@ pub(super) enum Event {
 pub(super) enum Timer {
     MinHold,
     MaxHold,
+    /// A signal has waited long enough for its echo.
     Echo,
+    /// The launcher has not answered since it was last continued.
     WakeLauncher,
     /// `--kill-after`, from a signal that `--signal-once` has held back.
     SignalOnce,
@@ -128,7 +133,9 @@ pub(super) enum Action {
     Forward(ArrivedSignal),
     /// Pass on the signals whose echo has not come.
     ForwardDue,
+    /// Pass a signal on without waiting for an echo.
     ForwardNow(Signal),
+    /// Continue the launcher once more. It had stopped along with CMD, which runs again.
     WakeLauncher,
     /// Print the loss, and send the signal of `--on-lost`.
     AnnounceLoss(LostError),
@@ -138,7 +145,7 @@ pub(super) enum Action {
     Confirm {
         asks_daemon: bool,
     },
-    /// Record the run's status for `--once-per`.
+    /// Record the run's status if the job is a scheduled one, and keep it to tell the daemon.
     Record(u8),
     /// Send `--term-signal`, and start `--kill-after`.
     Terminate,
@@ -161,6 +168,7 @@ impl Phase {
     pub(super) fn timers(self, facts: Facts, options: &RunOptions) -> &'static [Timer] {
         match self {
             Self::Running => &[Timer::MaxHold, Timer::Echo, Timer::WakeLauncher, Timer::SignalOnce],
+            // `--max-hold` counts only for processes that need the lock. With `-o`, none do.
             Self::MinHold(_) if facts.has_processes && !options.close => &[Timer::MinHold, Timer::MaxHold],
             Self::MinHold(_) => &[Timer::MinHold],
             Self::Kept => &[Timer::MaxHold],
@@ -203,7 +211,8 @@ impl Phase {
                 let outcome = Outcome { record: None, report: Some(status::TOO_LONG) };
                 (Self::Stopping(outcome), vec![TOO_LONG, Action::Terminate])
             }
-            // Any other event ends `--min-hold`. Kept then deals with a loss.
+            // Any other event ends `--min-hold`, even a signal. A loss is left to Kept. Without
+            // processes that need the lock, it is not reported: CMD has ended under the lock.
             (Self::Recording(end) | Self::MinHold(end), _) => {
                 if facts.holds_lock && facts.has_processes && !options.close {
                     (Self::Kept, vec![Action::Detach, Action::Report(end, GuardAfterwards::Stays)])
@@ -214,6 +223,7 @@ impl Phase {
 
             // The last process has ended, or the lock is lost and `--on-lost` lets the job go on.
             (Self::Kept, _) if !facts.has_processes || !facts.holds_lock => (Self::Released, vec![Action::Release]),
+            // There is no message, since the guard has left the user's streams.
             (Self::Kept, Elapsed(Timer::MaxHold)) => (Self::Stopping(Outcome::default()), vec![Action::Terminate]),
 
             // Skip `--term-signal`: the job would clean up while the next holder already works.
@@ -226,7 +236,8 @@ impl Phase {
             // Nothing is left to kill, but `kill` also returns the terminal and records the end.
             (Self::Stopping(outcome), _) if !facts.has_processes => outcome.kill(),
             (Self::Stopping(outcome), LauncherDied | Elapsed(Timer::Grace)) => outcome.kill(),
-            // Under --max-hold, the lock is still held, and somebody may take it away sooner.
+            // After `--max-hold`, the lock is still held, and may be lost. That is not announced,
+            // whatever `--on-lost` says, but it can bring SIGKILL forward.
             (Self::Stopping(_), Event::Lost(lost)) => stay(vec![Action::StartStopTime(lost)]),
 
             // Processes that we may not kill are left. Do not release, even after a loss: that
@@ -246,6 +257,7 @@ impl Phase {
             (Self::Running | Self::Lost(..), Elapsed(Timer::Echo)) => stay(vec![Action::ForwardDue]),
             // The launcher has ended, so no echo can come.
             (Self::Kept, Event::Signal(arrived)) => stay(vec![Action::ForwardNow(arrived.signal)]),
+            // In particular, no signal is passed on in Stopping or Survivors.
             _ => stay(vec![]),
         }
     }
@@ -255,6 +267,8 @@ impl Phase {
         if options.on_lost() != OnLost::Kill {
             return (self, vec![Action::AnnounceLoss(lost)]);
         }
+        // Signals wait for echoes only while CMD runs. The wait for a shutdown avoids a second
+        // SIGTERM, so it applies only if `--term-signal` is that signal.
         let awaited = match lost {
             _ if self != Self::Running => Awaited::Nothing,
             _ if is_daemon_stop(&lost) && options.term_signal() == Signal::SIGTERM => Awaited::Shutdown,

@@ -1,6 +1,7 @@
 //! Detects the cancel of a CI job when no signal reaches `run --ci`. At a cancel every runner ends
 //! the shell that runs the job's script. So `ci::step` finds that shell with
-//! [`Cancel::of_this_job`], polls [`Cancel::has_happened`], and exits with 143 once it is true.
+//! [`Cancel::of_this_job`], polls [`Cancel::has_happened`], and ends by SIGTERM once it is true.
+//! labs/recipes/README.md says what each runner does at a cancel, and is the source of the times.
 //!
 //! A runner's *mark* is a variable that it sets for the processes of a step. The shell is found
 //! near the top of the ancestors that were started with that mark. Under Buildkite, for example:
@@ -33,7 +34,7 @@ use crate::cli::process::process_list::ProcessHandle;
 const GITLAB_DELAY: Duration = Duration::from_secs(3);
 
 /// A shell that waits for a command survives the INT of GitHub and Azure Pipelines, and is ended
-/// 10 s later at the latest.
+/// 10 s later at the latest. Like [`GITLAB_DELAY`], this has one second more.
 const INT_DELAY: Duration = Duration::from_secs(11);
 
 /// What [`Cancel::of_other`] needs to know about a runner other than GitLab and GitHub.
@@ -73,7 +74,8 @@ pub(crate) enum Cancel {
 
 impl Cancel {
     /// Tries each runner in turn. An `of_*` function returns `None` if its runner's mark is not
-    /// set, or if it finds neither a shell to watch nor an orphan.
+    /// set, or if it finds neither a shell to watch nor an orphan. `of_other` also does for a run
+    /// that may be meant to outlive its step.
     pub(crate) fn of_this_job() -> Self {
         let Some(this) = ProcessHandle::this() else { return Self::OnlyBySignal };
         Self::of_gitlab(this)
@@ -93,6 +95,7 @@ impl Cancel {
             PodShell::NotFound => {}
         }
         if !shells.is_empty() {
+            // The script's subshell gets no signal, so taking its place by `exec` would not help.
             return Some(Self::ShellEnds { shells, delay: GITLAB_DELAY, is_exec_faster: false });
         }
         // No shell is left. If one has led the session, a cancel has ended it.
@@ -105,6 +108,7 @@ impl Cancel {
     /// GitHub signals only the first process of a step. After `exec`, that is this one.
     fn of_github(this: ProcessHandle) -> Option<Self> {
         let marked = MarkedAncestors::of(this, GITHUB_MARK)?;
+        // A run that was started with `&` may be an orphan without any cancel.
         if is_left_behind(marked.top) && !is_in_background() && !has_living_shell(marked.top, GITHUB_MARK, 0) {
             return Some(Self::Already);
         }
