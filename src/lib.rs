@@ -23,8 +23,9 @@
 //!
 //! Some things are deliberately absent. There are no lock leases, since a lock lasts as long as its
 //! connection. There is no quorum, since the file system decides. And there is no state other than
-//! the lock files and the contents of `.distrilock/`, of which the fence mark, the stamps of
-//! `--once-per` and the sequence numbers have to be kept.
+//! the lock files and the contents of `.distrilock/`, of which the fence mark, the settings (pools,
+//! hosts and pauses), the records of scheduled jobs and the sequence numbers have to be kept
+//! (docs/internals/lock-directory.md).
 //!
 //! docs/internals/architecture.md follows a request, a restart and a lost lock through the
 //! daemon.
@@ -79,7 +80,8 @@ pub fn command_main() -> ExitCode {
 #[must_use]
 pub fn daemon_main() -> ExitCode {
     abort_on_panic();
-    // The daemon starts this program for single deletions and locks.
+    // This program starts itself as a helper: the daemon for a single deletion, and `--check` to
+    // test a lock from a second process.
     if let Some(status) = doctor::run_as_helper() {
         return status;
     }

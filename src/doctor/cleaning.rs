@@ -66,6 +66,8 @@ fn ancestors_on_device(directory: &Path) -> Vec<&Path> {
     directory.ancestors().take_while(|ancestor| device(ancestor) == own).collect()
 }
 
+/// Reads the rules, and skips comments. It expands no specifiers such as `%T` and splits even a
+/// quoted path at blanks, so it misses rules with such paths.
 fn parse(configuration: &str) -> Vec<Rule> {
     let mut rules = Vec::new();
     for line in configuration.lines() {
@@ -116,8 +118,8 @@ fn cleaner_of(ancestors: &[&Path], rules: &[Rule]) -> Option<String> {
         if !has_nearer_rule && TEMPORARY.iter().any(|temporary| Path::new(temporary) == *ancestor) {
             return Some(format!("{} is for temporary files, which may be deleted", ancestor.display()));
         }
-        // A rule of its own exempts a directory from the ages of those above it. `X` exempts only
-        // the directory, and not its files.
+        // A rule of its own exempts a directory from the ages of those above it, and here also from
+        // `TEMPORARY`. `X` exempts only the directory, and not its files.
         if rules_here.iter().any(|rule| rule.kind != 'X') {
             has_nearer_rule = true;
         }

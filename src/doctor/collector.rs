@@ -45,8 +45,10 @@ pub(crate) enum CollectError {
     FencesInUse { file: PathBuf },
 }
 
-/// Deletes the lock files in a directory that nobody uses and that were created at least `idle`
-/// ago. With `dry_run` it writes nothing, and lists them. Returns the text to print.
+/// Deletes the lock files in a directory that nobody uses and that have not changed for `idle`. One
+/// that has to stay for its content counts as in use. With `dry_run` it writes nothing, and lists
+/// them. Otherwise it may first wait for the holders of a killed daemon ([`LockDirectory::sweep`]).
+/// Returns the text to print.
 ///
 /// # Errors
 /// If the directory is not one of daemons, cannot be used, or not be read to its end.
@@ -77,7 +79,8 @@ pub(crate) fn collect(directory: PathBuf, idle: Duration, dry_run: bool) -> Resu
 /// Makes all later fences of a directory higher than `floor`. Returns the text to print.
 ///
 /// # Errors
-/// If the directory cannot be used, or a lock file stays: its fences would go on from its own last.
+/// If the directory is empty or cannot be used, or if a lock file stays: its fences would go on
+/// from its own last.
 pub(crate) fn raise_fences(directory: PathBuf, floor: u64) -> Result<String, CollectError> {
     let Some(lock_dir) = open(directory.clone())? else { return Err(CollectError::NoLockDirectory { directory }) };
     // This comes first, so that a lock file that is created during the sweep begins above `floor`.
@@ -96,7 +99,9 @@ pub(crate) fn raise_fences(directory: PathBuf, floor: u64) -> Result<String, Col
     }
 }
 
-/// Opens a lock directory in order to delete files in it. Returns `None` if it is empty.
+/// Opens a lock directory in order to delete files in it. Returns `None` if it is empty. It refuses
+/// NFS 4.0, even for a dry run: there a deletion can reach the server late
+/// (docs/internals/decisions/0008).
 pub(super) fn open(directory: PathBuf) -> Result<Option<LockDirectory>, CollectError> {
     let directory = Directory::find(&Settings::for_directory(Some(directory)))?;
     if let Mount::Nfs4(nfs) = &directory.mount

@@ -82,8 +82,9 @@ impl Finding {
     }
 }
 
-/// Writes the findings as one JSON object, or as lines: one for each, and two more where something
-/// has to be fixed. Returns the exit status: 0 if all is well, 1 with warnings, 2 if it is unsafe.
+/// Writes the findings as one JSON object, or as lines: one for each, and two more if it has a
+/// remedy. Returns the exit status: 2 if one is [`Level::Wrong`], or else 1 if there is a warning,
+/// or else 0.
 ///
 /// # Errors
 /// If writing to `out` fails.

@@ -25,7 +25,8 @@ use distrilock_protocol::name::LockName;
 /// The helper's first argument: lock this file, print that, and exit when the input ends.
 const HELPER_ARGUMENT: &str = "--lock-and-tell";
 
-/// How long each thing that the doctor tries may take.
+/// How long the doctor waits for a wake-up, and for a peer to accept or to answer. It outlasts the
+/// kernel's own retry (see [`WAKE_SLOW`]). Attempts to lock a file have no time limit.
 const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// From here on a wake-up counts as slow. Without the server's callback, the kernel asks again
@@ -139,7 +140,8 @@ impl Drop for Helper {
     }
 }
 
-/// Whether a second process is refused the lock while we hold it, and gets it afterwards.
+/// Whether a second process is refused the lock while we hold it, and gets it afterwards. The
+/// report does not distinguish which of the two has failed.
 fn exclusion(path: &Path) -> io::Result<bool> {
     let held = trial_lock::try_lock(path)?.ok_or_else(|| io::Error::other("another process has locked a new file"))?;
     let refused = Helper::start("try", path)?.answer()? == "refused";
@@ -209,6 +211,8 @@ fn try_with_peer(directory: &Directory, peer: &str, name: &str) -> io::Result<Op
     }
     let reply = session.ask(&json!({"op": "acquire", "lock": name}));
     retire(&lock_dir, &lock, file);
+    // Any refusal passes here. The next request shows that the peer grants the name once it is
+    // free.
     if reply?["ok"] == true {
         return Ok(Some("its daemon was granted a lock that this host holds"));
     }
@@ -219,6 +223,7 @@ fn try_with_peer(directory: &Directory, peer: &str, name: &str) -> io::Result<Op
     let (file, outcome) = lock_dir.perform(&lock, FileOp::Try(Mode::Exclusive), None);
     retire(&lock_dir, &lock, file);
     session.ask(&json!({"op": "release", "lock": name}))?;
+    // Unlike the first try, this one counts as refused even if it has failed with an error.
     if outcome == Outcome::Locked {
         return Ok(Some("this host was granted a lock that its daemon holds"));
     }
@@ -241,7 +246,8 @@ fn retire(lock_dir: &LockDirectory, lock: &LockName, file: Option<OpenFile>) {
     }
 }
 
-/// A session with a daemon, one request at a time.
+/// A session with a daemon, one request at a time. It uses plain TCP without a token, and tries
+/// only the first address of the peer's name.
 struct PeerSession(BufReader<TcpStream>);
 
 impl PeerSession {

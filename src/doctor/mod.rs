@@ -53,6 +53,7 @@ pub(crate) fn examine(settings: &Settings, peer: Option<&str>) -> Vec<Finding> {
             findings.extend(settings::examine(&directory));
             locks::examine(&directory, peer, &mut findings);
         }
+        // Only `--check` gets this: the default directory is missing, and a daemon could create it.
         Err(error @ DirectoryError::NotYet(_)) => {
             findings.push(Finding::ok("directory", "lock files need a place", error.to_string()));
         }
@@ -65,7 +66,8 @@ pub(crate) fn examine(settings: &Settings, peer: Option<&str>) -> Vec<Finding> {
 }
 
 /// Finds the lock directory of a daemon on this host that was started without one, and makes sure
-/// that the daemon at this address, HOST:PORT, uses it. `None` if it does not.
+/// that the daemon at this address, HOST:PORT, uses it. `None` if it does not, or if that cannot be
+/// found out.
 #[must_use]
 pub(crate) fn default_directory_of(daemon: &str) -> Option<PathBuf> {
     let path = default_path().filter(|path| path.is_dir())?;
@@ -89,7 +91,8 @@ pub(crate) fn id_of(path: &Path) -> Option<String> {
     directory.lock_dir().ok()?.shared_id().ok()
 }
 
-/// Whether the access rules can be used, and whether a network is served without any.
+/// Whether the access rules can be used, and whether a network is served without any. `--check`
+/// passes the daemon's own settings, but `distrilock doctor` only has the defaults.
 fn access(settings: &Settings) -> Finding {
     const CHECK: &str = "access";
     const WHY: &str = "whoever may lock can keep others waiting";
@@ -134,7 +137,8 @@ fn strangers_can_connect(settings: &Settings) -> bool {
     if !settings.tls.iter().chain(&settings.wss).any(faces_network) {
         return false;
     }
-    // TLS keeps strangers out only if every client needs a certificate.
+    // TLS keeps strangers out only if every client needs a certificate. If its files cannot be
+    // loaded, that is not known, and so it is not assumed.
     !Tls::load(settings).is_ok_and(|tls| tls.knows_every_client())
 }
 
@@ -186,7 +190,8 @@ fn certificate(settings: &Settings) -> Option<Finding> {
     Some(Finding::ok(CHECK, WHY, format!("valid until {end}")))
 }
 
-/// Whether sessions over TLS survive a restart.
+/// Whether sessions over TLS survive a restart. A list of protocols that cannot be read counts as
+/// one without TLS.
 fn kernel_tls() -> Finding {
     const CHECK: &str = "kernel TLS";
     const WHY: &str = "without it, sessions over TLS end when the daemon is restarted";
@@ -198,6 +203,8 @@ fn kernel_tls() -> Finding {
     }
 }
 
+/// Checks the hard limit, since a daemon raises its soft limit by itself. This is the limit of the
+/// present process, and that of a service can differ.
 fn descriptors() -> Finding {
     const WHY: &str = "a session with one lock takes two descriptors";
     match getrlimit(Resource::RLIMIT_NOFILE) {

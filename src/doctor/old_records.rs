@@ -61,7 +61,8 @@ fn remove_all(lock_dir: &LockDirectory, old: &OldRecords<'_>) -> Result<String, 
         return Ok(format!("{report}records: {count} idle, {} young\n", names.len() - count));
     }
 
-    // The lock files of a killed daemon have to stay while its holders may still work.
+    // Removing a record locks its name, and then deletes the lock file. But the lock files of a
+    // killed daemon have to stay while its holders may still work.
     if let Some(crashed) = Crashed::find(lock_dir) {
         crashed.outwait();
     }

@@ -1,10 +1,12 @@
-//! Whether the settings of names can be read.
+//! The doctor's check of whether the settings of names (pools, hosts and pauses) can be read. The
+//! lock directory has them in two copies ([`SettingsFiles`]).
 
 use super::finding::Finding;
 use crate::daemon::pools::settings_file::{Copies, SettingsFiles};
 use crate::daemon::storage::directory::Directory;
 
-/// Examines both copies, if the directory has settings.
+/// Examines both copies. Returns `None` if neither exists, even if there were settings before. A
+/// copy that is only behind the other is reported as damaged or missing.
 pub(super) fn examine(directory: &Directory) -> Option<Finding> {
     const CHECK: &str = "settings";
     const WHY: &str = "a daemon that cannot tell which locks are paused grants none";

@@ -60,6 +60,7 @@ pub(super) fn examine(directory: &Directory, findings: &mut Vec<Finding>) {
         });
     }
     if let Mount::Nfs4(nfs) = mount {
+        // On NFS 4.0, a host's address is part of its client identifier, so two cannot clash.
         if nfs.minor > 0 {
             findings.push(clients(path, mount));
         }
@@ -139,6 +140,7 @@ fn nfs4(directory: &Path, nfs: &Nfs4, findings: &mut Vec<Finding>) {
     } else {
         Finding::ok("version", VERSION, version)
     });
+    // This only shows the options: `Directory::find` has already refused those that are unsafe.
     let why = "a lock that timed out or is local would exclude nobody";
     findings.push(Finding::ok("mount options", why, nfs.options.join(",")));
     if let Some(errors) = nfs.fatal_errors() {
@@ -223,6 +225,7 @@ fn nfs_servers(directory: &Path, mount: &Mount) -> Option<Finding> {
         Err(error) => return Some(check_failed(CHECK, WHY, &error)),
     };
     let server = mount.server();
+    // Older daemons do not say which server they use.
     let elsewhere = others.running.iter().find(|other| !other.server.is_empty() && other.server != server);
     Some(match elsewhere {
         None if !others.is_complete => check_failed(CHECK, WHY, &io::Error::other(UNREAD)),
@@ -261,6 +264,7 @@ fn owners(directory: &Path, mount: &Mount) -> Finding {
             Ok(others) => others,
             Err(error) => return check_failed("owners", WHY, &error),
         };
+        // This assumes that the doctor runs as the user of this host's daemon.
         if others.running.iter().any(|other| other.user != nix::unistd::geteuid().as_raw()) {
             return Finding::warning("owners", WHY, format!("{found}; other daemons run as other users"), REMEDY);
         }
@@ -284,7 +288,8 @@ fn owners(directory: &Path, mount: &Mount) -> Finding {
 }
 
 /// Returns a lock file that this user may not open, if there is one among the first [`FILES_MAX`].
-/// It fails if the directory cannot be listed, or if this process runs short of resources.
+/// It fails if the directory cannot be listed, or if this process runs short of resources. Other
+/// errors, as for a file that was deleted meanwhile, say nothing about permissions and are ignored.
 fn forbidden_lock_file(directory: &Path, mount: &Mount) -> io::Result<Option<fs::DirEntry>> {
     let is_lock = |entry: &fs::DirEntry| entry.path().extension().is_some_and(|extension| extension == "lck");
     // Errors pass the filter, so that they are reported.

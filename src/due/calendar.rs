@@ -28,8 +28,9 @@ impl From<jiff::Error> for CalendarError {
 #[derive(Clone, Debug)]
 pub(crate) struct CalendarPeriod {
     pub(crate) unit: CalendarUnit,
-    /// Its name, on which hosts in all zones agree: `2027-03-01T14Z`, `2027-03-01`, `2027-W09` or
-    /// `2027-03`. Keys are stored, so they must never change.
+    /// Its name: `2027-03-01T14Z`, `2027-03-01`, `2027-W09` or `2027-03`. An hour is named by its
+    /// start in UTC. The others are named by the local date, so hosts in all zones have one key for
+    /// the same date. Keys are stored, so they must never change.
     pub(crate) key: String,
     /// A day has 23 or 25 hours when the clocks change.
     pub(crate) length_ms: u64,
@@ -40,7 +41,8 @@ pub(crate) struct CalendarPeriod {
 }
 
 impl CalendarPeriod {
-    /// Finds the period in which a run begins. Bounds that the client has sent take precedence.
+    /// Finds the period in which a run begins. Bounds that the client has sent take precedence: if
+    /// `zone_of` yields only a fixed offset, computed ones miss a change of the clocks.
     pub(super) fn of(unit: CalendarUnit, run: &OnceRun) -> Result<Self, CalendarError> {
         let at_ms = run.at_ms.and_then(|at_ms| i64::try_from(at_ms).ok()).ok_or(CalendarError::Range)?;
         let at = Timestamp::from_millisecond(at_ms)?;
@@ -53,6 +55,7 @@ impl CalendarPeriod {
         if !(1..=LENGTH_MS_MAX).contains(&length_ms) {
             return Err(CalendarError::Range);
         }
+        // A client's bounds need not contain its `at_ms`, so this is clamped to the period.
         let elapsed_ms = u64::try_from(at_ms - start.as_millisecond()).unwrap_or(0).min(length_ms);
         let today = zone.to_datetime(at).date();
         let key = match unit {

@@ -84,6 +84,8 @@ pub(crate) struct Waiter {
 }
 
 impl Serves {
+    /// Reads it from a run, which has exactly one of `per`, `key` and `every_ms`. The protocol
+    /// refuses any other.
     pub(crate) fn of(run: &OnceRun) -> Result<Self, CalendarError> {
         if let Some(unit) = run.per {
             return CalendarPeriod::of(unit, run).map(Self::Calendar);
@@ -121,8 +123,9 @@ impl Serves {
         }
     }
 
-    /// How long a run that is due waits for its locks, unless the user says. The minimum outlasts a
-    /// lock delay. The maximum keeps a schedule that fires every few minutes from piling up runs.
+    /// How long a run that is due waits for its locks, unless the user says. The minimum outlasts
+    /// the default lock delay of 45 s. The maximum keeps a schedule that fires every few minutes
+    /// from piling up runs.
     pub(crate) fn wait_ms(&self) -> u64 {
         self.period_ms().clamp(MINUTE_MS, HOUR_MS)
     }
@@ -207,7 +210,7 @@ impl Waiter {
     /// | another run | a plain run | a run that joins |
     /// |---|---|---|
     /// | has served the period, and an end is recorded | `Served` | `Served` |
-    /// | has served the period, and is still under way | `Served` | due: it waits for the result |
+    /// | has served the period, and no end is recorded | `Served` | due: it waits for the result |
     /// | has succeeded during the wait | `Ended` | `Ended` |
     /// | has failed during the wait | `Ended` | due: it repeats the job |
     /// | is under way | `Running` | due: it waits for the result |

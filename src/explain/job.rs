@@ -82,13 +82,15 @@ impl JobStatus {
         schedule: Option<&JobSchedule>,
         lock_use: impl FnOnce() -> LockUse,
     ) -> Self {
-        // Under a calendar period, only the attempt has the true start.
+        // Under a calendar period, only the attempt has the true start: `run` is backdated to the
+        // start of the period (`Serves::backdating_ms` in `due`).
         let age_ms = attempt.map(|it| it.age_ms).or(run.map(|it| it.age_ms)).unwrap_or(0);
         let period_ms = attempt.and_then(|it| it.period_ms).or(run.and_then(|it| it.period_ms));
         let late_after_ms = match schedule {
             Some(JobSchedule { never_late: true, .. }) => None,
             Some(JobSchedule { late_after_ms: Some(stated_ms), .. }) => Some(*stated_ms),
-            // An eighth more covers a day of 24 hours after one of 23, and March after February.
+            // An eighth more covers a day of 24 hours after one of 23, and March after February. A
+            // job without a period, such as one with the user's key, is then never late.
             _ => period_ms.map(|period_ms| period_ms.saturating_add(period_ms / 8)),
         };
         let is_overdue = late_after_ms.is_some_and(|late_after_ms| age_ms > late_after_ms);

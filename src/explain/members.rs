@@ -149,7 +149,7 @@ impl<'a> Members<'a> {
         self.list.len()
     }
 
-    /// Those with these names.
+    /// Those with these names. Names that the pool does not have are ignored.
     pub(super) fn named(&self, names: &[String]) -> MemberSet {
         let index = |name: &String| self.list.binary_search_by(|member| member.name.cmp(name)).ok();
         MemberSet::of(self.list.len(), names.iter().filter_map(index))
@@ -220,9 +220,10 @@ impl Demand<'_> {
     /// be served. Up to `lost` of these members may in fact be in use, and nobody knows which.
     ///
     /// By Hall's theorem, all kinds can be served unless some of them together match fewer members
-    /// than they need together. So this tries the subsets of the kinds. For example, a request
-    /// wants one member with `gpu=a100` and one with `disk=ssd`, and the only available member has
-    /// both. Each kind alone has enough, but together they match one member and need two.
+    /// than they need together. So this tries the subsets of the kinds (a request has at most
+    /// `selector::KINDS_MAX` kinds). For example, a request wants one member with `gpu=a100` and
+    /// one with `disk=ssd`, and the only available member has both. Each kind alone has enough, but
+    /// together they match one member and need two.
     pub(super) fn shortage(&self, available: &MemberSet, lost: usize) -> Option<Shortage> {
         let total: usize = self.kinds.iter().map(|(selector, _)| selector.take as usize).sum();
         // Each kind is added to each group of earlier kinds, beginning with the empty group.

@@ -15,6 +15,7 @@
 //! | `Full` | too few slots or members are free | `lack_of_room` |
 //! | `Queue` | earlier waiters go first | `lack_of_room` |
 //!
+//! A lock's `refusal` goes before all of these, though for a waiter only if its cause is `Storage`.
 //! `Delay` replaces the last three rows if a lock delay is the whole cause. `Elsewhere` means that
 //! the view does not show enough to name the cause.
 //!
@@ -126,7 +127,8 @@ impl<'a> Queue<'a> {
                 self.push(waiter, &self.pool.members.demand(&waiter.kinds));
             }
         }
-        // The list was cut short, so more waiters are ahead than were queued above.
+        // The list was cut short, so more waiters are ahead than were queued above. A shorter list
+        // is taken as it is, even if its count is higher, as in the reply to a `peek`.
         if waiters.len() >= LIST_SESSIONS_MAX && lock.waiter_count() > waiters.len() {
             self.ahead.has_unknown = true;
         }
@@ -193,6 +195,7 @@ impl<'a> Queue<'a> {
             return Some(Obstacle::new(CauseWord::Outdated, why));
         }
         if self.pool.needs_paused_members(requester, demand) {
+            // This finds the same shortage as the condition, so it is never `None`.
             let why =
                 self.pool.describe_shortage(&self.pool.members.in_service(requester.identity), requester, demand)?;
             return Some(Obstacle::new(CauseWord::MemberPaused, why));

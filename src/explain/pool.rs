@@ -191,7 +191,8 @@ impl<'a> Pool<'a> {
     }
 }
 
-/// Names the first few paused members, each after a semicolon, and counts the others.
+/// Names the first few paused members, each after a semicolon, and counts the others. The pauses of
+/// one member must be adjacent, as in a lock's settings; only the first of them is shown.
 pub(crate) fn paused_members<'a>(pauses: impl Iterator<Item = &'a Pause>, named_max: usize) -> String {
     let mut paused: Vec<_> = pauses.filter_map(|pause| Some((pause.member.as_ref()?, pause))).collect();
     paused.dedup_by_key(|(member, _)| *member);

@@ -57,7 +57,8 @@ impl<'a> Requester<'a> {
 }
 
 impl Claimant {
-    /// How it holds or wants the lock.
+    /// How it holds or wants the lock. A mode that this release does not know counts as exclusive,
+    /// and so does `slots` without their number.
     pub(crate) fn lock_mode(&self) -> Mode {
         match (&self.mode, self.slots) {
             (ModeWord::Slots, Some(of)) => Mode::Slots(of),

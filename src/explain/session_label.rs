@@ -2,7 +2,8 @@
 
 use distrilock_protocol::v1::Introduction;
 
-/// Returns a session's name, or `fallback` if it gave none, followed by its pid, command and note.
+/// Returns a session's name, followed by its pid, command and note. Without a name, it has
+/// `user@host` or the one of the two that it gave, and without those, `fallback`.
 pub(crate) fn label_parts(introduction: &Introduction, fallback: &str) -> Vec<String> {
     let Introduction { name, user, host, pid, command, note } = introduction.clone();
     let name = name.unwrap_or_else(|| match (user, host) {

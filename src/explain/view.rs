@@ -115,7 +115,8 @@ impl LockView {
         self.holders.iter().filter(|holder| holder.reserved.is_none())
     }
 
-    /// Whether it is held, and not only reserved. A holder that is not listed is assumed to work.
+    /// Whether it is held, and not only reserved. If no holder is listed, the unknown one is
+    /// assumed to work.
     pub(crate) fn is_worked_under(&self) -> bool {
         self.working().next().is_some() || (self.is_locked() && self.holders.is_empty())
     }
@@ -136,8 +137,9 @@ impl LockView {
         self.pause_for(self.settings.allowed_as.as_deref())
     }
 
-    /// The pause of the whole lock that ends last, of those that stop an identity. It relies on the
-    /// order of `settings.pauses`: those of the whole lock come before those of members.
+    /// The first pause of the whole lock that stops an identity. It relies on the order of
+    /// [`LockSettings::pauses`]: those of the whole lock come before those of members. For the
+    /// asker, it is the one that ends last; for another identity, a later one may end after it.
     pub(super) fn pause_for(&self, who: Option<&str>) -> Option<&Pause> {
         self.settings.pauses.iter().take_while(|pause| pause.member.is_none()).find(|pause| pause.stops(who))
     }
@@ -158,7 +160,7 @@ impl LockView {
     }
 
     /// Who holds this member of the pool. A session that holds the lock in another mode than as a
-    /// pool has all members.
+    /// pool has all members. A holder whose `share` a reply had no room for is not found.
     pub(crate) fn holder_of(&self, member: &str) -> Option<&Claimant> {
         self.holders.iter().find(|holder| match &holder.share {
             Some(share) => share.members.iter().any(|name| name == member),
@@ -196,7 +198,8 @@ impl LockView {
     }
 
     /// Applies `map` to the times of its sessions, to advance ages or to convert between ages and
-    /// moments. It leaves the delay alone, and `since_ms` of the last known holders.
+    /// moments. It leaves the delay alone, and `since_ms` of the last known holders, which is how
+    /// long they had held the lock when their daemon was last known to run.
     pub(crate) fn map_times(&mut self, map: impl Fn(u64) -> u64) {
         for session in self.holders.iter_mut().chain(&mut self.waiters) {
             session.since_ms = map(session.since_ms);

@@ -133,7 +133,8 @@ impl<'de> Deserialize<'de> for LockView {
 }
 
 impl LockView {
-    /// The whole lock in its form on the wire.
+    /// The lock in its form on the wire, with no list cut short. That form has no field for
+    /// `sequence` or `refusal`.
     pub(crate) fn into_wire(self) -> WithDelay<Listed> {
         let reserved = self.holders.iter().filter_map(Claimant::reservation_on_wire).collect();
         let details = self.holders.iter().chain(&self.waiters).filter_map(Claimant::detail_on_wire).collect();
@@ -183,7 +184,8 @@ impl LockView {
 /// Drops details until they fit into [`LIST_DETAILS_BYTES_MAX`]. Those of the holders come first,
 /// and can have long lists of members. So up to half of the room is set aside for the waiters.
 fn shorten_details(details: &mut Vec<Detail>) {
-    // Only a waiter has a `why`.
+    // Only a waiter has a `why`. In a view that is not explained, as for a board, none has one, so
+    // nothing is set aside.
     let holder_count = details.iter().take_while(|detail| detail.why.is_none()).count();
     let of_waiters = details.split_off(holder_count);
     let set_aside = of_waiters.iter().map(Detail::bytes).sum::<usize>().min(LIST_DETAILS_BYTES_MAX / 2);

@@ -4,15 +4,16 @@
 
 use distrilock_engine::limits::SHARDS;
 
-/// After how many milliseconds a lock is shown to other daemons: whoever asks who holds a lock
-/// waits for a longer time than this, and short holds cost no write.
+/// For how many milliseconds a hold or a wait has to last before boards and snapshots show it.
+/// Short holds thus cost no write, and it is the long ones that people ask about.
 pub(crate) const BOARD_AFTER_MS: u64 = 1000;
 
-/// How often a daemon writes its board and reads those of others at most, in milliseconds.
+/// The time between two rounds of the threads in `boards::threads`, in milliseconds. A daemon
+/// writes its board no more often. It reads those of others sooner if a request waits for that.
 pub(crate) const BOARD_EVERY_MS: u64 = 1000;
 
-/// After reading the locks or the other boards, the board's thread pauses this many times as long
-/// as that took.
+/// After a round, each of these threads pauses this many times as long as the round took. So does
+/// the history's writer after a round in which it had nothing to write.
 pub(crate) const BOARD_PAUSE_FACTOR: u32 = 10;
 
 /// The longest such pause, in milliseconds. A slow reading has mostly waited for the storage, and a
@@ -27,11 +28,14 @@ pub(crate) const BOARD_ASKED_MS: u64 = 10_000;
 /// request that asks for it waits for the next reading.
 pub(crate) const BOARD_FRESH_MS: u64 = 1500;
 
-/// For how long a release at another daemon may go unseen here, in milliseconds.
+/// For how long a release at another daemon may go unseen here, in milliseconds: one round for the
+/// write, one for the reading, and the time for which that counts as fresh. After a slow round it
+/// can be longer.
 pub(crate) const BOARD_LAG_MS: u64 = 2 * BOARD_EVERY_MS + BOARD_FRESH_MS;
 
 /// How long a request waits for the next reading of the boards, in milliseconds. It is then
-/// answered with what is known.
+/// answered with what is known. Similar waits for a thread that uses the lock directory have the
+/// same limit, such as those for the records of jobs and for a write of the history.
 pub(crate) const BOARD_WAIT_MS_MAX: u64 = 1500;
 
 /// A board that shows locks is written again even if nothing has changed, so that it says until
@@ -45,8 +49,8 @@ pub(crate) const BOARD_LATE_MS: u64 = 60_000;
 /// How long a request for the list of daemons waits for the next reading, in milliseconds.
 pub(crate) const DAEMONS_WAIT_MS_MAX: u64 = 3000;
 
-/// Requests of a session that wait for the boards of others. Further ones are answered with what is
-/// known.
+/// Queries of one session that wait for the disk, as for the boards of others. Further ones are
+/// answered with what is known, except that `history` and `health` are refused.
 pub(crate) const BOARD_QUERIES_MAX: usize = 16;
 
 /// A board's content, without its first line: some thousand locks.
@@ -57,18 +61,21 @@ pub(crate) const BOARD_LOCKS_PER_SHARD_MAX: usize = BOARD_LOCKS_MAX / SHARDS;
 /// See [`BOARD_LOCKS_PER_SHARD_MAX`].
 pub(crate) const BOARD_LOCKS_MAX: usize = 4096;
 
-/// Names of a shard that are looked at for its part of the board.
+/// How many names of a shard are scanned for the board or for a snapshot.
 pub(crate) const BOARD_NAMES_MAX: usize = 4096;
 
-/// How many holders of a lock a board shows, the earliest first. A board has as many waiters as a
-/// reply, but only this many if it is full; releases up to 0.3 read no more either.
+/// How many holders of a lock a board or a snapshot shows of one daemon, the earliest first. A
+/// board has as many waiters as a reply, but only this many if it is full; releases up to 0.3 read
+/// no more either.
 pub(crate) const BOARD_SESSIONS_MAX: usize = 8;
 
-/// Two waiters at different daemons share a range of places if they came within this many
-/// milliseconds: the queue lets them overtake each other, or their times rest on stamps of files.
+/// If two waiters at different daemons came within this many milliseconds, either may be first, so
+/// each is shown with a range of places in the queue. They may overtake each other, and their times
+/// may be estimated from the modification times of their boards.
 pub(crate) const PLACE_DOUBT_MS: i64 = 50;
 
-/// No places are derived from boards that were read longer ago than this, in milliseconds.
+/// A reading of the boards is outdated after this many milliseconds (`RemoteLocks::is_outdated`).
+/// No places in a queue are derived from it then, and listings say that they are incomplete.
 pub(crate) const PLACE_AGE_MS_MAX: u64 = 2 * BOARD_PAUSE_MS_MAX;
 
 /// Other daemons' boards that are read: more than there are hosts with one lock directory.

@@ -1,14 +1,15 @@
 //! Limits on connections before they become sessions and while they close: access rules, TLS
 //! handshakes, HTTP requests, and the last bytes to a peer.
 
-/// Access rules, in the file and with the longest ones: more than an organisation has hosts. They
-/// are read within a second.
+/// How many access rules the file may have, and how many bytes: more rules than an organisation has
+/// hosts. They are read within a second.
 pub(crate) const ACCESS_RULES_MAX: usize = 32_768;
 /// See [`ACCESS_RULES_MAX`].
 pub(crate) const ACCESS_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
-/// How long a user's first connections wait for the user's name, which reservations are for, in
-/// milliseconds. A directory server that works answers sooner.
+/// How long a user's first connections on a Unix socket wait while the user's name is looked up, in
+/// milliseconds. A pause lets users pass by name, so they wait only if some lock has settings. A
+/// directory server that works answers sooner.
 pub(crate) const USER_NAME_WAIT_MS: u64 = 1000;
 
 /// How often to check whether a client that does not read its replies has sent FIN, in
@@ -31,20 +32,21 @@ pub(crate) const HTTP_HEAD_BYTES_MAX: usize = 8192;
 /// sent their request.
 pub(crate) const HTTP_CONNECTIONS_MAX: usize = if cfg!(test) { 2 } else { 4096 };
 
-/// HTTP connections while only the reserve of descriptors is left: enough for monitoring.
-/// Each has its descriptor for a moment.
+/// HTTP connections at one address, and likewise TLS handshakes, while only the reserve of
+/// descriptors is left (`reserve_from`): enough for monitoring. Each has its descriptor for a
+/// moment.
 pub(crate) const HTTP_CONNECTIONS_IN_RESERVE_MAX: usize = 4;
 
 /// How long the head of an HTTP request may take to arrive, in seconds: a client that trickles
 /// bytes is not a session yet.
 pub(crate) const HTTP_HEAD_SECONDS_MAX: u64 = 10;
 
-/// How long an HTTP request may take from its head to the last byte of its response, in seconds:
-/// the longest responses have some ten KiB, and a client that does not read them goes.
+/// How long an HTTP connection may take for its one request, including the head and the whole
+/// response, in seconds. A client that does not read the response is then disconnected.
 pub(crate) const HTTP_SECONDS_MAX: u64 = 20;
 
-/// Of how many clients a daemon announces the end of the certificate, and of how many authorities.
-/// Each is a series of the metrics.
+/// For how many clients a daemon reports when their certificates expire, and for how many
+/// authorities. Each is a series of the metrics.
 pub(crate) const CERTIFICATES_MAX: usize = 500;
 
 /// A client's chain of certificates is not remembered if it is longer. Four of RSA 4096 fit.
@@ -55,5 +57,5 @@ pub(crate) const CERTIFICATE_CHAIN_BYTES_MAX: usize = 8 * 1024;
 pub(crate) const FAREWELL_MS_MAX: u64 = 2000;
 
 /// Bytes that are read and dropped while the last bytes are on their way: an unread byte at close
-/// would make the kernel send RST (RFC 9293, section 3.10.4), which can destroy them.
+/// would make the kernel send RST (RFC 1122, section 4.2.2.13), which can destroy them.
 pub(crate) const FAREWELL_BYTES_MAX: usize = 256 * 1024;

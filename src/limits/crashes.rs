@@ -7,14 +7,15 @@
 /// How many names are read from a keeper's file, whatever it says: sixteen times `LOCKS_MAX`.
 pub(crate) const KEPT_NAMES_MAX: usize = 1 << 22;
 
-/// How long the holders of a killed daemon are waited for if its keeper file does not say, in
-/// milliseconds: the default of `--dead-after`, within which every client stops.
+/// How long the holders of a killed daemon are waited for if its keeper file or its record in the
+/// roster does not say, in milliseconds: the default of `--dead-after`, within which every client
+/// stops.
 pub(crate) const CRASH_DELAY_UNKNOWN_MS: u64 = 45_000;
 
 /// The longest such wait, whatever the file says: anyone who can write the directory can forge it.
 pub(crate) const CRASH_DELAY_MS_MAX: u64 = 60 * 60 * 1000;
 
-/// Daemons that the roster has room for, twice as many as the queue. It is part of the format.
+/// Daemons that the roster has room for, over twice `QUEUE_PAGES_MAX`. It is part of the format.
 pub(crate) const ROSTER_DAEMONS_MAX: usize = 512;
 
 /// How long a daemon that has found no other in the roster grants without looking again, in
@@ -23,8 +24,9 @@ pub(crate) const ALONE_MS: u64 = 10;
 /// `ALONE_MS` on a network file system, where each read of the roster is a call to the server.
 pub const ALONE_NETWORK_MS: u64 = 250;
 
-/// The least time between two sweeps of released names from the roster, in milliseconds. A name
-/// that is locked again within it costs no write; any other may wait needlessly after a crash.
+/// The least time between two sweeps, which remove released names from the roster, in milliseconds.
+/// A name that is locked again before its removal costs no write. But if the daemon crashes before
+/// then, the name is withheld although nobody held it.
 pub(crate) const SWEEP_MS: u64 = 100;
 /// [`SWEEP_MS`] on a network file system, where each write waits for the server's disk.
 pub(crate) const SWEEP_NETWORK_MS: u64 = 1000;

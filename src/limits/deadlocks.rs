@@ -17,13 +17,14 @@ pub(crate) const DEADLOCK_PAUSE_FACTOR: u32 = 10;
 pub(crate) const DEADLOCK_PAUSE_MS_MAX: u64 = 5000;
 
 /// How often the detector looks at other daemons and at jobs while a session may be part of a
-/// cycle: for [`DEADLOCK_EAGER_MS`] after a wait began, and while it suspects something.
+/// cycle, in milliseconds: for [`DEADLOCK_EAGER_MS`] after a wait began, and while it suspects
+/// something.
 pub(crate) const DEADLOCK_ROUND_MS: u64 = 250;
 
 /// See [`DEADLOCK_ROUND_MS`]. By then the boards show what was there when the wait began.
 pub(crate) const DEADLOCK_EAGER_MS: u64 = 8000;
 
-/// How often the detector searches otherwise. Each round reads all boards.
+/// How often it does so at other times while such a session exists. Each round may read all boards.
 pub(crate) const DEADLOCK_IDLE_ROUND_MS: u64 = 5000;
 
 /// How long a cycle across daemons has to stay the same: longer than a lock takes to pass from one
@@ -31,15 +32,16 @@ pub(crate) const DEADLOCK_IDLE_ROUND_MS: u64 = 5000;
 pub(crate) const DEADLOCK_CONFIRM_MS: u64 = 4000;
 
 /// After how long a daemon writes its board again while one of its sessions may be part of a cycle:
-/// in every second round.
+/// in every second round of [`BOARD_EVERY_MS`](super::boards::BOARD_EVERY_MS).
 pub(crate) const DEADLOCK_BEAT_MS: u64 = 1500;
 
-/// How long a request waits for an enclosing session that may be about to release the lock.
+/// How long a request may wait for a lock that an enclosing session at this daemon holds but may be
+/// about to release. The request is then refused as a deadlock.
 pub(crate) const RELEASE_GRACE_MS: u64 = 2000;
 
-/// How often one reading of the boards is searched for deadlocks, to find out what depends on the
-/// order of requests from one millisecond. It takes a few searches for each one whose order is
-/// unknown.
+/// How many searches one reading of the boards gets if requests have the same rank and their order
+/// is unknown (`monitors::deadlocks::ties`). Each such request takes a few. If this many are not
+/// enough, no session counts as stuck.
 pub(crate) const TIE_SEARCHES_MAX: usize = 256;
 
 /// By how many milliseconds boards can be wrong about when a request came.

@@ -57,17 +57,18 @@ pub(crate) fn reserve_from(descriptors_max: u64) -> u64 {
     by_share.max(lowest)
 }
 
-/// How many released files are closed and deleted, at most, so that one file operation can be
-/// tried again that has failed for lack of a descriptor or of space: each takes some ten
-/// microseconds, and if that many do not help, more are unlikely to.
+/// How many released files are closed and deleted, at most, so that one file operation can be tried
+/// again that has failed for lack of a descriptor, of space or of a file server's locks: each takes
+/// some ten microseconds, and if that many do not help, more are unlikely to.
 pub(crate) const SHEDS_PER_CALL_MAX: u32 = 16;
 
 /// How long a thread waits for another one to delete such a file on a network file system, which
 /// takes a dozen calls and a process. If that was too short, one more file goes than had to.
 pub(crate) const SHED_PAUSE: Duration = Duration::from_millis(100);
 
-/// The descriptors that a daemon without sessions needs, with some to spare. With fewer it does not
-/// start, since parts of it would panic or work without what they need.
+/// How many descriptors a starting daemon must be able to open besides those that it has inherited:
+/// what it needs without sessions, with some to spare. With fewer it does not start, since parts of
+/// it would panic or work without what they need.
 pub(crate) const START_DESCRIPTORS: usize = 22;
 
 /// For this many descriptors the kernel's table has room from the start, if the limit allows as

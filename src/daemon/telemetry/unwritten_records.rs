@@ -36,12 +36,12 @@ impl UnwrittenRecords {
         failures.push(Failure { name: name.clone(), fault: fault.clone(), at_ms: now_ms() });
     }
 
-    /// Forgets a name's failure, since its record is written again.
+    /// Forgets a name's failure, because its record has been written, or a new run is about to try.
     pub(crate) fn clear(&self, name: &LockName) {
         locked(&self.0).retain(|failure| failure.name != *name);
     }
 
-    /// The latest failure that still counts, in words.
+    /// The latest failure that still counts, in words. The health check reports it as a problem.
     pub(crate) fn latest(&self) -> Option<String> {
         let failures = locked(&self.0);
         let latest = failures.last()?;

@@ -21,7 +21,7 @@ const STALE: &str = "the lock directory has not answered for a while, so the loc
 #[derive(Debug, Default)]
 pub(crate) struct Conditions {
     table: Arc<SettingsTable>,
-    /// Why every request is refused.
+    /// Why every request is refused. `peek` also puts here that the asker's host is not allowed.
     pub(crate) refusal: Option<Obstacle>,
     /// The verified identity of the client that has asked, if the view is for one client only.
     asker: Option<String>,
@@ -33,6 +33,7 @@ impl Conditions {
     pub(crate) fn now(locks: &Locks) -> Self {
         let settings = &locks.name_settings;
         let table = settings.current();
+        // As in the settings' `admission`, a silence stops no grant while no name has settings.
         let is_stale = settings.any() && settings.is_stale();
         let refusal = if locks.is_draining() {
             Some(Obstacle::new(CauseWord::Closing, DRAINING))

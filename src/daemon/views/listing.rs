@@ -176,7 +176,7 @@ pub(crate) fn agreed(mut said: impl Iterator<Item = Option<String>>) -> Option<S
 }
 
 /// Removes from a view the names of other locks that the client may not see: the lock that a
-/// reservation waits for, and the pools that have this lock as a member.
+/// reservation waits for, and the pools that have this lock as a member. `alias_of` is not checked.
 pub(crate) fn hide_unseen(lock: &mut LockView, sees: impl Fn(&LockName) -> bool) {
     let is_seen = |name: &str| LockName::parse(name.as_bytes()).is_ok_and(|name| sees(&name));
     for reserved in lock.holders.iter_mut().filter_map(|holder| holder.reserved.as_mut()) {
@@ -293,6 +293,8 @@ fn remove_outdated(other: &mut LockView, here: &LockView) {
         other.pool = None;
         other.contender = false;
         other.delay = None;
+        // In a snapshot, a holder that is too young to be listed still sets `mode`. The holders of
+        // other daemons then stay until it is listed.
         if !here.holders.is_empty() {
             other.holders.clear();
         }

@@ -3,7 +3,8 @@
 //!
 //! The deadlock detector calls [`Waits::read`] for each search. The thread that writes this
 //! daemon's board keeps a [`ShownWaits`], which reads again only if something may have changed.
-//! A session that only holds locks cannot be stuck, so it is left out.
+//! A session that only holds locks cannot be stuck, so it is left out, unless it may enclose
+//! others.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,18 +6,21 @@
 //! 420 ms. The one of 400 ms is behind two for certain, and too close to the last one to tell. Its
 //! place is 3 to 4.
 //!
-//! A new waiter at another daemon may take three seconds to count, and those of a daemon with
-//! `--no-board` never do.
+//! A new waiter at another daemon may take three seconds to count: one until it is old enough for a
+//! board, one until that is written, and one until it is read (`limits::boards`). Those of a daemon
+//! with `--no-board` never count.
 //!
 //! A waiter has a range, as in `place 3 to 5 of 7`, if sessions came to different daemons within
-//! 50 ms, or if another daemon has more waiters than the 64 that it shows (8 if its board is full).
+//! [`PLACE_DOUBT_MS`], if a daemon has no [ranks](Part::ranks), or if another daemon has more
+//! waiters than it shows (`LIST_SESSIONS_MAX`, which is 64, or `BOARD_SESSIONS_MAX` on a full
+//! board).
 //!
 //! A waiter has no place, or only its place at its own daemon, in these cases:
 //!
 //! - `--here` is given.
 //! - It is behind the 64th waiter of its daemon.
 //! - The lock directory does not answer.
-//! - Another daemon has more locks than it shows.
+//! - Another daemon has more locks than it shows, and does not show this one.
 
 use crate::explain::LockView;
 use crate::limits::PLACE_DOUBT_MS;
@@ -28,8 +31,9 @@ use distrilock_protocol::want::rank;
 #[derive(Debug)]
 pub(crate) struct Part {
     /// The ranks of its first waiters on this host's clock, in order. A [`rank`] is the moment of
-    /// arrival, shifted by the priority, and the lowest goes first. There are none if the daemon
-    /// competes with the others instead of queueing with them.
+    /// arrival, shifted by the priority, and the lowest goes first. Another daemon's part has none
+    /// if that daemon or this one *competes*: it tries for locks without a place in the queue of
+    /// all daemons, so the order is unknown.
     pub(crate) ranks: Vec<i64>,
     /// How many wait there.
     pub(crate) total: usize,

@@ -37,7 +37,8 @@ pub(crate) struct RemoteLocks {
 }
 
 impl RemoteLocks {
-    /// What is shown of a name.
+    /// What is shown of a name, however old the reading is. Check [`Self::is_outdated`] if that
+    /// matters.
     #[must_use]
     pub(crate) fn lock(&self, name: &LockName) -> Option<LockView> {
         self.locks.get(name).map(|lock| self.aged(lock))
@@ -61,13 +62,14 @@ impl RemoteLocks {
         }
         match self.queues.get(name) {
             Some(queue) => Some(queue),
-            // A missing name means that nobody waits, but only if the boards leave no lock out.
+            // A missing name means that nobody waits, but only if the boards leave no lock out. The
+            // waiters on an `unread` board do not count, here or in `queues`.
             None if self.unlisted == 0 => Some(&EMPTY),
             None => None,
         }
     }
 
-    /// Somebody who holds a name.
+    /// Somebody who holds a name, however old the reading is. It only serves to word a refusal.
     #[must_use]
     pub(crate) fn holder(&self, name: &LockName) -> Option<Claimant> {
         let mut holder = self.locks.get(name)?.first_holder()?.clone();

@@ -83,7 +83,8 @@ impl<L: CachedLock> ShownShards<L> {
         Self { shards: Shards::all().map(|_| ShownShard::default()).collect(), after_ms: BOARD_AFTER_MS }
     }
 
-    /// From now on, locks that were granted just now are shown as well.
+    /// From now on, locks that were granted just now are shown as well. The board that goes with a
+    /// hand-over needs all of them.
     pub(crate) fn include_young(&mut self) {
         self.after_ms = 0;
     }
@@ -176,6 +177,7 @@ fn scan_lock<L>(
     }
     // Young holders are left out. Young waiters are not, since the places of others depend on them.
     let holders = view.holders.iter().filter(old_enough).take(BOARD_SESSIONS_MAX);
-    // Times stay moments: unlike ages, they do not make an unchanged lock look changed.
+    // Times stay moments: unlike ages, they do not make an unchanged lock look changed. The
+    // engine's `contender` only says whether the last try was refused, and is not shown.
     Some(LockView { contender: false, delay, ..own_lock(locks, name, view, holders, |moment_ms| moment_ms) })
 }

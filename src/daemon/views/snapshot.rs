@@ -1,7 +1,7 @@
-//! [`Snapshot`]: all locks at one moment, for sessions that watch them. A thread of its own takes a
-//! new one once a second if anything has changed. A session keeps the last one that its client
-//! knows, and sends what is different in the next; a client that reads slowly misses those in
-//! between.
+//! [`Snapshot`]: all locks at one moment, for sessions that watch them. While there are such
+//! sessions, a thread in `boards::threads` takes a new one once a second, and `watchers` passes it
+//! on if anything has changed. A session keeps the last one that its client knows, and sends what
+//! is different in the next; a client that reads slowly misses those in between.
 //!
 //! The differences are sent in *pages*: each covers a range of names, and is at most one event.
 //! Sessions that are at the same [`PageCursor`] get the same page, so each page is made once and
@@ -335,7 +335,8 @@ fn weak<T>(value: Option<&Arc<T>>) -> Weak<T> {
 }
 
 impl Snapshot {
-    /// Returns the page at a cursor, which may have been made for another session.
+    /// Returns the page at a cursor, which may have been made for another session. So `may_see`
+    /// must give the same answers for all sessions that have the same `cursor.picked`.
     pub(crate) fn page(
         &self,
         cursor: &PageCursor<'_>,

@@ -59,6 +59,7 @@ pub(crate) struct Party {
 pub(crate) struct Hold {
     pub(crate) lock: LockName,
     pub(crate) mode: Mode,
+    /// How many slots it has.
     pub(crate) slots: u32,
     /// In a pool: which members it holds, by their places. Boards of release 0.4 lack this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -183,7 +184,9 @@ impl Waits {
         Self { daemon, sessions: fitting }
     }
 
-    /// Whether any session is entangled. Such sessions are sorted first.
+    /// Whether any session is entangled. It looks only at the first, since [`Waits::read`] sorts
+    /// such sessions first. After [`Self::shown`] has left out the first one's young holds, this
+    /// can miss the others until those holds are old enough.
     pub(super) fn has_entangled(&self) -> bool {
         self.sessions.first().is_some_and(Party::is_entangled)
     }

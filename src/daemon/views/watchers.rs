@@ -23,8 +23,8 @@ pub(crate) struct Watchers {
     /// What they were shown before, as long as some still need it. Dropping it takes long, and is
     /// left to the thread that takes snapshots.
     old_snapshots: Mutex<Vec<Arc<Snapshot>>>,
-    /// The threads of the boards and of the snapshots. They are woken when a session begins to
-    /// watch, and when the last one stops.
+    /// The threads of the boards and of the snapshots (`boards::threads`). They are woken when a
+    /// session begins to watch, when the last one stops, and by `Boards` when it has work for them.
     pub(crate) threads: OnceLock<[Thread; 2]>,
 }
 
