@@ -1,6 +1,6 @@
 //! The board: a file in `.distrilock/` in which a daemon shows the other daemons of the directory
 //! what it holds, so that each of them can say who holds a lock (docs/internals/decisions/0024).
-//! Nothing is granted or refused because of it.
+//! Exclusion never depends on it, but a deadlock across daemons is found through it.
 //!
 //! A board is locked for as long as its daemon lives, and the kernel, or the file server, drops
 //! that lock with the process: a board that nobody has locked says what was last known. It is

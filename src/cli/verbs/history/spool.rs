@@ -122,8 +122,8 @@ impl Spool {
 }
 
 fn temporary_file() -> Option<File> {
-    // A write beyond `ulimit -f` would end this process with SIGXFSZ. The factor leaves room for
-    // the last row of a file, which ends beyond `FILE_BYTES`.
+    // A write beyond `ulimit -f` would fail. The factor leaves room for the last row of a file,
+    // which ends beyond `FILE_BYTES`.
     if getrlimit(Resource::Fsize).current.is_some_and(|bytes| bytes < 2 * u64::from(FILE_BYTES)) {
         return None;
     }

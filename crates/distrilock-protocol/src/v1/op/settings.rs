@@ -172,7 +172,7 @@ pub struct SettingsQuery {
 /// The body of the reply to `settings`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsPage {
-    /// How many changes the settings have had.
+    /// Rises with each change of the settings. It is not a count.
     pub revision: u64,
     /// In the order of their names.
     pub names: Vec<NameSettings>,
@@ -199,7 +199,7 @@ pub struct Configure {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Configured {
-    /// How many changes the settings have had.
+    /// Rises with each change of the settings. It is not a count.
     #[serde(default)]
     pub revision: u64,
     /// How many names have other settings than before.
