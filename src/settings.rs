@@ -375,7 +375,7 @@ impl Settings {
     }
 
     /// The lock delay of a holder whose client has not said what it needs, when the daemon stops or
-    /// dies, in milliseconds.
+    /// dies, in milliseconds. Without `--stop-time`, it gets as long as a kicked holder by default.
     #[must_use]
     pub fn default_delay_ms(&self) -> u64 {
         self.stop_time.map_or(KICK_AFTER_MS.into(), millis).min(self.lock_delay_ms())
@@ -415,22 +415,24 @@ impl Settings {
     }
 
     /// Returns the short help if the command line has `-h`. clap does not say whether it saw `-h`
-    /// or `--help`, so this parses again with a command that knows only `-h`. clap returns help as
-    /// an error.
+    /// or `--help`, so this parses again with a command that has `-h` but not `--help`. clap
+    /// returns help as an error.
     fn short_help() -> Option<clap::Error> {
         let flag = Arg::new("help").short('h').action(ArgAction::Help);
         let command = Self::command().disable_help_flag(true).arg(flag).override_help(SHORT_HELP);
         command.try_get_matches().err().filter(|error| error.kind() == ErrorKind::DisplayHelp)
     }
 
-    /// The defaults, with this lock directory.
+    /// The defaults, with this lock directory. clap still reads `DISTRILOCKD_TLS_CLIENT_AUTH`, and
+    /// ends the process if its value is invalid.
     #[must_use]
     pub fn for_directory(directory: Option<PathBuf>) -> Self {
         Self { directory, ..Self::parse_from(["distrilockd"]) }
     }
 
     /// How many threads serve sessions. By default half as many as CPUs: one thread is enough for
-    /// most hosts, and a host has other work to do.
+    /// most hosts, and a host has other work to do. The default is at most one for each shard of
+    /// the engine.
     #[must_use]
     pub fn threads(&self) -> usize {
         let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);

@@ -1,48 +1,53 @@
 //! Limits on the *history*: who held or waited for which lock. A daemon logs these events, and
 //! appends them as lines to its own files (*segments*) in the lock directory. `distrilock history`
-//! shows those of all daemons.
+//! shows those of all daemons. The code is in `daemon::history`.
 
-/// The history records a job that is skipped on a host once in this many milliseconds.
+/// A *skip* is a request that was refused because the lock's settings do not list its host. The
+/// history records one for each lock and host in this many milliseconds.
 pub(crate) const HISTORY_SKIP_EVERY_MS: u64 = 60 * 60 * 1000;
 
-/// It records this many skips in that time, which leaves most of its room to holds.
+/// How many skips a daemon records in that time, which leaves most of the history's room to holds.
 pub(crate) const HISTORY_SKIPS_MAX: usize = 1024;
 
-/// Default of `--audit`, locks: what was held or waited for this long, in milliseconds, is in the
-/// history. A hot lock, which thousands take in turn each second, adds nothing to it.
+/// A hold or wait that lasts this long, in milliseconds, is recorded in the lock directory, and
+/// logged under the default `--audit locks`. A hot lock, which thousands take in turn each second,
+/// then adds nothing to either.
 pub(crate) const HISTORY_FROM_MS: u64 = 1000;
 
-/// Lines a minute of each of the five kinds of events of the history. The lines of two minutes can
-/// come at once, at the end of one and the beginning of the next: 9,000 of the 10,000 that journald
-/// accepts from a service in 30 s. The rest is for everything else.
+/// Log lines a minute for each of five kinds of events: grants, ends of holds, ends of waits, ends
+/// of sessions, and revocations. The lines of two minutes can come at once, at the end of one and
+/// the beginning of the next: 9,000 of the 10,000 that journald accepts from a service in 30 s. The
+/// rest is for everything else.
 pub(crate) const HISTORY_PER_MINUTE_MAX: u32 = 900;
 
 /// Default of `--history-bytes`: the history of all daemons in the lock directory. A hold takes two
 /// lines of some 300 bytes, so this is a week with ten holds a minute.
 pub(crate) const HISTORY_BYTES: u64 = 64 * 1024 * 1024;
-/// The values of `--history-bytes` other than 0. A daemon that is asked for the whole history keeps
-/// an index in memory.
+/// The values of `--history-bytes` other than 0. There is an upper bound because a daemon that is
+/// asked for the whole history keeps an index of it in memory.
 pub(crate) const HISTORY_BYTES_RANGE: std::ops::RangeInclusive<u64> = 256 * 1024..=1024 * 1024 * 1024;
 
 /// Files of the history. Each process that records anything leaves one, and a reader opens all.
 pub(crate) const HISTORY_SEGMENTS_MAX: usize = 4096;
-/// What such a file counts at least: a block of most file systems.
+/// A smaller segment counts as this large against `--history-bytes`: a block of most file systems.
 pub(crate) const HISTORY_SEGMENT_BYTES_MIN: u64 = 4096;
-/// A line in it. The longest texts and 1,024 slots fit, and a page with such a line fits a frame.
+/// A line of a segment. The longest texts and 1,024 slots fit, and a reply with such a line fits a
+/// frame of the protocol.
 pub(crate) const HISTORY_LINE_BYTES_MAX: usize = 32 * 1024;
 
 /// A daemon writes to the history no more often than this, in milliseconds.
 pub(crate) const HISTORY_EVERY_MS: u64 = 1000;
-/// After a failure, it tries again after this time. A question waits no longer for a write.
+/// How soon a failed write is repeated, in milliseconds. A query first waits until the daemon has
+/// written its latest events, but no longer than this.
 pub(crate) const HISTORY_RETRY_MS: u64 = 5000;
-/// A daemon that writes the history scans this often for daemons of earlier releases, and records
-/// them.
+/// How often a daemon scans for daemons whose release writes no history, in milliseconds. It
+/// records a gap for each of them.
 pub(crate) const HISTORY_RELEASES_EVERY_MS: u64 = 600_000;
 
 /// Ends of holds and waits that are kept for the next write. The history has a gap for the others.
 pub(crate) const HISTORY_BACKLOG_MAX: usize = 4096;
-/// Holds and waits of a daemon that are in the history while they go on. The others come with
-/// their ends.
+/// Holds and waits of a daemon that are in the history while they go on. Further ones are recorded
+/// only when they end.
 pub(crate) const HISTORY_OPEN_MAX: usize = 4096;
 
 /// Failed or replaced jobs of less than a second that a daemon records in a minute. A script that
@@ -53,14 +58,16 @@ pub(crate) const HISTORY_SHORT_PER_MINUTE_MAX: u32 = 120;
 pub(crate) const HISTORY_CHANGES_MAX: usize = 65_536;
 /// The names of members in one line of the history, which leaves half of it to the other texts.
 pub(crate) const HISTORY_LINE_MEMBERS_BYTES_MAX: usize = HISTORY_LINE_BYTES_MAX / 2;
-/// Ends of pauses that a daemon records in a second only because it has noticed them. Every daemon
-/// notices them, and all their copies must not push the holds out.
+/// Ends of pauses that one write records only because the pauses have left the settings, as when
+/// they expire. Every daemon notices these, and all their copies must not push the holds out.
+/// Further ones are dropped.
 pub(crate) const HISTORY_NOTICED_MAX: usize = 256;
 /// An event in a reply, which has to fit a frame. Names of members beyond it are left out.
 pub(crate) const HISTORY_EVENT_BYTES_MAX: usize = 56 * 1024;
 
-/// For how long the holds of a closed file count as going on, in milliseconds, until the next file
-/// has them: a restart, and a second.
+/// For how long the holds of a segment that was closed because it was full, or for a restart, count
+/// as going on, in milliseconds. That is enough for a restart and for the first write to the next
+/// segment. A new pause that the reading daemon's settings lack counts as going on for as long.
 pub(crate) const HISTORY_CONTINUED_MS: u64 = 30_000;
 
 /// Queries of the history that wait in a daemon.
@@ -75,8 +82,8 @@ pub(crate) const HISTORY_HTTP_PAGE_BYTES: usize = 512 * 1024;
 /// Users in the summary of a name.
 pub(crate) const HISTORY_USERS_MAX: usize = 5;
 
-/// Ends of holds and of waits in vain that the daemon remembers, for people who look at a lock.
-/// With the longest texts of their sessions, these take 5 MB.
+/// Ends of holds, and of waits that got no grant, that the daemon keeps in memory for people who
+/// look at a lock. With the longest texts of their sessions, these take 5 MB.
 pub(crate) const RECENT_ENDS_MAX: usize = 4096;
 
 /// How many of them can be of one lock: a day of an hourly job, and some more.

@@ -4,9 +4,10 @@
 
 use distrilock_engine::limits::SHARDS;
 
-/// Lists whose next page needs no new reading, and for how many milliseconds after the last page.
+/// Lists of which a daemon remembers where the next page begins (`daemon::boards::cursors`). Such a
+/// page does not wait for a new reading of the other daemons' boards.
 pub(crate) const LIST_CURSORS_MAX: usize = 256;
-/// See [`LIST_CURSORS_MAX`].
+/// For how long it remembers that after a page, in milliseconds.
 pub(crate) const LIST_CURSOR_MS: u64 = 10_000;
 
 /// Sessions that watch at once. Each may keep a snapshot of its own in memory if its client reads
@@ -19,7 +20,8 @@ pub(crate) const WATCH_LOCKS_PER_SHARD_MAX: usize = WATCH_LOCKS_MAX / SHARDS;
 /// See [`WATCH_LOCKS_PER_SHARD_MAX`].
 pub(crate) const WATCH_LOCKS_MAX: usize = 16_384;
 
-/// Names that are compared at once for a session that watches: some 100 microseconds.
+/// Names that are compared at once between two snapshots, to find the changes for a session that
+/// watches: some 100 microseconds.
 pub(crate) const WATCH_NAMES_AT_ONCE: usize = 1024;
 
 /// How many names are compared between two readings of the clock: the access rules may take long.
@@ -34,11 +36,13 @@ pub(crate) const WATCH_PAGE_FRESH_MS: u64 = 200;
 pub(crate) const WATCH_PAGES_MAX: usize = 64;
 
 /// A reply to `list` of this size gets no further lock. Even if the last lock's holders and waiters
-/// have long names and notes, the reply stays far below the outbox.
+/// have long names and notes, the reply stays far below `OUTBOX_BYTES_MAX`. Pages of `watch`, of
+/// the history and of settings end at this size too.
 pub(crate) const LIST_BYTES_ENOUGH: usize = 32 * 1024;
 
-/// The details of one lock in a reply. With the next limit, a lock after a full page still fits a
-/// message; it has room for the usual details of all 128 sessions that are listed.
+/// The details of one lock in a reply: room for the usual details of the 64 holders and 64 waiters
+/// that are listed. With this limit and [`LIST_SETTINGS_BYTES_MAX`], a lock after a full page still
+/// fits a message.
 pub(crate) const LIST_DETAILS_BYTES_MAX: usize = 14 * 1024;
 
 /// Each list in the settings of one lock in a reply: a dozen pauses, or a hundred hosts.

@@ -1,6 +1,8 @@
-//! Every limit of the daemon, with its reason. Those that an administrator may want to change are
+//! The limits of the daemon, with their reasons. Those that an administrator may want to change are
 //! the defaults of flags (`settings`); docs/reference/protocol.md, section 7, lists them for
-//! clients. A value under `cfg!(test)` is small, so that unit tests can reach it.
+//! clients. A value under `cfg!(test)` is small, so that unit tests can reach it. The engine and
+//! the protocol each have a module `limits` too, and some limits of a single module stand in that
+//! module.
 //!
 //! Each file has one subject, and the code uses all limits as `limits::NAME`.
 //!

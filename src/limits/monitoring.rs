@@ -8,16 +8,16 @@ pub(crate) const METRIC_NAMES_MAX: usize = 4096;
 /// Beyond this, only a job that needs attention has its state; `STAMPS_MAX` limits those.
 pub(crate) const METRIC_JOBS_MAX: usize = 4096;
 
-/// How long the storage is taken to be as it was found, in milliseconds: finding out creates a file
-/// and removes it.
+/// For how long the result of a check of the storage is reused, in milliseconds: each check creates
+/// a file and removes it (`daemon::monitors::storage_health`).
 pub(crate) const CHECKUP_EVERY_MS: u64 = 1000;
 
-/// How long somebody who asks waits for the storage at most, in milliseconds: well below the 10 s
-/// after which monitoring systems give up.
+/// How long a caller waits for that check, in milliseconds: well below the 10 s after which
+/// monitoring systems give up.
 pub(crate) const CHECKUP_WAIT_MS_MAX: u64 = 2000;
 
-/// For how long a survey of a network file system is reused, in milliseconds: it takes several
-/// calls for each daemon.
+/// For how long a survey of the lock directory (`daemon::monitors::survey`) is reused on a network
+/// file system, in milliseconds: it takes several calls for each daemon.
 pub(crate) const SURVEY_EVERY_MS: u64 = 30_000;
 
 /// How many characters the details of a daemon's problem have at most, so that all problems fit

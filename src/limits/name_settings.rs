@@ -1,7 +1,7 @@
 //! Limits on the *settings of names*: pools, pauses and lists of hosts. They are stored together in
 //! the lock directory. One daemon writes a change, and waits until the others, which poll for
 //! changes, have confirmed it. A large change comes from the client in several parts, which are
-//! *staged* until the last one.
+//! *staged* until the last one. The code is in `daemon::pools`.
 
 /// How often a daemon looks for changed settings of names on a local file system, in milliseconds.
 pub(crate) const SETTINGS_POLL_MS: u64 = 1000;
@@ -26,7 +26,8 @@ pub(crate) const SETTINGS_STALE_MS: u64 = 5000;
 /// may take to arrive.
 pub(crate) const SETTINGS_CONFIRMED_WITHIN_MS: u64 = 6000;
 
-/// How long a change waits for those of other daemons, in milliseconds; each takes some 10 ms.
+/// How long a change waits for the lock on the settings, in milliseconds. Each change of another
+/// daemon holds it for some 10 ms.
 pub(crate) const SETTINGS_LOCK_WAIT_MS: u64 = 20_000;
 
 /// Names with settings. Each change writes all of them, and each daemon then reads them.
@@ -47,11 +48,13 @@ pub(crate) const ENDED_PAUSES_BYTES_MAX: usize = 256 << 10;
 /// that began it may have been ahead of the one that is right.
 pub(crate) const ENDED_PAUSE_EARLY_MS: u64 = 3_600_000;
 
-/// Pools whose former members a change looks for on the way, so that the settings can forget them.
-/// Each costs a file server some five calls.
+/// A *departure* is the members that one change has taken out of one pool. Each change checks this
+/// many of them, so that the settings can forget the members that are free. Each check costs a file
+/// server some five calls.
 pub(crate) const DEPARTURES_CHECKED_MAX: usize = 64;
 
-/// Outcomes of jobs that wait to be counted: all members of four of the largest pools.
+/// Outcomes of jobs that wait to be counted for a pool's `pause_after`: all members of four of the
+/// largest pools.
 pub(crate) const JOB_OUTCOMES_MAX: usize = 4 * distrilock_protocol::limits::MEMBERS_MAX;
 
 /// Patterns that are paused. Each request on the slow path is compared with all of them.

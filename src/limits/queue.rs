@@ -1,11 +1,11 @@
 //! Limits on how the daemons of a lock directory take turns. Each daemon has a *page* in a shared
 //! file, on which it says for which names its sessions wait. Names that do not fit go into its
 //! *overflow file*. A *wake-up* is a message that tells another daemon to try a lock that was just
-//! released.
+//! released. `daemon::queue` has the code, and defines *round* and *reading*.
 
-/// How long closed lock files are watched after the last try for a name that another process holds,
-/// in milliseconds. With many thousand names no try may be due within this time; then the watch
-/// starts again later.
+/// The daemon stops watching for closed lock files after a whole period of this many milliseconds
+/// in which no try has found a name held by another process. With many thousand names no try may be
+/// due within this time; then the watch starts again later.
 pub(crate) const CLOSE_WATCH_MS: u64 = 2000;
 
 /// After how many milliseconds of polling a daemon asks who holds a name, so that short waits cost
@@ -27,11 +27,12 @@ pub(crate) const MESSAGES_PER_PERIOD_MAX: u32 = 256;
 /// See [`MESSAGES_PER_PERIOD_MAX`].
 pub(crate) const MESSAGES_PERIOD_MS: u64 = 25;
 
-/// Messages that are admitted from one daemon before it is another's turn: if all that may connect
-/// send without pause, each has a turn every 400 ms.
+/// Messages that are admitted from one daemon before it is another's turn: if [`PEERS_MAX`] daemons
+/// send without pause, each has a turn about every 200 ms.
 pub(crate) const MESSAGES_AT_ONCE: u32 = 8;
 
-/// The page of a daemon in the file of the queues: some ninety names. Twenty pages are one read.
+/// The page of a daemon in the file of the queues: some ninety names. One call usually reads all
+/// pages.
 pub(crate) const QUEUE_PAGE_BYTES: usize = 4096;
 
 /// Daemons that have a page there at a time. Each locks a byte, and some file servers allow only
@@ -49,12 +50,14 @@ pub(crate) const QUEUE_RELEASES_MAX: usize = 16_384;
 /// if it is older than this, in milliseconds: nobody is overtaken who has waited for 2 s.
 pub(crate) const QUEUE_FRESH_MS: u64 = 1200;
 
-/// How long such a grant waits for that, in milliseconds.
+/// How long such a grant waits for that reading, in milliseconds. For the first reading after a
+/// quiet time, which has to open the file, it may wait for [`QUEUE_LATE_MS_MAX`].
 pub(crate) const QUEUE_WAIT_MS_MAX: u64 = 500;
 
 /// When the next reading of the queues is this late, in milliseconds, waiters compete without them.
 pub(crate) const QUEUE_LATE_MS_MAX: u64 = 2000;
 
-/// How often the engine is told again of all remote waiters at most, in milliseconds. If the queue
-/// hangs, waiters may defer for that much longer.
+/// The engine defers to a waiter at another daemon only until a deadline, which the queue renews
+/// for all names at once. This is the shortest interval between two renewals, in milliseconds. If
+/// the queue hangs, waiters may defer for one interval beyond [`QUEUE_LATE_MS_MAX`].
 pub(crate) const QUEUE_RENEWED_MS: u64 = 1500;

@@ -9,9 +9,11 @@
 //! | [`RECORDS_CROWDED_FROM`] | finished runs are deleted sooner, and on file servers too |
 //! | [`RECORDS_WARNING_FROM`] | the daemon reports a problem |
 //! | [`STAMPS_MAX`] | new names are refused |
+//!
+//! Each kind of record is counted separately. `daemon::storage::daemon_dir::room` deletes them.
 
-/// Stamps in a lock directory. A stamp is a small file that records the last run under a name. This
-/// leaves room for 44 new names a day during [`STAMP_KEPT_MS`].
+/// Records of one kind in a lock directory. This leaves room for 44 new names a day during
+/// [`STAMP_KEPT_MS`].
 pub(crate) const STAMPS_MAX: usize = 16_384;
 
 /// From this many records of one kind on, the daemon reports a problem. At the rate above, three
@@ -32,8 +34,8 @@ pub(crate) const STAMPS_TALLIED: usize = 256;
 /// From this many records on, creating one deletes year-old ones, on a local file system.
 pub(crate) const STAMPS_MANY: usize = 4096;
 
-/// How old a stamp has to be before it is deleted, in milliseconds: a year, the longest time that
-/// `--once-per` takes, and a day.
+/// How old a record has to be before it is deleted, in milliseconds: a year, the longest time that
+/// `--once-per` takes, and a day. A run that has stated a longer period is kept for that period.
 pub(crate) const STAMP_KEPT_MS: u64 = 366 * 86_400_000;
 
 /// From this many records on, runs are deleted after [`FINISHED_RUN_KEPT_MS`], and records are
@@ -41,16 +43,17 @@ pub(crate) const STAMP_KEPT_MS: u64 = 366 * 86_400_000;
 /// is still below [`RECORDS_WARNING_FROM`].
 pub(crate) const RECORDS_CROWDED_FROM: usize = 11_000;
 
-/// How old a run whose period is long over has to be before it is deleted from a crowded directory,
-/// in milliseconds: more than any calendar period. That leaves room for 300 new names a day.
+/// In a crowded directory, a run is kept for three of its periods, but at least for this many
+/// milliseconds: more than any calendar period. That leaves room for 300 new names a day.
+/// `Retention::keeps` has the exceptions.
 pub(crate) const FINISHED_RUN_KEPT_MS: u64 = 35 * 86_400_000;
 
-/// For how long a new record on a file server looks for old ones, and for how long it then begins
-/// to delete further ones, in milliseconds. Its run waits meanwhile.
+/// On a file server, making room for a new record has two steps: finding old records, and deleting
+/// them. Each step stops once it has taken this many milliseconds, since the new run waits.
 pub(crate) const EXPIRY_STEP_MS: u64 = 250;
 
-/// How many stamps are examined in a search for old ones. The run that waits for the search is
-/// delayed by some milliseconds, and on a file server by a fraction of a second.
+/// About how many records are examined in a search for old ones. The run that waits for the search
+/// is delayed by some milliseconds, and on a file server by a fraction of a second.
 pub(crate) const STAMPS_SCANNED_MAX: usize = 512;
 
 /// How many old stamps one search deletes: more than are created, so that their number falls.
@@ -64,15 +67,16 @@ pub(crate) const RUNS_FRESH_MS: u64 = 10_000;
 /// then make a daemon read a hundred names a second at most.
 pub(crate) const RUNS_FRESH_MS_PER_NAME: u64 = 10;
 
-/// For how long an old reading of the runs is still shown while the next one takes long, in
-/// milliseconds.
+/// For how long an old reading of the runs is still shown on pages while the next one takes long,
+/// in milliseconds. The metrics accept an older one (`Runs::for_scrape`).
 pub(crate) const RUNS_STALE_MS: u64 = 60_000;
 
 /// After reading all runs, the next such reading waits for as long as that took, but at most this
 /// many milliseconds: well below `BOARD_WAIT_MS_MAX`, after which the storage seems to hang.
 pub(crate) const RUNS_PAUSE_MS_MAX: u64 = 250;
 
-/// Waiting queries about the runs of one name. Only a hung lock directory lets so many pile up.
+/// Queries about runs that wait to be read: this many by name, and as many by pattern. Only a hung
+/// lock directory lets so many pile up.
 pub(crate) const RUNS_QUERIES_MAX: usize = 65_536;
 
 /// Readings of the runs that match patterns, which are kept for the next pages of their lists.

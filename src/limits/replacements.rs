@@ -1,18 +1,22 @@
 //! Limits on requests that replace older ones for the same lock (`--replace`, `--sequence`). The
 //! older request may wait at another daemon, so daemons tell each other of new ones, and record the
 //! newest in the lock directory.
+//!
+//! The limits that begin with `NEWER_` are for what daemons tell each other through the queue
+//! (`daemon::locks::replacements`). Those from [`NEWEST_THREADS_MAX`] on are for the records,
+//! against which `daemon::sequence::Newest` checks each request.
 
-/// The place of a replaced waiter also goes to a request that comes up to this long after the one
-/// that has replaced it, in milliseconds. That one may be replaced in turn before it has learned of
-/// its place, which takes two rounds of news between daemons.
+/// A request inherits the place in the queue of a waiter that it replaces at another daemon. It
+/// learns of that place only after two rounds of the queue, and may be replaced in turn before
+/// that. So a request that comes up to this many milliseconds after it can inherit the place too.
 pub(crate) const PLACE_PASSED_ON_MS: u64 = 3000;
 
 /// For how long other daemons can learn of a request that replaces older ones, in milliseconds:
 /// many times as long as they need.
 pub(crate) const NEWER_KEPT_MS: u64 = 10_000;
 
-/// How many such requests are kept for them: 64 requests with as many names as one can have.
-/// Each round of the queue looks at all of them.
+/// How many entries are kept for them. A request has one for each of its names, so this is enough
+/// for 64 requests with the most names, which is 64. Each round of the queue looks at all entries.
 pub(crate) const NEWER_KEPT_MAX: usize = 4096;
 
 /// The longest description of who has sent one: enough for a user, a host and a process.
@@ -27,16 +31,19 @@ pub(crate) const NEWEST_TASKS_MAX: usize = 65_536;
 /// How often the recorded sequence numbers are read for requests that wait, in milliseconds.
 pub(crate) const SEQUENCE_POLL_MS: u64 = 2000;
 
-/// How long a new request may hold off replacing others until it is known not to be refused, in
-/// milliseconds: its first try, and a search for deadlocks, take a small part of that.
+/// A new request replaces older ones only once it is allowed to wait. That is put off while its
+/// first try, or a search for deadlocks, may still refuse it, but for at most this many
+/// milliseconds. Both take a small part of that.
 pub(crate) const ARRIVAL_WAIT_MS_MAX: u64 = 500;
 
 /// How long a daemon waits for another one that writes the same record, in milliseconds.
 pub(crate) const RECORD_WAIT_MS_MAX: u64 = 2000;
 
-/// The pages of the table of granted requests that replace others, and the entries of each. The
-/// file is sparse, 4 MiB at most, and an entry lasts until some 16,000 other names have had one.
+/// The pages of `.distrilock/arrivals`, the table of granted requests that replace others and have
+/// no sequence number. The file is sparse, 4 MiB at most. A hash of the name and the identity picks
+/// the page, and a full page drops its oldest entry. So an entry lasts until some 16,000 others
+/// have been recorded on average, but 16 on the same page are enough to drop it.
 pub(crate) const ARRIVAL_PAGES: u64 = 1024;
 
-/// See [`ARRIVAL_PAGES`].
+/// The most entries on one of these pages.
 pub(crate) const ARRIVALS_PER_PAGE: usize = 16;

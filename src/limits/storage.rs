@@ -3,7 +3,8 @@
 //! A *fence* is the number that a grant carries, and that only increases for its name. The *mark*
 //! is one file for all names, which keeps fences increasing when lock files are deleted.
 
-/// Entries of `.distrilock/` that are looked at: anyone who can write the directory can fill it.
+/// Entries of `.distrilock/`, and of the history's directory, that a listing examines: anyone who
+/// can write a directory can fill it.
 pub(crate) const FOLDER_ENTRIES_MAX: usize = 16_384;
 
 /// Threads that make file calls which may take long: all on a network file system, and those that
@@ -24,9 +25,9 @@ pub(crate) const UNLINK_MS_MAX: u64 = 3000;
 /// precision of `--storage-timeout`.
 pub(crate) const STORAGE_CHECK_MS: u64 = 250;
 
-/// How long a daemon waits for others that bind or remove a Unix socket in the same directory, in
-/// milliseconds: each takes far less than one. If it takes longer, it is no daemon that has locked
-/// the directory.
+/// How long a daemon waits for the lock on the directory of a Unix socket, in milliseconds. Other
+/// daemons hold that lock for far less than a millisecond, to bind or remove a socket. After this
+/// time, some other program must have it, and the daemon goes on without it.
 pub(crate) const SOCKET_FOLDER_WAIT_MS_MAX: u64 = 1000;
 
 /// How long the lock directory may fail to say on which file system it is, in milliseconds, before
@@ -48,11 +49,13 @@ pub(crate) const CHECK_FILE_AFTER_MS: u64 = 1000;
 /// the engine's `DISTURBED_MS_MAX` is longer than this.
 pub(crate) const FENCE_WAIT_MS_MAX: u64 = 2000;
 
-/// How long raising the mark of the fences may wait for another process that raises it, in
+/// How long raising the mark on a local file system may wait for another process that raises it, in
 /// milliseconds. It concerns the fences of all names, and few fences in a hundred need it, so it is
-/// shorter: threads that wait cannot serve others.
+/// shorter than [`FENCE_WAIT_MS_MAX`]: threads that wait cannot serve others. On a file server, a
+/// raise takes several calls, so that longer limit applies.
 pub(crate) const MARK_WAIT_MS_MAX: u64 = 500;
 
-/// The wait for the mark right after one that timed out. Waiting requests keep trying, and must not
-/// keep the threads from others for as long as that process is paused.
+/// The wait for the mark within [`MARK_WAIT_MS_MAX`] after one that timed out. The process that has
+/// the mark may be paused. Waiting requests keep trying, and must not keep the threads from others
+/// for as long as that lasts.
 pub(crate) const MARK_WAIT_MS_MIN: u64 = 10;

@@ -9,24 +9,25 @@ pub(crate) const SWEPT_AT_ONCE: usize = 1024;
 /// their turn.
 pub(crate) const REQUESTS_PER_TURN_MAX: usize = 64;
 
-/// Once work in a row has taken this long, in microseconds, others have their turn before it goes
-/// on: some hundred requests, and little enough that a thread with a thousand busy connections
-/// still looks at each of them every second.
+/// The length of a *time slice*, in microseconds. Once work in a row has taken this long, others
+/// have their turn before it goes on: some hundred requests, and little enough that a thread with a
+/// thousand busy connections still looks at each of them every second.
 pub(crate) const SLICE_US: u64 = 1000;
 
 /// How many of a session's locks are checked against new access rules between two readings of the
 /// clock.
 pub(crate) const CHECKED_AT_ONCE: usize = if cfg!(test) { 2 } else { 64 };
 
-/// How many of a session's notices are handled between two readings of the clock.
+/// How many of a session's notices (what the engine or the daemon has posted to its mailbox) are
+/// handled between two readings of the clock.
 pub(crate) const NOTICES_AT_ONCE: usize = 16;
 
 /// This many effects of one input run without a break, and further ones until a time slice is over.
 /// The rest is left to the main thread.
 pub(crate) const EFFECTS_AT_ONCE: usize = 8;
 
-/// Names that are counted in a shard at once, for STATUS=: some hundred microseconds. Nobody waits
-/// for the shard of a million names meanwhile.
+/// Names or sessions that are examined in a shard at once when all are scanned, as for STATUS= or
+/// the history: some hundred microseconds. Nobody waits for the shard of a million names meanwhile.
 pub(crate) const COUNTED_AT_ONCE: usize = if cfg!(test) { 10 } else { 4096 };
 
 /// Names that are read from a shard at once when names of all shards are listed in order: twice as

@@ -11,7 +11,8 @@
 //! | `db2` | `Unlisted` | `Unlisted` |
 //!
 //! For `UnknownDomain`, `--only-on` exits with status 64, while `--hosts` admits the host and the
-//! daemon logs a warning.
+//! daemon logs a warning. The daemon does the same for `OtherDomain` if the host [has only a
+//! placeholder](Host::has_placeholder_domain).
 
 use std::fmt;
 
@@ -35,7 +36,8 @@ pub(crate) enum HostMatch<'a> {
     OtherDomain(&'a str),
 }
 
-/// Part of the refusal if the list has the host's short name in another domain.
+/// Part of the refusal if the list has the host's short name in another domain. The command finds
+/// this text in a daemon's refusal, and then warns that the job may run nowhere.
 pub(crate) const ONLY_THE_DOMAIN_DIFFERS: &str = "differs only in its domain";
 
 impl Host {
@@ -74,7 +76,8 @@ impl Host {
     }
 
     /// Compares the host with entries in lower case, which may have `*` and `?` as wildcards. An
-    /// entry matches one of its names, or the part of its own name before the first dot.
+    /// entry matches one of its names, or the part of its own name before the first dot. A host
+    /// without any name matches nothing, not even `*`.
     #[must_use]
     pub(crate) fn judge<'a>(&self, entries: impl IntoIterator<Item = &'a str>) -> HostMatch<'a> {
         if self.0.is_empty() {
@@ -87,6 +90,8 @@ impl Host {
             if matches(entry, short) || self.0.iter().any(|name| matches(entry, name)) {
                 return HostMatch::Listed;
             }
+            // This takes the entry's first label literally. So for a host that knows no domain,
+            // `db*.example.org` and `*.example.org` give `Unlisted`, not `UnknownDomain`.
             if entry.split_once('.').is_some_and(|(first, _)| first == short) {
                 found = if has_domain { HostMatch::OtherDomain(entry) } else { HostMatch::UnknownDomain(entry) };
             }

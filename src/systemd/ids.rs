@@ -14,7 +14,8 @@ pub const DAEMON_STOPPING: &str = "bd02056e397841fe99f3f2a65c674dc6";
 /// The daemon has no keeper, so its locks are free at once if it dies.
 pub const NO_KEEPER: &str = "d6cab2ca42eb47d79a8f1da5a4ae926b";
 
-/// A daemon was killed together with its keeper, and this one waits `DELAY_MS=` for its holders.
+/// A daemon was killed together with its keeper, or has lost its lease, and this one waits
+/// `DELAY_MS=` for its holders.
 pub const LOCKS_WITHHELD: &str = "090f8cd9b94f4134896977fbf50943dc";
 
 /// The daemon is out of file descriptors, so new sessions wait.
@@ -58,7 +59,8 @@ pub const LEASE_LOST: &str = "1b1468275ac1404c81e031d867001f16";
 /// Two hosts identify themselves to the NFS server by the same name.
 pub const CLIENT_CLASH: &str = "0f97a21293f3421db2f244e00c083e01";
 
-/// Exclusion has not been verified on the lock directory's file system.
+/// Exclusion has not been verified on the lock directory's file system, or the way in which it is
+/// mounted or served has a risk or a drawback.
 pub const STORAGE_UNPROVEN: &str = "a98a29cc267d45998d22eca3ed7ff27f";
 
 /// Sessions are handed to the next process of the daemon.
@@ -73,7 +75,8 @@ pub const HAND_OVER_FAILED: &str = "8f0a4d6b2c3e4f7fb5a1d9e8c7362540";
 /// The access rules could not be reloaded, and the old ones stay in force.
 pub const RELOAD_FAILED: &str = "764dd004029b42808b0e6fe64bbdf2f0";
 
-/// The daemon's TLS certificate expires soon or has expired, or a new one cannot be used.
+/// The daemon's TLS certificate is not valid or cannot be used, or a certificate of the daemon, an
+/// authority or a client needs renewal.
 pub const CERTIFICATE_UNFIT: &str = "5448c611d96b402fa8ff5732601c8884";
 
 /// A TLS connection failed for something that the client did; `PEER=` is the client.
@@ -86,7 +89,7 @@ pub const SESSION_KICKED: &str = "27f3a78b2d3d44f895aadff70749d88e";
 /// Somebody has changed the settings of a name; `LOCK=` and `BY=`.
 pub const SETTINGS_CHANGED: &str = "770d6613a5104af58c2c9e35a05e6b92";
 
-/// A copy of the settings of names is damaged, or they cannot be read.
+/// A copy of the settings of names is damaged or could not be written, or they cannot be read.
 pub const SETTINGS_DAMAGED: &str = "50a5d0ab257848bfa740a406fad3baaf";
 
 /// A session was granted a lock for which it had waited; `LOCK=`, `SESSION=`, `HOLDER=`, `PEER=`,
@@ -103,8 +106,8 @@ pub const WAIT_ENDED: &str = "8717265ae6694bdfa989145bac3a1f47";
 /// A session has ended; `SESSION=`, `HOLDER=`, `PEER=`, `DIALECT=` and `ENDED=`.
 pub const SESSION_ENDED: &str = "1f6a74c7dac9424884e8f3d8c94aeb42";
 
-/// Some of the four events above were not logged, since there were too many; `MISSED=` is the
-/// number.
+/// Some of the four events above, or of [`SESSION_KICKED`], were not logged, since there were too
+/// many; `MISSED=` is the number.
 pub const HISTORY_GAP: &str = "3ed17e7f299a403c8bf90793af0b3022";
 
 #[cfg(test)]

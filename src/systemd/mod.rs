@@ -1,8 +1,9 @@
 //! The daemon's side of systemd: passed sockets, readiness, watchdog, journal, and descriptors that
 //! outlive a process.
 //!
-//! Without systemd everything here still works or does nothing. Nothing here knows about locks,
-//! sessions or messages.
+//! Without systemd everything here still works or does nothing. Nothing here decides about locks or
+//! sessions: `store` passes on their descriptors, and bytes that it does not interpret. `distrilock
+//! hold` uses `notify` too.
 
 pub mod ids;
 pub(crate) mod journal;

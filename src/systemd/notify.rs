@@ -24,7 +24,8 @@ use crate::base::shortage::is_shortage;
 use crate::base::sync::locked;
 
 /// How long a message that must arrive waits for room in the manager's queue: `READY=1`, without
-/// which the manager kills the service, and those about the store and barriers. Others never wait.
+/// which the manager kills the service, barriers, and those of [`Notifier::keep`] and
+/// [`Notifier::drop_kept`]. Others never wait.
 const READY_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// How long [`Notifier::barrier`] waits for the manager.
@@ -39,7 +40,8 @@ const EXTEND_BY_USEC: u32 = 30_000_000;
 /// answered by then, the service fails, and an operator sees it.
 const EXTEND_FOR_MAX: Duration = Duration::from_secs(600);
 
-/// Informs the service manager about the daemon; does nothing without one.
+/// Informs the service manager about the daemon; does nothing without one. `distrilock hold` uses
+/// it for its own unit.
 #[derive(Debug, Default)]
 pub(crate) struct Notifier {
     manager: Option<Manager>,
@@ -55,7 +57,7 @@ struct Manager {
     /// another thread does not have to wait as well.
     waiting: UnixDatagram,
     address: SocketAddr,
-    /// For the barrier at the end of the daemon.
+    /// The pipe for the first [`Notifier::barrier`], which the daemon calls at its end.
     barrier: Mutex<Option<(PipeReader, PipeWriter)>>,
 }
 
@@ -176,14 +178,14 @@ impl Notifier {
 
     /// Whether there is a manager that may keep descriptors for the next process. A missing
     /// `FDSTORE` (systemd.exec(5)) says nothing: systemd omits it for a unit without a store, and
-    /// before version 254 for every unit.
+    /// before version 254 for every unit. So only the value 0 rules a store out.
     #[must_use]
     pub(crate) fn may_keep_descriptors(&self) -> bool {
         self.manager.is_some() && std::env::var_os("FDSTORE").is_none_or(|count| count != "0")
     }
 
     /// Asks the manager to keep descriptors for the next process, even if their other ends are
-    /// closed: `FDSTORE=1`, `FDPOLL=0`.
+    /// closed: `FDSTORE=1`, `FDPOLL=0`. A message has room for two descriptors.
     ///
     /// # Errors
     /// If the message cannot be sent.
@@ -213,8 +215,8 @@ impl Notifier {
         }
     }
 
-    /// Waits until the manager has processed all earlier messages, for a second at most:
-    /// `BARRIER=1`, sd_notify_barrier(3).
+    /// Sends `BARRIER=1` (sd_notify_barrier(3)), and then waits until the manager has processed all
+    /// earlier messages, for a second at most.
     ///
     /// # Errors
     /// If it cannot be asked, or does not answer in time.

@@ -89,7 +89,7 @@ pub enum SocketError {
          its .socket unit needs ListenStream= and Accept=no"
     )]
     Unfit { position: usize, name: String, found: Found },
-    /// TLS is for TCP: the kernel has it for nothing else.
+    /// TLS is for TCP, since kernel TLS works on no other socket.
     #[error(
         "passed descriptor {position}, {name:?}, is a Unix socket, and TLS needs TCP: \
          its .socket unit needs ListenStream= with a port, or FileDescriptorName=tcp or ws"
@@ -122,9 +122,9 @@ pub enum Found {
     OtherSocket,
     /// A pipe or FIFO.
     Pipe,
-    /// A regular file, directory or device.
+    /// A regular file (as a memory file is too), a directory or a device.
     File,
-    /// An epoll, event, timer or memory descriptor, or one that cannot be looked at.
+    /// An epoll, event or timer descriptor, or one that cannot be looked at.
     Anonymous,
     /// Nothing: the number is not open.
     Closed,
@@ -212,7 +212,7 @@ enum Use {
 /// # Errors
 ///
 /// If the number of names is wrong, if a name is unknown, or if a descriptor does not fit its name.
-/// All descriptors taken until then are closed.
+/// All sockets taken until then are closed.
 pub fn take(copies: &mut Vec<(String, OwnedFd)>) -> Result<Passed, SocketError> {
     let names = std::env::var_os("LISTEN_FDNAMES").map(|n| n.to_string_lossy().into_owned());
     let mut listen_fd = ListenFd::from_env();
@@ -256,7 +256,8 @@ pub fn take(copies: &mut Vec<(String, OwnedFd)>) -> Result<Passed, SocketError> 
     Ok(passed)
 }
 
-/// Adds to `copies` a duplicate of each end of the store's socket pair, with its name.
+/// Adds to `copies` a duplicate of each end of the store's socket pair, with its name. An end that
+/// cannot be duplicated is left out, and the caller then finds no store in `copies`.
 fn copy_store_ends(names: &[String], descriptors: &[(Found, PassedDescriptor)], copies: &mut Vec<(String, OwnedFd)>) {
     for (name, (found, descriptor)) in names.iter().zip(descriptors) {
         if is_store_name(name)
@@ -317,7 +318,8 @@ fn plan(names: &[String], found: &[Found]) -> Result<Vec<Use>, SocketError> {
 }
 
 /// Whether a name is one from the store: the daemon's own, or `stored`, which systemd gives to a
-/// descriptor that was stored without a name (sd_pid_notify_with_fds(3)).
+/// descriptor that was stored without a name (sd_pid_notify_with_fds(3)). The prefix
+/// `distrilock-store` counts too, although the daemon stores nothing under it.
 fn is_store_name(name: &str) -> bool {
     name.starts_with("store") || name.starts_with("distrilock-store")
 }
@@ -331,8 +333,9 @@ fn is_store_end(found: Found) -> bool {
     matches!(found, Found::Socket { family: Family::Unix, kind: Kind::SeqPacket, listening: false })
 }
 
-/// Whether no .socket unit passes such a descriptor (systemd.socket(5)), so that it can only come
-/// from the store.
+/// Whether such a descriptor is taken to come from the store: a connection, a file or an anonymous
+/// descriptor. A .socket unit passes these only with settings that do not suit the daemon, such as
+/// `Accept=yes` or `ListenSpecial=` (systemd.socket(5)).
 fn must_be_from_store(found: Found) -> bool {
     match found {
         Found::Socket { kind, listening, .. } => matches!(kind, Kind::Stream | Kind::SeqPacket) && !listening,

@@ -7,7 +7,7 @@
 //! pair. This takes only two entries of the store, which matters because the manager's work grows
 //! with the square of the number of entries.
 //!
-//! - A process that starts calls [`Store::new`]. Afterwards, nothing is queued at either end.
+//! - A process that was passed no pair calls [`Store::new`]. Nothing is queued at either end.
 //! - The old process calls [`StoreWriter::leave`]. One end then has `BEGIN`, `MORE` with sockets,
 //!   `MORE` with lock files, and `END` queued. The other end has nothing.
 //! - The new process calls [`Store::copy`]. Both ends stay as they are, since it only peeks.
@@ -17,7 +17,8 @@
 //!   queued at either end.
 //!
 //! `BEGIN` carries a memory file with the bytes that describe the descriptors. `MORE` is repeated
-//! as often as needed. The manager may pass the two ends in any order.
+//! as often as needed. The manager may pass the two ends in any order. `daemon::process::hand_over`
+//! decides which step is taken, and what the bytes mean.
 
 use std::fs::{File, Permissions};
 use std::io::{self, IoSlice, IoSliceMut, Read, Seek, Write};
@@ -53,8 +54,8 @@ const QUEUE_BYTES: usize = 4 << 20;
 const RECEIPT_WAIT_MAX: Duration = Duration::from_secs(2);
 const RECEIPT_POLL: Duration = Duration::from_millis(5);
 
-/// The first message. Its first descriptor is a memory file with the bytes. Further ones are only
-/// kept open: no release uses them.
+/// The first message. Its first descriptor is a memory file with the bytes. Further ones, such as
+/// the previous process's board, are only kept open: no release reads them from here.
 const BEGIN: &[u8] = b"begin";
 /// A message with descriptors.
 const MORE: &[u8] = b"more";
@@ -231,7 +232,8 @@ impl Store {
                     let age_ms = memory.metadata()?.modified()?.elapsed().map_or(0, millis);
                     Contents::Left { bytes: read_all(memory)?, age_ms }
                 }
-                // Without the first message there are no bytes, but there may be locks.
+                // Without the first message there are no bytes, but there may be locks. Their age
+                // is unknown, and counts as the greatest possible.
                 None => Contents::Left { bytes: Vec::new(), age_ms: u64::MAX },
             };
         }
@@ -283,6 +285,8 @@ impl Store {
         // Messages with only lock files stay where they are: receiving them would close the files
         // that exceed this process's limit of descriptors, and free their locks.
         while next_precedes_lock_files(end)? {
+            // Sockets beyond this process's limit are closed instead of received, which also ends
+            // their connections.
             let Received { word, descriptors, .. } = receive(end, RecvFlags::empty())?;
             for descriptor in &descriptors {
                 if is_socket(descriptor) {

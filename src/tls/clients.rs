@@ -251,7 +251,8 @@ impl ClientCertVerifier for Verifier {
         let verify = |by: &Arc<dyn ClientCertVerifier>| by.verify_client_cert(end_entity, intermediates, now);
         let mut verified = verify(&self.first);
         // webpki refuses a client's certificate that is marked as an authority's. If it is one of
-        // the trusted ones and self-issued, nobody else can have revoked it, so it is accepted.
+        // the trusted ones and self-issued, nobody else can have revoked it, so it is accepted. Its
+        // dates have been checked by then, but not its extended key usage or any list.
         if verified.as_ref().is_err_and(is_of_authority)
             && is_self_issued(end_entity)
             && self.trusted.contains(end_entity)

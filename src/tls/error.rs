@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use super::certificate::Validity;
 use super::pem::PemError;
 
-/// Why TLS connections cannot be served. Each message says what to do.
+/// Why TLS connections cannot be served. Most messages say what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error(

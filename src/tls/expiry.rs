@@ -17,7 +17,8 @@ use distrilock_client::shell;
 /// How long before its end a certificate is *announced*: listed in the [`RenewalNotice`].
 pub(crate) const WARN_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// How long it stays announced afterwards. If nobody has missed it by then, it is no longer used.
+/// How long it stays announced after its end. A certificate that nobody has renewed by then is
+/// taken to be out of use.
 const WARN_AFTER: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// How many certificates a notice names, so that it fits into the details of a problem.
@@ -52,7 +53,8 @@ pub(crate) struct Expiry {
 
 impl Expiry {
     /// The ends of these authorities, the earliest first. An authority may be listed both before
-    /// and after its renewal, so its latest certificate counts.
+    /// and after its renewal, so its latest certificate counts. Authorities are told apart only by
+    /// their common names here.
     pub(super) fn of_authorities<'a>(certificates: impl IntoIterator<Item = &'a CertificateDer<'static>>) -> Vec<Self> {
         let mut by_name: BTreeMap<String, Validity> = BTreeMap::new();
         for certificate in certificates {
@@ -131,7 +133,8 @@ impl RenewalNotice {
 /// there: it needs the authority's key, `ca.key`.
 pub(super) fn directory_of_authority(paths: &TlsPaths) -> Option<PathBuf> {
     let file = paths.clients.as_ref().map_or(&paths.certificate, |authorities| &authorities.file);
-    // systemd's credentials are copies, which the shipped drop-in takes from the default directory.
+    // systemd's credentials are copies, which systemd/examples/credentials.conf takes from the
+    // default directory.
     let is_credential = file.ends_with("tls-client-ca") || file.ends_with("tls-cert");
     let directory = if is_credential { DEFAULT_FOLDER.into() } else { path::absolute(file).ok()?.parent()?.to_owned() };
     if directory.join("ca.key").exists() { Some(directory) } else { None }

@@ -97,8 +97,9 @@ impl Tls {
         Ok(Self { loaded, seen: SeenClients::default(), recorder: OnceLock::new() })
     }
 
-    /// Reloads all files for future connections, including authorities of clients that were
-    /// added since the start. After an error, everything stays as it was.
+    /// Reloads all files for future connections, including authorities of clients that were added
+    /// since the start. After an error, everything stays as it was. Unlike [`Self::load`], this
+    /// refuses an expired certificate, so that it does not replace the one in use.
     ///
     /// # Errors
     /// If it cannot be used, or has expired.
@@ -120,6 +121,7 @@ impl Tls {
     /// now on. A failure is only logged, since the file merely serves warnings.
     pub(crate) fn remember_clients(self: &Arc<Self>, dir: DaemonDir) {
         let mut has_failed = self.sync_clients(&dir, false);
+        // The notice was logged when the files were loaded. Only clients can add to it now.
         if !self.seen.expiries(is_announced).is_empty() {
             self.log_renewal_notice();
         }
@@ -168,7 +170,8 @@ impl Tls {
         }
     }
 
-    /// The ends of the daemon's certificate, of the authorities' and of the clients'.
+    /// The ends of the daemon's certificate, of the authorities' and of the clients', except for
+    /// those that expired long ago (`is_forgotten`).
     pub(crate) fn expiries(&self) -> Vec<Expiry> {
         self.expiries_where(|validity| !is_forgotten(validity))
     }
@@ -280,6 +283,8 @@ pub(crate) struct Examined {
 pub(crate) fn examine(settings: &Settings) -> Option<Result<Examined, TlsError>> {
     let examined = TlsPaths::of(settings).and_then(|paths| match Loaded::read(&paths) {
         // Usually only the daemon's user may read the key. The certificate alone has the dates.
+        // This also applies if another file is the unreadable one; either way, the clients'
+        // authorities and revocation lists are not checked.
         Err(TlsError::Read { error, .. }) if error.kind() == io::ErrorKind::PermissionDenied => {
             let chain = certificates(&paths.certificate)?;
             let authority = validity_of_authority(&chain, &authorities_beside(&paths));
@@ -300,7 +305,8 @@ pub(crate) fn explained(error: &rustls::Error) -> String {
     about.map_or_else(|| error.to_string(), |what| format!("the client's certificate {what}"))
 }
 
-/// Whether a daemon that trusts `authority` would now accept `certificate` from a client.
+/// Whether `authority` has signed `certificate`, and that is now valid for a client. Revocation
+/// lists are not consulted.
 #[must_use]
 pub(crate) fn is_signed_by(certificate: &CertificateDer<'_>, authority: CertificateDer<'_>) -> bool {
     is_signed_at(certificate, authority, UnixTime::now())

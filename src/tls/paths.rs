@@ -83,12 +83,15 @@ impl TlsPaths {
         Ok(paths)
     }
 
-    /// Picks up authorities and revocation lists that were added since. Known ones stay in force
-    /// even if the file is gone: otherwise clients would need no certificate any more, or could use
-    /// one that was revoked.
+    /// Picks up files of authorities and revocation lists that were added since the last call. A
+    /// known path is kept even if its file is gone, so that a reload fails and the old contents
+    /// stay in force. Otherwise clients would need no certificate any more, or could use one that
+    /// was revoked.
     pub(super) fn find_added_files(&mut self) {
         if self.clients.is_none() {
             let added = self.default_authorities.clone().filter(|path| is_there(path));
+            // `Required` is the default, and `of` has refused `--tls-client-auth` without
+            // authorities.
             self.clients = added.map(|file| ClientAuthorities { file, demand: ClientCertificates::Required });
         }
         if self.revoked.is_none()

@@ -1,11 +1,11 @@
 //! [`SeenClients`]: the certificate with which each client last connected, so that its end can be
 //! announced while the client is away (docs/internals/decisions/0056).
 //!
-//! The daemons of a lock directory share them in `.distrilock/certificates`, a framed text with one
-//! JSON array. Nobody locks that file. Each daemon merges it into its own table, in which the later
-//! sighting of a name wins, and writes the result back if it differs. So the daemons repair a torn
-//! file or a lost update. The file proves nothing: a daemon announces only certificates that it
-//! would admit.
+//! The daemons of a lock directory share them in `.distrilock/certificates`, which has one JSON
+//! array in a frame ([`framed_text`]). Nobody locks that file. Each daemon merges it into its own
+//! table, in which the later sighting of a name wins, and writes the result back if it differs. So
+//! the daemons repair a torn file or a lost update. The file proves nothing: a daemon announces
+//! only certificates that it would admit.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -105,7 +105,8 @@ pub(super) struct SeenClients(Mutex<BTreeMap<Box<str>, Sighting>>);
 
 impl SeenClients {
     /// Notes the chain with which a client has just been admitted. Returns true if the table has
-    /// gained it, so that the file has to be written.
+    /// gained it, so that the file has to be written. A chain that is too long is not noted, and
+    /// the client's earlier one stays in the table.
     pub(super) fn note(&self, name: &str, chain: &[CertificateDer<'static>]) -> bool {
         let mut table = locked(&self.0);
         let mut since_unix_ms = unix_ms();
@@ -146,7 +147,7 @@ impl SeenClients {
         }
     }
 
-    /// Merges the file into the table, and writes the table if the file lacks anything.
+    /// Merges the file into the table, and writes the table if it then differs from the file.
     pub(super) fn sync(&self, dir: &DaemonDir, verifier: &dyn ClientCertVerifier) -> io::Result<()> {
         let text = match if_exists(dir.open(CERTIFICATES))? {
             Some(file) => file.read_all(0, FILE_BYTES_MAX)?,

@@ -167,7 +167,8 @@ where
     let mut journal = connected();
     loop {
         let entry = shared.next();
-        // journald was there when the log started. If it restarts just now, this event is lost.
+        // journald was there when the log started, but connecting may have failed since, as during
+        // its restart. Each entry tries again, and is lost if that fails too.
         journal = journal.or_else(connected);
         match (&journal, &entry) {
             (Some(journal), QueuedEntry::Event(event)) => event.send(journal),
