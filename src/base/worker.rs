@@ -83,9 +83,9 @@ impl<A: Send + 'static, Q: Send + 'static> Worker<A, Q> {
         Ok(answer)
     }
 
-    /// Queues a question for a thread that answers all waiting ones at once, in their order, even
-    /// if their receivers are gone. A thread keeps the `answer` of the call that has started it, so
-    /// all calls must pass one that does the same.
+    /// Queues a question for a thread that answers all waiting ones at once, in their order.
+    /// Dropping the receiver cancels it only if `submit` then finds the queue full. A thread keeps
+    /// the `answer` of the call that has started it, so all calls must pass one that does the same.
     pub(crate) fn run_in_batch(
         self: &Arc<Self>,
         question: Q,

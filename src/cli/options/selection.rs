@@ -74,7 +74,8 @@ fn each_once(lists: &[MemberList]) -> Vec<String> {
     names
 }
 
-/// Parses `KEY[=VALUE]`. Operators, and the keys that selectors reserve, are not labels.
+/// Parses `KEY[=VALUE]`. It refuses a key that has an operator, or that selectors reserve. The
+/// value may have any character but a control character, so `a==b` asks for the value `=b`.
 pub(super) fn label(text: &str) -> Result<(String, String), UsageError> {
     let (key, value) = text.split_once('=').unwrap_or((text, PRESENT));
     // A `Selector` uses keys such as `@member` and `1/board` on the wire.

@@ -166,7 +166,8 @@ impl HealthCheck {
         // On a file server, surveys are spaced out. On a local disk, each checkup makes one.
         let survey_interval = Duration::from_millis(if lock_dir.network().is_some() { SURVEY_EVERY_MS } else { 0 });
         // The fences are checked with each survey, and also as soon as that check is due. If it had
-        // to wait for the next survey, it would stay due and cause a checkup each second.
+        // to wait for the next survey, it would stay due, and `process::report` would start a
+        // checkup for it each second.
         let are_fences_due = storage.is_ok() && lock_dir.fence_check_due_in_ms() == Some(0);
         let mut is_survey_due = false;
         let mut state = locked(&self.state);

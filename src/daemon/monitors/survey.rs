@@ -1,4 +1,5 @@
-//! [`Survey`]: the lost safeguards that only an inspection of the lock directory shows.
+//! [`Survey`]: the problems that only an inspection of the lock directory shows, such as a bad
+//! keeper file or a full file system.
 
 use crate::daemon::locks::Locks;
 use crate::daemon::membership::{self, Daemon};

@@ -61,8 +61,9 @@ pub(crate) enum Trouble {
 }
 
 /// Each trouble, with its budget of lines a minute, and what a summary calls the messages that were
-/// held back. With `None` there is no summary, and only the next line has their number. The order
-/// must be that of the variants, which are used as indexes.
+/// held back. With `None` there is no summary, and only the next line has their number. That is a
+/// choice for long turns, which the metric `long_turns` counts in any case. The order must be that
+/// of the variants, which are used as indexes.
 const TROUBLES: [(Trouble, u32, Option<&str>); 15] = [
     (Trouble::Exhausted, 1, Some("attempts to accept a connection without a descriptor")),
     (Trouble::AcceptFailed, 1, Some("failures of listening sockets")),
@@ -171,7 +172,8 @@ impl ThrottledLog {
         }
     }
 
-    /// A session kept its thread for long.
+    /// A session kept its thread for long. `process::report` calls this at most once a second, with
+    /// that second's longest turn, so the throttle counts seconds and not turns.
     pub(crate) fn long_turn(&self, thread: usize, turn: Duration) {
         if let Some(more) = self.pass(Trouble::LongTurn) {
             let ms = turn.as_millis();

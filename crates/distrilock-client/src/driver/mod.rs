@@ -137,6 +137,8 @@ fn exchange(
         match polled? {
             Poll::Ready(LinkState::Open) => {}
             Poll::Ready(LinkState::Closed) => return Err(DisconnectedError::Closed),
+            // A link that has delivered messages never returns `Pending` (see `poll_receive`),
+            // so no message has changed these times.
             Poll::Pending => return Ok(Next::SleepUntil(next_tick.into_iter().chain(next_timer).min())),
         }
     }

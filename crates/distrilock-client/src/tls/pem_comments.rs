@@ -26,6 +26,9 @@ const BYTE_ORDER_MARKS: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"]
 enum Lead {
     Nothing,
     /// The END marker of the previous block, whose file had no final newline.
+    ///
+    /// The text between the two markers is not checked. So if `cat` has appended a file that begins
+    /// with `#-----BEGIN`, that block is kept, and its authority is trusted despite the `#`.
     PreviousEnd,
     /// The `>` of a mail.
     MailQuote,

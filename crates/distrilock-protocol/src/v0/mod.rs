@@ -121,7 +121,8 @@ pub fn decode_json(text: &[u8]) -> Option<Request> {
 }
 
 /// Whether a string in the first value of `text` has an unescaped control character (RFC 8259,
-/// section 7). serde_json does not check this for strings that are read as bytes.
+/// section 7). serde_json does not check this for strings that are read as bytes. Only a closing
+/// bracket ends the scan, so after a first value such as `null` it goes on into what follows.
 fn has_raw_control(text: &[u8]) -> bool {
     #[derive(Clone, Copy)]
     enum Position {

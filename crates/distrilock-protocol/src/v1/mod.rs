@@ -128,6 +128,9 @@ fn reject(text: &[u8], error: &serde_json::Error) -> Rejected {
 
 /// Finds the member whose value has the wrong type, since serde's message does not name it. Each
 /// member is parsed again in an object of its own, until one fails.
+///
+/// It tries them in the order of their names, while serde reports the first in the text. So with
+/// two wrong members, the refusal can name one and describe the other's mistake.
 fn wrong_member(text: &[u8], error: &serde_json::Error) -> Option<String> {
     // Nothing to find if the JSON is malformed, or if serde's message already names the member.
     let named = ["unknown field", "missing field", "duplicate field"];

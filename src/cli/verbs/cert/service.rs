@@ -13,7 +13,8 @@ use crate::tls::DEFAULT_FOLDER;
 /// The service's `EnvironmentFile=`.
 pub(super) const DEFAULTS_FILE: &str = "/etc/default/distrilock";
 
-/// With one of these, the daemon would not read the files that we write.
+/// With one of these, the daemon may not read the files that we write. Their values are not
+/// checked, so one that names the default file is refused too.
 const OPTIONS_FOR_OTHER_FILES: [&str; 3] = ["--access", "--tls-cert", "--tls-client-ca"];
 
 /// The daemon under the shipped units.

@@ -20,7 +20,9 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// less than a day because a daily job's period may be, too.
 const DAILY_FROM: Duration = Duration::from_secs(20 * 3600);
 
-/// Makes the connections of a daily or rarer job warn, once in this process.
+/// Makes the connections of a daily or rarer job warn, once in this process. The handshake comes
+/// before it is known whether the job is due, so a job that cron tries more often than its period
+/// warns at each try.
 pub(super) fn add_to(builder: Builder, options: &RunOptions) -> Builder {
     static WARNED: Once = Once::new();
     let Some(notice) = options.once().and_then(|(_, period)| notice_for(period)) else { return builder };

@@ -86,7 +86,9 @@ impl GuardedLock {
     /// wait.
     ///
     /// # Errors
-    /// If others may have had the lock.
+    /// If others may have had the lock. One case is missed: the standing keeps only the first
+    /// reason for a loss. So if a revocation or replacement arrives during the ping, and then a
+    /// loss in the storage (`Told`, `Unproven`), an answered ping still counts as a success.
     pub(super) async fn confirm(&self) -> Result<(), LostError> {
         let mut answer = pin!(self.acquired.client.ping());
         let answer = tokio::select! {
@@ -98,8 +100,7 @@ impl GuardedLock {
         };
         match (answer, self.held().standing()) {
             // A revoked or replaced session keeps its locks until the daemon ends it. The answer
-            // shows that it has not ended, so the daemon has given nobody else the lock. The
-            // standing keeps only the first reason for a loss, so a later one is not seen here.
+            // shows that it has not ended, so the daemon has given nobody else the lock.
             (Ok(()), Standing::Lost(LostError::Revoked { .. } | LostError::Replaced { .. })) => Ok(()),
             (_, Standing::Lost(lost)) => Err(lost),
             // When the connection ends, the client marks the lock as lost before it fails the ping.
@@ -122,8 +123,8 @@ impl GuardedLock {
 
     /// Releases the lock although CMD has not started. A scheduled job stays due.
     ///
-    /// It makes no attempt to end a lock delay. So if the connection has broken, others wait for
-    /// the whole delay, although nothing works under the lock.
+    /// It makes no attempt to end a lock delay, although that would be safe: nothing works under
+    /// the lock. So if the connection has broken, others wait for the whole delay needlessly.
     pub(super) async fn release_unused(self) {
         if let Some(due_run) = &self.due_run {
             due_run.record_not_started(&self.acquired.client).await;

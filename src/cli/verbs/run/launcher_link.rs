@@ -65,7 +65,8 @@ impl LauncherLink {
     /// # Errors
     /// If a system call fails, or if the launcher is already dead.
     pub(super) fn open(launcher: Pid, report_writer: RawFd, signal_reader: RawFd) -> io::Result<Self> {
-        // SIGTTOU would stop us when we give the terminal away from the background (tcsetpgrp(3)).
+        // Our process group is in the background. There SIGTTIN would stop us if we read from the
+        // terminal, and SIGTTOU when we give the terminal away (tcsetpgrp(3)).
         let signals = SignalReader::block(&[Signal::SIGCHLD, Signal::SIGTTIN, Signal::SIGTTOU, LAUNCHER_DIED])?;
         set_pdeathsig(LAUNCHER_DIED)?;
         // A launcher that died before that call causes no signal.
@@ -142,6 +143,9 @@ impl LauncherLink {
     }
 
     /// Stops the user's job, as SIGTSTP would have done without us.
+    ///
+    /// Unlike `catch_up` and `wake_launcher`, it does not check that the launcher lives. That
+    /// matters only if its PID is reused before the guard reads `LAUNCHER_DIED` and gives up.
     pub(super) fn stop_launcher(&self) {
         let _ = kill(self.user_job.launcher, Signal::SIGTSTP);
     }

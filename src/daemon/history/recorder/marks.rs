@@ -66,7 +66,9 @@ fn wait_began_ms(claim: &Claim) -> u64 {
 /// The marks of all sessions.
 ///
 /// A mark can be set just after its claim has ended. Nothing takes it then, and it stays behind as
-/// a *stale* mark, under the key that the session's next claim on that name will have.
+/// a *stale* mark, under the key that the session's next claim on that name will have. `take`
+/// recognises it by its time, which every `set` renews for all fields. So each caller of `set` has
+/// to clear the stale fields that would falsify its own claim's event.
 #[derive(Debug, Default)]
 pub(crate) struct Marks {
     marks: Mutex<BTreeMap<(SessionId, LockName), Mark>>,
@@ -79,7 +81,8 @@ impl Marks {
     /// Records that a request, which has just come, takes the place of one that it replaces.
     pub(crate) fn inherits(&self, name: &LockName, session: SessionId) {
         self.set(name, session, |mark| {
-            // If the request inherits more than once, the first time is its arrival.
+            // If the request inherits more than once, the first time is its arrival. A stale
+            // arrival cannot be told from that and stays too, so the history shows too long a wait.
             mark.arrived_ms = mark.arrived_ms.or(Some(now_ms()));
             // The new time would make the flags of a stale mark count again.
             mark.is_replaced = false;
@@ -89,11 +92,13 @@ impl Marks {
 
     /// Records that a newer request has replaced this session's request.
     pub(crate) fn replaced(&self, name: &LockName, session: SessionId) {
+        // A stale `has_failed` may stay: it only gets a short end recorded, as this flag does.
         self.set(name, session, |mark| mark.is_replaced = true);
     }
 
     /// Records that a session asks for a name, and so has not been replaced. The time of a stale
-    /// mark does not show that if the session asks again within the same millisecond.
+    /// mark does not show that if the session asks again within the same millisecond. A stale
+    /// `has_failed` then counts too, but at worst gets a short hold or wait recorded.
     pub(crate) fn asks(&self, name: &LockName, session: SessionId) {
         if self.may_have(name)
             && let Some(mark) = locked(&self.marks).get_mut(&(session, name.clone()))
@@ -141,8 +146,9 @@ impl Marks {
         self.bucket_count(name).load(Ordering::Relaxed) > 0
     }
 
-    /// Returns the mark of a claim that has not ended, and leaves it in place. A stale mark does no
-    /// harm here: its arrival is before the claim's wait, and the flags matter only at an end.
+    /// Returns the mark of a claim that has not ended, and leaves it in place. It needs no test for
+    /// a stale mark: the flags matter only at an end, and a stale arrival is before the claim's
+    /// wait, unless the claim has inherited a place (see `inherits`).
     pub(crate) fn of(&self, name: &LockName, claim: &Claim) -> Mark {
         if !self.may_have(name) {
             return Mark::default();

@@ -113,6 +113,10 @@ struct UnmatchedPause<'a> {
 
 /// Returns the `pauses` that `others` lacks. Two pauses are the same if their member, reason and
 /// beginning are.
+///
+/// It assumes that a list has one pause for each member and reason, as `pools::draft` ensures for a
+/// new pause. One that follows its member from another pool (`pools::moved_pauses`) or is restored
+/// (`pools::ended`) can be a second. Each edit of the name then records one of the two as renewed.
 fn pauses_only_in<'a>(pauses: &'a [Pause], others: &'a [Pause]) -> Vec<UnmatchedPause<'a>> {
     let others: HashMap<_, _> =
         others.iter().map(|other| ((&other.member, &other.reason), other.since_unix_ms)).collect();

@@ -64,6 +64,7 @@ impl Rechecks {
             None => LockUse::Unknown,
         };
         // A run whose lock is free may have ended since, and must not be reported as cut off.
+        // `ready` skips the wait for the boards, since the lock file has told us about the holder.
         let question = RunsQuestion::about(RunsOf::Name(lock.clone()));
         shared.boards.runs.answer(question.clone(), ready(())).await;
         let reading = question.answer().ok()?;
@@ -136,8 +137,10 @@ impl<'a> JobStates<'a> {
         judge(self.runs, known, || if self.has_known_holder(lock) { LockUse::Held } else { LockUse::Unknown })
     }
 
-    /// All jobs, those that need attention first. Among these, the most recent come first, so that
-    /// names that were given up long ago cannot push a new failure out of a limited list.
+    /// All jobs, those that need attention first. Among these, the least overdue come first, so
+    /// that names that were given up long ago go to the end. Jobs that are not late, or never are,
+    /// tie whatever their age, and stay in the order of their names. `metrics` cuts only the age
+    /// from a job in trouble that is beyond its limit, and never the state.
     pub(super) async fn by_urgency(&self) -> Vec<(&'a LockName, JobStatus)> {
         let mut slice = TimeSlice::begin();
         let mut jobs = Vec::new();

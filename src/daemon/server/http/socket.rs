@@ -15,7 +15,8 @@ pub(super) struct Socket(pub(super) Arc<Stream>);
 
 impl Read for Socket {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, mut into: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
-        // Most requests have fewer bytes than this, and an upgrade has to leave little behind.
+        // The size is a choice: most requests fit, and a longer one takes several reads. It keeps
+        // small what hyper reads beyond an upgrade request, which `serve_at` has to copy.
         let mut bytes = [0; 1024];
         let room = into.remaining().min(bytes.len());
         loop {
