@@ -76,7 +76,8 @@ fn parse(configuration: &str) -> Vec<Rule> {
         let Some(kind) = kind.chars().next().filter(char::is_ascii_alphabetic) else { continue };
         let age = fields.get(5).filter(|age| **age != "-").map(|age| (*age).to_owned());
         // The lock directory's path has no links, so resolve those of a rule that deletes by age:
-        // /var/run/x has to match /run/x.
+        // /var/run/x has to match /run/x. A rule without an age, or with a wildcard, is missed if
+        // its path has a link. That can hide a cleaner, or an exemption from one.
         let mut path = PathBuf::from(path);
         if age.is_some()
             && let Ok(resolved) = fs::canonicalize(&path)

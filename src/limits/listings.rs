@@ -11,7 +11,7 @@ pub(crate) const LIST_CURSORS_MAX: usize = 256;
 pub(crate) const LIST_CURSOR_MS: u64 = 10_000;
 
 /// Sessions that watch at once. Each may keep a snapshot of its own in memory if its client reads
-/// slowly: some MB with the most locks.
+/// slowly: some MB with the most locks. A further `watch` is refused.
 pub(crate) const WATCHERS_MAX: usize = 64;
 
 /// Locks that a watching session is shown, of each shard of the engine, and in all: more than a

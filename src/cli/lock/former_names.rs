@@ -30,7 +30,8 @@ pub(crate) fn leave_out(locks: &mut Vec<LockView>) {
         let Ok([former, present]) = locks.get_disjoint_mut([former, present]) else { continue };
         remove_shown(&mut former.holders, &present.holders);
         remove_shown(&mut former.last_known, &present.last_known);
-        // If only `USUAL_LINKS` pairs the two rows, each keeps its own waiters.
+        // `alias_of` says that all sessions of the row take both names. Without it, a waiter may be
+        // of release 0.2 and want only the former name, so each row keeps its own waiters.
         if former.alias_of.is_some() {
             // A session takes one name after the other. If it holds the former name and still waits
             // for the present one, show it only as a waiter.

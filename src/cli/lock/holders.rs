@@ -16,8 +16,8 @@ use crate::cli::options::names::Names;
 use crate::explain::{Claimant, LockView};
 use distrilock_client::{Client, LockName, RequestError, SessionInfo};
 
-/// Within this time, another daemon normally shows a lock that is held now. It may take longer if
-/// the storage is slow.
+/// Within this time, another daemon normally shows a lock that is held now: the usual three
+/// seconds, and one to spare. It may take longer if the storage is slow.
 pub(crate) const SHOWN_WITHIN: Duration = Duration::from_secs(4);
 
 /// How often a daemon is asked until then.

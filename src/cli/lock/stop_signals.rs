@@ -6,7 +6,8 @@
 //!   then lets the signal stop the process. After SIGCONT, the process queues again.
 //! - SIGSTOP cannot be held back. After 50 ms of waiting, the process has a child (`stop_monitor`),
 //!   which takes it out of the queue, at the latest when its turn comes. The process later queues
-//!   again. Its `--sequence` may be recorded. `hold` does this too.
+//!   again. If its turn had come, its `--sequence` may have been recorded although no work ran.
+//!   `hold` has such a child too, but no `StopSignals`.
 //!
 //! Neither applies with `--replace`, unless that is `waiting` with `--sequence`: such a request
 //! cannot be made again. The process then keeps a lock that it is granted, like a frozen holder.
@@ -27,7 +28,8 @@ pub(crate) struct StopSignals {
 }
 
 impl StopSignals {
-    /// Call this before a thread is started, which would take the signals otherwise.
+    /// Call this before a thread is started, which would take the signals otherwise. A signal that
+    /// is blocked already is not read, so a blocked SIGTSTP still stops nothing.
     pub(crate) fn block() -> io::Result<Self> {
         let mask_before = SigSet::thread_get_mask()?;
         let signals = [Signal::SIGTSTP, Signal::SIGCONT].into_iter().filter(|signal| !mask_before.contains(*signal));

@@ -1,7 +1,8 @@
 //! `distrilock peek`: whether a lock is held, and by whom; and `who`, which says everything that is
 //! known of a name.
 //!
-//! Neither counts a pause that allows the caller.
+//! A pause can let some identities pass. If the caller is among them, both verbs judge the lock as
+//! if it lacked that pause (`LockView::pause`).
 //!
 //! `who` says if a holder's daemon is silent: it is frozen, or cannot write to the lock directory.
 //! That shows within 70 s, or within 11 minutes if that daemon's locks have not changed for a long

@@ -219,7 +219,8 @@ impl BoardThread {
 
     /// Writes the board that goes with a hand-over: all locks that are held, and no waiters, since
     /// these compete for nothing until the next process serves them. If the write fails, nothing is
-    /// logged, and the hand-over goes on without a board.
+    /// logged, and the hand-over goes on without a board. Other daemons then do not show the locks
+    /// as delayed by a restart.
     fn write_last_board(&mut self, free_at_ms: u64) -> Option<OwnBoard> {
         if !self.boards.writes_board {
             return None;

@@ -2,7 +2,7 @@
 //!
 //! - `deadlocks` refuses waiting requests, or moves them ahead, by inputs that the engine judges.
 //! - `hold_limits` revokes sessions that have held a lock for too long.
-//! - `storage_health` tests the storage with a temporary file, and has the highest fence recorded.
+//! - `storage_health` tests the storage with a temporary file, and checks that no fence has fallen.
 //! - `survey` inspects the lock directory for lost safeguards.
 //! - `clash_watch` reports hosts whose NFS client identifiers clash.
 //!

@@ -129,7 +129,7 @@ impl<'a> QueueFile<'a> {
 }
 
 /// Returns the name of the file of the queues. [`LOCAL_QUEUE`] says why local and network mounts
-/// have different ones.
+/// have different ones. `is_remote` is true exactly if the directory has a `network()`.
 fn queue_file_name(lock_dir: &LockDirectory) -> &'static str {
     if lock_dir.dir.is_remote { QUEUE } else { LOCAL_QUEUE }
 }

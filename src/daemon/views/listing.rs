@@ -176,7 +176,8 @@ pub(crate) fn agreed(mut said: impl Iterator<Item = Option<String>>) -> Option<S
 }
 
 /// Removes from a view the names of other locks that the client may not see: the lock that a
-/// reservation waits for, and the pools that have this lock as a member. `alias_of` is not checked.
+/// reservation waits for, and the pools that have this lock as a member. `alias_of` is not checked,
+/// so a client that may see a path's unresolved name also learns the resolved one.
 pub(crate) fn hide_unseen(lock: &mut LockView, sees: impl Fn(&LockName) -> bool) {
     let is_seen = |name: &str| LockName::parse(name.as_bytes()).is_ok_and(|name| sees(&name));
     for reserved in lock.holders.iter_mut().filter_map(|holder| holder.reserved.as_mut()) {
@@ -274,7 +275,8 @@ pub(crate) fn joined(here: LockView, mut other: LockView) -> LockView {
 }
 
 /// The `holders_total` of a joined lock, which is set only if a list of holders was cut short. Only
-/// the holders of a pool are added up. In other modes, the total is this daemon's.
+/// the holders of a pool are added up. In other modes `boards::merge` supplies no total, and the
+/// result is this daemon's alone, so it is too low if other daemons have holders too.
 fn joined_holders_total(here: &LockView, other: &LockView) -> Option<usize> {
     let is_pool_elsewhere = other.mode == Some(ModeWord::POOL.into());
     let agrees_here = here.mode.is_none() || here.mode == other.mode;

@@ -1,5 +1,5 @@
 //! A connection to a daemon, as messages: lines over TCP and Unix sockets, text messages over
-//! WebSocket. How much may come in is limited.
+//! WebSocket. A message that comes in may have at most `state::MESSAGE_BYTES_MAX` bytes.
 
 mod lines;
 mod socket;

@@ -137,7 +137,7 @@ enum NameState {
 enum LockDelay {
     /// The daemon has no lock delay, the program wants none, or nothing was acquired yet.
     Off,
-    /// The request `timing` has been sent.
+    /// The request `timing` has been sent. The state stays even if the daemon refuses it.
     Requested,
 }
 
@@ -189,7 +189,7 @@ pub(crate) struct ClientSession {
     /// Whether a heartbeat waits for its answer.
     is_pinging: bool,
     next_ping: BootTime,
-    /// How many replies have come.
+    /// How many replies have come. `probe` returns it, since a rise shows that the daemon is alive.
     replies: u64,
     /// Whether bye has been sent. The daemon releases what it grants after that.
     has_sent_bye: bool,

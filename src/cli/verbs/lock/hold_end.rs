@@ -115,7 +115,8 @@ impl HoldEnd {
 }
 
 /// Blocks until the process has ended, or the output has no readers. It also returns, and so ends
-/// the hold, if poll(2) fails with anything but EINTR.
+/// the hold, if poll(2) fails with anything but EINTR, although the process may still run. Here
+/// that takes a kernel without memory, or a limit of fewer than two descriptors.
 fn block_until_end(process: Option<&GivenProcess>, output: Option<&OwnedFd>) {
     let mut watched = Vec::new();
     let mut timeout = PollTimeout::NONE;

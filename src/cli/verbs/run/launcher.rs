@@ -373,7 +373,8 @@ impl Launcher {
 
     /// Stops until somebody continues us, and passes on the signals that came meanwhile. Of the
     /// guard's own signals, only its question ([`CATCH_UP`]) goes back to it, as the answer. Under
-    /// `--ci`, the step is not asked for that answer.
+    /// `--ci`, the step is not asked for that answer, so if it has ended meanwhile, the guard gets
+    /// the cancel only afterwards.
     fn stop_until_continued(&mut self) -> Result<(), Errno> {
         raise_unblocked(Signal::SIGTSTP)?;
         let mut continued = false;

@@ -41,7 +41,8 @@ impl Node<'_> {
     fn waiter(&self, session: SessionId, wait: &Wait) -> Waiting {
         // The search refuses the youngest request of a cycle, but daemons would not agree on real
         // times. So `since` is 1 for a session that others may wait for, and 0 for the rest. The
-        // victim is then one of the former, whose daemon is sure to be searching too.
+        // victim is then one of the former, whose daemon is sure to be searching too: it repeats
+        // `Deadlocks::review` for as long as it has such a session.
         let since = Moment(u64::from(self.party.is_entangled()));
         // Convert the rank to this daemon's clock.
         let rank = wait.rank.saturating_add(self.board.map_or(0, |board| board.behind_ms));

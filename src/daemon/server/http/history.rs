@@ -36,7 +36,8 @@ pub(super) async fn page(site: &Site, who: &Identity, given: &Query<'_>, route: 
     let question = HistoryQuestion { query, allowed: access.allowed(who, None), bytes: HISTORY_HTTP_PAGE_BYTES };
     let page = site.shared.history.ask(question).await;
     let page = page.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
-    // Many answers may arrive at once: sessions have their turn between two of them.
+    // Many answers may arrive at once, and encoding them must not hold up sessions. The permit
+    // limits how many go on, and each first lets its thread read all requests that have arrived.
     let _turn = site.pages.acquire().await.expect("it is never closed");
     ended().await;
     Ok(json(StatusCode::OK, &page))

@@ -79,8 +79,8 @@ impl DueRun {
             return Ok(());
         }
         // Under `--once-per-success` the start does not count. Recording it still makes the daemon
-        // keep room for the success. Only a refusal for storage stops the run: a slow daemon does
-        // not.
+        // keep room for the success. Only a refusal for storage stops the run. After any other
+        // error or a timeout, CMD runs, and `record_end` fails if it cannot record the success.
         let begun = self.record(client, OnceStep::Begin, RunRecord::begun(self.schedule.age()).not_counted());
         match timeout(stretched(RECORD_TIME_MAX), begun).await {
             Ok(Err(error @ RequestError::Refused { word: ErrorWord::Storage, .. })) => {
@@ -163,7 +163,7 @@ impl DueRun {
         }
         let runs = self.schedule.runs(client);
         // The daemon is too old for steps. For a calendar, the stamp is dated back to just before
-        // the period's start.
+        // the period's start, so that the daemon needs no time zone (decision 23).
         let stamp = record(self.schedule.age() + Duration::from_millis(serves.backdating_ms()));
         bounded(client, consequence, runs.record(stamp.every(self.schedule.length()))).await?;
         if let Serves::Calendar(_) = serves {
