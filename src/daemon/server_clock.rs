@@ -130,7 +130,7 @@ impl ServerClock {
     }
 
     /// Makes the next request for an exact estimate measure again, because another server may have
-    /// taken over.
+    /// taken over. `queue` calls this when it opens the queue file.
     pub(super) fn expire(&self) {
         locked(&self.0).exact_until_ms = 0;
     }

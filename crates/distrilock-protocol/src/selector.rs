@@ -20,7 +20,8 @@ use std::fmt;
 
 type Labels = BTreeMap<String, String>;
 
-/// How many kinds of member one request can ask of a pool.
+/// How many kinds of member one request can ask of a pool. It has to stay small: to explain a
+/// wait, src/explain/members.rs may try every subset of the kinds.
 pub const KINDS_MAX: usize = 8;
 
 const MEMBER: &str = "@member";

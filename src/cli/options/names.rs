@@ -10,8 +10,9 @@
 //! Commands of release 0.2 did not follow links: they made the name from the path as it was
 //! written. So a path with a link in it has two names, a present one and a *former* one. A command
 //! that acquires it as a NAME takes both, so that commands of all releases exclude each other.
-//! Queries look at both, but `--lease`, `--pool` and the settings use only the present name. People
-//! see one lock, by its present name.
+//! Queries look at both. `--lease`, `--pool` and the settings use only the present name: release
+//! 0.2 took no path in `--lease`, and had no pools or settings. People see one lock, by its present
+//! name.
 //!
 //! Both names count against limits. The journal and `watch --json` have both, the second one with
 //! `alias_of`.

@@ -52,6 +52,7 @@ async fn poll_until_free(
     for name in names {
         let mut is_first_poll = true;
         loop {
+            // `locked` covers all daemons, even though `false` lists only this one's holders.
             let peeked = client.peek_with_delay(name.as_str(), false).await.map_err(CommandError::request(client))?;
             if !peeked.locked {
                 warn_if_member(&peeked.into());

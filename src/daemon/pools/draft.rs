@@ -55,7 +55,9 @@ impl Draft {
         self.members.clear();
     }
 
-    /// Applies a change of this name. `owner` is the verified name of `by`.
+    /// Applies a change of this name. `owner` is the verified name of `by`. The caller,
+    /// `edit::apply`, handles the changes that have no name. An error may leave the draft half
+    /// changed, which does no harm: the whole request is then refused, and nothing is written.
     pub(super) fn apply(
         &mut self,
         change: Change,

@@ -95,8 +95,10 @@ impl Moves {
         self.departures.iter().filter(is_awaited).collect()
     }
 
-    /// Whether both have the same pauses, and as many members in `also_in`. If so, a change from
-    /// one to the other is not worth a write.
+    /// Whether both have the same pauses, and as many members in `also_in`. If so, and the settings
+    /// are otherwise the same, a change from one to the other is not worth a write. Counting is
+    /// enough, since `also_in` only shrinks unless a pool loses a member. A departure that was
+    /// found free may thus stay stored, and a later change checks it again.
     pub(super) fn has_same_effect(&self, other: &Self) -> bool {
         let unchecked = |moves: &Self| moves.departures.iter().map(|it| it.also_in.len()).sum::<usize>();
         self.arrivals == other.arrivals && unchecked(self) == unchecked(other)

@@ -40,7 +40,8 @@ pub(super) fn longest_read_interval_ms(ahead: usize) -> u64 {
 }
 
 /// Returns the read interval of a daemon that has so many others ahead of it, when the queue has
-/// not moved for `still_ms`. Each daemon ahead is expected to need an eighth of that time.
+/// not moved for `still_ms`. Each daemon ahead is expected to need an eighth of that time. The
+/// eighth is a choice: a larger share would save readings, but notice later that the queue moves.
 pub(super) fn read_interval_ms(ahead: usize, still_ms: u64) -> u64 {
     if ahead == 0 {
         return KEEP_UP_MS;
@@ -49,8 +50,9 @@ pub(super) fn read_interval_ms(ahead: usize, still_ms: u64) -> u64 {
     turn_ms.saturating_mul(ahead as u64).min(longest_read_interval_ms(ahead))
 }
 
-/// A daemon that has this many others ahead of it for all its names needs no page yet. So the pages
-/// suffice for a queue of any length, and a reading costs the same.
+/// A daemon that has this many others ahead of it for all its names needs no page yet. This is well
+/// below `QUEUE_PAGES_MAX`, so the pages suffice for one name's queue of any length, and a reading
+/// costs the same. Long queues for several names can still use up the pages (see `TENURE_MS`).
 pub(super) const SHOWN_DEPTH_MAX: usize = 64;
 
 /// While all pages have owners, a daemon keeps its page for this long. It then leaves the page to

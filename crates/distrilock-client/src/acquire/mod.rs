@@ -449,9 +449,10 @@ impl Acquire {
         answer: oneshot::Receiver<Result<GrantGuard, AcquireError>>,
     ) -> Result<Held, AcquireError> {
         let grant = answer.await.unwrap_or(Err(AcquireError::Disconnected(DisconnectedError::Dropped)))?;
-        // A library user records no runs under resources. The command, which is the only one
-        // without `checks_waits`, needs stamps there too: `distrilock hold` leaves its marks in
-        // them.
+        // `Held` reads and writes no stamp (the record of the last run) under these names; see
+        // `Wanted::resource`. The command, which is the only one without `checks_waits`, needs
+        // stamps under all its names: `distrilock hold` notes in them whether a holder has ended
+        // properly (src/cli/verbs/hold/succession.rs).
         let resources = if self.handle.checks_waits { asked.resources() } else { Vec::new() };
         Held::new(grant, Arc::clone(&self.handle), resources)
     }
@@ -463,6 +464,7 @@ impl Acquire {
     }
 
     /// Sends the request once. If one of its names is still being released, it waits for that.
+    /// Even a try does, and that time is not deducted from the wait that the daemon is asked for.
     async fn request(&self, asked: &AcquireRequest) -> Result<Held, AcquireError> {
         let shared = &self.handle.shared;
         loop {

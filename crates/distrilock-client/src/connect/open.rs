@@ -142,6 +142,7 @@ impl Builder {
         }
 
         // A daemon without `lock_delay_ms` is too old to say whether it has tokens.
+        // `Client::is_token_unused` says why a connection in the clear does not count either.
         let has_no_tokens = reply.lock_delay_ms.is_some() && !reply.tokens;
         let info = ConnectionInfo {
             server: server.clone(),

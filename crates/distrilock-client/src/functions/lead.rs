@@ -29,7 +29,8 @@ pub enum LeadError {
 
 impl LeadError {
     /// Whether the error counts as a mistake that no further attempt would fix. Any other error is
-    /// retried for ever, even a failure of TLS, another protocol version, or a wrong host.
+    /// retried for ever, even a failure of TLS, another protocol version, or a wrong host. Such an
+    /// error shows only as a warning on standard error.
     fn is_permanent(&self) -> bool {
         match self {
             Self::Connect(ConnectError::Unreachable(attempts)) => attempts.iter().all(|attempt| {
@@ -62,7 +63,8 @@ impl Builder {
     /// Connects, waits for the locks without limit, and awaits `work`. A loss drops the work's
     /// future; this then connects and waits again, as `distrilock elect` does. If the work ends
     /// while the locks are held, this releases them and returns its result. A release that the
-    /// daemon does not confirm counts as a loss: the result is dropped, and the work runs again.
+    /// daemon does not confirm counts as a loss, since others may have had the locks during the
+    /// work: the result is dropped, and the work runs again.
     ///
     /// Dropping a future does not stop a task or a thread that it has started. An unreachable
     /// daemon is tried for ever, and a line on standard error says why.

@@ -5,9 +5,9 @@ use crate::error::RequestError;
 use distrilock_protocol::v1::{HistoryPage, HistoryQuery, Op, RequestObject};
 
 impl Client {
-    /// Returns a page of the history: who held which lock, and who waited for it, for a second or
-    /// longer, through any daemon of the lock directory. It has the locks that this session may
-    /// see. The query can ask for summaries instead, or for pauses and changes of settings.
+    /// Returns a page of the history: the holds and the waits that lasted a second or longer,
+    /// through any daemon of the lock directory. It has the locks that this session may see. The
+    /// query can ask for summaries instead, or for pauses and changes of settings.
     ///
     /// ```
     /// use distrilock_client::{Client, HistoryQuery};

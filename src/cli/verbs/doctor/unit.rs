@@ -160,7 +160,8 @@ fn check_lock_state(lock: &str, unit: &LockUnit) -> Finding {
 /// reports the pid 0), or its command line cannot be read as that of `hold`.
 ///
 /// Without `--kill-after`, this is the default. The time that the process has agreed on with its
-/// daemon is not known here, and may be shorter (see [`stop_time::declare`]).
+/// daemon is not known here, and may be shorter (see [`stop_time::declare`]). The check may then
+/// pass a service that would be killed before its own timeout.
 fn kill_after(pid: &str) -> Option<Duration> {
     let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let words = line.split(|byte| *byte == 0).filter(|word| !word.is_empty());

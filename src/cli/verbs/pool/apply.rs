@@ -21,7 +21,8 @@ use distrilock_client::text::decoded;
 use distrilock_client::{Change, Client, Configured, ErrorWord, NameSettings, PoolMember, RequestError};
 use distrilock_protocol::pool::natural_order;
 
-/// How often the settings are compared again because somebody else has changed them.
+/// How often the settings are compared again because somebody else has changed them. The number is
+/// a free choice; after that, the command fails with the daemon's refusal.
 const RETRIES_MAX: usize = 50;
 
 /// Reads the settings in a file, or in the input for `-`.

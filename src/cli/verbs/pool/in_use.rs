@@ -29,7 +29,8 @@ pub(super) async fn describe(
         let Ok(name) = LockName::parse(of_name[0].name.as_bytes()) else { continue };
         // A job that began at another daemon just before the pause takes a moment to be shown.
         // After that time, a member counts as free unless `use_of_member` has a doubt. So a holder
-        // that its daemon shows late or never (`--no-board`) is missed if other holders are shown.
+        // that its daemon shows late or never (`--no-board`) is missed if other holders are shown,
+        // and `--wait` then succeeds while that job still has the member.
         let is_shown = paused_at.elapsed() >= SHOWN_WITHIN;
         let mut lock = LockView::from(client.peek_with_delay(name.as_str(), true).await?);
         // A peek has no room for all pauses of a large pool.

@@ -27,7 +27,8 @@ fn bearer(headers: &HeaderMap) -> Result<Option<&str>, String> {
 
 /// Returns the identity of the connection's peer. If the peer is on this host and a header shows
 /// that it is a reverse proxy (RFC 7239), the identity is marked as that of a client behind the
-/// proxy.
+/// proxy. A proxy that sends none of these headers is not recognized, so its clients get its own
+/// rights; docs/operating/access.md therefore requires one.
 pub(super) fn asker(headers: &HeaderMap, peer: &Arc<Identity>) -> Arc<Identity> {
     let is_proxy = ["forwarded", "x-forwarded-for", "x-real-ip"].iter().any(|name| headers.contains_key(*name));
     if is_proxy { peer.behind_proxy() } else { Arc::clone(peer) }

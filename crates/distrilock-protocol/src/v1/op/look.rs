@@ -281,8 +281,9 @@ impl Deref for SessionInfo {
 }
 
 impl Listed {
-    /// An estimate of its length as JSON, which may be too low. The daemon uses it to decide when a
-    /// page is full.
+    /// An estimate of its length as JSON. It may be too low, since it leaves out escapes and texts
+    /// such as `identity` and `node`. The daemon uses it to decide when a page is full, at a size
+    /// that is a target and no hard limit (`LIST_BYTES_ENOUGH` in src/limits/listings.rs).
     #[must_use]
     pub fn bytes(&self) -> usize {
         // Rough lengths of the fixed part of a lock or a session, and of one slot's number.
