@@ -5,6 +5,7 @@
 //! directory in which the daemons record the names that they hold.
 
 /// How many names are read from a keeper's file, whatever it says: sixteen times `LOCKS_MAX`.
+/// The keeper still holds any further names, but listings and kicks do not find them in its file.
 pub(crate) const KEPT_NAMES_MAX: usize = 1 << 22;
 
 /// How long the holders of a killed daemon are waited for if its keeper file or its record in the
@@ -13,6 +14,8 @@ pub(crate) const KEPT_NAMES_MAX: usize = 1 << 22;
 pub(crate) const CRASH_DELAY_UNKNOWN_MS: u64 = 45_000;
 
 /// The longest such wait, whatever the file says: anyone who can write the directory can forge it.
+/// It cuts a true delay short as well, so a holder that may work for longer, as under a
+/// `--dead-after` of over an hour, can overlap with the next one (docs/concepts/safety.md).
 pub(crate) const CRASH_DELAY_MS_MAX: u64 = 60 * 60 * 1000;
 
 /// Daemons that the roster has room for, over twice `QUEUE_PAGES_MAX`. It is part of the format.

@@ -498,8 +498,9 @@ impl Client {
         self.ask(&RequestObject::from(&Op::Drain { end })).await
     }
 
-    /// Gives up, for good, every right but to keep, verify and release what this session holds. Do
-    /// that before programs that you do not trust inherit the [`connection`](Self::connection).
+    /// Gives up, for good, every right but to keep, verify and release what this session holds, and
+    /// to record and report runs under those locks. Do that before programs that you do not trust
+    /// inherit the [`connection`](Self::connection).
     ///
     /// # Errors
     /// [`RequestError::Refused`] with the word `unknown_op` if the daemon is too old for that.

@@ -26,7 +26,8 @@ use crate::cli::text::output::{escaped, message};
 use crate::cli::text::warnings::has_reader;
 use distrilock_client::{Client, LockName, LockSettings, shell};
 
-/// How long the question about another spelling may delay a job.
+/// How long the question about another spelling may delay a job, which starts only after `warn` has
+/// returned. That question is a `peek`, so it may have to wait for the daemon's file system.
 const SPELLING_WITHIN: Duration = Duration::from_millis(500);
 
 /// A request that is repeated, as with `--retry`, is warned of once.

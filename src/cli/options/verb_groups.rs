@@ -7,6 +7,8 @@ use clap::{Command, CommandFactory};
 
 use super::CommandLine;
 
+/// A verb that is in no group is missing from `--help`. The test `man_pages_and_completions`
+/// notices that.
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Take locks", &["run", "elect", "lock", "try", "hold"]),
     ("Guard the work under a lock", &["verify", "fence"]),

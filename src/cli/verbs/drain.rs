@@ -85,7 +85,8 @@ async fn until_nothing_is_held(client: &Client, mut held_count: usize) -> Result
                 return Ok(false);
             }
             if held_count > 0 {
-                // Repeat the drain (`end` is false), only to get a fresh count.
+                // Repeat the drain (`end` is false), only to get a fresh count. This undoes an
+                // `--end` that has come since the check above, and the daemon then stays drained.
                 held_count = client.drain(false).await.map_err(CommandError::request(client))?.locks;
             }
             if held_count == 0 {

@@ -5,7 +5,8 @@
 //!
 //! The work is done in `doctor::collector` and `doctor::old_records`. They refuse (status 65) a
 //! directory that has files but no `.distrilock`. Before they delete anything, they wait for the
-//! holders of a daemon that was killed with nothing left to keep its locks (see `Crashed`).
+//! holders of a daemon that was killed with nothing left to keep its locks (see
+//! `daemon::storage::keeper_file::crashed`).
 
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::options::GcOptions;

@@ -36,7 +36,8 @@ struct OpenEvent {
     bytes: u32,
     /// Whether the current segment has it.
     is_written: bool,
-    /// Whether a scan has missed it. Its end may be on its way to the backlog.
+    /// Whether a complete scan has missed this hold. Its end may be on its way to the backlog. The
+    /// flag is never cleared, so a hold gets that extra round only once.
     was_missing: bool,
 }
 

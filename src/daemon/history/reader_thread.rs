@@ -102,7 +102,8 @@ impl DirectoryHistory {
         let settings = self.locks.name_settings.current();
         let fails_since_ms = self.await_round();
         // Read up to twice the bound, and at least twice the default one: other daemons may have a
-        // larger bound than this one.
+        // larger bound than this one. The latest segments are read first, and those that do not
+        // fit are reported as a gap.
         let bytes_max = self.bytes.max(HISTORY_BYTES).saturating_mul(2);
         let scope = Scope { since_ms, now_ms: at(now_ms()), started_ms: at(self.started_ms), bytes_max };
         let mut new = reader.read(&self.locks.storage.lock_dir, scope)?;

@@ -111,7 +111,7 @@ impl Queue {
 
     /// Blocks until the queue's thread has read the file, unless the last reading is recent. It
     /// gives up at [`State::reading_awaited_until_ms`], which has already passed if that thread is
-    /// late.
+    /// late. The grant then goes by the last reading, and may pass an earlier waiter elsewhere.
     pub(crate) fn await_reading(&self) {
         let mut state = self.state();
         let now_ms = now_ms();

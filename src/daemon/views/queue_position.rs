@@ -15,10 +15,10 @@
 //! waiters than it shows (`LIST_SESSIONS_MAX`, which is 64, or `BOARD_SESSIONS_MAX` on a full
 //! board).
 //!
-//! A waiter has no place, or only its place at its own daemon, in these cases:
+//! A waiter behind the 64th of its daemon has no place at all. In the following cases, a list gives
+//! a waiter no place, and its own `peek` gives only its place at its own daemon:
 //!
-//! - `--here` is given.
-//! - It is behind the 64th waiter of its daemon.
+//! - The request is for this daemon alone, as with `--here`.
 //! - The lock directory does not answer.
 //! - Another daemon has more locks than it shows, and does not show this one.
 

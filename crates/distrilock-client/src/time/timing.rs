@@ -195,6 +195,8 @@ impl Timing {
         let within_dead_after = despite_drift(daemon.dead_after).checked_sub(for_stopping)?;
         let silence_max = within_dead_after.min(self.silence_max);
         // The default, or a time that the program has set itself, is not fitted to the lock delay.
+        // That delay is `dead_after` unless the daemon has `--lock-delay`. With a shorter one, the
+        // daemon may free the locks after a reset while this client still relies on them.
         if self.outlasts.is_none() {
             return Some(silence_max);
         }
@@ -206,7 +208,8 @@ impl Timing {
     }
 
     /// The request that tells a daemon these times, and the client's own address. The times are
-    /// rounded up, and capped at the longest that the protocol allows.
+    /// rounded up, and capped at the longest that the protocol allows, a day. After `fit`, the cap
+    /// applies only at a daemon whose `dead_after` is longer still, and can shorten the lock delay.
     pub(crate) fn request(&self, address: Option<String>) -> Op {
         let ms = |time: Duration| {
             u32::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX).min(KICK_AFTER_MS_MAX)

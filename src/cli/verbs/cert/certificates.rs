@@ -36,7 +36,8 @@ pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
 pub(super) const AUTHORITY_DAYS: u32 = 3652;
 
 /// For how many days from now the certificates that it signs are valid. 825 days is the most that
-/// Apple's systems accept of a server. With `BACKDATED_BY`, the whole span is an hour longer.
+/// Apple's systems accept of a server. With `BACKDATED_BY`, the whole span is an hour longer than
+/// that, so a client that applies Apple's limit strictly would refuse the daemon's certificate.
 pub(super) const SIGNED_DAYS: u32 = 825;
 
 /// Clocks of hosts differ: certificates are valid from this long ago.

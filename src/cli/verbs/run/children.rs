@@ -112,7 +112,8 @@ pub(super) fn is_living_child(pid: Pid) -> bool {
 }
 
 /// The children that have not ended, found without /proc, by trying every number. That takes up to
-/// a second, if numbers go up to four million.
+/// a second, if numbers go up to four million. So `process_tree` calls it only if children are left
+/// that its search through /proc has not accounted for.
 pub(super) fn all_living() -> Vec<Pid> {
     (1..=pid_max()).map(Pid::from_raw).filter(|pid| is_living_child(*pid)).collect()
 }

@@ -345,7 +345,8 @@ impl Guard<'_> {
     /// none in these cases:
     ///
     /// - with `-o`, where only CMD itself needs the lock, and dies with this process;
-    /// - if the daemon has no lock delay;
+    /// - if the daemon has no lock delay: one that is too old for that does not know `restrict`
+    ///   either, and `Client::lock_delay` does not tell it from one with `--lock-delay 0`;
     /// - if the daemon refuses to restrict the session.
     ///
     /// Without a copy, the lock ends if both guard and launcher are killed, even if processes of

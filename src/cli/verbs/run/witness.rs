@@ -80,8 +80,8 @@ impl Witness {
 
 /// Whether somebody has sent SIGTERM to every process, however slowly. GitLab's Docker executor
 /// goes from the highest process number to the lowest, and waits up to 6 s for each
-/// (labs/recipes/README.md). When it comes to the guard, CMD has long had its signal, and a second
-/// one would cut its clean-up short.
+/// (labs/recipes/README.md). By the time it reaches the guard, CMD has long had its signal, and a
+/// second one would cut its clean-up short.
 ///
 /// A signal to the guard does not tell a sweep from `kill` with the number that `distrilock ls`
 /// shows. Nobody singles out the witness, and it starts right after CMD, so a sweep reaches the two

@@ -229,8 +229,9 @@ pub enum Op {
     /// End an earlier session whose connection broke, and whose work has stopped since. The token
     /// is that session's [stop key](timing::KeyedTimingReply::stop_key).
     Stopped(Token),
-    /// Give up, for good, every right but to keep and release what the session holds. A client
-    /// sends it before it lets another program inherit its connection.
+    /// Give up, for good, every right but to keep, verify and release what the session holds, and
+    /// to record and report runs under those locks. A client sends it before it lets another
+    /// program inherit its connection.
     Restrict,
     /// Tell the daemon which sessions run inside each other's commands; see [`job`].
     Job(Box<Job>),
@@ -259,7 +260,8 @@ pub enum Op {
 /// Whether an op counts against the limit `requests_per_second` of the access rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpKind {
-    /// It counts, and is refused as `limit` beyond that rate.
+    /// It counts, and is refused as `limit` beyond that rate. That is safe for `stopped` too: the
+    /// lock delay that it would have ended expires by itself.
     Limited,
     /// It is exempt. A client beyond its rate can thus still keep and release its locks.
     Unlimited,
