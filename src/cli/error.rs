@@ -373,8 +373,8 @@ fn acquire_remedy(error: &AcquireError) -> Cow<'static, str> {
             .into();
         }
         AcquireError::Timeout { lock, .. } => return format!("; see who holds it: {}", who(lock.as_ref())).into(),
-        // If the request does not fit a pool, other holders are not the cause, so the advice below
-        // would mislead.
+        // The advice below would mislead for a pool. Only the text shows that one is involved: the
+        // engine's `Pool::misfit` and `explain::obstacle::disagreement` write this word.
         AcquireError::Mismatch { message, .. } if message.contains(" pool") => "",
         AcquireError::Mismatch { .. } => "; use the same number of slots as the others",
         AcquireError::Deadlock { .. } => "; take all names with one distrilock run, or always in the same order",

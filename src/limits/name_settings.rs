@@ -57,13 +57,15 @@ pub(crate) const DEPARTURES_CHECKED_MAX: usize = 64;
 /// largest pools.
 pub(crate) const JOB_OUTCOMES_MAX: usize = 4 * distrilock_protocol::limits::MEMBERS_MAX;
 
-/// Patterns that are paused. Each request on the slow path is compared with all of them.
+/// Patterns that are paused. Each request on the slow path (see `daemon::locks::fast_path`) is
+/// compared with all of them.
 pub(crate) const PATTERNS_MAX: usize = 64;
 
 /// Changes of the settings that are under way at one daemon, each with a thread.
 pub(crate) const CONFIGURES_MAX: usize = 64;
 
-/// Requests that one change consists of: enough for [`SETTINGS_BYTES_MAX`] in half-full ones.
+/// Requests that one change consists of: enough for [`SETTINGS_BYTES_MAX`], even if each has only
+/// half of the protocol's `FRAME_BYTES_MAX`.
 pub(crate) const CONFIGURE_PARTS_MAX: u64 = 320;
 
 /// Sessions that have sent only some parts of a change.

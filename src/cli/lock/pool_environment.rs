@@ -42,7 +42,8 @@ const NUMBERED_MAX: usize = 64;
 pub(super) struct PoolEnvironment {
     values: Vec<(String, String)>,
     /// Inherited variables that begin with one of these are removed. Overwriting is not enough: an
-    /// outer run may have had more members, or other labels.
+    /// outer run may have had more members, or other labels. This can remove too much: a run with
+    /// the pool `rig` also drops the variables of an outer run's pool `rig-slots`.
     replaced: Vec<String>,
 }
 

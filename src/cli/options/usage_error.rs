@@ -117,7 +117,7 @@ pub(crate) enum UsageError {
     OneString,
 }
 
-/// What other tools call these options.
+/// What other tools call these options. Those words are not accepted, and only lead to a hint.
 pub(crate) const OPTION_SYNONYMS: &Synonyms = &[
     ("where", &["label", "labels"]),
     ("except", &["exclude"]),

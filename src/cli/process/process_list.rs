@@ -88,7 +88,9 @@ fn descends(mut from: i32, to: i32) -> Option<bool> {
     None
 }
 
-/// A process that was alive when it was found. A later one with its number is not mistaken for it.
+/// A process that was alive when it was found. Comparisons, `is_alive` and `signal` use its start
+/// time, where they can, to tell it from a later one with its number. `name`, `files` and the like
+/// read whichever process has the number now.
 #[derive(Clone, Copy)]
 pub(crate) struct ProcessHandle {
     /// Its number in /proc, which may differ from its number in our PID namespace.
@@ -146,7 +148,8 @@ impl ProcessHandle {
     pub(crate) fn has_lost_session_leader(self) -> bool {
         let ListedProcess { group, session, .. } = self.found;
         // /proc may hide a leader that belongs to another user. The number is not translated, so
-        // this check is right only if /proc is that of our namespace.
+        // this check is right only if /proc is that of our namespace. Otherwise `run --ci` may
+        // misjudge whether its job has been cancelled (`verbs::run::runner::cancel`).
         let is_gone = || kill(Pid::from_raw(session), None) == Err(Errno::ESRCH);
         // The session is 0 if its leader is outside of the namespace of /proc.
         session > 0 && group == session && entry(session).map_or_else(is_gone, |leader| !leader.alive)

@@ -109,6 +109,7 @@ pub(crate) fn properties(unit: &str, names: &[&str]) -> io::Result<BTreeMap<Stri
     Ok(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
 }
 
+/// Runs systemctl, and returns its output. There is no time limit, so every caller may block.
 fn output(command: &mut Command) -> io::Result<String> {
     let output = command.env("LC_ALL", "C").stdin(Stdio::null()).output()?;
     if !output.status.success() {

@@ -1,5 +1,6 @@
 //! [`EndedPauses`]: pauses whose time is over by some daemon's clock. That clock may be wrong, so
-//! they are kept, and are in force again for each daemon whose clock says so.
+//! they are kept, and are in force again for each daemon whose clock says so. If somebody resumes
+//! one of them, `write` drops it for good.
 
 use std::cmp::Reverse;
 

@@ -4,6 +4,8 @@
 //!
 //! It is a format. A record is three little-endian numbers of 64 bits, the fields of a
 //! [`WrittenHead`]. Two values are reserved: [`RANK_OF_REMOVED`] and [`NO_UNSHARED`].
+//!
+//! `news_log` uses `append` and `read_bytes` too, for a log with another format.
 
 use std::io;
 

@@ -38,7 +38,8 @@ pub(crate) enum SequenceOp {
 
 /// For this many milliseconds after its arrival, a request is compared with a tolerance for the
 /// clocks' error. It may have come just after a run that had already ended, and must not be refused
-/// merely because two hosts disagree about the time.
+/// merely because two hosts disagree about the time. An older request may have stalled, and gets no
+/// tolerance: it is refused even if the record is later only by the clocks' error.
 const YOUNG_MS: u64 = 1000;
 
 /// By how much two hosts can disagree about the time of an NFS server, in milliseconds: each is
@@ -59,7 +60,8 @@ pub(crate) struct Candidate {
     pub(crate) by: String,
     /// If it replaces others: the locks that it wants shared or with slots. It is refused on
     /// arrival if one of them is in use in a mode that disagrees, so that it does not end older
-    /// requests and then fail itself.
+    /// requests and then fail itself. A hand-over leaves them out, since the next process does not
+    /// repeat the check on arrival.
     #[serde(skip)]
     pub(crate) modes: Vec<(LockName, Mode)>,
 }

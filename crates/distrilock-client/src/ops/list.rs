@@ -361,6 +361,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn list_jobs(&self) -> Result<Vec<WithDelay<Listed>>, RequestError> {
         let request = || RequestObject { all: Some(true), jobs: Some(true), ..RequestObject::new("list") };
+        // Unlike in `list_named`, a refusal as `storage` is passed on, and the command asks again.
         match self.list_pages(request, |page| page.incomplete.clone()).await {
             Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => self.list_with_delays(true).await,
             listed => listed,

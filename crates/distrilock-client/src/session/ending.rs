@@ -146,7 +146,8 @@ impl ClientSession {
 
     /// When to close a connection that has ended just `now`, if the program does not release its
     /// locks: after its stop time. Closing frees the locks, so this also waits out the time that a
-    /// revocation has promised.
+    /// revocation has promised. Without this limit, the keeper of a dead daemon would hold the
+    /// locks for as long as such a program lives.
     pub(crate) fn closes_at(&self, now: BootTime) -> BootTime {
         let stopped_by = now + self.stop_within();
         match &self.revoked {
@@ -172,7 +173,8 @@ impl ClientSession {
             DisconnectedError::Broken { .. } => true,
             // Without a proxy, closing the old connection tells the daemon.
             DisconnectedError::Closed | DisconnectedError::Silent { .. } => !keyed.reply.direct,
-            // Any delay that `final_bye` does not end is left to expire.
+            // `Bye` leaves no delay. After `Told`, `Garbage` or `Dropped`, a delay that `final_bye`
+            // does not end is left to expire, which only makes the next holder wait.
             _ => false,
         };
         if may_be_delayed { Some(keyed.clone()) } else { None }

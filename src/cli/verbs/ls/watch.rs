@@ -39,7 +39,8 @@ pub(super) async fn main(options: &LsOptions, servers: &ServerOptions) -> Result
         is_first = false;
         let had_failed = shown.failure.is_some();
         shown.receive_for(options.interval, &mut news, &mut screen).await?;
-        // A screen shows the failure itself. Without one, it is reported once.
+        // A screen shows the failure itself. Without one, it is reported once. The exit status that
+        // `report` returns is not used, so `BUSY` has no effect.
         if screen.is_none()
             && !had_failed
             && let Some(failure) = &shown.failure

@@ -176,7 +176,9 @@ fn lock_paused_with<'a>(member: Target<'_>, all: &'a [NameSettings]) -> Option<T
     let settings = Target::new(&lock_name, None).settings(all)?;
     let lock = Target::new(&settings.name, None);
     let pauses = lock.pauses(all);
-    // Unlike `Target::shares`, this compares only the start, and not the reason.
+    // Unlike `Target::shares`, this compares only the start, and not the reason. One `pause`
+    // command gives its pauses the same start and reason, so the two tests differ only if another
+    // pause has begun in the same millisecond.
     let is_joint = |pause: &Pause| member.pauses(all).iter().any(|own| own.since_unix_ms == pause.since_unix_ms);
     if !pauses.is_empty() && pauses.iter().all(is_joint) { Some(lock) } else { None }
 }

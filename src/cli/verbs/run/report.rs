@@ -25,7 +25,8 @@ pub(super) struct Report {
 pub(super) enum GuardAfterwards {
     /// It ends.
     Ends,
-    /// It stays in the background and keeps the lock.
+    /// It stays in the background and keeps the lock, because processes of the job are left: they
+    /// have outlived CMD, or could not be killed (`phase`).
     Stays,
 }
 

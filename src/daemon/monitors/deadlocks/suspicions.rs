@@ -205,7 +205,9 @@ impl<'a> Review<'a> {
         if leave_no_room(&holders, wait.extent()) {
             return true;
         }
-        // The members of a pool count only if their holders are certain to keep them.
+        // Slots and members of a pool count only if all these holders are certain to keep them.
+        // Otherwise the request goes on waiting, even beyond the time that `check_wait_within_job`
+        // gives the holders of other locks.
         if holds.is_empty() || !holds.iter().all(|(outer, _)| outer.is_certain) {
             return false;
         }

@@ -76,7 +76,8 @@ impl Stream {
         self.kind == Kind::Terminal
     }
 
-    /// Copies what has arrived, or drops it if the reader is gone. Returns false at the end.
+    /// Copies what has arrived, or drops it if the reader is gone. Returns false at the end. A pipe
+    /// is read only once, so `buffer` must have `PIPE_BYTES_MAX` bytes to take all of it.
     pub(super) fn copy(&mut self, buffer: &mut [u8]) -> bool {
         self.copy_size();
         let mut copied_bytes = 0;

@@ -131,7 +131,8 @@ impl LockedStep<'_> {
         let mut key_file = call.changed_keys(files, KeyChange::Remove, stamp_ms);
         key_file.latest = call.as_latest(began_ms);
         // Unlike in `count`, a failure here leaves the end file as it is. That file then does not
-        // say whose stamp this is, so the stamp applies to every job of the name.
+        // say whose stamp this is, so the stamp applies to every job of the name. Only a run with
+        // the user's key can fail here, and its command warns that other hosts may skip the job.
         self.write_keys(files, key_file, NO_SPARE_BYTES)?;
         self.write_end(&Report { stamp_ms: Some(stamp_ms), end: Some(NOT_STARTED), ..call.report(files, began_ms) });
         Ok(())
