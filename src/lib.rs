@@ -80,8 +80,8 @@ pub fn command_main() -> ExitCode {
 #[must_use]
 pub fn daemon_main() -> ExitCode {
     abort_on_panic();
-    // This program starts itself as a helper: the daemon for a single deletion, and `--check` to
-    // test a lock from a second process.
+    // This program starts itself as a helper: the daemon to delete a lock file on a network file
+    // system, and `--check` to test a lock from a second process.
     if let Some(status) = doctor::run_as_helper() {
         return status;
     }

@@ -42,7 +42,8 @@ pub(super) struct Subjects {
     /// For each certificate pattern, by its number in `patterns`, the number of its subject.
     certificates: Vec<u32>,
     patterns: Globs,
-    /// `patterns` in lower case, for host names, which are case-insensitive (RFC 4343).
+    /// `patterns` in lower case, for host names, which are case-insensitive (RFC 4343). An
+    /// `Identity` has its host name in lower case already.
     patterns_of_hosts: Globs,
 }
 
@@ -59,7 +60,7 @@ struct Subject {
 /// What the file says of a subject, while it is read.
 #[derive(Debug, Default)]
 pub(super) struct ParsedSubject {
-    /// Whom it matches directly; `None` for an ordinary group of the file.
+    /// Whom it matches directly; `None` for a group of the file, except `PRIVATE_SOCKET_GROUP`.
     pub(super) who: Option<Who>,
     /// For a group of the file: the numbers of its members.
     pub(super) members: Vec<u32>,

@@ -6,9 +6,10 @@
 //! `daemon::locks::replacements` and `daemon::sequence`, and `verbs::run::guard` applies
 //! `--run-anyway`.
 //!
-//! `--replace` is for `run` and `lock`. It takes about a second across daemons, and an older run
-//! whose daemon stalls does not start after the newer one. A run that is refused at once replaces
-//! nobody. A replaced run exits with status 79, even with `--retry` or `--run-anyway`.
+//! `--replace` is for `run` and `lock`. Other daemons learn of the newer run within about a second.
+//! If one stalls and misses that, `daemon::sequence` refuses its older run at the grant, provided
+//! that the newer one has had the lock. A run that is refused at once replaces nobody. A replaced
+//! run exits with status 79, even with `--retry` or `--run-anyway`.
 //!
 //! The effect of `--sequence` depends on the rest of the command line:
 //!

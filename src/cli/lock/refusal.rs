@@ -80,6 +80,8 @@ fn append_causes(message: &mut String, refused: Option<&LockName>, busy_locks: &
 }
 
 /// If the daemon is too old for a field of the request, names the option that has set the field.
+/// `verbs::run::skip` does that for `no_wait`. After `resource`, `acquire` repeats the waiting
+/// request without that field.
 fn name_the_option(error: &mut AcquireError) {
     if let AcquireError::TooOld { option } = error {
         *option = match *option {
@@ -154,7 +156,9 @@ fn describe_delay(lock_delay: &LockDelay) -> String {
 }
 
 /// Recognizes a lock delay by the end of the daemon's `message`, and attributes it to the first of
-/// the `names`. A peek misses a delay that has ended since the refusal.
+/// the `names`. A peek misses a delay that has ended since the refusal. The first name is the
+/// refused lock if the daemon has named one. Otherwise it is a guess, and the error may name the
+/// wrong lock.
 fn delay_named_in(message: &str, names: &[LockName]) -> Option<BlockedLock> {
     let name = names.first()?;
     let mut reasons = AFTER_LOSS.into_iter().map(|cause| LockDelay::new(cause, 0).reason());

@@ -33,10 +33,11 @@ use distrilock_protocol::name::LockName;
 /// How long a wait lasts before anything is said, and how often the line of a terminal is renewed.
 const SHOW_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a log is told that the wait goes on.
+/// How often a log is told that the wait goes on. `wait_query` asks at least this often, so each
+/// line has a new answer.
 const LOG_INTERVAL: Duration = ASK_INTERVAL_MAX;
 
-/// How often the status of a service is renewed, and a pool is checked for a log.
+/// How often the status of a service is renewed, and `log_mismatches` peeks at the pools.
 const STATUS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Set by the usual CI systems for their jobs.

@@ -194,7 +194,8 @@ fn for_unknown_argument(words: &[&str], at: usize) -> Option<String> {
         return Some("you may mean: distrilock --version".to_owned());
     }
     let verb = verb_of(&words[..at]);
-    // flock(1) releases a lock with -u. So does our `lock`, for which clap does not refuse it.
+    // flock(1) releases a lock with -u. So does our `lock`, where clap refuses it only as an extra
+    // argument after `--`.
     if ["-u", "--unlock"].contains(&words[at]) && matches!(verb.as_deref(), None | Some("run" | "lock")) {
         return Some(how_to_release(&[], &words[at + 1..]));
     }

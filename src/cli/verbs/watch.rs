@@ -46,6 +46,7 @@ pub(super) fn main(options: &WatchOptions, servers: &ServerOptions) -> Result<u8
                 Err(error) if !has_begun => return Err(error),
                 Err(error) => {
                     if !has_failed {
+                        // `BUSY` has no effect: it only chooses a status, which is not used here.
                         report(&error, status::BUSY);
                     }
                     has_failed = true;

@@ -39,7 +39,7 @@ impl Appender {
     }
 
     /// Whether the next lines continue a segment. Closes one that has lost its lock with the lease.
-    /// This does not query the storage.
+    /// This does not query the storage, so `writer` can ask it even in a round that writes nothing.
     pub(super) fn has_segment(&mut self, lock_dir: &LockDirectory) -> bool {
         if self.segment.as_ref().is_some_and(|segment| !segment.has_lock(lock_dir)) {
             self.segment = None;

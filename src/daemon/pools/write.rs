@@ -162,6 +162,7 @@ impl Contents {
 
     /// The text to store, with the `unknown` fields of other releases and the `omitted` members. If
     /// it is too long, the ended pauses are left out; if it still is, the change is refused.
+    /// A pause that is left out stays ended, even if the clock that ended it was ahead.
     fn text(&self, unknown: &Unknown, omitted: &ListsByPool) -> Result<Vec<u8>, Refused> {
         let incomplete = || (ErrorWord::Storage, "the change would lose members; please report this bug".to_owned());
         let mut names = self.names.clone();
@@ -295,7 +296,8 @@ fn note_policies(writer: &SettingsWriter<'_>, policies: &Policies, noted: &Polic
 /// The policies as they were before a daemon of 0.4 wrote the settings, and dropped them.
 ///
 /// There are two sources, and the newer one counts. The note (`noted`) lacks the changes of a
-/// daemon of 0.5, and this daemon's own settings (`known`) lack those that it has not read.
+/// daemon of 0.5, which copies no policies to it. This daemon's own settings (`known`) lack the
+/// changes that it has not read.
 pub(super) fn latest_policies(noted: &Policies, known: &SettingsTable) -> Policies {
     let own = Policies::of(known.revision, known.iter());
     let is_newer = own.revision > noted.revision;

@@ -1,7 +1,7 @@
 //! [`QueuePage`]: what a daemon says in the file of the queues. It is a format: daemons of other
 //! releases read it, and skip members that they do not know. Times are on the clock of the file
 //! system, or in a local directory on the host's, outside of any time namespace. The parent module
-//! defines *head*, *rank* and *key*.
+//! defines *head*, *rank*, *key* and *next*.
 //!
 //! For example, this daemon has one head. It is for the key 42, has the rank 90000, and does not
 //! share the lock:
@@ -32,7 +32,8 @@ pub(super) struct QueuePage {
     pub(super) id: u64,
     /// The heartbeat. It counts the writes, so while it changes, the daemon does not hang.
     pub(super) beat: u64,
-    /// How long it may take until the daemon writes again, once it is next and others wait.
+    /// The promised time between two heartbeats. It binds the daemon only while it is next for a
+    /// key. If a heartbeat is much later, the daemons behind it pass it over.
     pub(super) rest_ms: u64,
     /// Its address for wake-ups by UDP.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -106,7 +107,8 @@ impl From<LogEnd> for (u32, u32) {
 
 /// A request that replaces older ones: its key, when it came, whether it replaces holders, whose
 /// it is, and when it came by the clock of its own host. That key is not the name's, but a hash of
-/// the lock and the identity (`Supersede::key`).
+/// the lock and the identity (`Supersede::key`). By the last field, the daemon's next process
+/// recognizes a request that was handed over to it (`supersede::hear_request`).
 pub(super) type WrittenSupersede = (u64, i64, bool, String, u64);
 
 /// What a replaced waiter leaves: its key as in [`WrittenSupersede`], when the newer request came,

@@ -132,7 +132,8 @@ fn leave_no_room(holders: &[SessionInfo], wanted: &Wanted) -> bool {
         return holders.iter().any(|holder| !wanted.shared || holder.mode != ModeWord::Shared);
     };
     // Only slots are counted: the runs are in the way if they hold some, and too few remain. A run
-    // that holds the name exclusively has no slots, so it is missed, and the wait goes on.
+    // that holds the name exclusively has no slots, so it is missed. The wait then lasts until
+    // somebody ends it, unless the daemon itself refuses it.
     let taken: usize = holders.iter().map(|holder| holder.taken.len()).sum();
     taken > 0 && taken + usize::from(wanted.take.unwrap_or(1)) > usize::from(slots)
 }

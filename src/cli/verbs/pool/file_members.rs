@@ -8,7 +8,8 @@
 //! members = [{ name = "rig1", board = "rpi4" }]
 //! ```
 //!
-//! A label without a value, such as `linux`, gets the value `true`.
+//! A label without a value, such as `linux`, gets the value `true`. One with an empty value, such
+//! as `ram=` or `ram = ""`, is left out.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,7 @@
 //! Reports CMD's exit status to the daemon, for the history and for a pool's `--pause-after`.
 //!
-//! `run` and `elect` report it; `run -F` cannot. The end of `--max-hold` counts as a failure.
+//! `run` and `elect` report it; `run -F` cannot. The end of `--max-hold` counts as a failure,
+//! since its status is 124 and not that of the signal that ends CMD.
 //! Nothing is reported if the job lost its lock or was cancelled (HUP, INT, QUIT, TERM). Nor is a
 //! job with members reported if it could not be started (69, 126, 127).
 

@@ -39,7 +39,8 @@ pub(crate) struct Backlog {
 #[derive(Debug, Default)]
 pub(crate) struct Endings {
     pub(crate) list: Vec<Ending>,
-    /// For how many more there was no room.
+    /// For how many more there was no room. If it is not 0, `history::writer` records a *gap*,
+    /// which marks the history as incomplete for that time.
     pub(crate) missed: u64,
 }
 

@@ -313,7 +313,10 @@ struct Victims {
 /// with a time limit. Whether such a limit counts depends on the cycle:
 ///
 /// - A cycle of plain holds and waits is broken in spite of time limits.
-/// - A cycle through an enclosing session is left alone if a time limit will end it.
+/// - A cycle through an enclosing session is left alone if a time limit will end it, since a
+///   refusal would cost a job its run.
+///
+/// docs/reference/protocol.md promises both, under "Cycles".
 fn choose_victims(
     queues: Vec<Queue>,
     pools: &Pools,

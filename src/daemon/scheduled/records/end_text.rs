@@ -13,6 +13,8 @@
 //! | it has failed, and only successes count | that of an earlier run | false | yes |
 //! | it is a calendar run, which backdates its stamp | just before 0:00 | false | yes |
 //! | an earlier release has stamped a run at 10:00 since | 10:00 | either | no |
+//!
+//! `once::locked_step` says why a calendar run backdates its stamp.
 
 use serde::{Deserialize, Serialize};
 

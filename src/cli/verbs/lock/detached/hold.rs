@@ -87,8 +87,9 @@ impl<'a> Hold<'a> {
     }
 
     /// Tells the script of the loss, and by default ends it: SIGTERM first, then SIGKILL until
-    /// nothing is left. The connection stays open meanwhile, so that nobody else gets the lock
-    /// before the work has stopped.
+    /// nothing is left. The connection is kept meanwhile, so that a revoked lock stays ours for as
+    /// long as the daemon allows (`stop_time`). If the connection has broken, only the lock delay
+    /// keeps others out.
     async fn after_loss(mut self, lost: &LostError) {
         let on_lost = self.options.on_lost.unwrap_or(OnLost::Kill);
         let consequence = match on_lost {

@@ -57,7 +57,8 @@ use distrilock_protocol::v1::{OnceReply, OnceStep, SkipWord};
 use record::{DueRun, NOT_RUN, RECORD_TIME_MAX, bounded};
 use schedule::{Schedule, since};
 
-/// The first pause before a waiting run polls the daemon. Each further one is longer.
+/// The first pause before a waiting run polls the daemon. Each further one is longer, by a factor
+/// that is a free choice.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// The longest such pause.
@@ -114,6 +115,7 @@ impl JobRecord {
         let others = OtherRuns {
             have_served: replies.iter().all(|reply| reply.served),
             is_running: replies.iter().all(|reply| reply.running),
+            // `ended_ms` is an age, so the smallest is the latest.
             ended: replies.iter().filter_map(|reply| reply.ended_ms.zip(reply.status)).min(),
         };
         // This is `None` if any name has no last run.

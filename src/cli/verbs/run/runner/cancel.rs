@@ -19,7 +19,8 @@
 //! cancel only if the step's shell is not found among all processes either.
 //!
 //! Except under GitLab and GitHub, the shell is not watched for a run that was started with `&` or
-//! setsid(1), since that run may be meant to outlive its step.
+//! setsid(1), since that run may be meant to outlive its step. Under those two, a run that was
+//! started with `&` takes even the normal end of the shell for a cancel.
 
 use std::time::Duration;
 
@@ -75,7 +76,8 @@ pub(crate) enum Cancel {
 impl Cancel {
     /// Tries each runner in turn. An `of_*` function returns `None` if its runner's mark is not
     /// set, or if it finds neither a shell to watch nor an orphan. `of_other` also does for a run
-    /// that may be meant to outlive its step.
+    /// that may be meant to outlive its step. `None` differs from `Some(OnlyBySignal)` only if the
+    /// mark of a later runner is set too.
     pub(crate) fn of_this_job() -> Self {
         let Some(this) = ProcessHandle::this() else { return Self::OnlyBySignal };
         Self::of_gitlab(this)
