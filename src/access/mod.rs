@@ -96,7 +96,8 @@ pub(crate) struct Access {
     quotas: Mutex<HashMap<String, Arc<Quota>>>,
     /// Whether a token may cross a network without TLS (`--tokens-in-clear`).
     tokens_in_clear: bool,
-    /// The daemon's Unix socket, to which a denial points administrators.
+    /// The daemon's Unix socket, to which a denial points administrators. `daemon::process::run`
+    /// sets it once the listeners are open.
     pub(crate) socket: Option<PathBuf>,
 }
 
@@ -193,7 +194,8 @@ impl Access {
 
     /// The name by which `--replace` and the op `job` recognize the same client at any daemon. A
     /// token that the rules no longer list is ignored. Without rules, a token that was handed over
-    /// still counts here, unlike in [`Self::verified`].
+    /// still counts here, unlike in [`Self::verified`]. Its session thus keeps the name that it had
+    /// before the hand-over. No new session can present a token without rules.
     #[must_use]
     pub(crate) fn name_on_all_hosts(&self, who: &Identity) -> String {
         self.rules().map_or_else(|| who.name_on_all_hosts(), |rules| rules.known(who).name_on_all_hosts())
@@ -357,6 +359,7 @@ impl Access {
     /// other limits, a new and empty quota replaces it. After a reload, each session moves to the
     /// new one with its next request. Sessions of one key that match different `[[limit]]`s, such
     /// as a local and a remote one, also replace each other's quota, and the counts start over.
+    /// Together they can thus exceed both limits.
     fn quota(&self, key: &str, limits: Limits) -> Arc<Quota> {
         let mut quotas = locked(&self.quotas);
         if let Some(quota) = quotas.get(key)
@@ -450,7 +453,8 @@ fn check_without_rules(who: &Identity, right: Right, socket: Option<&Path>) -> R
 }
 
 /// Reads a file of rules that only root and this process's user can change. Only the file's own
-/// owner and mode are checked, not those of its directories.
+/// owner and mode are checked, not those of its directories. Anyone who can write one of those can
+/// delete the file, or replace it between the check and the reading.
 ///
 /// # Errors
 /// If it cannot be used.

@@ -114,8 +114,9 @@ impl Serves {
     }
 
     /// How much earlier than its start the run is stamped. A calendar run is stamped just before
-    /// the start of its period. Daemons show the true start only if it is later than the stamp, and
-    /// the extra second makes that so even for a run that begins at midnight.
+    /// the start of its period. Daemons show the true start only if it is later than the stamp
+    /// (`RunFiles::has_latest`), and the extra second makes that so even for a run that begins at
+    /// midnight.
     pub(crate) fn backdating_ms(&self) -> u64 {
         match self {
             Self::Calendar(period) => period.elapsed_ms + CLOCK_ERROR_MS,

@@ -66,9 +66,10 @@ pub(crate) const SHEDS_PER_CALL_MAX: u32 = 16;
 /// takes a dozen calls and a process. If that was too short, one more file goes than had to.
 pub(crate) const SHED_PAUSE: Duration = Duration::from_millis(100);
 
-/// How many descriptors a starting daemon must be able to open besides those that it has inherited:
-/// what it needs without sessions, with some to spare. With fewer it does not start, since parts of
-/// it would panic or work without what they need.
+/// How many descriptors a starting daemon must be able to open besides those that it has inherited.
+/// With fewer it does not start, since parts of it would panic or work without what they need. An
+/// idle daemon can need more than this (see `RESERVE_FROM_MIN`), so one that only just passes the
+/// check may have none left for a session.
 pub(crate) const START_DESCRIPTORS: usize = 22;
 
 /// For this many descriptors the kernel's table has room from the start, if the limit allows as

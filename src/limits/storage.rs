@@ -17,7 +17,8 @@ pub(crate) const STORAGE_THREADS_MAX: usize = 32;
 /// takes a dozen calls and a process, and thousands can become due at the same time.
 pub(crate) const RETIRING_THREADS_MAX: usize = STORAGE_THREADS_MAX / 2;
 
-/// How long a deletion on NFS may take before its process is killed, in milliseconds: measured to
+/// How long a deletion on NFS may take before its process is killed, in milliseconds. One that
+/// outlasted the lease could remove a file that another host has locked since. This is measured to
 /// be safe with leases of 10 s and more. A third of the tolerated silence applies if that is less.
 pub(crate) const UNLINK_MS_MAX: u64 = 3000;
 
@@ -27,7 +28,8 @@ pub(crate) const STORAGE_CHECK_MS: u64 = 250;
 
 /// How long a daemon waits for the lock on the directory of a Unix socket, in milliseconds. Other
 /// daemons hold that lock for far less than a millisecond, to bind or remove a socket. After this
-/// time, some other program must have it, and the daemon goes on without it.
+/// time, some other program must have it, and the daemon goes on without it. Another daemon
+/// could then mistake its new socket for an abandoned one (`daemon::process::bind`).
 pub(crate) const SOCKET_FOLDER_WAIT_MS_MAX: u64 = 1000;
 
 /// How long the lock directory may fail to say on which file system it is, in milliseconds, before
@@ -55,7 +57,7 @@ pub(crate) const FENCE_WAIT_MS_MAX: u64 = 2000;
 /// raise takes several calls, so that longer limit applies.
 pub(crate) const MARK_WAIT_MS_MAX: u64 = 500;
 
-/// The wait for the mark within [`MARK_WAIT_MS_MAX`] after one that timed out. The process that has
-/// the mark may be paused. Waiting requests keep trying, and must not keep the threads from others
-/// for as long as that lasts.
+/// How long a raise waits for the mark, in milliseconds, if another wait has timed out in the last
+/// [`MARK_WAIT_MS_MAX`]. The process that has the mark may be paused. Waiting requests keep trying,
+/// and must not keep the threads from others for as long as that lasts.
 pub(crate) const MARK_WAIT_MS_MIN: u64 = 10;

@@ -91,7 +91,8 @@ impl Host {
                 return HostMatch::Listed;
             }
             // This takes the entry's first label literally. So for a host that knows no domain,
-            // `db*.example.org` and `*.example.org` give `Unlisted`, not `UnknownDomain`.
+            // `db*.example.org` and `*.example.org` give `Unlisted`, not `UnknownDomain`. Then
+            // `--only-on` reports no error, and `--hosts` refuses the host.
             if entry.split_once('.').is_some_and(|(first, _)| first == short) {
                 found = if has_domain { HostMatch::OtherDomain(entry) } else { HostMatch::UnknownDomain(entry) };
             }

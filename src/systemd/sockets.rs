@@ -207,7 +207,8 @@ enum Use {
 /// that `LISTEN_FDS` announces but nobody passed.
 ///
 /// It adds copies of `Passed::stored` to `copies`, even if another descriptor does not fit: a
-/// process that cannot start still has to look at the store.
+/// process that cannot start may still have to end the stored sessions and free their locks
+/// (`daemon::process::attempt`).
 ///
 /// # Errors
 ///

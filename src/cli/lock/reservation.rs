@@ -16,7 +16,7 @@ use crate::cli::text::output::{escaped, message};
 use crate::cli::text::warnings::has_reader;
 use distrilock_client::{Client, Pause, introduction_of_this_process};
 
-/// When a wait is explained: before its status line appears.
+/// When a wait is explained: before its status line appears (`SHOW_INTERVAL` in `waiting`).
 const WAIT_EXPLAINED_AFTER: Duration = Duration::from_millis(700);
 
 /// How long the daemon may take to name the reservations.

@@ -70,7 +70,9 @@ impl Numbering {
     }
 
     /// The number here of a process with this number in /proc. Only the depth of its namespace is
-    /// checked: for a process in a namespace beside ours, this is its number there.
+    /// checked: for a process in a namespace beside ours, this is its number there. No descendant
+    /// of ours is in such a namespace. A process that was found otherwise can be, and
+    /// `ProcessHandle::signal` then signals whichever process has that number here.
     pub(super) fn here(&self, listed: i32) -> Option<Pid> {
         let number = match self.depth {
             0 => listed,

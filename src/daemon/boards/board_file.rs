@@ -5,7 +5,7 @@
 //! A board is locked for as long as its daemon lives, and the kernel, or the file server, drops
 //! that lock with the process: a board that nobody has locked says what was last known. It is
 //! written in place as a whole, and is a JSON object (`framed_text`). So a reader can tell a torn
-//! board, and anything that is no board of its version. What the object means is not known here.
+//! board, and anything that is no board of its version. `content` defines what the object means.
 //!
 //! A board goes through these states:
 //!
@@ -48,7 +48,8 @@ const MAGIC: &str = "distrilock board ";
 /// What this version begins with.
 const HEAD: &str = "distrilock board 1 ";
 
-/// How the name of a dead daemon's board ends once its holds are in the history.
+/// How the name of a dead daemon's board ends once a daemon has claimed it for the history. That
+/// daemon records the holds afterwards (`orphans`), and if it dies first, no other one does.
 const REPORTED_SUFFIX: &str = "-reported";
 
 /// Precedes the time of death in the name of a reported board. The name has to carry that time,
@@ -118,6 +119,8 @@ struct ReadBoard<C> {
 }
 
 /// A file's modification time in full precision. A board whose time is unchanged is not read again.
+/// A write that gets the same time as the previous one can thus go unseen until the next. That is
+/// rare, since a daemon writes its board once in `BOARD_EVERY_MS` at most, apart from a hand-over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Modified {
     seconds: i64,

@@ -58,8 +58,9 @@ impl Encoder<'_> {
         let RecordedEvent { name, claim, held_ms, waited_ms, orphan, .. } = event;
         let took_ms = held_ms.or(*waited_ms).unwrap_or(0);
         let since_ms = match orphan {
-            // An orphan's claim has times of another process's clock, so count back from the moment
-            // at which it was found: first to its end, and then to its beginning.
+            // An orphan is a hold of another process, and its claim has times of that one's clock.
+            // So count back from the moment at which it was found: first to its end, and then to
+            // its beginning.
             Some(orphan) => self.at(event.at_ms).saturating_sub(orphan.ago_ms).saturating_sub(took_ms),
             None => self.at(claim.since.0),
         };
@@ -83,7 +84,8 @@ impl Encoder<'_> {
         if stored.mode == "pool"
             && let Some(pool) = self.settings.get(name.as_str())
         {
-            // This is the size now, which the hold may not have had. `sizes` allows for that.
+            // This is the size now, which the hold may not have had. The module `sizes` allows for
+            // that.
             stored.slots = Some(pool_size(pool)).filter(|size| *size > 0);
         }
         stored

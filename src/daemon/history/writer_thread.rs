@@ -50,6 +50,7 @@ impl DirectoryHistory {
     /// Waits until the state `is_reached`, or at most `until` a time.
     fn wait(&self, until: Instant, is_reached: impl Fn(&WriterState) -> bool) -> MutexGuard<'_, WriterState> {
         let left = until.saturating_duration_since(Instant::now());
+        // The test of `left` does not change the result. It only rules out a wait of zero length.
         let goes_on = |state: &mut WriterState| !left.is_zero() && !is_reached(state);
         let waited = self.changed.wait_timeout_while(locked(&self.state), left, goes_on);
         waited.unwrap_or_else(PoisonError::into_inner).0

@@ -41,6 +41,8 @@ impl Host for &Daemon {
     }
 
     fn learn(&self, reading: Reading) {
+        // Grants and releases ignore other daemons until `consult_peers`, so it has to come before
+        // the first remote waiter is recorded.
         if reading.remote_waiters.values().any(Option::is_some) {
             self.locks.consult_peers();
         }

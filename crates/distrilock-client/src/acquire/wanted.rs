@@ -323,7 +323,8 @@ impl AcquireRequest {
         Ok(Self { priority, replacing, ..self })
     }
 
-    /// Adds its sequence number.
+    /// Adds its sequence number. Call it after `queued`, since it also checks that a request that
+    /// replaces others has a lock that is not a resource.
     pub(crate) fn numbered(self, sequence: Option<u64>) -> Result<Self, AcquireError> {
         let bad = |message: String| Err(AcquireError::BadRequest { message, lock: None });
         if let Some(number) = sequence.filter(|number| *number > SEQUENCE_MAX) {
@@ -369,7 +370,7 @@ impl AcquireRequest {
             return Some("no_wait");
         }
         if has_bad_entry && self.locks.iter().any(|(_, wanted)| self.is_sent_as_resource(wanted)) {
-            // Both options came in one release, so this daemon does not know `sequence` either.
+            // `resource` and `sequence` came in one release, so this daemon knows neither.
             return Some(if self.sequence.is_some() { "sequence" } else { "resource" });
         }
         None

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// A hold, or a wait without a grant. Times are microseconds since 1970 on this host's clock.
+/// Its serialized form is only for the temporary file of `spool`; `listing` writes `--json`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Row {
     pub(super) lock: String,

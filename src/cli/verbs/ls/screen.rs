@@ -31,6 +31,7 @@ impl Screen {
         if !io::stdout().is_terminal() || is_dumb() {
             return Ok(None);
         }
+        // `block` always covers the usual signals, including SIGTSTP, SIGCONT and SIGWINCH.
         let signals = SignalReader::block(&[]).map_err(io::Error::from).and_then(watched);
         Ok(Some(Self { signals: signals.map_err(CommandError::system("wait for signals"))?, is_shown: false }))
     }

@@ -53,7 +53,8 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         // Nobody waits here, but another daemon has a page. If that daemon was killed, its page
         // keeps locks off the fast path. If it has been passed over, its waiters have to count
         // again once it recovers. In a local directory it costs nothing to watch for either. On a
-        // network file system, a grant asks for a reading if the last one is old.
+        // network file system, a grant to a waiter or from a pool first asks for a reading if the
+        // last one is old (`needs_recent_remote_waiters` in `locks::file_operations`).
         let is_any_shown = self.others.pages().next().is_some() || self.others.is_any_hung();
         self.table.file.is_local() && self.daemons_ahead() == 0 && is_any_shown
     }
@@ -91,7 +92,8 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
 
     /// How long others may have to wait for a heartbeat, once this daemon is next. Unless it leads
     /// already, it first has to notice that it has moved up. That takes until its next reading, but
-    /// in a local directory it is woken at once.
+    /// in a local directory it is woken at once. The result is 0 while it needs no readings, and so
+    /// is neither next nor behind others. `next_heartbeat_ms` renews a promise that has changed.
     pub(super) fn heartbeat_interval_ms(&self) -> u64 {
         let is_prompt = self.standing.leads || self.table.file.is_local();
         if is_prompt { HEARTBEAT_MS } else { self.read_interval_ms_max().unwrap_or_default() }

@@ -86,7 +86,7 @@ fn parse_whole(bytes: &[u8], numbers: &[u8]) -> Option<Content> {
 /// this run's period alone. If several jobs share the name, the others may have longer periods, so
 /// `end_text` does not call this for the end file of such a name.
 pub(super) fn relevance_of_run(began_ms: i64, period_ms: u64) -> Relevance {
-    // A forgotten run has the time 0.
+    // `stamp` writes the time 0 when a client asks it to forget the last run.
     if began_ms <= 0 {
         return Relevance::Nothing;
     }

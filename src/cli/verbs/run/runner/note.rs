@@ -14,7 +14,8 @@ use super::environment::{ACT_MARK, BUILDKITE_MARK, variable};
 use distrilock_protocol::limits::HELLO_NOTE_BYTES_MAX;
 
 /// The build's address, if it can be a note. A Jenkins that does not know its own address has only
-/// the build's tag. Buildbot sets no variables, so its recipe sets `BUILD_URL`.
+/// the build's tag. Buildbot sets no variables, so its recipe in docs/guides/recipes.md sets
+/// `BUILD_URL`.
 pub(crate) fn build_note() -> Option<String> {
     let notes = [
         variable("CI_JOB_URL"),
