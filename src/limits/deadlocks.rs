@@ -32,19 +32,23 @@ pub(crate) const DEADLOCK_IDLE_ROUND_MS: u64 = 5000;
 pub(crate) const DEADLOCK_CONFIRM_MS: u64 = 4000;
 
 /// After how long a daemon writes its board again while one of its sessions may be part of a cycle:
-/// in every second round of [`BOARD_EVERY_MS`](super::boards::BOARD_EVERY_MS).
+/// in every second round of [`BOARD_EVERY_MS`](super::boards::BOARD_EVERY_MS). It lies halfway
+/// between one round and two. Other daemons believe in the cycle only after two more writes.
 pub(crate) const DEADLOCK_BEAT_MS: u64 = 1500;
 
 /// How long a request may wait for a lock that an enclosing session at this daemon holds but may be
-/// about to release. The request is then refused as a deadlock.
+/// about to release (`Enclosing::is_certain` in `locks::jobs` is false). The request is then
+/// refused as a deadlock.
 pub(crate) const RELEASE_GRACE_MS: u64 = 2000;
 
 /// How many searches one reading of the boards gets if requests have the same rank and their order
 /// is unknown (`monitors::deadlocks::ties`). Each such request takes a few. If this many are not
-/// enough, no session counts as stuck.
+/// enough, no session counts as stuck, so that reading breaks no cycle.
 pub(crate) const TIE_SEARCHES_MAX: usize = 256;
 
-/// By how many milliseconds boards can be wrong about when a request came.
+/// By how many milliseconds boards can be wrong about when a request came. If a lock is held
+/// shared, `monitors::deadlocks::graph` moves its waiting readers back by this much, so that none
+/// seems to be ahead of the writer that it waits behind.
 pub(crate) const ORDER_DOUBT_MS: i64 = 1000;
 
 /// How many holds and waits a board shows for the search for deadlocks: as many as locks.

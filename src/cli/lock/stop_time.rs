@@ -7,7 +7,7 @@
 //! 3. After a loss, it signals the work. It sends SIGKILL after [`kill_after`], or sooner if the
 //!    [`StopTime`] from that clock is over.
 //! 4. If the work survives even that, [`MoreTime`] tells the daemon that it is still stopping.
-//!    `hold` does not take this step.
+//!    Only a replaced holder gains time by that, so `hold`, which is never replaced, skips it.
 //!
 //! Pauses matter because a revocation says only "stop within 10 s". If this process was paused from
 //! second 100 to 108 and then reads that, the message may have been sent at second 100. So the time
@@ -28,7 +28,8 @@ use crate::cli::options::STOP_MARGIN;
 use distrilock_client::{BootTime, Builder, Held, LostError};
 
 /// When the daemon stops, the host may be shutting down. The service manager then sends SIGTERM to
-/// every process, and gets this long to do so. It is taken from the margin.
+/// every process. `run` waits up to this long for that, so that its job does not get a second
+/// SIGTERM (`Awaited::Shutdown` in `run::phase`). The time is taken from the margin.
 pub(crate) const SHUTDOWN_WAIT: Duration = Duration::from_millis(500);
 
 /// How often a holder notes that it is running.

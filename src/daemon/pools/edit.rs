@@ -16,11 +16,11 @@ use distrilock_protocol::v1::{Change, ErrorWord, NameSettings, Pause, is_pattern
 /// How much of the settings a change can touch.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// Only pauses: of whole names, and of these members. It need not see the other members.
+    /// Only pauses: of whole names, and of these members. `write` need not parse the other members.
     Pauses(BTreeSet<String>),
     /// Any part.
     Any,
-    /// It begins by removing everything but the pauses.
+    /// It begins by removing everything but the pauses, and so may replace damaged files.
     Clear,
 }
 
@@ -45,8 +45,9 @@ impl Scope {
 }
 
 /// Records which pauses a client's changes end or replace. Some pauses are not in the settings
-/// while those are edited: the ones whose time is over, and those of moved members. This record
-/// says afterwards whether the changes would have ended them.
+/// while those are edited: the ones whose time is over (`ended`), those that keep a moved member
+/// from a second job (`moves`), and those that will follow a member from its former pool
+/// (`moved_pauses`). This record says afterwards whether the changes would have ended them.
 #[derive(Debug, Default)]
 pub(super) struct EndedByAuthor {
     /// By name and member.
@@ -60,7 +61,7 @@ pub(super) struct EndedByAuthor {
 struct Ending {
     /// `None` ends those with any reason.
     reason: Option<String>,
-    /// Whether the change is a `Lift`, the only one that can end the pause of a moved member.
+    /// Whether the change is a `Lift`, the only one that can end a pause of `moves`.
     is_lift: bool,
     /// The author, if it may end only its own reservations.
     only_of: Option<String>,
@@ -77,6 +78,7 @@ impl EndedByAuthor {
                 self.undefined.insert(name.to_owned());
                 return;
             }
+            // No other change ends a pause. Even a removed member keeps its own.
             _ => return,
         };
         let ending =

@@ -7,5 +7,6 @@ use crate::daemon::sequence::records::SEQUENCES;
 use crate::daemon::storage::daemon_dir::name_file::NameFileKind;
 
 /// All kinds, in the order of their deletion. The stamp goes after the end file and the key file,
-/// because it is a valid record by itself. `monitors::survey` relies on this order too.
+/// because it needs neither of them: a deletion that is cut short then leaves a valid record.
+/// `monitors::survey` tells its counts of the kinds apart by their positions here.
 pub(crate) const RECORD_KINDS: [&NameFileKind; 4] = [&ENDS, &KEYS, &STAMPS, &SEQUENCES];

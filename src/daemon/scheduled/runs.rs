@@ -13,9 +13,10 @@
 //! | a session, or HTTP for one job | [`Runs::answer`] | began after its question |
 //! | a session, for a list's next page | [`Runs::answer_from_latest`] | is still kept |
 //! | HTTP | [`Runs::recent`] | is up to 10 s old, or a minute if reading is slow |
-//! | the metrics | [`Runs::for_scrape`] | is as old, or older if there are over 1,000 names |
+//! | the metrics | [`Runs::for_scrape`] | is up to 10 s old, or 140 s if reading is slow |
 //!
 //! The figures follow from [`RUNS_FRESH_MS`], [`RUNS_STALE_MS`] and [`RUNS_FRESH_MS_PER_NAME`].
+//! Those for the metrics grow if there are over 1,000 names.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -89,6 +90,7 @@ pub(crate) struct Runs {
     by_patterns: PatternReadings,
     /// These rise with each run that is read: a long reading is waited for, a hung one is not.
     /// `list_reader` and `pattern_reader` share the first, so either can hide that the other hangs.
+    /// A question to the hung one then waits until the other makes no progress for `HUNG_AFTER`.
     list_progress: AtomicU64,
     name_progress: AtomicU64,
 }
@@ -246,6 +248,7 @@ impl Runs {
             let started = Instant::now();
             let latest = Some(self.read(RunsOf::All));
             self.all.finish(Instant::now(), Some(latest));
+            // All questions that come during this pause share the next reading.
             thread::sleep(started.elapsed().min(Duration::from_millis(RUNS_PAUSE_MS_MAX)));
         }
     }

@@ -63,7 +63,8 @@ impl RemoteLocks {
         match self.queues.get(name) {
             Some(queue) => Some(queue),
             // A missing name means that nobody waits, but only if the boards leave no lock out. The
-            // waiters on an `unread` board do not count, here or in `queues`.
+            // waiters on an `unread` board do not count, here or in `queues`. The place that is
+            // shown for a waiter may then be too good, but no grant depends on it.
             None if self.unlisted == 0 => Some(&EMPTY),
             None => None,
         }

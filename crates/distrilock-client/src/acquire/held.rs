@@ -110,9 +110,9 @@ impl Held {
     }
 
     /// Shows only this many locks from now on, the first that were asked for. The others are still
-    /// held, and lost and released with these; [`last_run`](Self::last_run) and
-    /// [`record_run`](Self::record_run) leave them alone. This is for a lock that others still know
-    /// by another name.
+    /// held, and lost and released with these; [`last_run`](Self::last_run),
+    /// [`record_run`](Self::record_run), `record` and `report` leave them alone. This is for a lock
+    /// that others still know by another name.
     ///
     /// ```
     /// use distrilock_client::Client;
@@ -385,7 +385,8 @@ impl Held {
 
     /// How long ago the last run began that was recorded under any of the names; `None` if there
     /// was none. See [`record_run`](Self::record_run). It may be that of another job which shares a
-    /// name; [`Builder::once`](crate::Builder::once) keeps jobs apart.
+    /// name; [`Builder::once`](crate::Builder::once) keeps jobs apart. If the runs have been
+    /// forgotten, it returns the time since 1970.
     ///
     /// # Errors
     /// If the daemon refuses: the lock is lost, the lock directory fails, or the daemon is older
@@ -439,7 +440,8 @@ impl Held {
         match self.stamp(Some(record.run())).await {
             // A daemon up to 0.3 knows no state of a run. Send it only the start, and nothing for a
             // run that does not count. The refusal of a second stamp while one is under way has the
-            // same word, and is treated alike.
+            // same word, and is treated alike. So if calls about a stamp overlap, this one may
+            // return `Ok` although it has recorded only the start of the run, or nothing.
             Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => match record.plain() {
                 Some(plain) => self.stamp(Some(plain)).await.map(drop),
                 None => Ok(()),

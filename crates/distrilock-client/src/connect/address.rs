@@ -110,7 +110,7 @@ impl Server {
         parts.flat_map(words).map(str::parse).collect()
     }
 
-    /// Whether nobody between here and there can read the connection.
+    /// Whether the connection uses TLS.
     pub(crate) fn is_encrypted(&self) -> bool {
         matches!(self, Self::Tls(_) | Self::SecureWebSocket(_))
     }
@@ -176,6 +176,7 @@ fn connect_nonblocking(path: &Path) -> nix::Result<()> {
 }
 
 /// macOS lacks those flags, and refuses a connection that the queue has no room for (listen(2)).
+/// There, the socket of a daemon with a full queue therefore counts as unusable.
 #[cfg(target_vendor = "apple")]
 fn connect_nonblocking(path: &Path) -> nix::Result<()> {
     let connected = std::os::unix::net::UnixStream::connect(path);

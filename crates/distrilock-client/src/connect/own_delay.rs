@@ -36,7 +36,7 @@ impl Client {
             loop {
                 let is_answered = self.send_on_new_connection(&stopped).await;
                 // Only a proxy is worth another attempt. Without one, a failure means that the
-                // daemon itself is gone.
+                // daemon itself is gone or out of reach.
                 if is_answered || is_direct {
                     break;
                 }

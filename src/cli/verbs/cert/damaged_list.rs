@@ -1,5 +1,6 @@
-//! Finds a revocation list whose entries cannot be read. Such a list is never rewritten or
-//! dropped, since that would let its clients back in. Daemons refuse the file that contains it.
+//! Finds a revocation list whose entries cannot be read. `revocation` writes such a list back
+//! unchanged, and `renewal` refuses to work, since either could otherwise let its clients back in.
+//! Daemons refuse the file that contains it.
 
 use std::path::{Path, PathBuf};
 

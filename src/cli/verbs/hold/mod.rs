@@ -94,6 +94,7 @@ impl Hold<'_> {
         };
         self.ping_watchdog();
         let clock = StopClock::start();
+        // No bound service runs before `ready` below, so an early return may simply drop the lock.
         tokio::select! {
             biased;
             _ = stop.recv() => return Ok(status::DONE),
@@ -116,7 +117,8 @@ impl Hold<'_> {
         let server = lock.client.server().clone();
         if let Err(error) = stopped {
             // The services may still run. Skip `succession::end`, so that the next holder waits. It
-            // waits only for the stop time, whether or not they end by then.
+            // waits only for the stop time, whether or not they end by then. Do not use
+            // `release_stopped` either, which would end the lock delay of a broken connection.
             lock.release().await;
             let Some(lost) = lost else { return Err(error.into()) };
             message(&escaped(&error.to_string()));

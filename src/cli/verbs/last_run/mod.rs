@@ -12,6 +12,7 @@ use crate::cli::lock::connect::ask;
 use crate::cli::options::{LastRunOptions, ServerOptions};
 
 pub(super) fn main(options: &LastRunOptions, servers: &ServerOptions) -> Result<u8, CommandError> {
+    // A check connects by itself, since it reports a failure to connect as one of its findings.
     if options.check {
         return Ok(check::main(options, servers));
     }

@@ -5,7 +5,8 @@
 //! group, `lock` leaves the script's process group and session when it gets the lock, unless it
 //! leads that group. It then ignores INT, TERM and HUP from the terminal, from an enclosing `run`,
 //! from outside its container, and from an ancestor in another session, such as a service manager.
-//! `kill PID` from anywhere else releases the lock. With `--until-signal`, every signal counts.
+//! The leader of a group ignores them too, unless it also leads its session. `kill PID` from
+//! anywhere else releases the lock. With `--until-signal`, every signal counts.
 
 use std::io;
 
@@ -83,7 +84,8 @@ fn signals_whole_jobs(sender: Pid, job_session: Pid) -> bool {
         // Process 1 is an ancestor, even if /proc hides it.
         1 => is_in_other_session,
         // An ancestor counts if it is in another session, as a service manager is, or if it is the
-        // guard process of an enclosing `run`. The script's own shell is neither.
+        // guard process of an enclosing `run`. The script's own shell is neither. If /proc does
+        // not show whether the sender is an ancestor, its signal releases the lock.
         _ => is_ancestor(sender) == Some(true) && (is_in_other_session || is_called(sender, GUARD_NAME)),
     }
 }

@@ -68,6 +68,8 @@ pub(super) fn is_typo(typed: &str, known: &str) -> bool {
         ([], []) => typed != known,
         ([a], []) | ([], [a]) => may_be_mistyped(a),
         ([a], [b]) => may_be_mistyped(a) && may_be_mistyped(b),
+        // A swap needs no letters around it, and may move a wildcard. The test of `a` keeps `rig12`
+        // and `rig21` apart. A swap of a digit and a letter thus counts in one direction only.
         ([a, b], [c, d]) => a == d && b == c && !a.is_ascii_digit(),
         _ => false,
     }

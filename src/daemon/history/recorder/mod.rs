@@ -259,7 +259,7 @@ impl History {
         );
     }
 
-    /// Logs that a session is revoked.
+    /// Logs that a session is revoked, whatever `--audit` says.
     pub(crate) fn revoked(&self, session: SessionId, description: &Description, revocation: &Revocation) {
         let Some(missed) = self.revocations.pass() else { return };
         log_gap(missed);

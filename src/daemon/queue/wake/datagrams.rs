@@ -1,7 +1,8 @@
 //! Wake-ups between hosts, by UDP. A datagram begins with the receiver's nonce, which that daemon
 //! has published with its address on its page. So a sender has to be able to read the lock
 //! directory or the traffic. The key of a released name may follow. Both numbers have 64 bits and
-//! are big-endian. A datagram only causes a try of the lock or a reading, and is never answered.
+//! are big-endian. A datagram only causes a try of the lock or a reading of the queue file, and is
+//! never answered.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};

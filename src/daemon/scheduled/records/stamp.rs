@@ -1,7 +1,7 @@
 //! Stamps: when the last run began under a name, if the run asked to be remembered. Only a holder
-//! of the name reads and writes its stamp here, so the lock keeps others out meanwhile; `run_files`
-//! also reads it without the lock. A stamp outlives the run, the session and the daemon
-//! (`name_file`).
+//! of the name reads and writes its stamp here, so an exclusive lock keeps others out meanwhile.
+//! Shared holders and holders of slots can overwrite each other's stamps. `run_files` also reads a
+//! stamp without the lock. It outlives the run, the session and the daemon (`name_file`).
 //!
 //! A stamp is `.distrilock/stamps/NAME.run`: one line with a time on the file system's clock, which
 //! is the file server's where hosts share the directory. So all hosts compare times of one clock;
@@ -33,7 +33,8 @@ pub(crate) fn read_or_write_stamp(lock_dir: &LockDirectory, name: &LockName, run
     let result = match run {
         Some(run) if run.counts => write_stamp(lock_dir, name, run),
         // This run will count only if it succeeds. It has to learn now, before it starts its work,
-        // if its success could not be recorded. A request that names no job reserves nothing.
+        // if its success could not be recorded. The protocol promises that only to a request that
+        // names its job. Any other learns of a lack of room only when it records its success.
         Some(Run { state: Some(RunState::Begun), job: Some(job), .. }) => {
             reserve_stamp(&stamp).and_then(|()| read_age_ms(lock_dir, name, &stamp, Some(job)))
         }
@@ -60,7 +61,8 @@ pub(super) fn reserve_stamp(stamp: &NameFile<'_>) -> Result<(), Cause> {
 
 /// Returns how long ago the last run under a name began, or `None` if none is remembered. With a
 /// `job`, runs that are known to be those of other jobs do not count.
-/// Without one, forgotten runs give the time since 1970 instead of `None`.
+/// Without one, forgotten runs give the time since 1970 instead of `None`, as the protocol
+/// specifies (docs/reference/protocol.md, "stamp").
 fn read_age_ms(
     lock_dir: &LockDirectory,
     name: &LockName,

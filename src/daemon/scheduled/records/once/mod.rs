@@ -29,6 +29,8 @@ use distrilock_protocol::v1::{OnceReply, OnceRequest, OnceStep, SkipWord};
 use distrilock_protocol::want::JobKey;
 
 /// How a run ends whose work could not be started (`EX_UNAVAILABLE` in sysexits.h(3head)).
+/// The step `undo` records it, and `distrilock run` also sends it as an `end`. For a command that
+/// has started, `run` reports at least 1 ms, so a real exit status of 69 does not look like this.
 const NOT_STARTED: RunEnd = RunEnd { took_ms: 0, status: 69 };
 
 /// A request `once`, and the place for its result.
