@@ -39,7 +39,9 @@ impl Diagnosis {
             Problem::Storage => checkup.storage.as_ref().err().map(ToString::to_string),
             Problem::LeaseLost => when(locks.storage.server().is_some_and(|server| server.margin_ms == 0)),
             Problem::SettingsDamaged => settings.fault().map(str::to_owned),
-            // This and `EarlierDaemons` are reported only if some name has settings.
+            // This and `EarlierDaemons` are reported only if some name has settings. Without any, a
+            // file server's silence stops no grant (`admission` in `pools::current_settings`), and
+            // an earlier release has nothing to ignore.
             Problem::SettingsStale => when(!settings.is_empty() && locks.name_settings.is_stale()),
             Problem::Draining => when(locks.is_draining()),
             Problem::CrashDelay => lock_dir.all_withheld_for().map(|left| format!("{} left", time_in_words(left.0))),

@@ -6,7 +6,10 @@ use crate::daemon::pools::settings_file::{Copies, SettingsFiles};
 use crate::daemon::storage::directory::Directory;
 
 /// Examines both copies. Returns `None` if neither exists, even if there were settings before. A
-/// copy that is only behind the other is reported as damaged or missing.
+/// daemon that has lost pools or hosts that way reports it itself (`Problem::SettingsLost`).
+///
+/// A copy that is only behind the other is reported as damaged or missing. Reading takes no lock
+/// while one copy is whole, so a change that is under way can cause that warning too.
 pub(super) fn examine(directory: &Directory) -> Option<Finding> {
     const CHECK: &str = "settings";
     const WHY: &str = "a daemon that cannot tell which locks are paused grants none";

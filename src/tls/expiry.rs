@@ -54,7 +54,8 @@ pub(crate) struct Expiry {
 impl Expiry {
     /// The ends of these authorities, the earliest first. An authority may be listed both before
     /// and after its renewal, so its latest certificate counts. Authorities are told apart only by
-    /// their common names here.
+    /// their common names here. So if two different ones share a name, the earlier end is not
+    /// announced.
     pub(super) fn of_authorities<'a>(certificates: impl IntoIterator<Item = &'a CertificateDer<'static>>) -> Vec<Self> {
         let mut by_name: BTreeMap<String, Validity> = BTreeMap::new();
         for certificate in certificates {

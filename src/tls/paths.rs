@@ -57,6 +57,7 @@ impl TlsPaths {
         let directory =
             CredentialsLoader::path_from_env().or_else(|| env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from));
         let credential = directory.map(|directory| directory.join("tls-cert")).filter(|path| is_there(path));
+        // The command line accepts `--tls-cert` and `--tls-key` only together.
         let (certificate, key, default_authorities) = match (&settings.tls_cert, &settings.tls_key, credential) {
             (Some(certificate), Some(key), _) => (certificate.clone(), key.clone(), None),
             (_, _, Some(certificate)) => {

@@ -205,7 +205,8 @@ impl ReadContext<'_> {
         }
         merged.mode = merged.holders.first().map(|holder| holder.mode.clone());
         // A pool can have more holders than are listed, so it gets their total as well. No other
-        // lock does, even if a board has left some of its holders out.
+        // lock does, even if a board has left some of its holders out. That is a gap: a listing
+        // then counts too few holders (`joined_holders_total` in `views::listing`).
         if merged.mode == Some(ModeWord::POOL.into()) {
             let of_pool = of_running(entries).filter(|entry| entry.lock.pool.is_some());
             let total = of_pool.map(|entry| entry.lock.holder_count()).fold(0, usize::saturating_add);

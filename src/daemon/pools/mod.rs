@@ -384,7 +384,8 @@ impl SettingsStore {
         reader.force_next_read();
         reader.round(&self.locks);
         drop(reader);
-        // Wake the polling thread, since a new pause may end before its next planned round.
+        // Wake the polling thread, since a new pause may end before its next planned round. That
+        // thread also copies the reader's flags.
         self.thread.get().inspect(|thread| thread.unpark());
         written
     }

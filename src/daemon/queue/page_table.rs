@@ -143,7 +143,8 @@ impl<F: PageFile> PageTable<F> {
     }
 
     /// Gives this daemon's page back. It blanks the page before the unlock, after which another
-    /// daemon may write there.
+    /// daemon may write there. After an error the page may still be locked, until `run_round` in
+    /// the parent module closes the file.
     pub(super) fn give_back(&mut self) -> io::Result<()> {
         let Some(page) = self.own.take() else { return Ok(()) };
         self.file.write(page, &[0; QUEUE_PAGE_BYTES])?;

@@ -107,7 +107,8 @@ impl Conditions {
             return;
         }
         // A list was cut short, and a pause that was left out may be the one that stops a waiter.
-        // So explain with all pauses of the whole lock, and then put the short list back.
+        // So explain with all pauses of the whole lock, and then put the short list back. The
+        // pauses of members are not needed in it: `explain` reads them from the pool's settings.
         let shown = std::mem::replace(&mut lock.settings.pauses, self.table.pauses_of(name));
         lock.explain(self.own(name), self.table.labels_of(name));
         lock.settings.pauses = shown;

@@ -46,6 +46,7 @@ impl Builder {
         let work_began = BootTime::now();
         // Do not start the work if a loss has been found since the grant. Unlike `is_lost`, this
         // does not check the deadlines, so right after a pause of the process it can miss one.
+        // The work then starts without its locks, but `run.end` does not count it as a success.
         let outcome = match held.lost_within(Duration::ZERO) {
             Some(lost) => Err(OnceError::Lost(lost)),
             None => work(&held, period.as_deref()).map_err(OnceError::Work),

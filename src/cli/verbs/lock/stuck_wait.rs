@@ -1,6 +1,6 @@
 //! Detects a deadlock with a script that ends its background jobs with `kill 0; wait`. We outlast
 //! that signal, so that the script cleans up under the lock. But then it waits for our end, and we
-//! wait for its end.
+//! wait for its end. `lock` then passes the lock to a `cleanup_holder`, and exits.
 //!
 //! A `wait` alone may be intended: it returns when the lock is lost. So the script counts as stuck
 //! only after a signal to its process group. We have left that group, so we keep a child in it, the
@@ -110,7 +110,8 @@ fn waits_for_children(shell: ProcessHandle) -> bool {
 }
 
 /// Whether all children of the shell are holds that have left its process group. This is a guess:
-/// any child counts that leads a group and has `lock` or `try` among its arguments.
+/// any child counts that leads a group and has `lock` or `try` among its arguments. If another
+/// program fits that, the lock passes to the `cleanup_holder` although the script is not yet stuck.
 fn has_only_locks(shell: ProcessHandle) -> bool {
     let is_lock = |child: ProcessHandle| {
         let has_word = |words: &[&str]| child.arguments().iter().any(|word| words.contains(&word.as_str()));

@@ -88,7 +88,8 @@ fn merge(recorded: EndFile, reported: EndFile, run: &Run) -> EndFile {
 /// Returns the latest run after a report. If `reported` is only an end, and the `recorded` run has
 /// none yet, the two are one run. Its recorded beginning is kept, because it is more exact than the
 /// one in the report: the daemon may have hung meanwhile. Any other report replaces the run.
-/// Nothing checks that the two are of the same job or session.
+/// Nothing checks that the two are of the same job or session. So if a run's own beginning was not
+/// recorded, and the run before it was cut off, that earlier run gets its end and exit status.
 fn complete_or_replace(recorded: &EndFile, reported: EndFile) -> EndFile {
     let reports_only_an_end = !reported.counts && reported.end.is_some();
     let is_unfinished = recorded.end.is_none() && recorded.began_ms > 0;

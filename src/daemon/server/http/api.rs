@@ -222,7 +222,8 @@ pub(super) async fn jobs(site: &Site, who: &Identity, query: &Query<'_>) -> Resu
     let _turn = site.pages.acquire().await.expect("it is never closed");
     let mut page = Jobs { jobs: Vec::new(), more: false, incomplete: runs.incomplete() };
     let mut slice = TimeSlice::begin();
-    // Unlike a page of locks, this one keeps the access rules that it began with.
+    // Unlike a page of locks, this one keeps the access rules that it began with. So a reload
+    // meanwhile takes effect only with the next request.
     let allowed = site.shared.access.allowed(who, None);
     for (lock, known) in runs.after(after.as_ref()).filter(|(_, known)| known.is_of_job()) {
         if allowed.as_ref().is_none_or(|allowed| allowed.sees(lock)) {
