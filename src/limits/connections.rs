@@ -9,7 +9,8 @@ pub(crate) const ACCESS_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
 /// How long a user's first connections on a Unix socket wait while the user's name is looked up, in
 /// milliseconds. A pause lets users pass by name, so they wait only if some lock has settings. A
-/// directory server that works answers sooner.
+/// directory server that works answers sooner. After this time, requests are handled without the
+/// name.
 pub(crate) const USER_NAME_WAIT_MS: u64 = 1000;
 
 /// How often to check whether a client that does not read its replies has sent FIN, in

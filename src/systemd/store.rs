@@ -273,6 +273,10 @@ impl Store {
     /// ended. The locks stay in the store, together with the moment `free_at_ms` at which they may
     /// be freed.
     ///
+    /// The store reads as `Contents::HungUp` before the first socket is shut down. If this fails
+    /// or is killed halfway, no later process shuts down the rest: their connections end only with
+    /// `clear`, which also frees their locks.
+    ///
     /// # Errors
     /// If the system refuses.
     pub(crate) fn hang_up(&self, free_at_ms: u64) -> io::Result<()> {

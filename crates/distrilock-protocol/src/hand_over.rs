@@ -1,6 +1,9 @@
 //! The part of a connection's framing and dialect that is handed over to the next process of the
 //! daemon. With it, that process understands a message of which only a part has come, or one that
 //! depends on earlier definitions in its stream.
+//!
+//! That process may be of another release, so the serialized names of these types' fields and
+//! variants are a format. So are those of the types within them, such as `gob::Decoder`.
 
 use serde::{Deserialize, Serialize};
 

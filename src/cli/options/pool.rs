@@ -182,7 +182,8 @@ pub(crate) fn one_name(text: &str) -> Result<String, ValueError> {
 pub(crate) struct NameOrPattern {
     /// As it was typed.
     pub(crate) typed: String,
-    /// As the daemon knows it. Only a pattern with a slash can have a second form.
+    /// As the daemon knows it. Only a pattern with a slash can have two forms: resolved as a path,
+    /// and as written (`paths::patterns_of`).
     pub(crate) keys: Vec<String>,
 }
 

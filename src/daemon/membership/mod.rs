@@ -35,7 +35,7 @@
 //!
 //! Do not use this module to decide whether a lock became free because its daemon died. A dead
 //! daemon's lock files are often unlocked before its keeper file is, so it would still count as
-//! alive here. `storage::roster` answers that question (decision 45).
+//! alive here. `storage::roster` answers that question (docs/internals/decisions/0045).
 
 mod daemon;
 mod live_daemons;

@@ -62,7 +62,8 @@ pub(super) fn parse(content: &Content) -> Option<(Names, Notes)> {
     }
     let mut names = Names::new();
     for mut settings in serde_json::from_slice::<Vec<NameSettings>>(&content.text).ok()? {
-        // Only the pauses of a twin have a `pattern`.
+        // Only the pauses of a twin have a `pattern`. A pattern has no settings but pauses
+        // (`Change::check`), so nothing is left of a twin, and it is skipped below.
         settings.pauses.retain(|pause| pause.pattern.is_none());
         // A daemon of 0.4 replaces one pause of several in place, which can break their order.
         sort_pauses(&mut settings.pauses);
@@ -100,7 +101,8 @@ pub(super) fn unknown_in(content: &Content, names: &Names, notes: &Notes) -> Unk
     unknown
 }
 
-/// The text for these settings. Twins precede them, because the last entry of a name counts.
+/// The text for these settings. Twins precede them, because a user's pattern may be spelled like a
+/// twin, and the last entry of a name counts.
 pub(super) fn text(names: &Names, notes: &Notes, unknown: &Unknown) -> Vec<u8> {
     let twins: Vec<NameSettings> = names.values().filter_map(twin).collect();
     let mut all = Vec::new();

@@ -41,7 +41,9 @@ impl Cycle {
 
     /// Whether the cycle counts as a deadlock: [`DEADLOCK_AFTER`] has passed, and somebody may be
     /// waiting for a lock that the session has held all that time. Without such a waiter, the cycle
-    /// runs through no lock that the waiting task can have acquired earlier.
+    /// runs through no lock that the waiting task can have acquired earlier. The client does not
+    /// know which task has a grant, so another task that holds one for that long also makes the
+    /// acquire fail.
     pub(crate) async fn has_lasted(&mut self, handle: &Handle) -> bool {
         if BootTime::now() < self.since + DEADLOCK_AFTER {
             return false;

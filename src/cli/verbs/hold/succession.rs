@@ -69,6 +69,8 @@ pub(super) async fn begin(
     if is_alone(options) && Mark::from_age(last_age) == Mark::Ended {
         return Ok(());
     }
+    // The mark does not record the last holder's `--kill-after`, so ours stands in for it. That is
+    // why the option has to be the same on all hosts.
     let time = stop_time::longest(options.kill_after);
     let why = if is_alone(options) { "did not release it" } else { "may have vanished" };
     let time_text = duration(millis(time));

@@ -21,7 +21,7 @@ use crate::cli::text::restrictions;
 use crate::explain::JobHealth;
 use distrilock_client::Client;
 
-/// A check that hangs would never mail, so it gives up after this long.
+/// A check that hangs would never mail, so it gives up this long after it has connected.
 const CHECKED_WITHIN: Duration = Duration::from_secs(50);
 
 /// How bad a finding is, the least first. This is not the order of the exit statuses.

@@ -279,6 +279,9 @@ impl Job {
             self.signal(signal);
         }
         self.known = descendants();
+        // An inner `distrilock run` is signalled like any process in the first case: its guard gets
+        // the signal both directly and from its launcher, and so does not repeat it
+        // (`signal_forwarding`). In the second, it has passed the earlier signal on, and is spared.
         match reached {
             Reached::Nobody => process_tree::signal_outside(&self.known, self.pid, signal),
             Reached::Group => process_tree::signal_unreached(self.pid, signal),
@@ -308,6 +311,8 @@ impl Job {
             self.give_back_terminal();
             let _ = killpg(self.user_job.group, Signal::SIGTSTP);
         } else {
+            // CMD's group does not have the terminal, so the user's group has missed no Ctrl-Z.
+            // Only the launcher stops, so that its parent sees the stop.
             self.stopped_along = Some(StoppedAlong::Launcher);
             self.placement = Placement::Background;
             let _ = kill(self.user_job.launcher, Signal::SIGTSTP);

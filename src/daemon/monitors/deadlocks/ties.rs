@@ -4,7 +4,8 @@
 //! 0.5.
 //!
 //! The search for deadlocks needs one order. Where that is unknown, it runs once with each request
-//! in front. A session that continues in any of these orders may continue in reality.
+//! in front. A session that continues in any of these orders may continue in reality. All ties
+//! rotate together, so not every combination of their orders is tried.
 
 use std::collections::BTreeSet;
 

@@ -50,6 +50,7 @@ pub(super) enum Query {
 pub(super) enum Answer {
     Held(EarlierHold),
     Released,
+    /// The caller is neither root nor the holder's user.
     Denied,
     /// No holder says this. The socket is another user's, so its answer would prove nothing.
     Untrusted,
@@ -136,7 +137,8 @@ impl HolderAddress {
             }
             Err(error) => Err(error),
             // An empty answer means that the holder has closed the connection without answering.
-            // That too counts as no holder.
+            // That too counts as no holder. A holder that keeps its lock does so only if this
+            // process has stalled for `QUERY_TIME_MAX` between connecting and asking.
             Ok(_) => Ok(serde_json::from_slice(&answer).ok()),
         }
     }

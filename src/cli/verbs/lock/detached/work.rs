@@ -25,7 +25,7 @@ pub(super) enum Work {
 impl Work {
     /// Finds the work that the options mean. With `--fd` and no name, it also names the lock in
     /// `options` after the file. Returns `None` if that work has the lock already. `link` is the
-    /// socket over which the command sends the descriptor.
+    /// socket into which the command has sent the descriptor before it started this process.
     pub(super) fn find(
         options: &mut LockOptions,
         servers: &ServerOptions,

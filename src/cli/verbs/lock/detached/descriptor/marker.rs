@@ -60,7 +60,8 @@ impl Marker {
 
     /// Whether the marker is gone, because all copies of the descriptor are closed. `other` is
     /// another open file description of the same file, through which we test for a conflicting
-    /// lock. If that test fails, the marker counts as still there.
+    /// lock. If that test fails, the marker counts as still there. So it does while another program
+    /// has an fcntl(2) lock on the whole file, which prolongs the hold.
     pub(super) fn is_gone(self, other: &File) -> bool {
         let mut found = self.request(F_WRLCK);
         fcntl(other, FcntlArg::F_OFD_GETLK(&mut found)).is_ok() && c_int::from(found.l_type) == F_UNLCK

@@ -119,7 +119,8 @@ impl Script {
     }
 }
 
-/// Whether a process has our verb among its arguments, and after it one of these options.
+/// Whether a process has the verb `lock`, or `try` (`lock` without waiting), among its arguments,
+/// and after it one of these options.
 pub(super) fn is_wrapper(process: ProcessHandle, options: &[&str]) -> bool {
     let arguments = process.arguments();
     let mut after_verb = arguments.iter().skip_while(|word| *word != "lock" && *word != "try");
