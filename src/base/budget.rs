@@ -3,7 +3,8 @@
 //!
 //! A user may take more only if its total would not exceed what is free now. Of a budget of 110,
 //! a greedy user who takes one at a time thus gets 55, and 55 stay free. Ten who take turns get 10
-//! each, and 10 stay free for newcomers. So no user can starve the others.
+//! each, and 10 stay free for newcomers. So no user can starve the others, as long as each step is
+//! small: a user who has nothing may take all that is free in one step.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

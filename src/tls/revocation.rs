@@ -57,7 +57,8 @@ pub(crate) fn serial_of(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
 
 /// The serial numbers on a revocation list, and since when each is revoked. Returns `None` if the
 /// list is damaged, or of another authority than the one with this certificate. Only the issuer's
-/// name is compared; the list's signature is not checked.
+/// name is compared; the list's signature is not checked. No admission depends on this: only
+/// `distrilock cert` calls it, on the files in the authority's own directory.
 #[must_use]
 pub(crate) fn revoked_by(
     authority: &CertificateDer<'_>,

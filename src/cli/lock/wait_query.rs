@@ -30,7 +30,8 @@ pub(super) const ASK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 pub(super) struct LastAnswer {
     /// The lock that is in the way. `None` if none was found.
     pub(super) peeked: Option<WithDelay<Peeked>>,
-    /// When the query was made. It is 0 before the first one, which makes that one due.
+    /// When the query was made, by `clock::now_ms`, which never goes back. It is 0 before the first
+    /// one, which makes that one due.
     asked_ms: u64,
 }
 

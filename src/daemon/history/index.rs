@@ -86,7 +86,8 @@ impl Index {
     /// Keeps only the entries whose segment `is_kept`, and the names that they use.
     pub(super) fn keep_segments(&mut self, is_kept: impl Fn(u32) -> bool) {
         self.entries.retain(|entry| is_kept(entry.location.segment));
-        // The set itself has one reference to each name.
+        // The set itself has one reference to each name. While an earlier reading has a clone of
+        // the index, unused names have more, and stay until a later call. That costs only memory.
         self.names.retain(|name| Arc::strong_count(name) > 1);
     }
 }

@@ -100,7 +100,8 @@ impl HistoryDirectory {
     }
 
     /// Lists the segments, the least recently written first. Files with other names are skipped,
-    /// and so are, without an error, all entries after the first [`FOLDER_ENTRIES_MAX`].
+    /// and so are, without an error, all entries after the first [`FOLDER_ENTRIES_MAX`]. Segments
+    /// among those are neither read nor pruned until the directory has fewer entries.
     pub(crate) fn list(&self) -> io::Result<Vec<ListedSegment>> {
         let mut listed = Vec::new();
         for name in self.0.names()?.take(FOLDER_ENTRIES_MAX) {

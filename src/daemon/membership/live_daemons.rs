@@ -21,6 +21,7 @@ use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::daemon::storage::network::presence::{StatedVersion, others};
 
 /// How often the keeper files are listed while further ones turn out to be gone or unlocked.
+/// The number is a free choice: it only keeps the listing from going on for ever.
 const LISTINGS_MAX: usize = 10;
 
 /// The daemons that are alive or may be, this one among them. This may wait for a file server.

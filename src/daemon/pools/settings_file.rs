@@ -148,8 +148,9 @@ impl<'a> SettingsFiles<'a> {
         }
     }
 
-    /// Returns the version of the second copy, so that damage to it is noticed. Returns `None` on a
-    /// network file system, and if the copy is missing or cannot be examined.
+    /// Returns the version of the second copy, so that damage to it is noticed. Returns `None` if
+    /// the copy is missing or cannot be examined, and on a network file system, where each poll
+    /// would cost a second call. There, such damage shows only when the copies are next read.
     #[must_use]
     pub(crate) fn local_copy_version(&self) -> Option<FileVersion> {
         if self.dir.is_remote {
@@ -326,7 +327,8 @@ impl SettingsWriter<'_> {
     /// copy is written, so a failure of the other is returned as `Ok(Some(error))`.
     ///
     /// # Errors
-    /// If the copy that is written first could not be written.
+    /// If the copy that is written first could not be written. If only its sync has failed, it may
+    /// be whole, and the change may then take effect in spite of the error.
     pub(crate) fn write(&self, revision: u64, text: &[u8]) -> io::Result<Option<io::Error>> {
         let framed = framed_text::text(HEAD, &[checked_line(revision).as_bytes(), text].concat());
         // If only one copy is good, it is overwritten last, so that one is whole at all times.

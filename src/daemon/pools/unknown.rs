@@ -16,7 +16,8 @@ use distrilock_protocol::v1::{NameSettings, Pause};
 /// Fields of a JSON object.
 pub(super) type Fields = Map<String, Value>;
 
-/// The stored fields that this release does not know, by what they belong to.
+/// The stored fields that this release does not know, by what they belong to. `write`
+/// collects them anew for each change, so those of a removed member or pause cannot come back.
 #[derive(Debug, Default)]
 pub(super) struct Unknown {
     /// Those of the entry with the daemons' notes.

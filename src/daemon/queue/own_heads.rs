@@ -95,7 +95,8 @@ impl Standing {
 }
 
 impl OwnHeads {
-    /// Sets or removes the head of a key. Returns whether that is a change.
+    /// Sets or removes the head of a key. Returns whether that is a change. The key's position
+    /// stays as it was until `update_position` is called for it.
     pub(super) fn set(&mut self, key: u64, head: Option<QueueHead>) -> bool {
         let before = self.heads.remove(&key);
         if let Some(before) = before {

@@ -151,6 +151,9 @@ impl ScheduledRun {
             let _ = held.release().await;
             return Ok(None);
         }
+        // If this fails, the work does not start, and no `undo` is sent. The daemon may still have
+        // recorded the start under every name, as when only the last reply is lost. Without
+        // `success` or `join`, the run then counts, and other hosts skip the job.
         let begun = self.ask(client, OnceStep::Begin).await?;
         Ok(Some((held, begun.into_iter().find_map(|reply| reply.key))))
     }

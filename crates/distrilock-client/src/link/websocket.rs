@@ -116,6 +116,8 @@ fn disconnected(error: &Error) -> DisconnectedError {
         // The daemon is gone without a close frame, as over TCP.
         Error::Protocol(ProtocolError::ResetWithoutClosingHandshake) => DisconnectedError::Closed,
         // Over TLS, that end comes as `UnexpectedEof`. Unlike in `lines.rs`, it counts as broken.
+        // So `ClientSession::is_waited_for` is false: the connection stays open, and a keeper can
+        // keep the locks, until the program releases them, even after its time to stop.
         Error::Io(error) => DisconnectedError::Broken { kind: error.kind(), message: error.to_string() },
         error => DisconnectedError::Garbage { what: shown(&error.to_string()) },
     }

@@ -5,7 +5,7 @@ use crate::error::RequestError;
 use distrilock_protocol::v1::{HealthReport, Op, RequestObject};
 
 impl Client {
-    /// Asks the daemon what is wrong with it. Earlier daemons refuse with `unknown_op`.
+    /// Asks the daemon what is wrong with it. Daemons up to 0.4 refuse with `unknown_op`.
     #[doc(hidden)]
     pub async fn health(&self) -> Result<HealthReport, RequestError> {
         self.ask(&RequestObject::from(&Op::Health)).await

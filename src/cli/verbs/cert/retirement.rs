@@ -17,6 +17,8 @@ pub(super) fn retire(directory: &Path, name: &str) -> Result<String, CertError> 
     let inventory = Inventory::read(directory)?;
     let own: Vec<&Issued> = inventory.clients.iter().filter(|client| belongs_to_host(client, name)).collect();
     // This changes only the text in memory. Nothing is written until all checks have passed.
+    // Unlike a certificate's name, a token's must match in case. So retiring `WEB1` revokes the
+    // certificate of `web1` and reports success, but leaves the token `web1` valid.
     let has_token = rules.revoke_token(name)?;
     if own.is_empty() && !has_token {
         return Err(CertError::NoHost {
@@ -51,7 +53,8 @@ pub(super) fn retire(directory: &Path, name: &str) -> Result<String, CertError> 
 }
 
 /// Revokes a token in the rules of `directory`, and removes the files that were made for its host.
-/// If `access` names a file of rules, only that file is changed.
+/// If `access` names a file of rules, only that file is changed. No lock is taken then, so this
+/// change or a simultaneous one to that file can be lost.
 pub(super) fn revoke_token(directory: &Path, access: Option<&Path>, name: &str) -> Result<String, CertError> {
     let Some(path) = access else {
         let _lock = files::lock_clients(directory)?;

@@ -285,7 +285,8 @@ pub(super) fn rule_for(who: &str) -> String {
     format!("\n[[rule]]\nwho = [\"{who}\"]\nmay = [\"lock\"]\n")
 }
 
-/// A token's line under `[tokens]`.
+/// A token's line under `[tokens]`. Nothing in `name` needs escaping, since `main_of_token` has
+/// checked that it is a valid lock name.
 pub(super) fn token_line(name: &str, token: &str) -> String {
     // In a bare key of TOML, a dot begins a table.
     let is_bare = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));

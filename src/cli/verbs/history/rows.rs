@@ -10,8 +10,9 @@
 //! | an end, then a late end of the same hold | one, made from the first end |
 //! | the end of a wait | one |
 //!
-//! A *late end* ([`Row::is_late`]) is logged after a daemon has died, by its next process. That
-//! finds the holds on the dead daemon's board, its status file in the lock directory.
+//! A *late end* ([`Row::is_late`]) is logged after a daemon has died, by its next process or by
+//! another daemon of its host. That finds the holds on the dead daemon's board, its status file in
+//! the lock directory.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -30,7 +31,7 @@ pub(super) const ROWS_MAX: usize = 100_000;
 const SAME_US_MAX: u64 = 10_000_000;
 
 /// How many rows are searched for the hold of a late end: as many as the ends of holds that a
-/// daemon may log in two minutes.
+/// daemon may log in two minutes. A hold whose row is further back gets a second one.
 const RECENT_ROWS: usize = 2 * HISTORY_PER_MINUTE_MAX as usize;
 
 /// How far the beginnings may differ, in microseconds, if a late end and an earlier row are the
@@ -159,7 +160,7 @@ impl<'a> Rows<'a> {
 
     /// Whether the hold of a late `end` has a row already. A later process logs an end for each
     /// hold on a dead daemon's board. A board lags, so it may show a hold whose end was logged
-    /// properly.
+    /// properly. Units are not compared, so this also finds it if another daemon logs the late end.
     fn has_row_already(&self, end: &Row) -> bool {
         let Some(began_us) = end.from_us else { return false };
         let is_same = |row: &Row| {

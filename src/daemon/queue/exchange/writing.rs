@@ -43,6 +43,8 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         // A page that somebody has overwritten is written again, like one that has changed.
         let is_damaged = self.table.is_own_page_damaged;
         if page != self.page || is_damaged {
+            // News can end a request at any daemon (`supersede`), not only near the front of a
+            // line. Any daemon may also have read the damaged page.
             let audience = if page.has_news() || is_damaged { Audience::All } else { Audience::Concerned };
             self.last_write.begun_ms = self.host.now_ms();
             // A change is written even if the main thread hangs. This call only starts the check on
@@ -137,7 +139,7 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         self.last_write.promised_interval_ms = self.heartbeat_interval_ms();
         page.beat += 1;
         // Promise a longer interval if rounds are slow, so that a slow server does not get this
-        // daemon passed over.
+        // daemon passed over. The factor is a margin; `other_daemons` caps what it believes.
         page.rest_ms = self.last_write.promised_interval_ms.max(2 * self.last_write.round_took_ms);
         self.table.write(own, &json(&page))?;
         self.last_write.round_took_ms = self.host.now_ms() - begun_ms;

@@ -47,7 +47,7 @@ pub enum OnceStep {
     End {
         /// The exit status; 0 is success.
         status: u8,
-        /// How long the work took, in milliseconds.
+        /// How long the work took, in milliseconds. 0 marks work that could not be started.
         took_ms: u64,
     },
     /// Take back a `Begin` that has counted, because the work could not be started.
@@ -91,6 +91,7 @@ pub struct OnceRun {
     /// With `per`: the client's wall clock when the run began, in milliseconds since 1970.
     #[serde(deserialize_with = "whole", skip_serializing_if = "Option::is_none")]
     pub at_ms: Option<u64>,
+    // `whole` reads no negative numbers, so this and the two bounds lack it, and refuse `3600.0`.
     /// With `per`: how many seconds the local time is ahead of UTC at that moment.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offset_s: Option<i32>,
