@@ -182,6 +182,8 @@ impl<'a> Pool<'a> {
     fn earlier_request(&self, free: &MemberSet, short: &Shortage, ahead: &WaitersAhead) -> Option<Obstacle> {
         let free = free.and(&short.matching);
         let are_free = format!("{}{}", self.at_most(), short.are_free(free.count()));
+        // There is always such a waiter, since the caller has found enough of these members free,
+        // but too few left.
         let why = match ahead.first_awaiting(&free)? {
             Need::Slots(1) => format!("{are_free}, but an earlier request goes first"),
             Need::Slots(need) => format!("{are_free}, but an earlier request needs {need}"),

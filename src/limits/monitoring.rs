@@ -2,6 +2,7 @@
 //! overloads the storage, Prometheus or journald.
 
 /// Pools that have metrics, and pauses: each adds series that Prometheus keeps for every daemon.
+/// Further ones get no series, and no problem reports that.
 pub(crate) const METRIC_NAMES_MAX: usize = 4096;
 
 /// Scheduled jobs that have metrics by name. Clients choose these names, some a new one each day.

@@ -39,8 +39,8 @@ pub(crate) const STAMPS_MANY: usize = 4096;
 pub(crate) const STAMP_KEPT_MS: u64 = 366 * 86_400_000;
 
 /// From this many records on, runs are deleted after [`FINISHED_RUN_KEPT_MS`], and records are
-/// deleted on network file systems too. A sixteenth more may come before the next count, and that
-/// is still below [`RECORDS_WARNING_FROM`].
+/// deleted on network file systems too. A sixteenth more may come before the next count
+/// (`daemon::storage::daemon_dir::tally`), and that is still below [`RECORDS_WARNING_FROM`].
 pub(crate) const RECORDS_CROWDED_FROM: usize = 11_000;
 
 /// In a crowded directory, a run is kept for three of its periods, but at least for this many
@@ -76,7 +76,8 @@ pub(crate) const RUNS_STALE_MS: u64 = 60_000;
 pub(crate) const RUNS_PAUSE_MS_MAX: u64 = 250;
 
 /// Queries about runs that wait to be read: this many by name, and as many by pattern. Only a hung
-/// lock directory lets so many pile up.
+/// lock directory lets so many pile up. A further one by name is not read, and one by pattern gets
+/// the reading of all runs (`daemon::scheduled::runs`).
 pub(crate) const RUNS_QUERIES_MAX: usize = 65_536;
 
 /// Readings of the runs that match patterns, which are kept for the next pages of their lists.

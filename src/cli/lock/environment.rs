@@ -40,7 +40,8 @@ pub(crate) const DESCRIPTOR: &str = "DISTRILOCK_FD";
 const OUTER: &str = "DISTRILOCK_OUTER";
 
 /// The variable that lists the runs whose variables a program such as sudo(8) had removed, and
-/// that `cleared_environment` has found again. Its format is that of [`OUTER`].
+/// that `cleared_environment` has found again. Its format is that of [`OUTER`]. CMD inherits
+/// it, so that runs further inside know which ones were restored.
 const RESTORED: &str = "DISTRILOCK_RESTORED";
 
 /// The longest value of [`OUTER`] and of [`RESTORED`]. A program cannot be started with more than
@@ -115,7 +116,8 @@ impl OuterRun {
         runs
     }
 
-    /// Like [`Self::all`], but without the runs in [`RESTORED`].
+    /// Like [`Self::all`], but without the runs in [`RESTORED`], which a wait with a limit ignores
+    /// (see `cleared_environment`).
     pub(super) fn inherited() -> Vec<Self> {
         let restored = env::var(RESTORED).unwrap_or_default();
         let mut runs = Self::all();
@@ -232,7 +234,8 @@ impl LockEnvironment {
     }
 
     /// Describes the locks of an outer run, for `--reenter`. `held` has each name with that run's
-    /// session as the daemon lists it, which gives the slots and the fence.
+    /// session as the daemon lists it, which gives the slots and the fence. `--reenter` is refused
+    /// with `--pool`, so CMD keeps the variables of pools as it inherits them.
     pub(crate) fn of_outer(run: &OuterRun, held: &[(String, SessionInfo)]) -> Self {
         let (guard, descriptor) = match &run.verifier {
             Verifier::Guard(address) => (Some(address.clone()), None),

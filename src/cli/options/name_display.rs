@@ -23,6 +23,7 @@ pub(crate) fn as_argument(name: &str) -> String {
     // The name of a long text holds only a part of it, and typing that would give another name.
     let is_whole = name_of_text(&text).is_ok_and(|again| again.as_str() == name);
     // `escape_debug` puts a backslash before quotes, backslashes and unprintable characters.
+    // `,name:` would begin the next text of a list (`NameList::split`).
     let is_typable = text.escape_debug().all(|c| c != '\\') && !text.contains(&format!(",{TEXT_PREFIX}"));
     if is_whole && is_typable { format!("{TEXT_PREFIX}{text}") } else { name.to_owned() }
 }
@@ -40,6 +41,7 @@ pub(crate) fn with_paths(text: &str) -> String {
 }
 
 /// The member that somebody may have meant by a lock's name, which encodes a path or a text.
+/// `shown` keeps `name:` before a text that could be taken for a path, a name or another text.
 pub(crate) fn member_named(name: &str) -> String {
     let shown = shown(name);
     shown.strip_prefix(TEXT_PREFIX).unwrap_or(&shown).to_owned()

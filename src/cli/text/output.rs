@@ -101,8 +101,8 @@ pub(crate) fn json_line(value: &Value) -> String {
     line
 }
 
-/// Letters of any script are plain. Control characters are not, nor are characters that change the
-/// writing direction or have no width.
+/// Letters of any script are plain, and so are combining marks and variation selectors. Control
+/// characters are not, nor are those in `INVISIBLE`, such as marks of the writing direction.
 fn is_plain(c: char) -> bool {
     const INVISIBLE: [std::ops::RangeInclusive<char>; 8] = [
         '\u{ad}'..='\u{ad}',

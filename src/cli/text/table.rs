@@ -120,7 +120,9 @@ fn fit(widths: &mut [usize], sum_max: usize) {
     }
 }
 
-/// The text, or as much of it as fits with an ellipsis.
+/// The text, or as much of it as fits with an ellipsis. This adds up single characters, so the
+/// result is too wide if a sequence is wider than its parts, as U+2764 U+FE0F is. The padding in
+/// `aligned_row` then underflows, which can abort the command.
 pub(crate) fn cut(text: &str, columns_max: usize) -> String {
     if text.width() <= columns_max {
         return text.to_owned();

@@ -231,6 +231,7 @@ fn sanitize_lock(lock: &mut LockView, now_ms: u64) {
         pool.size = None;
         sanitize_members(&mut pool.members_in_use);
     }
+    // A writer lists as many waiters as a reply has, but only the first holders (`shard_cache`).
     for (sessions, most) in [(&mut lock.holders, BOARD_SESSIONS_MAX), (&mut lock.waiters, LIST_SESSIONS_MAX)] {
         sessions.truncate(most);
         sessions.shrink_to_fit();

@@ -18,7 +18,8 @@ pub(super) struct Departure {
     pub(super) pool: String,
     /// The first revision without them. A daemon with an earlier one may still grant them.
     pub(super) revision: u64,
-    /// The hosts that the pool had.
+    /// The hosts that the pool had. They tell whether a member of the same name in another pool is
+    /// the same device (`pool_rules::moved_member`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) hosts: Vec<String>,
     pub(super) members: BTreeSet<String>,
@@ -82,6 +83,7 @@ impl DepartureCheck {
     /// A revision up to `wanted` that all daemons honour. It is 0 if they cannot be listed, or if
     /// one without a keeper file is not known to honour `wanted`.
     fn honoured_revision(&self, lock_dir: &LockDirectory, wanted: u64) -> u64 {
+        // A higher stored revision would do as well; it is merely checked again.
         if self.honoured.load(Ordering::SeqCst) == wanted {
             return wanted;
         }

@@ -15,7 +15,8 @@
 //!
 //! A board leaves out what has only just begun, and what it has no room for. Leaving a session or a
 //! hold out can only hide a deadlock. Leaving a wait out could make one up, since a session is
-//! stuck only if all of its waits are. So a session is shown with all of its waits, or not at all.
+//! taken to go on as soon as any one of its waits ends (`distrilock_engine::deadlock`). So a
+//! session is shown with all of its waits, or not at all.
 
 use distrilock_engine::time::Moment;
 use serde::{Deserialize, Serialize};
@@ -186,7 +187,8 @@ impl Waits {
 
     /// Whether any session is entangled. It looks only at the first, since [`Waits::read`] sorts
     /// such sessions first. After [`Self::shown`] has left out the first one's young holds, this
-    /// can miss the others until those holds are old enough.
+    /// can miss the others until those holds are `BOARD_AFTER_MS` old. `own_waits` does not renew
+    /// the board for them meanwhile, which only delays the finding of a deadlock.
     pub(super) fn has_entangled(&self) -> bool {
         self.sessions.first().is_some_and(Party::is_entangled)
     }

@@ -1,5 +1,6 @@
 //! Peeks and lists that also show [lock delays](crate::LockDelay). Each falls back to a simpler
 //! request if the daemon is too old for the full one, which it then refuses as `bad_request`.
+//! If that leaves only this daemon's sessions, the result does not say so.
 
 use super::list::ListScope;
 use crate::client::Client;

@@ -44,7 +44,8 @@ impl ClientSession {
         if let Some(lock) = names.iter().find(is_in_use) {
             return Err(StartError::Refused(AcquireError::AlreadyHeld { lock: lock.clone() }));
         }
-        // Any name that the session still knows is on its way out.
+        // Any name that the session still knows is on its way out. The caller waits until a name
+        // is freed, and then tries again.
         if names.iter().any(|name| self.names.contains_key(name)) {
             return Err(StartError::Leaving);
         }
@@ -96,6 +97,7 @@ impl ClientSession {
             self.reply_to(to, Err(RequestError::Lost(lost)));
         }
         // Even a lost grant is released, since the daemon may still keep some of its names.
+        // Each `lost` event takes its name out of the grant (`receive`), so none may be left.
         if self.ended.is_none() && !names.is_empty() {
             self.send_release(now, &names, to);
         } else if let Some(to) = to {

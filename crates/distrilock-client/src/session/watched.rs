@@ -29,7 +29,7 @@ pub(super) struct Watched {
 }
 
 impl Watched {
-    /// Adds what was shown. Returns whether there is room for it.
+    /// Adds what was shown. Returns whether there is room for it; if not, the session ends.
     pub(super) fn add(&mut self, changes: ChangesWithDelays) -> bool {
         if changes.reset {
             *self = Self { reset: true, ..Self::default() };

@@ -92,6 +92,8 @@ pub(super) fn main(options: &CertOptions) -> Result<u8, CommandError> {
             ));
             damaged_list::warn_if_any(directory);
         }
+        // These find the access rules and the service by comparing the directory with
+        // `DEFAULT_FOLDER`, so it has to be absolute. `new_client::set_up` sees to that itself.
         CertVerb::List { directory } => print(&list::table(&files::absolute(directory)?)?)?,
         CertVerb::Renew { directory } => print(&renewal::renew(&files::absolute(directory)?)?)?,
         CertVerb::Retire { directory, name } => print(&retirement::retire(&files::absolute(directory)?, name)?)?,

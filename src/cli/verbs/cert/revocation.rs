@@ -19,8 +19,11 @@ use crate::tls;
 use crate::tls::pem::Contents;
 
 /// Adds a client's certificates, including those that renewals have replaced, to `crl.pem`. It
-/// takes no lock. It refuses a certificate that another authority of `ca.pem` has signed, because
-/// daemons would admit that one in spite of our entry.
+/// refuses a certificate that another authority of `ca.pem` has signed, because daemons would admit
+/// that one in spite of our entry.
+///
+/// `cert retire` calls this under `files::lock_clients`, but `cert revoke` takes no lock. So of two
+/// revocations at the same time, one can overwrite the other's entry while both report success.
 pub(super) fn revoke(directory: &Path, name: &str) -> Result<(), CertError> {
     let (certificate, _) = files_of_client(directory, name)?;
     let list = directory.join("crl.pem");

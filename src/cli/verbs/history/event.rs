@@ -1,6 +1,6 @@
 //! [`JournalEntry`]: parses a line of journalctl. Anybody may write to the journal, so nothing is
 //! taken for granted: a value may be a text, a list of bytes, a list of values, or `null` if it is
-//! long.
+//! long. `rows` drops the entries of units that it does not trust.
 
 use serde_json::{Map, Value};
 

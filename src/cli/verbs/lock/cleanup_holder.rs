@@ -3,10 +3,12 @@
 //! 0, and this process, called `lock-holder`, stays until the script has ended.
 //!
 //! It has a copy of the connection, but cannot continue the session's TLS or WebSocket. So it sends
-//! no heartbeats, and treats anything that arrives as a loss: no request is under way. It notices a
-//! loss only if the daemon reports one or closes the connection. Over TLS or WebSocket it cannot
-//! say `bye` either. If such a connection goes through a proxy, the daemon takes its end for a
-//! break, and a lock delay follows.
+//! no heartbeats, and treats anything that arrives as a loss: no request is under way. The daemon
+//! keeps a silent session as long as the peer's kernel answers keep-alive probes. The holder
+//! notices a loss only if the daemon reports one or closes the connection.
+//!
+//! Over TLS or WebSocket it cannot say `bye` either. If such a connection goes through a proxy, the
+//! daemon takes its end for a break, and a lock delay follows.
 
 use std::ffi::OsString;
 use std::io;

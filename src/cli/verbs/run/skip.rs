@@ -10,7 +10,8 @@
 //! | `backup`, `tape` | the marker of `backup` | `backup` | `tape` |
 //! | `upload`, `tape` | `upload` | the marker of `upload` | `tape`, then `upload` |
 //!
-//! The job is skipped if a lock that is checked or tried is busy.
+//! The job is skipped if a lock that is checked or tried is busy. The first row checks the marker
+//! because a run of the same NAME with other resources may be waiting as in the second row.
 //!
 //! The marker is `NAME.skip-if-busy`. If the access rules do not allow that name, a run of the
 //! second row ends with status 77, and one of the first row goes on without the check.
@@ -37,6 +38,7 @@ use distrilock_protocol::name::NAME_BYTES_MAX;
 const MARKER_SUFFIX: &str = ".skip-if-busy";
 
 /// How long a run waits for the end of a lock delay, unless `-w` says so, and how often it tries.
+/// Both are choices. A delay can last longer, and the run then fails with the delay as its error.
 const DELAY_WAIT_MAX: Duration = Duration::from_secs(300);
 const DELAY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -44,7 +46,8 @@ const DELAY_INTERVAL: Duration = Duration::from_secs(1);
 /// that the job is running, so the run waits for its end.
 pub(super) async fn obtain(plan: LockPlan<'_>, run: &RunOptions) -> Result<AcquiredLock, CommandError> {
     let options = plan.options;
-    // A path with a link in it is also held under its former name (`options::names`).
+    // A path with a link in it is also held under its former name (`options::names`). It needs
+    // only one marker, since its present name is the same however the path is written.
     let names: &[_] = &Vec::from_iter(options.names.0.iter().chain(options.names.all_former()).cloned());
     let markers: &[_] = &Vec::from_iter(options.names.0.iter().map(marker));
     // Without resources there is nothing to wait for. The request cannot travel with the hello,

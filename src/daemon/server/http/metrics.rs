@@ -147,7 +147,7 @@ fn float(count: usize) -> f64 {
     count as f64
 }
 
-/// All metrics.
+/// All metrics. If the request's descriptor is from the reserve `pool`, they report a shortage.
 pub(super) async fn page(site: &Site, format: Format, pool: DescriptorPool) -> Response {
     let health = site.shared.health_check.health().await;
     let mut families = sessions(site).await;
