@@ -67,7 +67,8 @@ pub(crate) fn is_one_device(member: &str, hosts: &[String], other_hosts: &[Strin
         return !is_local(member);
     }
     // Entries are compared as text. `db1`, `db1.example.org`, `db*` and an `@GROUP` count as
-    // different hosts, even if they admit the same one.
+    // different hosts, even if they admit the same one. A `gpu1` that moves between two such pools
+    // therefore gets no pause.
     hosts.iter().any(|host| other_hosts.iter().any(|other| other.eq_ignore_ascii_case(host)))
 }
 

@@ -31,7 +31,7 @@ impl fmt::Debug for SessionId {
     }
 }
 
-/// A request of a session, as the session numbers its requests. The client's own `id` is another
-/// thing.
+/// A request of a session, as the session numbers its requests. It is not the `id` that the client
+/// sends with a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RequestId(pub u64);

@@ -18,7 +18,8 @@ use distrilock_client::{
     Client, DelayWord, ErrorWord, HistoryQuery, LockName, NameSettings, Obstacle, RequestError, shell,
 };
 
-/// How long the daemon may take for a fact that it reads from the lock directory.
+/// How long the daemon may take for an `optional` fact. Most of those come from the lock directory,
+/// which may hang. The value is a choice.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
 
 /// How far back the history is searched for skipped runs: far enough for a weekly job.
@@ -40,6 +41,8 @@ impl LockDetails {
     pub(crate) async fn of(client: &Client, mut lock: LockView) -> Self {
         let own = client.settings_of(&lock.lock).await.ok().flatten();
         if let Some(own) = &own {
+            // The peek also has the pauses of patterns, which must stay. A pattern has no hosts, so
+            // the name's own list is complete.
             let pauses = &mut lock.settings.pauses;
             let others: Vec<_> = own.pauses.iter().filter(|pause| !pauses.contains(pause)).cloned().collect();
             pauses.extend(others);

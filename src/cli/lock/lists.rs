@@ -44,7 +44,7 @@ fn as_idle_lock(own: &NameSettings, patterns: &[&NameSettings]) -> LockView {
     let mut lock = LockView::free(own.name.clone());
     lock.settings.pauses = own.pauses.clone();
     lock.settings.hosts = own.hosts.clone();
-    // A name also has the pauses of the patterns that match it.
+    // A name also has the pauses of the patterns that match it. A pattern has no hosts.
     if !is_pattern(&own.name) {
         for pattern in patterns.iter().filter(|pattern| matches(&pattern.name, &own.name)) {
             for mut pause in pattern.pauses.iter().cloned() {

@@ -56,7 +56,8 @@ impl SignalReader {
         Self::block_only(&passed.chain(more.iter().copied()).collect())
     }
 
-    /// Blocks these signals, and opens the descriptor.
+    /// Blocks these signals, and opens the descriptor. They are blocked only in this thread and in
+    /// those that it starts later, so a thread that is already running could still take them.
     pub(crate) fn block_only(blocked: &SigSet) -> Result<Self, Errno> {
         blocked.thread_block()?;
         let descriptor = SignalFd::with_flags(blocked, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;

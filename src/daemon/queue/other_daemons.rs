@@ -20,7 +20,8 @@ use super::page_table::{PageTable, PageText};
 use super::queue_file::PageFile;
 use crate::limits::QUEUE_OVERFLOW_BYTES_MAX;
 
-/// For how many daemons a reading checks whether they have ended.
+/// For how many daemons a reading checks whether they have ended. Each check tests a file lock. The
+/// number is a choice: with a lower one, it takes more readings to find a daemon that has ended.
 const PROBES: usize = 4;
 
 /// The pages of other daemons, by their numbers.
@@ -221,6 +222,8 @@ impl OtherDaemons {
             let is_rewritten = other.update_page(number, &mut self.lines, text);
             is_any_rewritten |= is_rewritten;
 
+            // A daemon that is gone keeps its heads in memory, so its overflow file still takes
+            // room. Its news are dropped below, and take none.
             let overflow_end = budget.admit(other.page.overflow);
             // The heads come from the overflow file if there is one, and otherwise from the page.
             let may_have_new_heads = overflow_end != other.overflow_end || (is_rewritten && overflow_end.is_none());
@@ -326,10 +329,13 @@ impl OtherDaemons {
             }
             // The deadline is set when it is first needed, and cleared by each write of the page.
             // The promise is capped, so that a forged page cannot hold up the queue for long.
+            // A true promise exceeds the cap only if a round takes over `READ_INTERVAL_MS_MAX`
+            // (`exchange::writing`). Such a slow daemon may be passed over.
             let promised_ms = other.page.rest_ms.min(2 * READ_INTERVAL_MS_MAX);
             let deadline_ms = *other.deadline_ms.get_or_insert(read_ms + promised_ms + LATE_MS_MAX);
             if other.has_sign_of_life && read_ms < deadline_ms {
-                // This revives no daemon for `exchange`, which takes `next` from the lines.
+                // `exchange` takes `next` from the lines, which have no daemon that is gone. So
+                // this has no effect there: only a rewritten page revives a daemon.
                 other.mark_alive(*number, &mut self.lines);
             } else {
                 let liveness = if other.has_sign_of_life { Liveness::Hung } else { Liveness::Ended };

@@ -265,7 +265,8 @@ impl Newest {
                 }
             };
             // The timeout cancels a job that has not started, so that the refused request is not
-            // recorded. A job that has started goes on, and may still record it.
+            // recorded. A job that has started goes on, and may still record it. Older requests are
+            // then refused although this one never ran, as they would be after a run that failed.
             let has_posted_in_time = timeout(limit, has_posted).await == Ok(true);
             if !has_posted_in_time {
                 let message = format!(

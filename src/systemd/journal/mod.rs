@@ -4,7 +4,7 @@
 //! are logged cannot forge a line. `queue` hands events to `tracing-journald` on a thread of its
 //! own, so that only this thread waits for a journald that does not read (decision 18). journald's
 //! protocol gives each value a length, so a value may hold anything; `stderr` escapes what is not
-//! printable.
+//! printable. `stderr::write_line` says when a write can block after all.
 //!
 //! At the start, `JOURNAL_STREAM` says whether stderr is connected to journald at all. An empty
 //! datagram from a non-blocking socket then shows whether journald is there and has room. If not,

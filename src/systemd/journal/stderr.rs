@@ -72,7 +72,9 @@ fn line(level: Level, words: &EventText, time: Option<Timestamp>, bold: bool) ->
 /// Writes a line if that does not block, and otherwise drops it; a closed stderr is not an error.
 ///
 /// stderr shares its flags with all other processes that have it open, so it is not made
-/// non-blocking; one thread at a time asks whether there is room, and uses it.
+/// non-blocking; one thread at a time asks whether there is room, and uses it. The write can still
+/// block if another process takes that room first, if a terminal has room for only a part of the
+/// line, or if stderr is a file on a file system that hangs: a file always polls as writable.
 fn write_line(stderr: BorrowedFd<'_>, line: &str) {
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let _one = locked(&ONE_AT_A_TIME);

@@ -143,8 +143,8 @@ fn certificates_so_far(directory: &Path, service: Option<&Service>) -> ClientCer
     }
 }
 
-/// Lets a new client lock. If the file `certificate` exists, the client is known, and keeps its
-/// rights even if the administrator has taken them all away.
+/// Lets a new client lock. If the file `certificate` exists, the client is known, and the rules
+/// stay as they are. If the administrator has taken its rights away, that only causes a warning.
 fn admit_certificate(rules: &mut RulesFile, name: &str, certificate: &Path) -> Result<(), CertError> {
     if certificate.exists() { rules.check_may_lock(&format!("cert:{name}")) } else { rules.add_certificate(name) }
 }

@@ -142,7 +142,8 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
     let lock = tokio::select! {
         biased;
         number = signals.next() => return Ok(status::SIGNALLED + number),
-        // Nobody needs the lock any more. The status is 0 although no grant was printed.
+        // Nobody needs the lock any more. The status is 0 although no grant was printed: only the
+        // printed line tells a script that it has the lock (docs/reference/distrilock.md).
         () = hold_end.wait() => return Ok(status::DONE),
         acquired = obtain(&plan, stop_signals) => acquired?,
     };
@@ -222,7 +223,8 @@ async fn pass_on(lock: AcquiredLock, options: &LockOptions) -> Result<u8, Comman
         std::mem::forget(lock);
         return Ok(status::DONE);
     }
-    // No holder could be started. Release anyway, or the script would wait for ever.
+    // No holder could be started. Release anyway, or the script would wait for ever. The rest of
+    // its clean-up then runs without the lock, and our exit status does not show that.
     release(lock).await
 }
 
@@ -272,6 +274,7 @@ async fn release(AcquiredLock { client, held }: AcquiredLock) -> Result<u8, Comm
 
 /// Whether the lock is held for work of our own job, which gets the same signals as this process:
 /// the reader of our output pipe, or a process of `--pid` in our process group.
+/// `--until-signal` overrides this, since it asks that every signal ends the hold (`end_signals`).
 fn is_for_own_job(options: &LockOptions) -> bool {
     let has_reader = options.until_closed && !io::stdout().is_terminal() && !is_file_or_null(io::stdout());
     let shares_group = options.pid.is_some_and(|pid| getpgid(Some(pid)) == Ok(getpgrp()));

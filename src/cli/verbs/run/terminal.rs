@@ -29,7 +29,7 @@ impl Terminal {
     /// Gives the terminal to a process group. The caller must have blocked SIGTTOU, which would
     /// stop it (tcsetpgrp(3)).
     pub(super) fn give_to(&self, group: Pid) {
-        // The group may just have ended. Then the next process that cares takes the terminal.
+        // The group may just have ended. The terminal then stays with the group that has it.
         let _ = tcsetpgrp(&self.0, group);
     }
 }

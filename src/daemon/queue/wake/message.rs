@@ -69,8 +69,9 @@ pub(super) fn hear(locks: &Arc<Locks>, state: &PeerState, wake_ups: &[WakeUp], m
 }
 
 /// Reads the lines of a connection until it ends. The wake-ups of each read go to `hear` together,
-/// and every other line goes to `hear_other`. Lines that exceed the `rate` wait in the kernel's
-/// buffer. It is an error if a read leaves `LINE_BYTES_MAX` bytes or more without a line's end.
+/// and every other line, such as a message of `holder`, goes to `hear_other`. Lines that exceed the
+/// `rate` wait in the kernel's buffer. It is an error if a read leaves `LINE_BYTES_MAX` bytes or
+/// more without a line's end.
 pub(super) async fn read(
     stream: &UnixStream,
     rate: &RateLimit,

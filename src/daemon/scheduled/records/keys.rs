@@ -95,8 +95,8 @@ pub(super) struct KeylessRun {
 }
 
 impl KeyFile {
-    /// Reads the bytes of a key file. One that is blank, torn or of another version has no keys.
-    /// Returns `None` for somebody else's text, which must be left alone.
+    /// Reads the bytes of a key file. One that is blank, torn or of another version has no keys,
+    /// and may be overwritten. Returns `None` for somebody else's text, which must be left alone.
     pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
         if bytes.len() > KEY_FILE_BYTES_MAX {
             return None;
@@ -110,7 +110,8 @@ impl KeyFile {
         if has_magic || is_blank { Some(Self::default()) } else { None }
     }
 
-    /// Returns the bytes to write, after dropping the oldest keys that do not fit.
+    /// Returns the bytes to write, after dropping the oldest keys that do not fit. A dropped key no
+    /// longer counts as served, so a later run with that key can run again.
     pub(super) fn into_text(mut self) -> Vec<u8> {
         for list in &mut self.lists {
             list.keys.drain(..list.keys.len().saturating_sub(KEYS_KEPT));

@@ -66,6 +66,10 @@ impl RunFiles {
     ///
     /// The end file's run is used even if it is outdated ([`Self::has_latest`]). So `ended` may be
     /// that of an earlier run, and callers go by its age.
+    ///
+    /// Unlike `LatestRun::of`, this takes `began_ms` as it is stored, so a run looks younger if
+    /// `run_end::keep_latest_shown` has moved that time. This matters only for the record of an
+    /// older daemon, which lacks `ended_ms` or `by`.
     #[must_use]
     pub(crate) fn of_job(&self, job: JobKey, is_only_name: bool) -> JobRun<'_> {
         let run = &self.end_file;
@@ -146,7 +150,8 @@ impl RunFiles {
     }
 
     /// Returns the distance between a time on the file system's clock and the reading of the files.
-    /// If that clock was set back, a time may lie in the future, and its distance counts too.
+    /// If that clock was set back, a time may lie in the future. Its distance counts too, as in
+    /// `stamp`, so that a record from the far future does not keep its job from being due.
     fn age_ms(&self, time_ms: i64) -> u64 {
         self.now_ms.abs_diff(time_ms)
     }
@@ -157,7 +162,7 @@ impl JobRun<'_> {
     /// hold outlasts the run's recorded end if the command has left processes in the background.
     #[must_use]
     pub(crate) fn is_run_by(&self, holder: Runner<'_>, held_ms: u64) -> bool {
-        /// Holds and runs are timed by different clocks.
+        /// Holds and runs are timed by different clocks. The size of this margin is a choice.
         const CLOCK_ERROR_MS: u64 = 1000;
         let Some((run, age_ms)) = self.latest else {
             return false;

@@ -65,6 +65,7 @@ pub(super) fn with_both_spellings(page: &str) -> String {
     let mut both = String::with_capacity(page.len());
     for line in page.split_inclusive('\n') {
         both.push_str(line);
+        // `le` is the first label, since the histograms of `metrics` have no others.
         let Some((name, rest)) = line.split_once("_bucket{le=\"") else { continue };
         if let Some((bound, rest)) = rest.split_once('"').filter(|(bound, _)| bound.parse::<u64>().is_ok()) {
             both.push_str(&format!("{name}_bucket{{le=\"{bound}.0\"{rest}"));

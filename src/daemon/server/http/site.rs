@@ -21,7 +21,8 @@ pub(in crate::daemon::server) struct Site {
     pub(super) admission: Admission,
     /// For connections whose request has not been answered.
     pub(super) slots: Arc<HandshakeSlots>,
-    /// Slots for connections that have a descriptor of the reserve.
+    /// Slots for connections that come while only the reserve of descriptors is left
+    /// (`limits::reserve_from`).
     pub(in crate::daemon::server) slots_in_reserve: Arc<HandshakeSlots>,
     /// Limits how many JSON pages are made at once, to one for each thread that serves sessions.
     pub(super) pages: Semaphore,

@@ -17,6 +17,10 @@
 //! For example, a script takes the lock, starts `rsync ... &`, and exits. rsync is now an orphan in
 //! the shell's group, so the lock lasts until rsync ends. A job that the script had started before
 //! it asked for the lock does not count: it is older than [`Script::line`].
+//!
+//! While the shell lives, /proc is searched only to send a signal. So a child that has left the
+//! group, as under setsid(1) or timeout(1), is usually never seen, and the lock ends with the shell
+//! even if that child still works (docs/reference/distrilock.md, "The limits of --until-exit").
 
 use nix::sys::signal::Signal;
 
@@ -60,6 +64,8 @@ impl Processes {
     /// Sends a signal to all that is certainly the script's. The shell gets it first, so that it
     /// does not go on to its next command.
     pub(super) fn signal(&mut self, signal: Signal) {
+        // A new process that cannot be read misses this signal. `hold` repeats its SIGKILL until
+        // `have_ended`, which does not overlook such a process.
         let all = ProcessHandle::all();
         // A group that the shell leads was made for this script, so its orphans are the script's.
         if self.script.shell.leads_its_group() {
