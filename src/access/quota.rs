@@ -19,7 +19,7 @@ pub(crate) struct Limits {
     /// Requests a second. Only ops that are [`Limited`](distrilock_protocol::v1::OpKind::Limited)
     /// count; a `release`, for example, always passes.
     pub requests_per_second: Option<u32>,
-    /// For how long they may hold a lock.
+    /// For how long they may hold a lock. `daemon::monitors::hold_limits` enforces it.
     pub hold_max: Option<Duration>,
     pub reservations: ReservationLimits,
 }
@@ -99,8 +99,9 @@ impl Quota {
 }
 
 impl Share {
-    /// Counts a session; an error names the limit that is reached. A session that was counted
-    /// before stays, whatever the limit is now: it may hold locks.
+    /// Counts a session; an error names the limit that is reached. After a reload of the rules,
+    /// `refresh_rights` counts each session again, with `was_counted`. Such a session stays,
+    /// whatever the limit is now: it may hold locks.
     pub(super) fn new(quota: std::sync::Arc<Quota>, was_counted: bool) -> Result<Self, String> {
         let before = quota.sessions.fetch_add(1, Ordering::Relaxed);
         // Built before the check: on a refusal, dropping it takes the count back.
@@ -130,6 +131,7 @@ impl Share {
     /// The limit that forbids an acquire of `new_locks` more locks, as the end of a message; `None`
     /// if it is allowed. `waits` says whether the request would wait. It takes nothing: only
     /// [`Self::charge`] does, so sessions on several threads that ask at once can exceed a limit.
+    /// They keep what they get, and that limit then refuses further requests until the total falls.
     #[must_use]
     pub(crate) fn refusal(&self, new_locks: usize, waits: bool) -> Option<String> {
         let Limits { locks: locks_max, waits: waits_max, .. } = self.quota.limits;

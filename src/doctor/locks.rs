@@ -223,7 +223,8 @@ fn try_with_peer(directory: &Directory, peer: &str, name: &str) -> io::Result<Op
     let (file, outcome) = lock_dir.perform(&lock, FileOp::Try(Mode::Exclusive), None);
     retire(&lock_dir, &lock, file);
     session.ask(&json!({"op": "release", "lock": name}))?;
-    // Unlike the first try, this one counts as refused even if it has failed with an error.
+    // Unlike the first try, this one counts as refused even if it has failed with an error. The
+    // result is then a success, although only the first direction was shown.
     if outcome == Outcome::Locked {
         return Ok(Some("this host was granted a lock that its daemon holds"));
     }
@@ -247,7 +248,8 @@ fn retire(lock_dir: &LockDirectory, lock: &LockName, file: Option<OpenFile>) {
 }
 
 /// A session with a daemon, one request at a time. It uses plain TCP without a token, and tries
-/// only the first address of the peer's name.
+/// only the first address of the peer's name. So a daemon that demands TLS or a token is reported
+/// as one that cannot be asked.
 struct PeerSession(BufReader<TcpStream>);
 
 impl PeerSession {

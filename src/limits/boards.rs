@@ -57,11 +57,13 @@ pub(crate) const BOARD_QUERIES_MAX: usize = 16;
 pub(crate) const BOARD_BYTES_MAX: usize = 1024 * 1024;
 
 /// Locks on a board, of each shard of the engine, and in all: as many as fit into its bytes.
+/// Further ones are only counted, as `unlisted`.
 pub(crate) const BOARD_LOCKS_PER_SHARD_MAX: usize = BOARD_LOCKS_MAX / SHARDS;
 /// See [`BOARD_LOCKS_PER_SHARD_MAX`].
 pub(crate) const BOARD_LOCKS_MAX: usize = 4096;
 
-/// How many names of a shard are scanned for the board or for a snapshot.
+/// About how many names of a shard are scanned for the board or for a snapshot. Further ones are
+/// neither shown nor counted.
 pub(crate) const BOARD_NAMES_MAX: usize = 4096;
 
 /// How many holders of a lock a board or a snapshot shows of one daemon, the earliest first. A
@@ -78,7 +80,8 @@ pub(crate) const PLACE_DOUBT_MS: i64 = 50;
 /// No places in a queue are derived from it then, and listings say that they are incomplete.
 pub(crate) const PLACE_AGE_MS_MAX: u64 = 2 * BOARD_PAUSE_MS_MAX;
 
-/// Other daemons' boards that are read: more than there are hosts with one lock directory.
+/// Other daemons' boards that are read: more than there are hosts with one lock directory. Further
+/// ones count as unread, and listings then say that they are incomplete.
 pub(crate) const BOARDS_MAX: usize = 256;
 
 /// Bytes of other daemons' boards that are read and kept in mind, those of running daemons first.

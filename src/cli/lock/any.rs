@@ -73,8 +73,9 @@ pub(super) async fn one_of<F: Future<Output = Acquired>>(
             }
         }
     }
-    // Step 2. A limit on waits or on locks must not cost the run a name that is free. Our own
-    // requests count against the limit, so they are dropped first.
+    // Step 2. A limit on waits or on locks must not cost the run a name that is free, so here it
+    // does try, and may overtake waiters at other daemons. Our own requests count against the
+    // limit, so they are dropped first, and lose their places in the queues.
     if is_limited {
         requests.clear();
         for name in &options.names.0 {

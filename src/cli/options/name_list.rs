@@ -28,7 +28,8 @@ impl<'a> NameList<'a> {
 }
 
 /// The text with the escapes of systemd-escape(1) undone, as in `web\x2dleader`: names of units may
-/// have them, and a lock name cannot contain a backslash. A path can.
+/// have them, and a lock name cannot contain a backslash. A path can, so `names` does not call this
+/// for a list that has one.
 pub(super) fn unescaped(text: &[u8]) -> Vec<u8> {
     let mut parts = text.split(|byte| *byte == b'\\');
     let mut plain = parts.next().unwrap_or_default().to_owned();

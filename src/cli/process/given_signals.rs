@@ -1,5 +1,5 @@
 //! What signals did when this process started: which were ignored, and which were blocked. CMD gets
-//! them back like that.
+//! them back like that, through `exec::become_program`.
 //!
 //! The standard library ignores SIGPIPE before `main`, and nobody can tell afterwards whether the
 //! caller had ignored it. So the ignored signals are read before that. Code runs that early if the

@@ -23,7 +23,8 @@ pub(super) struct Tally {
 #[derive(Default)]
 struct UserTally {
     totals: HistoryUser,
-    /// The time of each hold times its slots. Users are ranked by this.
+    /// The time of each hold times its slots. Users are ranked by this. Unlike in `usage`, a hold
+    /// of the whole lock counts as one slot.
     slot_ms: f64,
 }
 

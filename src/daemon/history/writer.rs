@@ -137,7 +137,8 @@ impl<'a> Writer<'a> {
         let now_ms = now_ms();
         let has_segment = self.appender.has_segment(&locks.storage.lock_dir);
         if self.is_off && has_segment && !is_last {
-            // The segment's first line says all that there is to say.
+            // The segment's first line says all that there is to say. Without a segment, rounds go
+            // on as usual until one has a record, and `append` then writes that line instead.
             self.discard_backlog();
             return Ok(false);
         }
@@ -226,8 +227,9 @@ impl<'a> Writer<'a> {
 
     /// Adds the pauses that have left the settings since the last round to the backlog. Nobody else
     /// records the end of a pause that expires, or that release 0.4 ends. Ends beyond
-    /// [`HISTORY_NOTICED_MAX`] are dropped without a gap; `changes` supplies those that nobody
-    /// records.
+    /// [`HISTORY_NOTICED_MAX`] are dropped without a gap. When the history is read,
+    /// `changes::supply_end` gives such a pause its expiry time if that has passed, or else a
+    /// length of 0.
     fn notice_ended_pauses(&mut self) {
         let old_table = std::mem::replace(&mut self.settings, self.sources.locks.name_settings.current());
         if Arc::ptr_eq(&old_table, &self.settings) {

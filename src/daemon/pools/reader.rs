@@ -54,7 +54,8 @@ use crate::systemd::ids;
 pub(super) struct Reader {
     /// The inode, size and change time of the file that was read last; `None` if there was none.
     version: Option<FileVersion>,
-    /// The same for the second copy, on a local file system only.
+    /// The same for the second copy, on a local file system only. A poll thus costs a file server
+    /// one call, and damage to the second copy shows there only when the files are next read.
     copy_version: Option<FileVersion>,
     /// Whether a poll may skip reading the files if their versions are unchanged. That takes two
     /// readings of the same version, since a write within one tick of the file system's clock may
@@ -105,6 +106,7 @@ impl Reader {
         if polled.is_ok() && is_on_network {
             locks.settings_checked(Moment(begun_ms));
         }
+        // This is the revision in force, so it may be confirmed after a failed poll too.
         self.confirm(locks, table.revision);
 
         let every_ms = if is_on_network {
@@ -228,6 +230,7 @@ impl Reader {
         };
         self.version = version;
         self.copy_version = copy_version;
+        // Missing files need no second reading: any write creates one, and so changes the version.
         self.trusts_version = is_same_version || version.is_none();
         let known = locks.name_settings.current();
         match &copies.content {

@@ -50,7 +50,8 @@ impl Acquire {
                 Err(AcquireError::BadRequest { .. }) => None,
                 answer => Some(answer),
             },
-            // Case 3: the time is over. Without `own_limit`, this branch is disabled.
+            // Case 3: the time is over, and `AcquireRequest::after` leaves the next request a
+            // millisecond. Without `own_limit`, this branch is disabled.
             () = shared.sleep(own_limit.unwrap_or_default()), if own_limit.is_some() => None,
         }
     }

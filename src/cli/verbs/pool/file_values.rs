@@ -11,7 +11,8 @@ use super::advice::warn;
 /// The hint for an unexpected table: TOML reads an unquoted `backup.db` as `db` within `backup`.
 pub(super) const QUOTE_DOTS: &str = "a name with a dot needs quotes, as in \"backup.db\"";
 
-/// How much of a file is being read.
+/// How much of a file is being read. A large file is first checked in pieces, so that a wrong one
+/// is refused with little memory (`file::check_pieces`).
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Part {
     Whole,

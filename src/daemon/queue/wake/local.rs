@@ -93,7 +93,7 @@ impl WakeUpService {
     /// Serves a connection that this daemon has opened, until the other daemon ends it.
     async fn serve_outgoing(self: Arc<Self>, socket: String, stream: Arc<UnixStream>) {
         tracing::debug!("{socket}: connected");
-        // The other daemon has missed the changes of this one's page so far.
+        // The other daemon has missed the changes of this one's page in the queue file so far.
         let _ = stream.writable().await.and_then(|()| stream.try_write(WakeUp::Look.line().as_bytes()));
         self.receive(&stream).await;
         self.state.connections.remove(&socket);
@@ -115,7 +115,8 @@ impl WakeUpService {
     }
 }
 
-/// Connects to a daemon, or removes its socket if it was killed.
+/// Connects to a daemon, or removes its socket if it was killed. `peer_sockets` explains why a
+/// refused connection proves that.
 async fn connect(peer_sockets: &PeerSockets, socket: &str) -> io::Result<UnixStream> {
     let opened = peer_sockets.open(socket)?;
     UnixStream::connect(proc_path(&opened)).await.inspect_err(|error| {

@@ -6,7 +6,7 @@ use super::response::Refusal;
 use distrilock_protocol::name::LockName;
 
 /// The parameters of a request. Their values are names and numbers, which need no escapes (RFC
-/// 3986, section 2.3).
+/// 3986, section 2.3). So `%XX` is not decoded.
 #[derive(Debug)]
 pub(super) struct Query<'a>(Vec<(&'a str, &'a str)>);
 

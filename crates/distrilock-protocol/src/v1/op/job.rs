@@ -17,7 +17,7 @@ use crate::v1::Text;
 /// Clients recognise the case by this text, so it is part of the protocol.
 const HELD_AROUND: &str = "the distrilock run around this program holds the lock ";
 
-/// How it begins if an enclosing session is part of a longer cycle.
+/// How it begins if an enclosing session is part of a longer cycle. Clients compare this text too.
 pub const JOB_WAITS_FOR_ITSELF: &str = "its job would wait for itself";
 
 /// What proves that a session is within another one. Logs do not show it. Deserializing does not

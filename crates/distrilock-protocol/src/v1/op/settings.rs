@@ -172,7 +172,8 @@ pub struct SettingsQuery {
 /// The body of the reply to `settings`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsPage {
-    /// Rises with each change of the settings. It is not a count.
+    /// Rises with each change of the settings. It is not a count: a change raises it at least to
+    /// the time in milliseconds since 1970.
     pub revision: u64,
     /// In the order of their names.
     pub names: Vec<NameSettings>,

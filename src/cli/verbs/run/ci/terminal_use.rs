@@ -21,7 +21,8 @@ fn was_typed_at_a_prompt() -> bool {
     }
     let Some(leader) = ProcessHandle::this().and_then(ProcessHandle::group_leader) else { return false };
     let Some(parent) = leader.ancestors().next() else { return false };
-    // sudo(8) does the same with a terminal of its own, which it closes when its command ends.
+    // sudo(8) does the same with a terminal of its own, which it closes when its command ends. Only
+    // the name tells them apart, so under a shell such as `nu` the output is relayed.
     let is_shell = parent.name().ends_with("sh");
     is_shell && parent.shares_session_with(leader)
 }

@@ -236,8 +236,9 @@ impl Phase {
             // Nothing is left to kill, but `kill` also returns the terminal and records the end.
             (Self::Stopping(outcome), _) if !facts.has_processes => outcome.kill(),
             (Self::Stopping(outcome), LauncherDied | Elapsed(Timer::Grace)) => outcome.kill(),
-            // After `--max-hold`, the lock is still held, and may be lost. That is not announced,
-            // whatever `--on-lost` says, but it can bring SIGKILL forward.
+            // After `--max-hold`, the lock is still held, and may be lost. The job is being ended
+            // already, so that is not announced, whatever `--on-lost` says, and the exit status
+            // stays. But it can bring SIGKILL forward.
             (Self::Stopping(_), Event::Lost(lost)) => stay(vec![Action::StartStopTime(lost)]),
 
             // Processes that we may not kill are left. Do not release, even after a loss: that
@@ -257,7 +258,8 @@ impl Phase {
             (Self::Running | Self::Lost(..), Elapsed(Timer::Echo)) => stay(vec![Action::ForwardDue]),
             // The launcher has ended, so no echo can come.
             (Self::Kept, Event::Signal(arrived)) => stay(vec![Action::ForwardNow(arrived.signal)]),
-            // In particular, no signal is passed on in Stopping or Survivors.
+            // In particular, no signal is passed on in Stopping, where the job has been asked to
+            // end and SIGKILL is due, or in Survivors, whose processes we may not signal.
             _ => stay(vec![]),
         }
     }
