@@ -5,7 +5,7 @@
 
 /// The daemon stops watching for closed lock files after a whole period of this many milliseconds
 /// in which no try has found a name held by another process. With many thousand names no try may be
-/// due within this time; then the watch starts again later.
+/// due within this time; then the watch starts again later. See `queue::wake::close_watch`.
 pub(crate) const CLOSE_WATCH_MS: u64 = 2000;
 
 /// After how many milliseconds of polling a daemon asks who holds a name, so that short waits cost
@@ -47,7 +47,9 @@ pub(crate) const QUEUE_OVERFLOW_BYTES_MAX: u32 = 32 * 1024 * 1024;
 pub(crate) const QUEUE_RELEASES_MAX: usize = 16_384;
 
 /// On a network file system, what was read of the queues is read again before a grant to a waiter
-/// if it is older than this, in milliseconds: nobody is overtaken who has waited for 2 s.
+/// if it is older than this, in milliseconds. The aim is that nobody who has waited for 2 s is
+/// overtaken, which can still happen if the reading is late. docs/internals/mechanisms.md, "The
+/// order of the queue", has the bounds.
 pub(crate) const QUEUE_FRESH_MS: u64 = 1200;
 
 /// How long such a grant waits for that reading, in milliseconds. For the first reading after a

@@ -99,7 +99,8 @@ impl Tls {
 
     /// Reloads all files for future connections, including authorities of clients that were added
     /// since the start. After an error, everything stays as it was. Unlike [`Self::load`], this
-    /// refuses an expired certificate, so that it does not replace the one in use.
+    /// refuses an expired certificate, so that it does not replace the one in use. A certificate
+    /// that is not valid yet does replace it, and `log_validity` then logs an error.
     ///
     /// # Errors
     /// If it cannot be used, or has expired.
@@ -439,7 +440,8 @@ fn validity_of(chain: &[CertificateDer<'_>], path: &Path) -> Result<Validity, Tl
     chain.first().and_then(Validity::of).ok_or_else(|| TlsError::NoValidity { path: path.to_owned() })
 }
 
-/// The key in a file that not everybody can read.
+/// The key in a file that not everybody can read. Its group may read it: that is how the packaged
+/// daemon gets access (docs/operating/tls.md).
 fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     const OTHERS_READ: u32 = 0o004;
     let file = fs::metadata(path).map_err(|error| TlsError::Read { path: path.to_owned(), error })?;

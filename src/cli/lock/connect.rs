@@ -91,6 +91,7 @@ pub(crate) async fn connect(
     let began = Instant::now();
     // Both attempts together get `--connect-timeout`, or what is left of the limit if that is less.
     let within_limit = |mut builder: Builder| {
+        // Without this, each server would still get only the library's default time.
         if let Some(time) = options.connect_timeout {
             builder = builder.connect_within(time);
         }

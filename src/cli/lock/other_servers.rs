@@ -43,6 +43,7 @@ impl Other {
             let use_of_directory = match answer {
                 Ok(other) => match (other.welcome().directory_id.as_ref(), directory) {
                     (Some(its), Some(ours)) => Ok(its == ours),
+                    // The message blames the other server even if only the first one is too old.
                     _ => Err("it does not say which lock directory it uses: upgrade that daemon".to_owned()),
                 },
                 Err(error) => Err(error.outage()),

@@ -28,7 +28,8 @@ pub(crate) const SUBCOMMAND: &str = "wait:monitor";
 /// A lock that is granted sooner costs no process.
 const START_AFTER: Duration = Duration::from_millis(50);
 
-/// How long a running parent is given to read what has arrived.
+/// The pause after a check that has found the parent running. It is no deadline for the parent: it
+/// only avoids a busy loop while what has arrived is unread.
 const READ_TIME: Duration = Duration::from_millis(100);
 
 /// Awaits `wait` while a monitor watches its `connection`. Returns `None` if the monitor has ended

@@ -138,7 +138,7 @@ impl ServerOptions {
         !self.named.is_empty() || std::env::var("DISTRILOCK_SERVER").is_ok_and(|text| !text.trim().is_empty())
     }
 
-    /// The options that say which daemon to use and how, as they can be typed into a shell.
+    /// The options that name the daemon and the credentials, as they can be typed into a shell.
     pub(super) fn typed(&self) -> Vec<String> {
         let servers = self.named.iter().flat_map(|list| &list.0).map(|server| ("server", server.to_string()));
         let files = [("ca", &self.ca), ("cert", &self.cert), ("key", &self.key), ("token-file", &self.token_file)];

@@ -84,7 +84,8 @@ async fn kick_under_both_names(
     if under_former.is_locked() && !under_present.is_locked() {
         return kick_holders(client, former, options, servers).await;
     }
-    // If neither name is locked, this call reports that nobody holds the lock.
+    // If neither name is locked, this call reports that nobody holds the lock. Any error ends the
+    // command, so holders that have only the former name are then not told.
     let status = kick_holders(client, name, options, servers).await?;
     if some_have_only_former {
         return kick_holders(client, former, options, servers).await;
@@ -322,6 +323,8 @@ async fn kick_holders(
             Ok(kicked) => print(&describe_kicked(&peeked, &kicked))?,
             // A daemon of release 0.4 cannot end a delay.
             Err(RequestError::Refused { word: ErrorWord::NotHeld, .. }) if here.is_empty() => {}
+            // This includes `not_held` if the holders here have left since the peek. The command
+            // then fails without asking the other servers.
             Err(error) => return Err(CommandError::request(client)(error)),
         }
     }
@@ -366,6 +369,8 @@ async fn kick_holders_elsewhere<'a>(
         let Ok(peeked) = peek_here(&peer, name).await else { continue };
         // This fails if the peer has no holders, or does not let us kick them.
         let Ok(kicked) = peer.kick_holders_with(name.as_str(), &options.reason, options.after).await else { continue };
+        // With `--after 0`, a peer that knows of a crash delay ends that and tells nobody. Unlike
+        // in `kick_holders`, this goes unnoticed, and its holders count as told.
         elsewhere.retain(|holder| !peeked.holders.iter().any(|told| is_same_session(&peer, told, holder)));
         print(&describe_kicked(&peeked, &kicked))?;
     }

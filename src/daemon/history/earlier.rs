@@ -72,6 +72,7 @@ fn last_alive_ms(found: &FoundBoard<BoardAuthor>, now_ms: u64) -> u64 {
     if Liveness::of_board(found).may_be_alive() {
         return now_ms;
     }
+    // `read_boards` caps `lived_ms` at `age_ms`.
     let dead_for_ms = found.age_ms - found.lived_ms;
     now_ms.saturating_sub(dead_for_ms)
 }

@@ -106,7 +106,7 @@ pub(super) enum GapCause {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Closing {
-    /// Its process continues in another one.
+    /// Its process continues in a new segment.
     Full,
     /// The next process continues the sessions.
     Restart,

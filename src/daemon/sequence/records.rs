@@ -4,7 +4,8 @@
 //!   disk before its grant is answered.
 //! - An [`Arrival`] is when a request without a number came that replaces older ones. It matters
 //!   only to requests that were waiting then, so all names share one table of a fixed size,
-//!   `.distrilock/arrivals`, in which new entries push out old ones.
+//!   `.distrilock/arrivals`, in which new entries push out old ones. A lost entry refuses nobody.
+//!   An older request is then ended only if its daemon learns of the newer one through the queue.
 //!
 //! Holders can share a name, so a writer locks the record. A reader does not: a daemon that stalls
 //! while it only reads must not keep others from granting.
@@ -259,7 +260,8 @@ fn update_page(lock_dir: &LockDirectory, own: Arrival, is_newer: impl Fn(&Arriva
     let file = lock_dir.dir.open_or_create(ARRIVALS)?.file;
     let key = own.key;
     // Many names share a page, so a writer that stalls with its lock may be busy with another name.
-    // It must not hold up this one, which goes on without the lock after a timeout.
+    // It must not hold up this one, which goes on without the lock after a timeout. The
+    // later of the two writes can then undo the other's entry.
     let _is_locked = lock_to_write(&file, key % ARRIVAL_PAGES)?;
     let mut page = read_page(&file, key)?;
     if page.iter().any(|other| other.key == key && is_newer(other)) {

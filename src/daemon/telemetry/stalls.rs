@@ -58,6 +58,7 @@ impl Stalls {
 
 impl ThreadStalls {
     /// Ends the current turn of this thread, records its length, and begins the next one.
+    /// `server::threads` calls this after each poll of a connection's task.
     pub(crate) fn next(&self) {
         let now = Instant::now();
         if let Some(begun) = TURN_BEGAN.replace(Some(now)) {

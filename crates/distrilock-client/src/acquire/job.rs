@@ -210,6 +210,10 @@ impl Process {
 
     /// Whether its parent has started it without waiting for it, by the usual signs: setsid(2), or
     /// SIGINT ignored, as after `&` (POSIX, Shell Command Language, "Signals and Error Handling").
+    ///
+    /// The signs can mislead. A background process without them presents the key of a `--close`
+    /// run, so its wait for that run's lock can be refused as a deadlock. An awaited process with
+    /// them does not present it, so the daemon does not see that such a wait is a deadlock.
     fn is_detached_from(&self, parent: &Self) -> bool {
         let has_left_session = self.session != parent.session && !parent.switches_user;
         let newly_ignored = self.ignored & !parent.ignored;

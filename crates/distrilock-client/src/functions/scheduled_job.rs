@@ -75,7 +75,7 @@ impl ScheduledJob {
         self
     }
 
-    /// Monitoring never takes the job for late.
+    /// Monitoring never takes the job for late. Together with `late_after`, this is refused.
     pub fn never_late(mut self) -> Self {
         self.run.never_late = true;
         self

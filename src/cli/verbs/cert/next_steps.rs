@@ -24,6 +24,9 @@ pub(super) struct DaemonNeeds<'a> {
 }
 
 /// What the packaged service needs for the new client: another option, its TLS ports, or a reload.
+///
+/// Unlike `for_reload`, this ignores `LoadCredential=`. With that, the reload it advises applies
+/// the new access rules, but not an authority that was just made.
 pub(super) fn for_service(service: &Service, needs: &DaemonNeeds<'_>) -> String {
     // The two differ only when a token needs certificates to become optional.
     if needs.client_certificates != service.client_certificates() {
@@ -122,6 +125,7 @@ fn lock_directory(tls_directory: &Path) -> PathBuf {
 
 /// The steps that install a client's `directory` on `host`: for the whole host if we are root, and
 /// otherwise for the user's own account there. `secret` is the name of the key or token file.
+/// `host` needs no quoting, since `new_client::set_up` accepts only a host name or an address.
 pub(super) fn for_client(directory: &Path, host: &str, secret: &str) -> String {
     let directory = typed(directory);
     let copy = format!("Copy the files to {host}");

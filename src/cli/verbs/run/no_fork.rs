@@ -83,6 +83,7 @@ async fn settle(AcquiredLock { client, held }: &AcquiredLock) -> Result<(), Comm
     }
     match held.standing() {
         Standing::Lost(lost) => Err(CommandError::Lost { server, lost }),
+        // A suspect lock is still held, so CMD starts, although nothing ends it if a loss follows.
         Standing::Held | Standing::Suspect(_) => Ok(()),
     }
 }

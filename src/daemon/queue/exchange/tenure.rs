@@ -31,6 +31,7 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
             // A page that is not needed is kept while there are plenty.
             Some(_) if !is_needed && !are_pages_plentiful => {
                 self.give_back()?;
+                // If waiters have just left the page, the daemons behind them have to read again.
                 self.wake_for_changes(Audience::Concerned)?;
             }
             Some(_) => self.take_turns_with_page(now_ms)?,
@@ -59,7 +60,8 @@ impl<H: Host, F: PageFile> Exchange<H, F> {
         }
         self.tenure_since_ms = now_ms;
         if self.table.is_full() {
-            // Each of the other daemons that wait reads the file within this time. None is woken.
+            // No daemon is woken. Each that waits reads the file within this time, so one without
+            // a page can take this one.
             self.take_page_from_ms = now_ms + 2 * READ_INTERVAL_MS_MAX;
             self.give_back()?;
         }

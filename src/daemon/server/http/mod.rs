@@ -118,7 +118,8 @@ async fn serve_at(
     let served_or_timeout = tokio::time::timeout(Duration::from_secs(HTTP_SECONDS_MAX), connection).await;
     let upgrade = locked(&accepted).take();
     let Some((on_upgrade, who)) = upgrade else {
-        // Unless the time is up, wait for the client to close, even after an error of hyper's.
+        // Unless the time is up, wait for the client to close, even after an error of hyper's: an
+        // early close could destroy the response (see `stream::last_words`).
         let has_finished_in_time = served_or_timeout.is_ok();
         if has_finished_in_time {
             farewell(&stream, &[]).await;

@@ -1,5 +1,7 @@
-//! Foresees whether CMD can be started on this host. It is only a forecast: the start is attempted
-//! either way, and reports the true error.
+//! Foresees whether CMD can be started on this host, so that `record` does not count a run that
+//! cannot begin. It is only a forecast: the start is attempted either way, and reports the true
+//! error. After a wrong "yes", `record` takes the run back. After a wrong "no", it records the run
+//! only once CMD has ended.
 
 use std::env;
 use std::ffi::OsStr;

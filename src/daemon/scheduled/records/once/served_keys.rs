@@ -58,6 +58,7 @@ impl OnceCall {
     /// The [`Self::keyless_run`] for `crate::due`, with the age that it had when this run began.
     pub(super) fn keyless_stamp(&self, files: &RunFiles) -> Option<Stamp> {
         let run = self.keyless_run(files)?;
+        // A stamp in the future counts by its distance, as in `RunFiles::age_ms`.
         let age_ms = files.now_ms.abs_diff(run.stamp_ms).saturating_sub(self.request.age_ms);
         Some(Stamp { age_ms, period_ms: run.period_ms, is_of_calendar: run.is_of_calendar })
     }
