@@ -4,7 +4,9 @@ use std::fs;
 
 /// How far this process's boot clock is ahead of the host's (time_namespaces(7)).
 /// /proc/self/timens_offsets describes the namespace that our children get. If that is not our own,
-/// or the kernel has no time namespaces, this returns 0.
+/// or the kernel has no time namespaces, this returns 0. In the first case that may be wrong, and
+/// this daemon's requests are then ordered too early or too late among those of other daemons
+/// (`daemon::server_clock`).
 pub(crate) fn namespace_offset_ms() -> i64 {
     let own = fs::read_link("/proc/self/ns/time").ok();
     let of_children = fs::read_link("/proc/self/ns/time_for_children").ok();

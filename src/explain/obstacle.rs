@@ -122,13 +122,14 @@ impl<'a> Queue<'a> {
         let lock = self.lock;
         for (waiter, listed) in waiters.iter().zip(&lock.waiters) {
             // This follows the engine: a try passes the waiters of other daemons, except in a pool,
-            // where it queues behind them for a moment (`defer_try`).
+            // where it queues behind them for a moment (`defer_try` in its `pool::queue`).
             if listed.node.is_none() || newcomer.request.mode == Mode::POOL {
                 self.push(waiter, &self.pool.members.demand(&waiter.kinds));
             }
         }
         // The list was cut short, so more waiters are ahead than were queued above. A shorter list
-        // is taken as it is, even if its count is higher, as in the reply to a `peek`.
+        // is taken as it is, even if its count is higher: the reply to a `peek` counts the waiters
+        // but lists none, so they are left out of its explanation.
         if waiters.len() >= LIST_SESSIONS_MAX && lock.waiter_count() > waiters.len() {
             self.ahead.has_unknown = true;
         }
@@ -200,7 +201,8 @@ impl<'a> Queue<'a> {
                 self.pool.describe_shortage(&self.pool.members.in_service(requester.identity), requester, demand)?;
             return Some(Obstacle::new(CauseWord::MemberPaused, why));
         }
-        // Nobody knows which slots a crashed daemon had, so its delay blocks all of them.
+        // Nobody knows which slots a crashed daemon had, so its delay blocks all of them. Other
+        // modes meet the delay below, where the dead daemon's hold counts as an unknown holder.
         let has_crashed = self.lock.delay.as_ref().is_some_and(|delay| delay.cause == DelayWord::Crash);
         if has_crashed && matches!(request.mode, Mode::Slots(_)) {
             return self.delay();

@@ -17,6 +17,7 @@ pub(crate) const NEWER_KEPT_MS: u64 = 10_000;
 
 /// How many entries are kept for them. A request has one for each of its names, so this is enough
 /// for 64 requests with the most names, which is 64. Each round of the queue looks at all entries.
+/// Beyond this, the oldest are dropped, and other daemons no longer learn of them.
 pub(crate) const NEWER_KEPT_MAX: usize = 4096;
 
 /// The longest description of who has sent one: enough for a user, a host and a process.
@@ -26,6 +27,7 @@ pub(crate) const NEWER_BY_BYTES_MAX: usize = 96;
 pub(crate) const NEWEST_THREADS_MAX: usize = 4;
 
 /// Tasks that may wait for these threads. Only a lock directory that hangs lets so many pile up.
+/// A request whose check finds no room is refused.
 pub(crate) const NEWEST_TASKS_MAX: usize = 65_536;
 
 /// How often the recorded sequence numbers are read for requests that wait, in milliseconds.
@@ -36,13 +38,15 @@ pub(crate) const SEQUENCE_POLL_MS: u64 = 2000;
 /// milliseconds. Both take a small part of that.
 pub(crate) const ARRIVAL_WAIT_MS_MAX: u64 = 500;
 
-/// How long a daemon waits for another one that writes the same record, in milliseconds.
+/// How long a daemon waits for another one that writes the same record, in milliseconds. After
+/// that, a request with a sequence number is refused, and an arrival is written without the lock.
 pub(crate) const RECORD_WAIT_MS_MAX: u64 = 2000;
 
 /// The pages of `.distrilock/arrivals`, the table of granted requests that replace others and have
 /// no sequence number. The file is sparse, 4 MiB at most. A hash of the name and the identity picks
 /// the page, and a full page drops its oldest entry. So an entry lasts until some 16,000 others
-/// have been recorded on average, but 16 on the same page are enough to drop it.
+/// have been recorded on average, but 16 on the same page are enough to drop it. An older request
+/// that the queue has failed to replace can then be granted after the newer one.
 pub(crate) const ARRIVAL_PAGES: u64 = 1024;
 
 /// The most entries on one of these pages.

@@ -22,12 +22,13 @@ pub(crate) const CHECKED_AT_ONCE: usize = if cfg!(test) { 2 } else { 64 };
 /// handled between two readings of the clock.
 pub(crate) const NOTICES_AT_ONCE: usize = 16;
 
-/// This many effects of one input run without a break, and further ones until a time slice is over.
-/// The rest is left to the main thread.
+/// This many of the engine's effects for one input run without a break, and further ones until a
+/// time slice is over. The rest is left to the main thread (`daemon::locks::effects`).
 pub(crate) const EFFECTS_AT_ONCE: usize = 8;
 
 /// Names or sessions that are examined in a shard at once when all are scanned, as for STATUS= or
-/// the history: some hundred microseconds. Nobody waits for the shard of a million names meanwhile.
+/// the history: some hundred microseconds. The shard is unlocked between two batches, so a request
+/// does not wait for the whole scan.
 pub(crate) const COUNTED_AT_ONCE: usize = if cfg!(test) { 10 } else { 4096 };
 
 /// Names that are read from a shard at once when names of all shards are listed in order: twice as

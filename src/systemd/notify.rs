@@ -47,8 +47,9 @@ pub(crate) struct Notifier {
     manager: Option<Manager>,
 }
 
-/// The service manager's socket, and everything that messages to it will need, open from the start:
-/// none is lost for lack of descriptors. The sockets are not connected, so the manager may restart.
+/// The service manager's address, and descriptors that are open from the start, so that no message
+/// is lost for lack of them. Only `Notifier::ask_for_receipt`, and any barrier after the first,
+/// have to open a pipe. The sockets are not connected, so the manager may restart.
 #[derive(Debug)]
 struct Manager {
     /// For messages that may be lost, such as pings and the status. It never waits.
@@ -204,6 +205,8 @@ impl Notifier {
     }
 
     /// Asks the manager to drop descriptors that the daemon does not know: `FDSTOREREMOVE=1`.
+    /// Unlike `drop_kept`, this does not wait for room. If the message is lost, the manager passes
+    /// them to the next process too, which asks again.
     pub(crate) fn forget(&self, names: &[String]) {
         for name in names {
             tracing::warn!("the service manager kept {name:?}, which this daemon does not know; it has been closed");

@@ -41,7 +41,8 @@ pub enum Form {
 }
 
 /// What a peer has spoken last. It is shown in logs, and decides how `Codec::text` treats a message
-/// that is of neither version.
+/// that is of neither version. The daemon tells a peer of a loss by an event only if this is
+/// `JsonV1`; otherwise it closes the connection. It is serialized for `hand_over`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the words of `Dialect::word` say it")]
 pub enum Dialect {

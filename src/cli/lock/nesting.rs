@@ -163,7 +163,8 @@ async fn held_by(
     Ok(Some(held))
 }
 
-/// Whether a lock that is held like this can stand for the one that these options want.
+/// Whether a lock that is held like this can stand for the one that these options want. They have
+/// no `--pool` or `--lease`, which `options::run` refuses with `--reenter`.
 fn is_enough(holder: &SessionInfo, options: &AcquireOptions) -> bool {
     match (options.slots, &holder.mode) {
         (None, ModeWord::Exclusive) => true,

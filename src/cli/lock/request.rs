@@ -38,7 +38,8 @@ impl Resources {
 /// A request for locks under both their present and their former names.
 pub(crate) struct UnderAllNames {
     with_former: Acquire,
-    /// The fallback, if the daemon does not allow the former names.
+    /// The fallback, if the daemon does not allow the former names. A lock that is held without its
+    /// former name does not exclude commands of release 0.2.
     without_former: Acquire,
     /// CMD is told of this many locks, from the beginning of the list.
     shown_count: usize,
@@ -76,6 +77,7 @@ impl UnderAllNames {
 }
 
 /// The request for one of the NAMEs of `--any`. It is a try unless it has a `limit` to wait within.
+/// The exceptions of `former_locks` are not needed: `--any` excludes `--pool` and `--sequence`.
 pub(super) fn for_one(
     client: &Client,
     plan: &LockPlan<'_>,
@@ -148,6 +150,7 @@ fn with_flags(acquire: Acquire, plan: &LockPlan<'_>, limit: Option<&TimeLimit>) 
     if options.fence {
         acquire = acquire.fence();
     }
+    // The protocol allows `replace` only in a request that waits.
     let Some(limit) = limit else { return acquire };
     // An inner run must not replace the run that it belongs to.
     if let Some(replace) = options.replace

@@ -55,6 +55,7 @@ fn needs_outer_run(verb: &Verb) -> bool {
         Verb::Run(run) | Verb::Elect(run) => {
             // `--skip-if-busy` still waits for resources. A scheduled job's wait has a default
             // limit, which `--join` lifts (`run::once`); such a job counts as limited all the same.
+            // So behind a cleared environment, `--join` can wait for ever for the outer run's lock.
             let only_tries = run.skip_if_busy && run.acquire.resources().next().is_none();
             let has_limit = run.acquire.limits_its_wait() || run.once().is_some() || only_tries;
             run.reenter || !has_limit

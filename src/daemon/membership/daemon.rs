@@ -19,6 +19,7 @@ pub(crate) enum Liveness {
 impl Liveness {
     /// What a board shows of its daemon, which keeps the board locked while it runs. On a file
     /// server, a broken lease unlocks it too, so the board of a living daemon can give `Dead`.
+    /// Only listings and the history use this; `boards::daemons` lets the keeper file overrule it.
     pub(crate) fn of_board<C>(found: &FoundBoard<C>) -> Self {
         if found.runs { Self::Alive } else { Self::Dead }
     }
@@ -93,7 +94,8 @@ impl Daemon {
     }
 
     /// A daemon without a keeper file, which is taken for one of a release up to 0.3. In a local
-    /// directory, it may also be a later one that lacks its keeper file.
+    /// directory, it may also be a later one that lacks its keeper file. A change of the settings
+    /// then reports it as an earlier release that has not confirmed (`pools::write`).
     pub(super) fn of_earlier_release(liveness: Liveness, host: String, pid: Option<u32>) -> Self {
         Self {
             liveness,

@@ -14,7 +14,8 @@ use distrilock_engine::Admission;
 use distrilock_protocol::name::LockName;
 
 /// The value of `checked_ms` before the first successful poll, and always on a local file system,
-/// where the settings never become stale.
+/// where the settings never become stale. If the first poll fails, `reader` closes all names by
+/// giving the table a fault.
 const NEVER_CHECKED: u64 = 0;
 
 /// The latest settings.
@@ -63,8 +64,9 @@ impl CurrentSettings {
 
     /// Returns whether the settings allow a name to be granted, and on which terms.
     ///
-    /// Call this under the mutex of the name's shard, or after a change of the settings. A change
-    /// goes through all shards, so no grant after it can rest on the old table.
+    /// For a request, call this under the mutex of the name's shard. After a change of the
+    /// settings, `update_admissions` in `locks::name_settings` goes through all shards and corrects
+    /// the engine's copies, so no grant after that can rest on the old table.
     pub(crate) fn admission(&self, name: &LockName) -> Admission {
         // Names stay open without settings, even if that knowledge is stale. So a host that is cut
         // off can overlook a pause that is the directory's only setting (decision 40).

@@ -192,6 +192,7 @@ impl ClientSession {
                     self.effects.push(Effect::NotGranted { to, error: AcquireError::refused(refused) });
                 }
             },
+            // The body is not read: the daemon refuses a ping only when it ends the session too.
             RequestKind::Confirm { key, locks, to } => {
                 self.extend_validity(now, valid_until);
                 self.effects.push(Effect::Granted { to, key, locks });
@@ -246,6 +247,7 @@ impl ClientSession {
         if body.is_err() && names.len() > 1 {
             // If one of them was lost meanwhile, the daemon has released none. So after any
             // refusal, release them one by one. Each reply then frees its name, whatever it says.
+            // The caller gets the refusal at once, while those releases are still under way.
             names.iter().for_each(|name| self.send_release(now, slice::from_ref(name), None));
         } else {
             self.free(names);
@@ -338,7 +340,8 @@ fn result_of(body: ReplyBody<'_>) -> ReplyResult {
 ///
 /// On a file server, `valid_until` says how long the locks are certain, counted from when the
 /// request was `sent`. After a long wait, that time may be over already. The heartbeat brings a
-/// fresh one.
+/// fresh one. A try has not waited in a queue, so it gets none: if its time is over all the same,
+/// the grant counts as lost.
 fn must_confirm(asked: &AcquireRequest, sent: BootTime, now: BootTime, valid_until: Option<BootTime>) -> bool {
     let Some(until) = valid_until else { return false };
     if !asked.waits() {

@@ -25,7 +25,8 @@ pub(super) struct ConnectionCopy {
     connection: OwnedFd,
     /// Whether to send `bye` before closing. A daemon with a lock delay waits for that. The
     /// launcher can send it only on a plain socket, since it lacks the guard's TLS or WebSocket
-    /// state.
+    /// state. Without it, the lock stays closed for the delay, unless the daemon knows that the
+    /// connection is direct (`daemon::session::delay`).
     says_bye: bool,
 }
 

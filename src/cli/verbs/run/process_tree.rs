@@ -25,7 +25,8 @@ pub(super) fn signal_outside(processes: &[Descendant], group: Pid, signal: Signa
 
 /// Sends a signal to the descendants that one to this group has not reached. The guard of an inner
 /// `distrilock run` is left out with all that it guards, since its launcher passes the signal on.
-/// That holds even for a guard that has outlived its launcher, whose processes then get no signal.
+/// That holds even for a guard that has outlived its launcher, whose processes then get no signal
+/// before the SIGKILL at the end of `--kill-after`: `KillAll` does not leave out guards.
 pub(super) fn signal_unreached(group: Pid, signal: Signal) {
     let guards: Vec<_> = descendants().into_iter().filter(|process| process.is_called(GUARD_NAME)).collect();
     signal_each(descendants_without(&guards).iter().filter(|process| !is_in(process, group)), signal);

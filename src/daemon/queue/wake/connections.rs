@@ -56,7 +56,8 @@ impl Connections {
     }
 
     /// Sends lines to the daemon with this nonce, or to all daemons for `None`. If a daemon's
-    /// socket is full, the lines are lost, wholly or in part. It then finds out by polling.
+    /// socket is full, the lines are lost, wholly or in part, and a line that is cut off spoils the
+    /// next one too. That only costs time: the daemon then finds out by polling.
     pub(crate) fn send(&self, nonce: Option<u64>, lines: &str) {
         let connections = locked(&self.streams);
         let wanted = nonce.map(|nonce| nonce & u64::from(u32::MAX));

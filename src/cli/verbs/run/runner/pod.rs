@@ -49,7 +49,8 @@ impl PodShell {
     }
 }
 
-/// How the path of this job's script ends, if this is a pod.
+/// How the path of this job's script ends, if this is a pod. This is the script of `script:` even
+/// during `after_script:`, whose shell is therefore found only as an ancestor.
 fn script_path_end() -> Option<String> {
     variable("KUBERNETES_SERVICE_HOST")?;
     Some(format!("/scripts-{}-{}/step_script", variable("CI_PROJECT_ID")?, variable("CI_JOB_ID")?))

@@ -99,7 +99,8 @@ impl ScriptWork {
     /// unless it is the shell's own, since its reader would wait for our end.
     pub(super) fn begin(&self, options: &LockOptions) {
         let Script { shell, line } = self.script;
-        // A shell gives a command its own process group only if a person types the commands.
+        // A shell gives a command its own process group if a person types the commands. So does a
+        // script after `set -m`, which then merely gets the same hint.
         let is_interactive = !shell.shares_group_with(line);
         if is_interactive && io::stderr().is_terminal() && options.pid.is_none() {
             let names = options.acquire.names.typed();
@@ -185,7 +186,8 @@ fn address_of(shell: ProcessHandle, options: &LockOptions, servers: &ServerOptio
 fn holds_already(shell: ProcessHandle, options: &LockOptions, servers: &ServerOptions) -> Result<bool, CommandError> {
     let answer = address_of(shell, options, servers).ask(Query::Status).map_err(HolderError::NoAnswer)?;
     // `Denied` and `Untrusted` count as not held. So if another user has taken the lock for this
-    // shell, as with sudo, our request competes with that hold. `--fd` refuses such a line instead.
+    // shell, as with sudo, our request competes with that hold. If the two conflict, the script
+    // waits for itself until its time limit, or for ever. `--fd` refuses such a line instead.
     let Some(Answer::Held(earlier)) = answer else { return Ok(false) };
     earlier.accept(options, options.acquire.names.typed())?;
     Ok(true)
