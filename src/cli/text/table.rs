@@ -120,9 +120,7 @@ fn fit(widths: &mut [usize], sum_max: usize) {
     }
 }
 
-/// The text, or as much of it as fits with an ellipsis. This adds up single characters, so the
-/// result is too wide if a sequence is wider than its parts, as U+2764 U+FE0F is. The padding in
-/// `aligned_row` then underflows, which can abort the command.
+/// The text, or as much of it as fits with an ellipsis.
 pub(crate) fn cut(text: &str, columns_max: usize) -> String {
     if text.width() <= columns_max {
         return text.to_owned();
@@ -136,6 +134,10 @@ pub(crate) fn cut(text: &str, columns_max: usize) -> String {
             break;
         }
         short.push(c);
+    }
+    // A sequence can be wider than its characters, as the emoji U+2764 U+FE0F is.
+    while short.width() > room {
+        short.pop();
     }
     short.push(ELLIPSIS);
     short
@@ -174,5 +176,17 @@ mod tests {
         let rows = [["\u{5099}\u{4efd}", "a", ""], ["e\u{301}", "b", ""], ["four", "c", ""]];
         assert_eq!(lines(&rows, None), ["\u{5099}\u{4efd}  a", "e\u{301}     b", "four  c"]);
         assert_eq!(cut("\u{5099}\u{4efd}\u{5099}", 4), "\u{5099}\u{2026}");
+    }
+
+    /// Any client can put such text into its note.
+    #[test]
+    fn emoji_of_several_characters_are_cut_to_fit() {
+        for emoji in ["\u{2764}\u{fe0f}", "1\u{fe0f}\u{20e3}", "\u{1f1e9}\u{1f1ea}", "\u{1f44d}\u{1f3fd}"] {
+            let note = emoji.repeat(30);
+            for columns_max in 1..80 {
+                let lines = lines(&[["x", "4711", &note]], Some(columns_max));
+                assert!(lines.iter().all(|line| line.width() <= columns_max), "{emoji}, {columns_max}");
+            }
+        }
     }
 }
