@@ -95,7 +95,8 @@ impl AcquiredLock {
 
 impl LockPlan<'_> {
     /// Connects and acquires. With `--retry`, a daemon that is away, or goes away during the wait,
-    /// is tried again. A lock that was held is never acquired again: whoever had it has to know.
+    /// is tried again. That ends once the lock is returned: a later loss is reported to the caller,
+    /// since others may have held the lock meanwhile.
     pub(crate) async fn obtain(&self) -> Result<AcquiredLock, CommandError> {
         self.obtain_by(async |client, limit| acquire(client, self, &limit).await).await
     }
@@ -135,6 +136,8 @@ impl LockPlan<'_> {
                 Err(error) => error,
             };
             if self.reconnects_at_once(&error) {
+                // Here `limit` does not start over, so the time of the stop counts against `-w`. If
+                // that has expired, the next attempt gets no time to connect.
                 continue;
             }
             if !self.is_temporary(&error) {

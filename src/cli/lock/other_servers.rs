@@ -44,6 +44,7 @@ impl Other {
                 Ok(other) => match (other.welcome().directory_id.as_ref(), directory) {
                     (Some(its), Some(ours)) => Ok(its == ours),
                     // The message blames the other server even if only the first one is too old.
+                    // It does not name that server, and `to_text` does not add the name.
                     _ => Err("it does not say which lock directory it uses: upgrade that daemon".to_owned()),
                 },
                 Err(error) => Err(error.outage()),

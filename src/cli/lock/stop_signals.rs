@@ -9,8 +9,9 @@
 //!   again. If its turn had come, its `--sequence` may have been recorded although no work ran.
 //!   `hold` has such a child too, but no `StopSignals`.
 //!
-//! Neither applies with `--replace`, unless that is `waiting` with `--sequence`: such a request
-//! cannot be made again. The process then keeps a lock that it is granted, like a frozen holder.
+//! Neither applies to a request that cannot be made again (`may_be_repeated`): one with any
+//! `--replace` other than `waiting` with `--sequence`. The process then keeps a lock that it is
+//! granted, like a frozen holder.
 
 use std::io;
 
@@ -49,7 +50,9 @@ impl StopSignals {
             match ended.map_err(CommandError::system("read signals"))? {
                 // SIGTSTP came, and the wait is dropped. Stop now; the call returns after SIGCONT.
                 None => raise_unblocked(Signal::SIGTSTP).map_err(CommandError::system("stop"))?,
-                // We were stopped by SIGSTOP and have missed our heartbeats, so queue again.
+                // SIGSTOP may have made us miss our heartbeats, so queue again. The SIGCONT that
+                // ends a Ctrl-Z stays pending, and sets `continued` for the next wait too. A real
+                // outage is then retried once even without `--retry`, and `-w` starts over.
                 Some(Err(error)) if continued && error.is_outage() => {}
                 Some(ended) => return ended,
             }

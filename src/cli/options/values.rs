@@ -1,5 +1,5 @@
-//! The values of options: times, numbers, signals. Each type can only be built valid. `names` has
-//! those of locks, and `hosts` those of hosts.
+//! Parses and checks the values of options: times, numbers, signals. `names` has those of locks,
+//! and `hosts` those of hosts.
 
 use std::str::FromStr;
 use std::time::Duration;

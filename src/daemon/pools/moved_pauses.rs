@@ -110,7 +110,12 @@ impl Additions<'_> {
     }
 
     /// Returns a warning for each member that a pool gains, and whose pause cannot follow it from
-    /// its former pool: that pool still lists the member, or is paused as a whole.
+    /// its former pool: that pool still lists the member, or is paused as a whole. The warning says
+    /// that the pause does not apply in the new pool.
+    ///
+    /// This asks `is_one_device`, the rule for two pools that both list the member, even if the
+    /// former pool loses it. So a member leaves a wholly paused pool without a warning if the two
+    /// pools have lists of hosts with no host in common.
     fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for from in self.new.values().filter(|from| !from.pauses.is_empty()) {
@@ -160,8 +165,9 @@ pub(super) fn of_removed_pools(
 ) -> OfRemovedPools {
     let mut found = OfRemovedPools::new();
     for pool in new.values() {
-        // `pool apply` removes everything, and then defines again what its file has.
         let was_defined = old.get(&pool.name).is_some_and(NameSettings::is_defined);
+        // `pool apply` removes everything, and then defines again what its file has. So a pool
+        // counts as removed only if it is still undefined after the change.
         let is_removed_now = was_defined && by_author.undefines(&pool.name) && !pool.is_defined();
         // Nothing below can apply to this pool.
         if !is_removed_now && earlier.is_empty() {

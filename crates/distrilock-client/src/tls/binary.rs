@@ -36,8 +36,9 @@ pub(crate) fn form_of(file: &[u8]) -> Option<Form> {
         [SEQUENCE, 0x80, INTEGER, ..] => return Some(Form::Other(PKCS_12)),
         [SEQUENCE, 0x80, ..] => return Some(Form::Other(PKCS_7)),
         // DER, which is examined below. The tag of a sequence is also the digit 0 in ASCII, so the
-        // next bytes must be ones that text does not have: a long length, or the tag of an integer.
-        // So DER with less than 128 bytes of content counts as text, unless an integer is first.
+        // next bytes must be ones that ASCII text does not have: a long length, or the tag of an
+        // integer. So DER with less than 128 bytes of content counts as text, unless an integer is
+        // first, and UTF-8 text that begins like `0é` counts as binary.
         [SEQUENCE, 0x81..=0xff, ..] | [SEQUENCE, _, INTEGER, ..] => {}
         _ => return None,
     }

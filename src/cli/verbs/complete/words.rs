@@ -36,12 +36,15 @@ impl Words {
                     joined.numbers.push(number);
                 }
             }
+            // The script passes all of COMP_LINE, from which bash has taken the words. If a word
+            // still does not match, `rest` does not advance, and the next word is joined to it.
             rest = trimmed.strip_prefix(word.as_str()).unwrap_or(trimmed);
         }
         joined
     }
 
-    /// The shell's number of a word.
+    /// The shell's number of the word with this index in `words`. `cursor::find` returns only valid
+    /// indexes, so the fallback is never used.
     pub(super) fn number(&self, word: usize) -> usize {
         self.numbers.get(word).copied().unwrap_or(word)
     }

@@ -130,7 +130,8 @@ async fn changes_for_table(
     }
     match fetch_changes(client, options, period).await {
         Ok(found) => changes::rows(&found),
-        // The daemon is too old to record them.
+        // The daemon is too old to record them. A garbled reply has this status too, and they are
+        // then missing without a note.
         Err(error) if error.status(status::DONE) == status::PROTOCOL => Vec::new(),
         Err(error) => {
             fetched.all.incomplete.push(format!("pauses and changes are missing: {error}"));

@@ -48,7 +48,7 @@ fn warn_if_like_label(word: &str, previous: &PoolMember) {
     if is_number(word) && !previous.labels.is_empty() && !is_number(&previous.name) {
         warn(&format!("{word} is taken as a member; quote a label whose value has a space"));
     }
-    // As in `rig1 os:linux`.
+    // As in `rig1 os:linux`. A label's name may contain a colon, so the word is kept whole.
     if word.contains(':') && !previous.name.contains(':') {
         warn(&format!("{word} is taken as a member; a label without a value is written {word}=true"));
     }
@@ -65,7 +65,8 @@ pub(super) async fn change_one(
     let name = change.name().unwrap_or_default().to_owned();
     let before = client.settings().await.map_err(failure(client))?;
     let old = before.iter().find(|it| it.name == name).cloned().unwrap_or_else(|| NameSettings::new(&name));
-    // Predict the settings, to check what the change adds. `pool rm` adds nothing.
+    // Predict the settings, to check what the change adds. `pool rm` adds nothing, although with
+    // `--hosts` it is a `Change::Set` too, which has an empty list of hosts.
     let mut after = before.clone();
     if let Change::Set { members, hosts, .. } = &change {
         warn_of_members(&old, members, hosts.as_deref().unwrap_or_default());
@@ -110,7 +111,8 @@ fn merged(mut settings: NameSettings, members: &[PoolMember], hosts: Option<&[St
     settings
 }
 
-/// Warns if a name that had no settings is a member's, or if nothing was there to remove.
+/// Warns if a name that had no settings is a member's, or if nothing was there to remove. The
+/// latter includes the `Change::Set` of `pool rm --hosts`.
 fn warn_of_name(name: &str, change: &Change, has_changed: bool, all: &[NameSettings]) {
     let member = member_named(name);
     let pools = pools_of(all, &member);

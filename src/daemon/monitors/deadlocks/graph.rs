@@ -192,8 +192,16 @@ impl<'a> Graph<'a> {
     /// Puts the waiters of a queue in the order in which they are served, the lowest rank first.
     ///
     /// Ranks from boards may be off by [`ORDER_DOUBT_MS`], so a reader may seem to be just ahead of
-    /// a writer. But if it were, and the lock is held shared, it would have been granted. So such
-    /// readers are moved back by that much.
+    /// the writer that it waits behind. If the lock is held shared, a reader ahead of all writers
+    /// would have been granted, so all its waiting readers are moved back by that much.
+    ///
+    /// This also moves a reader behind a writer that really came after it. If the reader waits only
+    /// for an earlier writer with a time limit, it can then be refused for a cycle that would have
+    /// ended by itself.
+    ///
+    /// The move can also split the requests of one rank and lane, which `may_continue` expects
+    /// together. It then takes each part for a tie or a lane of its own. That adds no deadlock,
+    /// since it only clears sessions of being stuck.
     fn sort_waiters(&self, queue: &mut Queue) {
         let is_shared = queue.holders.iter().any(|holder| holder.mode == Mode::Shared);
         let doubt = |waiter: &Waiting| if is_shared && waiter.mode == Mode::Shared { ORDER_DOUBT_MS } else { 0 };

@@ -28,6 +28,9 @@ use distrilock_protocol::want::JobKey;
 /// Performs the engine's `Stamp` call. If `run` counts as a run of the name, it is written to the
 /// stamp; otherwise the stamp is only read. Returns the age of the last run that counts. The caller
 /// holds the name's lock.
+///
+/// A `stamp` request names its job by listing the job's `locks`, from which `run_of_job` computes
+/// `run.job`. Without `locks`, that is `None`.
 pub(crate) fn read_or_write_stamp(lock_dir: &LockDirectory, name: &LockName, run: Option<Run>) -> CallResult {
     let stamp = NameFile::of(lock_dir, &STAMPS, name);
     let result = match run {
@@ -91,7 +94,8 @@ fn read_age_ms(
     Ok(Some(now_ms.abs_diff(began_ms)))
 }
 
-/// Writes the beginning of `run` to a name's stamp, and returns the run's age.
+/// Writes the beginning of `run` to a name's stamp, and returns the age that `run` gives. For a
+/// request to forget, that is its special value `u32::MAX`, not the age that a later read finds.
 fn write_stamp(lock_dir: &LockDirectory, name: &LockName, run: Run) -> Result<Option<u64>, Cause> {
     let failed = |error: io::Error| Cause::io(Operation::WriteStamp, &error);
     // The clock is read first, so that the time that it takes to make room does not move the run.

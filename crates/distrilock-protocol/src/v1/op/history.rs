@@ -44,6 +44,8 @@ impl HistoryQuery {
     /// | summary | the name of the last lock |
     /// | summary by member | `POOL.MEMBER`, with the member's name in hexadecimal digits |
     ///
+    /// Of the last form, only the dot is checked. The daemon just compares the two parts as text.
+    ///
     /// # Errors
     /// A sentence that says what is wrong.
     pub fn check(&self) -> Result<(), &'static str> {

@@ -1,5 +1,6 @@
 //! The relay: starts the launcher in a session of its own, and tells the step how it ended. It
-//! copies the run's output, so that CMD's writes do not fail when the runner stops reading.
+//! copies the run's output, so that CMD's writes do not fail when the runner stops reading. The
+//! module `ci` has a diagram of these processes.
 
 use std::ffi::OsString;
 use std::fs::File;

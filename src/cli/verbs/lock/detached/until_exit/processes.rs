@@ -33,8 +33,9 @@ const WAITING_VERBS: [&str; 5] = ["run", "lock", "try", "elect", "wait"];
 /// The processes of a script.
 pub(super) struct Processes {
     script: Script,
-    /// The processes besides the shell that are certainly the script's, parents first. They are
-    /// remembered from one search to the next, since they may become orphans in between.
+    /// The processes besides the shell that are certainly the script's. They are remembered from
+    /// one search to the next, since they may become orphans in between. Remembered ones are in the
+    /// order of /proc, so a child can be signalled before its parent once process IDs have wrapped.
     known: Vec<ProcessHandle>,
 }
 
@@ -119,9 +120,9 @@ impl Processes {
     }
 }
 
-/// These processes and their descendants, parents first. Holders of locks, such as this process,
-/// are left out, since they wait for the script's end. They are among the descendants if the shell
-/// is process 1, which adopts all orphans.
+/// These processes, followed by their other descendants, each after its parent. Holders of locks,
+/// such as this process, are left out, since they wait for the script's end. They are among the
+/// descendants if the shell is process 1, which adopts all orphans.
 fn with_descendants(mut found: Vec<ProcessHandle>, all: &[ProcessHandle]) -> Vec<ProcessHandle> {
     // A breadth-first search, with `found[next..]` as its queue.
     let mut next = 0;
