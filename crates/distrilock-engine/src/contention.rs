@@ -16,7 +16,8 @@ use crate::state::Contention;
 use crate::time::Millis;
 
 /// How often the engine tries a name that another process holds. The rate is bounded for each name,
-/// and for all names of a shard together.
+/// and for all names of a shard together until the delay reaches `delay_max`. Beyond that, the
+/// tries per second grow with the number of names: on a network, from about 63 names a shard on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Pace {
     /// The shortest delay between two tries of a name.
@@ -64,7 +65,7 @@ impl Pace {
     };
 
     /// Returns the delay before the next try if this many names are polled. It grows with their
-    /// number, which bounds the tries per second.
+    /// number, which bounds the tries per second as long as it is below `delay_max`.
     fn delay(self, names: usize) -> Millis {
         let for_all_names = Millis((self.us_per_name * names as u64).div_ceil(1000));
         for_all_names.clamp(self.delay_min, self.delay_max)
@@ -78,6 +79,12 @@ impl Pace {
 }
 
 /// The contended names of a shard. Each is in one of the three lists.
+///
+/// A name leaves its list for each try, and is added again if that is refused. So the choice
+/// between the usual and the slow rate can wait for the next try, and every refused try is reported
+/// (`Effect::Contended`). The daemon relies on those repeated reports to ask its peers who holds
+/// the name (`asks_for_holder` in its `queue::state`). A name that only moves to or from
+/// `expecting` has been reported since its last try, unless that try was disturbed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct ContendedNames {
     /// Names that are not backed off.
@@ -98,8 +105,8 @@ pub(crate) struct ContendedNames {
 impl ContendedNames {
     /// Schedules another try at the usual rate for a name whose last try met another process, since
     /// its waiters would otherwise never learn of the release (I7). A name that is on the slow
-    /// schedule stays there, unless that process was deleting the file. A newly contended name is
-    /// reported, so that other daemons can wake this one.
+    /// schedule stays there, unless that process was deleting the file. A name that a holder has
+    /// refused is reported when it joins the lists, so that other daemons can wake this one.
     pub(crate) fn add_polled<F>(&mut self, cx: &mut Context<'_, F>, contention: Contention, pace: Pace) {
         let disturbed = contention.is_disturbed();
         let was_listed = self.expecting.remove(cx.name);

@@ -66,6 +66,9 @@ pub(crate) struct Lists {
     /// The linger queue, oldest first. A name joins it when its file becomes idle, and may be used
     /// again while it is queued. It leaves when its file retires, or when the engine comes to it
     /// and finds it in use.
+    ///
+    /// A queued name has a record until `Engine::hand_over`, which takes the records out and leaves
+    /// this queue as it is. Only after that can a name that is taken from the queue lack one.
     lingering: VecDeque<LockName>,
     /// Whether [`Timer::Linger`] is armed.
     linger_armed: bool,

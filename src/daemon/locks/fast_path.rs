@@ -92,6 +92,7 @@ impl Locks {
         // The engine marks the operation as in flight, so nobody starts another one on the name
         // (I4) while the file is created without the shard's mutex.
         let op = self.shards.lock(shard).begin_new(name)?;
+        // This includes the roster's checks, for which an open file needs `try_fast_admit`.
         let (mut file, outcome) = self.storage.lock_dir.perform(name, op, None);
         let granted = self.try_fast_decide(shard, name, session, |engine, now| {
             if outcome != Outcome::Locked {

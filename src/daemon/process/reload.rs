@@ -52,8 +52,8 @@ async fn reload_in_thread(shared: &Arc<Shared>) -> RulesInForce {
     }
 }
 
-/// Reads the access rules again, and the certificate if the daemon has one. Returns whether the
-/// rules have changed, since only then does `--revoke` have to check the sessions against them.
+/// Reads the access rules again, and the certificate if the daemon has one. Any rules that
+/// were read successfully count as `New`, even if they equal the old ones.
 fn reload(shared: &Shared) -> RulesInForce {
     let rules = reload_rules(shared);
     if let Some(tls) = shared.tls.get() {

@@ -16,8 +16,9 @@ use crate::base::sync::locked;
 use crate::daemon::telemetry::counts::count_alone;
 use crate::daemon::telemetry::{Telemetry, stalls};
 
-/// How many tasks a thread runs before it looks for new events: a batch of a thousand requests
-/// stays whole.
+/// How many tasks a thread runs before it looks for new events although it has tasks left. The
+/// value is a choice: a thread works through a burst from a thousand clients before it takes in
+/// more. `write_batch` has its own, lower limit on how many replies wait meanwhile.
 const EVENT_INTERVAL: u32 = 1000;
 
 /// The threads that serve connections, and the connections that they no longer serve.
@@ -26,12 +27,13 @@ pub(crate) struct SessionThreads {
     threads: Box<[SessionThread]>,
     /// Connections on their way to the next process of the daemon.
     frozen: Mutex<Vec<Frozen>>,
-    /// Connections that are about to come.
+    /// How many connections are in their TLS handshake, and have no thread yet.
     pending: AtomicUsize,
     telemetry: Arc<Telemetry>,
 }
 
-/// A connection that is about to come, or not, when this is dropped.
+/// Counts a connection as pending. It is dropped once the connection has been assigned a thread, or
+/// its handshake has failed.
 #[derive(Debug)]
 pub(super) struct PendingConnection(Arc<SessionThreads>);
 
@@ -52,7 +54,7 @@ struct SessionThread {
 }
 
 impl SessionThreads {
-    /// Starts a thread for each whose stalls are `telemetry`.
+    /// Starts as many threads as `telemetry` has records of stalls, one for each.
     ///
     /// # Errors
     /// If the system refuses one.
@@ -69,6 +71,8 @@ impl SessionThreads {
     /// How many connections are served, including those that are not a session yet, or no longer.
     #[must_use]
     pub(crate) fn connections(&self) -> usize {
+        // A thread counts a connection before it leaves `pending`. Reading `pending` first, with an
+        // ordering that makes that count visible, may count a connection twice but misses none.
         let pending = self.pending.load(Ordering::SeqCst);
         pending + self.threads.iter().map(|thread| thread.connections.load(Ordering::Relaxed)).sum::<usize>()
     }

@@ -94,12 +94,13 @@ pub(super) enum Wait {
     Over,
     /// It is about to wait.
     Due,
-    /// It waits; what wakes it next is the end.
+    /// It waits. Any wake-up of its task counts as the end, so it may continue early, which only
+    /// makes the batching less effective.
     Begun,
 }
 
 impl Wait {
-    /// Ready when the thread has read everything that has arrived.
+    /// Ready when the batch has ended, or something else has woken the task.
     pub(super) fn poll(&mut self, cx: &Context<'_>) -> Poll<()> {
         match self {
             Self::Over => Poll::Ready(()),

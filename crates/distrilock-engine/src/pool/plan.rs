@@ -78,7 +78,7 @@ impl Plan {
     /// `elsewhere` has what other daemons hold of the [counted](Self::counted) bytes of the lock
     /// file. `is_free` tests whether none of them locks a member's byte.
     pub fn choose(&self, elsewhere: &Spans, is_free: &mut dyn FnMut(u32) -> bool) -> Option<Taken> {
-        // A batch takes every free member, so it would leave none for the holders of old slots.
+        // A batch may take every free member, and so leave none for the holders of old slots.
         let share = if let Supply::Members { members, .. } = &self.supply
             && self.is_batch()
             && elsewhere.count_within(&SLOTS) == 0
@@ -110,7 +110,7 @@ impl Plan {
 
     /// Returns whether the plan is a *batch*: its requests are waiters that want one member each,
     /// so one file operation can serve several. If no slots are held elsewhere,
-    /// [`choose`](Self::choose) then picks every member that it finds free.
+    /// [`choose`](Self::choose) then picks a free member for each, up to `BATCH_MAX` in all.
     #[must_use]
     pub fn is_batch(&self) -> bool {
         let has_only_members = matches!(self.supply, Supply::Members { own_slots: 0, .. });

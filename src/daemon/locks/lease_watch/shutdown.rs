@@ -12,6 +12,8 @@ use crate::systemd::notify::Notifier;
 ///
 /// They may not while the file server is silent. Between the two processes nothing would tell
 /// sessions that their locks are lost, and the next process might have to wait for the server.
+/// Nor may they while the lease is in doubt. The log then has the same message, even if the server
+/// answers.
 pub(crate) fn may_hand_over(locks: &Locks) -> bool {
     if is_silent_or_in_doubt(locks) {
         tracing::warn!(

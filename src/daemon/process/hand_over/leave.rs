@@ -38,6 +38,8 @@ pub(in crate::daemon::process) struct Count {
 /// Why the sessions were not handed over.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::daemon::process) enum HandOverError {
+    /// Any error of `StoreWriter::leave`. The hint fits only one of its causes: the kernel limits
+    /// the descriptors in flight on Unix sockets to `RLIMIT_NOFILE` (ETOOMANYREFS in unix(7)).
     #[error("{0}; as many descriptors as LimitNOFILE= of the service may be on their way")]
     System(std::io::Error),
     #[error("{0} sessions that hold locks have not come to rest")]

@@ -78,6 +78,9 @@ fn copy_from_store(shared: &Shared, store: &Store, directory_id: FileId) -> Resu
     if is_omitted("take-over") {
         store.clear();
     }
+    // The board only shows the handed-over locks to other daemons, so no lock depends on when it is
+    // removed. A refusal above leaves it in place. After a refusal below, the locks stay held
+    // during the wait, but other daemons no longer show who holds them.
     if let Some(board) = board {
         remove_board(&shared.locks.storage.lock_dir.dir, &board);
     }

@@ -7,7 +7,8 @@ use distrilock_engine::time::{Millis, UnixTime};
 /// What may depend on the content of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Relevance {
-    /// The file is blank or torn, or its run was forgotten.
+    /// The file is blank or torn, or its run was forgotten. It gets the shortest time that any
+    /// record has, so `room` passes this to skip recent files without opening them.
     Nothing,
     /// A run of the name's only job, which has stated its period.
     Scheduled { began: UnixTime, period: Millis },
@@ -43,12 +44,15 @@ impl Retention {
         let kept_ms = match (self, relevance) {
             // The operator's time may be so short that the file was written since `now`.
             (Self::Idle(idle), _) => return Millis(now.0.saturating_sub(written.0)) < idle.max(period),
-            // By then, the job has been reported as late for weeks.
+            // By then the job is due, and has been reported as late for weeks, unless its period is
+            // close to a year or longer.
             (Self::Crowded, Relevance::Nothing | Relevance::Scheduled { .. }) => {
                 period.0.saturating_mul(3).clamp(FINISHED_RUN_KEPT_MS, year_ms)
             }
             (Self::Crowded | Self::Year, _) => year_ms,
         };
+        // `written` is usually the later time, as when a run records its end. But `began` decides
+        // whether the job is due, so it keeps the file even if the file's own time is older.
         now.0.abs_diff(written.0) <= kept_ms || now.0.abs_diff(began.0) <= kept_ms
     }
 }

@@ -59,7 +59,10 @@ pub(crate) fn run_as_unlink_helper() -> Option<ExitCode> {
     if time_left == Millis::ZERO {
         return Some(ExitCode::FAILURE);
     }
-    // Rounding up matters: an alarm of 0 seconds is no alarm.
+    // Rounding up matters: an alarm of 0 seconds is no alarm. Without the daemon, the helper can
+    // thus outlive `deadline` by up to a second. That is still less than a lease after the last
+    // proof of the lock: `Network::unlink_time_max` allows at most a third of the tolerated
+    // silence, and `timing` keeps that silence more than a second below the lease.
     let left_seconds = u32::try_from(time_left.0.div_ceil(1000)).unwrap_or(u32::MAX);
     // SIGALRM has no handler, so it kills the helper, and a fatal signal ends a request to the
     // server (nfs(5), "intr").
@@ -80,7 +83,8 @@ fn exit_code_of(errno: Errno) -> ExitCode {
 
 /// Deletes a lock file through a helper process, or kills that at `deadline` and fails with
 /// `ETIMEDOUT`. After that the deletion never takes effect, and so cannot remove a later file of
-/// that name. Returns `Gone` if the file was deleted already.
+/// that name. Returns `Gone` if the file was deleted already. A helper that cannot be started for
+/// lack of /proc gives the same `ENOENT`, and the file then stays without a report.
 ///
 /// `gate` has the lock that keeps others from opening or deleting the file meanwhile. If it is an
 /// error, nothing is deleted, and that error is reported.

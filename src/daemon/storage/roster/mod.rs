@@ -1,7 +1,7 @@
 //! The roster decides whether a lock that was free may be granted, or was free only because its
 //! daemon was killed together with its keeper. The holders of such a daemon may still be working,
 //! so the other daemons withhold the names that it had in use until those holders have stopped
-//! (decision 45).
+//! (decision 45). The crate `distrilock_keeper` says what a keeper is.
 //!
 //! To that end, each daemon shows in the lock directory that it lives, how long its holders may
 //! work on after its death (its *delay*), and which names it has in use.

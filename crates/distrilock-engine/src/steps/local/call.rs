@@ -1,4 +1,5 @@
-//! The system calls that an operation on a local file system can ask for.
+//! The system calls that an operation on a local file system can ask for. The daemon's
+//! `storage::ranges` says which bytes they lock, and `CallResult` says what they can return.
 
 use distrilock_protocol::want::{Mode, Run};
 
@@ -15,9 +16,11 @@ pub enum Call {
     LockTurn,
     /// Unlock the turn.
     UnlockTurn,
-    /// Lock, for reading, the bytes that say that somebody holds the name.
+    /// Lock, for reading, the range that all holders of slots share. It includes byte 0, which says
+    /// that the name is held. Unlike `Lock(Shared)`, it leaves the turn and the slots to others.
     LockHeld,
     /// Lock the byte of a number of slots for reading, unless another process has another number.
+    /// This makes all holders agree on how many slots the name has.
     LockNumber(u16),
     /// Of this many slots, lock this many that nobody has. Of a pool, lock what its plan chooses.
     LockSlots(u16, u16),
@@ -29,7 +32,8 @@ pub enum Call {
     Fence(Mode),
     /// Read the stamp of the name, or make it say this.
     Stamp(Option<Run>),
-    /// Lock the file from byte 1 on, exclusively.
+    /// Lock the file from byte 1 on, exclusively. That keeps holders out without making the name
+    /// look held.
     LockToDelete,
     /// Does the name mean the open file?
     Check,

@@ -153,6 +153,8 @@ impl Steps {
 
             FileOp::Probe(mode) | FileOp::ProbeFence(mode) | FileOp::Stamp(mode, ..) => {
                 // On NFS, a lock that the file has is not asked for again: see `probe_locks`.
+                // The engine probes only in the mode in which it has locked the file, so comparing
+                // the modes is a safeguard: `Held` cannot show that this file has the lock.
                 let must_lock = start.probe_locks || start.locked != Some(mode);
                 self.ask(if must_lock { Call::Lock(mode) } else { Call::Held(mode) })
             }

@@ -125,7 +125,8 @@ pub(crate) enum Reason {
 pub(crate) enum Input {
     /// It has been admitted.
     Start,
-    /// It has had all answers that the engine could give at once.
+    /// It has had all answers that the engine could give at once. `may_deadlock` says that a search
+    /// for deadlocks is under way, which may yet refuse it.
     Queued { may_deadlock: bool },
     /// The engine answers for the current part.
     Answer(Answer),

@@ -47,7 +47,9 @@ impl Acquire {
             Input::Cancel if self.is_batch => {
                 self.abort(self.current().lock.clone(), Reason::Engine(Answer::Cancelled), effects);
             }
-            // If the engine has just granted the one lock, the cancel comes too late.
+            // If the engine has just granted the one lock, the cancel comes too late. It is not
+            // remembered: if `on_verified` then finds the lock paused or its share stale, the
+            // request waits again, and the client has to cancel it once more.
             Input::Cancel => effects.push(Effect::Withdraw),
         }
     }
@@ -72,6 +74,8 @@ impl Acquire {
             // That part is not counted as granted, so it is not released a second time.
             self.refuse_and_release(lock, Reason::Engine(why), effects);
         } else if self.parts[..self.granted].iter().any(|part| part.lock == lock) {
+            // This releases the gone lock too, if it was reserved. That does no harm: the engine
+            // answers that it is not held, and no client gets that answer.
             self.abort(lock, Reason::Engine(why), effects);
         }
     }
@@ -94,6 +98,8 @@ impl Acquire {
             return;
         }
         // The request for this lock stays in the engine's queue, so it is not sent again (A2).
+        // Unlike `first_paused`, this makes no exception for a lock that the job holds. The request
+        // then gives up its reserved locks needlessly, and has to ask for them again.
         if rules.is_paused(&lock) {
             self.restart(Some(&Paused::Name(lock)), effects);
         } else if self.current().waits_for_paused_member(rules) {
@@ -192,10 +198,11 @@ impl Acquire {
     /// Refuses the whole request because the engine has refused one of its locks (the current
     /// *part*). An acquire gets all its locks or none, so those granted so far are released.
     fn on_refusal(&mut self, answer: Answer, rules: &impl Rules, effects: &mut Vec<Effect>) {
-        // A client may go ahead without a lock that is busy, but not without one that is paused. So
-        // the refusal names a paused lock if there is one.
+        // With `--run-anyway`, the command runs its job without a lock that is busy, but not
+        // without one that is paused. So the refusal names a paused lock if there is one.
         let lock = match self.paused_part(rules) {
-            // An earlier run may keep this lock while it waits for the member, so this one skips.
+            // An earlier run of the job may keep this lock while it waits for the member. This run
+            // must then find the lock busy and skip (`--skip-if-busy`), not report the pause.
             Some(Paused::Member(_)) if self.current().want.no_wait => self.current().lock.clone(),
             Some(paused) if is_busy(&answer) => paused.lock().clone(),
             _ => self.current().lock.clone(),
