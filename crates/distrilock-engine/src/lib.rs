@@ -3,7 +3,7 @@
 //! a model checker can walk it (`model`).
 //!
 //! One [`Engine`] is a shard: the names that hash to it, each with one `Record`. Every input
-//! updates facts and then calls `settle`, the only place that starts a file operation. A file
+//! updates facts and then calls `settle`, which starts the file operation that is due. A file
 //! operation is a request with a completion ([`Input::Done`]); the open file `F` travels with it,
 //! so that a second operation on the same name cannot even be written.
 //!

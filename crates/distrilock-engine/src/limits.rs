@@ -48,7 +48,8 @@ pub const NETWORK_RETRY_MS_MIN: u64 = 20;
 /// Like [`RETRY_MS_MAX`], on a network file system.
 pub const NETWORK_RETRY_MS_MAX: u64 = 2000;
 /// Like [`RETRY_US_PER_NAME`], on a network file system. With 16 shards, a daemon asks the server
-/// at most some 500 times a second, so each of a hundred names is tried five times a second.
+/// some 500 times a second, so each of a hundred names is tried five times a second. Beyond about
+/// 1,000 names, [`NETWORK_RETRY_MS_MAX`] caps the delay, and the rate grows with the names.
 pub const NETWORK_RETRY_US_PER_NAME: u64 = 32_000;
 
 /// Like [`BACK_OFF_AFTER_MS`], on a network file system. Trying only every [`NETWORK_RECHECK_MS`]
