@@ -5,7 +5,7 @@
 //! | case | what the future does | where |
 //! |---|---|---|
 //! | the request was sent with the hello ("pipelined") | waits for that reply | `pipelined.rs` |
-//! | independent tasks of one client form a cycle | repeats the request | `outwait_cycle` |
+//! | requests marked `independent` form a cycle | repeats the request | `outwait_cycle` |
 //! | the daemon is frozen | ends a limited wait by itself | `give_up` |
 //! | a `distrilock run` around this program holds the lock | ends an endless wait | `give_up` |
 
@@ -402,7 +402,8 @@ impl Acquire {
                 None => self.request_again(asked, began).await,
             },
         };
-        // A request with `replace` is not repeated, since it might then replace a newer one.
+        // Only a request that the program has marked as `independent` is repeated. One with
+        // `replace` is not, since it might then replace a newer one.
         if !self.is_independent || self.replace.is_some() {
             return answer;
         }

@@ -64,7 +64,8 @@ fn is_of_other_authority(directory: &Path, certificate: &CertificateDer<'_>) -> 
 struct RevocationFile {
     /// The serial numbers that our authority has revoked, each with the time of its revocation.
     revoked: Vec<(Vec<u8>, SystemTime)>,
-    /// Damaged lists and those of other authorities, as PEM. They are written back unchanged.
+    /// Lists whose entries cannot be read, and those of other authorities, as PEM. They are written
+    /// back unchanged.
     other_lists: String,
 }
 

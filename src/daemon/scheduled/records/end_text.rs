@@ -4,8 +4,8 @@
 //! because earlier releases accept only the stamp text that they know.
 //!
 //! The end file describes the *latest* run, which may have failed. The stamp has the last run that
-//! *counts*, which decides whether the job is due. Readers compare the times in the two files. For
-//! a run that began at 9:00:
+//! *counts* (`run_files`). Readers compare the times in the two files. For a run that began at
+//! 9:00:
 //!
 //! | case | time in the stamp | `counts` | the run is shown |
 //! |---|---|---|---|

@@ -4,9 +4,10 @@
 //! - The ops `once` and `stamp` ask [`RunFiles`] about one job, since jobs can share a name.
 //!
 //! A name has two runs of interest. The *latest* run is in the end file, and may have failed. The
-//! last run that *counts* is in the stamp, and decides whether the job is due. If a daily job that
-//! counts only successes succeeded on Monday and failed on Tuesday, Tuesday's run is the latest,
-//! and Monday's counts. `end_text` has a table of how the times in the two files relate.
+//! last run that *counts* is in the stamp, and decides whether the job is due, unless the key file
+//! does (`keys`). If a daily job that counts only successes succeeded on Monday and failed on
+//! Tuesday, Tuesday's run is the latest, and Monday's counts. `end_text` has a table of how the
+//! times in the two files relate.
 
 use std::collections::BTreeMap;
 use std::io;
