@@ -112,8 +112,10 @@ pub(crate) fn check_obstacles() {
             // The time of a revoked holder must not expire between the peek and the try.
             let is_about_to_change = shown["delay"]["left_ms"].as_u64().is_some_and(|left_ms| left_ms < 1000);
             // The last daemon may have written its board during its own try, and what daemons show
-            // is about a second old (docs/reference/protocol.md).
-            let shows_last_try = shown["waiters_elsewhere"].as_u64().is_some_and(|waiters| waiters > 0);
+            // is about a second old (docs/reference/protocol.md). The try then counts as a waiter,
+            // or as a holder that is too young to be named.
+            let has_waiter = shown["waiters_elsewhere"].as_u64().is_some_and(|waiters| waiters > 0);
+            let shows_last_try = has_waiter || !shown["holders_total"].is_null();
             if !is_about_to_change && !shows_last_try {
                 break;
             }
