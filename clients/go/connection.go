@@ -29,7 +29,7 @@ type connection struct {
 	opened    instant
 	socket    net.Conn // beneath TLS, whose own Close may block
 	stream    io.Writer
-	wake      chan struct{} // there is something to write
+	wake      chan struct{} // there is something to write; closed when the session is over
 	ended     result        // no more locks can be acquired
 	closed    result        // nothing more is sent, and the socket is closed or about to be
 	unread    result        // nothing more is read
@@ -81,6 +81,7 @@ func (c *connection) with(act func(*session)) {
 	case s.over():
 		c.timer.Stop()
 		c.isClosing = true
+		close(c.wake) // The outbox of a session that has ended stays empty.
 		if s.state.owesBye && len(s.held) == 0 && !c.broken {
 			go c.sendBye()
 		} else {
@@ -168,14 +169,9 @@ func (c *connection) read(lines *bufio.Scanner, token string) {
 }
 
 func (c *connection) write() {
-	for {
-		select {
-		case <-c.closed.done():
-			return
-		case <-c.wake:
-		}
-		var lines []byte
-		c.with(func(s *session) { lines = s.requests.takeOutbox() })
+	var lines []byte
+	for range c.wake {
+		c.with(func(s *session) { lines = s.requests.takeOutbox(lines) })
 		if _, err := c.stream.Write(lines); err != nil {
 			c.fail(err)
 			return

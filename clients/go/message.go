@@ -17,14 +17,19 @@ const lineBytesMax = 65536
 // object is a request, or a part of one.
 type object = map[string]any
 
-func encode(request object) []byte { return appendRequest(nil, request) }
+func encode(request object) []byte { return appendJSON(nil, request) }
 
-// appendRequest appends a line.
-func appendRequest(lines []byte, request object) []byte {
-	if longer := appendPlainRequest(lines, request); longer != nil {
+// appendRequest appends the line of a request with this id.
+func appendRequest(lines []byte, id uint64, request object) []byte {
+	if longer := appendPlainRequest(lines, id, request); longer != nil {
 		return longer
 	}
-	return appendJSON(lines, request)
+	// The encoder gets a copy, so that the callers' maps need not be on the heap.
+	numbered := object{"id": id}
+	for name, value := range request {
+		numbered[name] = value
+	}
+	return appendJSON(lines, numbered)
 }
 
 // appendJSON leaves <, > and & as they are: their escapes are six times as long, and a line that is
@@ -41,7 +46,8 @@ func appendJSON(lines []byte, request object) []byte {
 // may have any type.
 type message struct {
 	members map[string]json.RawMessage
-	err     error // set once a field has failed to decode
+	plain   plainReply // takes the place of members
+	err     error      // set once a field has failed to decode
 }
 
 var errProtocol = errors.New("what the server sent is not the protocol of distrilock")
@@ -67,8 +73,8 @@ func readMessage(lines *bufio.Scanner) (*message, error) {
 		if len(bytes.TrimSpace(lines.Bytes())) == 0 {
 			continue
 		}
-		m := &message{members: plainReply(lines.Bytes())}
-		if m.members == nil && json.Unmarshal(lines.Bytes(), &m.members) != nil {
+		m := &message{plain: parsePlainReply(lines.Bytes())}
+		if m.plain.ok == nil && json.Unmarshal(lines.Bytes(), &m.members) != nil {
 			return nil, protocolError("a line is not a JSON object")
 		}
 		return m, nil
@@ -103,7 +109,7 @@ func (m *message) mask(token string) {
 
 func (m *message) has(name string) bool {
 	raw := m.members[name]
-	return len(raw) > 0 && string(raw) != "null"
+	return len(raw) > 0 && string(raw) != "null" || m.plain.member(name) != nil
 }
 
 // member returns a member, or the zero value if it is absent.
@@ -111,11 +117,18 @@ func member[T any](m *message, name string) (absent T) {
 	if !m.has(name) {
 		return absent
 	}
-	if plain, fits := plainValue(m.members[name]).(T); fits {
-		return plain
+	raw, plain := m.members[name], m.plain.member(name)
+	if plain == nil {
+		plain = plainValue(raw)
+	}
+	if value, fits := plain.(T); fits {
+		return value
+	}
+	if raw == nil {
+		raw, _ = json.Marshal(plain) // A plain value cannot fail.
 	}
 	var value T
-	if json.Unmarshal(m.members[name], &value) != nil {
+	if json.Unmarshal(raw, &value) != nil {
 		m.err = protocolError(name + " has the wrong type")
 	}
 	return value

@@ -9,12 +9,12 @@ import (
 
 func TestAnyTextSurvivesInARequest(t *testing.T) {
 	for _, text := range []string{"", "plain", `"`, `\`, "\n", "€", "<&>"} {
-		equal(t, member[string](parsed(string(appendRequest(nil, object{"op": "x", "text": text}))), "text"), text)
+		equal(t, member[string](parsed(string(appendRequest(nil, 2, object{"op": "x", "text": text}))), "text"), text)
 	}
 }
 
 func TestTheCharactersOfHTMLDoNotLengthenARequest(t *testing.T) {
-	equal(t, string(appendRequest(nil, object{"lock": "<&>"})), `{"lock":"<&>"}`+"\n")
+	equal(t, string(appendRequest(nil, 2, object{"lock": "<&>"})), `{"id":2,"lock":"<&>"}`+"\n")
 }
 
 func TestOnlyWholeLinesWithinTheLimitAreMessages(t *testing.T) {

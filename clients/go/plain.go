@@ -5,23 +5,21 @@ package distrilock
 
 import (
 	"bytes"
-	"encoding/json"
 	"strconv"
 )
 
 // appendPlainRequest returns nil unless the request is the release of one name, or its acquire with
 // no other option than a wait.
-func appendPlainRequest(lines []byte, request object) []byte {
-	id, hasID := request["id"].(uint64)
+func appendPlainRequest(lines []byte, id uint64, request object) []byte {
 	lock, _ := request["lock"].(string)
 	wait, hasWait := request["wait_ms"]
 	waitMS, hasLimit := wait.(int64)
-	isAcquire := request["op"] == "acquire" && len(request) == 4 && hasWait
+	isAcquire := len(request) == 3 && hasWait && request["op"] == "acquire"
 	var rest string
 	switch {
-	case !hasID || !isLockName(lock):
+	case !isLockName(lock):
 		return nil
-	case request["op"] == "release" && len(request) == 3:
+	case len(request) == 2 && request["op"] == "release":
 		rest = `"op":"release"`
 	case isAcquire && wait == nil:
 		rest = `"op":"acquire","wait_ms":null`
@@ -30,22 +28,39 @@ func appendPlainRequest(lines []byte, request object) []byte {
 	default:
 		return nil
 	}
-	return append(lines, `{"id":`+strconv.FormatUint(id, 10)+`,"lock":"`+lock+`",`+rest+"}\n"...)
+	lines = strconv.AppendUint(append(lines, `{"id":`...), id, 10)
+	for _, part := range [...]string{`,"lock":"`, lock, `",`, rest, "}\n"} {
+		lines = append(lines, part...)
+	}
+	return lines
 }
 
-// plainReply returns nil unless the line is {"id":A,"ok":true,"lock":B} with two plain values.
-func plainReply(line []byte) map[string]json.RawMessage {
+// plainReply has the decoded members of {"id":A,"ok":true,"lock":B}, or none.
+type plainReply struct{ id, ok, lock any }
+
+// parsePlainReply returns no members unless the line has that form, with two plain values.
+func parsePlainReply(line []byte) plainReply {
 	head, tail, _ := bytes.Cut(line, []byte(`,"ok":true,"lock":`))
 	if !bytes.HasPrefix(head, []byte(`{"id":`)) || !bytes.HasSuffix(tail, []byte(`}`)) {
-		return nil
+		return plainReply{}
 	}
-	// The scanner reuses its buffer, so these are copies.
-	id := append([]byte(nil), head[len(`{"id":`):]...)
-	lock := append([]byte(nil), tail[:len(tail)-1]...)
-	if plainValue(id) == nil || plainValue(lock) == nil {
-		return nil
+	id, lock := plainValue(head[len(`{"id":`):]), plainValue(tail[:len(tail)-1])
+	if id == nil || lock == nil {
+		return plainReply{}
 	}
-	return map[string]json.RawMessage{"id": id, "ok": []byte("true"), "lock": lock}
+	return plainReply{id, true, lock}
+}
+
+func (r *plainReply) member(name string) any {
+	switch name {
+	case "id":
+		return r.id
+	case "ok":
+		return r.ok
+	case "lock":
+		return r.lock
+	}
+	return nil
 }
 
 // plainValue decodes true, a positive uint64, or a lock name in quotes, and otherwise returns nil.

@@ -28,17 +28,18 @@ func mutated(random *rand.Rand, text string) []byte {
 func TestAPlainRequestIsWrittenAsByEncodingJSON(t *testing.T) {
 	random, plain := rand.New(rand.NewSource(1)), 0
 	for i := 0; i < plainCases; i++ {
+		id := pick(random, 2, random.Uint64(), math.MaxUint64)
 		request := object{
-			"id":      pick[any](random, uint64(2), random.Uint64(), uint64(math.MaxUint64), 2),
 			"op":      pick[any](random, "acquire", "release", "verify"),
 			"lock":    pick[any](random, "a", string(mutated(random, "Job_1.b-c")), []string{"a"}),
 			"wait_ms": pick[any](random, nil, int64(0), random.Int63(), 5),
 			"fence":   true,
 		}
 		for deleted := random.Intn(3); deleted > 0; deleted-- {
-			delete(request, pick(random, "id", "op", "lock", "wait_ms", "wait_ms", "fence", "fence"))
+			delete(request, pick(random, "op", "lock", "wait_ms", "wait_ms", "fence", "fence"))
 		}
-		if lines := appendPlainRequest([]byte("earlier\n"), request); lines != nil {
+		if lines := appendPlainRequest([]byte("earlier\n"), id, request); lines != nil {
+			request["id"] = id
 			equal(t, string(lines), string(appendJSON([]byte("earlier\n"), request)))
 			plain++
 		}
@@ -50,17 +51,30 @@ func TestAPlainReplyIsReadAsByEncodingJSON(t *testing.T) {
 	random, plain := rand.New(rand.NewSource(1)), 0
 	for i := 0; i < plainCases; i++ {
 		line := mutated(random, `{"id":10,"ok":true,"lock":"Job_1.b-c"}`)
-		if members := plainReply(line); members != nil {
-			var want map[string]json.RawMessage
-			check(json.Unmarshal(line, &want))
+		if got := (message{plain: parsePlainReply(line)}); got.plain.ok != nil {
+			var want message
+			check(json.Unmarshal(line, &want.members))
 			for i := range line {
 				line[i] = 0 // The next line overwrites it.
 			}
-			equal(t, members, want)
+			equal(t, len(want.members), 3)
+			for _, name := range []string{"id", "ok", "lock", "fence"} {
+				equal(t, got.has(name), want.has(name))
+				readsAlike[bool](t, got, want, name)
+				readsAlike[uint64](t, got, want, name)
+				readsAlike[int](t, got, want, name)
+				readsAlike[string](t, got, want, name)
+			}
 			plain++
 		}
 	}
 	equal(t, plain > 100, true)
+}
+
+// readsAlike takes copies, since a message keeps its error.
+func readsAlike[T any](t *testing.T, got, want message, name string) {
+	equal(t, member[T](&got, name), member[T](&want, name))
+	equal(t, got.err == nil, want.err == nil)
 }
 
 func TestAMemberIsDecodedAsByEncodingJSON(t *testing.T) {

@@ -21,15 +21,15 @@ func newRequests() requests { return requests{lastID: helloID, pending: map[uint
 // add gives the request its id, and puts it into the outbox.
 func (r *requests) add(request object, p pending) uint64 {
 	r.lastID++
-	request["id"] = r.lastID
-	r.outbox = appendRequest(r.outbox, request)
+	r.outbox = appendRequest(r.outbox, r.lastID, request)
 	r.pending[r.lastID] = p
 	return r.lastID
 }
 
-func (r *requests) takeOutbox() []byte {
+// takeOutbox exchanges the outbox for a buffer that the caller no longer uses.
+func (r *requests) takeOutbox(spare []byte) []byte {
 	lines := r.outbox
-	r.outbox = nil
+	r.outbox = spare[:0]
 	return lines
 }
 

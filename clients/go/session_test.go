@@ -64,7 +64,7 @@ func (p player) act(step *message) {
 }
 
 func (p player) compare(t *testing.T, step *message) {
-	said, lines := []string{}, newLines(bytes.NewReader(p.requests.takeOutbox()))
+	said, lines := []string{}, newLines(bytes.NewReader(p.requests.takeOutbox(nil)))
 	for request, err := readMessage(lines); err == nil; request, err = readMessage(lines) {
 		op, names := request.text("op"), request.text("lock")+strings.Join(member[[]string](request, "locks"), " ")
 		said, p.unanswered[op] = append(said, strings.TrimSpace(op+" "+names)), append(p.unanswered[op], request)
