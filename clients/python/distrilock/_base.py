@@ -8,11 +8,11 @@ import threading
 import time
 import warnings
 import weakref
+from collections import defaultdict
 from concurrent.futures import Future
 from contextlib import suppress
-from functools import partial
 from types import FrameType
-from typing import Any, Callable, Dict, Iterator, List, Optional, Sequence, Set, Tuple
+from typing import Any, Callable, DefaultDict, Dict, Iterator, List, Optional, Sequence, Set, Tuple
 
 from . import _config, _holders, _io_thread, _keywords, _stops, _usage
 from ._names import lock_name
@@ -27,9 +27,12 @@ from ._reuse import Reuse
 from ._session import Grant, PendingAcquire, Reply
 from ._timing import SILENCE_DEFAULT, Seconds, Timing, clock, seconds
 
+#: Held locks, by `id()`.
+_Holds = Dict[int, "weakref.ref[BaseHeld]"]
 
-class _Holds(Dict[int, "weakref.ref[BaseHeld]"]):
-    """One thread's holds of one name, by `id()`. Each of them keeps this alive."""
+#: A thread's holds are divided into this many buckets by name. Unlike an entry for each name, a
+#: bucket never has to be removed, which would race with the next acquire.
+_BUCKETS = 256
 
 
 class _ThreadLocal(threading.local):
@@ -37,13 +40,13 @@ class _ThreadLocal(threading.local):
         #: Identifies the thread. Thread ids would not do, since they are reused.
         self.token = object()
         #: The locks that it has acquired. Only it adds any, so this needs no mutex.
-        self.by_name: weakref.WeakValueDictionary[str, _Holds] = weakref.WeakValueDictionary()
+        self.buckets: DefaultDict[int, _Holds] = defaultdict(dict)
 
 
 _thread_local = _ThreadLocal()
 
 #: The locks that this process has acquired and not released, by `id()`.
-_registry: Dict[int, weakref.ref[BaseHeld]] = {}
+_registry: _Holds = {}
 
 
 def thread_token() -> object:
@@ -63,13 +66,13 @@ def held_locks() -> List[BaseHeld]:
 
 
 def held_by_thread(names: List[str]) -> List[BaseHeld]:
-    """The locks with any of these names that the current thread has acquired, and that are held.
-    Its cost does not depend on how many other locks there are."""
-    found: Dict[int, weakref.ref[BaseHeld]] = {}
+    """The locks with any of these names that the current thread has acquired, and that are held."""
+    found: Dict[int, BaseHeld] = {}
     for name in names:
-        if holds := _thread_local.by_name.get(name):
-            found.update(holds.copy())
-    return [held for each in found.values() if (held := each()) and held._valid_for() > 0]
+        for each in _thread_local.buckets[hash(name) % _BUCKETS].copy().values():
+            if (held := each()) and name in held._params.names and held._valid_for() > 0:
+                found[id(held)] = held
+    return list(found.values())
 
 
 class BaseClient:
@@ -278,11 +281,11 @@ class BaseHeld:
         self.locks: List[HeldLock] = grant.locks
         #: The thread that has acquired it. From here on, other threads see this object.
         self._thread = _thread_local.token
-        self._holds = [_thread_local.by_name.setdefault(lock.name, _Holds()) for lock in self.locks]
-        reference = weakref.ref(self, partial(_registry.pop, id(self)))
+        self._holds = [_registry]
+        for name in params.names:
+            self._holds.append(_thread_local.buckets[hash(name) % _BUCKETS])
         for holds in self._holds:
-            holds[id(self)] = reference
-        _registry[id(self)] = reference
+            holds[id(self)] = weakref.ref(self)
 
     @property
     def names(self) -> List[str]:
@@ -437,7 +440,6 @@ class BaseHeld:
             self._connection.release(self._grant, future)
             # If a signal interrupts this before, the destructor does it again.
             self._release_posted = True
-            _registry.pop(id(self), None)
             for holds in self._holds:
                 holds.pop(id(self), None)
         return future

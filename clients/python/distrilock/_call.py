@@ -171,7 +171,12 @@ class Call:
     def make_ticket(self, is_try: bool, stop_within: float = 0.0) -> PendingAcquire:
         """An acquire for the time that is left. Only `replace` needs the stop time."""
         params = self.params
-        wait = 0.0 if is_try else max(self.end - time.monotonic(), 0.0) + WAIT_EXTRA
+        if is_try:
+            wait = 0.0
+        elif params.is_unlimited:
+            wait = math.inf
+        else:
+            wait = self.left() + WAIT_EXTRA
         if wait < params.wait or params.queueing.replace:
             params = AcquireParams(params.wanted, min(wait, params.wait), params.fence, params.queueing, stop_within)
         return PendingAcquire(params, self._notify)

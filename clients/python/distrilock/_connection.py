@@ -340,26 +340,31 @@ class Connection:
         """Runs one iteration of the I/O loop. Returns why the connection has ended, once it
         has."""
         session = self.session
-        session.check(clock())
-        if self.timer and (left := self.timer[0] - clock()) > 0:
-            within = min(within, left)
-        elif self.timer:
+        now = clock()
+        session.check(now)
+        if self.timer and now >= self.timer[0]:
             self.timer[1]()
             self.timer = None
-        self._work()
+        if self._posted:
+            self._work()
         session.tick(clock())
         if session.ended:
             return ""
         try:
-            self._write()
-            poller.register(self._stream_fd, READ | WRITE if session.outbox else READ)
+            if session.outbox:
+                self._write()
+                poller.register(self._stream_fd, READ | WRITE if session.outbox else READ)
+            now = clock()
             next_tick = session.next_tick()
             if next_tick is not None:
-                within = min(max(next_tick - clock(), 0.0), WAIT_MAX, within)
+                within = min(next_tick - now, WAIT_MAX, within)
+            if self.timer and self.timer[0] - now < within:
+                within = self.timer[0] - now
             session.unread_for = 0.0
-            is_only_woken = self.select(poller, within)
-            read_at, self._read_at = self._read_at, clock()
-            elapsed = self._read_at - read_at
+            is_only_woken = self.select(poller, within if within > 0 else 0.0)
+            now = clock()
+            elapsed = now - self._read_at
+            self._read_at = now
             if session.held and elapsed > 2 * WAIT_MAX:
                 session.unread_for = elapsed
             # After a delay, something may have come since the poll.
@@ -397,7 +402,8 @@ class Connection:
                 try:
                     with self.driver.in_this_thread():
                         self._is_parked = False
-                        why = self._poll(_poller.for_reading(self._woken_fd), max(min(left, WAIT_MAX), 0.0))
+                        poller = _poller.for_reading(self._woken_fd, self._stream_fd)
+                        why = self._poll(poller, min(left, WAIT_MAX))
                         self._is_parked = True
                         if why is not None and not self.session.stop_left(clock()):
                             self._finish(why)

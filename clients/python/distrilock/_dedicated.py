@@ -51,13 +51,12 @@ from ._nesting import Step, Steps
 from ._pools import Pool
 from ._queue import Entry
 
-#: The variables that select the daemon, the identity, reuse and the job.
+#: The variables that select the daemon, the identity and reuse.
 _VARIABLES = [
     *(f"DISTRILOCK_{name}" for name in ("SERVER", "TOKEN", "TOKEN_FILE", "CA", "CERT", "KEY")),
     "XDG_CONFIG_HOME",
     "HOME",
     "DISTRILOCK_NO_FAST_PATHS",
-    "DISTRILOCK_JOB",
 ]
 
 _name_of = attrgetter("name")
@@ -110,11 +109,12 @@ class DedicatedCall:
         else:
             names = repr(wanted)
         info = sorted([(name, repr(value)) for name, value in options.items() if name != "note" and value is not None])
-        variables = tuple(map(os.environ.get, _VARIABLES))
+        job = os.environ.get("DISTRILOCK_JOB")
+        variables = (job, *map(os.environ.get, _VARIABLES))
         # A loop that is blocked or closed must not hold up anybody else.
         self._key = (names, loop, variables, *info)
         user = (os.geteuid(), os.getegid()) if os.name == "posix" else None
-        job_keys = tuple(_job.keys())
+        job_keys = tuple(_job.keys()) if job else ()
         #: All that a connection depends on, apart from files.
         self._idle_key = (variables, user, options.get("note"), job_keys, *info)
         self._has_sequence = call.params.queueing.sequence is not None

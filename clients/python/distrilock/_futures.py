@@ -19,9 +19,8 @@ T = TypeVar("T")
 class Latch:
     """Like threading.Event, but it stays set."""
 
-    _is_set = False
-
     def __init__(self) -> None:
+        self._is_set = False
         self._sleepers: List[threading.Lock] = []
 
     def is_set(self) -> bool:
@@ -55,10 +54,11 @@ class Outcome(Latch, Future[T]):
     may complete it."""
 
     _value: T
-    _error: Optional[BaseException] = None
 
     def __init__(self) -> None:
+        self._is_set = False
         self._sleepers = []
+        self._error: Optional[BaseException] = None
         self._callbacks: List[Callable[[Future[T]], object]] = []
 
     __repr__ = object.__repr__

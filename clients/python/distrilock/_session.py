@@ -75,18 +75,31 @@ def _settle_unless(future: Optional[Future[None]], error: Optional[DistrilockErr
 
 
 _to_json = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
-_from_json = json.JSONDecoder().decode
+_from_json = json.JSONDecoder().raw_decode
 
 
 def encode(ident: int, request: Mapping[str, Any]) -> bytes:
     """The line of a request."""
-    return f'{{"id":{ident},{_to_json(request)[1:]}\n'.encode()
+    line = f'{{"id":{ident}'
+    # For anything but a string, the encoder first sets itself up, which costs more than the rest.
+    for name, value in request.items():
+        if value is None:
+            line += f',"{name}":null'
+        elif type(value) is int:
+            line += f',"{name}":{value}'
+        else:
+            line += f',"{name}":{_to_json(value)}'
+    return f"{line}}}\n".encode()
 
 
 def decode(line: bytes, mask: TokenMask = NO_TOKEN) -> Dict[str, Any]:
     """Reads a message of the daemon."""
     try:
-        message = _from_json(line.decode())
+        # json.loads() would look for white space with two regular expressions.
+        text = line.decode().strip(" \t\r\n")
+        message, end = _from_json(text)
+        if end < len(text):
+            raise ValueError("there is more after the message")
     except (ValueError, RecursionError) as error:
         raise ProtocolError(f"not JSON: {excerpt(mask.line(line))}") from error
     if not isinstance(message, dict):
@@ -310,7 +323,8 @@ class Session:
 
     def _schedule_ping(self, now: float) -> None:
         """Schedules the next heartbeat well before the storage's confirmation expires."""
-        self._next_ping = min(self._next_ping, now + self.timing.heartbeat_within(self._due - now))
+        if self._due < math.inf:
+            self._next_ping = min(self._next_ping, now + self.timing.heartbeat_within(self._due - now))
 
     # The end
 
@@ -615,6 +629,8 @@ class Session:
     def _free(self, now: float, names: List[str]) -> None:
         for name in names:
             self._names.pop(name, None)
+        if not self._tickets:
+            return
         for ticket in [ticket for ticket in self._tickets if not ticket.request]:
             why = self._refusal(ticket.params.names)
             if why:

@@ -11,8 +11,8 @@ from typing import Any, Dict, List, Optional
 import support  # noqa: F401
 
 import distrilock
-from distrilock._params import AcquireParams, Wanted
-from distrilock._session import Grant, Session, PendingAcquire
+from distrilock._params import AcquireParams, ProtocolError, Wanted
+from distrilock._session import Grant, Session, PendingAcquire, decode, encode
 from distrilock._timing import Timing
 
 SERVER = "tcp://db1:40800"
@@ -49,6 +49,20 @@ class Play:
         said = [json.loads(line) for line in self.session.outbox.splitlines()]
         self.session.outbox.clear()
         return said
+
+
+class LineTest(unittest.TestCase):
+    def test_a_request_is_written_as_json_does(self) -> None:
+        values = [None, True, False, 0, -7, 2**64, 0.5, "", 'a"\\\n\N{SNOWMAN}\ud800', ["a", None], {"b": 1}]
+        for value in values:
+            request = {"op": "acquire", "first": value, "last": value}
+            expected = json.dumps({"id": 12, **request}, separators=(",", ":"))
+            self.assertEqual(encode(12, request), f"{expected}\n".encode())
+
+    def test_a_line_has_one_message_and_white_space(self) -> None:
+        self.assertEqual(decode(b' \t{"ok":true} \r\n'), {"ok": True})
+        for line in b"", b"{}{}", b"{} x", b"\f{}", b"{}\f", b"{", b"[]", b'{"a":"\xff"}':
+            self.assertRaises(ProtocolError, decode, line)
 
 
 class SessionTest(unittest.TestCase):
