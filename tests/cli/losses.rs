@@ -7,7 +7,6 @@ use std::thread;
 
 use distrilock_testing::{DISTRILOCK, Daemon, Running, comes_true, command, ended, eventually, play};
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -116,13 +115,6 @@ fn a_signal_for_the_command_does_not_end_an_election() {
     }
 }
 
-/// Whether SIGURG is pending for a process (proc_pid_status(5)).
-fn has_urgent_signal(process: Pid) -> bool {
-    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
-    let pending = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("ShdPnd:")?.trim(), 16).ok());
-    pending.is_some_and(|mask| mask & (1 << (Signal::SIGURG as u32 - 1)) != 0)
-}
-
 /// An inner run has a process that no signal to a process group reaches, or one that is cleaning up
 /// after such a signal. When the outer run loses its lock, each has had TERM exactly once.
 #[test]
@@ -153,10 +145,6 @@ fn every_process_of_an_inner_run_is_asked_to_end_once() {
         let mut job = Running::start(run);
         job.says("ready");
         job.says("started");
-        // A guard gets SIGURG at its launcher's end, and the kernel would merge the next with that.
-        eventually("the guards have read their signals", || {
-            job.tree.processes().iter().all(|(pid, line)| !line.starts_with("lock-guard ") || !has_urgent_signal(*pid))
-        });
         if is_stopping {
             job.signal(Signal::SIGTERM);
             job.says("asked");

@@ -160,6 +160,10 @@ impl LauncherLink {
     /// round, so everything else must be done before. Only the first report counts.
     pub(super) fn report(&mut self, ending: Ending, guard: GuardAfterwards) -> io::Result<()> {
         let Some(mut reports) = self.reports.take() else { return Ok(()) };
+        // The launcher's end is expected from here on. Its signal could hide an outer guard's
+        // `END_THE_REST`, since the kernel merges two of one kind. The call fails only for an
+        // invalid signal (prctl(2)).
+        let _ = set_pdeathsig(None);
         reports.write_all(&Report { ending, guard }.to_bytes())
     }
 }
