@@ -67,9 +67,9 @@ pub(crate) const CONFIGURES_MAX: usize = 64;
 /// Peeks at members of a pool that wait for its lock file at one daemon.
 pub(crate) const MEMBER_QUERIES_MAX: usize = 256;
 
-/// For how long after a pool has shrunk, or the daemon has started, reserved slots need a recount,
-/// in milliseconds. It is ten times [`SETTINGS_CONFIRMED_WITHIN_MS`], since a needless recount
-/// costs only a few calls.
+/// For how long after the settings have changed, or the daemon has started, newly reserved slots
+/// need a recount, in milliseconds. It is ten times [`SETTINGS_CONFIRMED_WITHIN_MS`], since a
+/// needless recount costs only a few calls.
 pub(crate) const SIZES_MAY_DIFFER_MS: u64 = 10 * SETTINGS_CONFIRMED_WITHIN_MS;
 
 /// Threads for such recounts, so that one slow call does not delay all others.

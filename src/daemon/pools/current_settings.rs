@@ -119,8 +119,8 @@ impl CurrentSettings {
         self.was_stale.swap(false, Ordering::Relaxed)
     }
 
-    /// Records that a pool has shrunk, or may have. Call it before the engine gets the new size.
-    pub(crate) fn record_smaller_size(&self) {
+    /// Records that a pool may have shrunk. Call it before the engine gets the new size.
+    pub(crate) fn record_possible_shrinking(&self) {
         self.sizes_may_differ_until_ms.store(now_ms() + SIZES_MAY_DIFFER_MS, Ordering::SeqCst);
     }
 

@@ -81,7 +81,7 @@ impl Session {
             Notice::Replaced(replacement) => self.on_replaced(*replacement, out),
             Notice::Inherited(request, place) => self.drive(request, AcquireInput::Inherited(place), out),
             Notice::Checked(request, verdict) => self.on_verdict(request, *verdict, out),
-            Notice::Recounted(request, overfull) => self.drive(request, AcquireInput::Recounted { overfull }, out),
+            Notice::Recounted(request, overfull) => self.on_recounted(request, overfull, out),
             // The session has sent its first request since the notice was posted.
             Notice::Unused if self.rights.has_place => {}
             Notice::Unused => {

@@ -150,24 +150,6 @@ fn possible_for(node: Option<Node>, key: Key, since_us: u64) -> Vec<u64> {
     })
 }
 
-/// The values since then that were replaced before all daemons had confirmed them, so that a daemon
-/// may never have seen them.
-pub(crate) fn skipped(key: Key, since_us: u64) -> Vec<u64> {
-    CHANGES.with_borrow(|changes| {
-        let own: Vec<&Change> = changes.iter().filter(|change| change.key == key).collect();
-        let mut values = Vec::new();
-        for (index, change) in own.iter().enumerate() {
-            let overlaps = |other: &Change| other.sent_us < change.confirmed_us && other.confirmed_us > change.sent_us;
-            let is_raced =
-                |(at, other): (usize, &&Change)| at != index && overlaps(other) && other.confirmed_us > since_us;
-            if own.iter().enumerate().any(is_raced) {
-                values.push(change.value);
-            }
-        }
-        values
-    })
-}
-
 /// Whether a change of a setting may have reached some daemon between two times.
 pub(crate) fn may_change_between(key: Key, from_us: u64, until_us: u64) -> bool {
     let is_meanwhile = |change: &Change| change.sent_us <= until_us && change.confirmed_us >= from_us;

@@ -33,7 +33,15 @@ impl Locks {
         // passes. In between, the engine could otherwise grant what neither the old nor the new
         // settings allow.
         self.update_admissions();
-        let changed_pools = self.set_pools(&new);
+        // Equal sizes prove nothing: this daemon may have missed a revision with a larger one.
+        let is_revised = new.revision != old.revision;
+        if is_revised {
+            self.name_settings.record_possible_shrinking();
+        }
+        let mut changed_pools = self.set_pools(&new);
+        if is_revised {
+            changed_pools.extend(pools_with_size(&new));
+        }
         self.renew_passes(&old);
         self.name_settings.complete();
         self.update_admissions();
@@ -41,10 +49,10 @@ impl Locks {
         self.enforce_hosts();
     }
 
-    /// Notifies the requests for several locks that new
-    /// settings affect: those that wait for a paused lock while they have others, and those that
-    /// include a changed pool. Such a request then gives back what it may no longer be granted,
-    /// instead of keeping others from those locks while it waits.
+    /// Notifies the requests for several locks that new settings affect: those that wait for a
+    /// paused lock while they have others, and those that include a pool that may have changed.
+    /// Such a request then gives back what it may no longer be granted, instead of keeping others
+    /// from those locks while it waits.
     fn notify_multi_acquires(&self, table: &SettingsTable, changed_pools: &BTreeSet<LockName>) {
         for ((session, request), progress) in self.multi_acquires.all() {
             let awaits_paused_lock = progress.awaited().is_some_and(|awaited| table.pause(awaited).is_some());
@@ -91,4 +99,9 @@ impl Locks {
         let engine = self.shards.lock(shard);
         engine.admissions(after).take(SWEPT_AT_ONCE).map(|(name, admission)| (name.clone(), admission)).collect()
     }
+}
+
+fn pools_with_size(table: &SettingsTable) -> impl Iterator<Item = LockName> {
+    let with_size = table.iter().filter(|settings| settings.size.is_some());
+    with_size.filter_map(|settings| LockName::parse(settings.name.as_bytes()).ok())
 }

@@ -41,8 +41,9 @@ impl Locks {
         let old_pools = known_pools.clone().unwrap_or_default();
         let new_pools: Pools = table.iter().filter_map(|settings| named_pool(table, settings, &old_pools)).collect();
         let new_pools = Arc::new(new_pools);
-        if may_have_shrunk(known_pools.as_deref(), &new_pools) {
-            self.name_settings.record_smaller_size();
+        // A daemon that starts cannot know what the sizes were a moment ago.
+        if known_pools.is_none() && !new_pools.is_empty() {
+            self.name_settings.record_possible_shrinking();
         }
         self.member_queues.set_pools(&new_pools);
         self.submit_to_all(|| Input::Pools(Arc::clone(&new_pools)));
@@ -62,13 +63,6 @@ impl Locks {
     fn pools_in_engine(&self) -> Option<Arc<Pools>> {
         self.shards.each().next()?.pools()
     }
-}
-
-/// A pool that is removed counts as well, since it may come back smaller.
-fn may_have_shrunk(old_pools: Option<&Pools>, new_pools: &Pools) -> bool {
-    // A daemon that starts cannot know what the sizes were a moment ago.
-    let Some(old_pools) = old_pools else { return !new_pools.is_empty() };
-    old_pools.iter().any(|(name, old)| new_pools.get(name).is_none_or(|new| new.size() < old.size()))
 }
 
 /// Returns the name and the pool that a name's settings define, or `None` if they define no pool.

@@ -132,6 +132,25 @@ impl Session {
         }
     }
 
+    /// Passes on the result of a recount. A request that would have to take its slots again is
+    /// refused if its time is over: while counts fail, the engine would grant them at once each
+    /// time, and so never get to time it out.
+    pub(in crate::daemon::session) fn on_recounted(
+        &mut self,
+        number: RequestId,
+        overfull: Option<LockName>,
+        out: &mut Vec<u8>,
+    ) {
+        if let Some(pool) = &overfull
+            && let Some(acquire) = self.requests.acquire_of(pool)
+            && acquire.number == number
+            && acquire.deadline.is_some_and(|deadline| deadline <= Instant::now())
+        {
+            return self.part_gone(pool, Answer::TimedOut, out);
+        }
+        self.drive(number, Input::Recounted { overfull }, out);
+    }
+
     /// Whether the engine may count the session as a holder of a lock that the client has not been
     /// granted. The client must not release, verify or stamp it.
     pub(in crate::daemon::session) fn may_be_reserved(&self, lock: &LockName) -> bool {

@@ -346,6 +346,17 @@ fn a_batch_recounts_only_uncertain_slots_and_takes_them_again_if_they_do_not_fit
     assert_eq!(step(acquire, granted(false), open), "Grant");
 }
 
+/// The pool may have grown and shrunk back between two readings of the settings.
+#[test]
+fn a_batch_recounts_slots_that_it_had_reserved_before_a_change_of_the_settings() {
+    let (acquire, open) = (&mut batch("pz", true), &Condition::Open);
+    assert_eq!(step(acquire, Input::Start, open), "Publish, Ask p");
+    assert_eq!(step(acquire, granted_slot(), open), "Ask z");
+    assert_eq!(step(&mut acquire.clone(), granted(false), open), "Grant");
+    assert_eq!(step(acquire, Input::SettingsChanged, &Condition::SizesDiffer), "");
+    assert_eq!(step(acquire, granted(false), open), "Recount");
+}
+
 /// A try with a sequence number finds its lock busy before the number has been checked.
 #[test]
 fn a_lower_number_is_refused_as_such_even_if_the_lock_is_busy() {

@@ -127,12 +127,7 @@ impl Record {
         let size = match self.part.mode {
             Mode::Slots(size) => size,
             Mode::Pool if self.part.name == "seats" => {
-                let mut sizes = settings::possible(Key::Size, self.decided_after_us);
-                // docs/reference/protocol.md, "Pools": a request for several names keeps what it
-                // has reserved if its daemon never saw the larger size.
-                if self.request.parts.len() > 1 {
-                    sizes.extend(settings::skipped(Key::Size, self.asked_us));
-                }
+                let sizes = settings::possible(Key::Size, self.decided_after_us);
                 sizes.into_iter().max().expect("a setting always has a value")
             }
             _ => return,

@@ -81,10 +81,15 @@ impl Acquire {
     /// whole pause. If a reserved part is stale, it withdraws its wait in order to ask for that one
     /// again.
     fn on_settings(&mut self, rules: &impl Rules, effects: &mut Vec<Effect>) {
-        // Track each pool's largest size, so that shrinking is noticed even after growth.
+        let is_uncertain = self.is_waiting_batch() && rules.may_sizes_differ();
         for part in &mut self.parts[..self.granted] {
+            // Track each pool's largest size, so that shrinking is noticed even after growth.
             if part.pool_size.is_some() {
                 part.pool_size = part.pool_size.max(rules.pool_size(&part.lock));
+            }
+            // Only a recount shows what was granted by a size that this daemon has never seen.
+            if is_uncertain && part.has_pool_slots() && part.fit == Fit::Certain {
+                part.fit = Fit::Uncertain;
             }
         }
         // A try ends soon, and so does a check. Both look at the settings then.
