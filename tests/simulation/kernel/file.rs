@@ -78,7 +78,8 @@ pub(crate) fn inode(fd: Fd) -> Result<InodeRef> {
 fn call<T>(fd: Fd, failure: Option<Errno>, effect: impl FnOnce(&OpenFile, &mut Inode) -> Result<T>) -> Result<T> {
     let is_shared = inode(fd)?.borrow().stat.st_dev == SHARED_DEVICE;
     let effect = || open_file(fd).and_then(|file| effect(&file, &mut file.inode.borrow_mut()));
-    if is_shared { host::current().call(failure, effect) } else { effect() }
+    let file_name = || inode(fd).map(|inode| inode.borrow().name.clone()).unwrap_or_default();
+    if is_shared { host::current().call(file_name, failure, effect) } else { effect() }
 }
 
 fn size(offset: u64) -> usize {

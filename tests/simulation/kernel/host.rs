@@ -1,6 +1,7 @@
 //! Hosts: each has its clocks, and its own way to the shared directory, which can be slow or fail.
 
 use std::cell::{Cell, RefCell};
+use std::ffi::OsString;
 
 use crate::descriptor::Object;
 use crate::process::Pid;
@@ -37,6 +38,8 @@ pub struct Host {
     pub fail_one_in: Cell<u64>,
     /// Whether nothing can be created or enlarged.
     pub is_full: Cell<bool>,
+    /// When a file call has failed for one of those two reasons, and the name of its file.
+    pub failed_calls: RefCell<Vec<(u64, OsString)>>,
     /// File calls hang until then.
     pub cut_until_us: Cell<u64>,
     /// How often the file server has dropped its locks.
@@ -101,11 +104,20 @@ impl HostId {
 impl Host {
     /// Makes a call on the shared directory. Other threads run before it takes effect, and before
     /// its result arrives. An injected failure has this errno, and no effect.
-    pub(crate) fn call<T>(&self, failure: Option<Errno>, effect: impl FnOnce() -> Result<T>) -> Result<T> {
+    pub(crate) fn call<T>(
+        &self,
+        file_name: impl FnOnce() -> OsString,
+        failure: Option<Errno>,
+        effect: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
         self.pause_if_due();
         self.travel();
-        let result = failure.filter(|_| random::one_in(self.fail_one_in.get())).map_or_else(effect, Err);
+        let injected = failure.filter(|_| random::one_in(self.fail_one_in.get()));
+        let result = injected.map_or_else(effect, Err);
         self.travel();
+        if injected.is_some() || matches!(result, Err(Errno::ENOSPC)) {
+            self.failed_calls.borrow_mut().push((now_us(), file_name()));
+        }
         result
     }
 

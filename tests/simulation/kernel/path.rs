@@ -38,7 +38,8 @@ impl<'a> At<'a> {
 
     fn call<T>(self, failure: Errno, effect: impl FnOnce() -> Result<T>) -> Result<T> {
         let is_shared = [MOUNT_POINT.as_bytes(), DESCRIPTORS].iter().any(|prefix| self.bytes().starts_with(prefix));
-        if is_shared || self.0 != AT_FDCWD { host::current().call(Some(failure), effect) } else { effect() }
+        let file_name = || self.1.file_name().unwrap_or_default().to_owned();
+        if is_shared || self.0 != AT_FDCWD { host::current().call(file_name, Some(failure), effect) } else { effect() }
     }
 
     pub(crate) fn resolve(self) -> Result<InodeRef> {

@@ -3,6 +3,7 @@
 //! daemon is in trouble". If a limit has to change, change it there first.
 
 use std::cell::RefCell;
+use std::ffi::OsString;
 
 use kernel::host::LEASE_US;
 use kernel::process::Pid;
@@ -15,6 +16,10 @@ use crate::plan::{Fault, plan};
 const LOCAL_RECOVERY_US: u64 = 5 * SECOND;
 /// The same on NFS, where it first waits until the holders of lost locks have stopped.
 const NFS_RECOVERY_US: u64 = 10 * SECOND;
+
+/// For how long a daemon's waiters may still be passed over after its trouble has ended
+/// (docs/internals/mechanisms.md, "The order of the queue").
+const QUEUE_RECOVERY_US: u64 = 5 * SECOND;
 
 /// How long a test for delegations takes.
 const DELEGATION_TEST_US: u64 = 2 * SECOND;
@@ -178,10 +183,17 @@ impl Node {
         self.has_trouble(since_us, |it| it.is_hang() && it.began_us <= since_us && it.ended_us() > now_us())
     }
 
-    /// Whether its page of the queue may have been out of date at some time between these two. One
-    /// failed call is enough for that, since the daemon then leaves the file alone for a while.
+    /// Whether its page of the queue may have been out of date at some time between these two. That
+    /// takes a hang, or a failed call on one of the queue's files or on their directory.
     pub(crate) fn may_miss_heartbeat_between(self, since_us: u64, until_us: u64) -> bool {
-        self.has_trouble(since_us, |it| (it.is_hang() || it.fails_calls()) && it.began_us <= until_us)
+        let has_hung = self.has_trouble(since_us, |it| {
+            it.is_hang() && it.began_us <= until_us && it.ended_us().saturating_add(QUEUE_RECOVERY_US) >= since_us
+        });
+        let spoils_page = |(failed_us, file_name): &(u64, OsString)| {
+            let is_for_queue = file_name.as_encoded_bytes().starts_with(b"queue") || file_name == ".distrilock";
+            is_for_queue && *failed_us <= until_us && failed_us + QUEUE_RECOVERY_US >= since_us
+        };
+        has_hung || (self.calls_may_fail_since(since_us) && self.0.get().failed_calls.borrow().iter().any(spoils_page))
     }
 
     pub(crate) fn may_restart_since(self, since_us: u64) -> bool {
