@@ -61,6 +61,25 @@ fn a_damaged_list_is_kept_with_a_warning() {
     assert_eq!((read("a/ca.pem"), read("a/crl.pem")), (authority, damaged));
 }
 
+/// The file has lost its list, so a renewal would give the revoked client a valid certificate.
+#[test]
+fn an_empty_list_stops_a_renewal() {
+    let directory = tempfile::tempdir().unwrap();
+    let certificate = || fs::read_to_string(directory.path().join("a/x.pem")).unwrap();
+    for words in ["ca a", "client a x", "revoke a x"] {
+        cert(directory.path(), words);
+    }
+    fs::write(directory.path().join("a/crl.pem"), "").unwrap();
+    assert!(cert(directory.path(), "list a").contains("revoked clients may be listed as valid"));
+
+    let revoked = certificate();
+    let mut renew = Command::new(DISTRILOCK);
+    renew.args(["cert", "renew", "a"]).current_dir(&directory);
+    let refused = ended(renew);
+    assert!(refused.code() != 0 && refused.err.contains("has no revocation list"), "{}", refused.err);
+    assert_eq!(certificate(), revoked);
+}
+
 /// A daemon would admit the client in spite of an entry in our list.
 #[test]
 fn a_certificate_of_another_authority_is_not_reported_as_revoked() {

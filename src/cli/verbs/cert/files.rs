@@ -19,6 +19,7 @@ use rustix::io::Errno;
 
 use super::error::CertError;
 use crate::cli::text::output::escaped;
+use crate::tls::DEFAULT_FOLDER;
 use distrilock_client::{names, shell};
 
 /// The group that the daemon's key belongs to.
@@ -78,8 +79,20 @@ pub(super) fn remove(path: &Path) -> Result<(), CertError> {
     removed.map_err(CertError::file("remove", path))
 }
 
-pub(super) fn absolute(path: &Path) -> Result<PathBuf, CertError> {
-    path::absolute(path).map_err(CertError::file("find", path))
+/// The absolute path of an authority's directory. It is [`DEFAULT_FOLDER`] however the user has
+/// spelled that, since the access rules and the service are found by that path.
+pub(super) fn absolute(directory: &Path) -> Result<PathBuf, CertError> {
+    if is_alias_of(Path::new(DEFAULT_FOLDER), directory) {
+        return Ok(DEFAULT_FOLDER.into());
+    }
+    path::absolute(directory).map_err(CertError::file("find", directory))
+}
+
+/// Whether `directory` leads to `default`, as through a link or `..`. One with rules of its own was
+/// set up under that other path, and its daemon reads those rules, so it keeps the path.
+fn is_alias_of(default: &Path, directory: &Path) -> bool {
+    let (Ok(one), Ok(other)) = (fs::metadata(default), fs::metadata(directory)) else { return false };
+    one.dev() == other.dev() && one.ino() == other.ino() && !directory.join("access.toml").exists()
 }
 
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, CertError> {
@@ -249,4 +262,25 @@ pub(super) fn shown(path: &Path) -> String {
 /// A path as it can be typed into a shell.
 pub(super) fn typed(path: &Path) -> String {
     escaped(&shell::word(&path.to_string_lossy()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_directory_is_known_by_any_path() {
+        let root = tempfile::tempdir().unwrap();
+        let default = root.path().join("tls");
+        let link = root.path().join("link");
+        fs::create_dir_all(default.join("clients")).unwrap();
+        std::os::unix::fs::symlink(&default, &link).unwrap();
+        assert!(is_alias_of(&default, &link));
+        assert!(is_alias_of(&default, &default.join("clients/..")));
+        assert!(!is_alias_of(&default, root.path()));
+        assert!(!is_alias_of(&default, &root.path().join("missing")));
+
+        fs::write(link.join("access.toml"), "").unwrap();
+        assert!(!is_alias_of(&default, &link));
+    }
 }

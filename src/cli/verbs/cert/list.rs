@@ -7,8 +7,9 @@ use std::path::Path;
 use super::authorities::Standing;
 use super::error::CertError;
 use super::inventory::{Inventory, Issued};
+use super::revocation;
 use super::rules_file::RulesFile;
-use crate::cli::text::output::escaped;
+use crate::cli::text::output::{escaped, message};
 use crate::cli::text::table;
 use crate::tls::{self, Validity};
 
@@ -20,6 +21,9 @@ pub(super) fn table(directory: &Path) -> Result<String, CertError> {
         fs::metadata(directory).map_err(CertError::file("read", directory))?;
     }
     let inventory = Inventory::read(directory)?;
+    if let Err(error) = revocation::check_has_lists(&directory.join("crl.pem")) {
+        message(&format!("warning: revoked clients may be listed as valid: {}", escaped(&error.to_string())));
+    }
     let row = |who: &str, state: &str, until: &str, may: &str| [who, state, until, may].map(escaped);
     let mut rows = vec![row("WHO", "STATE", "UNTIL", "MAY")];
     for validity in inventory.authorities.certificates.iter().filter_map(Validity::of) {

@@ -65,6 +65,18 @@ pub(super) fn for_reload(directory: &Path) -> String {
     }
 }
 
+/// What is left to do for a client's token if the packaged service reads other rules than those
+/// that were edited. Returns nothing otherwise.
+pub(super) fn for_other_rules(directory: &Path, client: &str) -> String {
+    match Service::read(directory) {
+        Ok(Some(service)) if service.has_other_rules() => step(
+            "distrilock.service reads the rules that its --access names, and a token there stays valid. To revoke it",
+            &[&format!("distrilock token revoke {} --access FILE", typed(Path::new(client)))],
+        ),
+        _ => String::new(),
+    }
+}
+
 /// The command that copies renewed files to a host. Copying over the old ones keeps their owners
 /// and modes there. It ends with a ping, so that the daemon sees the new certificate in use.
 pub(super) fn copy_of_renewed(host: &str, files: &[PathBuf]) -> String {

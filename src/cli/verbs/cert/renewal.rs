@@ -14,6 +14,7 @@ use super::files::{self, shown};
 use super::inventory::{self, Inventory, Issued};
 use super::lock::Lock;
 use super::next_steps;
+use super::revocation;
 use crate::base::host::own_names;
 use crate::cli::text::output::{escaped, message};
 use crate::tls;
@@ -36,6 +37,7 @@ pub(super) fn renew(directory: &Path) -> Result<String, CertError> {
     if let Some(path) = damaged_list::find(directory) {
         return Err(CertError::DamagedList(path));
     }
+    revocation::check_has_lists(&directory.join("crl.pem"))?;
     let inventory = Inventory::read(directory)?;
     let until = certificates::renew_authority(directory)?;
     let mut renewal = Renewal {

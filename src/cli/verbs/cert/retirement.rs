@@ -51,6 +51,7 @@ pub(super) fn retire(directory: &Path, name: ClientName<'_>) -> Result<String, C
     owners.insert(name.bare.to_owned());
     report += &certificates_left(directory, &owners)?;
     report += &tokens_left(&rules, &owners)?;
+    report += &next_steps::for_other_rules(directory, name.bare);
     report += &next_steps::for_reload(directory);
     // A token needs no such remark: once the rules are reloaded, it proves nothing in any session.
     if !clients.is_empty() {
@@ -100,6 +101,7 @@ pub(super) fn revoke_token(directory: &Path, name: ClientName<'_>) -> Result<Str
         files::remove(&directory.join(CLIENTS).join(&token))?;
     }
     report += &certificates_left(directory, &BTreeSet::from([token]))?;
+    report += &next_steps::for_other_rules(directory, name.bare);
     Ok(report + &next_steps::for_reload(directory))
 }
 

@@ -89,8 +89,8 @@ fn targets_in(file: &Path, authorities: &Authorities, ours: &Authority) -> Resul
     Ok(targets)
 }
 
-/// Fails if `crl.pem` exists without a list. It may have lost some, so it is not replaced.
-fn check_has_lists(path: &Path) -> Result<(), CertError> {
+/// Fails if `crl.pem` exists without a list. It may have lost some, so who is revoked is unknown.
+pub(super) fn check_has_lists(path: &Path) -> Result<(), CertError> {
     if !path.exists() {
         return Ok(());
     }

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::error::CertError;
+use crate::access::DEFAULT_FILE;
 use crate::settings::{CLIENT_AUTH_VARIABLE, ClientCertificates};
 use crate::tls::DEFAULT_FOLDER;
 
@@ -28,6 +29,18 @@ impl Service {
     /// certificate. Fails if the service is configured to read other files than those that we
     /// write.
     pub(super) fn using(directory: &Path) -> Result<Option<Self>, CertError> {
+        let Some(service) = Self::read(directory)? else { return Ok(None) };
+        if service.words.iter().any(|word| is_credential_from_elsewhere(word)) {
+            return Err(CertError::OtherFiles("LoadCredential="));
+        }
+        match OPTIONS_FOR_OTHER_FILES.into_iter().find(|option| service.has_option(option)) {
+            Some(option) => Err(CertError::OtherFiles(option)),
+            None => Ok(Some(service)),
+        }
+    }
+
+    /// Like [`Self::using`], whichever files the service reads.
+    pub(super) fn read(directory: &Path) -> Result<Option<Self>, CertError> {
         // The test of sd_booted(3).
         if directory != Path::new(DEFAULT_FOLDER) || !Path::new("/run/systemd/system").exists() {
             return Ok(None);
@@ -41,17 +54,20 @@ impl Service {
         // The files are not parsed, only split into words: an option's value is the word after it.
         let lines = units.lines().chain(defaults.lines()).filter(|line| !line.trim_start().starts_with(['#', ';']));
         let words = lines.flat_map(|line| line.split([' ', '\t', '=', '"', '\''])).filter(|word| !word.is_empty());
-        let service = Self {
+        Ok(Some(Self {
             words: words.map(str::to_owned).collect(),
             listens_with_tls: systemctl(&["is-active", "distrilock-tls.socket"]).is_some(),
-        };
-        if service.words.iter().any(|word| is_credential_from_elsewhere(word)) {
-            return Err(CertError::OtherFiles("LoadCredential="));
-        }
-        match OPTIONS_FOR_OTHER_FILES.into_iter().find(|option| service.has_option(option)) {
-            Some(option) => Err(CertError::OtherFiles(option)),
-            None => Ok(Some(service)),
-        }
+        }))
+    }
+
+    /// Whether `--access` names another file than the one that these commands edit.
+    pub(super) fn has_other_rules(&self) -> bool {
+        self.value_of("--access").is_some_and(|file| file != DEFAULT_FILE)
+    }
+
+    /// The word after the last `name`.
+    fn value_of(&self, name: &str) -> Option<&str> {
+        self.words.windows(2).rfind(|pair| pair[0] == name).map(|pair| pair[1].as_str())
     }
 
     pub(super) fn has_option(&self, option: &str) -> bool {
@@ -61,8 +77,7 @@ impl Service {
     /// Whether the daemon demands a certificate. The option overrides the variable, and of several
     /// settings the last one counts.
     pub(super) fn client_certificates(&self) -> ClientCertificates {
-        let value_of = |name: &str| self.words.windows(2).rfind(|pair| pair[0] == name).map(|pair| pair[1].as_str());
-        match value_of("--tls-client-auth").or_else(|| value_of(CLIENT_AUTH_VARIABLE)) {
+        match self.value_of("--tls-client-auth").or_else(|| self.value_of(CLIENT_AUTH_VARIABLE)) {
             Some("optional") => ClientCertificates::Optional,
             _ => ClientCertificates::Required,
         }
@@ -91,5 +106,14 @@ mod tests {
     fn only_credentials_from_other_directories_count() {
         assert!(is_credential_from_elsewhere("tls-cert:/etc/ssl/locks.pem"));
         assert!(!is_credential_from_elsewhere("tls-cert:/etc/distrilock/tls/cert.pem"));
+    }
+
+    #[test]
+    fn only_rules_in_another_file_count() {
+        let service =
+            |line: &str| Service { words: line.split(' ').map(str::to_owned).collect(), listens_with_tls: true };
+        assert!(service("distrilockd --access /etc/locks.toml").has_other_rules());
+        assert!(!service("distrilockd --access /etc/distrilock/access.toml").has_other_rules());
+        assert!(!service("distrilockd").has_other_rules());
     }
 }
