@@ -168,7 +168,7 @@ fn certificate(settings: &Settings) -> Option<Finding> {
     const CHECK: &str = "certificate";
     const WHY: &str = "clients refuse a daemon whose certificate has run out";
     const REPLACE: &str = "replace it, then run systemctl reload distrilock, or send SIGHUP (docs/operating/tls.md)";
-    let tls::Examined { validity, authority, unread } = match tls::examine(settings)? {
+    let tls::Examined { validity, authority, unread, is_key_unread } = match tls::examine(settings)? {
         Ok(examined) => examined,
         Err(error) => {
             let remedy = "a daemon does not serve TLS with it (docs/operating/tls.md)";
@@ -191,6 +191,10 @@ fn certificate(settings: &Settings) -> Option<Finding> {
         let found = format!("valid until {end}, but the check is incomplete: {error}");
         let remedy = "if you are the daemon's user, fix the file's permissions; otherwise run this again as that user";
         return Some(Finding::unknown(CHECK, WHY, found, remedy));
+    }
+    if is_key_unread {
+        let found = format!("valid until {end}; its key was not checked, since this user may not read it");
+        return Some(Finding::ok(CHECK, WHY, found));
     }
     Some(Finding::ok(CHECK, WHY, format!("valid until {end}")))
 }

@@ -67,6 +67,8 @@ pub(crate) struct Examined {
     pub(crate) authority: Option<Validity>,
     /// Why the clients' authorities or revocation lists were not checked, although the key was.
     pub(crate) unread: Option<TlsError>,
+    /// Whether this user may not read the key, so that only the dates were checked.
+    pub(crate) is_key_unread: bool,
 }
 
 /// Examines the certificate that the settings mean, for people. Returns `None` if there is none,
@@ -84,15 +86,21 @@ pub(crate) fn examine(settings: &Settings) -> Option<Result<Examined, TlsError>>
 
 fn examine_loaded(paths: &TlsPaths, loaded: Result<Loaded, TlsError>) -> Result<Examined, TlsError> {
     match loaded {
-        Ok(loaded) => Ok(Examined { validity: loaded.own.validity, authority: loaded.own_authority, unread: None }),
+        Ok(loaded) => Ok(Examined {
+            validity: loaded.own.validity,
+            authority: loaded.own_authority,
+            unread: None,
+            is_key_unread: false,
+        }),
         // The daemon's user may be able to read what this one cannot. The certificate alone has the
         // dates.
         Err(TlsError::Read { path, error }) if error.kind() == io::ErrorKind::PermissionDenied => {
             let chain = certificates(&paths.certificate)?;
             let authority = validity_of_authority(&chain, &authorities_beside(paths));
             // That is usual for the key, but the other files are no secret.
-            let unread = if path == paths.key { None } else { Some(TlsError::Read { path, error }) };
-            Ok(Examined { validity: validity_of(&chain, &paths.certificate)?, authority, unread })
+            let is_key_unread = path == paths.key;
+            let unread = if is_key_unread { None } else { Some(TlsError::Read { path, error }) };
+            Ok(Examined { validity: validity_of(&chain, &paths.certificate)?, authority, unread, is_key_unread })
         }
         Err(error) => Err(error),
     }
@@ -170,6 +178,19 @@ impl Loaded {
         Self::with(paths, OwnCertificate::read(paths)?.into())
     }
 
+    /// Like [`Self::with`], for a reload. Revocation lists may be gone only if all authorities that
+    /// they served are gone too, as after a leak of their key.
+    pub(crate) fn successor(&self, paths: &TlsPaths, own: Arc<OwnCertificate>) -> Result<Self, TlsError> {
+        if let Some(without_lists) = paths.without_deleted_lists() {
+            let new = Self::with(&without_lists, Arc::clone(&own))?;
+            let old_keys: Vec<_> = self.clients.authorities.iter().map(public_key_of).collect();
+            if !new.clients.authorities.iter().any(|authority| old_keys.contains(&public_key_of(authority))) {
+                return Ok(new);
+            }
+        }
+        Self::with(paths, own)
+    }
+
     /// Reads the files that concern clients, and combines them with the daemon's certificate.
     pub(crate) fn with(paths: &TlsPaths, own: Arc<OwnCertificate>) -> Result<Self, TlsError> {
         let provider = Arc::new(provider());
@@ -241,12 +262,13 @@ mod tests {
         let settings =
             Settings::parse_from(["distrilockd", "--tls-cert", certificate.as_str(), "--tls-key", key.as_str()]);
         let paths = TlsPaths::of(&settings).unwrap();
-        let unread = |name: &str| {
+        let examined = |name: &str| {
             let denied =
                 TlsError::Read { path: PathBuf::from(file(name)), error: io::ErrorKind::PermissionDenied.into() };
-            examine_loaded(&paths, Err(denied)).unwrap().unread
+            examine_loaded(&paths, Err(denied)).unwrap()
         };
-        assert!(unread("key.pem").is_none());
-        assert!(unread("crl.pem").is_some_and(|error| error.to_string().contains("crl.pem")));
+        assert!(examined("key.pem").unread.is_none());
+        assert!(examined("key.pem").is_key_unread);
+        assert!(examined("crl.pem").unread.is_some_and(|error| error.to_string().contains("crl.pem")));
     }
 }

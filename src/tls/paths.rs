@@ -103,6 +103,11 @@ impl TlsPaths {
         }
     }
 
+    /// These paths without the file of revocation lists, if that is known but gone.
+    pub(super) fn without_deleted_lists(&self) -> Option<Self> {
+        if is_there(self.revoked.as_ref()?) { None } else { Some(Self { revoked: None, ..self.clone() }) }
+    }
+
     #[must_use]
     pub(crate) fn has_certificate(&self) -> bool {
         is_there(&self.certificate)

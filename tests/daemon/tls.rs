@@ -230,8 +230,43 @@ fn certificates_are_revoked() {
     for name in ["one", "two"] {
         let error = connect(name).unwrap_err().to_string();
         assert!(error.contains("does not accept this client's certificate (CertificateRevoked)"), "{error}");
+        assert!(error.contains("ask the daemon's administrator"), "{error}");
     }
     connect("three").unwrap();
+}
+
+/// A deleted revocation list stays in force while its authority does. It does not keep a reload
+/// from replacing that authority, whose key may have leaked.
+#[test]
+fn a_new_authority_needs_no_list_of_the_old_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let place = |name: &str| folder.path().join(name);
+    let cert = |words: &str| shell(&format!("distrilock cert {words}"), folder.path());
+    for words in ["ca tls", "host tls localhost", "client tls good", "client tls bad", "revoke tls bad"] {
+        cert(words);
+    }
+    let host = Issued { certificate: place("tls/cert.pem"), key: place("tls/key.pem") };
+    let daemon = daemon(&host).flag("--tls-client-ca", text(&place("tls/ca.pem"))).start();
+    let server: Server = format!("tls://{}", tls_of(&daemon).replace("127.0.0.1", "localhost")).parse().unwrap();
+    let gets_in = |name: &str| {
+        let builder = distrilock_client::Client::builder().ca(place("tls/ca.pem"));
+        let builder = builder.certificate(place(&format!("{name}.pem")), place(&format!("{name}.key")));
+        builder.connect_blocking(std::slice::from_ref(&server)).is_ok()
+    };
+    shell("rm tls/crl.pem", folder.path());
+    reload(&daemon);
+    assert!(gets_in("tls/good") && !gets_in("tls/bad"));
+
+    shell("mv tls old", folder.path());
+    for words in ["ca tls", "host tls localhost", "client tls good"] {
+        cert(words);
+    }
+    reload(&daemon);
+    assert!(gets_in("tls/good") && !gets_in("old/good"));
+
+    cert("revoke tls good");
+    reload(&daemon);
+    assert!(!gets_in("tls/good"));
 }
 
 /// Two authorities and their revocation lists are joined as `cat` does it with files that have no

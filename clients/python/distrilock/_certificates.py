@@ -247,7 +247,10 @@ _ALERTS = {
     "for a token alone, start the daemon with --tls-client-auth optional",
     "UNKNOWN_CA": "use one of an authority that the daemon knows (its --tls-client-ca)",
     "CERTIFICATE_EXPIRED": "renew it, or check the clocks of both hosts",
-    "CERTIFICATE_REVOKED": "make a new one",
+    "CERTIFICATE_REVOKED": (
+        "it has been revoked; if this client still needs access, "
+        "ask the daemon's administrator for a new certificate"
+    ),
     "UNSUPPORTED_CERTIFICATE": (
         "it is not for clients (extendedKeyUsage=clientAuth); distrilock cert client DIR NAME makes one"
     ),

@@ -66,7 +66,7 @@ impl Tls {
         paths.find_added_files();
         let renewed = OwnCertificate::read(&paths).and_then(|own| {
             own.check_as_successor_of(&old.own, &paths.certificate)?;
-            Loaded::with(&paths, own.into())
+            old.successor(&paths, own.into())
         });
         match renewed {
             Ok(loaded) => {

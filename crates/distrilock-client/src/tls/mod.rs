@@ -230,7 +230,9 @@ fn remedy(alert: AlertDescription) -> &'static str {
     match alert {
         AlertDescription::UnknownCA => "name one of an authority that the daemon knows (its --tls-client-ca)",
         AlertDescription::CertificateExpired => "renew it, or check the clocks of both hosts",
-        AlertDescription::CertificateRevoked => "make a new one",
+        AlertDescription::CertificateRevoked => {
+            "it has been revoked; if this client still needs access, ask the daemon's administrator for a new certificate"
+        }
         AlertDescription::UnsupportedCertificate => {
             "it is not for clients (extendedKeyUsage=clientAuth); distrilock cert client DIR NAME makes one that is"
         }
