@@ -107,9 +107,16 @@ pub fn has_op(text: &[u8]) -> bool {
 /// # Errors
 /// A [`Rejected`] that names the member at fault.
 pub fn decode(text: &[u8]) -> Result<Request, Rejected> {
-    match serde_json::from_slice::<RequestObject<'_>>(text) {
-        Ok(object) => object.request(),
-        Err(error) => Err(reject(text, &error)),
+    // One check of the whole text is cheaper than serde's check of each string. If it fails, serde
+    // still has to say where the first mistake is.
+    let mut parsed = match str::from_utf8(text) {
+        Ok(text) => serde_json::from_str::<RequestObject<'_>>(text),
+        Err(_) => serde_json::from_slice(text),
+    };
+    // The object is large, so it is read where it is.
+    match &mut parsed {
+        Ok(object) => object.take_request(),
+        Err(error) => Err(reject(text, error)),
     }
 }
 

@@ -6,6 +6,8 @@
 //! no member `all`. A member that is valid only together with another one is refused in the same
 //! way: it is taken only if the other one is there.
 
+use std::sync::LazyLock;
+
 use super::look::RunsListed;
 use super::{Op, ParseError, Request, RequestObject, missing, name, unknown, within};
 use crate::limits::{LIST_PATTERN_BYTES_MAX, LIST_PATTERNS_MAX, MEMBER_BYTES_MAX, PEEK_MEMBERS_MAX};
@@ -14,7 +16,7 @@ use crate::v1::{ErrorWord, Rejected, Text};
 use crate::want::{Run, RunState};
 
 impl RequestObject<'_> {
-    pub(in crate::v1) fn request(mut self) -> Result<Request, Rejected> {
+    pub(in crate::v1) fn take_request(&mut self) -> Result<Request, Rejected> {
         let id = self.id.take();
         match self.op() {
             Ok(op) => Ok(Request { id, op }),
@@ -166,7 +168,8 @@ impl RequestObject<'_> {
     /// The name of a member that the op has not taken. It is refused, since ignoring it might
     /// change what the request means.
     fn left_over(&self) -> Option<String> {
-        if *self == Self::default() {
+        static EMPTY: LazyLock<RequestObject<'_>> = LazyLock::new(RequestObject::default);
+        if *self == *EMPTY {
             return None;
         }
         // To avoid a second list of all members, let serde write those that are still set. `op` has
