@@ -5,6 +5,9 @@
 //! - [`LockPlan::attempt`] connects to a daemon.
 //! - [`acquire`] waits on that connection, shows the wait, and explains a refusal.
 //! - [`all_or_any`] sends the requests, which the module `request` builds.
+//!
+//! Large futures are boxed before they are passed on. Otherwise caller and callee both keep room
+//! for them, so the size doubles at each level, and each 4 KiB costs a page fault at every start.
 
 use std::time::{Duration, Instant};
 
@@ -110,7 +113,7 @@ impl LockPlan<'_> {
         let mut outage = Outage::default();
         let mut last = LastDaemon::default();
         loop {
-            let attempt = self.attempt(&mut limit, &mut last, &acquire);
+            let attempt = Box::pin(self.attempt(&mut limit, &mut last, &acquire));
             let attempted = match self.suspension {
                 // Leave the queue while the job is suspended: a grant would record the sequence
                 // number of a job that may never run.
@@ -304,12 +307,12 @@ pub(crate) async fn acquire(
     let names: Vec<LockName> =
         options.names.0.iter().chain(options.resources()).chain(options.names.all_former()).cloned().collect();
     // The outer `Result` is this command's own check, and the inner one is the daemon's answer.
-    let ask_daemon = async {
+    let ask_daemon = Box::pin(async {
         misuse::check_exceptions(&client, options).await?;
         let ((), answer) = tokio::join!(misuse::warn(&client, options), all_or_any(&client, plan, limit));
         Ok(answer)
-    };
-    let wait = async {
+    });
+    let wait = Box::pin(async {
         tokio::select! {
             biased;
             checked = ask_daemon => checked,
@@ -324,7 +327,7 @@ pub(crate) async fn acquire(
             never = reservation::explain_wait(&client, options) => match never {},
             never = waiting::log_mismatches(&client, options, plan.audience) => match never {},
         }
-    };
+    });
     let Some(checked) = limit.bound(wait).await else {
         let server = client.server().clone();
         return Err(CommandError::NoAnswer { server, after: limit.elapsed(), so: "the lock was not acquired" });

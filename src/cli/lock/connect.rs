@@ -4,6 +4,7 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use nix::unistd::Uid;
+use tokio::runtime::LocalOptions;
 use tokio::time::Instant;
 
 use super::time_limit::TimeLimit;
@@ -29,7 +30,8 @@ const BESIDE_WITHIN: Duration = Duration::from_secs(3);
 /// the kernel cleans up faster.
 pub(crate) fn block_on<T>(work: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {
     check_descriptors(RUNTIME_DESCRIPTORS)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    // `build` would link tokio's scheduler for several threads, and each start would load libm.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
     let runtime = std::mem::ManuallyDrop::new(runtime.map_err(CommandError::system("start"))?);
     // With one type of future, the runtime's loop is not compiled again for each verb.
     let work: Pin<&mut dyn Future<Output = _>> = pin!(work);

@@ -190,7 +190,7 @@ struct Guard<'a> {
 impl Guard<'_> {
     async fn run(&mut self) -> io::Result<()> {
         let options = self.plan.options;
-        let (lock, environment) = match self.handle_signals_during(self.acquire()).await {
+        let (lock, environment) = match self.handle_signals_during(Box::pin(self.acquire())).await {
             Ok(acquired) => acquired,
             Err(NotStarted::LauncherDied) => return Ok(()),
             Err(NotStarted::Signal(signal)) => return self.link.report(Ending::Signal(signal), GuardAfterwards::Ends),
