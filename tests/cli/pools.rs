@@ -529,8 +529,8 @@ fn removing_a_pool_names_the_pauses_that_stay_behind() {
 }
 
 /// A busy `gpu1` leaves its pool while other pools list that name. The job is on another host, and
-/// at another daemon. `--wait` waits for it where the pool's hosts include the job's, says so where
-/// nothing tells whether it is the same device, and is silent in the pools of other hosts.
+/// at another daemon. `--wait` waits for it where the pool's hosts include the job's, and where
+/// nothing tells whether it is the same device. It does not in the pools of other hosts.
 #[test]
 fn a_pause_waits_for_a_removed_device_number_in_the_pools_of_its_host() {
     let daemon = daemon();
@@ -556,17 +556,20 @@ fn a_pause_waits_for_a_removed_device_number_in_the_pools_of_its_host() {
 
     let wait =
         |pool: &str| Running::start(command(&daemon.tcp(), &words("pause --reason repair --wait 1h", &[pool, "gpu1"])));
-    for (pool, is_in_doubt) in [("anywhere", true), ("other", false), ("other-group", false)] {
+    for pool in ["other", "other-group"] {
         let ended = wait(pool).end();
         assert_eq!((ended.code(), &*ended.err), (0, ""), "{pool}");
-        assert_eq!(ended.out.contains("cannot tell whether"), is_in_doubt, "{}", ended.out);
+        assert!(!ended.out.contains("in use"), "{}", ended.out);
     }
-    let as_json = run(&daemon, "pause anywhere gpu1 --reason repair --wait 1h --json", &[]);
-    assert!(as_json.out.contains(r#""doubts":["cannot tell whether"#), "{}{}", as_json.out, as_json.err);
+    let mut in_doubt = wait("anywhere");
+    in_doubt.says("gpu1 of anywhere is still possibly in use: a job on another host");
+    let mut impatient = Running::start(command(&daemon.tcp(), &words("pause anywhere gpu1 --reason r --wait 0", &[])));
     let mut patient = wait("grouped");
     patient.says("gpu1 of grouped is still possibly in use by a job of train");
     let ended = run(&daemon, "pause named gpu1 --reason repair --wait 0", &[]);
     assert!(ended.code() == 1 && ended.err.contains("by a job of train"), "{}{}", ended.out, ended.err);
+    let ended = impatient.end();
+    assert!(ended.code() == 1 && ended.err.contains("same name from train"), "{}{}", ended.out, ended.err);
     job.release("train");
-    assert_eq!(patient.end().code(), 0);
+    assert_eq!((patient.end().code(), in_doubt.end().code()), (0, 0));
 }

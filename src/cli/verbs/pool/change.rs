@@ -87,22 +87,8 @@ pub(super) fn failure_of_pools(client: &Client) -> impl Fn(RequestError) -> Comm
 /// Prints the outcome of a change: as JSON, or else `escaped_text`. Then names the daemons that
 /// have not confirmed it, which also decide the exit status that is returned.
 pub(super) fn report(done: &Configured, reply: ReplyOptions, escaped_text: String) -> Result<u8, CommandError> {
-    report_with_doubts(done, reply, escaped_text, &[])
-}
-
-/// Does what [`report`] does. The JSON also gets `doubts`, which the text has already.
-pub(super) fn report_with_doubts(
-    done: &Configured,
-    reply: ReplyOptions,
-    escaped_text: String,
-    doubts: &[String],
-) -> Result<u8, CommandError> {
     let text = if reply.json {
-        let mut outcome = json!({"changed": done.changed, "unconfirmed": done.unconfirmed});
-        if !doubts.is_empty() {
-            outcome["doubts"] = json!(doubts);
-        }
-        json_line(&outcome)
+        json_line(&json!({"changed": done.changed, "unconfirmed": done.unconfirmed}))
     } else {
         escaped_text
     };

@@ -36,20 +36,13 @@ pub(super) struct Use {
     evidence: Evidence,
 }
 
-impl Use {
-    /// Whether nothing can settle it, so that [`wait`] leaves it aside.
-    pub(super) fn is_in_doubt(&self) -> bool {
-        self.evidence == Evidence::NameOnly
-    }
-}
-
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Evidence {
     LockFile,
     /// What other daemons have shown, which may be a few seconds old.
     Shown,
-    /// A job has a device of the same name, and nothing says whether it is the same one. Waiting
-    /// for that job would hold up those who have a pool for each host.
+    /// A job has a device of the same name, and nothing says whether it is the same one. It is
+    /// waited for all the same, since status 0 says that the device is free.
     NameOnly,
 }
 
@@ -101,8 +94,7 @@ async fn find_in_lock(
     for target in targets {
         if let Some(former) = former_pool_with(Device::Unknown, &lock, &hosts, target.member) {
             let line = format!(
-                "cannot tell whether {target} is free: a job on another host, which is not waited for, still has a \
-                 device of the same name from {}",
+                "{target} is still possibly in use: a job on another host has a device of the same name from {}",
                 shown(former)
             );
             uses.push(Use { line, evidence: Evidence::NameOnly });
@@ -189,8 +181,8 @@ pub(super) async fn wait(client: &Client, watched: &Watched<'_>, time_max: Durat
     loop {
         let waited = watched.paused_at.elapsed();
         let uses = find(client, watched).await.map_err(CommandError::request(client))?;
-        let first = |evidence: Evidence| uses.iter().find(|used| used.evidence == evidence);
-        let Some(used) = first(Evidence::LockFile).or(first(Evidence::Shown)) else { return Ok(status::DONE) };
+        let certain = uses.iter().find(|used| used.evidence == Evidence::LockFile);
+        let Some(used) = certain.or(uses.first()) else { return Ok(status::DONE) };
         if waited >= time_max && (used.evidence == Evidence::LockFile || waited >= SHOWN_WITHIN) {
             message(&escaped(&format!("{}; the pause stays in force", used.line)));
             return Ok(status::BUSY);

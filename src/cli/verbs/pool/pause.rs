@@ -20,7 +20,7 @@ use std::path::Path;
 use tokio::time::Instant;
 
 use super::advice::{pools_of, suggestion, warn};
-use super::change::{SettingsError, failure, failure_of_pools, is_unknown_change, report_with_doubts};
+use super::change::{SettingsError, failure, failure_of_pools, is_unknown_change, report};
 use super::in_use::{self, Watched};
 use super::target::{Target, bare_name};
 use super::unknown_name;
@@ -77,18 +77,14 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions)
     }
     let bare_name = bare_name(&options.what, &all).filter(|name| !name.starts_with(TEXT_PREFIX));
     let watched = Watched { targets: &targets, bare_name, paused_at: Instant::now(), all: &all };
-    let mut doubts = Vec::new();
     if is_reservation || options.wait.is_some() {
         match in_use::find(client, &watched).await {
-            Ok(uses) => {
-                doubts.extend(uses.iter().filter(|used| used.is_in_doubt()).map(|used| used.line.clone()));
-                lines.extend(uses.into_iter().map(|used| used.line));
-            }
+            Ok(uses) => lines.extend(uses.into_iter().map(|used| used.line)),
             Err(error) => lines.push(format!("cannot tell whether it is still in use: {error}")),
         }
     }
     let text = lines.iter().map(|line| escaped(line) + "\n").collect();
-    let status = report_with_doubts(&done, options.what.reply, text, &doubts)?;
+    let status = report(&done, options.what.reply, text)?;
 
     warn_of_name(&options.what.configured.typed, &all);
     warn_of_members(targets[0], &options.reason, &all);
