@@ -117,6 +117,8 @@ fn nobody_is_kicked() {
     here.acquire("y");
     for (arguments, code, part) in [
         (&["kick", "x", "--reason", "r"][..], 65, "on that host, run: distrilock kick x"),
+        (&["kick", "x", "--reason", "r", "--after", "0"], 65, "kick x --reason r --after 0s;"),
+        (&["kick", "x", "--reason", "r", "--after", "1.5"], 65, "kick x --reason r --after 1500ms;"),
         (&["kick", "free", "--reason", "r"], 1, "nobody holds the lock free"),
         (&["kick", "/free.lock", "--reason", "r"], 1, "nobody holds the lock /free.lock"),
         (&["kick", "s-ffff", "--reason", "r"], 1, "s-ffff"),

@@ -142,14 +142,14 @@ async fn kick_member(
         }
     }
     let peeked = peek_everywhere(client, pool).await.map_err(CommandError::request(client))?;
-    Err(member_not_kicked(&LockDetails::of(client, peeked).await, pool, member, &options.reason).into())
+    Err(member_not_kicked(&LockDetails::of(client, peeked).await, pool, member, options).into())
 }
 
 fn member_not_kicked(
     LockDetails { lock, own: settings, .. }: &LockDetails,
     pool: &LockName,
     member: &str,
-    reason: &str,
+    options: &KickOptions,
 ) -> KickError {
     let name = shown(pool.as_str());
     let typed = as_argument(pool.as_str());
@@ -160,7 +160,7 @@ fn member_not_kicked(
         && holder.mode == ModeWord::POOL
     {
         // Its holder is at a daemon that we could not ask.
-        return KickError::elsewhere(format!("{what} is held"), &[&typed, member], reason, [&holder.info]);
+        return KickError::elsewhere(format!("{what} is held"), &[&typed, member], options, [&holder.info]);
     }
     let is_configured = settings.iter().flat_map(|settings| &settings.members).any(|it| it.name == member);
     let is_in_use = lock.pool.iter().flat_map(|used| &used.members_in_use).any(|it| it == member);
@@ -221,7 +221,7 @@ async fn kick_session(
         }
     }
     let whom = format!("{session}@{}", seen.node.as_deref().unwrap_or_default());
-    Err(KickError::elsewhere(format!("session {session} is connected"), &[&whom], &options.reason, [seen]).into())
+    Err(KickError::elsewhere(format!("session {session} is connected"), &[&whom], options, [seen]).into())
 }
 
 /// Ends a session while the lock directory does not show those of other daemons. Each daemon
@@ -348,14 +348,14 @@ async fn kick_holders(
     // This comes after the kick, which a hanging lock directory must not delay.
     warn_of_unlisted_holders(client, name, &peeked, &here).await;
     if here.is_empty() && elsewhere.is_empty() {
-        return Err(nobody_to_kick(client, name, peeked, &options.reason).await.into());
+        return Err(nobody_to_kick(client, name, peeked, options).await.into());
     }
     let not_kicked = kick_holders_elsewhere(client, name, elsewhere, options, servers).await?;
     if not_kicked.is_empty() {
         return Ok(status::DONE);
     }
     let what = format!("the lock {} is held", shown(name.as_str()));
-    Err(KickError::elsewhere(what, &[&as_argument(name.as_str())], &options.reason, not_kicked).into())
+    Err(KickError::elsewhere(what, &[&as_argument(name.as_str())], options, not_kicked).into())
 }
 
 /// Warns if other daemons may have holders that `lock` does not list. An exclusive holder `here`
@@ -389,6 +389,10 @@ async fn kick_holders_elsewhere<'a>(
         // With `--after 0`, a peer that knows of a crash delay ends that, and tells nobody.
         if kicked.told.sessions.is_empty() {
             continue;
+        }
+        // Beside an exclusive holder, any other that is still shown has left already.
+        if peeked.holders.iter().any(|told| told.mode == ModeWord::Exclusive) {
+            elsewhere.clear();
         }
         elsewhere.retain(|holder| !peeked.holders.iter().any(|told| is_same_session(&peer, told, holder)));
         print(&describe_kicked(&peeked, &kicked))?;
@@ -437,7 +441,7 @@ async fn peek_here(client: &Client, name: &LockName) -> Result<LockView, Request
 
 /// The error for a lock without a known holder. It says what keeps the lock closed. If the name is
 /// that of a pool's member, it says how to kick the holder of that member.
-async fn nobody_to_kick(client: &Client, name: &LockName, lock: LockView, reason: &str) -> KickError {
+async fn nobody_to_kick(client: &Client, name: &LockName, lock: LockView, options: &KickOptions) -> KickError {
     match &lock.delay {
         Some(left) => return KickError::Delayed(name.clone(), delay::describe(left)),
         None if lock.is_locked() => return KickError::Unknown(name.clone()),
@@ -453,13 +457,9 @@ async fn nobody_to_kick(client: &Client, name: &LockName, lock: LockView, reason
             let whom = format!("{}@{node}", holder.session);
             parts.push(match holder.node {
                 Some(_) => {
-                    KickError::elsewhere("that job is connected".into(), &[&whom], reason, [&holder.info]).to_string()
+                    KickError::elsewhere("that job is connected".into(), &[&whom], options, [&holder.info]).to_string()
                 }
-                None => format!(
-                    "to end that job: {DISTRILOCK} kick {} --reason {}",
-                    shell::word(&whom),
-                    shell::word(reason)
-                ),
+                None => format!("to end that job: {DISTRILOCK} kick {}", arguments(&[&whom], options)),
             });
         }
     }
@@ -493,8 +493,8 @@ fn describe_when_free(kicked: &KickOutcome) -> String {
     let free = format!("what it holds is free as soon as it has stopped, and in {latest} at the latest");
     if kicked.may_overlap {
         format!(
-            "{free}\nunless it releases in time, its work may overlap with that of the next holder; without --after, the \
-             lock waits for its own deadline"
+            "{free}\nunless it releases in time, its work may overlap with that of the next holder; the lock waits for \
+             its own deadline only without --after, and no longer than the daemon's lock delay"
         )
     } else if millis(kicked.free_within) > kicked.told.after_ms {
         format!("{free}: it has {given} to stop, or until its own deadline if it cannot be reached")
@@ -521,9 +521,10 @@ enum KickError {
     Nobody(String),
     /// The sessions are connected to daemons that could not be asked.
     #[error(
-        "{what} through the daemon at {nodes}; on that host, run: distrilock kick {whom} --reason {reason}{}", from_here(.servers)
+        "{what} through {daemons}; a daemon kicks only its own clients, so on {hosts}, run: distrilock kick \
+         {arguments}{}", from_here(.servers)
     )]
-    Elsewhere { what: String, whom: String, reason: String, nodes: String, servers: String },
+    Elsewhere { what: String, daemons: String, hosts: &'static str, arguments: String, servers: String },
     #[error(
         "several daemons have a session {session}: say which, {each}; if that host has several daemons, also \
          choose one with --server"
@@ -535,7 +536,8 @@ enum KickError {
     )]
     Unseen { here: String },
     #[error(
-        "the lock {} is held by a program that locks its file and is no daemon, or by a daemon that does not show it \
+        "the lock {} is held, but no daemon shows by whom; if the holder has only just begun, try again in three \
+         seconds; otherwise it is a program that locks the file and is no daemon, or its daemon does not show it \
          (--no-board); lslocks(8) on the host of that program finds it", shown(.0.as_str())
     )]
     Unknown(LockName),
@@ -554,30 +556,47 @@ enum KickError {
 /// How to ask the daemons of the sessions from this host, as far as their addresses are known.
 fn from_here(servers: &str) -> String {
     match servers {
-        "" => "; if that host has several daemons, choose it with --server".to_owned(),
+        "" => "; if that host has several daemons, add --server with the address of that one".to_owned(),
         servers => format!("; or ask that daemon, if its access rules let you: --server {}", shell::word(servers)),
     }
 }
 
+/// The arguments of a `kick` of `whom` that has the user's options, quoted for a shell.
+fn arguments(whom: &[&str], options: &KickOptions) -> String {
+    let whom = whom.iter().copied().map(shell::word).collect::<Vec<_>>().join(" ");
+    let after = match options.after.map(millis) {
+        None => String::new(),
+        Some(after_ms) if after_ms % 1000 == 0 => format!(" --after {}s", after_ms / 1000),
+        Some(after_ms) => format!(" --after {after_ms}ms"),
+    };
+    format!("{whom} --reason {}{after}", shell::word(&options.reason))
+}
+
 impl KickError {
     /// The error for sessions that are connected to other daemons. `what` begins the message.
-    /// `whom` and `reason` are the arguments of the `kick` that it recommends.
+    /// `whom` and `options` are the arguments of the `kick` that it recommends.
     fn elsewhere<'a>(
         what: String,
         whom: &[&str],
-        reason: &str,
+        options: &KickOptions,
         sessions: impl IntoIterator<Item = &'a SessionInfo>,
     ) -> Self {
         let mut nodes = BTreeSet::new();
         let mut servers = BTreeSet::new();
         for session in sessions {
-            nodes.extend(session.node.as_deref());
+            let node = session.node.as_deref().unwrap_or_default();
+            // The PID tells the daemons of one host apart.
+            nodes.insert(match session.node_pid {
+                Some(pid) => format!("{node} (pid {pid})"),
+                None => node.to_owned(),
+            });
             servers.extend(session.node_server.as_deref());
         }
-        let list = |texts: BTreeSet<&str>, comma: &str| texts.into_iter().collect::<Vec<_>>().join(comma);
-        let whom = whom.iter().copied().map(shell::word).collect::<Vec<_>>().join(" ");
-        let reason = shell::word(reason).into_owned();
-        Self::Elsewhere { what, whom, reason, nodes: list(nodes, ", "), servers: list(servers, ",") }
+        let (which, hosts) =
+            if nodes.len() > 1 { ("other daemons", "each of those hosts") } else { ("another daemon", "that host") };
+        let daemons = format!("{which}, at {}", Vec::from_iter(nodes).join(" and "));
+        let servers = Vec::from_iter(servers).join(",");
+        Self::Elsewhere { what, daemons, hosts, arguments: arguments(whom, options), servers }
     }
 }
 

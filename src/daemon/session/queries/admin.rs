@@ -109,7 +109,7 @@ fn kick_reply(shared: &Shared, sessions: &[SessionId], revocation: &Revocation) 
 fn nobody_to_kick(shared: &Shared, whom: &Whom) -> Refused {
     match whom {
         Whom::Session(session) => {
-            let message = format!("this daemon has no session {session}; list shows the sessions that hold locks");
+            let message = format!("this daemon has no session {session}");
             Refused::new(ErrorWord::NoSession, message)
         }
         Whom::Holders(lock) => {
