@@ -7,6 +7,11 @@ use super::{DAY_MS, HOUR_MS, MINUTE_MS};
 pub(crate) const ENDS_MONITORING: &str = "this run ends the monitoring of the job: after a run for a key, it is never \
                                           reported as late, unless that run states a time, as with --late-after 26h";
 
+/// For a run that is skipped because it is nested in a run of the same job. If the outer run only
+/// leads to this one, the work is never done.
+pub(crate) const NESTED: &str =
+    "skipped because the run around it is the same job; schedule it in only one of the two places";
+
 /// For a run whose host's clock is this far ahead of the lock directory's, or behind if negative.
 pub(crate) fn wrong_clock(ahead_ms: i64) -> String {
     let difference_ms = ahead_ms.unsigned_abs();

@@ -61,6 +61,7 @@ class Once:
         """Calls `work(held)` if the job is due, and returns whether it was."""
         self._unused.forget()
         _usage.check_blocking(work)
+        _usage.check_takes_held(work)
         try:
             self._run(work)
         except Skipped:

@@ -103,6 +103,12 @@ def check_blocking(function: object) -> None:
         raise TypeError("a generator would run only after the release; it needs a lock inside it")
 
 
+def check_takes_held(work: object) -> None:
+    """Refuses work that cannot be called with its lock. Its run would count, and do nothing."""
+    if not _takes_one_argument(work):
+        raise TypeError("the work must be a function that takes the held lock, as in run(lambda held: work())")
+
+
 def finished(result: R) -> R:
     """Returns the result of blocking work, unless it shows that the work has not been done."""
     if inspect.iscoroutine(result):

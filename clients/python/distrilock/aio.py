@@ -654,6 +654,7 @@ class Once:
     async def run(self, work: Callable[[Held], Awaitable[object]]) -> bool:
         """Awaits `work(held)` if the job is due, and returns whether it was."""
         self._unused.forget()
+        _usage.check_takes_held(work)
         try:
             await self._run(work)
         except Skipped:

@@ -47,6 +47,23 @@ class FunctionsTest(unittest.TestCase):
     def command(self, *arguments: str) -> str:
         return subprocess.check_output([program("distrilock"), *arguments], text=True, timeout=TIMEOUT)
 
+    def test_a_job_that_is_skipped_because_of_the_run_around_it_says_so(self) -> None:
+        """Both the cron line and the program have the schedule, so the work is never done."""
+        code = "import distrilock, sys; sys.stderr = sys.stdout; distrilock.once('a', for_key='k').run(print)"
+        with mock.patch.dict(os.environ, {"PYTHONPATH": str(CLIENT)}):
+            nested = self.command("run", "--once-for", "k", "a", "--", sys.executable, "-c", code)
+            self.assertRegex(nested, "^job a: skipped because the run around it is the same job.*\n$")
+            # A plain run is not the job, so this is an ordinary skip.
+            self.assertEqual(self.command("run", "a", "--", sys.executable, "-c", code), "")
+
+    def test_work_that_cannot_take_its_lock_leaves_the_job_due(self) -> None:
+        plain: Any = os.getpid
+        with self.assertRaisesRegex(TypeError, "takes the held lock"):
+            distrilock.once("a", for_key="k").run(plain)
+        with self.assertRaisesRegex(TypeError, "takes the held lock"):
+            asyncio.run(aio.once("a", for_key="k").run(plain))
+        self.assertTrue(distrilock.once("a", for_key="k").run(repr))
+
     def test_a_decorated_function_locks_when_it_is_called(self) -> None:
         """Another holder does not hold up the definition. Each call has the lock, and frees it."""
         with self.admin.lock("a"):

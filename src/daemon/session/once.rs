@@ -9,6 +9,7 @@ use super::queries::query::Query;
 use super::queries::stamps;
 use crate::daemon::scheduled::records::once::OnceCall;
 use crate::daemon::scheduled::runs::RunsQuestion;
+use crate::due::notices;
 use distrilock_engine::{Answer, Input, RunState};
 use distrilock_protocol::v1::{ErrorWord, Id, OnceRequest, OnceStep, Op, Reply};
 
@@ -56,7 +57,14 @@ impl Session {
 
     /// Replies to `look`, once the record has been read.
     pub(super) fn reply_to_look(&mut self, id: Option<&Id>, call: &OnceCall, runs: &RunsQuestion, out: &mut Vec<u8>) {
-        let reply = stamps::look(&self.shared, call, runs);
+        let mut reply = stamps::look(&self.shared, call, runs);
+        if let Ok(reply) = &mut reply
+            && reply.due == Some(false)
+            && reply.running
+            && self.is_held_around(&call.request.lock)
+        {
+            reply.notices.push(notices::NESTED.to_owned());
+        }
         if reply.as_ref().is_ok_and(|reply| reply.ended_ms.is_none()) {
             self.mailbox.note_no_end(&call.request.lock);
         }

@@ -161,7 +161,8 @@ fn a_job_that_is_skipped_because_of_itself_says_so() {
     let daemon = Daemon::start();
     let inner = format!("{DISTRILOCK} run --once-per 1d job echo ran");
     let nested = run(&daemon, &format!("run --once-per 1d job -- {inner}"));
-    assert!(nested.out.is_empty() && nested.err.contains("the run around it is the same job"), "{}", nested.err);
+    let warnings = nested.err.matches("the run around it is the same job").count();
+    assert!(nested.out.is_empty() && warnings == 1, "{}", nested.err);
     assert_eq!(output(&daemon, &format!("run job -- {inner}")), "");
 }
 

@@ -5,7 +5,7 @@ use super::schedule::Schedule;
 use crate::base::clock::millis;
 use crate::cli::error::VerbError;
 use crate::cli::text::output::{duration, escaped, message};
-use crate::due::Serves;
+use crate::due::{Serves, notices};
 use distrilock_protocol::v1::{OnceReply, SkipWord};
 
 const HOW_TO_REPEAT: &str = "to run it again, add --force";
@@ -17,6 +17,8 @@ pub(super) struct NotDueError {
     reason: String,
     /// Whether the lock's holder is a run of this job.
     pub(super) is_running: bool,
+    /// Whether the daemon has warned that this holder is the run around this one.
+    pub(super) has_warned_of_nesting: bool,
 }
 
 impl VerbError for NotDueError {
@@ -63,7 +65,8 @@ pub(super) fn announce(schedule: &Schedule, replies: &[OnceReply], deciding: &On
         Some(status) => format!("{reason}; its latest run failed with status {status}"),
         None => format!("{reason}; its latest run failed: it was killed or its host died"),
     };
-    NotDueError { reason, is_running: replies.iter().all(|reply| reply.running) }
+    let has_warned_of_nesting = replies.iter().flat_map(|reply| &reply.notices).any(|notice| notice == notices::NESTED);
+    NotDueError { reason, is_running: replies.iter().all(|reply| reply.running), has_warned_of_nesting }
 }
 
 pub(super) fn pass_on_notices(schedule: &Schedule, replies: &[OnceReply]) {
