@@ -90,8 +90,8 @@ impl VerbError for NoProcError {
 }
 
 pub(super) fn main(arguments: &[OsString]) -> Result<ExitCode, CommandError> {
-    let (_, ending) = run_guard(arguments, None, None)?;
-    Ok(end_as(ending))
+    let (_, report) = run_guard(arguments, None, None)?;
+    Ok(end_as(report.ending))
 }
 
 /// The launcher of `run --ci`. Returns its exit status, or `None` for invalid arguments.
@@ -100,7 +100,7 @@ pub(super) fn detached(arguments: &[OsString]) -> Option<u8> {
     let _ = set_name(c"lock-launcher");
     let ended = run_guard(arguments, None, Some(step));
     match ended {
-        Ok((_, ending)) => Some(ending.status()),
+        Ok((_, report)) => Some(report.ending.status()),
         Err(error) => Some(output::report(&error, status::BUSY)),
     }
 }
@@ -110,7 +110,7 @@ pub(super) fn elect(arguments: &[OsString]) -> Result<ExitCode, CommandError> {
     let shells = shells();
     loop {
         let began = Instant::now();
-        let (mut launcher, ending) = run_guard(arguments, shells, None)?;
+        let (mut launcher, Report { ending, guard }) = run_guard(arguments, shells, None)?;
         if launcher.asked_to_end || ends_election(ending, shells) {
             return Ok(end_as(ending));
         }
@@ -118,7 +118,14 @@ pub(super) fn elect(arguments: &[OsString]) -> Result<ExitCode, CommandError> {
         if began.elapsed() >= ELECT_PAUSE_MAX {
             pause = ELECT_PAUSE_MIN;
         }
-        output::message(&format!("ended with status {status}; waiting for the lock again in {} s", pause.as_secs()));
+        let kept = match guard {
+            GuardAfterwards::Stays => {
+                ", but no host can take over until the processes that it has left behind have ended"
+            }
+            GuardAfterwards::Ends | GuardAfterwards::GivesUp => "",
+        };
+        let pause_s = pause.as_secs();
+        output::message(&format!("ended with status {status}{kept}; waiting for the lock again in {pause_s} s"));
         if let Some(signal) = launcher.pause_between_rounds(pause).map_err(CommandError::system("wait for signals"))? {
             return Ok(end_as(Ending::Signal(signal)));
         }
@@ -163,13 +170,13 @@ pub(super) fn check_system() -> Result<(), CommandError> {
     check_descriptors(RUN_DESCRIPTORS)
 }
 
-/// Starts a guard and waits for its report. Returns the launcher's state, and how it has to end.
+/// Starts a guard and waits for its report. Returns the launcher's state, and the report.
 /// Only `elect` has [`shells`], and only `--ci` has a `step`.
 fn run_guard(
     arguments: &[OsString],
     shells: Option<[Pid; 2]>,
     step: Option<StepArguments>,
-) -> Result<(Launcher, Ending), CommandError> {
+) -> Result<(Launcher, Report), CommandError> {
     check_system()?;
     let (mut launcher, copy_receiver) = Launcher::start(arguments, shells, step)
         .map_err(CommandError::system("start the process that holds the lock"))?;
@@ -183,7 +190,7 @@ fn run_guard(
         // Wait, so that no process of the run is left when the user's next command starts.
         launcher.wait_for_guard();
     }
-    Ok((launcher, report.ending))
+    Ok((launcher, report))
 }
 
 /// The launcher's state for one run of the guard.

@@ -20,7 +20,8 @@
 //! ```
 //!
 //! A loss leads to Lost only under `--on-lost kill`, the default. Lost skips Stopping if the
-//! launcher dies or no time is left. The tests check these invariants for every order of events:
+//! launcher dies or no time is left. If the CMD of `elect` fails, processes that are left lead to
+//! Stopping instead of Kept. The tests check these invariants for every order of events:
 //!
 //! - R1. The lock is not released while the job may work, unless `-o` or `--on-lost` allows that.
 //! - R2. After a loss, the job is killed, and every wait until then has a deadline.
@@ -97,6 +98,8 @@ pub(super) struct Facts {
     pub(super) is_stopping: bool,
     /// The lock is lost, and others may get it any moment.
     pub(super) is_out_of_time: bool,
+    /// This is `elect`, and nobody has asked it to end, so it wants CMD to be running.
+    pub(super) wants_service: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -161,6 +164,7 @@ pub(super) enum Action {
 
 const TOO_LONG: Action = Action::Say("the command has held the lock for as long as --max-hold allows; ending it");
 const NOT_ENDED: Action = Action::Say("the command has not ended within --kill-after; killing it");
+const LEFT_BEHIND: Action = Action::Say("the command has failed; ending the processes that it has left behind");
 
 impl Phase {
     /// The timers that count in this phase, the most urgent first.
@@ -213,11 +217,20 @@ impl Phase {
             // Any other event ends `--min-hold`, even a signal. A loss is left to Kept. Without
             // processes that need the lock, it is not reported: CMD has ended under the lock.
             (Self::Recording(end) | Self::MinHold(end), _) => {
-                if facts.holds_lock && facts.has_processes && !options.close {
-                    (Self::Kept, vec![Action::Detach, Action::Report(end, GuardAfterwards::Stays)])
-                } else {
-                    (Self::Released, vec![Action::Release, Action::Report(end, GuardAfterwards::Ends)])
+                if !facts.holds_lock || !facts.has_processes || options.close {
+                    return (Self::Released, vec![Action::Release, Action::Report(end, GuardAfterwards::Ends)]);
                 }
+                // The helper of a crashed service would keep every host from running the service.
+                // After a success, or a reload's signal that only a wrapper has died of, the
+                // service itself may be among the processes that are left.
+                if facts.wants_service
+                    && let Ending::Status(failure) = end
+                    && failure != status::DONE
+                {
+                    let outcome = Outcome { record: None, report: Some(failure) };
+                    return (Self::Stopping(outcome), vec![LEFT_BEHIND, Action::Terminate]);
+                }
+                (Self::Kept, vec![Action::Detach, Action::Report(end, GuardAfterwards::Stays)])
             }
 
             // The last process has ended, or the lock is lost and `--on-lost` lets the job go on.

@@ -10,8 +10,14 @@ use super::super::signal_forwarding::{EchoTime, Source};
 use super::*;
 use crate::cli::options::{CommandLine, Verb};
 
-const WORKING: Facts =
-    Facts { holds_lock: true, has_processes: true, awaits_echo: false, is_stopping: false, is_out_of_time: false };
+const WORKING: Facts = Facts {
+    holds_lock: true,
+    has_processes: true,
+    awaits_echo: false,
+    is_stopping: false,
+    is_out_of_time: false,
+    wants_service: false,
+};
 const SUCCESS: Ending = Ending::Status(0);
 
 fn options(flags: &str) -> RunOptions {
@@ -72,6 +78,23 @@ fn a_signal_ends_the_minimum_hold() {
     for event in [signal(Signal::SIGINT), Event::Elapsed(Timer::MinHold)] {
         assert_eq!(after(event), [Action::Release, Action::Report(SUCCESS, GuardAfterwards::Ends)]);
     }
+}
+
+/// `elect` ends what a failed CMD has left behind, and reports CMD's status after the release.
+#[test]
+fn only_a_failed_service_has_its_processes_ended() {
+    let elected = Facts { wants_service: true, ..WORKING };
+    let failure = Ending::Status(3);
+    let until_end = |end, facts| [Event::CmdEnded(end), Event::Progress, Event::Progress].map(|it| (it, facts));
+    for (end, facts) in [(SUCCESS, elected), (Ending::Signal(Signal::SIGHUP), elected), (failure, WORKING)] {
+        assert_eq!(play("", &until_end(end, facts)), [Action::Detach, Action::Report(end, GuardAfterwards::Stays)]);
+    }
+    let mut steps = until_end(failure, elected).to_vec();
+    assert_eq!(play("", &steps), [LEFT_BEHIND, Action::Terminate]);
+    steps.push((Event::Elapsed(Timer::Grace), elected));
+    assert_eq!(play("", &steps), [Action::KillAndReap, Action::ReturnTerminal]);
+    steps.push((Event::Progress, Facts { has_processes: false, ..elected }));
+    assert_eq!(play("", &steps), [Action::Release, Action::Report(failure, GuardAfterwards::Ends)]);
 }
 
 /// The job, the lock and the launcher, as the events and the actions so far have left them.
