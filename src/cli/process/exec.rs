@@ -134,6 +134,9 @@ pub(crate) fn report_not_run(program: &OsStr, error: &io::Error) -> u8 {
         io::ErrorKind::NotFound if ["cd", "source", "export", "exec", "eval"].iter().any(|word| program == *word) => {
             "it is built into the shell: let a shell run the whole command (sh -c)"
         }
+        io::ErrorKind::NotFound if program.as_bytes().contains(&b'/') && fs::exists(program).unwrap_or(false) => {
+            "the file exists, so its interpreter is missing, or its first line ends with a carriage return"
+        }
         io::ErrorKind::NotFound => "is it installed, and is its folder in PATH?",
         io::ErrorKind::PermissionDenied => "it must be a file that you may execute (chmod +x)",
         _ => "a script must begin with #! and its interpreter",

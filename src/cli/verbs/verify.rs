@@ -18,7 +18,9 @@ use crate::cli::text::output;
 /// Why the lock is not held, known without asking anybody.
 #[derive(Debug, thiserror::Error)]
 enum NotHeldError {
-    #[error("this process does not run under distrilock run: there is no lock to verify")]
+    #[error(
+        "this process does not run under distrilock run, or its environment was cleared, as by sudo: there is no lock to verify"
+    )]
     NoRun,
     #[error("this command runs without the lock, as --run-anyway allows")]
     RunAnyway,

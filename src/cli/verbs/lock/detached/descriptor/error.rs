@@ -9,7 +9,9 @@ use crate::cli::status;
 
 #[derive(Debug, thiserror::Error)]
 pub(in crate::cli::verbs::lock::detached) enum DescriptorError {
-    #[error("descriptor {0} is not open in this command, as behind sudo; open it first, as in: exec {0}</dev/null")]
+    #[error(
+        "descriptor {0} is not open in this command, as behind sudo, or in ksh without {0}>&{0} on this line; open it first, as in: exec {0}</dev/null"
+    )]
     NotOpen(RawFd),
     #[error("descriptor {number} cannot carry a lock: {why}; give the lock a name, and use: exec {number}</dev/null")]
     Unfit { number: RawFd, why: Unfit },
