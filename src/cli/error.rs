@@ -12,7 +12,7 @@ use super::status;
 use distrilock_client::shell;
 use distrilock_client::{
     AcquireError, AttemptError, CauseWord, Client, ConfigError, ConnectError, DisconnectedError, ErrorWord, LockName,
-    LostError, Obstacle, RequestError, Server, ServerError,
+    LostError, Obstacle, RefusalCause, RequestError, Server, ServerError,
 };
 use distrilock_protocol::v1::DAEMON_STOPS;
 
@@ -27,8 +27,8 @@ pub(super) enum CommandError {
     Config(#[from] ConfigError),
     #[error("{}{}", describe_connect(.error), connect_remedy(.error))]
     Connect { error: ConnectError },
-    #[error("{}; server: {server}{}", describe_acquire(.error), acquire_remedy(.error))]
-    Acquire { server: Server, error: AcquireError },
+    #[error("{}; server: {server}{}", describe_acquire(.error), acquire_remedy(.error, *.cause))]
+    Acquire { server: Server, error: AcquireError, cause: Option<RefusalCause> },
     /// The daemon has said busy because of a pause or a lock delay, so nobody is known to work
     /// under the lock. `refusal` is the daemon's own answer, which `lock --json` reports.
     #[error("{} cannot be acquired now: {}; see: {}", shown(.lock.as_str()), .obstacle.why, who(Some(.lock)))]
@@ -179,7 +179,7 @@ impl CommandError {
                 let each = attempts.iter().map(|AttemptError { server, failure }| format!("{server}: {failure}"));
                 each.collect::<Vec<_>>().join("; ")
             }
-            Self::Acquire { server, error } => match error {
+            Self::Acquire { server, error, .. } => match error {
                 AcquireError::Disconnected(ended) | AcquireError::Lost(LostError::Disconnected(ended)) => {
                     format!("{ended}; server: {server}")
                 }
@@ -218,11 +218,8 @@ impl CommandError {
     }
 
     /// Whether the lock is paused, or the daemon cannot tell because it cannot read the settings.
-    /// Only the text of its message distinguishes that from other faults of the storage: the
-    /// faults that `daemon::pools` reports all contain these words.
     pub(super) fn may_be_paused(&self) -> bool {
-        self.is_paused()
-            || matches!(self, Self::Acquire { error: AcquireError::Storage { message, .. }, .. } if message.contains("may be paused"))
+        self.is_paused() || matches!(self, Self::Acquire { cause: Some(RefusalCause::MayBePaused), .. })
     }
 
     /// Whether the lock is busy although nobody works under it. The command always reports that.
@@ -232,6 +229,11 @@ impl CommandError {
 
     pub(super) fn is_wrong_host(&self) -> bool {
         matches!(self, Self::Acquire { error: AcquireError::WrongHost { .. }, .. })
+    }
+
+    /// Whether this host is refused although a listed one differs from it only in its domain.
+    pub(super) fn is_other_domain(&self) -> bool {
+        matches!(self, Self::Acquire { cause: Some(RefusalCause::OtherDomain), .. })
     }
 
     /// Whether the lock is merely busy or closed, or a scheduled job is not due. None of these is a
@@ -362,7 +364,7 @@ fn connect_remedy(error: &ConnectError) -> &'static str {
 }
 
 /// What to do about a refusal, where the message does not say it.
-fn acquire_remedy(error: &AcquireError) -> Cow<'static, str> {
+fn acquire_remedy(error: &AcquireError, cause: Option<RefusalCause>) -> Cow<'static, str> {
     let remedy = match error {
         AcquireError::TooSlow { stop_within_max, .. } => return too_slow_remedy(*stop_within_max).into(),
         _ if error.is_paused() => "",
@@ -375,9 +377,8 @@ fn acquire_remedy(error: &AcquireError) -> Cow<'static, str> {
             .into();
         }
         AcquireError::Timeout { lock, .. } => return format!("; see who holds it: {}", who(lock.as_ref())).into(),
-        // The advice below would mislead for a pool. Only the text shows that one is involved: the
-        // engine's `Pool::misfit` and `explain::obstacle::disagreement` write this word.
-        AcquireError::Mismatch { message, .. } if message.contains(" pool") => "",
+        // The advice below would mislead for a pool.
+        AcquireError::Mismatch { .. } if cause == Some(RefusalCause::Pool) => "",
         AcquireError::Mismatch { .. } => "; use the same number of slots as the others",
         AcquireError::Deadlock { .. } => "; take all names with one distrilock run, or always in the same order",
         AcquireError::Limit { .. } => "; chapter 7 of docs/reference/protocol.md lists the daemon's limits",
@@ -429,7 +430,7 @@ mod tests {
     use super::*;
 
     fn failed_acquire(error: AcquireError) -> CommandError {
-        CommandError::Acquire { server: Server::Tcp("db1:40800".into()), error }
+        CommandError::Acquire { server: Server::Tcp("db1:40800".into()), error, cause: None }
     }
 
     fn revoked(by: &str, reason: &str) -> LostError {

@@ -38,8 +38,8 @@ pub(crate) enum HostMatch<'a> {
     OtherDomain(&'a str),
 }
 
-/// Part of the refusal if the list has the host's short name in another domain. The command finds
-/// this text in a daemon's refusal, and then warns that the job may run nowhere.
+/// Part of the refusal if the list has the host's short name in another domain. Commands up to
+/// 0.7 find this text in a daemon's refusal, and then warn that the job may run nowhere.
 pub(crate) const ONLY_THE_DOMAIN_DIFFERS: &str = "differs only in its domain";
 
 impl Host {

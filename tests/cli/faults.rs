@@ -61,6 +61,30 @@ fn every_verb_says_where_it_found_no_daemon() {
     assert_eq!((anyway.code(), anyway.out.as_str()), (0, "ran\n"));
 }
 
+/// `--run-anyway` does not pass a pause that the daemon cannot rule out. The flag says so, and the
+/// text only if an older daemon sends no flag.
+#[test]
+fn the_flag_of_a_refusal_counts_before_its_text() {
+    for (message, flag, output) in [
+        ("other words", Some(true), ""),
+        ("any lock may be paused", Some(false), "ran\n"),
+        ("any lock may be paused", None, ""),
+    ] {
+        let (server, _script) = play(move |mut peer| {
+            peer.welcome("local");
+            let acquire = peer.expect("acquire");
+            let mut refusal = json!({"error": "storage", "message": message});
+            if let Some(flag) = flag {
+                refusal["may_be_paused"] = json!(flag);
+            }
+            peer.no(&acquire, &refusal);
+            peer.rest()
+        });
+        let run = ended(command(&server.to_string(), &["run", "--run-anyway", "x", "echo", "ran"]));
+        assert!(run.out == output && run.err.contains(message), "{flag:?}: {}{}", run.out, run.err);
+    }
+}
+
 /// Several servers are tried in turn. A bad address is refused, and the message shows a good one.
 #[test]
 fn servers_in_turn() {

@@ -33,7 +33,9 @@ fn ask(mut session: V1, mut acquire: Value) -> V1 {
 fn deadlock(session: &mut V1) -> String {
     let reply = session.receive();
     assert_eq!((&reply["error"], &reply["job"]), (&json!("deadlock"), &json!(true)), "{reply}");
-    reply["message"].as_str().expect("a refusal has a message").to_owned()
+    let message = reply["message"].as_str().expect("a refusal has a message");
+    assert_eq!(reply["held_around"], message.starts_with("the distrilock run around this program holds"), "{reply}");
+    message.to_owned()
 }
 
 fn two_daemons() -> (Daemon, Daemon) {

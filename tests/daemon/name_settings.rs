@@ -305,6 +305,7 @@ fn host_names_outlast_a_hand_over() {
     let refusal = db1.request(json!({"op": "acquire", "lock": "billing"}));
     assert_refused(&refusal, "wrong_host", "db1.test.example.org is not one of the hosts");
     assert_refused(&refusal, "wrong_host", "db1.prod.example.org differs only in its domain");
+    assert_eq!(refusal["other_domain"], true, "{refusal}");
     db1.release("backup");
     db1.acquire("backup");
     let mut installed = V1::connect(&manager.address());

@@ -152,7 +152,9 @@ fn members_come_and_go() {
     tries(&other, want(1, "b"), "busy");
     configure(&one, json!({"do": "pause", "member": "b1", "reason": "broken"}));
     holder.release(POOL);
-    let refusal = V1::connect(&other).request(want(1, "b"))["message"].to_string();
+    let reply = V1::connect(&other).request(want(1, "b"));
+    assert_eq!(reply["member_paused"], true, "{reply}");
+    let refusal = reply["message"].to_string();
     assert!(refusal.contains("no member is free for this request; b1 is paused by "), "{refusal}");
     let mut waiter = waits(&other, want(1, "b"));
     // The other daemon's board shows the holder for a moment longer.

@@ -2,6 +2,7 @@
 
 import type { BusyError } from "./errors.js";
 import { isObject } from "./message.js";
+import { isHolderGone } from "./wire.js";
 
 const YEAR_MS = 365 * 86_400_000;
 /** No work stops this fast, so a smaller number was meant as seconds. */
@@ -9,8 +10,6 @@ const STOP_MS_MIN = 100;
 /** The stamps that one run gives its names differ by less than this. */
 const STAMPS_WITHIN_MS = 60_000;
 const WARNED_MAX = 1000;
-/** How a refusal says that a lock stays closed although its holder has lost it. */
-const HOLDER_IS_GONE = /lock delay, up to \d+ ms more: its holder's (daemon died|connection broke)/;
 
 const warned = new Set<string>();
 
@@ -81,8 +80,9 @@ export function checkFinished(result: unknown): void {
 }
 
 /** Programs take null from `tryLock` to mean that another one does the work. Warns if none may. */
-export function checkSkip({ lock, message, paused }: BusyError): void {
-  if (!paused && !HOLDER_IS_GONE.test(message)) return;
+export function checkSkip(error: BusyError): void {
+  const { lock, message, paused } = error;
+  if (!paused && !isHolderGone(error)) return;
   warn(`tryLock returns null, but perhaps nobody does the work of ${lock}: ${message}`, `${lock} ${paused}`);
 }
 

@@ -97,6 +97,20 @@ export function flag(value: unknown, byText: boolean): boolean {
   return typeof value === "boolean" ? value : byText;
 }
 
+// This is no property of the errors, since programs see those.
+const withHolderGone = new WeakSet<errors.BusyError>();
+
+/** Whether a refusal says that the lock stays closed although its holder has lost it. */
+export function isHolderGone(error: errors.BusyError): boolean {
+  return withHolderGone.has(error);
+}
+
+function namesLostHolder(reply: Message, message: string): boolean {
+  if (reply.paused !== undefined) return reply.delay_cause === "crash" || reply.delay_cause === "connection";
+  // Daemons up to 0.7 send neither member.
+  return /lock delay, up to \d+ ms more: its holder's (daemon died|connection broke)/.test(message);
+}
+
 /** The error that a reply with `"ok":false` means. The mismatch of a pool has its own remedy. */
 export function refused(server: string, reply: Message, lock?: string, ofPool = false): errors.DistrilockError {
   const code = printable(reply.error, "refused");
@@ -104,6 +118,9 @@ export function refused(server: string, reply: Message, lock?: string, ofPool = 
   const message = printable(reply.message, "the daemon refuses");
   const advice = remedy && !(ofPool && code === "mismatch") ? `; ${remedy}` : "";
   const error = new Kind(`${server}: ${message}${advice} (${code})`, printable(reply.lock) || lock);
-  if (error instanceof errors.BusyError) error.paused = flag(reply.paused, message.startsWith("paused by "));
+  if (error instanceof errors.BusyError) {
+    error.paused = flag(reply.paused, message.startsWith("paused by "));
+    if (namesLostHolder(reply, message)) withHolderGone.add(error);
+  }
   return Object.assign(error, { code });
 }

@@ -5,7 +5,9 @@ import { once } from "node:events";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
+import { BusyError } from "../dist/errors.js";
 import { LockTimeoutError, LostError, lock, RevokedError, run } from "../dist/node/index.js";
+import { isHolderGone, refused } from "../dist/wire.js";
 import { relay } from "./relay.js";
 import { daemon, daemonOver, eventually, scratch, script, TLS } from "./support.js";
 
@@ -64,4 +66,16 @@ test("a program is killed behind a proxy: the delay is shown", async (t) => {
   const { mock } = t.mock.method(process, "emitWarning", () => {});
   assert.equal(await a.tryLock("x"), null);
   assert.match(String(mock.calls[0]?.arguments[0]), /perhaps nobody does the work/);
+});
+
+test("only an older daemon names a delay in words", () => {
+  const isGone = (members: object) => {
+    const error = refused("db1", { error: "busy", message: "other words", ...members });
+    return error instanceof BusyError && isHolderGone(error);
+  };
+  const message = "held by s-1; lock delay, up to 5 ms more: its holder's daemon died";
+  assert(isGone({ message }));
+  assert(!isGone({ message, paused: false }));
+  assert(isGone({ paused: false, delay_cause: "crash" }));
+  assert(!isGone({ paused: false, delay_cause: "revoked" }));
 });

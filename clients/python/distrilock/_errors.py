@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import builtins
 import copy
+import re
 from typing import Any, Dict, List, Mapping, Optional, Tuple, Type
 
 from ._timing import clock
@@ -74,6 +75,7 @@ class BusyError(RefusedError):
     word = "busy"
     #: Whether the daemon gives a pause as the cause. The message says whose, and why.
     paused = False
+    _holder_is_gone = False
 
 
 class LockTimeoutError(BusyError, builtins.TimeoutError):
@@ -235,6 +237,14 @@ def flag(message: Mapping[str, Any], name: str, by_text: bool) -> bool:
     return value if isinstance(value, bool) else by_text
 
 
+def _is_holder_gone(reply: Mapping[str, Any], text: str) -> bool:
+    """Whether a refusal says that the lock stays closed although its holder has lost it."""
+    if "paused" in reply:
+        return reply.get("delay_cause") in ("crash", "connection")
+    # Daemons up to 0.7 send neither member.
+    return re.search(r"lock delay, up to \d+ ms more: its holder's (daemon died|connection broke)", text) is not None
+
+
 def refused(server: str, reply: Mapping[str, Any], of_pool: bool = False) -> DistrilockError:
     """The error that a reply with `"ok":false` means. The mismatch of a pool has its own remedy."""
     word, message, lock = reply.get("error"), reply.get("message"), reply.get("lock")
@@ -249,4 +259,5 @@ def refused(server: str, reply: Mapping[str, Any], of_pool: bool = False) -> Dis
     error.word = word
     if isinstance(error, BusyError):
         error.paused = flag(reply, "paused", text.startswith("paused by "))
+        error._holder_is_gone = _is_holder_gone(reply, text)
     return error

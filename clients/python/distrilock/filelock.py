@@ -43,7 +43,6 @@ import inspect
 import logging
 import math
 import os
-import re
 import sys
 import threading
 import time
@@ -77,9 +76,6 @@ _CLIENT_OPTIONS = _keywords.options_of(Client.__init__)
 #: A singleton keeps its own, whatever a later call says. Each call makes new functions, and
 #: the others do not change who waits for whom.
 _NOT_COMPARED = {"on_lost", "mode", "fallback_to_soft", "preserve_lock_file"}
-
-#: How a refusal says that a lock stays closed although its holder has lost it.
-_HOLDER_IS_GONE = re.compile(r"lock delay, up to \d+ ms more: its holder's (daemon died|connection broke)")
 
 _POLICIES = {"context_error_policy": ("chain", "group"), "close_error_policy": ("default", "raise", "suppress")}
 
@@ -477,7 +473,7 @@ class BaseFileLock(ReleasedByBlock, contextlib.ContextDecorator, metaclass=_Sing
         except BusyError as error:
             _debug("Timeout on acquiring lock %s on %s", id(self), self._lock_file)
             # Programs take a Timeout to mean that another one does the work.
-            if error.paused or _HOLDER_IS_GONE.search(str(error)):
+            if error.paused or error._holder_is_gone:
                 why = "is paused" if error.paused else "is in a lock delay"
                 warn(f"{self._lock_file} {why}, so perhaps nobody does its work; see `distrilock who {name}`")
             raise Timeout(self._lock_file) from error

@@ -21,7 +21,8 @@ from support import CLIENT, TIMEOUT, Daemon, eventually
 
 import distrilock
 import scripted
-from distrilock import aio
+from distrilock import _connect, aio
+from distrilock._errors import refused
 from distrilock.filelock import FileLock, name_of_path
 
 #: With these, a lock that is delayed stays closed for longer than a test waits.
@@ -141,6 +142,19 @@ class DelayTest(unittest.TestCase):
             eventually("the lock is delayed", lambda: "delay" in client.peek(name_of_path(path)))
         with self.assertWarnsRegex(RuntimeWarning, "lock delay"), self.assertRaises(TimeoutError):
             FileLock(path, server=daemon.server).acquire(0)
+
+    def test_only_an_older_daemon_names_a_delay_in_words(self) -> None:
+        text = "held by s-1; lock delay, up to 5 ms more: its holder's daemon died"
+        cases: list[tuple[dict[str, object], bool]] = [
+            ({"message": text}, True),
+            ({"message": text, "paused": False}, False),
+            ({"message": "other words", "paused": False, "delay_cause": "crash"}, True),
+            ({"message": "other words", "paused": False, "delay_cause": "revoked"}, False),
+        ]
+        for members, is_gone in cases:
+            error = refused("db1", {"error": "busy", **members})
+            assert isinstance(error, distrilock.BusyError)
+            self.assertEqual(error._holder_is_gone, is_gone, members)
 
 
 class LossTest(unittest.TestCase):

@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use crate::acquire::Acquire;
 use crate::acquire::job::OwnKey;
 use crate::acquire::wanted::Wanted;
+use crate::cause::WithCause;
 use crate::connect::address::Server;
 use crate::connect::redial::Redial;
 use crate::driver::shared::{Handle, Shared};
@@ -278,9 +279,16 @@ impl Client {
 
     /// Sends a request, and parses its reply. A reply that does not parse ends the session.
     pub(crate) async fn ask<T: DeserializeOwned>(&self, request: &RequestObject<'_>) -> Result<T, RequestError> {
-        let reply = self.shared().with(|session, now| session.ask(now, request));
-        let text = reply.await.map_err(|_| DisconnectedError::Dropped)??;
-        serde_json::from_slice(&text).map_err(|error| self.garbage(error.to_string()))
+        Ok(self.ask_with_cause(request).await?)
+    }
+
+    pub(crate) async fn ask_with_cause<T: DeserializeOwned>(
+        &self,
+        request: &RequestObject<'_>,
+    ) -> Result<T, WithCause<RequestError>> {
+        let reply = self.shared().with(|session, now| session.ask_with_cause(now, request));
+        let text = reply.await.map_err(|_| RequestError::from(DisconnectedError::Dropped))??;
+        serde_json::from_slice(&text).map_err(|error| self.garbage(error.to_string()).into())
     }
 
     /// Ends the connection: after one message that makes no sense, none can be relied on.

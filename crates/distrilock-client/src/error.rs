@@ -4,6 +4,7 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
+use crate::cause::{RefusalCause, WithCause};
 use crate::connect::address::Server;
 use crate::time::timing::TooSlow;
 use distrilock_protocol::name::{LockName, NameError};
@@ -333,6 +334,12 @@ pub enum RequestError {
     Disconnected(#[from] DisconnectedError),
 }
 
+impl From<WithCause<Self>> for RequestError {
+    fn from(failure: WithCause<Self>) -> Self {
+        failure.error
+    }
+}
+
 impl From<Refused> for RequestError {
     fn from(Refused { word, message, .. }: Refused) -> Self {
         Self::Refused { word, message }
@@ -514,8 +521,7 @@ pub(crate) struct Refused {
     pub(crate) word: ErrorWord,
     pub(crate) message: String,
     pub(crate) lock: Option<LockName>,
-    /// Whether a daemon that stops confirms a release, although it calls the locks lost.
-    pub(crate) is_released: bool,
+    pub(crate) cause: Option<RefusalCause>,
 }
 
 impl From<Refusal<'_>> for Refused {
@@ -529,7 +535,7 @@ impl From<Refusal<'_>> for Refused {
             message => shown(message),
         };
         let lock = refusal.lock.and_then(|lock| LockName::parse(lock.as_bytes()).ok());
-        Self { word, message, lock, is_released: false }
+        Self { word, message, lock, cause: None }
     }
 }
 

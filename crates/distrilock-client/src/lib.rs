@@ -34,6 +34,7 @@
 
 mod acquire;
 pub mod blocking;
+mod cause;
 mod client;
 mod config;
 mod connect;
@@ -92,6 +93,8 @@ pub use time::boottime::BootTime;
 // The command and the daemon use these. They are no interface for other programs.
 #[doc(hidden)]
 pub use acquire::job;
+#[doc(hidden)]
+pub use cause::{RefusalCause, WithCause};
 #[doc(hidden)]
 pub use config::host_file;
 #[doc(hidden)]

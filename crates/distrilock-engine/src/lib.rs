@@ -115,7 +115,7 @@ pub use fast_path::{BegunRelease, Locked};
 pub use hand_over::{Handed, HandedWaiter};
 pub use inspect::{Hold, NamedClaim, Page};
 pub use message::{
-    Answer, Asked, Effect, FileOp, HoldEnd, IfBusy, Input, LockEvent, Outcome, QueueHead, Ranks, RemoteWaiter, Sharing,
-    Timer, WaitEnd, Withdrawal,
+    Answer, Asked, DeadlockKind, Effect, FileOp, HoldEnd, IfBusy, Input, LockEvent, Outcome, QueueHead, Ranks,
+    RemoteWaiter, Sharing, Timer, WaitEnd, Withdrawal,
 };
 pub use spans::Spans;

@@ -29,7 +29,7 @@ use crate::cli::options::AcquireOptions;
 use crate::cli::options::names::shown;
 use crate::cli::text::output::{self, escaped};
 use crate::cli::text::sessions;
-use distrilock_client::{AcquireError, Client, Held, LockName};
+use distrilock_client::{AcquireError, Client, Held, LockName, WithCause};
 
 /// The pause before a daemon is tried again is this, doubled for each failed attempt.
 const RETRY_PAUSE_BASE: Duration = Duration::from_millis(50);
@@ -343,10 +343,14 @@ pub(crate) async fn acquire(
 }
 
 /// Turns the daemon's refusal into the command's error, and prints what else the user should know.
-async fn explain_refusal(client: &Client, plan: &LockPlan<'_>, error: AcquireError) -> CommandError {
+async fn explain_refusal(
+    client: &Client,
+    plan: &LockPlan<'_>,
+    WithCause { error, cause }: WithCause<AcquireError>,
+) -> CommandError {
     let options = plan.options;
-    let mut error = nesting::expired_if_limited(error, plan);
-    if let Some(name) = nesting::own_lock(&error, options) {
+    let mut error = nesting::expired_if_limited(error, cause, plan);
+    if let Some(name) = nesting::own_lock(&error, cause, options) {
         return CommandError::own_lock(name, options);
     }
     // The daemon names the lock only if it is one of several.
@@ -355,7 +359,7 @@ async fn explain_refusal(client: &Client, plan: &LockPlan<'_>, error: AcquireErr
     {
         lock.get_or_insert_with(|| name.clone());
     }
-    let error = refusal::explained(client, plan, error).await;
+    let error = refusal::explained(client, plan, WithCause { error, cause }).await;
     if error.is_paused() {
         reservation::explain(client, options).await;
     }
@@ -365,7 +369,7 @@ async fn explain_refusal(client: &Client, plan: &LockPlan<'_>, error: AcquireErr
     error
 }
 
-async fn all_or_any(client: &Client, plan: &LockPlan<'_>, limit: &TimeLimit) -> Result<Held, AcquireError> {
+async fn all_or_any(client: &Client, plan: &LockPlan<'_>, limit: &TimeLimit) -> Result<Held, WithCause<AcquireError>> {
     if plan.options.any {
         let acquire_one = |name: &LockName, kind: RequestKind| {
             let wait_within = match kind {
@@ -382,7 +386,7 @@ async fn all_or_any(client: &Client, plan: &LockPlan<'_>, limit: &TimeLimit) -> 
         return Ok(held);
     }
     match request::wait_for_all(client, plan, Resources::Marked, limit).acquire().await {
-        Err(AcquireError::TooOld { option: "resource" }) => {
+        Err(WithCause { error: AcquireError::TooOld { option: "resource" }, .. }) => {
             output::message(
                 "the daemon is too old to tell a --lease from NAME, so --replace also ends the runs of other names that \
                  have the same --lease; upgrade distrilockd",

@@ -18,13 +18,13 @@ use std::time::Duration;
 use super::plan::LockPlan;
 use crate::base::timeout_scale::stretched;
 use crate::cli::options::AcquireOptions;
-use distrilock_client::{AcquireError, Client, Held, LockName};
+use distrilock_client::{AcquireError, Client, Held, LockName, WithCause};
 
 /// How long a daemon may take to let a request share a lock with its holders, or take a free slot.
 /// After that, the next name is asked for as well.
 const JOINS_WITHIN: Duration = Duration::from_millis(250);
 
-type Acquired = Result<Held, AcquireError>;
+type Acquired = Result<Held, WithCause<AcquireError>>;
 
 #[derive(Clone, Copy)]
 pub(super) enum RequestKind {
@@ -56,12 +56,15 @@ pub(super) async fn one_of<F: Future<Output = Acquired>>(
                 biased;
                 ended = next_ended(&mut requests) => match ended {
                     // These refusals concern one name, so another name may still be granted.
-                    Err(error @ (AcquireError::Busy { .. } | AcquireError::Timeout { .. } | AcquireError::Deadlock { .. })) => {
-                        refusal = Some(error);
-                    }
+                    Err(failure @ WithCause {
+                        error: AcquireError::Busy { .. } | AcquireError::Timeout { .. } | AcquireError::Deadlock { .. },
+                        ..
+                    }) => refusal = Some(failure),
                     // Report this only if no name has had another refusal, which would say more.
-                    Err(error @ AcquireError::WrongHost { .. }) => refusal = refusal.or(Some(error)),
-                    Err(AcquireError::Limit { .. }) if plan.waits() => {
+                    Err(failure @ WithCause { error: AcquireError::WrongHost { .. }, .. }) => {
+                        refusal = refusal.or(Some(failure));
+                    }
+                    Err(WithCause { error: AcquireError::Limit { .. }, .. }) if plan.waits() => {
                         is_limited = true;
                         break 'names;
                     }
@@ -79,7 +82,7 @@ pub(super) async fn one_of<F: Future<Output = Acquired>>(
         requests.clear();
         for name in &options.names.0 {
             match acquire(name, RequestKind::Try).await {
-                Err(AcquireError::Busy { .. } | AcquireError::WrongHost { .. }) => {}
+                Err(WithCause { error: AcquireError::Busy { .. } | AcquireError::WrongHost { .. }, .. }) => {}
                 done => return done,
             }
         }

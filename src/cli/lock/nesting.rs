@@ -50,8 +50,7 @@ use crate::cli::process::awaiting::awaiting_processes;
 use crate::cli::process::process_list::{self, GUARD_NAME, ProcessHandle};
 use crate::cli::status;
 use crate::cli::text::output::message;
-use distrilock_client::{AcquireError, Client, LockName, ModeWord, RequestError, SessionInfo, job};
-use distrilock_protocol::v1::is_held_around;
+use distrilock_client::{AcquireError, Client, LockName, ModeWord, RefusalCause, RequestError, SessionInfo, job};
 
 /// Turns the refusal "an outer run holds this lock" into a timeout in two cases:
 ///
@@ -59,10 +58,14 @@ use distrilock_protocol::v1::is_held_around;
 ///   knows no outer runs it expires before `nesting_fallback` finds the cause.
 /// - There is any `-w`, and the outer run was found behind a cleared environment (see
 ///   `cleared_environment`). Scripts rely on the status with which such a wait expires.
-pub(crate) fn expired_if_limited(error: AcquireError, plan: &LockPlan<'_>) -> AcquireError {
+pub(crate) fn expired_if_limited(
+    error: AcquireError,
+    cause: Option<RefusalCause>,
+    plan: &LockPlan<'_>,
+) -> AcquireError {
     let Some(time) = plan.wait else { return error };
     match error {
-        AcquireError::Deadlock { message, lock } if is_held_around(&message) => {
+        AcquireError::Deadlock { message, lock } if cause == Some(RefusalCause::HeldAround) => {
             if time <= ASK_INTERVAL || lock.as_ref().is_some_and(|lock| is_behind_cleared_environment(lock, plan)) {
                 AcquireError::Timeout { message, lock }
             } else {
@@ -82,11 +85,15 @@ fn is_behind_cleared_environment(lock: &LockName, plan: &LockPlan<'_>) -> bool {
 }
 
 /// The lock of an outer run because of which the daemon has refused a request, if it has.
-pub(crate) fn own_lock(error: &AcquireError, options: &AcquireOptions) -> Option<LockName> {
-    let AcquireError::Deadlock { message, lock: Some(lock) } = error else { return None };
+pub(crate) fn own_lock(
+    error: &AcquireError,
+    cause: Option<RefusalCause>,
+    options: &AcquireOptions,
+) -> Option<LockName> {
+    let AcquireError::Deadlock { lock: Some(lock), .. } = error else { return None };
     // Runs of release 0.2 hold former names.
     let present = options.names.0.iter().find(|name| options.names.both(name).any(|name| name == lock));
-    if is_held_around(message) { Some(present.unwrap_or(lock).clone()) } else { None }
+    if cause == Some(RefusalCause::HeldAround) { Some(present.unwrap_or(lock).clone()) } else { None }
 }
 
 /// Whether a run that waits for this process holds one of the names. `--replace` would then end

@@ -29,7 +29,7 @@ use super::holders::ASK_INTERVAL;
 use super::needs::Needs;
 use super::nesting::{closing_runs_wait, is_among, is_kept_by_run, is_of, may_reenter, outlasts_us};
 use super::plan::LockPlan;
-use distrilock_client::{AcquireError, Client, Held, LockName, SessionInfo, job};
+use distrilock_client::{AcquireError, Client, Held, LockName, SessionInfo, WithCause, job};
 use distrilock_protocol::limits::PRIORITY_MAX;
 
 /// Tries to take names that an outer run holds too, shared or as slots, ahead of their waiters.
@@ -38,7 +38,7 @@ use distrilock_protocol::limits::PRIORITY_MAX;
 pub(crate) async fn pass_waiters(
     client: &Client,
     plan: &LockPlan<'_>,
-    try_with: impl AsyncFn(i8) -> Result<Held, AcquireError>,
+    try_with: impl AsyncFn(i8) -> Result<Held, WithCause<AcquireError>>,
 ) -> Option<Held> {
     if !needs_to_pass_waiters(client, plan) {
         return None;
@@ -49,7 +49,7 @@ pub(crate) async fn pass_waiters(
     // ends.
     for priority in [0, PRIORITY_MAX] {
         match try_with(priority).await {
-            Err(AcquireError::Busy { .. }) => {}
+            Err(WithCause { error: AcquireError::Busy { .. }, .. }) => {}
             tried => return tried.ok(),
         }
     }

@@ -21,7 +21,9 @@ use crate::cli::error::CommandError;
 use crate::cli::options::AcquireOptions;
 use crate::cli::text::delay;
 use crate::explain::{LockRequest, LockView};
-use distrilock_client::{AcquireError, CauseWord, Client, DelayWord, LockDelay, LockName, Obstacle};
+use distrilock_client::{
+    AcquireError, CauseWord, Client, DelayWord, LockDelay, LockName, Obstacle, RefusalCause, WithCause,
+};
 use distrilock_protocol::want::Mode;
 
 const EXPLAINED_WITHIN: Duration = Duration::from_secs(3);
@@ -40,7 +42,8 @@ fn closes_lock(obstacle: &Obstacle) -> bool {
     matches!(obstacle.cause, CauseWord::Paused | CauseWord::MemberPaused | CauseWord::Delay)
 }
 
-pub(crate) async fn explained(client: &Client, plan: &LockPlan<'_>, mut error: AcquireError) -> CommandError {
+pub(crate) async fn explained(client: &Client, plan: &LockPlan<'_>, failure: WithCause<AcquireError>) -> CommandError {
+    let WithCause { mut error, cause } = failure;
     let mut closed = None;
     // If the daemon itself has named a pause, there is nothing to find out.
     if !error.is_paused()
@@ -53,11 +56,11 @@ pub(crate) async fn explained(client: &Client, plan: &LockPlan<'_>, mut error: A
         let (mut closed_locks, busy_locks): (Vec<_>, Vec<_>) =
             blocked.into_iter().partition(|lock| closes_lock(&lock.obstacle));
         // The error has room for one closed lock. Of several, it names the last.
-        closed = closed_locks.pop().or_else(|| delay_named_in(message, &names));
+        closed = closed_locks.pop().or_else(|| delay_of_refusal(cause, &names));
         append_causes(message, refused.as_ref(), &busy_locks);
     }
     name_the_option(&mut error);
-    let refusal = CommandError::Acquire { server: client.server().clone(), error };
+    let refusal = CommandError::Acquire { server: client.server().clone(), error, cause };
     match closed {
         Some(BlockedLock { name, obstacle }) => CommandError::Closed { lock: name, obstacle, refusal: refusal.into() },
         None => refusal,
@@ -167,14 +170,17 @@ fn describe_delay(lock_delay: &LockDelay) -> String {
     format!("in a {}{proxy}", delay::describe(lock_delay))
 }
 
-/// Recognizes a lock delay by the end of the daemon's `message`, and attributes it to the first of
-/// the `names`. A peek misses a delay that has ended since the refusal. The first name is the
-/// refused lock if the daemon has named one. Otherwise it is a guess, and the error may name the
-/// wrong lock.
-fn delay_named_in(message: &str, names: &[LockName]) -> Option<BlockedLock> {
+/// Attributes the lock delay that the refusal has named to the first of the `names`. A peek misses
+/// a delay that has ended since the refusal. The first name is the refused lock if the daemon has
+/// named one. Otherwise it is a guess, and the error may name the wrong lock.
+fn delay_of_refusal(cause: Option<RefusalCause>, names: &[LockName]) -> Option<BlockedLock> {
     let name = names.first()?;
-    let mut reasons = AFTER_LOSS.into_iter().map(|cause| LockDelay::new(cause, 0).reason());
-    let reason = reasons.find(|reason| message.ends_with(reason))?;
+    let delay = match cause? {
+        RefusalCause::DelayAfterCrash => DelayWord::Crash,
+        RefusalCause::DelayAfterBrokenConnection => DelayWord::Connection,
+        _ => return None,
+    };
+    let reason = LockDelay::new(delay, 0).reason();
     let obstacle = Obstacle::new(CauseWord::Delay, format!("in a lock delay: {reason}"));
     Some(BlockedLock { name: name.clone(), obstacle })
 }

@@ -14,7 +14,7 @@ use super::nesting;
 use super::plan::LockPlan;
 use super::time_limit::TimeLimit;
 use crate::cli::options::lease::SlotLease;
-use distrilock_client::{Acquire, AcquireError, Builder, Client, FirstAcquire, Held, LockName, Wanted};
+use distrilock_client::{Acquire, AcquireError, Builder, Client, FirstAcquire, Held, LockName, Wanted, WithCause};
 use distrilock_protocol::limits::LOCKS_PER_REQUEST_MAX;
 
 /// Whether a request tells the daemon which of its locks are only resources of the job.
@@ -62,11 +62,13 @@ impl UnderAllNames {
         Self { with_former, without_former, shown_count }
     }
 
-    pub(crate) async fn acquire(self) -> Result<Held, AcquireError> {
-        let acquired = match self.with_former.acquire().await {
+    pub(crate) async fn acquire(self) -> Result<Held, WithCause<AcquireError>> {
+        let acquired = match self.with_former.acquire_with_cause().await {
             // Access rules and limits may allow only the present names. If they allow none, the
             // second request is refused in the same way.
-            Err(AcquireError::Denied { .. } | AcquireError::Limit { .. }) => self.without_former.acquire().await,
+            Err(WithCause { error: AcquireError::Denied { .. } | AcquireError::Limit { .. }, .. }) => {
+                self.without_former.acquire_with_cause().await
+            }
             acquired => acquired,
         };
         let mut held = acquired?;

@@ -131,7 +131,7 @@ impl Suspension {
             () = self.becomes(JobState::Running) => Ok(()),
             name = wanted => {
                 let message = format!("this run was suspended when its turn came, so {name} went to the next one");
-                Err(CommandError::Acquire { server, error: AcquireError::Replaced { message, lock: Some(name) } })
+                Err(CommandError::Acquire { server, error: AcquireError::Replaced { message, lock: Some(name) }, cause: None })
             }
         }
     }

@@ -58,6 +58,7 @@ fn failure(client: &Client, error: RequestError) -> CommandError {
         RequestError::Refused { word: ErrorWord::UnknownOp | ErrorWord::BadRequest, .. } => CommandError::Acquire {
             server: client.server().clone(),
             error: AcquireError::TooOld { option: "--sequence" },
+            cause: None,
         },
         error => CommandError::request(client)(error),
     }

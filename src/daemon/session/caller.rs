@@ -83,8 +83,10 @@ impl Caller<'_> {
         if !locks.name_settings.any() {
             return None;
         }
-        let message = locks.wrong_host(&locks.name_settings.current(), lock, self.id)?;
-        Some(Refused::new(ErrorWord::WRONG_HOST.into(), message))
+        let wrong = locks.wrong_host(&locks.name_settings.current(), lock, self.id)?;
+        let mut refused = Refused::new(ErrorWord::WRONG_HOST.into(), wrong.message);
+        refused.flags.other_domain = Some(wrong.is_other_domain);
+        Some(refused)
     }
 
     /// Records in the history that a job was skipped because it is not for the caller's host. The

@@ -12,6 +12,7 @@
 //!                                            or the client sends `stopped`
 //! ```
 
+use super::refused::Refused;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
@@ -31,7 +32,7 @@ use crate::limits::CRASH_DELAY_MS_MAX;
 use distrilock_engine::{Input, Withdrawal};
 use distrilock_protocol::Dialect;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{Done, ErrorWord, Event, Flags, Id, KeyedTimingReply, Refusal, Reply, Timing, WithFlags};
+use distrilock_protocol::v1::{Done, ErrorWord, Event, Flags, Id, KeyedTimingReply, Reply, Timing, WithFlags};
 
 const STOPS: &str = distrilock_protocol::v1::DAEMON_STOPS;
 
@@ -318,9 +319,9 @@ impl Session {
 
     /// The locks have been released all the same.
     pub(super) fn released_as_lost(&mut self, id: Option<&Id>, out: &mut Vec<u8>) {
-        let mut flags = Flags::default();
-        flags.released = Some(true);
-        self.send_refusal_with(id, Refusal::new(ErrorWord::Lost, STOPS), flags, out);
+        let mut refused = Refused::new(ErrorWord::Lost, STOPS);
+        refused.flags.released = Some(true);
+        self.send_refused(id, refused, out);
     }
 
     /// A stopping daemon need not wait for the rest of the stop time once the client has released

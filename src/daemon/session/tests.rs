@@ -233,7 +233,7 @@ fn one_stamp_at_a_time() {
         client.ask(&format!(r#"{{"op":"acquire","lock":"{lock}"}}"#));
     }
     client.0.add_pending(&name("a"), RequestKind::Stamp, ReplyTo::V1(None));
-    let refused = r#"{"ok":false,"error":"bad_request","message":"a request of this session already asks for the stamp of the lock a"}"#;
+    let refused = r#"{"ok":false,"error":"bad_request","message":"a request of this session already asks for the stamp of the lock a","second_stamp":true}"#;
     for request in 0..2 * FEW_REQUESTS_MAX {
         assert_eq!(client.ask(r#"{"op":"stamp","lock":"a","age_ms":0}"#), [refused]);
         client.0.add_pending(&name(&format!("n{request}")), RequestKind::Stamp, ReplyTo::V1(None));
@@ -1055,6 +1055,7 @@ fn nothing_is_granted_before_the_settings_were_read() {
     let acquire = || table.session().ask(r#"{"op":"acquire","lock":"a"}"#).concat();
     let refusal = acquire();
     assert!(refusal.contains(r#""error":"storage""#) && refusal.contains("any lock may be paused"), "{refusal}");
+    assert!(refusal.contains(r#""may_be_paused":true"#), "{refusal}");
     table.shared.settings_store.read();
     assert_eq!(acquire(), r#"{"ok":true,"lock":"a"}"#);
 }

@@ -15,7 +15,7 @@ use distrilock_protocol::Form;
 use distrilock_protocol::name::{LockName, NameError};
 use distrilock_protocol::pool::Labels;
 use distrilock_protocol::v0::{self, Outcome, Reply, Request};
-use distrilock_protocol::v1::{ErrorWord, is_paused};
+use distrilock_protocol::v1::ErrorWord;
 
 /// Reasons that the original does not have.
 const TOO_MANY: &str = "too many requests";
@@ -43,7 +43,6 @@ fn error_of(outcome: Outcome, reason: &str) -> Option<ErrorWord> {
         (_, v0::UNKNOWN_COMMAND) => ErrorWord::UnknownOp,
         (_, STOPS) => ErrorWord::Closing,
         (_, DENIED) => ErrorWord::Denied,
-        _ if is_paused(reason) => ErrorWord::Busy,
         (_, TOO_MANY) | (Outcome::Failed, _) => ErrorWord::Limit,
         (Outcome::InternalError, _) => ErrorWord::Storage,
         (Outcome::BadRequest, _) => ErrorWord::BadRequest,
@@ -120,7 +119,11 @@ impl Session {
         }
         if let Some(refused) = self.refusal_by_settings(name, Waiting::No) {
             let outcome = if refused.word == ErrorWord::Storage { Outcome::InternalError } else { Outcome::Failed };
-            return self.answer_v0(form, command, name_bytes, outcome, &refused.message, out);
+            let reply = Reply { command, name: name_bytes, outcome, reason: &refused.message, is_locked: false };
+            // The outcome does not set a pause apart from a limit.
+            let error =
+                if refused.word == ErrorWord::Busy { Some(ErrorWord::Busy) } else { error_of(outcome, reply.reason) };
+            return self.send_v0(form, &reply, error, out);
         }
         let new_locks = if self.held.contains(name) { 0 } else { 1 };
         if let Some(reason) = self.refusal_by_quota(new_locks, Waiting::No) {
@@ -192,7 +195,7 @@ impl Session {
             }
             Answer::Storage(fault) => (Outcome::InternalError, fault.to_string().into()),
             // The session ends with this; version 0.1 has no waits that could be cancelled.
-            Answer::Closing | Answer::Cancelled | Answer::TimedOut | Answer::Deadlock(_) => {
+            Answer::Closing | Answer::Cancelled | Answer::TimedOut | Answer::Deadlock(..) => {
                 (Outcome::Failed, STOPS.into())
             }
         };
@@ -206,9 +209,13 @@ impl Session {
     }
 
     fn answer_v0(&mut self, form: Form, command: u8, name: &[u8], outcome: Outcome, reason: &str, out: &mut Vec<u8>) {
-        if let Some(error) = error_of(outcome, reason) {
+        self.send_v0(form, &Reply { command, name, outcome, reason, is_locked: false }, error_of(outcome, reason), out);
+    }
+
+    fn send_v0(&mut self, form: Form, reply: &Reply<'_>, error: Option<ErrorWord>, out: &mut Vec<u8>) {
+        if let Some(error) = error {
             self.shared.telemetry.counts.refused(&error);
         }
-        self.codec.reply_v0(form, &Reply { command, name, outcome, reason, is_locked: false }, out);
+        self.codec.reply_v0(form, reply, out);
     }
 }

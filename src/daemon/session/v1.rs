@@ -25,8 +25,8 @@ use distrilock_engine::{Answer, Input, Mode, RequestId, Run};
 use distrilock_protocol::limits::LOCKS_PER_REQUEST_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{
-    BackgroundProcess, Cancelled, Done, ErrorWord, Flags, Grant, Grants, Id, Introduction, Op, OpKind, Pong, Refusal,
-    Reply, Request, Stamped, Token, WithFlags, is_about_job, is_paused,
+    BackgroundProcess, Cancelled, Done, ErrorWord, Grant, Grants, Id, Introduction, Op, OpKind, Pong, Refusal, Reply,
+    Request, Stamped, Token,
 };
 
 impl Session {
@@ -164,7 +164,9 @@ impl Session {
         let is_second = self.requests.asks_for_stamp(lock);
         if is_second {
             let message = format!("a request of this session already asks for the stamp of the lock {lock}");
-            self.refuse(id, ErrorWord::BadRequest, &message, out);
+            let mut refused = Refused::new(ErrorWord::BadRequest, message);
+            refused.flags.second_stamp = Some(true);
+            self.send_refused(id, refused, out);
         }
         is_second
     }
@@ -234,7 +236,7 @@ impl Session {
     fn release_all(&mut self, id: Option<Id>, locks: &[LockName], out: &mut Vec<u8>) {
         if let Some(lock) = locks.iter().find(|lock| !self.held.contains(lock)) {
             let message = format!("this session does not hold the lock {lock}; none was released");
-            return self.send_refusal(id.as_ref(), Refused::new(ErrorWord::NotHeld, message).naming(lock), out);
+            return self.send_refused(id.as_ref(), Refused::new(ErrorWord::NotHeld, message).naming(lock), out);
         }
         let to = ReplyTo::ReleaseAll(Arc::new(ReleaseAll { id, locks: locks.to_vec() }));
         // `repeat_n` keeps no clone, so the last answer finds the only reference.
@@ -330,28 +332,12 @@ impl Session {
     }
 
     pub(super) fn refuse(&mut self, id: Option<&Id>, error: ErrorWord, message: &str, out: &mut Vec<u8>) {
-        self.send_refusal(id, Refusal::new(error, message), out);
+        self.send_refused(id, Refused::new(error, message), out);
     }
 
     pub(super) fn send_refused(&mut self, id: Option<&Id>, refused: Refused, out: &mut Vec<u8>) {
-        self.send_refusal(id, refused.into_refusal(), out);
-    }
-
-    pub(super) fn send_refusal(&mut self, id: Option<&Id>, refusal: Refusal<'_>, out: &mut Vec<u8>) {
-        let mut flags = Flags::default();
-        // Clients up to 0.7 read the message, so each flag has to agree with it.
-        match refusal.error {
-            ErrorWord::Busy | ErrorWord::Timeout => flags.paused = Some(is_paused(&refusal.message)),
-            ErrorWord::Deadlock if is_about_job(&refusal.message) => flags.job = Some(true),
-            ErrorWord::Lost => flags.released = Some(false),
-            _ => {}
-        }
-        self.send_refusal_with(id, refusal, flags, out);
-    }
-
-    pub(super) fn send_refusal_with(&mut self, id: Option<&Id>, refusal: Refusal<'_>, flags: Flags, out: &mut Vec<u8>) {
-        self.shared.telemetry.counts.refused(&refusal.error);
+        self.shared.telemetry.counts.refused(&refused.word);
         self.agreement = self.agreement.after_refusal();
-        self.codec.send_v1(&Reply { id, ok: false, body: WithFlags::new(refusal, flags) }, out);
+        self.codec.send_v1(&Reply { id, ok: false, body: refused.into_body() }, out);
     }
 }

@@ -68,6 +68,7 @@ fn a_failed_write_does_not_show_that_a_holder_has_stopped() {
         peeked["locked"] == false || peeked["delay"].is_object()
     });
     assert!(!other.gets("job"), "{peeked}");
+    assert_eq!(other.request(json!({"op": "acquire", "lock": "job"}))["delay_cause"], "connection");
 
     let mut waiter = waiter(&unix, "job");
     drop(holder);

@@ -7,11 +7,12 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
 use super::grant::{GrantGuard, HeldLock};
+use crate::cause::WithCause;
 use crate::driver::shared::Handle;
 use crate::error::{AcquireError, DisconnectedError, LostError, RequestError};
 use crate::ops::run_record::{RunRecord, run};
 use crate::ops::stamp_queue::{StampQueue, is_too_new};
-use crate::session::{ReplyResult, Standing};
+use crate::session::{ReplyResult, ReplyWithCause, Standing};
 use crate::time::boottime::BootTime;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Member;
@@ -439,7 +440,7 @@ impl Held {
             // The protocol's value for "forget earlier runs".
             run.age_ms = u32::MAX;
         }
-        self.stamp(Some(run)).await.map(drop)
+        Ok(self.stamp(Some(run)).await.map(drop)?)
     }
 
     /// Records under each of the names that a run has begun, or how it ended, so that others see
@@ -454,23 +455,23 @@ impl Held {
             // A daemon up to 0.3 knows no state of a run. Send it only the start, and nothing for a
             // run that does not count.
             Err(error) if is_too_new(&error) => match record.plain() {
-                Some(plain) => self.stamp(Some(plain)).await.map(drop),
+                Some(plain) => Ok(self.stamp(Some(plain)).await.map(drop)?),
                 None => Ok(()),
             },
-            recorded => recorded.map(drop),
+            recorded => Ok(recorded.map(drop)?),
         }
     }
 
     /// Reads the stamp of each name that is not a resource, or writes `run` to it. Returns the age
     /// from each reply.
-    async fn stamp(&self, run: Option<Run>) -> Result<Vec<Option<Duration>>, RequestError> {
+    async fn stamp(&self, run: Option<Run>) -> Result<Vec<Option<Duration>>, WithCause<RequestError>> {
         let mut ages = Vec::new();
         for name in self.names().filter(|name| !self.resources.contains(name)) {
             let text = self.ask_about_stamp(&Op::Stamp { lock: name.clone(), run }).await?;
             let stamped: Stamped<'_> = serde_json::from_slice(&text).map_err(|error| {
                 let why = DisconnectedError::Garbage { what: error.to_string() };
                 self.handle.shared.with(|session, _| session.end(&why));
-                why
+                RequestError::from(why)
             })?;
             ages.push(stamped.age_ms.map(Duration::from_millis));
         }
@@ -478,7 +479,7 @@ impl Held {
     }
 
     /// Sends a `stamp`, or a step of `once` that needs the lock, after any earlier one.
-    pub(crate) async fn ask_about_stamp(&self, op: &Op) -> ReplyResult {
+    pub(crate) async fn ask_about_stamp(&self, op: &Op) -> ReplyWithCause {
         self.stamps.ask(&self.handle.shared, op).await
     }
 

@@ -24,17 +24,19 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use crate::cause::{RefusalCause, WithCause};
 use crate::driver::shared::{Handle, Shared};
 use crate::error::{AcquireError, DisconnectedError};
-use crate::session::StartError;
+use crate::session::{GrantResult, StartError};
 use crate::time::boottime::BootTime;
 use cycle::Cycle;
-use grant::GrantGuard;
 use held::Held;
 use wanted::{AcquireRequest, Wanted, wait_of};
 
 use distrilock_protocol::limits::KICK_AFTER_MS_MAX;
-use distrilock_protocol::v1::{Replace, Replacing, Wait, is_about_job, is_held_around};
+use distrilock_protocol::v1::{Replace, Replacing, Wait};
+
+type Acquired = Result<Held, WithCause<AcquireError>>;
 
 /// The builder of an acquire. [`Client::lock`](crate::Client::lock) begins one for a name,
 /// [`Client::locks`](crate::Client::locks) one for several.
@@ -333,14 +335,22 @@ impl Acquire {
     /// # Ok(()) }
     /// ```
     pub async fn acquire(self) -> Result<Held, AcquireError> {
+        self.acquire_with_cause().await.map_err(|failure| failure.error)
+    }
+
+    /// Like [`acquire`](Self::acquire), for the command, which decides by the cause of a refusal.
+    #[doc(hidden)]
+    pub async fn acquire_with_cause(self) -> Result<Held, WithCause<AcquireError>> {
         let replacing = self.replacing();
         let asked = AcquireRequest::new(&self.wanted, self.wait, self.fence)?
             .queued(self.priority, replacing)?
             .numbered(self.sequence)?;
         tokio::select! {
             biased;
-            answer = self.obtain(&asked) => answer.map_err(|error| self.timeout_if_held_around(asked.explain(error))),
-            error = self.give_up(&asked), if self.handle.checks_waits => Err(error),
+            answer = self.obtain(&asked) => answer.map_err(|WithCause { error, cause }| {
+                WithCause { error: self.timeout_if_held_around(asked.explain(error), cause), cause }
+            }),
+            error = self.give_up(&asked), if self.handle.checks_waits => Err(error.into()),
         }
     }
 
@@ -382,10 +392,10 @@ impl Acquire {
     /// wait as a deadlock. At an older daemon, a limited wait would time out. This turns the first
     /// error into the second, so that the program sees the same at both. The command, which has no
     /// `checks_waits`, gets the refusal as it is.
-    fn timeout_if_held_around(&self, error: AcquireError) -> AcquireError {
+    fn timeout_if_held_around(&self, error: AcquireError, cause: Option<RefusalCause>) -> AcquireError {
         let is_limited = self.handle.checks_waits && matches!(self.wait, Wait::Millis(_));
         match error {
-            AcquireError::Deadlock { message, lock } if is_limited && is_held_around(&message) => {
+            AcquireError::Deadlock { message, lock } if is_limited && cause == Some(RefusalCause::HeldAround) => {
                 AcquireError::Timeout { message, lock }
             }
             error => error,
@@ -393,7 +403,7 @@ impl Acquire {
     }
 
     /// Sends the request, unless it has gone out with the hello, and returns the answer.
-    async fn obtain(&self, asked: &AcquireRequest) -> Result<Held, AcquireError> {
+    async fn obtain(&self, asked: &AcquireRequest) -> Acquired {
         let began = BootTime::now();
         let answer = match self.handle.take_pipelined() {
             None => self.request(asked).await,
@@ -412,17 +422,12 @@ impl Acquire {
 
     /// Repeats the request while its `answer` is a refusal for a [`Cycle`] that may end by itself.
     /// Returns the last answer.
-    async fn outwait_cycle(
-        &self,
-        asked: &AcquireRequest,
-        began: BootTime,
-        mut answer: Result<Held, AcquireError>,
-    ) -> Result<Held, AcquireError> {
+    async fn outwait_cycle(&self, asked: &AcquireRequest, began: BootTime, mut answer: Acquired) -> Acquired {
         let shared = &self.handle.shared;
         let mut cycle = None;
-        // A cycle through a run around this program (`is_about_job`) never ends by itself.
-        while let Err(AcquireError::Deadlock { message, lock }) = &answer
-            && !is_about_job(message)
+        // A cycle through a run around this program never ends by itself.
+        while let Err(WithCause { error: AcquireError::Deadlock { message, lock }, cause }) = &answer
+            && !matches!(cause, Some(RefusalCause::HeldAround | RefusalCause::CycleThroughJob))
         {
             let cycle = cycle.get_or_insert_with(|| Cycle::new(shared));
             if Box::pin(cycle.has_lasted(&self.handle)).await {
@@ -431,7 +436,7 @@ impl Acquire {
             let left = self.limit().map(|limit| limit.saturating_sub(BootTime::now().saturating_since(began)));
             if left == Some(Duration::ZERO) {
                 let message = format!("the lock was not granted in time: {message}");
-                return Err(AcquireError::Timeout { message, lock: lock.clone() });
+                return Err(AcquireError::Timeout { message, lock: lock.clone() }.into());
             }
             cycle.pause(shared, left).await;
             answer = self.request_again(asked, began).await;
@@ -443,29 +448,25 @@ impl Acquire {
         if let Wait::Millis(millis) = self.wait { Some(Duration::from_millis(millis)) } else { None }
     }
 
-    async fn await_grant(
-        &self,
-        asked: &AcquireRequest,
-        answer: oneshot::Receiver<Result<GrantGuard, AcquireError>>,
-    ) -> Result<Held, AcquireError> {
-        let grant = answer.await.unwrap_or(Err(AcquireError::Disconnected(DisconnectedError::Dropped)))?;
+    async fn await_grant(&self, asked: &AcquireRequest, answer: oneshot::Receiver<GrantResult>) -> Acquired {
+        let grant = answer.await.unwrap_or(Err(AcquireError::Disconnected(DisconnectedError::Dropped).into()))?;
         // `Held` reads and writes no stamp (the record of the last run) under these names; see
         // `Wanted::resource`. The command, which is the only one without `checks_waits`, needs
         // stamps under all its names: `distrilock hold` notes in them whether a holder has ended
         // properly (src/cli/verbs/hold/succession.rs).
         let resources = if self.handle.checks_waits { asked.resources() } else { Vec::new() };
-        Held::new(grant, Arc::clone(&self.handle), resources)
+        Ok(Held::new(grant, Arc::clone(&self.handle), resources)?)
     }
 
     /// Sends the request with what is left of a wait that `began` then.
-    async fn request_again(&self, asked: &AcquireRequest, began: BootTime) -> Result<Held, AcquireError> {
+    async fn request_again(&self, asked: &AcquireRequest, began: BootTime) -> Acquired {
         let remaining = asked.after(BootTime::now().saturating_since(began));
         self.request(&remaining).await
     }
 
     /// Sends the request once. If one of its names is still being released, it waits for that.
     /// Even a try does, and that time is not deducted from the wait that the daemon is asked for.
-    async fn request(&self, asked: &AcquireRequest) -> Result<Held, AcquireError> {
+    async fn request(&self, asked: &AcquireRequest) -> Acquired {
         let shared = &self.handle.shared;
         loop {
             let freed = shared.freed.notified();
@@ -478,7 +479,7 @@ impl Acquire {
                     let _waiting = Waiting { shared: Arc::clone(shared), id };
                     return self.await_grant(asked, answer).await;
                 }
-                Err(StartError::Refused(error)) => return Err(error),
+                Err(StartError::Refused(error)) => return Err(error.into()),
                 Err(StartError::Leaving) => freed.await,
             }
         }

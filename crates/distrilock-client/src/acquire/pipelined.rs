@@ -16,9 +16,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::held::Held;
 use super::wanted::AcquireRequest;
-use super::{Acquire, Waiting};
+use super::{Acquire, Acquired, Waiting};
+use crate::cause::WithCause;
 use crate::driver::shared::Pipelined;
 use crate::error::AcquireError;
 use crate::time::boottime::BootTime;
@@ -29,11 +29,7 @@ const OVERRUN_MAX: Duration = Duration::from_millis(300);
 impl Acquire {
     /// Waits for the answer to the `pipelined` request, as the answer to `asked`. Returns `None` in
     /// the three cases above, in which the caller has to send `asked` itself.
-    pub(super) async fn adopt(
-        &self,
-        asked: &AcquireRequest,
-        pipelined: Pipelined,
-    ) -> Option<Result<Held, AcquireError>> {
+    pub(super) async fn adopt(&self, asked: &AcquireRequest, pipelined: Pipelined) -> Option<Acquired> {
         let shared = &self.handle.shared;
         // When this function returns, this abandons the request unless it has been answered.
         let _waiting = Waiting { shared: Arc::clone(shared), id: pipelined.id };
@@ -47,7 +43,7 @@ impl Acquire {
             answer = self.await_grant(asked, pipelined.answer) => match answer {
                 // Case 2: this is how the daemon declines a pipelined request. A real mistake has
                 // the same word; the ordinary request is then refused too, and reports it.
-                Err(AcquireError::BadRequest { .. }) => None,
+                Err(WithCause { error: AcquireError::BadRequest { .. }, .. }) => None,
                 answer => Some(answer),
             },
             // Case 3: the time is over, and `AcquireRequest::after` leaves the next request a

@@ -17,9 +17,9 @@ use tokio::sync::{Notify, oneshot};
 use super::stops::StopNotice;
 use crate::acquire::grant::{GrantGuard, Release};
 use crate::acquire::wanted::AcquireRequest;
-use crate::error::{AcquireError, DisconnectedError};
+use crate::error::DisconnectedError;
 use crate::link::Link;
-use crate::session::{ClientSession, Effect};
+use crate::session::{ClientSession, Effect, GrantResult};
 use crate::time::boottime::BootTime;
 use crate::time::timers::{TimerKey, Timers};
 use crate::time::timing::Timing;
@@ -146,6 +146,7 @@ impl Shared {
             }
             Effect::NotGranted { to, error } => drop(to.send(Err(error))),
             Effect::Replied { to, reply } => drop(to.send(reply)),
+            Effect::RepliedWithCause { to, reply } => drop(to.send(reply)),
             Effect::Freed => self.freed.notify_waiters(),
             Effect::Changed => self.changed.notify_waiters(),
         }
@@ -199,7 +200,7 @@ pub(crate) struct Pipelined {
     pub(crate) asked: AcquireRequest,
     pub(crate) id: u64,
     pub(crate) sent: BootTime,
-    pub(crate) answer: oneshot::Receiver<Result<GrantGuard, AcquireError>>,
+    pub(crate) answer: oneshot::Receiver<GrantResult>,
 }
 
 impl Handle {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::run_record::{RunRecord, run};
 use super::stamp_queue::{StampQueue, is_too_new};
+use crate::cause::WithCause;
 use crate::client::Client;
 use crate::error::RequestError;
 use distrilock_protocol::name::LockName;
@@ -86,10 +87,10 @@ impl JobRuns {
         match self.stamp(Some(record.run())).await {
             // An older daemon knows no state of a run.
             Err(error) if is_too_new(&error) => match record.plain() {
-                Some(plain) => self.stamp(Some(plain)).await.map(drop),
+                Some(plain) => Ok(self.stamp(Some(plain)).await.map(drop)?),
                 None => Ok(()),
             },
-            recorded => recorded.map(drop),
+            recorded => Ok(recorded.map(drop)?),
         }
     }
 
@@ -107,7 +108,8 @@ impl JobRuns {
         // The record needs a state: without one, the daemon would forget the runs of all jobs under
         // the name. The state is `Ended`, so that the next record is not taken for this run's end.
         let state = Some(RunState::Ended { took_ms: 0, status: EX_UNAVAILABLE });
-        self.stamp(Some(Run { age_ms, state, ..run(Duration::ZERO, Some(period)) })).await.map(drop)
+        self.stamp(Some(Run { age_ms, state, ..run(Duration::ZERO, Some(period)) })).await?;
+        Ok(())
     }
 
     /// What is known of the job without its locks: enough to see that waiting for them is needless,
@@ -119,7 +121,7 @@ impl JobRuns {
         let mut stamps = Vec::new();
         for lock in &self.names {
             let peek = Op::PeekStamp { lock: lock.clone(), names: self.names.clone() };
-            stamps.push(match self.client.ask(&RequestObject::from(&peek)).await {
+            stamps.push(match self.client.ask_with_cause(&RequestObject::from(&peek)).await {
                 Err(error) if is_too_new(&error) => self.peek_at_older_daemon(lock).await?,
                 peeked => peeked?,
             });
@@ -161,7 +163,7 @@ impl JobRuns {
 
     /// Reads the job's stamp under each name, or writes `run` to it. An older daemon has only one
     /// stamp for a name, whatever the job.
-    async fn stamp(&self, run: Option<Run>) -> Result<Vec<PeekedStamp>, RequestError> {
+    async fn stamp(&self, run: Option<Run>) -> Result<Vec<PeekedStamp>, WithCause<RequestError>> {
         let mut stamps = Vec::new();
         for lock in &self.names {
             stamps.push(match self.ask(&Op::StampOfJob { lock: lock.clone(), names: self.names.clone(), run }).await {
@@ -172,9 +174,9 @@ impl JobRuns {
         Ok(stamps)
     }
 
-    async fn ask(&self, op: &Op) -> Result<PeekedStamp, RequestError> {
+    async fn ask(&self, op: &Op) -> Result<PeekedStamp, WithCause<RequestError>> {
         let text = self.stamps.ask(&self.client.handle.shared, op).await?;
-        serde_json::from_slice(&text).map_err(|error| self.client.garbage(error.to_string()))
+        serde_json::from_slice(&text).map_err(|error| self.client.garbage(error.to_string()).into())
     }
 }
 

@@ -11,8 +11,9 @@
 use serde::Serialize;
 use serde::de::IgnoredAny;
 
+use crate::cause::WithCause;
 use crate::client::Client;
-use crate::error::RequestError;
+use crate::error::{AcquireError, RequestError};
 use distrilock_protocol::limits::FRAME_BYTES_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{
@@ -65,9 +66,13 @@ impl Client {
     /// It then records a skipped job in its history. Any other failure gives `None`; an acquire is
     /// checked for its host in any case.
     #[doc(hidden)]
-    pub async fn wrong_host(&self, lock: &LockName) -> Option<String> {
-        match self.ask::<IgnoredAny>(&RequestObject::from(&Op::CheckHost(lock.clone()))).await {
-            Err(RequestError::Refused { word, message }) if word == ErrorWord::WRONG_HOST => Some(message),
+    pub async fn wrong_host(&self, lock: &LockName) -> Option<WithCause<AcquireError>> {
+        match self.ask_with_cause::<IgnoredAny>(&RequestObject::from(&Op::CheckHost(lock.clone()))).await {
+            Err(WithCause { error: RequestError::Refused { word, message }, cause })
+                if word == ErrorWord::WRONG_HOST =>
+            {
+                Some(WithCause { error: AcquireError::WrongHost { message, lock: Some(lock.clone()) }, cause })
+            }
             _ => None,
         }
     }

@@ -110,13 +110,17 @@ impl ClientSession {
                 | RequestKind::Ask { to } => {
                     self.effects.push(Effect::Replied { to, reply: Err(RequestError::Disconnected(why.clone())) });
                 }
+                RequestKind::AskWithCause { to } => {
+                    let reply = Err(RequestError::Disconnected(why.clone()).into());
+                    self.effects.push(Effect::RepliedWithCause { to, reply });
+                }
                 RequestKind::Release { to: None, .. } => {}
             }
         }
     }
 
     fn not_granted(&mut self, to: GrantSender, why: &DisconnectedError) {
-        self.effects.push(Effect::NotGranted { to, error: AcquireError::Disconnected(why.clone()) });
+        self.effects.push(Effect::NotGranted { to, error: AcquireError::Disconnected(why.clone()).into() });
     }
 
     /// Whether the session has ended and the program relies on nothing that was granted to it.

@@ -35,6 +35,7 @@ use tokio::sync::oneshot;
 
 use crate::acquire::grant::{GrantGuard, HeldLock};
 use crate::acquire::wanted::AcquireRequest;
+use crate::cause::WithCause;
 use crate::error::{AcquireError, DisconnectedError, LostError, RequestError};
 use crate::time::boottime::BootTime;
 use crate::time::timing::Timing;
@@ -49,7 +50,12 @@ use watched::Watched;
 /// How a request other than an acquire ends: with the bytes of the reply, or an error.
 pub(crate) type ReplyResult = Result<Vec<u8>, RequestError>;
 
-pub(crate) type GrantSender = oneshot::Sender<Result<GrantGuard, AcquireError>>;
+/// The same, for a caller that decides by the cause of a refusal.
+pub(crate) type ReplyWithCause = Result<Vec<u8>, WithCause<RequestError>>;
+
+pub(crate) type GrantResult = Result<GrantGuard, WithCause<AcquireError>>;
+
+pub(crate) type GrantSender = oneshot::Sender<GrantResult>;
 
 /// What the caller has to do after unlocking the session. It cannot be done earlier: a grant that
 /// nobody receives is dropped at once, and its release locks the session again.
@@ -62,11 +68,15 @@ pub(crate) enum Effect {
     },
     NotGranted {
         to: GrantSender,
-        error: AcquireError,
+        error: WithCause<AcquireError>,
     },
     Replied {
         to: oneshot::Sender<ReplyResult>,
         reply: ReplyResult,
+    },
+    RepliedWithCause {
+        to: oneshot::Sender<ReplyWithCause>,
+        reply: ReplyWithCause,
     },
     /// A name can be requested again.
     Freed,
@@ -121,6 +131,9 @@ enum RequestKind {
     },
     Ask {
         to: oneshot::Sender<ReplyResult>,
+    },
+    AskWithCause {
+        to: oneshot::Sender<ReplyWithCause>,
     },
 }
 
@@ -323,14 +336,34 @@ impl ClientSession {
     /// Sends a request whose reply changes nothing in the session.
     pub(crate) fn ask(&mut self, now: BootTime, request: &RequestObject<'_>) -> oneshot::Receiver<ReplyResult> {
         let (to, answer) = oneshot::channel();
+        match self.check_sendable(request) {
+            Ok(()) => drop(self.send(now, request, RequestKind::Ask { to })),
+            Err(error) => self.reply_to(to, Err(error)),
+        }
+        answer
+    }
+
+    pub(crate) fn ask_with_cause(
+        &mut self,
+        now: BootTime,
+        request: &RequestObject<'_>,
+    ) -> oneshot::Receiver<ReplyWithCause> {
+        let (to, answer) = oneshot::channel();
+        match self.check_sendable(request) {
+            Ok(()) => drop(self.send(now, request, RequestKind::AskWithCause { to })),
+            Err(error) => self.effects.push(Effect::RepliedWithCause { to, reply: Err(error.into()) }),
+        }
+        answer
+    }
+
+    fn check_sendable(&self, request: &RequestObject<'_>) -> Result<(), RequestError> {
         // Measure it with the longest possible id.
         let bytes = request.line(u64::MAX).len();
         match self.unusable() {
-            Some(why) => self.reply_to(to, Err(RequestError::Disconnected(why))),
-            None if bytes > FRAME_BYTES_MAX => self.reply_to(to, Err(RequestError::TooLong { bytes })),
-            None => drop(self.send(now, request, RequestKind::Ask { to })),
+            Some(why) => Err(RequestError::Disconnected(why)),
+            None if bytes > FRAME_BYTES_MAX => Err(RequestError::TooLong { bytes }),
+            None => Ok(()),
         }
-        answer
     }
 
     fn reply_to(&mut self, to: oneshot::Sender<ReplyResult>, reply: ReplyResult) {

@@ -19,13 +19,13 @@ use super::watched::Watched;
 use super::{ClientSession, Effect, GrantSender, LockDelay, Pending, ReplyResult, RequestKind, Revocation};
 use crate::acquire::grant;
 use crate::acquire::wanted::AcquireRequest;
+use crate::cause::{RefusalCause, WithCause};
 use crate::driver::plain;
 use crate::error::{AcquireError, DisconnectedError, Excerpt, LostError, Refused, RequestError, shown};
 use crate::time::boottime::BootTime;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{
-    BY_DAEMON, ChangesWithDelays, DAEMON_STOPS, ErrorWord, Event, Flags, Head, HelloReply, Id, JOB_WAITS_FOR_ITSELF,
-    Op, Refusal, RequestObject, is_about_job, is_paused,
+    BY_DAEMON, ChangesWithDelays, ErrorWord, Event, Flags, Head, HelloReply, Id, Op, Refusal, RequestObject, is_paused,
 };
 
 /// What a reply says: yes, with these bytes, or no.
@@ -50,7 +50,7 @@ impl ClientSession {
         match (head.event, head.id, head.ok) {
             (Some(_), None, None) => self.event(now, serde_json::from_slice(text)?, text),
             (None, Some(id), Some(ok)) => {
-                let body = if ok { Ok(text) } else { Err(with_flags(self.read_refusal(text)?, flags_of(text))) };
+                let body = if ok { Ok(text) } else { Err(with_flags(self.read_refusal(text)?, &flags_of(text))) };
                 let pending = if let Id::Number(id) = id { self.pending.remove(&id) } else { None };
                 match pending {
                     Some(pending) => self.reply(now, pending, body, head.valid_ms),
@@ -97,7 +97,7 @@ impl ClientSession {
                     LostError::Replaced { by, after }
                 } else {
                     LostError::Revoked {
-                        by: revoker(by, flags_of(text)),
+                        by: revoker(by, &flags_of(text)),
                         reason: self.quoted(reason.as_deref().unwrap_or("no reason given")),
                         after,
                     }
@@ -206,7 +206,8 @@ impl ClientSession {
                 Ok(text) => self.granted(now, sent, &asked, valid_until, to, text),
                 Err(refused) => {
                     self.free(&asked.names());
-                    self.effects.push(Effect::NotGranted { to, error: AcquireError::refused(refused) });
+                    let error = WithCause { cause: refused.cause, error: AcquireError::refused(refused) };
+                    self.effects.push(Effect::NotGranted { to, error });
                 }
             },
             // The body is not read: the daemon refuses a ping only when it ends the session too.
@@ -216,7 +217,8 @@ impl ClientSession {
             }
             RequestKind::Verify { key, to } => self.verified(key, body, to),
             RequestKind::Release { names, to, is_kept } => {
-                let is_confirmed = is_kept && body.as_ref().is_err_and(|refused| refused.is_released);
+                let is_confirmed =
+                    is_kept && body.as_ref().is_err_and(|refused| refused.cause == Some(RefusalCause::Released));
                 let reply = self.released(now, &names, body);
                 if let Some(to) = to {
                     self.reply_to(to, if is_confirmed { Ok(Vec::new()) } else { reply });
@@ -235,6 +237,11 @@ impl ClientSession {
                 self.reply_to(to, result_of(body));
             }
             RequestKind::Ask { to } => self.reply_to(to, result_of(body)),
+            RequestKind::AskWithCause { to } => {
+                let cause = body.as_ref().err().and_then(|refused| refused.cause);
+                let reply = result_of(body).map_err(|error| WithCause { error, cause });
+                self.effects.push(Effect::RepliedWithCause { to, reply });
+            }
         }
     }
 
@@ -293,13 +300,13 @@ impl ClientSession {
         let locks = match grant::read(text, asked) {
             // The grant has crossed the `bye`, on which the daemon releases it.
             Ok(_) if self.has_sent_bye => {
-                let error = AcquireError::Disconnected(DisconnectedError::Bye);
+                let error = AcquireError::Disconnected(DisconnectedError::Bye).into();
                 return self.effects.push(Effect::NotGranted { to, error });
             }
             Ok(locks) => locks,
             Err(what) => {
                 let error = AcquireError::Disconnected(DisconnectedError::Garbage { what: self.mask.apply(&what) });
-                self.effects.push(Effect::NotGranted { to, error });
+                self.effects.push(Effect::NotGranted { to, error: error.into() });
                 return self.garbage(&what);
             }
         };
@@ -370,28 +377,24 @@ fn flags_of(text: &[u8]) -> Flags {
     serde_json::from_slice(text).unwrap_or_default()
 }
 
-/// Applies the flags of a refusal. The public errors cannot get more fields, and programs know a
-/// pause, or a cycle through a `distrilock run` around them, by the first words of the message. So
-/// this makes those words agree with the flags.
-fn with_flags(mut refused: Refused, flags: Flags) -> Refused {
+/// Applies the flags of a refusal. [`AcquireError::is_paused`] has only the message to go by, since
+/// that error cannot get more fields. So if a daemon's words for a pause ever differ from the flag,
+/// this makes them agree.
+fn with_flags(mut refused: Refused, flags: &Flags) -> Refused {
     let message = &refused.message;
-    match refused.word {
-        ErrorWord::Lost => refused.is_released = flags.released.unwrap_or(message == DAEMON_STOPS),
-        ErrorWord::Busy | ErrorWord::Timeout => match flags.paused {
+    refused.cause = RefusalCause::of(&refused.word, message, flags);
+    if matches!(refused.word, ErrorWord::Busy | ErrorWord::Timeout) {
+        match flags.paused {
             Some(true) if !is_paused(message) => refused.message = format!("paused by somebody: {message}"),
             Some(false) if is_paused(message) => refused.message = format!("busy: {message}"),
             _ => {}
-        },
-        ErrorWord::Deadlock if flags.job == Some(true) && !is_about_job(message) => {
-            refused.message = format!("{JOB_WAITS_FOR_ITSELF}: {message}");
         }
-        _ => {}
     }
     refused
 }
 
 /// Returns the `by` of [`LostError::Revoked`], which is [`BY_DAEMON`] exactly if the daemon stops.
-fn revoker(by: String, flags: Flags) -> String {
+fn revoker(by: String, flags: &Flags) -> String {
     match flags.stop {
         Some(true) => BY_DAEMON.to_owned(),
         Some(false) if by == BY_DAEMON => "somebody".to_owned(),
@@ -425,8 +428,10 @@ mod tests {
     #[test]
     fn only_a_deadlock_with_the_flag_is_about_the_job() {
         let names_job = |word, text: &str| {
-            let refused = Refused { word, message: "a cycle".to_owned(), lock: None, is_released: false };
-            is_about_job(&with_flags(refused, flags_of(text.as_bytes())).message)
+            let refused = Refused { word, message: "a cycle".to_owned(), lock: None, cause: None };
+            let refused = with_flags(refused, &flags_of(text.as_bytes()));
+            assert_eq!(refused.message, "a cycle");
+            refused.cause == Some(RefusalCause::CycleThroughJob)
         };
         assert!(names_job(ErrorWord::Deadlock, r#"{"job":true}"#));
         assert!(!names_job(ErrorWord::Deadlock, "{}"));

@@ -46,8 +46,8 @@ struct Acquire {
     asked: AcquireRequest,
     /// None until its names are free.
     request: Option<u64>,
-    answer: oneshot::Receiver<Result<GrantGuard, AcquireError>>,
-    outcome: Option<Result<GrantGuard, AcquireError>>,
+    answer: oneshot::Receiver<GrantResult>,
+    outcome: Option<GrantResult>,
 }
 
 impl Acquire {
@@ -56,7 +56,7 @@ impl Acquire {
         let (request, outcome) = match session.acquire(now, &asked, to) {
             Ok(id) => (Some(id), None),
             Err(StartError::Leaving) => (None, None),
-            Err(StartError::Refused(error)) => (None, Some(Err(error))),
+            Err(StartError::Refused(error)) => (None, Some(Err(error.into()))),
         };
         Self { asked, request, answer, outcome }
     }
@@ -119,7 +119,7 @@ impl Stage {
                             }
                         }
                     }
-                    Effect::Replied { .. } | Effect::Changed => {}
+                    Effect::Replied { .. } | Effect::RepliedWithCause { .. } | Effect::Changed => {}
                 }
             }
         }
@@ -160,7 +160,7 @@ impl Stage {
         match &self.acquires[name].outcome {
             None => "waits",
             Some(Ok(grant)) if self.session.valid_until(grant.key).is_some() => "held",
-            Some(Err(AcquireError::AlreadyHeld { .. })) => "already held",
+            Some(Err(WithCause { error: AcquireError::AlreadyHeld { .. }, .. })) => "already held",
             Some(_) => "lost",
         }
     }

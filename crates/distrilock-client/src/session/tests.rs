@@ -6,7 +6,6 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::*;
-use crate::acquire::grant::GrantGuard;
 use crate::acquire::wanted::Wanted;
 use crate::time::timing::{DaemonTimes, StopTime};
 use distrilock_protocol::v1::Wait;
@@ -36,12 +35,7 @@ impl Play {
         Self { session: session() }
     }
 
-    fn acquire(
-        &mut self,
-        ms: u64,
-        lock: &str,
-        waits: bool,
-    ) -> (u64, oneshot::Receiver<Result<GrantGuard, AcquireError>>) {
+    fn acquire(&mut self, ms: u64, lock: &str, waits: bool) -> (u64, oneshot::Receiver<GrantResult>) {
         let (to, answer) = oneshot::channel();
         let asked = AcquireRequest::of(&[Wanted::new(lock)], waits).unwrap();
         let id = self.session.acquire(at(ms), &asked, to).unwrap();

@@ -3,7 +3,7 @@
 use distrilock_protocol::pool::Taken;
 use distrilock_protocol::want::Mode;
 
-use super::input::Withdrawal;
+use super::input::{DeadlockKind, Withdrawal};
 use crate::claim::{Claim, View};
 use crate::fault::Fault;
 use crate::time::Millis;
@@ -41,7 +41,7 @@ pub enum Answer {
         asked: Mode,
     },
     /// The request is part of a deadlock, which the text describes.
-    Deadlock(Box<str>),
+    Deadlock(Box<str>, DeadlockKind),
     /// The wait was cancelled.
     Cancelled,
     /// The wait took too long.
@@ -97,7 +97,7 @@ impl From<Withdrawal> for Answer {
         match why {
             Withdrawal::Cancelled => Self::Cancelled,
             Withdrawal::TimedOut => Self::TimedOut,
-            Withdrawal::Deadlock(cycle) => Self::Deadlock(cycle),
+            Withdrawal::Deadlock(cycle, kind) => Self::Deadlock(cycle, kind),
             Withdrawal::Closing => Self::Closing,
         }
     }

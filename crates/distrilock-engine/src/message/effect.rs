@@ -147,7 +147,7 @@ impl From<&Withdrawal> for WaitEnd {
         match why {
             Withdrawal::Cancelled => Self::Cancelled,
             Withdrawal::TimedOut => Self::TimedOut,
-            Withdrawal::Deadlock(_) => Self::Deadlock,
+            Withdrawal::Deadlock(..) => Self::Deadlock,
             Withdrawal::Closing => Self::Closing,
         }
     }

@@ -213,7 +213,18 @@ pub enum Withdrawal {
     /// Its timeout has expired.
     TimedOut,
     /// It is part of a deadlock, which the text describes.
-    Deadlock(Box<str>),
+    Deadlock(Box<str>, DeadlockKind),
     /// The daemon grants nothing new to its session.
     Closing,
+}
+
+/// What a request's own job has to do with its deadlock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum DeadlockKind {
+    /// The cycle does not lead back through a session that encloses the request's.
+    Cycle,
+    /// It does.
+    ThroughJob,
+    /// Only enclosing sessions are in the request's way.
+    HeldAround,
 }

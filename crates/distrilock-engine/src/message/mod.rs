@@ -10,7 +10,7 @@ mod timer;
 pub use answer::Answer;
 pub use effect::{Effect, HoldEnd, LockEvent, WaitEnd};
 pub use file_op::{FileOp, Outcome};
-pub use input::{Asked, IfBusy, Input, Withdrawal};
+pub use input::{Asked, DeadlockKind, IfBusy, Input, Withdrawal};
 pub use queue_head::{QueueHead, Ranks, RemoteWaiter, Sharing};
 pub use timer::Timer;
 

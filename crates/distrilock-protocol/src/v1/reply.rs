@@ -15,7 +15,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::defaults::or_default;
 use super::id::Id;
 use super::op::look::ChangesWithDelays;
-use super::word::ErrorWord;
+use super::word::{DelayWord, ErrorWord};
 
 /// The `by` of an [`Event::Revoke`] that is sent because the daemon stops; `replaced` is then
 /// false. Clients up to 0.7 compare this text, so it must not change.
@@ -140,7 +140,7 @@ pub enum Event<'a> {
 /// Programs build and destructure those types, so they cannot get more fields.
 ///
 /// Daemons up to 0.7 send only `job`. If another flag is absent, the text decides.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Flags {
     /// In `revoke`: whether the cause is that the daemon stops.
@@ -152,9 +152,31 @@ pub struct Flags {
     /// In the refusals `busy` and `timeout`: whether the lock is paused.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub paused: Option<bool>,
-    /// In the refusal `deadlock`: true if a session that encloses this one is in the cycle.
+    /// In `busy` and `timeout`: the cause of the lock delay that the message names. A daemon that
+    /// sends `paused` leaves this out only if the message names none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delay_cause: Option<DelayWord>,
+    /// In `busy` and `timeout`: true if the message names paused members of a pool.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member_paused: Option<bool>,
+    /// In `deadlock`: whether a session that encloses this one is in the cycle.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub job: Option<bool>,
+    /// In `deadlock`: whether only sessions that enclose this one are in the request's way.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_around: Option<bool>,
+    /// In an acquire's `storage`: whether the daemon cannot tell if the lock is paused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub may_be_paused: Option<bool>,
+    /// In an acquire's `mismatch`: whether the lock is held or wanted as a pool.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pool: Option<bool>,
+    /// In `wrong_host`: whether a listed host differs from the session's only in its domain.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub other_domain: Option<bool>,
+    /// In `bad_request`: true if another request of the session uses the lock's stamp.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub second_stamp: Option<bool>,
 }
 
 /// A refusal or an event, as the daemon writes it.

@@ -83,7 +83,9 @@ async fn forget(client: &Client, names: &Names, name: &LockName) -> Result<Outco
     let keys = Keys::of(client, name).await;
     // The first of these is the present name, and the second, if any, the former one.
     let mut both = names.both(name).map(|name| Wanted::new(name.as_str()));
-    let held = match UnderAllNames::new(client, both.next().into_iter(), both, |acquire| acquire).acquire().await {
+    let acquired = UnderAllNames::new(client, both.next().into_iter(), both, |acquire| acquire).acquire().await;
+    let cause = acquired.as_ref().err().and_then(|failure| failure.cause);
+    let held = match acquired.map_err(|failure| failure.error) {
         Ok(held) => held,
         Err(error) if error.is_paused() => {
             return Ok(Outcome::busy(escaped(&format!("nothing is forgotten: {error}"))));
@@ -101,7 +103,7 @@ async fn forget(client: &Client, names: &Names, name: &LockName) -> Result<Outco
         Err(AcquireError::Disconnected(ended)) => {
             return Err(CommandError::request(client)(RequestError::Disconnected(ended)));
         }
-        Err(error) => return Err(CommandError::Acquire { server: client.server().clone(), error }),
+        Err(error) => return Err(CommandError::Acquire { server: client.server().clone(), error, cause }),
     };
     if matches!(held.last_run().await, Ok(None)) {
         message(&escaped(&format!(

@@ -149,13 +149,14 @@ fn runs_here(options: &RunOptions) -> Result<bool, UsageError> {
     let host = Host::local();
     let runs_here = is_listed(&host, &options.only_on)?;
     if !runs_here {
-        let why = match host.judge(entries(&options.only_on)) {
+        let judged = host.judge(entries(&options.only_on));
+        let why = match judged {
             HostMatch::OtherDomain(entry) => {
                 format!("this host, {host}, is not in the list of --only-on, where {entry} {ONLY_THE_DOMAIN_DIFFERS}")
             }
             _ => format!("this host, {}, is not in the list of --only-on", host_name()),
         };
-        other_host::report(options, &why);
+        other_host::report(options, &why, matches!(judged, HostMatch::OtherDomain(_)));
         other_host::log(options, &why);
     }
     Ok(runs_here)

@@ -98,7 +98,7 @@ pub(super) fn report_not_acquired(options: &RunOptions, error: &CommandError) ->
     }
     // The job itself is for other hosts, which is routine.
     if error.is_wrong_host() {
-        other_host::report(options, &error.to_string());
+        other_host::report(options, &error.to_string(), error.is_other_domain());
         return status::DONE;
     }
     // Somebody who starts a scheduled job by hand would take silence for a run.

@@ -15,16 +15,14 @@ use std::path::Path;
 use crate::cli::options::RunOptions;
 use crate::cli::text::output::{escaped, message};
 use crate::cli::text::warnings::has_reader;
-use crate::pool_rules::host_list::ONLY_THE_DOMAIN_DIFFERS;
 
 /// The socket of syslog(3), which journald serves as well (systemd-journald.service(8)).
 const SYSLOG: &str = "/dev/log";
 
 /// Says why nothing is done: on request, at a terminal, and in a CI job. A list that has this host
 /// in another domain is always reported, since the job may then run nowhere.
-pub(super) fn report(options: &RunOptions, why: &str) {
-    // `why` may be a daemon's message, so only its text shows that case.
-    if why.contains(ONLY_THE_DOMAIN_DIFFERS) {
+pub(super) fn report(options: &RunOptions, why: &str, is_other_domain: bool) {
+    if is_other_domain {
         let remedy = "if this host is meant, correct the list or /etc/hosts; if not, add -q";
         message(&escaped(&format!("warning: doing nothing: {why}; {remedy}")));
     } else if options.acquire.verbose || has_reader() {

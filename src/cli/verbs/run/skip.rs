@@ -31,7 +31,7 @@ use crate::cli::lock::plan::LockPlan;
 use crate::cli::lock::time_limit::TimeLimit;
 use crate::cli::lock::{refusal, script_holders};
 use crate::cli::options::RunOptions;
-use distrilock_client::{AcquireError, Client, LockName};
+use distrilock_client::{AcquireError, Client, LockName, WithCause};
 use distrilock_protocol::name::NAME_BYTES_MAX;
 
 /// What the name of a marker ends with. Rules that allow `build*` allow the marker of `build`.
@@ -95,8 +95,12 @@ async fn attempt(plan: &LockPlan<'_>, checked: &[LockName], run: &RunOptions) ->
             error
         }
         // Name the option that the user has typed, instead of the protocol's field.
-        CommandError::Acquire { server, error: AcquireError::TooOld { option: "no_wait" } } => {
-            CommandError::Acquire { server: server.clone(), error: AcquireError::TooOld { option: "--skip-if-busy" } }
+        CommandError::Acquire { server, error: AcquireError::TooOld { option: "no_wait" }, .. } => {
+            CommandError::Acquire {
+                server: server.clone(),
+                error: AcquireError::TooOld { option: "--skip-if-busy" },
+                cause: None,
+            }
         }
         // The wait for the resources has failed.
         _ if error.is_busy() => BlockedError::new(run, &error).into(),
@@ -115,17 +119,17 @@ async fn check_free(
 ) -> Result<(), CommandError> {
     let tried = async {
         for lock in options.names.0.iter().chain(options.resources()) {
-            if let Some(message) = client.wrong_host(lock).await {
-                return Err(AcquireError::WrongHost { message, lock: Some(lock.clone()) });
+            if let Some(refusal) = client.wrong_host(lock).await {
+                return Err(refusal);
             }
         }
-        let held = client.locks(names.iter().map(|name| plan.wanted(name))).acquire().await?;
+        let held = client.locks(names.iter().map(|name| plan.wanted(name))).acquire_with_cause().await?;
         let _ = held.release().await;
         Ok(())
     };
     match limit.bound(tried).await {
-        Some(Err(error @ (AcquireError::Busy { .. } | AcquireError::WrongHost { .. }))) => {
-            Err(refusal::explained(client, plan, error).await)
+        Some(Err(failure @ WithCause { error: AcquireError::Busy { .. } | AcquireError::WrongHost { .. }, .. })) => {
+            Err(refusal::explained(client, plan, failure).await)
         }
         // Any other failure, or no answer in time, only omits the check. If something is wrong with
         // the locks that the run takes, the request itself reports it.

@@ -13,6 +13,13 @@ use distrilock_engine::{Asked, Hold, Input, SessionId, Withdrawal};
 use distrilock_protocol::limits::KICK_AFTER_MS;
 use distrilock_protocol::name::LockName;
 
+/// Why a session's host may not hold a lock.
+pub(crate) struct WrongHost {
+    pub(crate) message: String,
+    /// Whether a listed host differs from it only in its domain.
+    pub(crate) is_other_domain: bool,
+}
+
 impl Locks {
     /// Refuses the waiters and revokes the holders whose hosts are not listed for their locks. A
     /// request is checked when it is made, so this catches those that were admitted under an
@@ -43,7 +50,7 @@ impl Locks {
     fn revoke_holders_on_wrong_hosts(self: &Arc<Self>, table: &SettingsTable) {
         let mut revoked = BTreeSet::new();
         for Hold { name, session, .. } in self.shards.held_before(Moment::NEVER).flatten() {
-            let Some(reason) = self.wrong_host(table, &name, session) else { continue };
+            let Some(WrongHost { message: reason, .. }) = self.wrong_host(table, &name, session) else { continue };
             if self.mailboxes.description(session).revocation.is_some() {
                 continue;
             }
@@ -57,18 +64,21 @@ impl Locks {
         }
     }
 
-    /// Returns why a session's host may not hold a lock, in a text for the client, or `None` if it
-    /// may.
-    pub(crate) fn wrong_host(&self, table: &SettingsTable, lock: &LockName, session: SessionId) -> Option<String> {
+    /// Returns why a session's host may not hold a lock, or `None` if it may.
+    pub(crate) fn wrong_host(&self, table: &SettingsTable, lock: &LockName, session: SessionId) -> Option<WrongHost> {
         if !table.has_hosts(lock) {
             return None;
         }
         let host = self.host_of(session);
         match host.judge(hosts_of(table, lock)) {
             HostMatch::Listed => None,
-            HostMatch::Unlisted => Some(format!("{host} is not one of the hosts of {lock}")),
+            HostMatch::Unlisted => {
+                Some(WrongHost { message: format!("{host} is not one of the hosts of {lock}"), is_other_domain: false })
+            }
             HostMatch::OtherDomain(entry) if !host.has_placeholder_domain() => {
-                Some(format!("{host} is not one of the hosts of {lock}, where {entry} {ONLY_THE_DOMAIN_DIFFERS}"))
+                let message =
+                    format!("{host} is not one of the hosts of {lock}, where {entry} {ONLY_THE_DOMAIN_DIFFERS}");
+                Some(WrongHost { message, is_other_domain: true })
             }
             // The short name matches, and the host's real domain is unknown. Older clients never
             // send their domain, and a refusal would make their job run nowhere.

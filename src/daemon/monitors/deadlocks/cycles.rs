@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::access::{Access, Identity};
 use crate::daemon::locks::jobs::Enclosing;
 use crate::limits::{CYCLE_SHOWN_MAX, DEADLOCKS_PER_SWEEP_MAX};
-use distrilock_engine::SessionId;
 use distrilock_engine::deadlock::{Deadlock, Edge, Nesting, Queue, deadlocks};
 use distrilock_engine::pool::Pools;
 use distrilock_engine::time::Moment;
+use distrilock_engine::{DeadlockKind, SessionId, Withdrawal};
 use distrilock_protocol::v1::JOB_WAITS_FOR_ITSELF;
 
 /// For each waiting session, the sessions that enclose it.
@@ -66,7 +66,7 @@ pub(super) fn describe(
     access: &Access,
     reader: &Identity,
     label_of: impl Fn(SessionId) -> String,
-) -> String {
+) -> Withdrawal {
     let allowed = access.allowed(reader, None);
     let describe_edge = |edge: &Edge| {
         let is_seen = allowed.as_ref().is_none_or(|allowed| allowed.sees(&edge.name));
@@ -84,6 +84,10 @@ pub(super) fn describe(
     // The last edge leads back to the victim. With an `inner` session, it does so through a session
     // that encloses the victim.
     let is_of_job = cycle.last().is_some_and(|edge| edge.inner.is_some());
-    let what = if is_of_job { JOB_WAITS_FOR_ITSELF } else { "it would wait for itself" };
-    format!("{what}: {}{more}", edges.join("; "))
+    let (what, kind) = if is_of_job {
+        (JOB_WAITS_FOR_ITSELF, DeadlockKind::ThroughJob)
+    } else {
+        ("it would wait for itself", DeadlockKind::Cycle)
+    };
+    Withdrawal::Deadlock(format!("{what}: {}{more}", edges.join("; ")).into(), kind)
 }

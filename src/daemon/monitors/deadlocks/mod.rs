@@ -213,8 +213,8 @@ impl Deadlocks {
         let label_of =
             |session: SessionId| session_label(self.locks.mailboxes.description(session).name(), &session.to_string());
         for Deadlock { victim, cycle, .. } in found {
-            let message = describe(&cycle, &self.access, &self.identity(victim.session), label_of);
-            self.withdraw(victim, message);
+            let why = describe(&cycle, &self.access, &self.identity(victim.session), label_of);
+            self.withdraw(victim, why);
         }
         if may_be_more {
             self.request_search();
@@ -263,7 +263,7 @@ impl Deadlocks {
         };
         for remedy in suspicions.review(&evidence) {
             match remedy {
-                Remedy::Refuse(asked, message) => self.withdraw(asked, message),
+                Remedy::Refuse(asked, why) => self.withdraw(asked, why),
                 Remedy::Promote(asked) => self.locks.submit(&asked.name.clone(), Input::Promote(asked), Source::Daemon),
             }
         }
@@ -292,9 +292,8 @@ impl Deadlocks {
         self.locks.mailboxes.description(session).identity.as_deref().cloned().unwrap_or_default()
     }
 
-    fn withdraw(&self, asked: Asked, message: String) {
+    fn withdraw(&self, asked: Asked, why: Withdrawal) {
         if !self.ended.load(Ordering::SeqCst) {
-            let why = Withdrawal::Deadlock(message.into());
             self.locks.submit(&asked.name.clone(), Input::Withdraw { asked, why }, Source::Daemon);
         }
     }

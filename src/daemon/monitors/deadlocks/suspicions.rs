@@ -30,7 +30,7 @@ use crate::daemon::views::waits::{Party, RemoteWaits, Wait, Waits};
 use crate::limits::{DEADLOCK_CONFIRM_MS, RELEASE_GRACE_MS};
 use distrilock_engine::deadlock::{Deadlock, Holder, Selections, can_join, leave_no_room};
 use distrilock_engine::pool::Pools;
-use distrilock_engine::{Asked, SessionId};
+use distrilock_engine::{Asked, DeadlockKind, SessionId, Withdrawal};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::held_around;
 use distrilock_protocol::want::is_nested_rank;
@@ -43,8 +43,8 @@ const CONFIRMATIONS: usize = 2;
 pub(super) enum Remedy {
     /// Move it ahead of all waiters, so that it can join the hold of a session that encloses it.
     Promote(Asked),
-    /// It is refused with this message.
-    Refuse(Asked, String),
+    /// It is refused for this reason.
+    Refuse(Asked, Withdrawal),
 }
 
 /// Who holds and who waits at all daemons, at one moment.
@@ -190,7 +190,8 @@ impl<'a> Review<'a> {
             let proof = Proof { lasts_ms, further_readings: usize::from(is_remote) };
             let is_confirmed = self.record(Subject::OwnJob { session, request: wait.request.0 }, &outers, proof);
             if is_confirmed {
-                self.remedies.push(Remedy::Refuse(asked(session, wait), held_around(&wait.lock)));
+                let why = Withdrawal::Deadlock(held_around(&wait.lock).into(), DeadlockKind::HeldAround);
+                self.remedies.push(Remedy::Refuse(asked(session, wait), why));
             }
         } else if !is_nested_rank(wait.rank, wait.since_ms) && self.may_join(session, wait, &holds) {
             // A request that has the rank of a nested one already needs no promotion.
@@ -242,10 +243,10 @@ impl<'a> Review<'a> {
             let at_host = board.map(|board| format!(" at {}", board.node)).unwrap_or_default();
             session_label(party.name.as_deref(), &format!("{}{at_host}", party.session))
         };
-        let message = describe(cycle, self.evidence.access, &(self.evidence.identity)(party.session), label_of);
+        let why = describe(cycle, self.evidence.access, &(self.evidence.identity)(party.session), label_of);
         // All of the victim's waits are stuck, and each would take as long again to confirm.
         for wait in &party.waits {
-            self.remedies.push(Remedy::Refuse(asked(party.session, wait), message.clone()));
+            self.remedies.push(Remedy::Refuse(asked(party.session, wait), why.clone()));
         }
     }
 

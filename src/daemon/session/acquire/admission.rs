@@ -8,28 +8,24 @@ use crate::base::omit::is_omitted;
 use crate::daemon::session::Session;
 use crate::daemon::session::refused::Refused;
 use distrilock_engine::pool::Pool;
-use distrilock_engine::{Answer, Extent, Mode, Want};
+use distrilock_engine::{Answer, DeadlockKind, Extent, Mode, Want};
 use distrilock_protocol::limits::FRAME_BYTES_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Share;
-use distrilock_protocol::v1::{ErrorWord, Pause, Refusal, held_around};
+use distrilock_protocol::v1::{ErrorWord, Pause, held_around};
 
 /// The refusal of a batch names the lock, since the client could not tell otherwise which one
 /// failed. So does that of a deadlock with the client's own job.
-fn refusal_of_part<'a>(acquire: &Acquire, part: &'a Part, refused: Refused) -> Refusal<'a> {
-    if acquire.is_batch || refused.word == ErrorWord::Deadlock {
-        refused.naming(&part.lock)
-    } else {
-        refused.into_refusal()
-    }
+fn refusal_of_part(acquire: &Acquire, part: &Part, refused: Refused) -> Refused {
+    if acquire.is_batch || refused.word == ErrorWord::Deadlock { refused.naming(&part.lock) } else { refused }
 }
 
 impl Session {
     /// Each check runs on all parts before the next one, and the first refusal counts.
-    pub(super) fn admit<'a>(&self, acquire: &'a Acquire) -> Result<(), Refusal<'a>> {
+    pub(super) fn admit(&self, acquire: &Acquire) -> Result<(), Refused> {
         let waiting = if acquire.waits { Waiting::Yes } else { Waiting::No };
         if let Some(refused) = self.refusal_by_limits(acquire.locks(), waiting) {
-            return Err(refused.into_refusal());
+            return Err(refused);
         }
         for part in &acquire.parts {
             if let Some(denial) = self.denial_of_lock(&part.lock, part.want) {
@@ -39,7 +35,7 @@ impl Session {
         for part in &acquire.parts {
             let waits = acquire.waiting_for(part) == Waiting::Yes;
             if waits && self.is_blocked_by_job(&part.lock, part.want, &part.labels) {
-                let refused = Refused::new(ErrorWord::Deadlock, held_around(&part.lock));
+                let refused = Refused::deadlock(held_around(&part.lock), DeadlockKind::HeldAround);
                 return Err(refusal_of_part(acquire, part, refused));
             }
         }
@@ -67,11 +63,11 @@ impl Session {
         }
         let table = settings.current();
         let refused = match table.fault() {
-            Some(fault) => Refused::new(ErrorWord::Storage, fault),
+            Some(fault) => Refused::may_be_paused(fault),
             None if waiting == Waiting::Yes => return None,
             None => {
                 let pause = self.pause_in_the_way(lock)?;
-                Refused::new(ErrorWord::Busy, describe_pause(&pause))
+                Refused::paused(ErrorWord::Busy, describe_pause(&pause))
             }
         };
         // A job that already holds the lock may go on.
@@ -127,7 +123,7 @@ impl Session {
             return None;
         }
         let why = self.shared.locks.shards.misfit(lock, &Share::wanted(want.extent.slots(), labels.clone()))?;
-        Some(Refused::new(ErrorWord::Mismatch, self.with_pool_of_member(lock, why)))
+        Some(self.refusal_of_misfit(lock, why))
     }
 }
 
@@ -197,16 +193,16 @@ impl Rules for Session {
     fn veto_part(&self, part: &Part) -> Option<Reason> {
         let granted = Want { extent: Extent::new(part.mode, part.slots.count()), ..Want::PLAIN };
         if let Some(denial) = self.denial_of_lock(&part.lock, granted) {
-            return Some(Reason::Rule(ErrorWord::Denied, denial));
+            return Some(Reason::rule(ErrorWord::Denied, denial));
         }
         if let Some(refused) = self.caller().wrong_host(&self.shared, &part.lock) {
-            return Some(Reason::Rule(refused.word, refused.message));
+            return Some(Reason::Rule(refused.into()));
         }
         if is_overlong(part) {
             let message = format!(
                 "these members and their labels do not fit into a reply of {FRAME_BYTES_MAX} bytes; take fewer"
             );
-            return Some(Reason::Rule(ErrorWord::Limit, message));
+            return Some(Reason::rule(ErrorWord::Limit, message));
         }
         None
     }
@@ -224,16 +220,16 @@ impl Rules for Session {
         }
         for part in &batch.parts {
             if let Some(denial) = self.denial_of_lock(&part.lock, part.want) {
-                return Some(Veto { lock: part.lock.clone(), reason: Reason::Rule(ErrorWord::Denied, denial) });
+                return Some(Veto { lock: part.lock.clone(), reason: Reason::rule(ErrorWord::Denied, denial) });
             }
         }
         for part in batch.reserved() {
             if let Some(refused) = self.caller().wrong_host(&self.shared, &part.lock) {
-                return Some(Veto { lock: part.lock.clone(), reason: Reason::Rule(refused.word, refused.message) });
+                return Some(Veto { lock: part.lock.clone(), reason: Reason::Rule(refused.into()) });
             }
         }
         let pool = overlong_pool(batch)?;
         let message = "the members of these pools do not fit into one reply; take fewer, or one pool at a time";
-        Some(Veto { lock: pool.lock.clone(), reason: Reason::Rule(ErrorWord::Limit, message.into()) })
+        Some(Veto { lock: pool.lock.clone(), reason: Reason::rule(ErrorWord::Limit, message.into()) })
     }
 }

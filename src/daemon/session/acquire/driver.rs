@@ -56,8 +56,8 @@ impl Session {
         precedence: &Precedence,
         out: &mut Vec<u8>,
     ) {
-        if let Err(refusal) = self.admit(&machine) {
-            return self.send_refusal(id.as_ref(), refusal, out);
+        if let Err(refused) = self.admit(&machine) {
+            return self.send_refused(id.as_ref(), refused, out);
         }
         for lock in machine.locks().filter(|lock| !self.held.contains(lock)) {
             self.shared.telemetry.history.marks.arrives(lock, self.id);

@@ -12,12 +12,10 @@ use crate::daemon::views::listing::{claimant, delay_here, later, withheld};
 use crate::explain::{Claimant, LockRequest, LockView, disagreement, paused_members};
 use crate::pool_rules::moved_member::extent_of;
 use distrilock_engine::limits::{POOL_QUEUE_MAX, QUERIES_MAX, QUEUE_MAX};
-use distrilock_engine::{Answer, Mode};
+use distrilock_engine::{Answer, DeadlockKind, Mode};
 use distrilock_protocol::limits::FRAME_BYTES_MAX;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{
-    CauseWord, ErrorWord, Grant, Grants, LockDelay, ModeWord, Pause, Reply, held_around, is_held_around, is_paused,
-};
+use distrilock_protocol::v1::{CauseWord, ErrorWord, Grant, Grants, LockDelay, ModeWord, Pause, Reply, held_around};
 
 /// How many paused members a refusal names.
 const NAMED_MAX: usize = 3;
@@ -67,27 +65,32 @@ impl Session {
             to => unreachable!("an acquire has a client, not {to:?}"),
         };
         let mut names_lock = acquire.machine.is_batch;
-        let refused = match reason {
-            Reason::Engine(Answer::Deadlock(cycle)) if !acquire.machine.is_batch && is_held_around(&cycle) => {
+        let mut refused = match reason {
+            Reason::Engine(Answer::Deadlock(_, kind @ DeadlockKind::HeldAround)) if !acquire.machine.is_batch => {
                 names_lock = true;
-                Refused::new(ErrorWord::Deadlock, held_around(lock))
+                Refused::deadlock(held_around(lock), kind)
             }
             Reason::Engine(answer) => self.with_move(&acquire.machine, lock, self.word_refusal(lock, &answer)),
-            Reason::Rule(word, message) => Refused::new(word, message),
+            Reason::Rule(refused) => *refused,
         };
-        let refusal = if names_lock { refused.naming(lock) } else { refused.into_refusal() };
-        self.send_refusal(id.as_ref(), refusal, out);
+        if refused.word == ErrorWord::Storage {
+            refused.flags.may_be_paused.get_or_insert(false);
+        }
+        if names_lock {
+            refused = refused.naming(lock);
+        }
+        self.send_refused(id.as_ref(), refused, out);
     }
 
     /// Rewords a `busy` or a `timeout` for a whole pool that waits for a moved member. Clients have
     /// to see a pause, or they would take it that another run is doing their work.
     fn with_move(&self, acquire: &Acquire, lock: &LockName, refused: Refused) -> Refused {
-        if !matches!(refused.word, ErrorWord::Busy | ErrorWord::Timeout) || is_paused(&refused.message) {
+        if !matches!(refused.word, ErrorWord::Busy | ErrorWord::Timeout) || refused.flags.paused == Some(true) {
             return refused;
         }
         let part = acquire.parts.iter().find(|part| part.lock == *lock);
         match part.and_then(|part| self.move_in_the_way(part)) {
-            Some(pause) => Refused::new(refused.word, describe_pause(&pause) + &extent_of(&pause)),
+            Some(pause) => Refused::paused(refused.word, describe_pause(&pause) + &extent_of(&pause)),
             None => refused,
         }
     }
@@ -116,13 +119,17 @@ impl Session {
                 );
                 Refused::new(ErrorWord::Limit, message)
             }
-            Answer::Mismatch => Refused::new(
-                ErrorWord::Mismatch,
-                "this session holds the lock in another mode, or other slots of it; release it first",
-            ),
-            Answer::Misfit(why) => Refused::new(ErrorWord::Mismatch, self.with_pool_of_member(name, why.to_string())),
-            Answer::Disagrees { held, asked } => Refused::new(ErrorWord::Mismatch, disagreement(*held, *asked)),
-            Answer::Deadlock(cycle) => Refused::new(ErrorWord::Deadlock, cycle.to_string()),
+            Answer::Mismatch => {
+                let message = "this session holds the lock in another mode, or other slots of it; release it first";
+                let is_of_pool = false;
+                Refused::mismatch(message, is_of_pool)
+            }
+            Answer::Misfit(why) => self.refusal_of_misfit(name, why.to_string()),
+            Answer::Disagrees { held, asked } => {
+                let is_of_pool = *held == Mode::POOL || *asked == Mode::POOL;
+                Refused::mismatch(disagreement(*held, *asked), is_of_pool)
+            }
+            Answer::Deadlock(cycle, kind) => Refused::deadlock(cycle.to_string(), *kind),
             Answer::Cancelled => Refused::new(ErrorWord::Cancelled, "the wait was cancelled"),
             Answer::Closing => self.refusal_of_closing(name),
             Answer::NotHeld { .. } => {
@@ -150,9 +157,15 @@ impl Session {
         Refused::new(ErrorWord::Closing, "the daemon has ended the wait; connect again")
     }
 
+    /// The refusal of a request that its pool could never grant.
+    pub(super) fn refusal_of_misfit(&self, lock: &LockName, why: String) -> Refused {
+        let is_of_pool = true;
+        Refused::mismatch(self.with_pool_of_member(lock, why), is_of_pool)
+    }
+
     /// Improves the message `why` for a client that has mistaken a pool's member for a pool: it
     /// names the pool to ask for, if the session may see one. Otherwise it returns `why`.
-    pub(super) fn with_pool_of_member(&self, lock: &LockName, why: String) -> String {
+    fn with_pool_of_member(&self, lock: &LockName, why: String) -> String {
         let table = self.shared.locks.name_settings.current();
         let is_pool = table.get(lock.as_str()).is_some_and(|own| own.size.is_some() || !own.members.is_empty());
         for pool in table.pools_of_member(lock.as_str()).iter() {
@@ -193,13 +206,13 @@ impl Session {
         if let Some(obstacle) = obstacle
             && obstacle.cause == CauseWord::Storage
         {
-            return Refused::new(ErrorWord::Storage, obstacle.why);
+            return Refused::may_be_paused(obstacle.why);
         }
         if let Some(pause) = pause {
-            return Refused::new(word, describe_pause(&pause));
+            return Refused::paused(word, describe_pause(&pause));
         }
 
-        let mut message = if word == ErrorWord::Timeout {
+        let message = if word == ErrorWord::Timeout {
             "the lock did not become free in time".to_owned()
         } else if let Some(holder) = lock.first_holder() {
             describe_holder(holder)
@@ -210,15 +223,21 @@ impl Session {
         } else {
             "others wait for the lock".to_owned()
         };
+        let mut refused = Refused::new(word, message);
         if let Some(delay) = &lock.delay {
-            message += &describe_delay(delay);
+            refused.message += &describe_delay(delay);
+            refused.flags.delay_cause = Some(delay.cause.clone());
         }
         let pauses = match own_settings {
             Some(own) => &own.pauses[..],
             None => &[],
         };
-        message += &paused_members(pauses.iter().filter(|pause| lock.is_stopped_by(pause)), NAMED_MAX);
-        Refused::new(word, message)
+        let of_members = || pauses.iter().filter(|pause| pause.member.is_some() && lock.is_stopped_by(pause));
+        if of_members().next().is_some() {
+            refused.message += &paused_members(of_members(), NAMED_MAX);
+            refused.flags.member_paused = Some(true);
+        }
+        refused
     }
 
     /// Clients may try thousands of times a second, so the view has at most one holder and no

@@ -56,11 +56,11 @@ impl Rules for Condition {
     }
 
     fn veto_part(&self, _: &Part) -> Option<Reason> {
-        (*self == Self::PartDenied).then(|| Reason::Rule(ErrorWord::Denied, String::new()))
+        (*self == Self::PartDenied).then(|| Reason::rule(ErrorWord::Denied, String::new()))
     }
 
     fn veto_batch(&self, _: &Acquire) -> Option<Veto> {
-        let reason = Reason::Rule(ErrorWord::Denied, String::new());
+        let reason = Reason::rule(ErrorWord::Denied, String::new());
         (*self == Self::BatchDenied).then(|| Veto { lock: name("a"), reason })
     }
 }

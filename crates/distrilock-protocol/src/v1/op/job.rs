@@ -14,10 +14,10 @@ use crate::name::LockName;
 use crate::v1::Text;
 
 /// How the message of a `deadlock` begins if only enclosing sessions are in a request's way.
-/// Clients recognise the case by this text, so it is part of the protocol.
+/// Clients up to 0.7 recognise the case by this text, so it is part of the protocol.
 const HELD_AROUND: &str = "the distrilock run around this program holds the lock ";
 
-/// How it begins if an enclosing session is part of a longer cycle. Clients compare this text too.
+/// How it begins if an enclosing session is part of a longer cycle. They compare this text too.
 pub const JOB_WAITS_FOR_ITSELF: &str = "its job would wait for itself";
 
 /// What proves that a session is within another one. Logs do not show it. Deserializing does not

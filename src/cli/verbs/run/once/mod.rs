@@ -211,7 +211,7 @@ impl Run<'_> {
             for name in wanted.names.0.iter().chain(wanted.resources()) {
                 if let Some(paused) = client.peek_with_delay(name.as_str(), false).await.ok().and_then(|it| it.pause) {
                     let error = AcquireError::Busy { message: pause::describe(&paused), lock: Some(name.clone()) };
-                    return CommandError::Acquire { server: client.server().clone(), error };
+                    return CommandError::Acquire { server: client.server().clone(), error, cause: None };
                 }
             }
             interval = (interval * 4).min(POLL_INTERVAL_MAX);

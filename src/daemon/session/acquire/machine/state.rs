@@ -2,6 +2,7 @@
 
 use crate::daemon::locks::mailbox::SequenceVerdict;
 use crate::daemon::sequence::{Age, Candidate};
+use crate::daemon::session::refused::Refused;
 use distrilock_engine::time::Moment;
 use distrilock_engine::{Answer, Extent, Mode, Taken, Want};
 use distrilock_protocol::name::LockName;
@@ -131,8 +132,14 @@ pub(super) enum Stage {
 pub(crate) enum Reason {
     /// The engine's answer, or one that the session gives in its place.
     Engine(Answer),
-    /// A rule that the engine does not know, with the word and message for the client.
-    Rule(ErrorWord, String),
+    /// A rule that the engine does not know.
+    Rule(Box<Refused>),
+}
+
+impl Reason {
+    pub(crate) fn rule(word: ErrorWord, message: String) -> Self {
+        Self::Rule(Refused::new(word, message).into())
+    }
 }
 
 /// What happens to an acquire.

@@ -30,7 +30,7 @@ impl Acquire {
             Input::Verdict(verdict) => self.on_verdict(verdict, rules, effects),
             Input::Recounted { overfull } => self.on_recounted(overfull.as_ref(), rules, effects),
             Input::Replaced(lock, message) => {
-                self.withdraw(lock, Reason::Rule(ErrorWord::REPLACED.into(), message), effects);
+                self.withdraw(lock, Reason::rule(ErrorWord::REPLACED.into(), message), effects);
             }
             Input::Inherited(place) => {
                 if let Some(check) = &mut self.check {
@@ -232,7 +232,7 @@ impl Acquire {
             }
             (SequenceVerdict::MayHold, Stage::Verifying) => self.on_verified(rules, effects),
             (SequenceVerdict::Refused(lock, word, message), _) => {
-                self.withdraw(lock, Reason::Rule(word, message), effects)
+                self.withdraw(lock, Reason::rule(word, message), effects)
             }
             (SequenceVerdict::Disagrees(lock, answer), _) if is_arriving => {
                 self.withdraw(lock, Reason::Engine(answer), effects);
