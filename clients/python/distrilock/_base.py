@@ -153,7 +153,7 @@ class BaseClient:
                 self._end()
                 self._connection.cancel_start()
             else:
-                attempt.close()
+                attempt.close(drains=True)
             raise
 
     def _start(self, opened: Opened) -> None:
@@ -273,6 +273,8 @@ class BaseHeld:
         self._connection = client._connection
         #: The frame whose `with` block releases it.
         self._block: Optional[FrameType] = None
+        #: Its first `with` block takes this for good.
+        self._block_permit = threading.Lock()
         #: Whether it counts as released, and whether the release was passed to the I/O thread.
         self._released = self._release_posted = False
         #: The latest request about the stamp of each name. Only the connection's thread uses it.
@@ -400,10 +402,14 @@ class BaseHeld:
             text = f"the lock {', '.join(self.names)} was released, since nobody keeps it: use `with`, or keep it"
             _io_thread.call_outside(warnings.warn, text, RuntimeWarning, 3)
 
-    def _check_unreleased(self) -> None:
-        """A second `with` block would run without the locks."""
-        if self._released:
-            raise LostError(f"the lock {', '.join(self.names)} was released; call lock() again for each `with` block")
+    def _admit_block(self) -> None:
+        """Admits one `with` block, in the process that has the locks. A second one would run beside
+        the first, or after the release."""
+        if self._released or not self._block_permit.acquire(False):
+            state = "was released" if self._released else "is in use by another `with` block"
+            raise LostError(f"the lock {', '.join(self.names)} {state}; call lock() again for each `with` block")
+        if self._connection.is_forked():
+            self.check()
 
     def _may_be_cut_short(self) -> bool:
         """Whether the locks are lost, other than by a stop of the daemon that nobody has noticed."""

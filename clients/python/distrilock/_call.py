@@ -50,6 +50,8 @@ class Call:
 
     #: Its connection was idle, and may have died before the call.
     may_be_stale = False
+    #: The call of this thread that stands still until this one has returned.
+    interrupted: Optional[Call] = None
 
     def __init__(
         self,
@@ -210,6 +212,8 @@ class Call:
         is_late = ticket.pipelined_at > -math.inf and ticket.params.wait > self.left() + ANSWER_WITHIN
         if self.is_unlimited:
             yield from _nesting.detect_deadlock(client, ticket, self.is_task)
+            if self.interrupted:
+                yield from self.interrupted._refuse_if_granted(client, ticket)
         yield from until(ticket.future, time.monotonic() + self.silence_allowed() + OVERDUE_AFTER)
         connection = client._connection
         while not ticket.future.done():
@@ -219,6 +223,16 @@ class Call:
                 yield from until(ticket.future, time.monotonic() + within)
             if (is_late or connection.received_bytes == received) and not ticket.future.done():
                 raise self.timeout(f"{client.server} does not answer")
+
+    def _refuse_if_granted(self, client: BaseClient, ticket: PendingAcquire) -> Steps:
+        """Raises DeadlockError once this call has what the call that interrupts it is waiting for."""
+        own = self._ticket
+        if not own or not self.client or self.client.place() != client.place():
+            return
+        while not own.future.done() and not ticket.future.done():
+            yield ticket.future, _nesting.ASK_INTERVAL
+        if own.future.done() and not own.future.exception() and not own.future.result().lost:
+            _nesting.check_interrupted(ticket, self.params, own.future.result())
 
     def _is_waited_for(self, client: BaseClient, suspects: List[Grant]) -> Generator[Step, None, bool]:
         """Whether this call can be a part of a cycle. The daemon takes a connection for one thread

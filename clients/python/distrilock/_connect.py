@@ -34,6 +34,9 @@ VERSION = 1
 #: However slow this process or the resolver was, a server has this long to answer.
 ANSWER_MIN = 0.1
 
+#: How long a client waits for the daemon to close after a last `bye`.
+DRAIN_MAX = 1.0
+
 #: Where the package's socket unit listens, and where a daemon listens by default.
 LOCAL_SOCKET = "/run/distrilock/distrilock.sock"
 LOCAL_PORT = "tcp://127.0.0.1:40800"
@@ -349,14 +352,21 @@ class Attempt:
         if self.is_given_up:
             raise CancelledError()
 
-    def close(self) -> None:
-        """Closes the socket. Behind a proxy, a late grant would get a lock delay without `bye`."""
+    def close(self, drains: bool = False) -> None:
+        """Closes the socket. Behind a proxy, a late grant would get a lock delay without `bye`.
+        With `drains`, it first reads until the daemon closes, since unread replies would cause a
+        reset that can overtake the `bye`."""
         stream, self._stream = self._stream, None
         if stream:
             with stream, suppress(OSError):
                 if self.owes_bye:
                     stream.setblocking(False)
                     stream.send(b'{"op":"bye"}\n')
+                    until = time.monotonic() + DRAIN_MAX
+                    while drains and (left := until - time.monotonic()) > 0:
+                        stream.settimeout(left)
+                        if not stream.recv(FRAME_BYTES_MAX):
+                            break
         self.owes_bye = False
 
 

@@ -28,7 +28,7 @@ from contextlib import suppress
 from typing import Any, Callable, Deque, Dict, Optional, Tuple, TypeVar
 
 from . import _descriptors, _io_thread, _poller, _stops, _threads
-from ._connect import Opened, streams
+from ._connect import DRAIN_MAX, Opened, streams
 from ._futures import wait_for
 from ._poller import READ, WRITE, Poller
 from ._session import FRAME_BYTES_MAX, Grant, PendingAcquire, Session
@@ -47,9 +47,6 @@ AT_END_MAX = 5.0
 #: How long the end of the program waits for threads that are in the middle of a change, which takes
 #: them microseconds.
 CHANGE_MAX = 1.0
-
-#: How long the thread waits for the daemon to close after a last `bye`.
-DRAIN_MAX = 1.0
 
 _WOULD_BLOCK = (BlockingIOError, InterruptedError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 

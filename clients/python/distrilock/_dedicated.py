@@ -149,11 +149,13 @@ class DedicatedCall:
         if sys.is_finalizing() or _io_thread.is_current():
             return True
         if not self._call.is_task:
-            if _thread_local.call and _thread_local.call():  # This is a signal handler or a destructor.
+            if outer := _thread_local.call and _thread_local.call():  # This is a signal handler or a destructor.
+                if not _threads.are_green():  # Otherwise it may be another greenlet.
+                    self._call.interrupted = outer._call
                 return True
             self._is_outermost = True
             _thread_local.call = weakref.ref(self)
-        return self._call.is_unlimited and _nesting.is_nested(self._call.params)
+        return self._call.is_unlimited and _nesting.is_nested(self._call.params, self._call.is_task)
 
     def _join(self, kind: str, priority: int = 0) -> Entry:
         self._leave()

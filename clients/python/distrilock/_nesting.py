@@ -2,8 +2,8 @@
 under a `distrilock run` that holds it, and that waits for the program.
 
 Only what is certain is refused. Another thread, a task or a signal handler may be about to release
-the lock, which nobody can know, unless a `with` block that holds it is around the very call that
-asks for it again."""
+the lock, which nobody can know, unless a `with` block that holds it cannot go on before the call
+that asks for it again has returned."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from concurrent.futures import Future
 from types import FrameType
 from typing import Any, Callable, Iterator, List, Mapping, Optional, Tuple
 
-from ._params import AcquireParams, Claim, Wanted
+from ._params import AcquireParams, Claim, HeldLock, Wanted
 from . import _job, _threads
 from ._base import BaseClient, BaseHeld, held_by_thread, held_locks
 from ._errors import DeadlockError
 from ._job import OuterRun
 from ._pools import Pool, needs_one_of
-from ._session import PendingAcquire
+from ._session import Grant, PendingAcquire
 
 #: A free lock is granted within this time, so deadlock detection starts only afterwards.
 GRANTED_WITHIN = 0.05
@@ -50,9 +50,9 @@ def names_held(client: BaseClient, holds: Callable[[BaseHeld], bool]) -> List[st
     return [name for held in held_locks() if held._client is client and holds(held) for name in held.names]
 
 
-def is_nested(params: AcquireParams) -> bool:
+def is_nested(params: AcquireParams, is_task: bool) -> bool:
     """Whether an enclosing `with` block or `distrilock run` may hold a conflicting lock."""
-    around = [held for held in held_by_thread(params.names) if held._block and _is_on_stack(held._block)]
+    around = [held for held in held_by_thread(params.names) if held._block and _is_stalled(held._block, is_task)]
     return any(_excludes(each, around) for each in params.wanted) or bool(_job.runs_holding(params.names))
 
 
@@ -119,7 +119,8 @@ def _check_self_deadlock(client: BaseClient, ticket: PendingAcquire, is_task: bo
     if is_last:
         wanted = _own_conflict(client, ticket, held_locks())
     else:
-        wanted = _own_conflict(client, ticket, [held for held in held_by_thread(names) if _is_on_stack(held._block)])
+        stalled = [held for held in held_by_thread(names) if _is_stalled(held._block, is_task)]
+        wanted = _own_conflict(client, ticket, stalled)
     if wanted is None:
         # No block around this call holds it. Then it is certain only if nothing else can run.
         if is_task:
@@ -135,7 +136,22 @@ def _check_self_deadlock(client: BaseClient, ticket: PendingAcquire, is_task: bo
             return None
     who = "this program ends and" if is_last else "this thread"
     text = f"{who} holds the lock {wanted.name} already, and would wait for itself for ever"
+    if not is_task and _runs_event_loop():
+        raise DeadlockError(f"{text}; acquire it only once, and in a coroutine use distrilock.aio", wanted.name)
     raise DeadlockError(f"{text}; acquire it only once, or limit the wait (wait=)", wanted.name)
+
+
+def check_interrupted(ticket: PendingAcquire, params: AcquireParams, grant: Grant) -> None:
+    """Raises DeadlockError if a grant is in the way whose call this one has interrupted. That call
+    cannot return before this one, so nobody can release its locks."""
+    pairs = list(zip(params.wanted, grant.locks))
+    for wanted in ticket.params.wanted:
+        if _conflicts(wanted, pairs) and not ticket.future.done():
+            raise DeadlockError(
+                f"the lock {wanted.name} was granted to the call that this signal handler or destructor has "
+                "interrupted, so it would wait for ever; set a flag here, and take the lock afterwards",
+                wanted.name,
+            )
 
 
 def _own_conflict(client: BaseClient, ticket: PendingAcquire, locks: List[BaseHeld]) -> Optional[Claim]:
@@ -146,7 +162,11 @@ def _own_conflict(client: BaseClient, ticket: PendingAcquire, locks: List[BaseHe
 
 def _excludes(wanted: Claim, own: List[BaseHeld]) -> bool:
     """Whether these held locks conflict with a requested one."""
-    held = [(params, lock) for each in own for params, lock in each.pairs() if lock.name == wanted.name]
+    return _conflicts(wanted, [pair for each in own for pair in each.pairs()])
+
+
+def _conflicts(wanted: Claim, pairs: List[Tuple[Claim, HeldLock]]) -> bool:
+    held = [(params, lock) for params, lock in pairs if lock.name == wanted.name]
     if isinstance(wanted, Pool):
         # Only named members are certain: the pool may have others with the same labels, or grow.
         members = {member.name for _, lock in held for member in lock.members}
@@ -157,6 +177,24 @@ def _excludes(wanted: Claim, own: List[BaseHeld]) -> bool:
         return has_pool or any(params.slots is None and not (params.shared and wanted.shared) for params, _ in plain)
     taken = sum(len(lock.slots) for params, lock in plain if params.slots == wanted.slots)
     return taken > 0 and taken + (wanted.take or 1) > wanted.slots
+
+
+def _is_stalled(block: Optional[FrameType], is_task: bool) -> bool:
+    """Whether a block of this thread stands still while this call waits. A blocking call in an event
+    loop stops all of its coroutines."""
+    is_coroutine = block is not None and bool(block.f_code.co_flags & inspect.CO_COROUTINE)
+    if is_coroutine and not is_task and _runs_event_loop() and not _threads.are_green():
+        return True
+    return _is_on_stack(block)
+
+
+def _runs_event_loop() -> bool:
+    """Whether this thread runs a loop of asyncio. Importing that module would be slow."""
+    get_running_loop = getattr(sys.modules.get("asyncio"), "get_running_loop", None)
+    try:
+        return bool(get_running_loop and get_running_loop())
+    except RuntimeError:
+        return False
 
 
 def _is_on_stack(block: Optional[FrameType]) -> bool:

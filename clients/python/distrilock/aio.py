@@ -224,7 +224,7 @@ class Held(BaseHeld):
         return _holders.coroutine_may_wait(self._task.get_coro())
 
     async def __aenter__(self) -> Held:
-        self._check_unreleased()
+        self._admit_block()
         # Only tasks that share a client can be in a cycle.
         if not self._client._is_dedicated:
             held = [grant for grant in _enclosing.get() if not grant.reported.is_set()]

@@ -6,6 +6,8 @@ import asyncio
 import gc
 import itertools
 import os
+import select
+import socket
 import sys
 import unittest
 import warnings
@@ -20,7 +22,7 @@ from support import TIMEOUT, Daemon, eventually
 
 import distrilock
 import scripted
-from distrilock import _idle, _reuse, aio
+from distrilock import _connect, _idle, _reuse, aio
 
 #: With these, no timer ends a wait or a connection within a test.
 HOUR = 3600.0
@@ -162,6 +164,29 @@ class ScriptedTest(WithoutTimers):
         held = self.threads.submit(self.client.lock, "a", wait=0, on_lost=self.losses.append)
         self.peer.send(reply(b'{"id":%d,"ok":true,"lock":"a"}\n' % self.peer.expect("acquire")["id"]))
         return held.result(TIMEOUT)
+
+    def test_a_signal_interrupts_the_handshake(self) -> None:
+        """The client reads the replies before it closes, so no reset can overtake its `bye`."""
+
+        def serve(listener: socket.socket) -> bytes:
+            with listener.accept()[0] as peer:
+                peer.settimeout(TIMEOUT)
+                peer.sendall(b"a reply that nobody has read")
+                with peer.makefile("rb") as lines:
+                    self.assertIn(b'{"op":"bye"}\n', lines)
+                peer.shutdown(socket.SHUT_WR)
+                return peer.recv(1)
+
+        def interrupt(replies: _connect._Replies, _: int) -> None:
+            select.select([replies._stream], [], [], TIMEOUT)
+            raise KeyboardInterrupt
+
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            served = self.threads.submit(serve, listener)
+            patient = mock.patch.object(_connect, "DRAIN_MAX", TIMEOUT)
+            with patient, mock.patch.object(_connect._Replies, "next", interrupt), self.assertRaises(KeyboardInterrupt):
+                distrilock.lock("a", server=f"127.0.0.1:{listener.getsockname()[1]}")
+            self.assertEqual(served.result(TIMEOUT), b"")
 
     def test_a_holder_that_computes_is_told(self) -> None:
         """The lock is lost or revoked, or the connection ends, and the holder calls nothing."""

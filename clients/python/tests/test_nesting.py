@@ -42,6 +42,46 @@ class NestingTest(unittest.TestCase):
         self.assertIn("DeadlockError: this thread holds the lock a already", ended.stderr)
         self.assertIn("acquire it only once", ended.stderr)
 
+    def test_a_signal_handler_asks_for_what_it_has_interrupted(self) -> None:
+        """The interrupted call is granted first, and cannot return before the handler."""
+        ended = self.run_python(
+            "import signal, threading, time\n"
+            "holder = distrilock.Client(); held = holder.lock('i')\n"
+            "def then(waiters, action):\n"
+            "    while holder.peek('i')['waiters'] < waiters: time.sleep(0.005)\n"
+            "    action()\n"
+            "def interrupt(*_):\n"
+            "    signal.signal(signal.SIGUSR1, signal.SIG_IGN)\n"
+            "    threading.Thread(target=then, args=(2, held.release)).start()\n"
+            "    distrilock.lock('i')\n"
+            "signal.signal(signal.SIGUSR1, interrupt)\n"
+            "def signal_when_queued(*_):\n"
+            "    then(1, lambda: signal.raise_signal(signal.SIGUSR1))\n"
+            "    return ()\n"
+            "distrilock._nesting.detect_deadlock = signal_when_queued\n"
+            "distrilock.lock('i')"
+        )
+        self.assertIn("DeadlockError: the lock i was granted to the call that this signal handler", ended.stderr)
+
+    def test_a_blocking_call_stops_the_coroutine_that_holds_it(self) -> None:
+        """Two tasks of one loop use the blocking API."""
+        ended = self.run_python(
+            "import asyncio\n"
+            "async def work():\n"
+            "    with distrilock.lock('c'): await asyncio.sleep(0)\n"
+            "async def main(): await asyncio.gather(work(), work())\n"
+            "asyncio.run(main())"
+        )
+        self.assertRegex(ended.stderr, "DeadlockError: this thread holds the lock c already.*distrilock.aio")
+
+    def test_a_fork_enters_its_parents_lock(self) -> None:
+        """So does python-daemon with its `pidfile`. The block must not run."""
+        ended = self.run_python(
+            "import os\nheld = distrilock.lock('f')\nif os.fork(): os.wait()\nelse:\n    with held: print('works')"
+        )
+        self.assertEqual(ended.stdout, "")
+        self.assertRegex(ended.stderr, "LostError: .*the parent process's")
+
     def test_a_signal_handler_releases_it(self) -> None:
         """A program with one thread gives its lock back in a signal handler, long after it has
         asked again. It is neither refused nor warned."""
