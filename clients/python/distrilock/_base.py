@@ -402,10 +402,10 @@ class BaseHeld:
             text = f"the lock {', '.join(self.names)} was released, since nobody keeps it: use `with`, or keep it"
             _io_thread.call_outside(warnings.warn, text, RuntimeWarning, 3)
 
-    def _admit_block(self) -> None:
-        """Admits one `with` block, in the process that has the locks. A second one would run beside
-        the first, or after the release."""
-        if self._released or not self._block_permit.acquire(False):
+    def _admit_block(self, is_in_first_block: bool) -> None:
+        """Admits the `with` blocks of one thread or task, in the process that has the locks. That
+        of another would run beside the first, or after the release."""
+        if self._released or not (is_in_first_block or self._block_permit.acquire(False)):
             state = "was released" if self._released else "is in use by another `with` block"
             raise LostError(f"the lock {', '.join(self.names)} {state}; call lock() again for each `with` block")
         if self._connection.is_forked():

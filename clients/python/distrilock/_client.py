@@ -144,7 +144,7 @@ class Held(ReleasedByBlock, BaseHeld):
                 self._connection.result(future)
 
     def __enter__(self) -> Held:
-        self._admit_block()
+        self._admit_block(self._block_thread == threading.get_ident())
         self._block = _nesting.with_frame()
         self._block_thread = threading.get_ident()
         return self

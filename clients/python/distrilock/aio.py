@@ -224,7 +224,7 @@ class Held(BaseHeld):
         return _holders.coroutine_may_wait(self._task.get_coro())
 
     async def __aenter__(self) -> Held:
-        self._admit_block()
+        self._admit_block(self._task is not None and self._task is asyncio.current_task())
         # Only tasks that share a client can be in a cycle.
         if not self._client._is_dedicated:
             held = [grant for grant in _enclosing.get() if not grant.reported.is_set()]

@@ -83,8 +83,17 @@ MISTAKES: List[Tuple[str, str]] = [
     ("aio.lock('a')", "Warning.*never awaited"),
     ("held = lock('a')\nfor _ in 1, 2:\n with held: pass", "LostError.*call lock"),
     ("async def main():\n held = await aio.lock('a')\n for _ in 1, 2:\n  async with held: pass", "LostError"),
-    ("with lock('a') as held:\n with held: pass", "LostError.*another `with` block"),
-    ("async def main():\n async with aio.lock('a') as held:\n  async with held: pass", "LostError.*another `with`"),
+    ("with lock('a') as held:\n with held: pass", "^$"),
+    ("async def main():\n async with aio.lock('a') as held:\n  async with held: pass", "^$"),
+    (
+        "from concurrent.futures import ThreadPoolExecutor\n"
+        "with lock('a') as held, ThreadPoolExecutor() as pool: pool.submit(held.__enter__).result()",
+        "LostError.*another `with` block",
+    ),
+    (
+        "async def main():\n async with aio.lock('a') as held: await asyncio.create_task(held.__aenter__())",
+        "LostError.*another `with` block",
+    ),
     ("lock(Wanted('a'), slots=4).release()", "Warning.*only to names that are strings"),
     ("lock('a', on_lost=threading.Event()).release()", "Warning.*takes the error"),
     ("lock('a', on_lost=threading.Event().set).release()", "Warning.*takes the error"),
