@@ -56,7 +56,7 @@ use crate::cli::options::{Once, RunOptions};
 use crate::cli::status;
 use crate::cli::text::output::{escaped, message};
 use crate::cli::text::{pause, sessions};
-use crate::due::Serves;
+use crate::due::{Serves, notices};
 use distrilock_client::{AcquireError, BootTime, Client};
 use distrilock_protocol::v1::{OnceReply, OnceStep, SkipWord};
 use record::{DueRun, NOT_RUN, PreviousRun, bounded};
@@ -168,13 +168,9 @@ impl Run<'_> {
         // We did not get the locks. That is a skip only if the record says so.
         let last_query = self.last_query(&client, locks, limit);
         if let Ok(Some(not_due)) = timeout(stretched(RECORD_TIME_MAX), last_query).await {
-            // If the outer run only leads to this one, the work is never done.
-            if not_due.is_running && matches!(error, CommandError::OwnLock(_)) {
-                let names = &self.steps.schedule.shown_names;
-                message(&escaped(&format!(
-                    "warning: the job {names} is skipped because the run around it is the same job; schedule it in \
-                     only one of the two places"
-                )));
+            // An older daemon does not warn of this, nor one that the outer run does not use.
+            if not_due.is_running && !not_due.has_warned_of_nesting && matches!(error, CommandError::OwnLock(_)) {
+                message(&escaped(&format!("warning: {}: {}", self.steps.schedule.shown_names, notices::NESTED)));
             }
             return Err(not_due.into());
         }
