@@ -97,11 +97,12 @@ def a_job_does_not_replace_itself(stage: Stage) -> None:
     assert not {"replace", "stop_ms"} & set(request), f"the client asks {request}"
 
 
-def membership(name: str, words: str, steps: str, is_member: bool) -> Callable[[Stage], None]:
+def membership(name: str, words: str, steps: str, times: int) -> Callable[[Stage], None]:
     """A scenario in which the client runs in a tree of processes; see process_tree.py."""
 
     def scenario(stage: Stage) -> None:
-        """The client names the run's key only if the run waits for its process."""
+        """The client names the run's key only if the run waits for its process, and twice if that
+        is the run's command."""
         stage.client.needs("job", "detached")
         stage.client.kill()
         tree = [sys.executable, "-S", str(Path(__file__).with_name("process_tree.py")), f"{RUN_KEY}:PID{words}", steps]
@@ -111,19 +112,21 @@ def membership(name: str, words: str, steps: str, is_member: bool) -> Callable[[
             stage.client.begin()
             stage.hold(jobs=True)
         keys = [key for each in stage.peer.requests for key in each.get("within", [])]
-        assert keys == ([RUN_KEY] if is_member else []), f"the client sends {stage.peer.requests}"
+        assert keys == [RUN_KEY] * times, f"the client sends {stage.peer.requests}"
 
     scenario.__name__ = f"membership_{name}"
     return scenario
 
 
 SCENARIOS = [
-    membership("includes_all_below_a_plain_run", "", "command,setsid &", True),
-    membership("with_close_includes_the_foreground", ":close", "command,child", True),
-    membership("with_close_includes_a_run_in_the_background", ":close", "command &,child", True),
-    membership("with_close_excludes_a_new_session", ":local:close", "command,setsid", False),
-    membership("with_close_excludes_the_background", ":close", "command,&", False),
-    membership("with_close_excludes_an_orphan", ":close", "child", False),
+    membership("includes_all_below_a_plain_run", "", "command,setsid &", 1),
+    membership("with_close_includes_the_foreground", ":close", "command,child", 1),
+    membership("with_close_includes_a_run_in_the_background", ":close", "command &,child", 1),
+    membership("with_close_excludes_a_new_session", ":local:close", "command,setsid", 0),
+    membership("with_close_excludes_the_background", ":close", "command,&", 0),
+    membership("with_close_excludes_an_orphan", ":close", "child", 0),
+    membership("with_close_is_twofold_for_the_command", ":close", "command exec", 2),
+    membership("without_a_fork_is_twofold", "", "exec", 2),
     the_job_is_announced,
     each_connection_announces_the_job,
     a_wait_for_the_own_job_is_a_deadlock,

@@ -2,7 +2,8 @@
 
 This process is the run; its id replaces PID in ENTRY. Each of the STEPS, separated by commas, is
 one generation below it. The program is the child of the last one, since some runtimes reset the
-signals of their own process."""
+signals of their own process. But a step with `exec` becomes the program, and with that word alone,
+the run does."""
 
 import os
 import signal
@@ -14,7 +15,7 @@ def main() -> None:
     os.environ["DISTRILOCK_JOB"] = entry.replace("PID", str(os.getpid()))
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     for step in [*steps.split(","), ""]:
-        if os.fork():
+        if step != "exec" and os.fork():
             os.wait()
             return
         if "command" in step:
@@ -23,6 +24,8 @@ def main() -> None:
             os.setsid()
         if "&" in step:
             signal.signal(signal.SIGINT, signal.SIG_IGN)
+        if "exec" in step:
+            break
     os.execvp(program[0], program)
 
 

@@ -24,22 +24,39 @@ var jobEntry = regexp.MustCompile(`^([0-9a-f]{32}):([0-9]{1,10})(:|$)`)
 // errJobDeadlock marks a cycle through an enclosing run. It is real whichever goroutine waits.
 var errJobDeadlock = errors.New("the wait is part of a cycle through an enclosing run")
 
-// jobKeys returns the keys of the runs that wait for this process. Other processes inherit the
-// variable too.
+// jobKeys returns the keys of the runs that wait for this process, and then once more those of the
+// runs whose command it is. Other processes inherit the variable too.
 func jobKeys() (keys []string) {
 	entries := strings.Fields(os.Getenv("DISTRILOCK_JOB"))
 	if len(entries) == 0 {
 		return nil
 	}
 	line := ancestry()
+	var aroundCommand []string
 	for _, entry := range entries {
-		if found := jobEntry.FindStringSubmatch(entry); found != nil && len(keys) < jobKeysMax {
-			pid, _ := strconv.Atoi(found[2]) // One that is too large matches no process.
-			place := placeOf(pid, line)
-			if place >= 0 && (!contains(strings.Split(entry, ":"), "close") || isInForeground(line[:place])) {
-				keys = append(keys, found[1])
-			}
+		found := jobEntry.FindStringSubmatch(entry)
+		if found == nil {
+			continue
 		}
+		pid, _ := strconv.Atoi(found[2]) // One that is too large matches no process.
+		place := placeOf(pid, line)
+		closes := contains(strings.Split(entry, ":"), "close")
+		if place < 0 || (closes && !isInForeground(line[:place])) {
+			continue
+		}
+		keys = append(keys, found[1])
+		// A run -F has become its command, and a run --close is its parent.
+		placeOfRun := 0
+		if closes {
+			placeOfRun = 1
+		}
+		if place == placeOfRun && !strings.Contains(entry, ":run=") {
+			aroundCommand = append(aroundCommand, found[1])
+		}
+	}
+	keys = append(keys, aroundCommand...)
+	if len(keys) > jobKeysMax {
+		return keys[:jobKeysMax]
 	}
 	return keys
 }

@@ -295,6 +295,33 @@ fn a_job_does_not_wait_for_its_own_members() {
     daemons.iter().for_each(|daemon| granted(&mut within(daemon, among("p", 1, "a,b"))));
 }
 
+/// A run with `--close` has a member. Its command is refused that member at either daemon. Another
+/// of its processes, and a command with a time limit, wait until the run releases it.
+#[test]
+fn the_command_of_a_closing_run_does_not_wait_for_its_member() {
+    let daemons = with_pools(&["p"]);
+    let mut run = V1::connect(&daemons[0].tcp());
+    let key = run.request(json!({"op": "job", "encloses": "some"}))["key"].clone();
+    let mut acquire = among("p", 1, "a");
+    acquire["op"] = json!("acquire");
+    assert_eq!(run.request(acquire.clone())["ok"], true);
+
+    let mut worker = ask(inner(&daemons[0].tcp(), &[&key]), among("p", 1, "a"));
+    assert_eq!(worker.request(json!({"op": "ping"}))["ok"], true);
+    let mut limited = inner(&daemons[0].tcp(), &[&key, &key]);
+    acquire["wait_ms"] = json!(600_000);
+    limited.send(&acquire);
+    assert_eq!(limited.request(json!({"op": "ping"}))["ok"], true);
+    for mut command in daemons.each_ref().map(|daemon| ask(inner(&daemon.tcp(), &[&key, &key]), among("p", 1, "a"))) {
+        assert!(deadlock(&mut command).starts_with("the distrilock run around this program holds"));
+    }
+
+    drop(run);
+    granted(&mut worker);
+    drop(worker);
+    granted(&mut limited);
+}
+
 /// Jobs wait for each other's members, at one daemon and at two: in several kinds, through two
 /// pools, and behind a waiter that keeps a free member. One of each cycle is refused. Jobs for
 /// which another member will do are not.

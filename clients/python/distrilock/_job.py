@@ -56,10 +56,26 @@ def runs_holding(names: Sequence[str]) -> List[OuterRun]:
 
 
 def keys() -> List[str]:
-    """The keys of the runs that wait for this process. Other processes inherit the variable too."""
+    """The keys of the runs that wait for this process, and then once more those of the runs whose
+    command it is. Other processes inherit the variable too."""
     entries = [found for text in _entries() if (found := _ENTRY.fullmatch(text))]
     line = list(_lineage()) if entries else []
-    return [each[1] for each in entries if waits_for(int(each[2]), ":close:" in f"{each[3]}:", line)][:KEYS_MAX]
+    waiting = []
+    around_command = []
+    for entry in entries:
+        key, run, words = entry.groups("")
+        closes = ":close:" in f"{words}:"
+        if waits_for(int(run), closes, line):
+            waiting.append(key)
+            if ":run=" not in words and _is_command(int(run), closes, line):
+                around_command.append(key)
+    return (waiting + around_command)[:KEYS_MAX]
+
+
+def _is_command(run: int, closes: bool, line: List[Process]) -> bool:
+    """Whether the first process of a line is the command of a `run -F` or a `run --close`."""
+    generations_up = 1 if closes else 0
+    return len(line) > generations_up and line[generations_up].pid == run
 
 
 def waits_for(run: int, closes: bool, line: List[Process]) -> bool:

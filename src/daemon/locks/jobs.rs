@@ -17,7 +17,7 @@ use crate::base::sync::locked;
 use distrilock_engine::{Extent, SessionId, Want};
 use distrilock_protocol::limits::PRIORITY_MAX;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::Encloses;
+use distrilock_protocol::v1::{Encloses, JobKey};
 
 /// A hash of a job's key or of an identity. It is the same on every host, and does not reveal the
 /// text.
@@ -41,6 +41,9 @@ pub(crate) struct Member {
     /// The keys of the sessions that enclose it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) within: BTreeSet<Fingerprint>,
+    /// Those of them whose run has this session's process as its command.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) command_of: BTreeSet<Fingerprint>,
 }
 
 /// A session that encloses another one.
@@ -49,17 +52,35 @@ pub(crate) struct Enclosing {
     pub(crate) session: SessionId,
     /// Whether it is certain to keep its locks until the inner session has ended.
     pub(crate) is_certain: bool,
+    /// Whether the inner session's process is the command of this session's run. Even a run with
+    /// `--close` or `--no-fork` waits for that.
+    pub(crate) is_around_command: bool,
     /// Whether the inner session has the same identity. The key alone proves little, because keys
     /// get into logs along with the environment.
     pub(crate) is_same_identity: bool,
 }
 
 impl Member {
+    /// Takes the keys of a `job`. One that is given twice says that the session's process is the
+    /// command of that run.
+    pub(crate) fn set_within(&mut self, keys: &[JobKey]) {
+        self.within.clear();
+        self.command_of.clear();
+        for key in keys {
+            let fingerprint = Fingerprint::of(key.secret());
+            let is_first = self.within.insert(fingerprint);
+            if !is_first {
+                self.command_of.insert(fingerprint);
+            }
+        }
+    }
+
     /// Describes how `session`, to which `self` belongs, encloses `inner`. The caller has checked
     /// that `inner` names this session's key.
     pub(crate) fn around(&self, session: SessionId, inner: &Self) -> Enclosing {
         let is_certain = matches!(self.key, Some((_, Encloses::All)));
-        Enclosing { session, is_certain, is_same_identity: self.identity == inner.identity }
+        let is_around_command = self.key.is_some_and(|(key, _)| inner.command_of.contains(&key));
+        Enclosing { session, is_certain, is_around_command, is_same_identity: self.identity == inner.identity }
     }
 }
 

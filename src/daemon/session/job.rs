@@ -42,7 +42,7 @@ impl Session {
         let mut member = self.member().unwrap_or_default();
         member.identity = Fingerprint::of(&self.shared.access.name_on_all_hosts(&self.mailbox.identity()));
         if let Some(keys) = within {
-            member.within = keys.iter().map(|key| Fingerprint::of(key.secret())).collect();
+            member.set_within(&keys);
         }
         let mut reply = JobReply::default();
         if let Some(encloses) = encloses {

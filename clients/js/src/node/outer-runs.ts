@@ -39,16 +39,25 @@ interface Process {
   ignoresInterrupt?: boolean;
 }
 
-/** Processes that a run does not wait for inherit the variable too. */
+/**
+ * The keys of the runs that wait for this process, and then once more those of the runs whose
+ * command it is. Processes that a run does not wait for inherit the variable too.
+ */
 function keysOf(entries: string[]): string[] {
   const line = entries.length > 0 ? ancestry() : [];
-  const keys = entries.flatMap((entry) => {
+  const waiting: string[] = [];
+  const aroundCommand: string[] = [];
+  for (const entry of entries) {
     const [, key, pid] = /^([0-9a-f]{32}):(\d{1,10})(:|$)/.exec(entry) ?? [];
     const depth = line.findIndex((each) => each.pid === Number(pid));
-    if (!key || depth < 0) return [];
-    return !entry.split(":").includes("close") || isInForeground(line.slice(0, depth)) ? [key] : [];
-  });
-  return keys.slice(0, KEYS_MAX);
+    const closes = entry.split(":").includes("close");
+    if (!key || depth < 0 || (closes && !isInForeground(line.slice(0, depth)))) continue;
+    waiting.push(key);
+    // A `run -F` has become its command, and a `run --close` is its parent.
+    const depthOfRun = closes ? 1 : 0;
+    if (depth === depthOfRun && !entry.includes(":run=")) aroundCommand.push(key);
+  }
+  return [...waiting, ...aroundCommand].slice(0, KEYS_MAX);
 }
 
 /**

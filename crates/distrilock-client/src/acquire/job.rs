@@ -154,7 +154,8 @@ fn own_entries() -> Vec<EnclosingRun> {
     entries(&env::var(VARIABLE).unwrap_or_default())
 }
 
-/// The keys of the runs that wait for this process.
+/// The keys of the runs that wait for this process, and then once more those of the runs whose
+/// command it is.
 pub(crate) fn enclosing_keys() -> Vec<JobKey> {
     let entries = own_entries();
     // Outside any run, there is no need to read /proc.
@@ -162,8 +163,16 @@ pub(crate) fn enclosing_keys() -> Vec<JobKey> {
         return Vec::new();
     }
     let ancestors = ancestry();
-    let waiting = entries.into_iter().filter(|entry| waits_for(entry, &ancestors));
-    waiting.map(|entry| entry.key).take(ENCLOSING_MAX).collect()
+    let waiting = entries.iter().filter(|entry| waits_for(entry, &ancestors));
+    let around_command = waiting.clone().filter(|entry| is_command_of(entry, &ancestors));
+    waiting.chain(around_command).map(|entry| entry.key.clone()).take(ENCLOSING_MAX).collect()
+}
+
+/// Whether the process with this [`ancestry`] is itself the command of a `run -F` or a
+/// `run --close` that waits for it.
+fn is_command_of(run: &EnclosingRun, ancestors: &[Process]) -> bool {
+    let generations_up = usize::from(run.closes);
+    run.stands_in_for.is_none() && ancestors.get(generations_up).is_some_and(|above| above.pid == run.pid)
 }
 
 /// The value of [`VARIABLE`] for processes that will lose this one's ancestors, although this one

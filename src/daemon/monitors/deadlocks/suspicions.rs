@@ -176,7 +176,7 @@ impl<'a> Review<'a> {
         }
         let session = inner.party.session;
         let is_certain = holds.iter().all(|(outer, _)| outer.is_certain);
-        if self.is_shut_out(wait, &holds) {
+        if self.is_shut_out(inner.party, wait, &holds) {
             let outers: Vec<Node<'_>> = holds.iter().map(|(outer, _)| graph.node(outer.session)).collect();
             let is_remote = outers.iter().any(|outer| outer.board.is_some());
             // An enclosing session that is not certain to keep its locks gets time to release them.
@@ -200,15 +200,16 @@ impl<'a> Review<'a> {
     }
 
     /// Whether a wait cannot be granted as long as these enclosing sessions keep their holds.
-    fn is_shut_out(&mut self, wait: &'a Wait, holds: &[(Enclosing, Holder)]) -> bool {
+    fn is_shut_out(&mut self, inner: &Party, wait: &'a Wait, holds: &[(Enclosing, Holder)]) -> bool {
         let holders: Vec<Holder> = holds.iter().map(|(_, holder)| holder.clone()).collect();
         if leave_no_room(&holders, wait.extent()) {
             return true;
         }
-        // Slots and members of a pool count only if all these holders are certain to keep them.
-        // Otherwise the request goes on waiting, even beyond the time that `check_wait_within_job`
-        // gives the holders of other locks.
-        if holds.is_empty() || !holds.iter().all(|(outer, _)| outer.is_certain) {
+        // Slots and members of a pool count only if all these holders will keep them. Otherwise the
+        // request goes on waiting, even beyond the time that `check_wait_within_job` gives the
+        // holders of other locks. A command that waits with a limit is left to time out.
+        let will_keep = |outer: &Enclosing| outer.is_certain || (outer.is_around_command && !inner.has_deadline);
+        if holds.is_empty() || !holds.iter().all(|(outer, _)| will_keep(outer)) {
             return false;
         }
         let Some(pool) = self.selections.get_mut(&wait.lock) else { return false };
