@@ -31,6 +31,7 @@ jobs:
         # What `labs/run rest` has, in parts that a runner finishes in time.
         labs:
           - mutations
+          - soak
           - fight releases clients omissions models fuzz tls years readme
           - nfs three-hosts ceph
           - package systemd turns benchmarks
