@@ -89,6 +89,19 @@ pub(super) fn whole<'de, D: Deserializer<'de>, T: TryFrom<u64>>(deserializer: D)
     T::try_from(number).map(Some).map_err(too_large)
 }
 
+/// Like [`whole`], for a number that may be negative.
+pub(super) fn signed_whole<'de, D: Deserializer<'de>, T: TryFrom<i64>>(deserializer: D) -> Result<Option<T>, D::Error> {
+    let Some(number) = Option::<serde_json::Number>::deserialize(deserializer)? else { return Ok(None) };
+    let of_float = |float: f64| {
+        let magnitude = i64::try_from(whole_of(float.abs())?).ok()?;
+        Some(if float < 0.0 { -magnitude } else { magnitude })
+    };
+    match number.as_i64().or_else(|| of_float(number.as_f64()?)).map(T::try_from) {
+        Some(Ok(whole)) => Ok(Some(whole)),
+        _ => Err(de::Error::custom(format_args!("{number} is not a whole number, or is out of range"))),
+    }
+}
+
 /// A text member, borrowed from the message unless it has escapes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(transparent)]

@@ -134,10 +134,7 @@ fn reject(text: &[u8], error: &serde_json::Error) -> Rejected {
 }
 
 /// Finds the member whose value has the wrong type, since serde's message does not name it. Each
-/// member is parsed again in an object of its own, until one fails.
-///
-/// It tries them in the order of their names, while serde reports the first in the text. So with
-/// two wrong members, the refusal can name one and describe the other's mistake.
+/// member is parsed again in an object of its own, until one fails in the same way.
 fn wrong_member(text: &[u8], error: &serde_json::Error) -> Option<String> {
     // Nothing to find if the JSON is malformed, or if serde's message already names the member.
     let named = ["unknown field", "missing field", "duplicate field"];
@@ -148,11 +145,17 @@ fn wrong_member(text: &[u8], error: &serde_json::Error) -> Option<String> {
     for (member, value) in members {
         // Any op will do: parsing checks only the types, not which members belong to the op.
         let alone = serde_json::json!({"op": "ping", member.as_str(): value}).to_string();
-        if serde_json::from_str::<RequestObject<'_>>(&alone).is_err() {
+        if let Err(own_error) = serde_json::from_str::<RequestObject<'_>>(&alone)
+            && without_position(&own_error) == without_position(error)
+        {
             return Some(member);
         }
     }
     None
+}
+
+fn without_position(error: &serde_json::Error) -> String {
+    error.to_string().replace(&format!(" at line {} column {}", error.line(), error.column()), "")
 }
 
 #[cfg(test)]
@@ -263,6 +266,20 @@ mod tests {
             };
             assert_eq!(decode(text.as_bytes()), Ok(Request { id: number(1), op }), "{text}");
         }
+    }
+
+    #[test]
+    fn of_two_wrong_members_the_described_one_is_named() {
+        let (_, _, message) = refused(r#"{"op":"acquire","slots":"four","lock":7}"#);
+        assert!(message.starts_with(r#""slots": "#) && message.contains("four"), "{message}");
+    }
+
+    #[test]
+    fn signed_whole_numbers_with_a_point() {
+        let run = serde_json::from_str::<OnceRun>;
+        let plain = run(r#"{"offset_s":-3600,"start_ms":-1000,"end_ms":5000}"#).unwrap();
+        assert_eq!(run(r#"{"offset_s":-3600.0,"start_ms":-1e3,"end_ms":5000.0}"#).unwrap(), plain);
+        assert!(run(r#"{"offset_s":0.5}"#).is_err() && run(r#"{"offset_s":3e9}"#).is_err());
     }
 
     /// Languages whose numbers are all floating write them as 4.0.

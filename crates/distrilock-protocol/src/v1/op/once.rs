@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{Op, ParseError, RequestObject, missing, name, within};
 use crate::limits::{LOCKS_PER_REQUEST_MAX, ONCE_KEY_BYTES_MAX, ONCE_TIME_MS_MAX};
 use crate::name::LockName;
-use crate::v1::id::whole;
+use crate::v1::id::{signed_whole, whole};
 use crate::v1::{SkipWord, Text};
 
 /// One step of a run, under one of its job's names.
@@ -91,9 +91,8 @@ pub struct OnceRun {
     /// With `per`: the client's wall clock when the run began, in milliseconds since 1970.
     #[serde(deserialize_with = "whole", skip_serializing_if = "Option::is_none")]
     pub at_ms: Option<u64>,
-    // `whole` reads no negative numbers, so this and the two bounds lack it, and refuse `3600.0`.
     /// With `per`: how many seconds the local time is ahead of UTC at that moment.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "signed_whole", skip_serializing_if = "Option::is_none")]
     pub offset_s: Option<i32>,
     /// With `per`: the name of the time zone. If `offset_s` is given too, the zone is used only if
     /// the two agree.
@@ -101,10 +100,10 @@ pub struct OnceRun {
     pub zone: Option<String>,
     /// With `offset_s`: when the period starts, on the clock of `at_ms`. If the bounds are absent,
     /// the daemon computes them from the zone.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "signed_whole", skip_serializing_if = "Option::is_none")]
     pub start_ms: Option<i64>,
     /// With `start_ms`: when it ends.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "signed_whole", skip_serializing_if = "Option::is_none")]
     pub end_ms: Option<i64>,
     /// Whether the run counts only if it ends with status 0.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
