@@ -240,7 +240,7 @@ pub enum LostError {
     },
     /// Somebody takes away all locks of the session, or the daemon shuts down. They stay held until
     /// the program has released them, or its time is over.
-    #[error("{by} takes the lock away: {reason}")]
+    #[error("{by} {} the lock away: {reason}", take_or_takes(.by))]
     Revoked {
         /// Who.
         by: String,
@@ -537,6 +537,11 @@ impl From<Refusal<'_>> for Refused {
         let lock = refusal.lock.and_then(|lock| LockName::parse(lock.as_bytes()).ok());
         Self { word, message, lock, cause: None }
     }
+}
+
+/// The verb for the `by` of a revocation. Only the access rules are a plural.
+fn take_or_takes(by: &str) -> &'static str {
+    if by.starts_with("the access rules") { "take" } else { "takes" }
 }
 
 /// A peer's text, made fit to be shown: shortened, and without control characters.

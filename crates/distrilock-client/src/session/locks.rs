@@ -165,7 +165,11 @@ impl ClientSession {
         let mut answers = Vec::new();
         for name in names {
             let (to, answer) = oneshot::channel();
-            self.send(now, &RequestObject::from(&Op::Verify(name)), RequestKind::Verify { key, to });
+            self.send(
+                now,
+                &RequestObject::from(&Op::Verify(name.clone())),
+                RequestKind::Verify { key, lock: name, to },
+            );
             answers.push(answer);
         }
         Ok(answers)

@@ -115,6 +115,7 @@ enum RequestKind {
     },
     Verify {
         key: u64,
+        lock: LockName,
         to: oneshot::Sender<ReplyResult>,
     },
     Release {

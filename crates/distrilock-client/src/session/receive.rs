@@ -215,7 +215,7 @@ impl ClientSession {
                 self.extend_validity(now, valid_until);
                 self.effects.push(Effect::Granted { to, key, locks });
             }
-            RequestKind::Verify { key, to } => self.verified(key, body, to),
+            RequestKind::Verify { key, lock, to } => self.verified(key, lock, body, to),
             RequestKind::Release { names, to, is_kept } => {
                 let is_confirmed =
                     is_kept && body.as_ref().is_err_and(|refused| refused.cause == Some(RefusalCause::Released));
@@ -333,18 +333,14 @@ impl ClientSession {
         self.check(now);
     }
 
-    fn verified(&mut self, key: u64, body: ReplyBody<'_>, to: oneshot::Sender<ReplyResult>) {
+    fn verified(&mut self, key: u64, lock: LockName, body: ReplyBody<'_>, to: oneshot::Sender<ReplyResult>) {
         let Err(refused) = body else { return self.reply_to(to, Ok(Vec::new())) };
         let held = match self.held.get(&key) {
             Some(held) if is_gone(&refused) => held,
             _ => return self.reply_to(to, Err(refused.into())),
         };
         // The daemon denies the lock, so the holder has to learn of the loss, not only the caller.
-        // If the refusal names no lock, the loss names the grant's first, which may be another one.
-        let lock = refused.lock.or_else(|| held.names.first().cloned());
-        if let Some(lock) = lock {
-            held.lose(told(lock, refused.message), self.stop_by_now());
-        }
+        held.lose(told(lock, refused.message), self.stop_by_now());
         let lost = self.lost(key);
         self.reply_to(to, Err(lost.into()));
     }

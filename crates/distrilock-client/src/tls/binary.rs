@@ -35,10 +35,10 @@ pub(crate) fn form_of(file: &[u8]) -> Option<Form> {
         [SEQUENCE, 0x80, INTEGER, ..] => return Some(Form::Other(PKCS_12)),
         [SEQUENCE, 0x80, ..] => return Some(Form::Other(PKCS_7)),
         // DER, which is examined below. The tag of a sequence is also the digit 0 in ASCII, so the
-        // next bytes must be ones that ASCII text does not have: a long length, or the tag of an
-        // integer. So DER with less than 128 bytes of content counts as text, unless an integer is
-        // first, and UTF-8 text that begins like `0é` counts as binary.
-        [SEQUENCE, 0x81..=0xff, ..] | [SEQUENCE, _, INTEGER, ..] => {}
+        // next bytes must be ones that cannot follow it in UTF-8 text: a long length, or the tag of
+        // an integer. So DER with less than 128 bytes of content counts as text, unless an integer
+        // is first.
+        [SEQUENCE, 0x81..=0xbf, ..] | [SEQUENCE, _, INTEGER, ..] => {}
         _ => return None,
     }
     let unknown = Some(Form::Other("binary data that is damaged, or neither a certificate nor a key"));
@@ -69,4 +69,14 @@ pub(crate) fn form_of(file: &[u8]) -> Option<Form> {
         (Some(OBJECT_IDENTIFIER), ..) => Form::Other(PKCS_7),
         _ => return unknown,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_may_begin_with_a_zero_and_an_accent() {
+        assert_eq!(form_of("0\u{e9}\n-----BEGIN CERTIFICATE-----".as_bytes()), None);
+    }
 }
