@@ -435,6 +435,20 @@ fn a_pause_waits_for_the_job_of_a_killed_daemon() {
     assert!(ended.code() == 1 && ended.err.contains("rig1 of rig is still "), "{}{}", ended.out, ended.err);
 }
 
+/// The rig becomes free, but a new job could start on it at once.
+#[test]
+fn a_wait_fails_if_its_pause_has_ended() {
+    let daemon = daemon();
+    let mut job = holding(&daemon, "run --pool rig --member rig1");
+    let mut pause = Running::start(command(&daemon.tcp(), &words("pause rig rig1 --reason repair --wait 1h", &[])));
+    pause.says("is paused");
+    assert_eq!(run(&daemon, "resume rig rig1", &[]).code(), 0);
+    job.signal(nix::sys::signal::Signal::SIGTERM);
+    job.end();
+    let ended = pause.end();
+    assert!(ended.code() == 1 && ended.err.contains("rig1 of rig has expired or was resumed"), "{}", ended.err);
+}
+
 /// The job is at a daemon that shows nothing to the others, while another job of the pool is shown.
 #[test]
 fn a_pause_waits_for_a_job_at_a_daemon_without_a_board() {

@@ -24,6 +24,7 @@ pub(super) struct Watched<'a> {
     pub(super) targets: &'a [Target<'a>],
     /// The name on the command line, if it may mean a member that its pool has lost.
     pub(super) bare_name: Option<&'a str>,
+    pub(super) reason: &'a str,
     pub(super) paused_at: Instant,
     /// The settings of all names from before the pause.
     pub(super) all: &'a [NameSettings],
@@ -182,11 +183,35 @@ pub(super) async fn wait(client: &Client, watched: &Watched<'_>, time_max: Durat
         let waited = watched.paused_at.elapsed();
         let uses = find(client, watched).await.map_err(CommandError::request(client))?;
         let certain = uses.iter().find(|used| used.evidence == Evidence::LockFile);
-        let Some(used) = certain.or(uses.first()) else { return Ok(status::DONE) };
-        if waited >= time_max && (used.evidence == Evidence::LockFile || waited >= SHOWN_WITHIN) {
-            message(&escaped(&format!("{}; the pause stays in force", used.line)));
-            return Ok(status::BUSY);
+        let used = certain.or(uses.first());
+        let is_time_over = waited >= time_max && (certain.is_some() || waited >= SHOWN_WITHIN);
+        if used.is_none() || is_time_over {
+            return conclude(client, watched, used).await;
         }
         sleep(ASK_INTERVAL).await;
     }
+}
+
+/// Reports the end of the wait. A target that is free stays free only while its pause lasts.
+async fn conclude(client: &Client, watched: &Watched<'_>, used: Option<&Use>) -> Result<u8, CommandError> {
+    let all = client.settings().await.map_err(CommandError::request(client))?;
+    let unpaused = watched.targets.iter().find(|target| !is_still_paused(**target, watched.reason, &all));
+    let text = match (unpaused, used) {
+        (None, None) => return Ok(status::DONE),
+        (None, Some(used)) => format!("{}; the pause stays in force", used.line),
+        (Some(target), _) => format!("your pause of {target} has expired or was resumed, so it keeps no new job out"),
+    };
+    message(&escaped(&text));
+    Ok(status::BUSY)
+}
+
+fn is_still_paused(target: Target<'_>, reason: &str, all: &[NameSettings]) -> bool {
+    let has_pause = |target: Target<'_>| target.pauses(all).iter().any(|pause| pause.reason == reason);
+    // A member that has moved to another pool has taken its pause along.
+    if let Some(member) = target.member
+        && target.settings(all).is_none_or(|pool| pool.member(member).is_none())
+    {
+        return all.iter().any(|pool| has_pause(Target::new(&pool.name, target.member)));
+    }
+    has_pause(target)
 }

@@ -76,7 +76,8 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &PauseOptions)
         }
     }
     let bare_name = bare_name(&options.what, &all).filter(|name| !name.starts_with(TEXT_PREFIX));
-    let watched = Watched { targets: &targets, bare_name, paused_at: Instant::now(), all: &all };
+    let watched =
+        Watched { targets: &targets, bare_name, reason: &options.reason, paused_at: Instant::now(), all: &all };
     if is_reservation || options.wait.is_some() {
         match in_use::find(client, &watched).await {
             Ok(uses) => lines.extend(uses.into_iter().map(|used| used.line)),
