@@ -160,7 +160,24 @@ fn a_token_is_replaced() {
     assert_eq!(ci.request(json!({"op": "verify", "lock": "ci-1"}))["ok"], true);
 }
 
-/// The same while the daemon is restarted with --revoke: the next process takes the lock away.
+/// The watcher misses a change, and would otherwise take the silence for an idle daemon.
+#[test]
+fn a_watcher_is_told_that_its_token_is_revoked() {
+    let place = Ruled::start(&rules());
+    let mut watcher = place.tcp();
+    watcher.request(json!({"op": "hello", "token": TOKEN}));
+    watcher.request(json!({"op": "watch"}));
+    assert_eq!(watcher.receive()["reset"], true);
+    place.reload(&rules().replace(HASH, OTHER_HASH), "were read anew");
+    let mut holder = V1::connect(&place.socket);
+    holder.acquire("ci-1");
+    let told = watcher.receive();
+    assert!(told["incomplete"].as_str().is_some_and(|why| why.contains("token has been revoked")), "{told}");
+    assert!(!told.to_string().contains("ci-1"), "{told}");
+}
+
+/// A token is replaced while the daemon is restarted with --revoke: the next process takes the lock
+/// away.
 #[test]
 fn rights_are_taken_away_by_a_restart() {
     let folder = TempDir::new().unwrap();

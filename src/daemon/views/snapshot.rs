@@ -290,6 +290,15 @@ pub(crate) struct PageCursor<'a> {
     pub(crate) all: bool,
     /// The access rules that apply to the session; `None`: it sees everything.
     pub(crate) picked: Option<&'a Arc<Picked>>,
+    pub(crate) token_revoked: TokenRevoked,
+}
+
+/// Whether locks are hidden from a session because its token has been revoked.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TokenRevoked {
+    /// With the snapshot that the client was shown before.
+    pub(crate) before: bool,
+    pub(crate) now: bool,
 }
 
 #[derive(Debug, Default)]
@@ -305,6 +314,7 @@ struct CachedPage {
     has_sent: bool,
     all: bool,
     picked: Weak<Picked>,
+    token_revoked: TokenRevoked,
     page: Arc<SnapshotPage>,
 }
 
@@ -320,6 +330,7 @@ impl CachedPage {
             && self.all == cursor.all
             && self.shown.ptr_eq(&weak(cursor.shown))
             && self.picked.ptr_eq(&weak(cursor.picked))
+            && self.token_revoked == cursor.token_revoked
     }
 }
 
@@ -354,15 +365,20 @@ impl Snapshot {
         may_see: impl Fn(&LockName) -> bool,
         slice: &mut TimeSlice,
     ) -> SnapshotPage {
-        let &PageCursor { shown, after, has_sent, all, .. } = cursor;
+        let &PageCursor { shown, after, has_sent, all, token_revoked, .. } = cursor;
         let scope = if all { Scope::AllDaemons } else { Scope::ThisDaemon };
         let nothing = Self::default();
         let before = shown.map_or(&nothing, |shown| &**shown);
         let Differences { mut changes, last } = self.changes_since(before, scope, after, may_see, slice);
+        if token_revoked.now {
+            changes.incomplete =
+                Some("your token has been revoked; ask the daemon's administrator for a new one".into());
+        }
+        let has_new_report = self.missing(scope) != before.missing(scope) || token_revoked.now != token_revoked.before;
         let is_last = last.is_none();
         // The last page is sent even if it is empty in three cases: earlier pages have promised
         // more, the client has no snapshot yet, or the report of missing locks has changed.
-        let is_awaited = is_last && (has_sent || shown.is_none() || self.missing(scope) != before.missing(scope));
+        let is_awaited = is_last && (has_sent || shown.is_none() || has_new_report);
         if !is_awaited && changes.locks.is_empty() && changes.gone.is_empty() {
             return SnapshotPage { event: None, last };
         }
@@ -389,6 +405,7 @@ impl Pages {
             has_sent: cursor.has_sent,
             all: cursor.all,
             picked: weak(cursor.picked),
+            token_revoked: cursor.token_revoked,
             page: Arc::clone(page),
         };
         let mut pages = locked(&self.0);
@@ -458,7 +475,14 @@ mod tests {
             Snapshot::new(&Snapshot::default(), std::iter::empty(), unlisted, elsewhere, &Conditions::default())
         };
         let (first, unread) = (Arc::new(new(0, &read)), RemoteLocks::default());
-        let cursor = PageCursor { shown: Some(&first), after: None, has_sent: false, all: true, picked: None };
+        let cursor = PageCursor {
+            shown: Some(&first),
+            after: None,
+            has_sent: false,
+            all: true,
+            picked: None,
+            token_revoked: TokenRevoked::default(),
+        };
         for (next, member) in [(new(3, &read), "\"unlisted\":3"), (new(0, &unread), "\"incomplete\":")] {
             let event = next.new_page(&cursor, |_| true, &mut TimeSlice::begin()).event.unwrap();
             assert!(next.differs(&first) && String::from_utf8_lossy(&event).contains(member), "{member}");
