@@ -129,8 +129,9 @@ impl Access {
     /// # Errors
     /// As for [`open`](Self::open).
     pub(crate) fn reload(&self) -> Result<bool, AccessError> {
-        // If the check fails, assume that the file exists: reading it reports the error.
-        let is_there = || std::fs::exists(&self.path).unwrap_or(true);
+        // A link without a target counts as a file, and so does one that cannot be checked: reading
+        // it reports the error.
+        let is_there = || self.path.is_symlink() || std::fs::exists(&self.path).unwrap_or(true);
         // Only the default file may be absent, and only if no rules were ever read. Deleting it
         // later is an error, so the old rules stay in force.
         if !self.is_named && !self.has_rules() && !is_there() {
@@ -512,6 +513,15 @@ mod tests {
         assert!(matches!(access.reload(), Ok(true)) && may_lock().is_err());
         std::fs::remove_file(&access.path).unwrap();
         assert!(access.reload().is_err() && may_lock().is_err());
+    }
+
+    /// Without its rules, the daemon would admit those whom they exclude.
+    #[test]
+    fn a_link_to_missing_rules_is_an_error() {
+        let folder = tempfile::tempdir().unwrap();
+        let access = Access { path: folder.path().join("access.toml"), ..Access::without_rules() };
+        std::os::unix::fs::symlink("missing", &access.path).unwrap();
+        assert!(matches!(access.reload(), Err(AccessError::Read { .. })));
     }
 
     /// One user has one quota, before and after its name is known. So has an IPv4 address, however

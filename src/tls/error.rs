@@ -20,6 +20,10 @@ pub enum TlsError {
     #[error("cannot read {}: {error}; the daemon's user has to be able to read it", path.display())]
     Read { path: PathBuf, error: io::Error },
     #[error(
+        "{} is gone: restore it, or revoke its clients again; a restart without it would admit them", path.display()
+    )]
+    ListsGone { path: PathBuf },
+    #[error(
         "every user of this host can read the key {}: remove that permission (chmod o=), and replace the key, since \
          somebody may have read it", path.display()
     )]

@@ -181,12 +181,13 @@ impl Loaded {
     /// Like [`Self::with`], for a reload. Revocation lists may be gone only if all authorities that
     /// they served are gone too, as after a leak of their key.
     pub(crate) fn successor(&self, paths: &TlsPaths, own: Arc<OwnCertificate>) -> Result<Self, TlsError> {
-        if let Some(without_lists) = paths.without_deleted_lists() {
+        if let (Some(lists), Some(without_lists)) = (&paths.revoked, paths.without_deleted_lists()) {
             let new = Self::with(&without_lists, Arc::clone(&own))?;
             let old_keys: Vec<_> = self.clients.authorities.iter().map(public_key_of).collect();
             if !new.clients.authorities.iter().any(|authority| old_keys.contains(&public_key_of(authority))) {
                 return Ok(new);
             }
+            return Err(TlsError::ListsGone { path: lists.clone() });
         }
         Self::with(paths, own)
     }

@@ -71,7 +71,7 @@ impl TlsPaths {
             }
         };
         let authorities =
-            settings.tls_client_ca.clone().or_else(|| default_authorities.clone().filter(|path| is_there(path)));
+            settings.tls_client_ca.clone().or_else(|| default_authorities.clone().filter(|path| is_meant(path)));
         let clients = match (authorities, settings.tls_client_auth) {
             (Some(file), demand) => {
                 Some(ClientAuthorities { file, demand: demand.unwrap_or(ClientCertificates::Required) })
@@ -90,7 +90,7 @@ impl TlsPaths {
     /// was revoked.
     pub(crate) fn find_added_files(&mut self) {
         if self.clients.is_none() {
-            let added = self.default_authorities.clone().filter(|path| is_there(path));
+            let added = self.default_authorities.clone().filter(|path| is_meant(path));
             // `Required` is the default, and `of` has refused `--tls-client-auth` without
             // authorities.
             self.clients = added.map(|file| ClientAuthorities { file, demand: ClientCertificates::Required });
@@ -117,4 +117,34 @@ impl TlsPaths {
 /// If the check fails, the file counts as there: reading it reports the error.
 fn is_there(path: &Path) -> bool {
     path.try_exists().unwrap_or(true)
+}
+
+/// A link to the authorities counts even without its target, or clients would need no certificate.
+/// That does not hold for `crl.pem`, to which a link may be made before the first revocation.
+fn is_meant(authorities: &Path) -> bool {
+    authorities.is_symlink() || is_there(authorities)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_to_missing_authorities_still_demands_certificates() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = |name: &str| directory.path().join(name);
+        let mut paths = TlsPaths {
+            certificate: file("cert.pem"),
+            key: file("key.pem"),
+            clients: None,
+            revoked: None,
+            default_authorities: Some(file("ca.pem")),
+        };
+        paths.find_added_files();
+        assert_eq!(paths.clients, None);
+        std::os::unix::fs::symlink("missing", file("ca.pem")).unwrap();
+        paths.find_added_files();
+        let required = ClientAuthorities { file: file("ca.pem"), demand: ClientCertificates::Required };
+        assert_eq!(paths.clients, Some(required));
+    }
 }

@@ -78,6 +78,11 @@ fn an_empty_list_stops_a_renewal() {
     let refused = ended(renew);
     assert!(refused.code() != 0 && refused.err.contains("has no revocation list"), "{}", refused.err);
     assert_eq!(certificate(), revoked);
+
+    // A link whose target is missing has lost the list too.
+    fs::remove_file(directory.path().join("a/crl.pem")).unwrap();
+    std::os::unix::fs::symlink("missing", directory.path().join("a/crl.pem")).unwrap();
+    assert!(cert(directory.path(), "list a").contains("revoked clients may be listed as valid"));
 }
 
 /// A daemon would admit the client in spite of an entry in our list.

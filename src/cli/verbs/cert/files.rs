@@ -91,8 +91,13 @@ pub(super) fn absolute(directory: &Path) -> Result<PathBuf, CertError> {
 /// Whether `directory` leads to `default`, as through a link or `..`. One with rules of its own was
 /// set up under that other path, and its daemon reads those rules, so it keeps the path.
 fn is_alias_of(default: &Path, directory: &Path) -> bool {
-    let (Ok(one), Ok(other)) = (fs::metadata(default), fs::metadata(directory)) else { return false };
-    one.dev() == other.dev() && one.ino() == other.ino() && !directory.join("access.toml").exists()
+    is_same(default, directory) && !directory.join("access.toml").exists()
+}
+
+/// Whether both paths lead to one file or directory.
+pub(super) fn is_same(one: &Path, other: &Path) -> bool {
+    let (Ok(one), Ok(other)) = (fs::metadata(one), fs::metadata(other)) else { return false };
+    one.dev() == other.dev() && one.ino() == other.ino()
 }
 
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, CertError> {

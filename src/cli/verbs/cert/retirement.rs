@@ -15,8 +15,9 @@ use super::lock::Lock;
 use super::next_steps;
 use super::revocation;
 use super::rules_file::RulesFile;
+use crate::access::DEFAULT_FILE;
 use crate::cli::text::output::escaped;
-use crate::tls::{self, Validity};
+use crate::tls::{self, DEFAULT_FOLDER, Validity};
 
 /// Revokes the certificates and the tokens of a host. Returns what was done, and what to do next.
 pub(super) fn retire(directory: &Path, name: ClientName<'_>) -> Result<String, CertError> {
@@ -51,6 +52,7 @@ pub(super) fn retire(directory: &Path, name: ClientName<'_>) -> Result<String, C
     owners.insert(name.bare.to_owned());
     report += &certificates_left(directory, &owners)?;
     report += &tokens_left(&rules, &owners)?;
+    report += &tokens_left_in(other_rules(directory), name);
     report += &next_steps::for_other_rules(directory, name.bare);
     report += &next_steps::for_reload(directory);
     // A token needs no such remark: once the rules are reloaded, it proves nothing in any session.
@@ -101,6 +103,7 @@ pub(super) fn revoke_token(directory: &Path, name: ClientName<'_>) -> Result<Str
         files::remove(&directory.join(CLIENTS).join(&token))?;
     }
     report += &certificates_left(directory, &BTreeSet::from([token]))?;
+    report += &tokens_left_in(other_rules(directory), name);
     report += &next_steps::for_other_rules(directory, name.bare);
     Ok(report + &next_steps::for_reload(directory))
 }
@@ -180,6 +183,33 @@ fn tokens_left(rules: &RulesFile, owners: &BTreeSet<String>) -> Result<String, C
     Ok(left)
 }
 
+/// The default directory can have rules both beside it and in it, and only the daemon's options
+/// say which it reads. Returns the file that [`RulesFile::path_for`] does not choose.
+fn other_rules(directory: &Path) -> Option<PathBuf> {
+    if !files::is_same(Path::new(DEFAULT_FOLDER), directory) {
+        return None;
+    }
+    let chosen = RulesFile::path_for(directory);
+    [DEFAULT_FILE.into(), directory.join("access.toml")].into_iter().find(|file| *file != chosen)
+}
+
+/// Says how to revoke the tokens that a client still has in this file. A file that cannot be read
+/// is skipped, since it may be a leftover that no daemon uses.
+fn tokens_left_in(file: Option<PathBuf>, name: ClientName<'_>) -> String {
+    let Some(Ok(rules)) = file.map(RulesFile::read_file) else { return String::new() };
+    let hashes = rules.tokens().unwrap_or_default();
+    let file = files::typed(&rules.path);
+    let mut left = String::new();
+    for token in name.tokens(&rules).unwrap_or_default() {
+        if hashes.get(&token).is_some_and(|count| *count > 0) {
+            let token = files::typed(Path::new(&token));
+            left += &format!("token:{token} stays valid if the daemon reads {file}. To revoke it there:\n");
+            left += &format!("    distrilock token revoke {token} --access {file}\n");
+        }
+    }
+    left
+}
+
 /// Removes the directories that `--daemon` has made for these hosts, so that no renewal copies
 /// anything to them.
 fn remove_directories(directory: &Path, hosts: &[String]) -> Result<(), CertError> {
@@ -189,4 +219,27 @@ fn remove_directories(directory: &Path, hosts: &[String]) -> Result<(), CertErro
         files::remove(&clients.join(host))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_in_the_other_file_of_rules_is_named() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("access.toml");
+        let left = |name| tokens_left_in(Some(file.clone()), ClientName::parse(name));
+        assert_eq!(left("web1"), "");
+
+        let mut rules = RulesFile::edit(file.clone()).unwrap();
+        rules.add_token("web1", "secret").unwrap();
+        rules.write().unwrap();
+        drop(rules);
+        assert!(left("web1").contains("distrilock token revoke web1 --access"));
+        assert_eq!(left("web2"), "");
+
+        revoke_in(file.clone(), ClientName::parse("web1")).unwrap();
+        assert_eq!(left("web1"), "");
+    }
 }

@@ -38,7 +38,10 @@ pub(super) fn revoke(directory: &Path, clients: &[String]) -> Result<Option<Path
     for client in clients {
         targets.extend(targets_in(&directory.join(format!("{client}.pem")), authorities, &ours)?);
     }
-    check_has_lists(&path)?;
+    // A link may have been made for the first list.
+    if path.exists() {
+        check_has_lists(&path)?;
+    }
     let mut serials = Vec::new();
     for target in targets.iter().filter(|target| target.is_ours) {
         serials.push(tls::serial_of(&target.certificate).ok_or_else(|| CertError::Damaged(target.file.clone()))?);
@@ -91,7 +94,7 @@ fn targets_in(file: &Path, authorities: &Authorities, ours: &Authority) -> Resul
 
 /// Fails if `crl.pem` exists without a list. It may have lost some, so who is revoked is unknown.
 pub(super) fn check_has_lists(path: &Path) -> Result<(), CertError> {
-    if !path.exists() {
+    if !path.exists() && !path.is_symlink() {
         return Ok(());
     }
     let bytes = files::read(path)?;

@@ -60,7 +60,11 @@ impl RulesFile {
     }
 
     pub(super) fn read(directory: &Path) -> Result<Self, CertError> {
-        Self::at(Self::path_for(directory), None)
+        Self::read_file(Self::path_for(directory))
+    }
+
+    pub(super) fn read_file(path: PathBuf) -> Result<Self, CertError> {
+        Self::at(path, None)
     }
 
     /// Locks and reads the rules in this file, which need not exist.
