@@ -100,7 +100,7 @@ fn blocked_signals_stay_blocked() {
     // Children get this thread's mask, and some runners start the tests with signals blocked.
     SigSet::empty().thread_set_mask().expect("it is a valid mask");
     let daemon = Daemon::start();
-    for how in [&[][..], &["-F"]] {
+    for how in [&[][..], &["-F"], &["--ci"]] {
         let arguments = [&["run"], how, &["x", "grep", "SigBlk", "/proc/self/status"]].concat();
         // 16 is SIGSTKFLT.
         let run = ended(through(&["env", "--block-signal=USR2,RTMAX"], &daemon.tcp(), &arguments));

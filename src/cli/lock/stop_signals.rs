@@ -19,6 +19,7 @@ use nix::sys::signal::{SigSet, Signal};
 use tokio::io::unix::AsyncFd;
 
 use crate::cli::error::CommandError;
+use crate::cli::process::given_signals::discard_pending;
 use crate::cli::process::signals::{SignalReader, raise_unblocked, receive};
 use distrilock_client::readiness::watched;
 
@@ -49,10 +50,12 @@ impl StopSignals {
             };
             match ended.map_err(CommandError::system("read signals"))? {
                 // SIGTSTP came, and the wait is dropped. Stop now; the call returns after SIGCONT.
-                None => raise_unblocked(Signal::SIGTSTP).map_err(CommandError::system("stop"))?,
-                // SIGSTOP may have made us miss our heartbeats, so queue again. The SIGCONT that
-                // ends a Ctrl-Z stays pending, and sets `continued` for the next wait too. A real
-                // outage is then retried once even without `--retry`, and `-w` starts over.
+                None => {
+                    raise_unblocked(Signal::SIGTSTP).map_err(CommandError::system("stop"))?;
+                    // That SIGCONT would make the next wait seem to have been stopped.
+                    discard_pending(Signal::SIGCONT).map_err(CommandError::system("read signals"))?;
+                }
+                // SIGSTOP may have made us miss our heartbeats, so queue again.
                 Some(Err(error)) if continued && error.is_outage() => {}
                 Some(ended) => return ended,
             }

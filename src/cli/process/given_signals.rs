@@ -6,6 +6,8 @@
 //! program's .init_array section lists it; a crate whose whole purpose is to collect values there,
 //! `inventory`, calls [`BeforeMain::registry`].
 
+use std::io;
+use std::process::{Child, Command};
 use std::sync::OnceLock;
 
 use nix::errno::Errno;
@@ -71,12 +73,22 @@ impl GivenSignals {
 
     /// Restores the signal mask that was given, for the program that this process becomes.
     pub(crate) fn restore_blocked(self) -> Result<(), Errno> {
+        // One that has arrived was meant for us.
         discard_pending(Signal::SIGXFSZ)?;
         let mut mask = SigSet::thread_get_mask()?;
         for signal in Signal::iterator() {
             if self.blocked & bit(signal) == 0 { mask.remove(signal) } else { mask.add(signal) }
         }
         mask.thread_set_mask()
+    }
+
+    /// Starts a process with the signal mask that was given, so that it can pass that on to CMD.
+    pub(crate) fn spawn(self, command: &mut Command) -> io::Result<Child> {
+        let own_mask = SigSet::thread_get_mask()?;
+        self.restore_blocked()?;
+        let child = command.spawn();
+        own_mask.thread_set_mask()?;
+        child
     }
 
     /// As text, for the command line of the next process.
@@ -91,9 +103,8 @@ impl GivenSignals {
     }
 }
 
-/// Forgets a blocked signal that has arrived, which was meant for us rather than for the program
-/// that this process becomes.
-fn discard_pending(signal: Signal) -> Result<(), Errno> {
+/// Forgets a blocked signal that has arrived.
+pub(crate) fn discard_pending(signal: Signal) -> Result<(), Errno> {
     let descriptor = SignalFd::with_flags(&signal.into(), SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
     while descriptor.read_signal()?.is_some() {}
     Ok(())

@@ -45,7 +45,7 @@ pub(crate) fn detach(arguments: &[OsString]) -> Option<u8> {
         for ignored in Signal::iterator().filter(|one| given.is_ignored(*one)) {
             let _ = signal(SignalKind::from_raw(ignored as i32));
         }
-        own_command(SUBCOMMAND).args(arguments).spawn().map(drop).map_err(CommandError::system("detach the run"))
+        given.spawn(own_command(SUBCOMMAND).args(arguments)).map(drop).map_err(CommandError::system("detach the run"))
     })))
 }
 
@@ -116,6 +116,6 @@ fn start_launcher(arguments: &[OsString], terminal_use: TerminalUse) -> io::Resu
         command.stderr(writer);
         streams.push(stream);
     }
-    command.args(arguments).spawn()?;
+    GivenSignals::of_this_process().spawn(command.args(arguments))?;
     Ok(streams)
 }

@@ -65,7 +65,7 @@ fn start(arguments: &[OsString], signal: Signal, cancel: &Cancel) -> io::Result<
         command.env(job::VARIABLE, runs);
     }
     // There is no status if SIGCHLD is ignored. A failure shows as the end of the pipe.
-    let _ = command.args(step.to_words()).args(arguments).spawn()?.wait();
+    let _ = GivenSignals::of_this_process().spawn(command.args(step.to_words()).args(arguments))?.wait();
     Ok((messages, answers))
 }
 
