@@ -281,17 +281,22 @@ fn retire(lock_dir: &LockDirectory, lock: &LockName, file: Option<OpenFile>) {
     }
 }
 
-/// A session with a daemon, one request at a time. It uses plain TCP without a token, and tries
-/// only the first address of the peer's name. So a daemon that demands TLS or a token is reported
-/// as one that cannot be asked.
+/// A session with a daemon, one request at a time. It uses plain TCP without a token, so a daemon
+/// that demands TLS or a token is reported as one that cannot be asked.
 struct PeerSession(BufReader<TcpStream>);
 
 impl PeerSession {
     const REPLY_BYTES_MAX: u64 = 64 * 1024;
 
     fn open(peer: &str) -> io::Result<Self> {
-        let address = *names::addresses(peer)?.first().ok_or(io::ErrorKind::NotFound)?;
-        let stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
+        let mut connected = Err(io::Error::from(io::ErrorKind::NotFound));
+        for address in names::addresses(peer)? {
+            connected = TcpStream::connect_timeout(&address, TIMEOUT);
+            if connected.is_ok() {
+                break;
+            }
+        }
+        let stream = connected?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         Ok(Self(BufReader::new(stream)))
     }

@@ -130,7 +130,11 @@ fn a_skip_after_a_failure_says_so() {
         for options in [format!("-v {option}"), format!("{option}-success"), format!("--join {option}")] {
             let skipped = run(&daemon, &format!("run {options} {value} {name} echo ran"));
             assert_eq!((skipped.code(), skipped.out.as_str()), (0, ""));
-            assert!(skipped.err.contains("failed with status 1; to run it again, add --force"), "{}", skipped.err);
+            assert!(
+                skipped.err.contains("failed with status 1; to run it again, add --force before the name"),
+                "{}",
+                skipped.err
+            );
         }
     }
     // The failure of another key is not this one's.

@@ -64,12 +64,11 @@ impl<'a> PartialParse<'a> {
         if repeats { Some(last) } else { None }
     }
 
-    /// Whether the command line of another program begins here. This is cruder than clap: one of
-    /// our options after NAME, as in `run x -w 5`, is taken for that beginning too.
+    /// Whether the command line of another program begins here.
     fn is_other_command(&self, word: &str) -> bool {
-        // The first `--` is still ours: it ends our options.
-        let ends_options = !self.options_ended && word == "--";
-        self.pending_option.is_none() && !ends_options && self.positional().is_some_and(Arg::is_trailing_var_arg_set)
+        // Options between NAME and CMD are still ours, and so is the `--` that ends them.
+        let is_option = !self.options_ended && word.starts_with('-') && word != "-";
+        self.pending_option.is_none() && !is_option && self.positional().is_some_and(Arg::is_trailing_var_arg_set)
     }
 
     /// Takes in the next word. Returns false if it is an unknown verb. An unknown option is assumed
@@ -198,6 +197,10 @@ mod tests {
             ("d run x make -j", "command from 3"),
             ("d run x -- make -j", "command from 4"),
             ("d run x --", "option of run"),
+            ("d run x --wa", "option of run"),
+            ("d run x -w ", "wait after 0"),
+            ("d run x -w 5 ma", "command from 5"),
+            ("d run x -- -w", "command from 4"),
             ("d peek a ", "nowhere"),
             ("d ls a ", "patterns after 0"),
             ("d fence f 5 ca", "command from 4"),

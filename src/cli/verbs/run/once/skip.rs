@@ -8,7 +8,7 @@ use crate::cli::text::output::{duration, escaped, message};
 use crate::due::{Serves, notices};
 use distrilock_protocol::v1::{OnceReply, SkipWord};
 
-const HOW_TO_REPEAT: &str = "to run it again, add --force";
+const HOW_TO_REPEAT: &str = "to run it again, add --force before the name";
 
 /// Why the job is skipped, which is no failure.
 #[derive(Debug, thiserror::Error)]
