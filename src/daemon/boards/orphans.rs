@@ -5,7 +5,7 @@
 //! A board has only the holds that have lasted `BOARD_AFTER_MS`, of each lock only some
 //! (`is_holder_listed`), and a daemon with `--no-board` has none. The next daemon logs them when it
 //! starts. On a local file system, one that already runs does so when a reading of the boards finds
-//! more dead ones than before (`notice_deaths` in `threads`).
+//! a new dead one (`notice_deaths` in `threads`).
 //!
 //! The dead daemon's keeper notes the time of the death. If it was killed too, that time is not
 //! known: the hold then ends when the board was last written, and its text adds `at this time or

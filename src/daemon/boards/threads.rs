@@ -10,6 +10,7 @@
 //! A round is due every [`BOARD_EVERY_MS`]. After a slow one, a thread first takes the pause that
 //! [`DUTY_CYCLE`] prescribes.
 
+use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -130,8 +131,8 @@ struct BoardThread {
     competes: bool,
     /// The boards of others as they were last read.
     read_cache: ReadBoards<Board>,
-    /// How many boards of daemons that do not run were found the last time.
-    dead_boards: usize,
+    /// The boards of dead daemons at the last reading: their node, process and time of writing.
+    dead_boards: HashSet<(String, u32, u64)>,
 }
 
 impl BoardThread {
@@ -149,7 +150,7 @@ impl BoardThread {
             is_failing: false,
             competes: false,
             read_cache: ReadBoards::default(),
-            dead_boards: 0,
+            dead_boards: HashSet::new(),
         }
     }
 
@@ -373,12 +374,11 @@ impl BoardThread {
         read_boards(&lock_dir.dir, self.own_board.as_ref(), file_clock_ms, &mut self.read_cache)
     }
 
-    /// Adds the holds of dead daemons to the history, if there are more dead boards than at the
-    /// last reading. A death is missed if another dead board has been deleted meanwhile. Its holds
-    /// are then added when a later death is noticed, or when a daemon starts.
+    /// Adds the holds of dead daemons to the history, if one has died since the last reading.
     fn notice_deaths(&mut self, found: &[FoundBoard<Board>]) {
-        let dead_boards = found.iter().filter(|found| !found.runs).count();
-        let has_new_death = dead_boards > self.dead_boards;
+        let dead = found.iter().filter(|found| !found.runs).map(|found| &found.board);
+        let dead_boards: HashSet<_> = dead.map(|board| (board.node.clone(), board.pid, board.now_ms)).collect();
+        let has_new_death = !dead_boards.is_subset(&self.dead_boards);
         self.dead_boards = dead_boards;
         // Only in a local directory does an unlocked board prove a death. On a file server, a
         // living daemon's board is also unlocked if its lease breaks.

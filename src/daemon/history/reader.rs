@@ -142,9 +142,8 @@ impl Reader {
                     Ok(found) => {
                         self.found.insert(name, found);
                     }
-                    // The segment is unreadable or over the budget. Its gap lasts until now, as it
-                    // must for one that is still written. If it is closed, that overstates the gap,
-                    // and can cause a needless warning.
+                    // The segment is unreadable or over the budget. It may still be written, so its
+                    // gap lasts until now.
                     Err(_) => reading.gaps.push(unread(from_ms, now_ms)),
                 }
             }

@@ -120,10 +120,8 @@ impl Session {
         if let Some(refused) = self.refusal_by_settings(name, Waiting::No) {
             let outcome = if refused.word == ErrorWord::Storage { Outcome::InternalError } else { Outcome::Failed };
             let reply = Reply { command, name: name_bytes, outcome, reason: &refused.message, is_locked: false };
-            // The outcome does not set a pause apart from a limit.
-            let error =
-                if refused.word == ErrorWord::Busy { Some(ErrorWord::Busy) } else { error_of(outcome, reply.reason) };
-            return self.send_v0(form, &reply, error, out);
+            // The outcome does not set a pause or a wrong host apart from a limit.
+            return self.send_v0(form, &reply, Some(refused.word), out);
         }
         let new_locks = if self.held.contains(name) { 0 } else { 1 };
         if let Some(reason) = self.refusal_by_quota(new_locks, Waiting::No) {

@@ -182,12 +182,8 @@ impl Waits {
         Self { daemon, sessions: fitting }
     }
 
-    /// Whether any session is entangled. It looks only at the first, since [`Waits::read`] sorts
-    /// such sessions first. After [`Self::shown`] has left out the first one's young holds, this
-    /// can miss the others until those holds are `BOARD_AFTER_MS` old. `own_waits` does not renew
-    /// the board for them meanwhile, which only delays the finding of a deadlock.
     pub(super) fn has_entangled(&self) -> bool {
-        self.sessions.first().is_some_and(Party::is_entangled)
+        self.sessions.iter().any(Party::is_entangled)
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -1,6 +1,6 @@
 //! [`SettingsEvent`]: what the history keeps of a change of a name's settings.
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 
 use serde::{Deserialize, Serialize};
 
@@ -112,18 +112,14 @@ struct UnmatchedPause<'a> {
 
 /// Returns the `pauses` that `others` lacks. Two pauses are the same if their member, reason and
 /// beginning are.
-///
-/// It assumes that a list has one pause for each member and reason, as `pools::draft` ensures for a
-/// new pause. One that follows its member from another pool (`pools::moved_pauses`) or is restored
-/// (`pools::ended`) can be a second. Each edit of the name then records one of the two as renewed.
 fn pauses_only_in<'a>(pauses: &'a [Pause], others: &'a [Pause]) -> Vec<UnmatchedPause<'a>> {
-    let others: HashMap<_, _> =
-        others.iter().map(|other| ((&other.member, &other.reason), other.since_unix_ms)).collect();
+    // A member can have two pauses with one reason, if one has followed it from another pool.
+    let same: HashSet<_> = others.iter().map(|other| (&other.member, &other.reason, other.since_unix_ms)).collect();
+    let alike: HashSet<_> = others.iter().map(|other| (&other.member, &other.reason)).collect();
     let mut unmatched = Vec::new();
     for pause in pauses {
-        let other_since_ms = others.get(&(&pause.member, &pause.reason));
-        if other_since_ms != Some(&pause.since_unix_ms) {
-            unmatched.push(UnmatchedPause { pause, is_renewed: other_since_ms.is_some() });
+        if !same.contains(&(&pause.member, &pause.reason, pause.since_unix_ms)) {
+            unmatched.push(UnmatchedPause { pause, is_renewed: alike.contains(&(&pause.member, &pause.reason)) });
         }
     }
     unmatched
@@ -165,5 +161,19 @@ fn some_of(names: &[String]) -> String {
     match names.split_at_checked(NAMED_MAX) {
         Some((named, more @ [_, ..])) => format!("{} and {} more", named.join(", "), more.len()),
         _ => names.join(", "),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_unchanged_pauses_with_one_reason_are_not_renewed() {
+        let pauses = [1, 2].map(|since_ms| {
+            serde_json::from_value(serde_json::json!({"reason": "broken", "by": "ann", "since_unix_ms": since_ms}))
+                .unwrap()
+        });
+        assert!(pauses_only_in(&pauses, &pauses).is_empty());
     }
 }

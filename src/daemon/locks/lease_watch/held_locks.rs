@@ -52,10 +52,10 @@ impl ProbeRounds {
     fn next_names(&mut self, locks: &Locks, count: usize) -> Vec<LockName> {
         let mut names = locks.shards.held(self.last_name.as_ref(), count);
         let reached_the_end = names.len() < count;
-        let began_at_the_start = self.last_name.is_none();
-        if reached_the_end && !began_at_the_start {
-            names.extend(locks.shards.held(None, count - names.len()));
-            names.dedup();
+        if reached_the_end && let Some(last_name) = &self.last_name {
+            // Those after `last_name` are in this round already.
+            let from_the_start = locks.shards.held(None, count - names.len());
+            names.extend(from_the_start.into_iter().filter(|name| name <= last_name));
         }
         self.last_name = names.last().cloned();
         names
@@ -116,5 +116,7 @@ mod tests {
         for expected in [["a", "b"], ["c", "a"], ["b", "c"]] {
             assert_eq!(rounds.next_names(&locks, 2), expected.map(name));
         }
+        assert_eq!(rounds.next_names(&locks, 1), [name("a")]);
+        assert_eq!(rounds.next_names(&locks, 9), ["b", "c", "a"].map(name));
     }
 }

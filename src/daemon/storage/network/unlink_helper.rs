@@ -77,15 +77,17 @@ fn exit_code_of(errno: Errno) -> ExitCode {
 
 /// Deletes a lock file through a helper process, or kills that at `deadline` and fails with
 /// `ETIMEDOUT`. After that the deletion never takes effect, and so cannot remove a later file of
-/// that name. Returns `Gone` if the file was deleted already. A helper that cannot be started for
-/// lack of /proc gives the same `ENOENT`, and the file then stays without a report.
+/// that name. Returns `Gone` if the file was deleted already.
 ///
 /// `gate` has the lock that keeps others from opening or deleting the file meanwhile. If it is an
 /// error, nothing is deleted, and that error is reported.
 pub(in crate::daemon::storage) fn unlink(path: &CStr, deadline: Moment, gate: io::Result<File>) -> CallResult {
-    match outcome_of(gate.and_then(|gate| run_helper(path, deadline, gate, Stdio::null()))) {
+    let ended = gate.and_then(|gate| run_helper(path, deadline, gate, Stdio::null()));
+    // Starting the helper fails with `ENOENT` too, if /proc is missing.
+    let has_run = ended.is_ok();
+    match outcome_of(ended) {
         Ok(()) => CallResult::Yes,
-        Err(Errno::ENOENT | Errno::ESTALE) => CallResult::Gone,
+        Err(Errno::ENOENT | Errno::ESTALE) if has_run => CallResult::Gone,
         Err(errno) => failed(Operation::Remove, path, errno),
     }
 }
@@ -134,4 +136,15 @@ fn wait_or_kill(mut helper: Child, deadline: Moment) -> io::Result<Option<i32>> 
     // ends it.
     let _ = helper.kill();
     Ok(helper.wait()?.code())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_is_not_gone_if_the_helper_has_not_run() {
+        let result = unlink(c"/locks/a.lck", Moment(0), Err(Errno::ENOENT.into()));
+        assert_eq!(result, failed(Operation::Remove, c"/locks/a.lck", Errno::ENOENT));
+    }
 }

@@ -99,9 +99,7 @@ impl Acquire {
             return;
         }
         // The request for this lock stays in the engine's queue, so it is not sent again (A2).
-        // Unlike `first_paused`, this makes no exception for a lock that the job holds. The request
-        // then gives up its reserved locks needlessly, and has to ask for them again.
-        if rules.is_paused(&lock) {
+        if rules.is_paused(&lock) && !rules.is_held_by_job(&lock) {
             self.restart(Some(&Paused::Name(lock)), effects);
         } else if self.current().waits_for_paused_member(rules) {
             self.restart(Some(&Paused::Member(lock)), effects);
