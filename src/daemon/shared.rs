@@ -192,9 +192,12 @@ impl Shared {
 impl Shared {
     /// For a local directory.
     pub(crate) fn of_directory(directory: &std::path::Path, timers: &Handle) -> Arc<Self> {
-        let settings = Settings::for_directory(Some(directory.into()));
-        let storage =
-            Storage::new(crate::daemon::storage::LockDirectory::new(directory.into()), "local", None, &settings);
+        Self::of_lock_directory(crate::daemon::storage::LockDirectory::new(directory.into()), timers)
+    }
+
+    pub(crate) fn of_lock_directory(lock_dir: crate::daemon::storage::LockDirectory, timers: &Handle) -> Arc<Self> {
+        let settings = Settings::for_directory(Some(lock_dir.directory().into()));
+        let storage = Storage::new(lock_dir, "local", None, &settings);
         let telemetry = Arc::new(Telemetry::new(&settings));
         let access = Access::without_rules();
         Arc::new(Self::new(settings, storage, String::new(), 1000, telemetry, timers.clone(), access))

@@ -156,3 +156,25 @@ fn stays_closed_during_change(name: &LockName, old: &SettingsTable, new: &Settin
     let old_pauses = old.pauses_of(name);
     !old_pauses.is_empty() && old_pauses != new.pauses_of(name)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The engine keeps a closed name closed until it is told otherwise.
+    #[test]
+    fn names_that_stale_settings_have_closed_are_opened_again() {
+        let settings = CurrentSettings::default();
+        let pool = serde_json::from_value(serde_json::json!({"name": "pool", "size": 2})).unwrap();
+        settings.replace(Arc::new(SettingsTable::new(1, [pool], 0)));
+        settings.complete();
+        let name = LockName::parse(b"a").unwrap();
+        let just_after_boot_ms = 1;
+        let never_stale_ms = u64::MAX;
+        assert!(!settings.checked(just_after_boot_ms));
+        assert_eq!(settings.admission(&name), Admission::Closed);
+        assert!(settings.checked(never_stale_ms), "the caller has to open the name");
+        assert_eq!(settings.admission(&name), Admission::Open);
+        assert!(!settings.checked(never_stale_ms), "once is enough");
+    }
+}

@@ -47,6 +47,20 @@ impl LockDirectory {
         Self::on(DaemonDir::new(directory, &Mount::Local), None)
     }
 
+    /// Describes a local directory as if it were on NFS, with a lease of 90 s.
+    #[cfg(test)]
+    pub(crate) fn with_lease(directory: PathBuf) -> Self {
+        use super::mount::Nfs4;
+        use super::network::timing::Timing;
+        use std::time::Duration;
+
+        let source = "server:/locks".to_owned();
+        let nfs = Nfs4 { minor: 2, source, mount_point: directory.clone(), options: Vec::new(), lease_seconds: None };
+        let timing = Timing::of(Duration::from_secs(90), None, None, Duration::from_secs(30));
+        let network = Network::new(&Mount::Nfs4(nfs), 0o700, Some(timing), None);
+        Self::on(DaemonDir::new(directory, &Mount::Local), Some(network))
+    }
+
     pub(super) fn on(dir: DaemonDir, network: Option<Network>) -> Self {
         let mark = Mark::new(dir.clone(), SUFFIX);
         Self {

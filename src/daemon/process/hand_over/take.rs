@@ -221,3 +221,38 @@ pub(in crate::daemon::process) fn take_over(
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::storage::LockDirectory;
+    use crate::daemon::storage::network::lease::HandedLease;
+    use crate::systemd::store::NAME;
+    use distrilock_engine::time::Moment;
+    use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
+
+    /// With a fresh lease, the process would trust locks that the server may have given away during
+    /// a silence that began before the hand-over.
+    #[tokio::test]
+    async fn the_next_process_continues_the_lease() {
+        let (one, other) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None).unwrap();
+        let store = || {
+            let passed = [&one, &other].map(|end| (NAME.to_owned(), end.try_clone().unwrap()));
+            Store::from_passed(passed.into()).unwrap().unwrap()
+        };
+        let directory_id = FileId::from((1, 2));
+        let contact = HandedLease { heard_at: Moment(1), epoch: 7 };
+        let state = serde_json::json!({
+            "version": VERSION, "directory": directory_id, "next_session": 1, "contact": contact,
+            "connections": [], "locks": [],
+        });
+        let state: State = serde_json::from_value(state).unwrap();
+        store().into_writer().await.unwrap().leave(&state.to_bytes(&[]), &[], &[], &[]).unwrap();
+
+        let directory = tempfile::tempdir().unwrap();
+        let lock_dir = LockDirectory::with_lease(directory.path().into());
+        let shared = Shared::of_lock_directory(lock_dir, &tokio::runtime::Handle::current());
+        assert!(copy_from_store(&shared, &store(), directory_id).unwrap().is_some());
+        assert_eq!(shared.locks.storage.lease().unwrap().hand_over(), contact);
+    }
+}
