@@ -126,3 +126,27 @@ fn check_others(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::verbs::cert::certificates::make_authority;
+    use crate::cli::verbs::cert::client_certificate::sign_client;
+
+    #[test]
+    fn every_replaced_certificate_is_revoked() {
+        let directory = tempfile::tempdir().unwrap();
+        let directory = directory.path();
+        make_authority(directory).unwrap();
+        let mut issued = Vec::new();
+        for _ in 0..3 {
+            sign_client(directory, "web1").unwrap();
+            issued.push(read_certificate(&directory.join("web1.pem")).unwrap());
+        }
+        assert_eq!(revoke(directory, &["web1".to_owned()]).unwrap(), None);
+        let authorities = Authorities::read(directory).unwrap();
+        for (index, certificate) in issued.iter().enumerate() {
+            assert!(authorities.standing_of(certificate) == Standing::Revoked, "{index}");
+        }
+    }
+}
