@@ -20,6 +20,7 @@
 pub(crate) mod calendar;
 pub(crate) mod notices;
 
+use crate::base::omit::is_omitted;
 use calendar::{CalendarError, CalendarPeriod};
 use distrilock_protocol::v1::{CalendarUnit, OnceRun, SkipWord};
 
@@ -240,7 +241,7 @@ impl Waiter {
         // period.
         if let Some((ended_ago_ms, status)) = others.ended {
             let ended_during_wait = self.saw_no_end || ended_ago_ms.saturating_add(CLOCK_ERROR_MS) < self.waited_ms;
-            let repeats_failure = self.joins && status != 0;
+            let repeats_failure = self.joins && status != 0 && !is_omitted("join");
             if ended_during_wait && !repeats_failure {
                 return Some(SkipWord::Ended);
             }

@@ -3,18 +3,21 @@
 
 use std::env;
 use std::io::{BufRead, BufReader, Write};
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::Mutex;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+use signal_hook::consts::{SIGKILL, SIGTERM};
 
 use crate::clock::now;
-use crate::combination;
+use crate::combination::{self, Combination};
 use crate::faults::Fault;
+use crate::forms;
 use crate::lab::Lab;
 use crate::order::{Client, Plan};
+use crate::processes::reap_lock_holders;
 use crate::witness::{Job, Outcome, Refusal, locked};
 use crate::work::{AS_JOB, AS_PROGRAM};
 
@@ -52,7 +55,7 @@ impl Clients {
         job.record().pid = Some(program.process.id());
         let input = program.process.stdin.as_mut().context("a program has a pipe")?;
         writeln!(input, "{}", serde_json::to_string(&plan.order)?)?;
-        listen(&mut program.output, job)?;
+        listen(lab, &mut program.output, job)?;
         let mut record = job.record();
         if record.fault.is_some_and(|(_, fault)| fault == Fault::KillHolder) {
             record.ended.get_or_insert((now(), Outcome::Failed));
@@ -60,6 +63,7 @@ impl Clients {
             program.process.wait()?;
         } else if record.ended.is_some() {
             locked(&self.idle).push(program);
+            ensure!(!plan.order.leads || record.outcome() == Some(Outcome::Ok), "lead has given up: {}", record.error);
         } else {
             bail!("its program has ended by itself: {}", program.process.wait()?);
         }
@@ -80,44 +84,66 @@ impl Clients {
             Client::Go => lab.command(host, [file.as_os_str()]),
             Client::Run | Client::Rust => lab.command(host, [file.as_os_str(), AS_PROGRAM.as_ref()]),
         };
-        let (process, output) = spawn(lab, command.stdin(Stdio::piped()))?;
+        let (process, output) = spawn(command.stdin(Stdio::piped()).stderr(lab.scratch.log("clients")?))?;
         Ok(Program { client, host, process, output })
     }
 }
 
-fn spawn(lab: &Lab, command: &mut Command) -> Result<(Child, BufReader<ChildStdout>)> {
-    command.stdout(Stdio::piped()).stderr(lab.scratch.log("clients")?).process_group(0);
+fn spawn(command: &mut Command) -> Result<(Child, BufReader<ChildStdout>)> {
+    command.stdout(Stdio::piped()).process_group(0);
     let mut process = command.spawn().with_context(|| format!("{}", command.get_program().display()))?;
     let output = process.stdout.take().context("a job has a pipe")?;
     Ok((process, BufReader::new(output)))
 }
 
 /// Reads until the job reports its outcome, or until its last process has ended.
-fn listen(output: &mut impl BufRead, job: &Job) -> Result<()> {
+fn listen(lab: &Lab, output: &mut impl BufRead, job: &Job) -> Result<()> {
     let mut line = String::new();
     // A killed process may leave half a line.
     while job.record().ended.is_none() && output.read_line(&mut line)? > 0 && line.ends_with('\n') {
-        job.record().hear(line.trim_end())?;
+        if line.starts_with("again ") {
+            lab.witness.next_term(job);
+        } else {
+            job.record().hear(line.trim_end())?;
+        }
         line.clear();
     }
     Ok(())
 }
 
-fn run(lab: &Lab, plan: &Plan, job: &Job) -> Result<()> {
-    let order = &plan.order;
+/// The words that come before the work.
+fn locking(lab: &Lab, plan: &Plan) -> Command {
+    let program = lab.options.programs.join("distrilock");
+    if plan.combination == Combination::Script {
+        return forms::script(lab, plan, program.as_os_str());
+    }
     let mut command = lab.distrilock(lab.host_of(plan));
-    combination::add_words(&mut command, plan, lab.options.programs.join("distrilock").as_os_str());
+    combination::add_words(&mut command, plan, program.as_os_str());
     if plan.in_script {
         command.args(["sh", "-c", r#""$@"; exit"#, "script"]);
     }
+    command
+}
+
+fn run(lab: &Lab, plan: &Plan, job: &Job) -> Result<()> {
+    let order = &plan.order;
+    let is_script = plan.combination == Combination::Script;
+    let joins = matches!(plan.combination, Combination::Join(_));
+    // `forms::read_warnings` needs a log for each joiner.
+    let log = if joins { &order.note } else { "clients" };
+    let mut command = locking(lab, plan);
+    command.stderr(lab.scratch.log(log)?);
     command.arg(env::current_exe()?).args([AS_JOB, &serde_json::to_string(order)?]);
     job.record().asked = Some(now());
-    let (mut process, mut output) = spawn(lab, &mut command)?;
+    let (mut process, mut output) = spawn(&mut command)?;
     job.record().pid = Some(process.id());
-    listen(&mut output, job)?;
+    listen(lab, &mut output, job)?;
     // Once it is reaped, its id may be another's.
     job.record().pid = None;
     let status = process.wait()?;
+    if is_script {
+        reap_lock_holders();
+    }
     let mut record = job.record();
     // The statuses are those of docs/reference/distrilock.md.
     record.refusal = match status.code() {
@@ -130,6 +156,8 @@ fn run(lab: &Lab, plan: &Plan, job: &Job) -> Result<()> {
         _ if record.refusal.is_some() && record.steps.is_empty() => Outcome::Refused,
         Some(0) => Outcome::Ok,
         Some(1 | 71) if record.steps.is_empty() => Outcome::Refused,
+        Some(1) if order.fails => Outcome::Failed,
+        None if is_script && matches!(status.signal(), Some(SIGTERM | SIGKILL)) => Outcome::Failed,
         Some(68 | 71 | 74 | 76 | 79) => Outcome::Failed,
         _ if record.fault.is_some_and(|(_, fault)| fault.signals_the_holder()) => Outcome::Failed,
         _ => bail!("run has ended with {status}"),

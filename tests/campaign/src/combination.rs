@@ -14,7 +14,7 @@ use crate::pools;
 /// The period of `--once-per`.
 pub(crate) const PERIOD: Micros = 4 * SECOND;
 
-/// What a `run` does with the names of its order.
+/// What a job does with the names of its order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Combination {
     /// It takes all of them.
@@ -30,9 +30,20 @@ pub(crate) enum Combination {
     OncePer,
     /// It takes a slot or a member of the pool of that name, whose settings keep changing.
     Pool,
+    /// A script takes the name with `lock --fd`.
+    Script,
+    /// It runs once for this key, with `--join`.
+    Join(u64),
+    /// A program takes the name with `lead`.
+    Lead,
 }
 
 impl Combination {
+    /// Whether it belongs to a [`Form`](crate::forms::Form).
+    pub(crate) fn is_form(self) -> bool {
+        matches!(self, Self::Script | Self::Join(_) | Self::Lead)
+    }
+
     /// The name of the job, if it has one apart from what it leases.
     pub(crate) fn own_name(self, order: &Order) -> Option<&str> {
         matches!(self, Self::Sequence(_) | Self::OncePer).then(|| order.names[0].as_str())
@@ -101,6 +112,8 @@ pub(crate) fn add_words(command: &mut Command, plan: &Plan, program: &OsStr) {
             let inner = add_options(command.args([first, "--"]).arg(program), plan);
             inner.args((first == last).then_some(&wait)).arg(last)
         }
+        Combination::Script | Combination::Lead => unreachable!("these jobs do not use run"),
+        Combination::Join(key) => command.args([&format!("--once-for=v{key}"), "--join", first]),
         Combination::Pool => command.args(["--pool", first]),
         Combination::Any => command.args(["--any", &names.join(",")]),
         Combination::Sequence(number) => command.args([&format!("--sequence={number}"), &lease, first]),

@@ -19,6 +19,7 @@ use crate::clients::{Clients, program};
 use crate::clock::{MS, Micros, SECOND, now};
 use crate::combination::Combination;
 use crate::daemon::Daemon;
+use crate::forms::Form;
 use crate::options::{Options, word};
 use crate::order::{Client, OWN, Order, Plan, Route, SLOTS, STOP_TIME};
 use crate::pools::POOLS;
@@ -45,6 +46,8 @@ pub(crate) enum Usage {
     Own,
     /// A slot or a member of a pool, under `run`.
     Pool,
+    /// Exclusively, and by jobs of one form.
+    Form(Form),
 }
 
 /// The usages that every client and every daemon has.
@@ -149,6 +152,7 @@ impl Lab {
                 Usage::Newest => names(&[&format!("newest-{set}")]),
                 Usage::Pool => names(&[POOLS[usize::from(set % 2 == 1)]]),
                 Usage::Own => names(&[&format!("{OWN}-{set}-{daemon}")]),
+                Usage::Form(form) => names(&[&format!("{}-{set}", word(&form))]),
             },
             shared: usage == Usage::ReadWrite && one_of_three > 0,
             slots: if matches!(usage, Usage::Slots | Usage::Pool) { SLOTS } else { 0 },
@@ -167,7 +171,11 @@ impl Lab {
             Usage::Pool => (Client::Run, Combination::Pool),
             _ => (clients[random.usize(..clients.len())], Combination::None),
         };
-        Plan { client, daemon, route, in_script: random.bool(), combination, order }
+        let mut plan = Plan { client, daemon, route, in_script: random.bool(), combination, order };
+        if let Usage::Form(form) = usage {
+            form.apply(self, random, &mut plan);
+        }
+        plan
     }
 
     pub(crate) fn start(&'static self, plan: Plan) -> Result<Started> {

@@ -10,6 +10,7 @@ use fastrand::Rng;
 use crate::clock::{MS, SECOND, now, sleep};
 use crate::combination;
 use crate::faults::{self, Fault};
+use crate::forms;
 use crate::lab::{DAEMONS, Lab, USAGES, Usage};
 use crate::order::Client;
 use crate::pools;
@@ -96,6 +97,9 @@ fn job(lab: &'static Lab, random: &mut Rng) -> Result<()> {
     }
     if lab.kinds.contains(&Client::Run) && random.u8(..3) == 0 {
         plan = combination::plan(lab, random, set);
+    }
+    if let Some(form) = forms::choose(lab, random, 6, |_| true) {
+        plan = lab.plan(random, Usage::Form(form), set, daemon);
     }
     if lab.daemons[plan.daemon].is_up() { lab.finish(lab.start(plan)?) } else { Ok(()) }
 }

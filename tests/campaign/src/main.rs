@@ -6,7 +6,7 @@
 //! | `lanes` | plays jobs and faults side by side until the time is over |
 //! | `faults` | what can go wrong, each with a holder to whom it happens and a rival who waits |
 //! | `lab`, `daemon`, `manager`, `proxy`, `clients`, `scratch`, `processes` | what they act on |
-//! | `order`, `combination`, `work` | what a job is to do; the jobs that are written in Rust |
+//! | `order`, `combination`, `forms`, `work` | what a job is to do; the jobs in Rust |
 //! | `witness` | what has happened |
 //! | `judge`, `report` | whether that keeps the promise |
 
@@ -15,6 +15,7 @@ mod clock;
 mod combination;
 mod daemon;
 mod faults;
+mod forms;
 mod judge;
 mod lab;
 mod lanes;
@@ -41,7 +42,7 @@ use crate::options::Options;
 fn main() -> ExitCode {
     let words: Vec<String> = env::args().skip(1).collect();
     let holds = match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        [work::AS_JOB, order] => work::as_job(order).map(|()| true),
+        [work::AS_JOB, order] => work::as_job(order),
         [work::AS_PROGRAM] => work::as_program().map(|()| true),
         _ => campaign(Options::parse()),
     };
@@ -64,7 +65,8 @@ fn campaign(options: Options) -> Result<bool> {
     }
     // Unless it is a release, a program goes on after one of its threads has panicked.
     lab.scratch.panics().iter().for_each(|panic| lab.witness.complain(panic));
-    let history = lab.witness.history();
+    let mut history = lab.witness.history();
+    forms::read_warnings(lab, &mut history);
     lab.end();
     let verdict = judge::judge(&history, lab.options.bounds());
     report::closing(lab, &history, &verdict)?;

@@ -6,6 +6,7 @@ use clap::{Parser, ValueEnum, value_parser};
 
 use crate::clock::{Micros, SECOND};
 use crate::faults::Fault;
+use crate::forms::Form;
 use crate::judge::Bounds;
 use crate::order::Client;
 
@@ -26,6 +27,9 @@ pub(crate) struct Options {
     /// Only these clients, separated by commas
     #[arg(long, value_delimiter = ',', value_name = "CLIENT")]
     pub(crate) clients: Vec<Client>,
+    /// Give this form to every job that can have it
+    #[arg(long, value_name = "FORM")]
+    pub(crate) form: Option<Form>,
     /// How many faults are under way at a time; as many jobs run beside them
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = value_parser!(u64).range(1..=64))]
     pub(crate) lanes: u64,

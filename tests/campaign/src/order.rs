@@ -52,6 +52,10 @@ pub(crate) struct Order {
     pub(crate) needs_ms: u64,
     pub(crate) stop_ms: u64,
     pub(crate) until: PathBuf,
+    /// Under `run`, the work ends with status 1.
+    pub(crate) fails: bool,
+    /// The program calls `lead`, and takes a few steps in each term even if `until` exists.
+    pub(crate) leads: bool,
 }
 
 /// An order, and who carries it out.
@@ -60,7 +64,8 @@ pub(crate) struct Plan {
     pub(crate) client: Client,
     pub(crate) daemon: usize,
     pub(crate) route: Route,
-    /// Under `run`, the work is done by the child of a script.
+    /// Under `run`, the work is done by the child of a script. With `lock --fd`, the script has a
+    /// trap for SIGTERM.
     pub(crate) in_script: bool,
     pub(crate) combination: Combination,
     pub(crate) order: Order,
@@ -78,7 +83,7 @@ impl Plan {
     }
 
     /// Every mode, and whether this job has it.
-    pub(crate) fn modes(&self) -> [(&'static str, bool); 12] {
+    pub(crate) fn modes(&self) -> [(&'static str, bool); 15] {
         let order = &self.order;
         [
             ("exclusive", !order.shared && order.slots == 0),
@@ -93,6 +98,9 @@ impl Plan {
             ("sequence with a lease", matches!(self.combination, Combination::Sequence(_))),
             ("once-per with a lease", self.combination == Combination::OncePer),
             ("pool", self.combination == Combination::Pool),
+            ("lock --fd", self.combination == Combination::Script),
+            ("once-for with join", matches!(self.combination, Combination::Join(_))),
+            ("lead", self.combination == Combination::Lead),
         ]
     }
 }

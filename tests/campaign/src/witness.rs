@@ -1,5 +1,6 @@
 //! Records what jobs say and what was done to them. It decides nothing.
 
+use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result, bail};
@@ -56,6 +57,10 @@ pub(crate) struct Record {
     pub(crate) fences: Vec<Option<u64>>,
     pub(crate) slot: Option<u16>,
     pub(crate) told: Option<Micros>,
+    /// When its command was about to exit with status 0.
+    pub(crate) done: Option<Micros>,
+    /// Whether `run` has warned that its success is not recorded.
+    pub(crate) is_unrecorded: bool,
     pub(crate) ended: Option<(Micros, Outcome)>,
     pub(crate) error: String,
     pub(crate) refusal: Option<Refusal>,
@@ -79,6 +84,8 @@ impl Record {
             fences: Vec::new(),
             slot: None,
             told: None,
+            done: None,
+            is_unrecorded: false,
             ended: None,
             error: String::new(),
             refusal: None,
@@ -116,6 +123,7 @@ impl Record {
             "ask" => self.asked = Some(at),
             "work" => self.steps.push(at),
             "told" => self.told = Some(at),
+            "done" => self.done = Some(at),
             "begin" => {
                 let (fences, slot) = rest.split_once(' ').unwrap_or_default();
                 self.fences = fences.split(',').map(|fence| fence.parse().ok()).collect();
@@ -196,6 +204,24 @@ impl Witness {
         let job = Job(Arc::new(Mutex::new(Record::new(jobs.len(), plan))));
         jobs.push(job.clone());
         job
+    }
+
+    /// A leader has its lock again. The term that it has lost becomes a job of its own.
+    pub(crate) fn next_term(&self, leader: &Job) {
+        let mut record = leader.record();
+        let next = Record {
+            pid: record.pid,
+            asked: record.steps.last().copied(),
+            // A kill can come before we have heard of this term.
+            fault: record.fault.filter(|(_, fault)| fault.signals_the_holder()),
+            ..Record::new(record.id, record.plan.clone())
+        };
+        let lost = mem::replace(&mut *record, next);
+        drop(record);
+        let error = format!("it leads again as job-{}", lost.id);
+        let mut jobs = locked(&self.jobs);
+        let lost = Record { id: jobs.len(), pid: None, ended: Some((now(), Outcome::Failed)), error, ..lost };
+        jobs.push(Job(Arc::new(Mutex::new(lost))));
     }
 
     pub(crate) fn outage(&self, outage: Outage) {

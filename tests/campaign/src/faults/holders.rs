@@ -28,6 +28,15 @@ impl Scene {
         Ok(())
     }
 
+    /// Other holders end after their loss, and their proxy with them. A leader needs it for its
+    /// next term, and its lock stays held for as long as the proxy keeps the old connection open.
+    pub(super) fn replace_proxy(&self) -> Result<()> {
+        // A leader that has not learned of its loss first gets to try its release.
+        sleep(SECOND / 2);
+        self.proxy(Act::End)?;
+        self.proxy(Act::Resume)
+    }
+
     pub(super) fn stall(&mut self) -> Result<()> {
         let time = self.random.u64(300 * MS..self.delay());
         if self.begin() {

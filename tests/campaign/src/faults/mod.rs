@@ -11,6 +11,8 @@ use clap::ValueEnum;
 use fastrand::Rng;
 
 use crate::clock::{MS, Micros, SECOND, now, sleep, within};
+use crate::combination::Combination;
+use crate::forms::{self, Form};
 use crate::lab::{DAEMONS, Lab, Started, USAGES, Usage};
 use crate::lanes::BUSY_SET;
 use crate::order::{Client, Plan, Route};
@@ -92,6 +94,17 @@ impl Fault {
         resets || matches!(self, Self::Stall | Self::StallKick | Self::StallShortKick | Self::StallReplace)
     }
 
+    /// Whether it can happen to a holder of this form.
+    fn fits(self, form: Form) -> bool {
+        match form {
+            _ if self == Self::StallReplace => false,
+            // `lock-holder` is no descendant of the script, and would not be frozen with it.
+            Form::Script => !self.needs_run() && self != Self::Freeze,
+            Form::Join => true,
+            Form::Lead => !self.needs_run(),
+        }
+    }
+
     /// Why it cannot be played here.
     pub(crate) fn why_not(self, lab: &Lab) -> Option<&str> {
         match self {
@@ -146,6 +159,9 @@ pub(crate) fn play(lab: &'static Lab, fault: Fault, lane: u64, mut random: Rng) 
         scene.strike()?;
     }
     scene.holder.call_off()?;
+    if scene.plan.order.leads && fault.needs_proxy() && fault != Fault::Stall {
+        scene.replace_proxy()?;
+    }
     // The neighbour stays until the rival has had the holder's slot.
     let Scene { holder, rivals, .. } = scene;
     [holder].into_iter().chain(rivals).try_for_each(|job| lab.finish(job))?;
@@ -168,13 +184,20 @@ fn holder(lab: &Lab, fault: Fault, set: u64, random: &mut Rng) -> (Usage, Plan) 
             .choice(USAGES.into_iter().filter(|usage| *usage != Usage::Newest).collect::<Vec<_>>())
             .unwrap_or(Usage::Pair),
     };
+    let needs_own_name = fault == Fault::KillWithKeeper && lab.options.previous.is_some();
+    let form = forms::choose(lab, random, 4, |form| fault.fits(form) && !needs_own_name);
+    let usage = form.map_or(usage, Usage::Form);
     let mut plan = lab.plan(random, usage, set, daemon);
+    if form == Some(Form::Join) {
+        // For a key that has been served, it would not work.
+        plan.combination = Combination::Join(random.u64(..));
+    }
     plan.order.work_ms = 3 * lab.long_wait() / MS;
     if fault.needs_proxy() {
         plan.route = Route::Proxy;
     }
     let prefers_run = fault == Fault::Freeze && lab.kinds.contains(&Client::Run) && random.u8(..4) > 0;
-    if fault.needs_run() || prefers_run {
+    if form.is_none() && (fault.needs_run() || prefers_run) {
         plan.client = Client::Run;
     }
     plan.in_script |= fault == Fault::KillRunAndGuard;
@@ -223,6 +246,9 @@ impl Scene {
         let other = (self.plan.daemon + self.random.usize(1..count)) % count;
         let daemon = if self.usage == Usage::Own { self.plan.daemon } else { daemon.unwrap_or(other) };
         let mut plan = self.lab.plan(&mut self.random, self.usage, self.set, daemon);
+        if self.usage == Usage::Form(Form::Join) {
+            plan.combination = self.plan.combination;
+        }
         plan.order.shared &= !self.plan.order.shared;
         if !plan.order.names.iter().any(|name| self.plan.order.names.contains(name)) {
             plan.order.names.clone_from(&self.plan.order.names);

@@ -2,6 +2,7 @@
 
 mod combinations;
 mod exclusion;
+mod keys;
 #[cfg(test)]
 mod tests;
 mod waits;
@@ -40,6 +41,8 @@ pub(crate) enum Rule {
     ThawedJobsAreKilled,
     NewestWins,
     OncePerPeriod,
+    OnceForKey,
+    JoinersAwaitSuccess,
     /// Daemons and clients neither crash nor hang, and some job works.
     ProgramsRun,
 }
@@ -137,6 +140,7 @@ pub(crate) fn judge(history: &History, bounds: Bounds) -> Verdict {
         check_holder(work, overlaps.get(&work.job.id).copied(), bounds, &mut verdict);
     }
     combinations::check(history, &mut verdict);
+    keys::check(history, &mut verdict);
     waits::check(history, bounds, &mut verdict);
     verdict.failures.sort_by_key(|failure| failure.at);
     verdict
@@ -159,6 +163,8 @@ fn check_holder(work: &Work<'_>, rival: Option<&Record>, bounds: Bounds, verdict
             verdict.fail(at, Rule::LossesAreReported, text.into(), &[job, rival]);
         } else if was_ended {
             verdict.fail(at, Rule::LossesAreReported, "run has ended its job, and reported success".into(), &[job]);
+        } else if job.plan.order.leads && job.told.is_some() {
+            verdict.fail(at, Rule::LossesAreReported, "lead has returned after a loss".into(), &[job]);
         }
     }
     if let Some(thawed) = job.thawed_late.filter(|_| is_run) {

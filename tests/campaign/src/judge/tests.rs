@@ -170,3 +170,56 @@ fn a_job_runs_once_in_its_period_and_is_skipped_only_for_itself() {
     assert_eq!(broken([nightly(job(0, 0, 100)), nightly(job(1000, 1000, 1100))]), [Rule::OncePerPeriod]);
     assert_eq!(broken([job(0, 0, 300), skipped()]), [Rule::OncePerPeriod]);
 }
+
+/// A run for a key, whose command exits with status 0 if it works.
+fn joiner(key: u64, job: Record) -> Record {
+    with(job, |job| {
+        job.plan.combination = Combination::Join(key);
+        job.done = job.steps.last().copied();
+    })
+}
+
+#[test]
+fn the_work_of_a_key_succeeds_once_unless_run_has_warned() {
+    let first = || joiner(1, job(0, 0, 100));
+    let second = |key| joiner(key, job(0, 200, 300));
+    assert_eq!(broken([first(), second(1)]), [Rule::OnceForKey]);
+    assert_eq!(broken([first(), second(2)]), []);
+    assert_eq!(broken([lost(first()), second(1)]), []);
+    assert_eq!(broken([with(first(), |job| job.is_unrecorded = true), second(1)]), []);
+}
+
+#[test]
+fn a_joiner_succeeds_only_after_a_success_for_its_key() {
+    let after = |run: Record| {
+        let skipped = joiner(1, with(job(0, 500, 500), |job| job.steps.clear()));
+        broken([run, skipped, job(0, 2000, 2100)])
+    };
+    let run = || joiner(1, job(0, 0, 100));
+    assert_eq!(after(run()), []);
+    assert_eq!(after(lost(run())), []);
+    assert_eq!(after(joiner(2, job(0, 0, 100))), [Rule::JoinersAwaitSuccess]);
+    assert_eq!(after(joiner(1, job(0, 0, 1000))), [Rule::JoinersAwaitSuccess]);
+    assert_eq!(after(with(lost(run()), |job| job.done = None)), [Rule::JoinersAwaitSuccess]);
+    assert_eq!(after(with(lost(run()), |job| job.told = Some(50 * MS))), [Rule::JoinersAwaitSuccess]);
+}
+
+#[test]
+fn lead_does_not_return_after_a_loss() {
+    let told = |leads| {
+        with(job(0, 0, 3000), |job| {
+            job.plan.client = Client::Rust;
+            job.plan.order.leads = leads;
+            job.told = Some(SECOND);
+        })
+    };
+    assert_eq!(broken([told(false)]), []);
+    assert_eq!(broken([told(true)]), [Rule::LossesAreReported]);
+}
+
+#[test]
+fn a_script_that_has_succeeded_explains_one_lock_delay() {
+    let script = || with(job(0, 0, 1000), |job| job.plan.combination = Combination::Script);
+    assert_eq!(broken([script(), job(0, 10_000, 10_100)]), []);
+    assert_eq!(broken([script(), job(0, 15_000, 15_100)]), [Rule::FreeLocksAreGranted]);
+}

@@ -98,8 +98,13 @@ fn withheld<'a>(job: &'a Record, history: &'a History, bounds: Bounds) -> impl I
 /// When a job's lock may be held or closed because of it.
 fn busy<'a>(job: &'a Record, end: Micros, outages: &[Outage], bounds: Bounds) -> Option<Busy<'a>> {
     let (ended, outcome) = job.ended.unwrap_or((end, Outcome::Failed));
+    // A script ends before its release, and a joiner's status does not depend on its release. So
+    // their success does not rule out a lock delay.
+    let outcome = if job.plan.combination.is_form() { Outcome::Failed } else { outcome };
     // One that has failed before its work may have been granted the lock without hearing of it.
     let from = job.steps.first().copied().or((outcome == Outcome::Failed).then_some(ended))?;
+    // A leader does not say when it pauses, or when it loses a grant before its work has begun.
+    let from = job.asked.filter(|_| job.plan.order.leads).unwrap_or(from);
     if outcome == Outcome::Ok {
         return Some(Busy { from, until: ended, job: Some(job) });
     }

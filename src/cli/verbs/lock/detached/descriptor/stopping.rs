@@ -15,6 +15,7 @@ use nix::sys::signal::{Signal, kill};
 
 use super::search::Search;
 use super::sharers::{Sharers, is_holder};
+use crate::base::omit::is_omitted;
 use crate::cli::process::process_list::{ProcessHandle, sort_oldest_first};
 
 /// The processes that have been told to stop, and what they have started since.
@@ -84,7 +85,9 @@ impl Stopping {
         let holder = ProcessHandle::this();
         while let Some(process) = self.processes.get(next).copied() {
             // The list of processes is milliseconds old, and a script may have begun another step.
-            add_new(&mut self.processes, process.children());
+            if !is_omitted("descendants") {
+                add_new(&mut self.processes, process.children());
+            }
             let is_earlier = holder.is_some_and(|holder| process.is_older_than(holder))
                 || self.deferred.iter().any(|parent| process.is_child_of(*parent));
             if signal == Signal::SIGTERM && is_earlier && !roots.contains(&process) {
@@ -111,7 +114,7 @@ fn would_repeat_signal(process: ProcessHandle) -> bool {
 fn with_descendants(roots: Vec<ProcessHandle>) -> Vec<ProcessHandle> {
     let mut found = Vec::new();
     add_new(&mut found, roots.into_iter().filter(|root| root.is_alive()));
-    if found.is_empty() {
+    if found.is_empty() || is_omitted("descendants") {
         return found;
     }
     let all = ProcessHandle::all();
