@@ -55,6 +55,27 @@ test("a program ends behind a proxy: its lock is free at once", async (t) => {
   }
 });
 
+test("a program with two copies of the package ends behind a proxy: both locks are free at once", async (t) => {
+  const { a, server } = await daemon(t, SLOW);
+  const text = `const copy = await import("./dist/node/index.js");
+    if (copy.lock === lock) throw new Error("it is the same copy");
+    await lock("x", { stopWithinMs: ${stopWithinMs} });
+    await copy.lock("y", { stopWithinMs: ${stopWithinMs} });`;
+  assert.equal(await script(t, (await relay(t, server)).server, text).status, 0);
+  await (await a.lock(["x", "y"], { waitMs })).release();
+});
+
+test("a program ends although another exit listener wants to be last", async (t) => {
+  const { server } = await daemon(t);
+  const text = `await lock("x");
+    const last = () => {};
+    process.on("newListener", (event, listener) => {
+      if (event === "exit" && listener !== last) queueMicrotask(() => process.off("exit", last).on("exit", last));
+    });
+    process.on("exit", last);`;
+  assert.equal(await script(t, server, text).status, 0);
+});
+
 test("a program is killed behind a proxy: the delay is shown", async (t) => {
   const { a, server } = await daemon(t, SLOW);
   const text = `await lock("x", { stopWithinMs: ${stopWithinMs} }); process.kill(process.pid, "SIGKILL");`;

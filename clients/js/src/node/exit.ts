@@ -15,6 +15,8 @@ let isListening = false;
 let isLoopEmpty = false;
 /** In Bun and Deno, `getActiveResourcesInfo` lists no file operations. */
 const listsFileOperations = !process.versions.bun && !process.versions.deno;
+/** Marks the exit listener of each copy of this package. Two dependencies may each bring their own. */
+const IS_OURS = Symbol.for("distrilock.exit");
 
 /** Returns a flag for which the end of the process waits. */
 export function writtenFlag(): Int32Array {
@@ -26,11 +28,16 @@ export function writtenFlag(): Int32Array {
 export function listenForExit(): void {
   if (isListening) return;
   isListening = true;
-  process.on("exit", exited);
+  process.on("exit", Object.assign(exited, { [IS_OURS]: true }));
   if (!listsFileOperations) process.on("beforeExit", onLoopEmpty);
-  // The program's own listeners may still work under a lock, so this one stays behind them.
+  // The program's own listeners may still work under a lock, so this one stays behind them. It
+  // passes each only once in a turn of the event loop: another that wants to be last, such as that
+  // of an older copy, would otherwise change places with it for ever.
+  const passed = new Set<unknown>();
   process.on("newListener", (event, listener) => {
-    if (event !== "exit" || listener === exited) return;
+    if (event !== "exit" || IS_OURS in listener || passed.has(listener)) return;
+    passed.add(listener);
+    after(0, () => passed.delete(listener)).unref();
     // Fake timers replace queueMicrotask too.
     Promise.resolve().then(() => process.off("exit", exited).on("exit", exited));
   });
@@ -45,7 +52,8 @@ function onLoopEmpty(): void {
 }
 
 function exited(): void {
-  const isLast = process.listeners("exit").at(-1) === exited;
+  const listeners = process.listeners("exit");
+  const isLast = listeners.slice(listeners.indexOf(exited) + 1).every((each) => IS_OURS in each);
   // After process.exit(), file operations that have begun go on in the thread pool.
   const isIdle = listsFileOperations
     ? !process.getActiveResourcesInfo().some((kind) => kind.startsWith("FSReq"))
