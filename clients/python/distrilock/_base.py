@@ -265,6 +265,8 @@ class BaseHeld:
     _has_seen_stop = False
     #: The id of the thread that has entered its `with` block.
     _block_thread: Optional[int] = None
+    #: How many `with` blocks are open inside of its first one. They leave the release to that one.
+    _inner_blocks = 0
     _holds: Sequence[_Holds] = ()
 
     def __init__(self, client: BaseClient, grant: Grant, params: AcquireParams) -> None:

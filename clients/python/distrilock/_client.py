@@ -81,6 +81,8 @@ class Held(ReleasedByBlock, BaseHeld):
 
     #: Acquires the same locks, if they came from `distrilock.lock`.
     _again: Optional[Callable[[], Held]] = None
+    #: The id of the asyncio task that has entered its `with` block.
+    _block_task: Optional[int] = None
 
     def __call__(self, function: Function) -> Function:
         """Makes `@distrilock.lock(...)` a decorator like `@distrilock.locked(...)`. Prefer that
@@ -144,10 +146,24 @@ class Held(ReleasedByBlock, BaseHeld):
                 self._connection.result(future)
 
     def __enter__(self) -> Held:
-        self._admit_block(self._block_thread == threading.get_ident())
+        task = _nesting.task_id()
+        is_inner = self._block_thread == threading.get_ident() and self._block_task == task
+        self._admit_block(is_inner)
+        if is_inner:
+            self._inner_blocks += 1
+            return self
         self._block = _nesting.with_frame()
         self._block_thread = threading.get_ident()
+        self._block_task = task
         return self
+
+    def __exit__(
+        self, kind: Optional[Type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
+    ) -> None:
+        if self._inner_blocks:
+            self._inner_blocks -= 1
+        else:
+            super().__exit__(kind, error, trace)
 
 
 class Client(BaseClient):

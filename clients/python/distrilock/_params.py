@@ -103,7 +103,8 @@ def _wait_ms(wait: Optional[float]) -> Optional[int]:
         raise TypeError(f"wait={wait!r}: a wait is a number of seconds, as in wait=300")
     if not wait >= 0:
         raise ValueError(f"wait={wait!r}: a wait is None (without limit), 0 (one try), or a number of seconds")
-    return math.ceil(wait * 1000)
+    # The protocol has no room for a limit such as sys.maxsize, which is never reached.
+    return math.ceil(wait * 1000) if wait * 1000 < 2**64 else None
 
 
 class QueueOptions(NamedTuple):

@@ -224,7 +224,11 @@ class Held(BaseHeld):
         return _holders.coroutine_may_wait(self._task.get_coro())
 
     async def __aenter__(self) -> Held:
-        self._admit_block(self._task is not None and self._task is asyncio.current_task())
+        is_inner = self._task is not None and self._task is asyncio.current_task()
+        self._admit_block(is_inner)
+        if is_inner:
+            self._inner_blocks += 1
+            return self
         # Only tasks that share a client can be in a cycle.
         if not self._client._is_dedicated:
             held = [grant for grant in _enclosing.get() if not grant.reported.is_set()]
@@ -240,6 +244,9 @@ class Held(BaseHeld):
     async def __aexit__(
         self, kind: Optional[Type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
     ) -> None:
+        if self._inner_blocks:
+            self._inner_blocks -= 1
+            return
         task, self._task = self._task, None
         # Somebody else may have cancelled the task as well. Then it stays cancelled, as with
         # asyncio.timeout().

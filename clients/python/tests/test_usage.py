@@ -83,11 +83,27 @@ MISTAKES: List[Tuple[str, str]] = [
     ("aio.lock('a')", "Warning.*never awaited"),
     ("held = lock('a')\nfor _ in 1, 2:\n with held: pass", "LostError.*call lock"),
     ("async def main():\n held = await aio.lock('a')\n for _ in 1, 2:\n  async with held: pass", "LostError"),
-    ("with lock('a') as held:\n with held: pass", "^$"),
-    ("async def main():\n async with aio.lock('a') as held:\n  async with held: pass", "^$"),
+    ("with lock('a') as held:\n with held: pass\n held.verify()\nassert not held.valid_for", "^$"),
     (
-        "from concurrent.futures import ThreadPoolExecutor\n"
-        "with lock('a') as held, ThreadPoolExecutor() as pool: pool.submit(held.__enter__).result()",
+        (
+            "async def main():\n async with aio.lock('a') as held:\n  async with held: pass\n  await held.verify()\n"
+            " assert not held.valid_for"
+        ),
+        "^$",
+    ),
+    (
+        (
+            "async def enter(held): held.__enter__()\n"
+            "async def main():\n with lock('a') as held: await asyncio.create_task(enter(held))"
+        ),
+        "LostError.*another `with` block",
+    ),
+    ("import sys\nlock('a', wait=sys.maxsize).release()", "^$"),
+    (
+        (
+            "from concurrent.futures import ThreadPoolExecutor\n"
+            "with lock('a') as held, ThreadPoolExecutor() as pool: pool.submit(held.__enter__).result()"
+        ),
         "LostError.*another `with` block",
     ),
     (
