@@ -21,7 +21,8 @@
 //!
 //! A loss leads to Lost only under `--on-lost kill`, the default. Lost skips Stopping if the
 //! launcher dies or no time is left. If the CMD of `elect` fails, processes that are left lead to
-//! Stopping instead of Kept. The tests check these invariants for every order of events:
+//! Draining instead of Kept, and from there to Stopping unless they end by themselves. The tests
+//! check these invariants for every order of events:
 //!
 //! - R1. The lock is not released while the job may work, unless `-o` or `--on-lost` allows that.
 //! - R2. After a loss, the job is killed, and every wait until then has a deadline.
@@ -55,6 +56,9 @@ pub(super) enum Phase {
     MinHold(Ending),
     /// The launcher has ended, and processes that CMD left behind keep the lock, as under flock(1).
     Kept,
+    /// The CMD of `elect` has failed with this status. What it has left behind gets a moment to
+    /// end by itself, since a log filter such as tee(1) may still be writing why CMD has failed.
+    Draining(u8),
     /// The lock is lost, and the guard has not sent `--term-signal` yet.
     Lost(Outcome, Awaited),
     /// The job has been asked to end, and has until `--kill-after` to do so.
@@ -118,6 +122,8 @@ pub(super) enum Event {
 pub(super) enum Timer {
     MinHold,
     MaxHold,
+    /// The end of Draining.
+    Drain,
     /// A signal has waited long enough for its echo.
     Echo,
     /// The launcher has not answered since it was last continued.
@@ -175,6 +181,7 @@ impl Phase {
             Self::MinHold(_) if facts.has_processes && !options.close => &[Timer::MinHold, Timer::MaxHold],
             Self::MinHold(_) => &[Timer::MinHold],
             Self::Kept => &[Timer::MaxHold],
+            Self::Draining(_) => &[Timer::Drain, Timer::MaxHold],
             Self::Lost(..) => &[Timer::Echo, Timer::Grace],
             Self::Stopping(_) => &[Timer::Grace],
             Self::Confirming(_) | Self::Recording(_) | Self::Killed(_) | Self::Survivors | Self::Released => &[],
@@ -210,7 +217,7 @@ impl Phase {
             (Self::MinHold(_), Progress | Event::Signal(ArrivedSignal { signal: SIGCONT | SIGWINCH, .. })) => {
                 stay(vec![])
             }
-            (Self::MinHold(_), Elapsed(Timer::MaxHold)) => {
+            (Self::MinHold(_) | Self::Draining(_), Elapsed(Timer::MaxHold)) => {
                 let outcome = Outcome { record: None, report: Some(status::TOO_LONG) };
                 (Self::Stopping(outcome), vec![TOO_LONG, Action::Terminate])
             }
@@ -227,10 +234,20 @@ impl Phase {
                     && let Ending::Status(failure) = end
                     && failure != status::DONE
                 {
-                    let outcome = Outcome { record: None, report: Some(failure) };
-                    return (Self::Stopping(outcome), vec![LEFT_BEHIND, Action::Terminate]);
+                    return (Self::Draining(failure), vec![]);
                 }
                 (Self::Kept, vec![Action::Detach, Action::Report(end, GuardAfterwards::Stays)])
+            }
+
+            (Self::Draining(_), LauncherDied) => Outcome::default().kill(),
+            (Self::Draining(failure), _) if !facts.has_processes => {
+                (Self::Released, vec![Action::Release, Action::Report(Ending::Status(failure), GuardAfterwards::Ends)])
+            }
+            (Self::Draining(_), Progress) => stay(vec![]),
+            // A loss is left to Stopping.
+            (Self::Draining(failure), _) => {
+                let outcome = Outcome { record: None, report: Some(failure) };
+                (Self::Stopping(outcome), vec![LEFT_BEHIND, Action::Terminate])
             }
 
             // The last process has ended, or the lock is lost and `--on-lost` lets the job go on.
@@ -245,9 +262,10 @@ impl Phase {
                 (Self::Stopping(outcome), vec![Action::Terminate])
             }
 
+            (Self::Stopping(outcome), LauncherDied) => Outcome { report: None, ..outcome }.kill(),
             // Nothing is left to kill, but `kill` also returns the terminal and records the end.
             (Self::Stopping(outcome), _) if !facts.has_processes => outcome.kill(),
-            (Self::Stopping(outcome), LauncherDied | Elapsed(Timer::Grace)) => outcome.kill(),
+            (Self::Stopping(outcome), Elapsed(Timer::Grace)) => outcome.kill(),
             // After `--max-hold`, the lock is still held, and may be lost. The job is being ended
             // already, so that is not announced, whatever `--on-lost` says, and the exit status
             // stays. But it can bring SIGKILL forward.

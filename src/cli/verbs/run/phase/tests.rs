@@ -90,6 +90,12 @@ fn only_a_failed_service_has_its_processes_ended() {
         assert_eq!(play("", &until_end(end, facts)), [Action::Detach, Action::Report(end, GuardAfterwards::Stays)]);
     }
     let mut steps = until_end(failure, elected).to_vec();
+    assert_eq!(play("", &steps), [], "a log filter may still be writing");
+    steps.push((Event::Progress, Facts { has_processes: false, ..elected }));
+    assert_eq!(play("", &steps), [Action::Release, Action::Report(failure, GuardAfterwards::Ends)]);
+
+    let mut steps = until_end(failure, elected).to_vec();
+    steps.push((Event::Elapsed(Timer::Drain), elected));
     assert_eq!(play("", &steps), [LEFT_BEHIND, Action::Terminate]);
     steps.push((Event::Elapsed(Timer::Grace), elected));
     assert_eq!(play("", &steps), [Action::KillAndReap, Action::ReturnTerminal]);
@@ -97,10 +103,19 @@ fn only_a_failed_service_has_its_processes_ended() {
     assert_eq!(play("", &steps), [Action::Release, Action::Report(failure, GuardAfterwards::Ends)]);
 }
 
+/// A report to a launcher that has been killed would fail, and print an error.
+#[test]
+fn a_launcher_that_dies_while_the_job_stops_gets_no_report() {
+    let gone = Facts { has_processes: false, ..WORKING };
+    let steps = [(Event::Elapsed(Timer::MaxHold), WORKING), (Event::LauncherDied, WORKING), (Event::Progress, gone)];
+    assert_eq!(play("", &steps), [Action::Release]);
+}
+
 /// The job, the lock and the launcher, as the events and the actions so far have left them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct World {
     is_unlocked: bool,
+    is_elected: bool,
     cmd_end: Option<Ending>,
     is_job_gone: bool,
     /// Some of the job's processes belong to another user, so that SIGKILL does not reach them.
@@ -124,7 +139,13 @@ struct World {
 impl World {
     fn facts(self) -> Facts {
         let holds_lock = !self.is_unlocked && !self.is_lost;
-        Facts { holds_lock, has_processes: !self.is_job_gone, is_out_of_time: self.is_out_of_time, ..WORKING }
+        Facts {
+            holds_lock,
+            has_processes: !self.is_job_gone,
+            is_out_of_time: self.is_out_of_time,
+            wants_service: self.is_elected,
+            ..WORKING
+        }
     }
 
     fn events(self, phase: Phase, options: &RunOptions) -> Vec<Event> {
@@ -192,6 +213,7 @@ impl World {
             }
             Action::Confirm { asks_daemon } => self.is_confirmed = asks_daemon,
             Action::Terminate => {
+                self.stopped_with = self.stopped_with.or(self.cmd_end.map(Ending::status));
                 check(!replace(&mut self.is_terminated, true) && !self.is_out_of_time, "R2: a late signal")?
             }
             Action::KillAndReap => {
@@ -254,5 +276,9 @@ fn the_invariants_hold_for_every_order_of_events() {
             }
         }
     }
-    assert_eq!(phases.len(), 10, "the walk has to reach every phase");
+    for hold in ["", "--min-hold 9"] {
+        let seen = walk(hold, World { is_elected: true, ..World::default() });
+        phases.extend(seen.iter().map(|(phase, _)| discriminant(phase)));
+    }
+    assert_eq!(phases.len(), 11, "the walk has to reach every phase");
 }
