@@ -129,6 +129,8 @@ def error_said(error: BaseException) -> None:
         say(result="refused", error=error.word, why=str(error), paused=getattr(error, "paused", False))
     elif isinstance(error, distrilock.IncompleteHistoryError):
         managed_said(error.history, "incomplete")
+    elif isinstance(error, Warning):
+        say(result="warned")
     else:
         print(repr(error), file=sys.stderr)
         say(result="failed")
@@ -138,6 +140,19 @@ def held_said(held: Union[distrilock.Held, aio.Held]) -> None:
     """Prints what is held."""
     members, ranges = [each._asdict() for each in held.members], [[each.start, len(each)] for each in held.ranges]
     say(result="held", slots=held.slots, fence=held.fence, members=members, ranges=ranges)
+
+
+def stamp_age(command: Message) -> Optional[float]:
+    """The argument of stamp() for a stamp command."""
+    return None if command["age_ms"] is None else float(command["age_ms"] / 1000)
+
+
+def stamp_said(age: Optional[float]) -> None:
+    """Prints the result of stamp()."""
+    if age is None:
+        say(result="unstamped")
+    else:
+        say(result="stamped", hours=round(age / 3600))
 
 
 def state(held: Union[distrilock.Held, aio.Held]) -> str:
@@ -380,6 +395,8 @@ def blocking() -> None:
             elif command["do"] == "report":
                 held.report(command["status"])
                 say(result="reported")
+            elif command["do"] == "stamp":
+                stamp_said(held.stamp(stamp_age(command)))
             elif command["do"] == "once" and command.get("interruptible"):
                 run_function(command, finishes)
             elif command["do"] in ("once", "lead"):
@@ -390,7 +407,7 @@ def blocking() -> None:
                 fork(held)
         except Cancelled:
             say(result="cancelled")
-        except distrilock.DistrilockError as error:
+        except (distrilock.DistrilockError, Warning) as error:
             error_said(error)
 
 
@@ -503,6 +520,8 @@ async def with_await() -> None:
             elif command["do"] == "report":
                 await held.report(command["status"])
                 say(result="reported")
+            elif command["do"] == "stamp":
+                stamp_said(await held.stamp(stamp_age(command)))
             elif command["do"] in ("once", "lead"):
                 await await_function(command, finishes)
             elif command["do"] == "watch":
@@ -512,7 +531,7 @@ async def with_await() -> None:
                 say(result="failed")
         except asyncio.CancelledError:
             say(result="cancelled")
-        except distrilock.DistrilockError as error:
+        except (distrilock.DistrilockError, Warning) as error:
             error_said(error)
 
     def take(command: Optional[Message]) -> None:

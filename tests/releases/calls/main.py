@@ -16,9 +16,13 @@ from pathlib import Path
 import adapters
 from player import Outcome, Situation, play
 from programs import Step, generate, smaller
+from stories import stories
 
 #: A difference counts if it shows this often in a row. Others come from a machine that has stalled.
 CONFIRMATIONS = 5
+
+#: The libraries that play the stories.
+PYTHON = ("python", "asyncio")
 
 
 @dataclass(frozen=True)
@@ -35,12 +39,17 @@ class Difference:
         return f"{self.call} was: {self.was}; now: {self.now}; when {self.when.value}"
 
 
-def corrections(release: str) -> set[Difference]:
+def corrections(release: str, allows_breaks: bool) -> set[Difference]:
     entries = tomllib.loads(Path(__file__).with_name("corrected.toml").read_text()).get(release, [])
-    scenarios = "".join(path.read_text() for path in adapters.PROJECT.glob("clients/conformance/*.py"))
+    clients = adapters.PROJECT / "clients"
+    tests = "".join(
+        path.read_text() for path in [*clients.glob("conformance/*.py"), *clients.glob("python/tests/*.py")]
+    )
     for entry in entries:
-        if f"def {entry['test']}(" not in scenarios:
-            sys.exit(f"corrected.toml: clients/conformance has no scenario {entry['test']}")
+        if f"def {entry['test']}(" not in tests:
+            sys.exit(f"corrected.toml: neither clients/conformance nor clients/python/tests has {entry['test']}")
+    if not allows_breaks:
+        entries = [entry for entry in entries if not entry.get("is_break")]
     return {Difference(each["call"], Situation(each["when"]), each["was"], each["now"]) for each in entries}
 
 
@@ -52,7 +61,7 @@ class Comparison:
         self.options = options
         self.old = adapters.command(library, options.release, scratch)
         self.new = adapters.command(library, options.instead, scratch)
-        self.corrections = corrections(options.release)
+        self.corrections = corrections(options.release, allows_breaks=not options.breaks)
         self.found: set[Difference] = set()
         self.programs = 0
         self.steps = 0
@@ -75,7 +84,7 @@ class Comparison:
     def shrunk(self, steps: list[Step], found: Difference) -> list[Step]:
         steps = steps[: found.index + 1]
         # With a step that is stuck, each attempt would take long.
-        if self.options.no_shrinking or "stuck" in found.was + found.now:
+        if self.options.quick or self.options.no_shrinking or "stuck" in found.was + found.now:
             return steps
         tried = 0
         while less := next(itertools.islice(smaller(steps), tried, None), None):
@@ -85,8 +94,8 @@ class Comparison:
                 tried += 1
         return steps
 
-    def play(self, seed: int) -> None:
-        steps = generate(seed)
+    def play(self, steps: list[Step], selection: str) -> None:
+        """`selection` has the options that play only this program."""
         differences = self.differences(steps)
         self.programs += 1
         self.steps += len(steps)
@@ -94,12 +103,15 @@ class Comparison:
         found = next((each for each in differences if each not in self.corrections), None)
         if found is None or found in self.found:
             return
-        if not all(found in self.differences(steps) for _ in range(CONFIRMATIONS - 1)):
+        repetitions = 0 if self.options.quick else CONFIRMATIONS - 1
+        if not all(found in self.differences(steps) for _ in range(repetitions)):
             self.unsteady += 1
-            print(f"{self.library}: seed {seed} differed only at times: {steps[found.index]}: {found}", flush=True)
+            print(f"{self.library}: {selection} differed only at times: {steps[found.index]}: {found}", flush=True)
             return
         self.found.add(found)
-        repeat = f"--release {self.options.release} --only {self.library} --seed {seed} --count 1"
+        repeat = f"--release {self.options.release} --only {self.library} {selection}"
+        if self.options.breaks:
+            repeat += " --breaks"
         if self.options.instead:
             repeat += f" --instead {self.options.instead}"
         lines = [f"FAILED: {self.library}: {found}", *(f"    {step}" for step in self.shrunk(steps, found))]
@@ -125,24 +137,36 @@ def parse() -> argparse.Namespace:
     add("--instead", type=commit, metavar="COMMIT", help="take its libraries in place of this tree's")
     add("--only", action="append", choices=adapters.LIBRARIES, help="a library; repeat it for several (all)")
     add("--seconds", type=float, default=60, help="for how long seeds are begun, after the builds (60)")
-    add("--seed", type=int, default=0, help="that of the first program (0)")
+    add("--seed", type=int, help="that of the first program, which leaves the stories out (0)")
+    add("--story", choices=stories(), help="play only this story")
     add("--count", type=int, default=sys.maxsize, help="how many seeds at most")
     add("--rest", type=float, default=0, metavar="FACTOR", help="sleep this many times as long as each seed took (0)")
     add("--no-shrinking", action="store_true", help="print a program that differs as it is")
+    add("--quick", action="store_true", help="neither confirm a difference nor shrink its program")
+    add("--breaks", action="store_true", help="also report the breaks that corrected.toml lists")
     options = parser.parse_args()
     options.release = options.release or adapters.run("tests/releases/list").split()[0]
     return options
 
 
+def play_stories(comparisons: list[Comparison], only: str | None) -> None:
+    for comparison, (name, steps) in itertools.product(comparisons, stories().items()):
+        if comparison.library in PYTHON and only in (None, name):
+            comparison.play(steps, f"--story {name}")
+
+
 def main() -> int:
     options = parse()
     with tempfile.TemporaryDirectory() as scratch:
-        comparisons = [Comparison(library, options, Path(scratch)) for library in options.only or adapters.LIBRARIES]
+        libraries = options.only or (PYTHON if options.story else adapters.LIBRARIES)
+        comparisons = [Comparison(library, options, Path(scratch)) for library in libraries]
         end = time.monotonic() + options.seconds
-        for seed in itertools.islice(itertools.count(options.seed), options.count):
+        if options.seed is None:
+            play_stories(comparisons, options.story)
+        for seed in itertools.islice(itertools.count(options.seed or 0), 0 if options.story else options.count):
             began = time.monotonic()
             for comparison in comparisons:
-                comparison.play(seed)
+                comparison.play(generate(seed), f"--seed {seed} --count 1")
             now = time.monotonic()
             time.sleep(max(min(options.rest * (now - began), end - now), 0))
             if time.monotonic() >= end:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
 
-from programs import Enter, Kick, Leave, Look, Restart, Step, Stop
+from programs import Enter, Kick, Leave, Look, Restart, Stamp, Step, Stop, WarningsAreErrors
 from stage import Adapter, Daemon, Message, Relay, until
 
 #: A step that takes this many seconds hangs.
@@ -17,12 +17,16 @@ TIMEOUT = 30
 
 
 class Situation(Enum):
-    """What the program knows when it releases a lock. An allowed difference names one of these."""
+    """What the program knows when it releases a lock, or which stamps it reads. An allowed difference
+    names one of these."""
 
     OTHER = "no stop has taken the lock"
     UNSEEN = "the stop was seen on no lock"
     SEEN_ELSEWHERE = "the stop was seen only on another lock"
     SEEN = "the stop was seen on this lock"
+    STAMPS_AGREE = "the names have the same stamp, or none"
+    STAMP_MISSING = "only some of the names have a stamp"
+    STAMPS_DIFFER = "the names have the stamps of different runs"
 
 
 @dataclass(frozen=True)
@@ -45,6 +49,8 @@ class Player:
         self.losses: dict[int, Kick | Stop] = {}
         #: The locks from which the program has learnt of this daemon's stop.
         self.seen: set[int] = set()
+        #: The age with which each name was stamped.
+        self.ages_ms: dict[str, int] = {}
         self.is_stopped = False
         self.is_client_kicked = False
 
@@ -72,7 +78,21 @@ class Player:
                 return Outcome(f"told {sorted(self.adapter.told)}")
             case Restart():
                 return Outcome(await self.restart())
+            case Stamp():
+                return await self.stamp(step)
         return Outcome("skipped")
+
+    async def stamp(self, step: Stamp) -> Outcome:
+        if (answer := await self.adapter.do("acquire", locks=step.locks, wait_ms=None)) != "held":
+            return Outcome(answer)
+        answer = await self.adapter.do("stamp", age_ms=step.age_ms)
+        await self.adapter.do("release")
+        if step.age_ms is not None:
+            self.ages_ms |= dict.fromkeys(step.locks, step.age_ms)
+        ages_ms = {self.ages_ms.get(name) for name in step.locks}
+        if len(ages_ms) == 1:
+            return Outcome(answer, Situation.STAMPS_AGREE)
+        return Outcome(answer, Situation.STAMPS_DIFFER if len(ages_ms - {None}) > 1 else Situation.STAMP_MISSING)
 
     def situation(self, id: int) -> Situation:
         if not isinstance(self.losses.get(id), Stop):
@@ -171,6 +191,8 @@ class Player:
 
 async def play(library: str, command: list[str], daemon_program: Path, steps: list[Step]) -> list[Outcome]:
     """One outcome for each step, up to one that is stuck."""
+    if WarningsAreErrors() in steps:
+        command = [command[0], "-W", "error", *command[1:]]
     async with AsyncExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
         daemon = Daemon(daemon_program, folder)

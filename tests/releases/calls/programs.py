@@ -89,7 +89,28 @@ class Leave:
         return f"leave {self.id}"
 
 
-Step = Enter | Look | Leave | Kick | Stop | Restart
+@dataclass(frozen=True)
+class Stamp:
+    """The program acquires some names, stamps them or reads their stamp, and releases them."""
+
+    locks: tuple[str, ...]
+    #: None reads the stamp.
+    age_ms: int | None = None
+
+    def __str__(self) -> str:
+        names = ", ".join(self.locks)
+        return f"read the stamp of {names}" if self.age_ms is None else f"stamp {names}, {self.age_ms} ms ago"
+
+
+@dataclass(frozen=True)
+class WarningsAreErrors:
+    """As the first step, this starts Python with `-W error`."""
+
+    def __str__(self) -> str:
+        return "python3 -W error"
+
+
+Step = Enter | Look | Leave | Kick | Stop | Restart | Stamp | WarningsAreErrors
 
 
 def generate(seed: int) -> list[Step]:

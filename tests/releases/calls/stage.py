@@ -191,7 +191,7 @@ class Adapter:
         said = await self.answers.get()
         if said["result"] == "ended":
             raise EOFError("the adapter has ended")
-        return " ".join(str(said[member]) for member in ("result", "error", "slots") if said.get(member))
+        return " ".join(str(said[member]) for member in ("result", "error", "slots", "hours") if said.get(member))
 
     async def do(self, do: str, **members: object) -> str:
         self.tell(do, **members)

@@ -6,10 +6,12 @@ import argparse
 import itertools
 import os
 import sys
+import tempfile
 import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from fnmatch import fnmatch
 from pathlib import Path
 
 import differences
@@ -17,6 +19,8 @@ import stage
 import vocabulary
 from differences import Correction, Difference
 from programs import Kind, Step, generate
+from scenery import Scenery
+from stories import stories
 
 #: A difference counts if it shows this often in a row. Others come from the machine's speed.
 CONFIRMATIONS = 5
@@ -36,12 +40,12 @@ def smaller(steps: list[Step]) -> Iterator[list[Step]]:
 
 
 class Comparison:
-    def __init__(self, release: str, old: Path, new: Path, corrections: list[Correction]) -> None:
+    def __init__(self, release: str, old: Path, new: Path, corrections: list[Correction], scenery: Scenery) -> None:
         self.release = release
         self.old = old
         self.new = new
-        self.verbs = vocabulary.read(old / "distrilock")
         self.corrections = corrections
+        self.scenery = scenery
         self.mutex = threading.Lock()
         self.kinds: set[object] = set()
         self.programs = 0
@@ -49,21 +53,21 @@ class Comparison:
         self.unsteady = 0
 
     def difference(self, steps: list[Step]) -> Difference | None:
-        return differences.first(steps, stage.play(self.old, steps), stage.play(self.new, steps), self.corrections)
+        old = stage.play(self.old, steps, self.scenery)
+        new = stage.play(self.new, steps, self.scenery)
+        return differences.first(steps, old, new, self.corrections)
 
     def shows(self, steps: list[Step], wanted: Difference) -> bool:
         found = self.difference(steps)
         return found is not None and found.kind() == wanted.kind()
 
     def shrunk(self, steps: list[Step], found: Difference) -> list[Step]:
-        end = next(index for index, step in enumerate(steps) if step is found.step)
-        steps = steps[: end + 1]
         while less := next((each for each in smaller(steps) if self.shows(each, found)), None):
             steps = less
         return steps
 
-    def play(self, seed: int) -> None:
-        steps = generate(seed, self.verbs)
+    def play(self, steps: list[Step], selection: str, is_quick: bool) -> None:
+        """`selection` has the options that play only this program."""
         found = self.difference(steps)
         with self.mutex:
             self.programs += 1
@@ -71,43 +75,71 @@ class Comparison:
             if found is None or found.kind() in self.kinds:
                 return
         confirmations = CONFIRMATIONS_OF_ORDER if found.step.kind == Kind.UNBLOCK else CONFIRMATIONS
-        is_steady = all(self.shows(steps, found) for _ in range(confirmations - 1))
+        is_steady = is_quick or all(self.shows(steps, found) for _ in range(confirmations - 1))
         with self.mutex:
             if not is_steady:
                 self.unsteady += 1
-                print(f"seed {seed} differed only at times: {found.step}: {found.text}", flush=True)
+                print(f"{selection} differed only at times: {found.step}: {found.text}", flush=True)
             if not is_steady or found.kind() in self.kinds:
                 return
             self.kinds.add(found.kind())
-        lines = [f"FAILED: {found.text}", *(f"    {step}" for step in self.shrunk(steps, found))]
+        steps = steps[: next(index for index, step in enumerate(steps) if step is found.step) + 1]
+        if not is_quick:
+            steps = self.shrunk(steps, found)
+        lines = [f"FAILED: {found.text}", *(f"    {step}" for step in steps)]
         lines += [f"    # it says: {line}" for line in found.errors.splitlines()[:2]]
-        lines.append(f"  to repeat it: tests/releases/compare/run --release {self.release} --seed {seed} --count 1\n")
+        lines.append(f"  to repeat it: tests/releases/compare/run --release {self.release} {selection}\n")
         print("\n".join(lines), flush=True)
 
 
-def main() -> int:
+def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="tests/releases/compare/run [--release COMMIT]")
     parser.add_argument("release", help=argparse.SUPPRESS)
     parser.add_argument("old", type=Path, help=argparse.SUPPRESS)
     parser.add_argument("new", type=Path, help=argparse.SUPPRESS)
     parser.add_argument("--seconds", type=float, default=60, help="for how long programs are begun (60)")
-    parser.add_argument("--seed", type=int, default=0, help="that of the first program (0)")
-    parser.add_argument("--count", type=int, default=sys.maxsize, help="how many programs at most")
+    parser.add_argument("--seed", type=int, help="that of the first program, which leaves the stories out (0)")
+    parser.add_argument("--story", metavar="PATTERN", help="play only these stories, such as 'clock/day/*'")
+    parser.add_argument("--count", type=int, default=sys.maxsize, help="how many seeds at most")
     parser.add_argument("--jobs", type=int, default=2 * (os.cpu_count() or 1), help="how many at a time")
     parser.add_argument("--breaks", action="store_true", help="also report the breaks that corrected.toml lists")
-    options = parser.parse_args()
+    parser.add_argument("--quick", action="store_true", help="neither confirm a difference nor shrink its program")
+    return parser.parse_args()
+
+
+def programs(options: argparse.Namespace) -> Iterator[tuple[list[Step], str]]:
+    """All stories, and then seeds for the rest of the time. Each comes with the options that select it."""
+    end = time.monotonic() + options.seconds
+    if options.seed is None:
+        for name, steps in stories(options.release).items():
+            if fnmatch(name, options.story or "*"):
+                yield steps, f"--story {name}"
+    if options.story:
+        return
+    verbs = vocabulary.read(options.old / "distrilock")
+    for seed in itertools.islice(itertools.count(options.seed or 0), options.count):
+        yield generate(seed, verbs), f"--seed {seed} --count 1"
+        if time.monotonic() >= end:
+            return
+
+
+def main(scratch: Path) -> int:
+    options = parse()
     corrections = differences.corrections(options.release)
     if options.breaks:
         corrections = [entry for entry in corrections if not entry.is_break]
-    comparison = Comparison(options.release, options.old, options.new, corrections)
+    comparison = Comparison(options.release, options.old, options.new, corrections, Scenery(scratch))
     if not stage.can_be_another_host():
         print("NOT RUN: the comparison on other hosts, which needs user namespaces")
-    end = time.monotonic() + options.seconds
-    seeds = itertools.count(options.seed)
+    remaining = programs(options)
+
+    def take() -> tuple[list[Step], str] | None:
+        with comparison.mutex:
+            return next(remaining, None)
 
     def work() -> None:
-        while time.monotonic() < end and (seed := next(seeds)) < options.seed + options.count:
-            comparison.play(seed)
+        while program := take():
+            comparison.play(*program, is_quick=options.quick)
 
     with ThreadPoolExecutor(options.jobs) as threads:
         for worker in [threads.submit(work) for _ in range(options.jobs)]:
@@ -120,4 +152,5 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    with tempfile.TemporaryDirectory() as folder:
+        sys.exit(main(Path(folder)))

@@ -5,10 +5,17 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from datetime import timedelta
 from enum import Enum
 from random import Random
 
 from vocabulary import Option, Verb
+
+HOUR = 3600
+DAY = 24 * HOUR
+
+#: The values of --once-per in stories, each with its seconds.
+PERIODS = {"hour": HOUR, "day": DAY, "1h": HOUR, "1d": DAY, "30d": 30 * DAY}
 
 #: `web1` is a lock and a member, and `rig` a lock and a pool.
 NAMES = ("rig", "rig", "web1", "web1", "job", "perf")
@@ -99,6 +106,36 @@ class Kind(Enum):
 
 
 @dataclass(frozen=True)
+class Certificate:
+    """The one certificate of a story that is short-lived. It is made when the story begins."""
+
+    #: `client` or `daemon`.
+    owner: str
+    days: int
+
+
+@dataclass(frozen=True)
+class Scene:
+    """When and where a step of a story runs."""
+
+    #: The true time since the story began.
+    after_s: int
+    #: How far the clock of the step's host is ahead of that.
+    ahead_s: int = 0
+    #: If there is one, the step connects with TLS.
+    certificate: Certificate | None = None
+
+    def __str__(self) -> str:
+        text = f"after {timedelta(seconds=self.after_s)}"
+        if self.ahead_s:
+            direction = "ahead" if self.ahead_s > 0 else "behind"
+            text += f", on a host whose clock is {timedelta(seconds=abs(self.ahead_s))} {direction}"
+        if self.certificate:
+            text += f", with the {self.certificate.owner}'s {self.certificate.days}-day certificate"
+        return text
+
+
+@dataclass(frozen=True)
 class Step:
     kind: Kind
     verb: tuple[str, ...] = ()
@@ -111,6 +148,8 @@ class Step:
     outer: str | None = None
     #: What a waiter is called in the order of starts.
     label: str = ""
+    #: Either all steps of a program have one, or none has.
+    scene: Scene | None = None
 
     def values(self, flag: str) -> list[str]:
         """The values that it gives this option."""
@@ -127,6 +166,8 @@ class Step:
 
     def __str__(self) -> str:
         line = self.kind.value.format(shlex.join(["distrilock", *self.words()]), label=self.label)
+        if self.scene:
+            return f"{line}  # {self.scene}"
         return f"{line}  # on db1.{self.domain}" if self.domain else line
 
     def simpler(self) -> Iterator[Step]:

@@ -7,7 +7,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from programs import POOLS, Kind, Step
+from programs import DAY, HOUR, PERIODS, POOLS, Kind, Step
+from scenery import BEGINNING_S
 from stage import CHANGES_SETTINGS, Outcome
 
 #: The author of the pauses that the daemon makes by itself.
@@ -280,6 +281,59 @@ def waiter_for_paused_member_is_overtaken(played: list[Played]) -> bool:
     return False
 
 
+def _period_s(step: Step) -> int:
+    return PERIODS[step.values("--once-per")[0]]
+
+
+def _has_wrong_date(step: Step) -> bool:
+    """Whether the clock of a story's host is off by more than half the period, or than twelve hours."""
+    return step.scene is not None and abs(step.scene.ahead_s) > min(_period_s(step) // 2, 12 * HOUR)
+
+
+def date_is_wrong(played: list[Played]) -> bool:
+    return _has_wrong_date(played[-1].step)
+
+
+def _follows_in_same_period(played: list[Played]) -> bool:
+    """Whether today's command has run the story's job before in this period, by the true time."""
+    last = played[-1].step
+    for each in played[:-1]:
+        if last.scene and each.step.scene and each.step.arguments == last.arguments and each.new.variables:
+            periods = {(BEGINNING_S + scene.after_s) // _period_s(last) for scene in (each.step.scene, last.scene)}
+            if len(periods) == 1:
+                return True
+    return False
+
+
+def wrong_date_repeats_a_run(played: list[Played]) -> bool:
+    """Today's command skips a job that has run in this period, and one of its hosts has a wrong date."""
+    if played[-1].new.variables:
+        return False
+    return _follows_in_same_period(played) and any(_has_wrong_date(each.step) for each in played)
+
+
+def wrong_date_costs_a_run(played: list[Played]) -> bool:
+    """An earlier run had a wrong date, and the job has not run in this period."""
+    return not _follows_in_same_period(played) and any(_has_wrong_date(each.step) for each in played[:-1])
+
+
+def certificate_is_young(played: list[Played]) -> bool:
+    """More than a third of its life is left."""
+    scene = played[-1].step.scene
+    if scene is None or scene.certificate is None:
+        return False
+    return 3 * scene.after_s < 2 * scene.certificate.days * DAY
+
+
+def certificate_ends_soon(played: list[Played]) -> bool:
+    """It is in the last third of its life, and ends within a week or the period of a daily or rarer job."""
+    step = played[-1].step
+    if step.scene is None or step.scene.certificate is None or certificate_is_young(played):
+        return False
+    left_s = step.scene.certificate.days * DAY - step.scene.after_s
+    return _period_s(step) >= DAY and left_s <= max(7 * DAY, _period_s(step))
+
+
 SITUATIONS: dict[str, Callable[[list[Played]], bool]] = {
     situation.__name__: situation
     for situation in (
@@ -298,5 +352,10 @@ SITUATIONS: dict[str, Callable[[list[Played]], bool]] = {
         member_under_repair_is_spared,
         member_has_rested_longer,
         waiter_for_paused_member_is_overtaken,
+        date_is_wrong,
+        wrong_date_repeats_a_run,
+        wrong_date_costs_a_run,
+        certificate_is_young,
+        certificate_ends_soon,
     )
 }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import subprocess
 import tempfile
@@ -14,7 +15,8 @@ from functools import cache
 from pathlib import Path
 from typing import IO, Any
 
-from programs import Kind, Step
+from programs import Kind, Scene, Step
+from scenery import Clock, Scenery
 
 #: How many seconds a command may take on a busy machine before it counts as hung.
 TIMEOUT = 60
@@ -109,11 +111,27 @@ class Stage:
             "DISTRILOCK_SERVER": f"unix:{folder}/socket",
         }
         self.daemon: subprocess.Popen[str] | None = None
+        self.tls_flags: list[str] = []
+        self.clock = Clock(folder / "clock")
         self.holders: list[subprocess.Popen[str]] = []
         self.waiters: list[Waiter] = []
         (folder / "order").touch()
         (folder / "locks").mkdir()
         (folder / "pools.toml").write_text('rig.members = ["web2"]\nperf.members = ["web1"]\n')
+
+    def begin_story(self, scenery: Scenery, scene: Scene) -> None:
+        """Call it before the daemon starts."""
+        self.clock.set(scene.after_s)
+        self.environment |= {"LD_PRELOAD": scenery.library(), "STORY_CLOCK": str(self.clock.path), "TZ": "UTC"}
+        # Otherwise a command records no end if the machine delays it for 3 seconds.
+        self.environment["DISTRILOCK_TEST_PATIENCE"] = "5"
+        if scene.certificate:
+            self.tls_flags = ["--tls", "127.0.0.1:0", "--tls-client-ca", scenery.authority()]
+            self.tls_flags += ["--tls-cert", scenery.certificate("daemon", scene.certificate)]
+            self.tls_flags += ["--tls-key", scenery.key("daemon")]
+            self.environment["DISTRILOCK_CA"] = scenery.authority()
+            self.environment["DISTRILOCK_CERT"] = scenery.certificate("client", scene.certificate)
+            self.environment["DISTRILOCK_KEY"] = scenery.key("client")
 
     def _start(self, command: list[str], errors: int) -> subprocess.Popen[str]:
         return subprocess.Popen(
@@ -129,11 +147,13 @@ class Stage:
         )
 
     def start(self) -> None:
-        command = ["distrilockd", "-d", "locks", "--tcp", self.environment["DISTRILOCK_SERVER"]]
-        self.daemon = self._start(command, subprocess.DEVNULL)
+        listeners = self.tls_flags or ["--tcp", self.environment["DISTRILOCK_SERVER"]]
+        self.daemon = self._start(["distrilockd", "-d", "locks", *listeners], subprocess.DEVNULL)
         # It prints its address when it is ready.
-        if not self.daemon.stdout or not self.daemon.stdout.readline():
+        if not self.daemon.stdout or not (ready := self.daemon.stdout.readline()):
             raise RuntimeError(f"the daemon does not start: {self.environment['PATH'].partition(':')[0]}")
+        if self.tls_flags:
+            self.environment["DISTRILOCK_SERVER"] = "tls://" + re.findall(r"127\.0\.0\.1:\d+", ready)[0]
 
     def _end_holders(self) -> None:
         while self.holders:
@@ -213,6 +233,9 @@ class Stage:
         return outcome
 
     def play(self, step: Step) -> Outcome:
+        if step.scene:
+            self.clock.set(step.scene.after_s)
+            self.environment["STORY_HOST_AHEAD_S"] = str(step.scene.ahead_s)
         if step.kind == Kind.WAITER:
             return self._enqueue(step)
         if step.kind == Kind.UNBLOCK:
@@ -242,12 +265,14 @@ class Stage:
         return outcome
 
 
-def play(programs: Path, steps: list[Step]) -> list[Outcome]:
+def play(programs: Path, steps: list[Step], scenery: Scenery) -> list[Outcome]:
     """The outcome of each step."""
     with tempfile.TemporaryDirectory(prefix="distrilock-compare-", ignore_cleanup_errors=True) as folder:
         stage = Stage(programs, Path(folder))
         outcomes = []
         try:
+            if steps and steps[0].scene:
+                stage.begin_story(scenery, steps[0].scene)
             stage.start()
             for index, step in enumerate(steps):
                 outcomes.append(stage.play(step))
