@@ -271,10 +271,11 @@ fn work_in_the_background_is_stopped_when_the_daemon_dies() {
 #[test]
 fn a_script_may_handle_the_loss() {
     let mut place = Place::new("sh");
+    // The script polls, since dash misses a signal that arrives just before its `read` blocks.
     let mut script = place.start(
         "trap 'distrilock lock --fd 9 x; exit' USR1
          exec 9>file; distrilock lock --fd 9 --on-lost signal:USR1 x || exit
-         mkfifo idle; exec 8<>idle; echo works; read line <&8",
+         echo works; while :; do sleep 0.05; done",
     );
     script.says("works");
     place.daemon.kill();
