@@ -300,6 +300,23 @@ fn a_step_that_asks_for_another_lock_keeps_the_scripts() {
     }
 }
 
+/// A service that the script starts under a lock of its own does not keep the script's lock.
+#[test]
+fn a_background_job_with_its_own_lock_does_not_keep_the_scripts() {
+    for job in ["run y sh -c 'echo >began; exec sleep 600'", "elect y sh -c 'echo >began; exec sleep 600'"] {
+        let place = Place::new("sh");
+        let mut script = place.start(&format!(
+            "distrilock lock --until-exit x || exit; distrilock {job} >/dev/null 2>&1 & until_exists began"
+        ));
+        script.end();
+        let mut competitor = place.competitor();
+        eventually("the script's lock is free", || {
+            competitor.request(json!({"op": "peek", "lock": "x"}))["locked"] == false
+        });
+        assert_eq!(competitor.request(json!({"op": "peek", "lock": "y"}))["locked"], true, "{job}");
+    }
+}
+
 /// A background step that asks for the script's own lock gets it, however it spells the request.
 #[test]
 fn a_step_that_asks_for_the_scripts_lock_gets_it() {

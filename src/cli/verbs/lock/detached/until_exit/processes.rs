@@ -14,6 +14,7 @@
 //! | a new orphan in the shell's group, if the shell leads that group | yes | yes |
 //! | a new orphan in the shell's group, otherwise | yes | no: it may be another script's |
 //! | such an orphan while it asks for the script's own lock (`askers`) | no | no |
+//! | such an orphan that is itself a request for any lock, as `distrilock elect ... &` | no | no |
 //!
 //! For example, a script takes the lock, starts `rsync ... &`, and exits. rsync is now an orphan in
 //! the shell's group, so the lock lasts until rsync ends. A job that the script had started before
@@ -121,6 +122,9 @@ impl Processes {
             AsksFor::OwnLock => false,
         };
         orphans.retain(|(process, asks)| !process.is_older_than(line) && counts(*asks));
+        // A command that takes a lock itself is a job of its own, and may be a service that never
+        // ends. A step that merely calls such a command has further work under our lock.
+        orphans.retain(|(process, _)| self.askers.judge(*process) == AsksFor::Nothing);
         orphans.into_iter().map(|(process, _)| process).collect()
     }
 }
