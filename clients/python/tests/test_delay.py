@@ -21,7 +21,7 @@ from support import CLIENT, TIMEOUT, Daemon, eventually
 
 import distrilock
 import scripted
-from distrilock import _connect, aio
+from distrilock import aio
 from distrilock._errors import refused
 from distrilock.filelock import FileLock, name_of_path
 
