@@ -165,7 +165,7 @@ enum NotStarted {
     /// The user ended the wait by this signal.
     Signal(Signal),
     LauncherDied,
-    Error(CommandError),
+    Error(Box<CommandError>),
 }
 
 /// The guard up to the start of CMD. The [`Supervisor`] takes over from there.
@@ -253,7 +253,7 @@ impl Guard<'_> {
             NotStarted::Signal(signal) => Ending::Signal(signal),
             NotStarted::Error(error) => {
                 let status = report_not_acquired(options, &error);
-                match error {
+                match *error {
                     // The lock was granted and then lost, so `--lost-exit-code` applies.
                     CommandError::Lost { lost, .. } => Ending::Status(options.lost_status(&lost)),
                     _ => Ending::Status(status),
@@ -380,7 +380,7 @@ impl Guard<'_> {
         loop {
             let received = tokio::select! {
                 biased;
-                error = &mut lost => return Err(NotStarted::Error(error)),
+                error = &mut lost => return Err(NotStarted::Error(error.into())),
                 received = self.link.next_signal() => received.map_err(cannot_read_signals)?,
                 () = sleep_until(start_at), if is_in_start_delay => {
                     is_in_start_delay = false;
@@ -394,7 +394,7 @@ impl Guard<'_> {
                 // This process may have been frozen past the session's deadline without `lost`
                 // having noticed yet. `standing` reads the clock now.
                 let is_lost = lock.is_some_and(|lock| matches!(lock.held().standing(), Standing::Lost(_)));
-                return if is_lost { Err(NotStarted::Error(lost.await)) } else { Ok(()) };
+                return if is_lost { Err(NotStarted::Error(lost.await.into())) } else { Ok(()) };
             }
             self.check_start_allowed(received)?;
             // The shim may have ended, or the user may have pressed Ctrl-Z. The supervisor handles
@@ -443,7 +443,7 @@ impl Guard<'_> {
                     }
                     continue;
                 }
-                done = &mut work => return done.map_err(NotStarted::Error),
+                done = &mut work => return done.map_err(|error| NotStarted::Error(error.into())),
             };
             self.check_start_allowed(received)?;
             if received.is_caught_up() {
@@ -482,5 +482,5 @@ impl Guard<'_> {
 }
 
 fn cannot_read_signals(error: io::Error) -> NotStarted {
-    NotStarted::Error(CommandError::System { what: "read signals", error })
+    NotStarted::Error(CommandError::System { what: "read signals", error }.into())
 }
