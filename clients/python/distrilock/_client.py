@@ -149,7 +149,8 @@ class Held(ReleasedByBlock, BaseHeld):
         task = _nesting.task_id()
         is_inner = self._block_thread == threading.get_ident() and self._block_task == task
         self._admit_block(is_inner)
-        if is_inner:
+        # Whoever has called `__enter__` by name may never exit, as after `ExitStack.pop_all`.
+        if is_inner and self._block:
             self._inner_blocks += 1
             return self
         self._block = _nesting.with_frame()

@@ -226,7 +226,8 @@ class Held(BaseHeld):
     async def __aenter__(self) -> Held:
         is_inner = self._task is not None and self._task is asyncio.current_task()
         self._admit_block(is_inner)
-        if is_inner:
+        # Whoever has called `__aenter__` by name may never exit, as after `AsyncExitStack.pop_all`.
+        if is_inner and self._block:
             self._inner_blocks += 1
             return self
         # Only tasks that share a client can be in a cycle.

@@ -98,6 +98,21 @@ MISTAKES: List[Tuple[str, str]] = [
         ),
         "LostError.*another `with` block",
     ),
+    (
+        (
+            "from contextlib import ExitStack\n"
+            "with ExitStack() as stack: held = stack.enter_context(lock('a')); stack.pop_all()\n"
+            "with held: pass\nassert not held.valid_for"
+        ),
+        "^$",
+    ),
+    (
+        (
+            "async def main():\n held = await (await aio.lock('a')).__aenter__()\n"
+            " async with held: pass\n assert not held.valid_for"
+        ),
+        "^$",
+    ),
     ("import sys\nlock('a', wait=sys.maxsize).release()", "^$"),
     (
         (
