@@ -384,8 +384,7 @@ fn acquire_remedy(error: &AcquireError, cause: Option<RefusalCause>) -> Cow<'sta
         AcquireError::Limit { .. } => "; chapter 7 of docs/reference/protocol.md lists the daemon's limits",
         AcquireError::BadRequest { .. } => "; is the daemon older than this command?",
         AcquireError::Storage { .. } => "; see the daemon's log",
-        // The message asks to connect again, which is what "that" refers to.
-        AcquireError::Closing { .. } | AcquireError::Disconnected(_) => "; --retry 10m does that",
+        AcquireError::Closing { .. } | AcquireError::Disconnected(_) => "; with --retry 10m, the command tries again",
         _ => "",
     };
     remedy.into()

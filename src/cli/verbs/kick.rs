@@ -41,6 +41,7 @@ use crate::cli::text::output::{self, escaped, message, print};
 use crate::cli::text::sessions;
 use crate::cli::text::{delay, restrictions};
 use crate::explain::LockView;
+use crate::pool_rules::moved_member::{former_pool, is_namesake_pause};
 use distrilock_client::shell;
 use distrilock_client::{Client, DelayWord, ErrorWord, KickOutcome, ModeWord, RequestError, Server, SessionInfo};
 use distrilock_protocol::name::LockName;
@@ -184,6 +185,16 @@ fn member_not_kicked(
     let is_locked_by_unknown = lock.is_locked() && lock.holders.is_empty();
     if is_in_use || has_unnamed_members_in_use || is_locked_by_unknown {
         return KickError::Unshown(what);
+    }
+    // A namesake may be another device, whose job must not be ended for this one.
+    let pauses = settings.iter().flat_map(|settings| &settings.pauses);
+    let mut pauses = pauses.filter(|pause| pause.member.as_deref() == Some(member) && !is_namesake_pause(pause));
+    if let Some(former) = pauses.find_map(former_pool) {
+        return KickError::Nobody(format!(
+            "nobody holds {what}, but a job may still have it from {}; to end that job: {DISTRILOCK} kick {}",
+            shown(former),
+            arguments(&[&as_argument(former), member], options)
+        ));
     }
     KickError::Nobody(format!("nobody holds {what}"))
 }
