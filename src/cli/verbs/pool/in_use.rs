@@ -213,5 +213,6 @@ fn is_still_paused(target: Target<'_>, reason: &str, all: &[NameSettings]) -> bo
     {
         return all.iter().any(|pool| has_pause(Target::new(&pool.name, target.member)));
     }
-    has_pause(target)
+    // A pause with another reason keeps new jobs out too, unless it is a reservation.
+    has_pause(target) || target.pauses(all).iter().any(|pause| pause.allow.is_empty())
 }
