@@ -134,22 +134,24 @@ fn elect_runs_on_one_host_at_a_time() {
     first.tree.assert_gone();
 }
 
-/// The elected CMD crashes, and its helper lives on. The helper is ended, so that the other host
-/// can take over.
+/// The elected CMD crashes, and its helper lives on. The helper may be at work, so it keeps the
+/// lock. `elect` says that, and the other host takes over after the helper.
 #[test]
-fn the_helper_of_a_crashed_service_does_not_block_the_election() {
+fn the_helper_of_a_crashed_service_holds_up_the_election() {
     let daemon = Daemon::start();
     let server = daemon.tcp();
     let elect = |script| Running::start(command(&server, &["elect", "web", "-c", script]));
     let first = elect("sleep 2000 & echo leads; exec sleep 1000");
     first.says("leads\n");
-    first.tree.waits_for("sleep 2000");
+    let helper = first.tree.waits_for("sleep 2000");
     let second = elect("echo leads; exec sleep 3000");
     let mut looks = V1::connect(&server);
     eventually("it waits", || looks.request(serde_json::json!({"op": "peek", "lock": "web"}))["waiters"] == 1);
     nix::sys::signal::kill(first.tree.waits_for("sleep 1000"), Signal::SIGKILL).expect("it is ours");
+    eventually("it explains", || first.err().contains("no host can take over until the processes"));
+    assert_eq!(second.out(), "");
+    nix::sys::signal::kill(helper, Signal::SIGKILL).expect("it is ours");
     second.says("leads\n");
-    assert_eq!(first.tree.find("sleep 2000"), None);
 }
 
 /// The daemon of an elected host is killed: CMD ends at once, and runs again when there is a

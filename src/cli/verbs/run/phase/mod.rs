@@ -20,9 +20,7 @@
 //! ```
 //!
 //! A loss leads to Lost only under `--on-lost kill`, the default. Lost skips Stopping if the
-//! launcher dies or no time is left. If the CMD of `elect` fails, processes that are left lead to
-//! Draining instead of Kept, and from there to Stopping unless they end by themselves. The tests
-//! check these invariants for every order of events:
+//! launcher dies or no time is left. The tests check these invariants for every order of events:
 //!
 //! - R1. The lock is not released while the job may work, unless `-o` or `--on-lost` allows that.
 //! - R2. After a loss, the job is killed, and every wait until then has a deadline.
@@ -56,9 +54,6 @@ pub(super) enum Phase {
     MinHold(Ending),
     /// The launcher has ended, and processes that CMD left behind keep the lock, as under flock(1).
     Kept,
-    /// The CMD of `elect` has failed with this status. What it has left behind gets a moment to
-    /// end by itself, since a log filter such as tee(1) may still be writing why CMD has failed.
-    Draining(u8),
     /// The lock is lost, and the guard has not sent `--term-signal` yet.
     Lost(Outcome, Awaited),
     /// The job has been asked to end, and has until `--kill-after` to do so.
@@ -102,8 +97,6 @@ pub(super) struct Facts {
     pub(super) is_stopping: bool,
     /// The lock is lost, and others may get it any moment.
     pub(super) is_out_of_time: bool,
-    /// This is `elect`, and nobody has asked it to end, so it wants CMD to be running.
-    pub(super) wants_service: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -122,8 +115,6 @@ pub(super) enum Event {
 pub(super) enum Timer {
     MinHold,
     MaxHold,
-    /// The end of Draining.
-    Drain,
     /// A signal has waited long enough for its echo.
     Echo,
     /// The launcher has not answered since it was last continued.
@@ -170,7 +161,6 @@ pub(super) enum Action {
 
 const TOO_LONG: Action = Action::Say("the command has held the lock for as long as --max-hold allows; ending it");
 const NOT_ENDED: Action = Action::Say("the command has not ended within --kill-after; killing it");
-const LEFT_BEHIND: Action = Action::Say("the command has failed; ending the processes that it has left behind");
 
 impl Phase {
     /// The timers that count in this phase, the most urgent first.
@@ -181,7 +171,6 @@ impl Phase {
             Self::MinHold(_) if facts.has_processes && !options.close => &[Timer::MinHold, Timer::MaxHold],
             Self::MinHold(_) => &[Timer::MinHold],
             Self::Kept => &[Timer::MaxHold],
-            Self::Draining(_) => &[Timer::Drain, Timer::MaxHold],
             Self::Lost(..) => &[Timer::Echo, Timer::Grace],
             Self::Stopping(_) => &[Timer::Grace],
             Self::Confirming(_) | Self::Recording(_) | Self::Killed(_) | Self::Survivors | Self::Released => &[],
@@ -217,37 +206,18 @@ impl Phase {
             (Self::MinHold(_), Progress | Event::Signal(ArrivedSignal { signal: SIGCONT | SIGWINCH, .. })) => {
                 stay(vec![])
             }
-            (Self::MinHold(_) | Self::Draining(_), Elapsed(Timer::MaxHold)) => {
+            (Self::MinHold(_), Elapsed(Timer::MaxHold)) => {
                 let outcome = Outcome { record: None, report: Some(status::TOO_LONG) };
                 (Self::Stopping(outcome), vec![TOO_LONG, Action::Terminate])
             }
             // Any other event ends `--min-hold`, even a signal. A loss is left to Kept. Without
             // processes that need the lock, it is not reported: CMD has ended under the lock.
             (Self::Recording(end) | Self::MinHold(end), _) => {
-                if !facts.holds_lock || !facts.has_processes || options.close {
-                    return (Self::Released, vec![Action::Release, Action::Report(end, GuardAfterwards::Ends)]);
+                if facts.holds_lock && facts.has_processes && !options.close {
+                    (Self::Kept, vec![Action::Detach, Action::Report(end, GuardAfterwards::Stays)])
+                } else {
+                    (Self::Released, vec![Action::Release, Action::Report(end, GuardAfterwards::Ends)])
                 }
-                // The helper of a crashed service would keep every host from running the service.
-                // After a success, or a reload's signal that only a wrapper has died of, the
-                // service itself may be among the processes that are left.
-                if facts.wants_service
-                    && let Ending::Status(failure) = end
-                    && failure != status::DONE
-                {
-                    return (Self::Draining(failure), vec![]);
-                }
-                (Self::Kept, vec![Action::Detach, Action::Report(end, GuardAfterwards::Stays)])
-            }
-
-            (Self::Draining(_), LauncherDied) => Outcome::default().kill(),
-            (Self::Draining(failure), _) if !facts.has_processes => {
-                (Self::Released, vec![Action::Release, Action::Report(Ending::Status(failure), GuardAfterwards::Ends)])
-            }
-            (Self::Draining(_), Progress) => stay(vec![]),
-            // A loss is left to Stopping.
-            (Self::Draining(failure), _) => {
-                let outcome = Outcome { record: None, report: Some(failure) };
-                (Self::Stopping(outcome), vec![LEFT_BEHIND, Action::Terminate])
             }
 
             // The last process has ended, or the lock is lost and `--on-lost` lets the job go on.

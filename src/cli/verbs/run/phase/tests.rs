@@ -10,14 +10,8 @@ use super::super::signal_forwarding::{EchoTime, Source};
 use super::*;
 use crate::cli::options::{CommandLine, Verb};
 
-const WORKING: Facts = Facts {
-    holds_lock: true,
-    has_processes: true,
-    awaits_echo: false,
-    is_stopping: false,
-    is_out_of_time: false,
-    wants_service: false,
-};
+const WORKING: Facts =
+    Facts { holds_lock: true, has_processes: true, awaits_echo: false, is_stopping: false, is_out_of_time: false };
 const SUCCESS: Ending = Ending::Status(0);
 
 fn options(flags: &str) -> RunOptions {
@@ -80,29 +74,6 @@ fn a_signal_ends_the_minimum_hold() {
     }
 }
 
-/// `elect` ends what a failed CMD has left behind, and reports CMD's status after the release.
-#[test]
-fn only_a_failed_service_has_its_processes_ended() {
-    let elected = Facts { wants_service: true, ..WORKING };
-    let failure = Ending::Status(3);
-    let until_end = |end, facts| [Event::CmdEnded(end), Event::Progress, Event::Progress].map(|it| (it, facts));
-    for (end, facts) in [(SUCCESS, elected), (Ending::Signal(Signal::SIGHUP), elected), (failure, WORKING)] {
-        assert_eq!(play("", &until_end(end, facts)), [Action::Detach, Action::Report(end, GuardAfterwards::Stays)]);
-    }
-    let mut steps = until_end(failure, elected).to_vec();
-    assert_eq!(play("", &steps), [], "a log filter may still be writing");
-    steps.push((Event::Progress, Facts { has_processes: false, ..elected }));
-    assert_eq!(play("", &steps), [Action::Release, Action::Report(failure, GuardAfterwards::Ends)]);
-
-    let mut steps = until_end(failure, elected).to_vec();
-    steps.push((Event::Elapsed(Timer::Drain), elected));
-    assert_eq!(play("", &steps), [LEFT_BEHIND, Action::Terminate]);
-    steps.push((Event::Elapsed(Timer::Grace), elected));
-    assert_eq!(play("", &steps), [Action::KillAndReap, Action::ReturnTerminal]);
-    steps.push((Event::Progress, Facts { has_processes: false, ..elected }));
-    assert_eq!(play("", &steps), [Action::Release, Action::Report(failure, GuardAfterwards::Ends)]);
-}
-
 /// A report to a launcher that has been killed would fail, and print an error.
 #[test]
 fn a_launcher_that_dies_while_the_job_stops_gets_no_report() {
@@ -115,7 +86,6 @@ fn a_launcher_that_dies_while_the_job_stops_gets_no_report() {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct World {
     is_unlocked: bool,
-    is_elected: bool,
     cmd_end: Option<Ending>,
     is_job_gone: bool,
     /// Some of the job's processes belong to another user, so that SIGKILL does not reach them.
@@ -139,13 +109,7 @@ struct World {
 impl World {
     fn facts(self) -> Facts {
         let holds_lock = !self.is_unlocked && !self.is_lost;
-        Facts {
-            holds_lock,
-            has_processes: !self.is_job_gone,
-            is_out_of_time: self.is_out_of_time,
-            wants_service: self.is_elected,
-            ..WORKING
-        }
+        Facts { holds_lock, has_processes: !self.is_job_gone, is_out_of_time: self.is_out_of_time, ..WORKING }
     }
 
     fn events(self, phase: Phase, options: &RunOptions) -> Vec<Event> {
@@ -213,7 +177,6 @@ impl World {
             }
             Action::Confirm { asks_daemon } => self.is_confirmed = asks_daemon,
             Action::Terminate => {
-                self.stopped_with = self.stopped_with.or(self.cmd_end.map(Ending::status));
                 check(!replace(&mut self.is_terminated, true) && !self.is_out_of_time, "R2: a late signal")?
             }
             Action::KillAndReap => {
@@ -276,9 +239,5 @@ fn the_invariants_hold_for_every_order_of_events() {
             }
         }
     }
-    for hold in ["", "--min-hold 9"] {
-        let seen = walk(hold, World { is_elected: true, ..World::default() });
-        phases.extend(seen.iter().map(|(phase, _)| discriminant(phase)));
-    }
-    assert_eq!(phases.len(), 11, "the walk has to reach every phase");
+    assert_eq!(phases.len(), 10, "the walk has to reach every phase");
 }
