@@ -265,8 +265,6 @@ class BaseHeld:
     _has_seen_stop = False
     #: The id of the thread that has entered its `with` block.
     _block_thread: Optional[int] = None
-    #: How many `with` blocks are open inside of its first one. They leave the release to that one.
-    _inner_blocks = 0
     _holds: Sequence[_Holds] = ()
 
     def __init__(self, client: BaseClient, grant: Grant, params: AcquireParams) -> None:
@@ -404,14 +402,22 @@ class BaseHeld:
             text = f"the lock {', '.join(self.names)} was released, since nobody keeps it: use `with`, or keep it"
             _io_thread.call_outside(warnings.warn, text, RuntimeWarning, 3)
 
-    def _admit_block(self, is_in_first_block: bool) -> None:
+    def _begin_block(self, block: Optional[FrameType], is_in_first_block: bool) -> None:
         """Admits the `with` blocks of one thread or task, in the process that has the locks. That
-        of another would run beside the first, or after the release."""
-        if self._released or not (is_in_first_block or self._block_permit.acquire(False)):
+        of another would run beside the first, or after the release. A caller without a `block`
+        keeps nobody out: it may hand the lock on, as with `ExitStack.pop_all`."""
+        if is_in_first_block:
+            is_admitted = True
+        elif block is None:
+            is_admitted = not self._block_permit.locked()
+        else:
+            is_admitted = self._block_permit.acquire(False)
+        if self._released or not is_admitted:
             state = "was released" if self._released else "is in use by another `with` block"
             raise LostError(f"the lock {', '.join(self.names)} {state}; call lock() again for each `with` block")
         if self._connection.is_forked():
             self.check()
+        self._block = block
 
     def _may_be_cut_short(self) -> bool:
         """Whether the locks are lost, other than by a stop of the daemon that nobody has noticed."""

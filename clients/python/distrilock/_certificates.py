@@ -248,8 +248,7 @@ _ALERTS = {
     "UNKNOWN_CA": "use one of an authority that the daemon knows (its --tls-client-ca)",
     "CERTIFICATE_EXPIRED": "renew it, or check the clocks of both hosts",
     "CERTIFICATE_REVOKED": (
-        "it has been revoked; if this client still needs access, "
-        "ask the daemon's administrator for a new certificate"
+        "it has been revoked; if this client still needs access, ask the daemon's administrator for a new certificate"
     ),
     "UNSUPPORTED_CERTIFICATE": (
         "it is not for clients (extendedKeyUsage=clientAuth); distrilock cert client DIR NAME makes one"

@@ -148,23 +148,10 @@ class Held(ReleasedByBlock, BaseHeld):
     def __enter__(self) -> Held:
         task = _nesting.task_id()
         is_inner = self._block_thread == threading.get_ident() and self._block_task == task
-        self._admit_block(is_inner)
-        # Whoever has called `__enter__` by name may never exit, as after `ExitStack.pop_all`.
-        if is_inner and self._block:
-            self._inner_blocks += 1
-            return self
-        self._block = _nesting.with_frame()
+        self._begin_block(_nesting.with_frame(), is_inner)
         self._block_thread = threading.get_ident()
         self._block_task = task
         return self
-
-    def __exit__(
-        self, kind: Optional[Type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
-    ) -> None:
-        if self._inner_blocks:
-            self._inner_blocks -= 1
-        else:
-            super().__exit__(kind, error, trace)
 
 
 class Client(BaseClient):

@@ -225,16 +225,12 @@ class Held(BaseHeld):
 
     async def __aenter__(self) -> Held:
         is_inner = self._task is not None and self._task is asyncio.current_task()
-        self._admit_block(is_inner)
-        # Whoever has called `__aenter__` by name may never exit, as after `AsyncExitStack.pop_all`.
-        if is_inner and self._block:
-            self._inner_blocks += 1
-            return self
+        self._begin_block(_nesting.with_frame(), is_inner)
         # Only tasks that share a client can be in a cycle.
         if not self._client._is_dedicated:
             held = [grant for grant in _enclosing.get() if not grant.reported.is_set()]
             _enclosing.set((*held, self._grant))
-        self._task, self._block = asyncio.current_task(), _nesting.with_frame()
+        self._task = asyncio.current_task()
         if sys.version_info >= (3, 11) and self._task:
             self._cancelling = self._task.cancelling()
         if self.lost:
@@ -245,9 +241,6 @@ class Held(BaseHeld):
     async def __aexit__(
         self, kind: Optional[Type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
     ) -> None:
-        if self._inner_blocks:
-            self._inner_blocks -= 1
-            return
         task, self._task = self._task, None
         # Somebody else may have cancelled the task as well. Then it stays cancelled, as with
         # asyncio.timeout().

@@ -83,11 +83,13 @@ MISTAKES: List[Tuple[str, str]] = [
     ("aio.lock('a')", "Warning.*never awaited"),
     ("held = lock('a')\nfor _ in 1, 2:\n with held: pass", "LostError.*call lock"),
     ("async def main():\n held = await aio.lock('a')\n for _ in 1, 2:\n  async with held: pass", "LostError"),
-    ("with lock('a') as held:\n with held: pass\n held.verify()\nassert not held.valid_for", "^$"),
+    ("with lock('a') as held:\n with held: pass\n assert not held.valid_for", "^$"),
+    ("async def main():\n async with aio.lock('a') as held:\n  async with held: pass", "^$"),
     (
         (
-            "async def main():\n async with aio.lock('a') as held:\n  async with held: pass\n  await held.verify()\n"
-            " assert not held.valid_for"
+            "from concurrent.futures import ThreadPoolExecutor\n"
+            "def work(held):\n with held: held.verify()\n"
+            "with ThreadPoolExecutor() as pool: pool.submit(work, lock('a').__enter__()).result()"
         ),
         "^$",
     ),
@@ -117,12 +119,16 @@ MISTAKES: List[Tuple[str, str]] = [
     (
         (
             "from concurrent.futures import ThreadPoolExecutor\n"
-            "with lock('a') as held, ThreadPoolExecutor() as pool: pool.submit(held.__enter__).result()"
+            "def work(held):\n with held: pass\n"
+            "with lock('a') as held, ThreadPoolExecutor() as pool: pool.submit(work, held).result()"
         ),
         "LostError.*another `with` block",
     ),
     (
-        "async def main():\n async with aio.lock('a') as held: await asyncio.create_task(held.__aenter__())",
+        (
+            "async def work(held):\n async with held: pass\n"
+            "async def main():\n async with aio.lock('a') as held: await asyncio.create_task(work(held))"
+        ),
         "LostError.*another `with` block",
     ),
     ("lock(Wanted('a'), slots=4).release()", "Warning.*only to names that are strings"),
