@@ -74,10 +74,14 @@ def started(home: Path, history_bytes: int) -> Iterator[Daemon]:
 
 
 def keeper_of(daemon: Daemon) -> int:
-    for path in Path("/proc").glob("[0-9]*/stat"):
-        with suppress(OSError):
-            if re.match(rf"\d+ \(lock-keeper\) \S {daemon.pid} ".encode(), path.read_bytes()):
-                return int(path.parent.name)
+    """The daemon does not wait until its keeper has taken that name, so this does."""
+    deadline = time.monotonic() + PATIENCE_S
+    while time.monotonic() < deadline:
+        for path in Path("/proc").glob("[0-9]*/stat"):
+            with suppress(OSError):
+                if re.match(rf"\d+ \(lock-keeper\) \S {daemon.pid} ".encode(), path.read_bytes()):
+                    return int(path.parent.name)
+        time.sleep(0.05)
     raise LookupError("the daemon has no keeper")
 
 

@@ -313,8 +313,9 @@ def wrong_date_repeats_a_run(played: list[Played]) -> bool:
 
 
 def wrong_date_costs_a_run(played: list[Played]) -> bool:
-    """An earlier run had a wrong date, and the job has not run in this period."""
-    return not _follows_in_same_period(played) and any(_has_wrong_date(each.step) for each in played[:-1])
+    """An earlier run had a date that was ahead, and the job has not run in this period."""
+    wrong_scenes = [each.step.scene for each in played[:-1] if _has_wrong_date(each.step)]
+    return not _follows_in_same_period(played) and any(scene and scene.ahead_s > 0 for scene in wrong_scenes)
 
 
 def certificate_is_young(played: list[Played]) -> bool:
