@@ -85,6 +85,30 @@ fn an_empty_list_stops_a_renewal() {
     assert!(cert(directory.path(), "list a").contains("revoked clients may be listed as valid"));
 }
 
+/// The list is on a file system that is not mounted. A new list in the link's place would admit x.
+#[test]
+fn retire_keeps_a_link_to_a_missing_list() {
+    let directory = tempfile::tempdir().unwrap();
+    for words in ["ca a", "client a x", "client a y", "revoke a x"] {
+        cert(directory.path(), words);
+    }
+    let link = directory.path().join("a/crl.pem");
+    let away = directory.path().join("away");
+    let target = directory.path().join("target");
+    fs::rename(&link, &away).unwrap();
+    std::os::unix::fs::symlink(&target, &link).unwrap();
+
+    let mut retire = Command::new(DISTRILOCK);
+    retire.args(["cert", "retire", "a", "y"]).current_dir(&directory);
+    let refused = ended(retire);
+    assert!(refused.code() != 0 && refused.err.contains("crl.pem"), "{}", refused.err);
+    assert!(link.is_symlink());
+
+    fs::rename(&away, &target).unwrap();
+    cert(directory.path(), "retire a y");
+    assert!(link.is_symlink());
+}
+
 /// A daemon would admit the client in spite of an entry in our list.
 #[test]
 fn a_certificate_of_another_authority_is_not_reported_as_revoked() {

@@ -38,6 +38,8 @@ pub(super) fn retire(directory: &Path, name: ClientName<'_>) -> Result<String, C
     rules.revoke_tokens(&tokens)?;
     let mut still_admitted = None;
     if !clients.is_empty() {
+        // A link whose target is missing would be replaced by a list without the earlier entries.
+        revocation::check_has_lists(&directory.join("crl.pem"))?;
         still_admitted = revocation::revoke(directory, &clients)?;
     }
 
