@@ -452,17 +452,19 @@ fn a_wait_fails_if_its_pause_has_ended() {
 /// The rig was paused all the time, although the reason has changed.
 #[test]
 fn a_wait_succeeds_if_another_pause_has_taken_over() {
-    let daemon = daemon();
-    let mut job = holding(&daemon, "run --pool rig --member rig1");
-    let mut pause = Running::start(command(&daemon.tcp(), &words("pause rig rig1 --reason repair --wait 1h", &[])));
-    pause.says("is paused");
-    assert_eq!(run(&daemon, "pause rig rig1 --reason cabling", &[]).code(), 0);
-    run(&daemon, "resume rig rig1 --reason repair", &[]);
-    assert!(!run(&daemon, "pool ls rig", &[]).out.contains("repair"));
-    job.signal(nix::sys::signal::Signal::SIGTERM);
-    job.end();
-    let ended = pause.end();
-    assert_eq!(ended.code(), 0, "{}", ended.err);
+    for other in ["pause rig rig1 --reason cabling", "pause rig --reason cabling"] {
+        let daemon = daemon();
+        let mut job = holding(&daemon, "run --pool rig --member rig1");
+        let mut pause = Running::start(command(&daemon.tcp(), &words("pause rig rig1 --reason repair --wait 1h", &[])));
+        pause.says("is paused");
+        assert_eq!(run(&daemon, other, &[]).code(), 0);
+        run(&daemon, "resume rig rig1 --reason repair", &[]);
+        assert!(!run(&daemon, "pool ls rig", &[]).out.contains("repair"));
+        job.signal(nix::sys::signal::Signal::SIGTERM);
+        job.end();
+        let ended = pause.end();
+        assert_eq!(ended.code(), 0, "{}", ended.err);
+    }
 }
 
 /// The job is at a daemon that shows nothing to the others, while another job of the pool is shown.

@@ -206,13 +206,14 @@ async fn conclude(client: &Client, watched: &Watched<'_>, used: Option<&Use>) ->
 }
 
 fn is_still_paused(target: Target<'_>, reason: &str, all: &[NameSettings]) -> bool {
-    let has_pause = |target: Target<'_>| target.pauses(all).iter().any(|pause| pause.reason == reason);
+    // A pause with another reason keeps new jobs out too, unless it is a reservation.
+    let has_pause =
+        |target: Target<'_>| target.pauses(all).iter().any(|pause| pause.reason == reason || pause.allow.is_empty());
     // A member that has moved to another pool has taken its pause along.
     if let Some(member) = target.member
         && target.settings(all).is_none_or(|pool| pool.member(member).is_none())
     {
         return all.iter().any(|pool| has_pause(Target::new(&pool.name, target.member)));
     }
-    // A pause with another reason keeps new jobs out too, unless it is a reservation.
-    has_pause(target) || target.pauses(all).iter().any(|pause| pause.allow.is_empty())
+    has_pause(target) || has_pause(Target::new(target.name, None))
 }
