@@ -452,7 +452,7 @@ fn a_wait_fails_if_its_pause_has_ended() {
 /// The rig was paused all the time, although the reason has changed.
 #[test]
 fn a_wait_succeeds_if_another_pause_has_taken_over() {
-    for other in ["pause rig rig1 --reason cabling", "pause rig --reason cabling"] {
+    for other in ["pause rig rig1 --reason cabling", "pause rig --reason cabling", "pause r* --reason cabling"] {
         let daemon = daemon();
         let mut job = holding(&daemon, "run --pool rig --member rig1");
         let mut pause = Running::start(command(&daemon.tcp(), &words("pause rig rig1 --reason repair --wait 1h", &[])));

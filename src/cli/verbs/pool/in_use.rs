@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::target::Target;
+use crate::base::name_pattern;
 use crate::cli::error::CommandError;
 use crate::cli::lock::details::use_of_member;
 use crate::cli::lock::holders::{ASK_INTERVAL, SHOWN_WITHIN};
@@ -19,6 +20,7 @@ use crate::explain::LockView;
 use crate::pool_rules::host_list::{flat_list, have_common_host, may_have_common_host};
 use crate::pool_rules::moved_member::{excepted_hosts, former_pool, is_namesake_pause};
 use distrilock_client::{Client, ErrorWord, LockName, NameSettings, Pause, RequestError};
+use distrilock_protocol::v1::is_pattern;
 
 pub(super) struct Watched<'a> {
     pub(super) targets: &'a [Target<'a>],
@@ -206,14 +208,19 @@ async fn conclude(client: &Client, watched: &Watched<'_>, used: Option<&Use>) ->
 }
 
 fn is_still_paused(target: Target<'_>, reason: &str, all: &[NameSettings]) -> bool {
-    // A pause with another reason keeps new jobs out too, unless it is a reservation.
-    let has_pause =
-        |target: Target<'_>| target.pauses(all).iter().any(|pause| pause.reason == reason || pause.allow.is_empty());
-    // A member that has moved to another pool has taken its pause along.
+    let has_own_pause = |target: Target<'_>| target.pauses(all).iter().any(|pause| pause.reason == reason);
+    // A member that has moved to another pool has taken its pause along. Another pause there proves
+    // nothing: it may be that of a namesake.
     if let Some(member) = target.member
         && target.settings(all).is_none_or(|pool| pool.member(member).is_none())
     {
-        return all.iter().any(|pool| has_pause(Target::new(&pool.name, target.member)));
+        return all.iter().any(|pool| has_own_pause(Target::new(&pool.name, target.member)));
     }
-    has_pause(target) || has_pause(Target::new(target.name, None))
+    // A pause with another reason keeps new jobs out too, unless it is a reservation. So does one
+    // of the whole pool, or of a pattern.
+    let is_closed = |target: Target<'_>| target.pauses(all).iter().any(|pause| pause.allow.is_empty());
+    let covers =
+        |name: &str| name == target.name || (!is_pattern(target.name) && name_pattern::matches(name, target.name));
+    let mut covering = all.iter().filter(|settings| covers(&settings.name));
+    has_own_pause(target) || is_closed(target) || covering.any(|settings| is_closed(Target::new(&settings.name, None)))
 }
