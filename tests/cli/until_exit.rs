@@ -337,6 +337,22 @@ fn a_step_that_asks_for_the_scripts_lock_gets_it() {
     }
 }
 
+/// A request that does not wait cannot deadlock with the script, so its step keeps the lock.
+#[test]
+fn a_step_that_does_not_wait_finds_the_scripts_lock_held() {
+    for step in ["run -n x true", "run -w 0 x true", "try --until-exit x"] {
+        let place = Place::new("sh");
+        let mut script = place.start(&format!(
+            "distrilock lock --until-exit x || exit; (until_exists cue; (distrilock {step}); echo $? >status) >/dev/null 2>&1 &"
+        ));
+        script.end();
+        place.create("cue");
+        script.tree.goes();
+        let status = fs::read_to_string(place.folder.path().join("status")).expect("the step has written it");
+        assert_eq!(status, "1\n", "{step}");
+    }
+}
+
 /// Two subshells end while a sibling waits for each one's lock. Either holder could take the
 /// other's waiter for its own background step.
 #[test]

@@ -7,10 +7,11 @@
 
 use std::env::set_current_dir;
 use std::fs;
+use std::time::Duration;
 
 use crate::cli::lock::command_line::{locks_of, parse};
-use crate::cli::options::Verb;
 use crate::cli::options::names::Names;
+use crate::cli::options::{AcquireOptions, Verb};
 use crate::cli::process::process_list::ProcessHandle;
 use distrilock_client::LockName;
 
@@ -18,6 +19,7 @@ use distrilock_client::LockName;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum AsksFor {
     Nothing,
+    /// Another lock, or the script's own without waiting for it.
     OtherLock,
     OwnLock,
 }
@@ -53,11 +55,13 @@ impl Askers {
         // Its relative paths start in its own directory. The holder's is the root, so that it keeps
         // no file system busy.
         let _ = set_current_dir(process.file("cwd"));
-        let wanted = wanted_by(process, &command_line);
+        let verb = parse(&command_line);
+        let may_wait = verb.as_ref().is_some_and(|verb| !only_tries(verb));
+        let wanted = verb.map(|verb| wanted_by(process, verb)).unwrap_or_default();
         let _ = set_current_dir("/");
         let asks = if wanted.is_empty() {
             AsksFor::Nothing
-        } else if wanted.iter().any(|name| self.held.contains(name)) {
+        } else if may_wait && wanted.iter().any(|name| self.held.contains(name)) {
             AsksFor::OwnLock
         } else {
             AsksFor::OtherLock
@@ -68,8 +72,21 @@ impl Askers {
     }
 }
 
-fn wanted_by(process: ProcessHandle, command_line: &[u8]) -> Vec<LockName> {
-    let Some(verb) = parse(command_line) else { return Vec::new() };
+/// Whether a command gives up at once if its lock is busy, and so cannot wait for the holder.
+fn only_tries(verb: &Verb) -> bool {
+    let has_no_time = |options: &AcquireOptions| options.nonblock || options.wait() == Some(Duration::ZERO);
+    match verb {
+        Verb::Run(options) => {
+            let is_skipped = options.skip_if_busy && options.acquire.resources().next().is_none();
+            is_skipped || has_no_time(&options.acquire)
+        }
+        Verb::Lock(options) => has_no_time(&options.acquire),
+        Verb::Try(_) => true,
+        _ => false,
+    }
+}
+
+fn wanted_by(process: ProcessHandle, verb: Verb) -> Vec<LockName> {
     match verb {
         Verb::Run(options) | Verb::Elect(options) => locks_of(&options.acquire),
         Verb::Lock(options) | Verb::Try(options) if !options.unlock => {

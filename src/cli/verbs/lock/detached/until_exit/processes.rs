@@ -13,7 +13,7 @@
 //! | one that was seen as such earlier | yes | yes |
 //! | a new orphan in the shell's group, if the shell leads that group | yes | yes |
 //! | a new orphan in the shell's group, otherwise | yes | no: it may be another script's |
-//! | such an orphan while it asks for the script's own lock (`askers`) | no | no |
+//! | such an orphan while it waits for the script's own lock (`askers`) | no | no |
 //! | such an orphan that is itself a request for any lock, as `distrilock elect ... &` | no | no |
 //!
 //! For example, a script takes the lock, starts `rsync ... &`, and exits. rsync is now an orphan in
