@@ -273,8 +273,6 @@ class BaseHeld:
         self._connection = client._connection
         #: The frame whose `with` block releases it.
         self._block: Optional[FrameType] = None
-        #: Its first `with` block takes this for good.
-        self._block_permit = threading.Lock()
         #: Whether it counts as released, and whether the release was passed to the I/O thread.
         self._released = self._release_posted = False
         #: The latest request about the stamp of each name. Only the connection's thread uses it.
@@ -402,22 +400,12 @@ class BaseHeld:
             text = f"the lock {', '.join(self.names)} was released, since nobody keeps it: use `with`, or keep it"
             _io_thread.call_outside(warnings.warn, text, RuntimeWarning, 3)
 
-    def _begin_block(self, block: Optional[FrameType], is_in_first_block: bool) -> None:
-        """Admits the `with` blocks of one thread or task, in the process that has the locks. That
-        of another would run beside the first, or after the release. A caller without a `block`
-        keeps nobody out: it may hand the lock on, as with `ExitStack.pop_all`."""
-        if is_in_first_block:
-            is_admitted = True
-        elif block is None:
-            is_admitted = not self._block_permit.locked()
-        else:
-            is_admitted = self._block_permit.acquire(False)
-        if self._released or not is_admitted:
-            state = "was released" if self._released else "is in use by another `with` block"
-            raise LostError(f"the lock {', '.join(self.names)} {state}; call lock() again for each `with` block")
+    def _check_enterable(self) -> None:
+        """A `with` block after the release would run without the locks, and so would one in a fork."""
+        if self._released:
+            raise LostError(f"the lock {', '.join(self.names)} was released; call lock() again for each `with` block")
         if self._connection.is_forked():
             self.check()
-        self._block = block
 
     def _may_be_cut_short(self) -> bool:
         """Whether the locks are lost, other than by a stop of the daemon that nobody has noticed."""

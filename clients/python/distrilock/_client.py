@@ -81,8 +81,6 @@ class Held(ReleasedByBlock, BaseHeld):
 
     #: Acquires the same locks, if they came from `distrilock.lock`.
     _again: Optional[Callable[[], Held]] = None
-    #: The id of the asyncio task that has entered its `with` block.
-    _block_task: Optional[int] = None
 
     def __call__(self, function: Function) -> Function:
         """Makes `@distrilock.lock(...)` a decorator like `@distrilock.locked(...)`. Prefer that
@@ -146,11 +144,9 @@ class Held(ReleasedByBlock, BaseHeld):
                 self._connection.result(future)
 
     def __enter__(self) -> Held:
-        task = _nesting.task_id()
-        is_inner = self._block_thread == threading.get_ident() and self._block_task == task
-        self._begin_block(_nesting.with_frame(), is_inner)
+        self._check_enterable()
+        self._block = _nesting.with_frame()
         self._block_thread = threading.get_ident()
-        self._block_task = task
         return self
 
 

@@ -197,12 +197,6 @@ def _runs_event_loop() -> bool:
         return False
 
 
-def task_id() -> Optional[int]:
-    """The id of the asyncio task that is running in this thread, if there is one."""
-    task = sys.modules["asyncio"].current_task() if _runs_event_loop() else None
-    return None if task is None else id(task)
-
-
 def _is_on_stack(block: Optional[FrameType]) -> bool:
     """Whether this call is inside of a block. A generator with a block may have been left, and
     others may continue it."""

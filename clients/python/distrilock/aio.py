@@ -224,13 +224,12 @@ class Held(BaseHeld):
         return _holders.coroutine_may_wait(self._task.get_coro())
 
     async def __aenter__(self) -> Held:
-        is_inner = self._task is not None and self._task is asyncio.current_task()
-        self._begin_block(_nesting.with_frame(), is_inner)
+        self._check_enterable()
         # Only tasks that share a client can be in a cycle.
         if not self._client._is_dedicated:
             held = [grant for grant in _enclosing.get() if not grant.reported.is_set()]
             _enclosing.set((*held, self._grant))
-        self._task = asyncio.current_task()
+        self._task, self._block = asyncio.current_task(), _nesting.with_frame()
         if sys.version_info >= (3, 11) and self._task:
             self._cancelling = self._task.cancelling()
         if self.lost:

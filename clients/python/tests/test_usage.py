@@ -95,13 +95,6 @@ MISTAKES: List[Tuple[str, str]] = [
     ),
     (
         (
-            "async def enter(held): held.__enter__()\n"
-            "async def main():\n with lock('a') as held: await asyncio.create_task(enter(held))"
-        ),
-        "LostError.*another `with` block",
-    ),
-    (
-        (
             "from contextlib import ExitStack\n"
             "with ExitStack() as stack: held = stack.enter_context(lock('a')); stack.pop_all()\n"
             "with held: pass\nassert not held.valid_for"
@@ -122,14 +115,14 @@ MISTAKES: List[Tuple[str, str]] = [
             "def work(held):\n with held: pass\n"
             "with lock('a') as held, ThreadPoolExecutor() as pool: pool.submit(work, held).result()"
         ),
-        "LostError.*another `with` block",
+        "^$",
     ),
     (
         (
             "async def work(held):\n async with held: pass\n"
             "async def main():\n async with aio.lock('a') as held: await asyncio.create_task(work(held))"
         ),
-        "LostError.*another `with` block",
+        "^$",
     ),
     ("lock(Wanted('a'), slots=4).release()", "Warning.*only to names that are strings"),
     ("lock('a', on_lost=threading.Event()).release()", "Warning.*takes the error"),
