@@ -109,7 +109,11 @@ class Held(ReleasedByBlock, BaseHeld):
         """Waits until the locks are lost, and returns the reason; None if they are released, or not
         lost after `timeout` seconds."""
         if not self.lost:
-            _io_thread.bounded(self._grant.reported.wait, seconds(timeout))
+            limit = seconds(timeout)
+            # Python cannot wait for as long as math.inf or sys.maxsize, which mean no limit.
+            if limit is not None and limit > threading.TIMEOUT_MAX:
+                limit = None
+            _io_thread.bounded(self._grant.reported.wait, limit)
         return self.lost
 
     def verify(self) -> None:

@@ -109,6 +109,7 @@ MISTAKES: List[Tuple[str, str]] = [
         "^$",
     ),
     ("import sys\nlock('a', wait=sys.maxsize).release()", "^$"),
+    ("held = lock('a'); held.release(); assert held.wait_lost(float('inf')) is None", "^$"),
     (
         (
             "from concurrent.futures import ThreadPoolExecutor\n"
