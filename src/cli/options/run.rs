@@ -173,6 +173,11 @@ pub(crate) enum Once {
 }
 
 impl RunOptions {
+    /// Whether `--skip-if-busy` spares it any wait. That option still waits for resources.
+    pub(crate) fn skips_without_waiting(&self) -> bool {
+        self.skip_if_busy && self.acquire.resources().next().is_none()
+    }
+
     /// What `--once-per`, `--once-for` or one of their variants says.
     pub(crate) fn once(&self) -> Option<(Once, &Period)> {
         if let Some(period) = self.once_per_success.as_ref().or(self.once_for_success.as_ref()) {

@@ -53,11 +53,9 @@ pub(super) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
 fn needs_outer_run(verb: &Verb) -> bool {
     match verb {
         Verb::Run(run) | Verb::Elect(run) => {
-            // `--skip-if-busy` still waits for resources.
-            let only_tries = run.skip_if_busy && run.acquire.resources().next().is_none();
             // A scheduled job's wait has a default limit, which `--join` lifts (`run::once`).
             let has_default_limit = run.once().is_some() && !run.join;
-            let has_limit = run.acquire.limits_its_wait() || has_default_limit || only_tries;
+            let has_limit = run.acquire.limits_its_wait() || has_default_limit || run.skips_without_waiting();
             run.reenter || !has_limit
         }
         Verb::Lock(lock) => !lock.acquire.limits_its_wait(),

@@ -76,10 +76,7 @@ impl Askers {
 fn only_tries(verb: &Verb) -> bool {
     let has_no_time = |options: &AcquireOptions| options.nonblock || options.wait() == Some(Duration::ZERO);
     match verb {
-        Verb::Run(options) => {
-            let is_skipped = options.skip_if_busy && options.acquire.resources().next().is_none();
-            is_skipped || has_no_time(&options.acquire)
-        }
+        Verb::Run(options) => options.skips_without_waiting() || has_no_time(&options.acquire),
         Verb::Lock(options) => has_no_time(&options.acquire),
         Verb::Try(_) => true,
         _ => false,
