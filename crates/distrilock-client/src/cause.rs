@@ -5,6 +5,7 @@ use distrilock_protocol::v1::{DAEMON_STOPS, DelayWord, ErrorWord, Flags, LockDel
 
 /// A cause of a refusal by which the library or the command decides something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum RefusalCause {
     /// `busy` or `timeout`: the lock is in a lock delay, since its holder's daemon died.
     DelayAfterCrash,
@@ -68,6 +69,7 @@ impl RefusalCause {
 /// An error with the cause that the daemon has given. Programs build and destructure the public
 /// errors, so those cannot get a field for it.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct WithCause<E> {
     /// What programs see.
     pub error: E,

@@ -346,7 +346,7 @@ pub(crate) async fn acquire(
 async fn explain_refusal(
     client: &Client,
     plan: &LockPlan<'_>,
-    WithCause { error, cause }: WithCause<AcquireError>,
+    WithCause { error, cause, .. }: WithCause<AcquireError>,
 ) -> CommandError {
     let options = plan.options;
     let mut error = nesting::expired_if_limited(error, cause, plan);
@@ -359,7 +359,7 @@ async fn explain_refusal(
     {
         lock.get_or_insert_with(|| name.clone());
     }
-    let error = refusal::explained(client, plan, WithCause { error, cause }).await;
+    let error = refusal::explained(client, plan, error, cause).await;
     if error.is_paused() {
         reservation::explain(client, options).await;
     }

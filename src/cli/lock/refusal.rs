@@ -21,9 +21,7 @@ use crate::cli::error::CommandError;
 use crate::cli::options::AcquireOptions;
 use crate::cli::text::delay;
 use crate::explain::{LockRequest, LockView};
-use distrilock_client::{
-    AcquireError, CauseWord, Client, DelayWord, LockDelay, LockName, Obstacle, RefusalCause, WithCause,
-};
+use distrilock_client::{AcquireError, CauseWord, Client, DelayWord, LockDelay, LockName, Obstacle, RefusalCause};
 use distrilock_protocol::want::Mode;
 
 const EXPLAINED_WITHIN: Duration = Duration::from_secs(3);
@@ -42,8 +40,12 @@ fn closes_lock(obstacle: &Obstacle) -> bool {
     matches!(obstacle.cause, CauseWord::Paused | CauseWord::MemberPaused | CauseWord::Delay)
 }
 
-pub(crate) async fn explained(client: &Client, plan: &LockPlan<'_>, failure: WithCause<AcquireError>) -> CommandError {
-    let WithCause { mut error, cause } = failure;
+pub(crate) async fn explained(
+    client: &Client,
+    plan: &LockPlan<'_>,
+    mut error: AcquireError,
+    cause: Option<RefusalCause>,
+) -> CommandError {
     let mut closed = None;
     // If the daemon itself has named a pause, there is nothing to find out.
     if !error.is_paused()

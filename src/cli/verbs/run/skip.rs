@@ -129,7 +129,7 @@ async fn check_free(
     };
     match limit.bound(tried).await {
         Some(Err(failure @ WithCause { error: AcquireError::Busy { .. } | AcquireError::WrongHost { .. }, .. })) => {
-            Err(refusal::explained(client, plan, failure).await)
+            Err(refusal::explained(client, plan, failure.error, failure.cause).await)
         }
         // Any other failure, or no answer in time, only omits the check. If something is wrong with
         // the locks that the run takes, the request itself reports it.
