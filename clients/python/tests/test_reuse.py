@@ -342,7 +342,10 @@ class ScriptedTest(WithoutAging):
         self.stack.enter_context(mock.patch("distrilock._host_names.of_this_host", return_value=[]))
         visited = self.threads.submit(visit, wait=3600)
         peer = self.daemon.accept()
+        # The acquire has its limit once the hello is sent. Only then may the time run out.
+        hello = peer.expect("hello")
         with mock.patch.object(_call.Call, "left", return_value=0.0):
+            peer.courtesy(hello)
             peer.expect("acquire")
             peer.end()
         self.assertIsInstance(visited.exception(TIMEOUT), distrilock.LockTimeoutError)
