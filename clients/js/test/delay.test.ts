@@ -55,6 +55,17 @@ test("a program ends behind a proxy: its lock is free at once", async (t) => {
   }
 });
 
+test("a program adds an exit listener again behind a proxy: its lock is free at once", async (t) => {
+  const { a, server } = await daemon(t, SLOW);
+  const text = `await lock("x", { stopWithinMs: ${stopWithinMs} });
+    const listener = () => {};
+    process.on("exit", listener);
+    await 0;
+    process.off("exit", listener).on("exit", listener);`;
+  assert.equal(await script(t, (await relay(t, server)).server, text).status, 0);
+  await (await a.lock("x", { waitMs })).release();
+});
+
 test("a program with two copies of the package ends behind a proxy: both locks are free at once", async (t) => {
   const { a, server } = await daemon(t, SLOW);
   const text = `const copy = await import("./dist/node/index.js");

@@ -5,6 +5,8 @@ import { after, monotonic } from "../clock.js";
 
 /** How long the end of the process waits for the thread to write. */
 const WRITE_MS_MAX = 1000;
+/** How often the exit listener moves behind the others in one turn of the event loop. */
+const MOVES_MAX = 1000;
 
 /** Are called when the program has done the last of its work. */
 export const atExit = new Set<() => void>();
@@ -30,16 +32,25 @@ export function listenForExit(): void {
   isListening = true;
   process.on("exit", Object.assign(exited, { [IS_OURS]: true }));
   if (!listsFileOperations) process.on("beforeExit", onLoopEmpty);
-  // The program's own listeners may still work under a lock, so this one stays behind them. It
-  // passes each only once in a turn of the event loop: another that wants to be last, such as that
-  // of an older copy, would otherwise change places with it for ever.
-  const passed = new Set<unknown>();
+  // The program's own listeners may still work under a lock, so this one stays behind them. Its
+  // moves are limited: another that wants to be last, such as that of an older copy, would
+  // otherwise change places with it for ever.
+  let moves = 0;
+  let isMoving = false;
   process.on("newListener", (event, listener) => {
-    if (event !== "exit" || IS_OURS in listener || passed.has(listener)) return;
-    passed.add(listener);
-    after(0, () => passed.delete(listener)).unref();
+    if (event !== "exit" || IS_OURS in listener || isMoving || moves === MOVES_MAX) return;
+    if (moves === 0) {
+      after(0, () => {
+        moves = 0;
+      }).unref();
+    }
+    moves += 1;
+    isMoving = true;
     // Fake timers replace queueMicrotask too.
-    Promise.resolve().then(() => process.off("exit", exited).on("exit", exited));
+    Promise.resolve().then(() => {
+      isMoving = false;
+      process.off("exit", exited).on("exit", exited);
+    });
   });
 }
 
